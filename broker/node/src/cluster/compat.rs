@@ -15,7 +15,7 @@ use crate::cluster::generations::Generations;
 use crate::cluster::log_reports::LogReport;
 use crate::cluster::log_reports::LossReports;
 use crate::cluster::rpc::{OnResponse, RequestKind};
-use crate::metadata::lease::{AppliedHistory, ClusterView, MetadataLease, PollResponse, PollRound};
+use crate::lease::{AppliedHistory, ClusterView, MetadataLease, PollResponse, PollRound};
 
 #[doc(hidden)]
 impl ClusterNode {

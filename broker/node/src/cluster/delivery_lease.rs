@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 
 use crate::Node;
 use crate::cluster::ClusterNode;
-use crate::metadata::lease::ClusterView;
+use crate::lease::ClusterView;
 
 /// The delivery lease of one node. All times are those of [`ClusterView::now_ms`].
 #[derive(Default)]

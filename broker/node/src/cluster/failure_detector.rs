@@ -13,7 +13,7 @@ use leveret_topology::{Command, NodeDown, NodeUp};
 
 use crate::cluster::ClusterNode;
 use crate::cluster::relay::RelaySelector;
-use crate::metadata::lease::{is_given_up, is_reachable_only_by_peers};
+use crate::lease::{is_given_up, is_reachable_only_by_peers};
 
 /// A node that is unreachable for this long is marked down, which deletes the exclusive queues of
 /// its connections.

@@ -10,7 +10,7 @@ use leveret_replication::proposals::Proposals;
 
 use crate::cluster::ClusterNode;
 use crate::cluster::rpc::RequestKind;
-use crate::metadata::lease::{ClusterView, PollResponse, PollRound};
+use crate::lease::{ClusterView, PollResponse, PollRound};
 use crate::pending_reply::{Answer, PendingReply};
 
 impl ClusterView for ClusterNode {

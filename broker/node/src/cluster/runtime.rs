@@ -124,7 +124,7 @@ pub struct ClusterNode {
     pub(super) minority_since: Mutex<Option<Instant>>,
     pub(super) stalled: AtomicBool,
     /// The lease that allows this node to route by its own metadata.
-    pub(super) lease: crate::metadata::lease::MetadataLease,
+    pub(super) lease: crate::lease::MetadataLease,
     /// The lease that allows this node to write deliveries without the redelivered flag.
     pub(crate) delivery_lease: super::delivery_lease::DeliveryLease,
     /// Clock offsets to the peers.
@@ -213,7 +213,7 @@ impl ClusterNode {
             applied: AtomicU64::new(0),
             minority_since: Mutex::new(Some(leveret_host::now())),
             stalled: AtomicBool::new(false),
-            lease: crate::metadata::lease::MetadataLease::default(),
+            lease: crate::lease::MetadataLease::default(),
             delivery_lease: super::delivery_lease::DeliveryLease::default(),
             clocks: clocks::Clocks::default(),
             lagging: lag::LagReports::default(),

@@ -15,7 +15,7 @@ use crate::cluster::disk_watchdog::DiskWatchdog;
 use crate::cluster::failure_detector::DetectorState;
 use crate::cluster::log_reports::LogReport;
 use crate::cluster::rpc::frames::kind;
-use crate::metadata::lease::AppliedHistory;
+use crate::lease::AppliedHistory;
 
 /// Poll interval for conditions that should hold soon.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -18,6 +18,8 @@ macro_rules! forward {
     (@part $this:ident [$($steps:tt)*]) => { $this $($steps)* };
 }
 
+mod base;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -32,9 +34,9 @@ use leveret_topology::{QueueInfo, Topology};
 
 use crate::cluster::ClusterNode;
 use crate::connections::TrafficSnapshot;
-use crate::metadata::apply::GroupMetadata;
 use crate::outbox::{Event, Outbox};
 use crate::pending_reply::{Answer, Asked, Orphans, PendingReply, Question};
+use crate::topology::GroupMetadata;
 use crate::traffic::channel::{Flow, FlowTotals};
 use crate::{
     AdminGuard, AdminLock, Alarms, Connections, ExchangeFlows, FollowUp, InFlightBudget, Node,

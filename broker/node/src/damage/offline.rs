@@ -17,7 +17,7 @@ use leveret_storage::disk::{DirLock, Disk, RealDisk};
 use leveret_storage::offline::{Covered, survey};
 
 use super::ledger::Ledger;
-use crate::startup::recovery::Recovery;
+use crate::recovery::Recovery;
 
 /// The checkpoint name of the file that holds the data version.
 pub(super) const VERSION_CHECKPOINT: &str = "group-4294967295";

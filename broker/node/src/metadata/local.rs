@@ -7,102 +7,17 @@
 //! Commands on transient objects are journaled too, without an fsync, because later commands may
 //! depend on them. Startup drops transient objects and journals a restart marker, so that the next
 //! replay drops them at the same point.
-//!
-//! A record's payload is `1 u8, index u64 LE, command` (the topology crate's JSON), or `2 u8` for
-//! the restart marker.
 
-use bytes::Bytes;
 use leveret_cluster::reclaim::{Live, Reclaim, ReclaimError, Snapshot};
-use leveret_cluster::{GroupId, GroupLog, METADATA_GROUP};
+use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_protocol::ReplyCode;
-use leveret_storage::{Location, Record, ReplayError};
-use leveret_topology::{Command, Outcome, Refusal, Topology};
+use leveret_storage::Location;
+use leveret_topology::{Command, Outcome, Refusal};
 
 use super::internal;
 use crate::pending_reply::Proposed;
+use crate::topology::log::payload;
 use crate::{FollowUp, Node};
-
-const COMMAND: u8 = 1;
-const RESTARTED: u8 = 2;
-
-/// The local metadata log and the next command index. Its mutex is the metadata lock.
-#[derive(Debug)]
-pub struct Metadata {
-    log: GroupLog,
-    pub(crate) next_index: u64,
-}
-
-impl Metadata {
-    /// Resumes after recovery. `next_index` must be above every index used so far.
-    pub fn new(log: GroupLog, next_index: u64) -> Metadata {
-        Metadata {
-            log,
-            next_index: next_index.max(1),
-        }
-    }
-
-    /// Journals the restart marker, at which replay drops all transient objects.
-    pub fn log_restart(&mut self) -> Result<Location, Refusal> {
-        self.log
-            .append(Bytes::from_static(&[RESTARTED]), true)
-            .map_err(internal)
-    }
-
-    fn log(&mut self, index: u64, command: &Command, sync: bool) -> Result<Location, Refusal> {
-        self.log
-            .append(payload(index, command), sync)
-            .map_err(internal)
-    }
-}
-
-fn payload(index: u64, command: &Command) -> Bytes {
-    Bytes::from([&[COMMAND][..], &index.to_le_bytes(), &command.encode()].concat())
-}
-
-/// The metadata while recovery replays it.
-#[derive(Debug, Default)]
-pub(crate) struct Replayed {
-    /// The topology replayed so far.
-    pub topology: Topology,
-    /// One more than the highest command index seen.
-    pub next_index: u64,
-}
-
-impl Replayed {
-    /// Starts from a checkpoint: `next_index u64 LE`, then the topology's snapshot.
-    pub fn restore(&mut self, state: &[u8]) -> Result<(), ReplayError> {
-        let (index, snapshot) = state
-            .split_first_chunk::<8>()
-            .ok_or("checkpoint is too short")?;
-        self.next_index = u64::from_le_bytes(*index);
-        self.topology = Topology::restore(snapshot)?;
-        Ok(())
-    }
-
-    /// Applies one journal record.
-    pub fn replay(&mut self, record: &Record) -> Result<Option<Outcome>, ReplayError> {
-        let (kind, rest) = record
-            .payload
-            .split_first()
-            .ok_or("empty metadata record")?;
-        match *kind {
-            COMMAND => {
-                let (index, command) = rest
-                    .split_first_chunk::<8>()
-                    .ok_or("short metadata record")?;
-                let index = u64::from_le_bytes(*index);
-                self.next_index = self.next_index.max(index + 1);
-                let command = Command::decode(command)?;
-                match self.topology.apply(index, &command) {
-                    Ok(outcome) => Ok(Some(outcome)),
-                    Err(refusal) => Err(format!("command {index} is refused: {refusal}").into()),
-                }
-            }
-            RESTARTED => Ok(Some(self.topology.drop_transient())),
-            other => Err(format!("metadata record of unknown kind {other}").into()),
-        }
-    }
-}
 
 impl Node {
     /// Applies a command on a standalone node. A returned location must be durable before the
@@ -123,7 +38,7 @@ impl Node {
     ) -> Result<(Outcome, Option<Location>), Refusal> {
         let mut follow_up = FollowUp::default();
         let now_ms = self.now_ms();
-        let mut metadata = self.metadata.lock();
+        let mut metadata = self.topology.lock_metadata();
         let index = metadata.next_index;
         let mut topology = self.topology.write();
         check()?;
@@ -170,7 +85,7 @@ impl Node {
     /// # Errors
     /// Returns the topology's refusal.
     pub(crate) fn propose_default_content(&self, commands: &[Command]) -> Result<(), Refusal> {
-        let mut metadata = self.metadata.lock();
+        let mut metadata = self.topology.lock_metadata();
         let mut topology = self.topology.write();
         let mut unit = Vec::with_capacity(commands.len());
         for command in commands {
@@ -195,7 +110,7 @@ impl Reclaim for Node {
     }
 
     fn snapshot(&self) -> Snapshot {
-        let metadata = self.metadata.lock();
+        let metadata = self.topology.lock_metadata();
         let topology = self.topology.read();
         let mut state = metadata.next_index.to_le_bytes().to_vec();
         state.extend_from_slice(&topology.snapshot());

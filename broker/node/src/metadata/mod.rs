@@ -7,7 +7,6 @@
 //! machines and connections through `apply`.
 
 pub(crate) mod apply;
-pub mod lease;
 pub(crate) mod local;
 mod proposer;
 pub mod replicated;
@@ -20,7 +19,6 @@ use std::time::Duration;
 use leveret_cluster::GroupId;
 use leveret_cluster::version::V2;
 use leveret_config::LeaderLocator;
-use leveret_protocol::ReplyCode;
 use leveret_topology::{
     CloseConnection, Command, Name, Outcome, OwnerId, Pattern, Refusal, SetPolicy,
 };
@@ -28,7 +26,9 @@ use rustc_hash::FxHasher;
 
 use self::proposer::Proposer;
 use crate::Node;
+pub use crate::lease;
 use crate::pending_reply::{Answer, PendingReply, Proposed};
+use crate::topology::log::internal;
 
 /// Time limit for matching a policy's pattern against all names in its virtual host.
 const PATTERN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -325,10 +325,6 @@ impl Node {
         }
         Ok(())
     }
-}
-
-fn internal(error: impl std::fmt::Display) -> Refusal {
-    Refusal::new(ReplyCode::InternalError, error.to_string())
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use leveret_cluster::raft::types::{MemberId, generation_of};
 
 use crate::Node;
 use crate::cluster::{ClusterNode, Mirrored};
-use crate::metadata::replicated::QueueMachine;
+use crate::machines::QueueMachine;
 
 /// Timeout for the tasks of a stopped group to finish.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);

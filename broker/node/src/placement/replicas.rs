@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use super::steps::{ReplicaStep, Running, replica_step};
 use crate::Node;
 use crate::cluster::{ClusterNode, Mirrored};
-use crate::metadata::replicated::QueueMachine;
+use crate::machines::QueueMachine;
 
 /// Pause after a replica failed to start.
 const START_RETRY_INTERVAL: Duration = Duration::from_secs(5);

@@ -14,45 +14,15 @@ mod confirms;
 use std::sync::Arc;
 
 use leveret_cluster::GroupId;
-use leveret_queue::{EntryBuilder, SettleRange};
-use leveret_replication::session::Refused;
-use leveret_storage::{AppendError, Location};
+use leveret_storage::AppendError;
 
+use crate::Node;
 use crate::outbox::Outbox;
-use crate::{CommitPoint, Node};
 
+pub use crate::submission::{Receipt, Submission};
 pub use batch::{Batch, Confirmed, ENTRY_BYTES_MAX, GroupBatch, InSession, Mark};
 pub use commit::SealedBatch;
 pub use confirms::{Confirms, Pending, SentReply};
-
-/// The part of a connection's batch that goes to one queue group.
-#[derive(Debug)]
-pub struct Submission<'a> {
-    /// The log entry that holds the batch's publishes to this group, if there are any.
-    pub entry: Option<EntryBuilder>,
-    /// The settlements. They are applied before the publishes.
-    pub settles: &'a [SettleRange],
-    /// Some publish of the batch waits for a confirm, so a local group requests an fsync.
-    pub sync: bool,
-    /// The client waits for the confirms of all these publishes or, without an entry, for those of
-    /// publishes in the same batch. A replicated group then does not delay the submission.
-    pub is_awaited: bool,
-}
-
-/// The result of a [`Submission`].
-#[derive(Debug, Default)]
-pub struct Receipt {
-    /// The point that must be reached before the publishes are confirmed.
-    pub commit: CommitPoint,
-    /// The journal record of the settlements, if they have one of their own.
-    pub settled: Option<Location>,
-    /// Indexes of the entry's operations that were refused at once.
-    pub refused: Vec<u32>,
-    /// Collects the indexes of operations refused later. Complete once `commit` is reached.
-    pub refused_later: Option<Refused>,
-    /// A target queue's consumers lag behind, so the publisher should be throttled.
-    pub congested: bool,
-}
 
 /// One connection's handle for publishing.
 #[derive(Debug)]
@@ -87,7 +57,7 @@ impl Publisher {
         }
     }
 
-    /// The highest number of a [`CommitPoint::Group`] that `group` has committed.
+    /// The highest number of a [`crate::CommitPoint::Group`] that `group` has committed.
     #[inline]
     pub fn committed(&self, group: GroupId) -> u64 {
         self.node.committed(group)

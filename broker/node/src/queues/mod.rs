@@ -28,31 +28,15 @@ use leveret_queue::{
     ConsumerSlot, ConsumerSpec, GetResult, Limiter, QueueId, QueueView, Settings, StoreError,
     Waiter,
 };
-use leveret_storage::{AppendError, Location};
+use leveret_storage::AppendError;
 
 use self::follow_up::FollowUp;
 use self::local::QueueGroup;
 use self::replicated::GroupMember;
+use crate::CommitPoint;
 use crate::outbox::Outbox;
 use crate::pending_reply::{Answer, PendingReply};
 use crate::{Node, Receipt, Submission};
-
-/// The point that a submission must reach before its publishes are confirmed.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum CommitPoint {
-    /// There is nothing to wait for.
-    #[default]
-    Now,
-    /// The journal record at this location must be durable.
-    Journal(Location),
-    /// A replicated group must have committed a submission of this node's session.
-    Group {
-        /// The group.
-        id: GroupId,
-        /// The number that the session gave the submission.
-        number: u64,
-    },
-}
 
 /// A queue group of either kind. It only borrows, so getting one costs no reference count.
 ///

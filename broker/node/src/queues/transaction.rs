@@ -9,10 +9,11 @@ use leveret_queue::memory::Area;
 use leveret_queue::{EntryBuilder, NewMessage, QueueId, Settle, SettleRange, UnackedRange};
 use leveret_replication::blocking::{LONG_BYTES, run_blocking};
 use leveret_replication::session::Refused;
-use leveret_storage::{AppendError, Location};
+use leveret_storage::AppendError;
 use leveret_topology::QueueInfo;
 use parking_lot::Mutex;
 
+use crate::Committed;
 use crate::pending_reply::{Answer, PendingReply};
 use crate::queues::local::QueueGroup;
 use crate::queues::settle_slices;
@@ -92,15 +93,6 @@ impl Transaction {
             entry.date(now_ms);
         }
     }
-}
-
-/// The result of a commit.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Committed {
-    /// The location that must be durable before the client is answered.
-    pub at: Option<Location>,
-    /// A full queue refused some of the messages. The rest is committed.
-    pub refused: bool,
 }
 
 impl Node {

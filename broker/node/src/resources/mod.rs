@@ -1,10 +1,8 @@
 //! Background work that bounds memory and disk use: alarms, checkpoints, reclaim and timers.
 
-pub(crate) mod alarms;
 pub(crate) mod allocator;
 mod breakdown;
 mod budget;
-mod group_alarms;
 mod idle;
 pub(crate) mod incoming;
 mod locators;

@@ -10,11 +10,6 @@ use crate::Node;
 const WAIT_MS_MAX: u64 = 5_000;
 
 impl Node {
-    /// Wakes the timer task because a group's next timer moved earlier.
-    pub fn wake_timers(&self) {
-        self.timer.notify_one();
-    }
-
     /// Runs the queue groups' timers until the node stops.
     pub async fn run_timers(self: Arc<Self>) {
         // A queue retries a deferred read by its timer.

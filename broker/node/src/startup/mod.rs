@@ -6,10 +6,8 @@ pub(crate) mod definition_files;
 pub(crate) mod definitions;
 mod import_batch;
 mod overflowed;
-pub(crate) mod recovery;
 mod unused;
 
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -20,53 +18,19 @@ use leveret_config::Config;
 use leveret_queue::entry::MemoryGauge;
 use leveret_queue::{Effects, Machine};
 use leveret_replication::BodyStore;
-use leveret_storage::RecoveryReport;
 use leveret_storage::disk::{Disk, RealDisk};
-use leveret_topology::Refusal;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use self::recovery::Recovery;
+use crate::alarms::Blocker;
 use crate::clock::Clock;
-use crate::metadata::local::{Metadata, Replayed};
+use crate::events::Events;
 use crate::queues::local::QueueGroup;
-use crate::{Alarms, Connections, Counters, Node, ReplyRoutes, Stop};
+use crate::recovery::Recovery;
+use crate::topology::SharedTopology;
+use crate::topology::log::{Metadata, Replayed};
+use crate::{Alarms, Base, Node, ReplyRoutes, StartError, StartReport, Stop};
 use leveret_cluster::name::host_name;
-
-/// The reason why a node cannot start.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// The store cannot be opened.
-    #[error(transparent)]
-    Open(#[from] OpenError),
-    /// The initial metadata cannot be written.
-    #[error("metadata: {0}")]
-    Metadata(Refusal),
-    /// A definitions file cannot be read or imported.
-    #[error("definitions {}: {reason}", path.display())]
-    Definitions {
-        /// The file's path.
-        path: PathBuf,
-        /// The cause.
-        reason: String,
-    },
-    /// A queue is stored in a group that does not exist.
-    #[error("queue '{0}' is in group {1}, which this node does not have")]
-    Group(String, GroupId),
-}
-
-/// A summary of what startup recovered.
-#[derive(Debug)]
-pub struct StartReport {
-    /// The journal's recovery report.
-    pub recovery: RecoveryReport,
-    /// The number of restored queues.
-    pub queues: usize,
-    /// The number of restored messages.
-    pub messages: u64,
-    /// The store was empty.
-    pub fresh: bool,
-}
 
 /// The minimum number of local queue groups. A host with more cores gets one per core.
 const GROUPS_MIN: usize = 4;
@@ -230,48 +194,54 @@ impl Node {
         let metadata = Metadata::new(store.group_log(METADATA_GROUP, &recovered), next_index);
         let name = config.node.name.clone().unwrap_or_else(default_name);
         let store = Arc::new(store);
-        let node = Node {
+        let alarms = Arc::new(Alarms::new(&config.resources, memory_bytes));
+        let events = Arc::new(Events::new(
+            &name,
+            &config.event_exchange().vhost,
+            &topology,
+        ));
+        let (connections, readiness) = (Arc::default(), Arc::default());
+        let base = Arc::new(Base {
             audit: crate::audit::open(&name, &config, &store),
-            events: crate::events::Events::new(&name, &config.event_exchange().vhost, &topology),
+            blocker: Blocker::new(&name, &alarms, &connections, &events, &readiness),
+            topology: SharedTopology::new(metadata, topology),
+            counters: Default::default(),
+            exchange_flows: Default::default(),
+            logins: Default::default(),
+            serving_state: Default::default(),
+            timer: Notify::new(),
+            config,
             name,
             clock,
             queue_time,
+            store,
             bodies,
-            metadata: Mutex::new(metadata),
-            topology: RwLock::new(topology),
-            version: AtomicU64::new(1),
-            version_epoch: AtomicU64::new(0),
-            latest_command: AtomicU64::new(0),
+            connections,
+            alarms,
+            events,
+            readiness,
+            tracing,
+            stop,
+        });
+        let node = Node {
             groups,
-            counters: Counters::default(),
             dead_letters: Default::default(),
-            exchange_flows: crate::ExchangeFlows::default(),
             reply_routes: ReplyRoutes::default(),
-            connections: Connections::default(),
             in_flight_budget: Default::default(),
             incoming: Arc::default(),
-            alarms: Alarms::new(&config.resources, memory_bytes),
-            damage: crate::damage::Damage::open(disk, &config.node.data_dir),
+            damage: crate::damage::Damage::open(disk, &base.config.node.data_dir),
             cluster: OnceLock::new(),
             cluster_started: AtomicBool::new(false),
-            not_ready_reason: Mutex::default(),
-            awaits_initial_members: AtomicBool::new(false),
             listeners: Mutex::default(),
             http_listeners: Mutex::default(),
             rules,
             extensions: Default::default(),
             admin: OnceLock::new(),
             validate_parameter: crate::compat::DEFAULT_VALIDATOR,
-            logins: Default::default(),
             sample_resets: AtomicU64::new(0),
-            serving_state: crate::ServingState::default(),
             admin_lock: crate::AdminLock::default(),
-            tracing,
-            timer: Notify::new(),
-            stop,
             next_id: AtomicU64::new(now_ms),
-            store,
-            config,
+            base,
         };
         node.bodies.index().attach(&node.store);
         node.tracing.sync_firehose(&node.topology.read());
@@ -290,8 +260,8 @@ impl Node {
     /// empty store, and imports the configured definitions.
     fn finish_standalone_start(&self) -> Result<(), StartError> {
         self.set_version(&self.topology.read());
-        self.metadata
-            .lock()
+        self.topology
+            .lock_metadata()
             .log_restart()
             .map_err(StartError::Metadata)?;
         if self.metadata_index() == 1 {

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use leveret_cluster::version::{NEWEST, V5, V6, Version, VersionRange, supported_by_all};
 use leveret_stats::{NodeVersion, VersionReport};
-use leveret_topology::{Command, Refusal, SetParameter};
+use leveret_topology::{Command, SetParameter};
 
 use crate::{Node, link_tls};
 
@@ -87,28 +87,6 @@ fn report(cluster_version: Version, nodes: Vec<NodeVersion>) -> VersionReport {
 }
 
 impl Node {
-    /// The newest version whose commands, entries, messages and files may be used.
-    pub fn cluster_version(&self) -> Version {
-        match self.store.mode().clustered {
-            true => self.topology().cluster_version(),
-            false => self.store.data_version(),
-        }
-    }
-
-    /// Checks that `feature`, which was introduced with `version`, may be used.
-    ///
-    /// # Errors
-    /// Refuses with 406 and the command that raises the cluster version.
-    pub fn require_version(&self, version: Version, feature: &str) -> Result<(), Refusal> {
-        let current = self.cluster_version();
-        match current >= version {
-            true => Ok(()),
-            false => Err(Refusal::precondition(format!(
-                "{feature} needs cluster version {version}, and the cluster is at version {current}. Upgrade all nodes, then run `leveret ctl finalize_upgrade`"
-            ))),
-        }
-    }
-
     /// The cluster version and each node's build. Sends no request.
     pub fn version_report(&self) -> VersionReport {
         let was_ready = self.not_ready_reason().is_none();

@@ -7,6 +7,7 @@
 //! All of this needs cluster version 3: a node of release 0.1.0 neither pauses replication nor
 //! knows the frames.
 
+mod group_alarms;
 mod latency;
 mod pausing;
 pub mod policy;
@@ -28,9 +29,9 @@ use leveret_stats::NodeCondition;
 use leveret_topology::NodeState;
 
 use crate::Node;
+use crate::alarms::Quorum;
 use crate::cluster::ClusterNode;
 use crate::cluster::majorities::{WaitingGroups, WaitingLog};
-use crate::resources::alarms::Quorum;
 use latency::{Latencies, LatencyWatch, Slowness};
 use pausing::{Pausing, ReplicaReports};
 use policy::{Candidate, Cause};

@@ -3,6 +3,8 @@
 
 use std::collections::BTreeSet;
 
+pub use crate::alarms::is_majority;
+
 /// A paused replica is refreshed only if that frees at least this many bytes.
 const REFRESH_GAIN_BYTES_MIN: u64 = 256 << 10;
 /// A refresh must also free at least one in this many of the replica's bytes.
@@ -13,13 +15,6 @@ const REFRESH_SPACE_DIVISOR: u64 = 8;
 const REFRESH_FREE_BYTES_MIN: u64 = 1 << 20;
 /// The upper limit on what one refresh sends.
 const REFRESH_BYTES_MAX: u64 = 64 << 20;
-
-/// Whether `writers` include a majority of each set of voters. There are two sets during a
-/// membership change.
-pub fn is_majority(voter_sets: &[BTreeSet<u64>], writers: &BTreeSet<u64>) -> bool {
-    let has = |voters: &BTreeSet<u64>| voters.intersection(writers).count() * 2 > voters.len();
-    !voter_sets.is_empty() && voter_sets.iter().all(has)
-}
 
 /// Chooses the members of a group to which its leader pauses replication: as many of `alarmed` as
 /// leave a majority among the `available` members. The others keep taking entries, so that

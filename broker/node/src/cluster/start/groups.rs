@@ -12,8 +12,8 @@ use leveret_cluster::{METADATA_GROUP, Recovered, is_placed};
 use crate::Node;
 use crate::cluster::config::group_config;
 use crate::cluster::{ClusterNode, SessionService};
+use crate::machines::MetadataMachine;
 use crate::membership::generations;
-use crate::metadata::replicated::MetadataMachine;
 
 /// The cluster's members at startup.
 #[derive(Debug, Clone)]

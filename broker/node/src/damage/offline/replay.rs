@@ -17,7 +17,7 @@ use super::{Checkpoints, Error};
 use crate::damage::groups::state_runs;
 use crate::damage::ledger::{general_loss, queue_loss};
 use crate::damage::resolve::cause;
-use crate::startup::recovery::Recovery;
+use crate::recovery::Recovery;
 
 /// What damage does to a node's data.
 #[derive(Default)]

@@ -17,9 +17,9 @@ use leveret_topology::{CloseConnection, Command, QueueId, Topology};
 
 use super::files;
 use crate::Node;
+use crate::base::CLUSTER_MESSAGE_BYTES_MAX;
 use crate::cluster::ClusterNode;
-use crate::metadata::apply::settings;
-use crate::node::CLUSTER_MESSAGE_BYTES_MAX;
+use crate::topology::settings;
 
 /// The lowest index at which a group's log begins. A learner with an empty log must look too far
 /// behind to vote, or the group would wait for its snapshot before it commits anything.
@@ -48,7 +48,7 @@ fn prepare(node: &Node, disk: &dyn Disk) -> Result<NodeName, String> {
     node.checkpoint().map_err(|e| e.to_string())?;
     // Hold all locks until the journal is closed. A request that outlived the shutdown could
     // otherwise be confirmed and be missing from the new checkpoints.
-    let metadata = node.metadata.lock();
+    let metadata = node.topology.lock_metadata();
     let mut topology = Topology::restore(&node.topology().snapshot()).map_err(|e| e.to_string())?;
     let machines: Vec<_> = node.groups().iter().map(|g| g.lock_machine()).collect();
     for machine in &machines {

@@ -17,7 +17,7 @@ use leveret_topology::{ApplyTo, Command, HOLD_POLICY, SetPolicy};
 use super::listed::{Obstacle, obstacle};
 use super::{convert, files};
 use crate::cluster::ClusterNode;
-use crate::metadata::replicated::MetadataMachine;
+use crate::machines::MetadataMachine;
 use crate::{Node, Presence};
 
 const DEFINITIONS: &str = r#"{"queues": [

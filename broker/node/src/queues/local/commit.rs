@@ -8,9 +8,10 @@ use leveret_replication::slices::TimedGuard;
 use leveret_storage::{AppendError, Journal};
 
 use super::QueueGroup;
+use crate::Committed;
 use crate::queues::follow_up::FollowUp;
 use crate::queues::settle_slices;
-use crate::queues::transaction::{Committed, Part};
+use crate::queues::transaction::Part;
 
 impl QueueGroup {
     /// Commits a transaction across groups. `parts` must be in ascending order of group id.

@@ -4,6 +4,7 @@ use leveret_cluster::raft::types::log_id;
 use leveret_topology::{DeclareQueue, DefaultContent};
 
 use super::*;
+use crate::Node;
 
 /// A node whose metadata only the returned machine changes. Entries 1 to 9 are used.
 fn start(dir: &tempfile::TempDir) -> (Arc<Node>, MetadataMachine) {

@@ -11,8 +11,7 @@ use leveret_cluster::GroupId;
 use leveret_queue::EntryBuilder;
 use parking_lot::Mutex;
 
-use crate::Node;
-use crate::cluster::ClusterNode;
+use super::Blocker;
 use crate::outbox::{Event, Outbox};
 
 /// Limit on the bytes that this node's clients publish to blocked groups during one alarm.
@@ -28,6 +27,10 @@ pub(crate) struct GroupAlarms {
 }
 
 impl GroupAlarms {
+    pub(crate) fn is_empty(&self) -> bool {
+        !self.any.load(Ordering::Acquire)
+    }
+
     #[inline]
     pub(crate) fn contains(&self, group: GroupId) -> bool {
         self.any.load(Ordering::Acquire) && self.groups.lock().contains(&group)
@@ -39,36 +42,18 @@ impl GroupAlarms {
     }
 }
 
-/// Whether a group has a majority among the nodes that are `up`, but only with an `alarmed` one.
-fn needs_alarmed(voters: &BTreeSet<u64>, up: &BTreeSet<u64>, alarmed: &BTreeSet<u64>) -> bool {
-    let reachable = voters & up;
-    reachable.len() * 2 > voters.len() && (&reachable - alarmed).len() * 2 <= voters.len()
-}
-
-impl Node {
-    /// Whether a resource alarm blocks the publishers of a placed group.
-    pub fn is_group_blocked(&self, group: GroupId) -> bool {
-        self.alarms.groups.contains(group)
-    }
-
-    /// Brings the blocked groups in line with the alarms and the reachable nodes.
-    pub(crate) fn review_group_alarms(&self, cluster: &ClusterNode) {
+impl Blocker {
+    /// Replaces the set of blocked groups. `alarmed` names the nodes that have an alarm.
+    pub(crate) fn set_blocked_groups(
+        &self,
+        blocked: BTreeSet<GroupId>,
+        alarmed: impl FnOnce() -> String,
+    ) {
         let (alarms, state) = (&self.alarms, &self.alarms.groups);
-        if !alarms.is_raised() && !state.any.load(Ordering::Acquire) {
-            return;
-        }
-        let mut alarmed: BTreeSet<u64> = alarms.others().iter().map(|(id, ..)| *id).collect();
-        alarmed.extend((alarms.memory() || alarms.disk()).then(|| cluster.id()));
-        let up = cluster.up_nodes();
-        let mut blocked: BTreeSet<GroupId> = {
-            let topology = self.topology();
-            topology.placed_groups().map(|(id, _)| id).collect()
-        };
-        blocked.retain(|group| needs_alarmed(&cluster.voters_of(*group), &up, &alarmed));
         if *state.groups.lock() == blocked {
             return;
         }
-        let nodes = cluster.names_of(alarmed);
+        let nodes = alarmed();
         let _in_order = alarms.limits();
         let before = std::mem::replace(&mut *state.groups.lock(), blocked.clone());
         state.any.store(!blocked.is_empty(), Ordering::Release);
@@ -91,6 +76,11 @@ impl Node {
             self.connections
                 .broadcast(|| Event::Blocked(reason.clone()));
         }
+    }
+
+    /// Whether a resource alarm blocks the publishers of a placed group.
+    pub(crate) fn is_group_blocked(&self, group: GroupId) -> bool {
+        self.alarms.groups.contains(group)
     }
 
     /// Blocks the connection of `outbox` if it publishes `entry` to a blocked group.
@@ -124,24 +114,5 @@ impl Node {
         if alarms.review_containment() {
             self.broadcast_alarms();
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn group_is_blocked_only_if_its_majority_needs_an_alarmed_node() {
-        let blocked = |voters: &[u64], up: &[u64], alarmed: &[u64]| {
-            let set = |ids: &[u64]| BTreeSet::from_iter(ids.iter().copied());
-            needs_alarmed(&set(voters), &set(up), &set(alarmed))
-        };
-        let (three, all): (&[u64], &[u64]) = (&[1, 2, 3], &[1, 2, 3, 4, 5]);
-        assert!(!blocked(three, all, &[3, 4]));
-        assert!(blocked(three, all, &[2, 3]));
-        assert!(blocked(three, &[2, 3, 4, 5], &[3]));
-        assert!(blocked(&[3], all, &[3]));
-        assert!(!blocked(three, &[3, 4, 5], &[3]), "it commits nothing");
     }
 }

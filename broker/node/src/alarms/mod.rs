@@ -4,14 +4,17 @@
 //! In a cluster, alarms are *contained* while the reachable nodes without one are a majority. Then
 //! only a node's own memory alarm blocks its publishers. Otherwise any alarm blocks all publishers.
 
+mod blocker;
+mod groups;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use leveret_config::{Limit, ResourcesConfig};
 use parking_lot::{Mutex, MutexGuard};
 
-use super::group_alarms::GroupAlarms;
-use crate::cluster::health::policy::is_majority;
+pub(crate) use self::blocker::{AlarmPeers, Blocker};
+use self::groups::GroupAlarms;
 
 /// Alarm thresholds. They start as configured, and an operator can change them at run time.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -88,13 +91,13 @@ impl Alarms {
 
     /// Serializes disk checks, from the free-space query to the alarm update. The query blocks on a
     /// stalled disk, so runtime threads must not take this lock.
-    pub(super) fn lock_disk_check(&self) -> MutexGuard<'_, ()> {
+    pub(crate) fn lock_disk_check(&self) -> MutexGuard<'_, ()> {
         self.disk_check.lock()
     }
 
     /// Locks the limits. The lock is also held while alarm changes are broadcast, so that
     /// connections receive them in order.
-    pub(super) fn limits(&self) -> MutexGuard<'_, Limits> {
+    pub(crate) fn limits(&self) -> MutexGuard<'_, Limits> {
         self.limits.lock()
     }
 
@@ -123,13 +126,13 @@ impl Alarms {
     }
 
     /// Sets the cluster's quorum. Returns whether that changed whether alarms are contained.
-    pub(super) fn set_quorum(&self, quorum: Quorum) -> bool {
+    fn set_quorum(&self, quorum: Quorum) -> bool {
         *self.quorum.lock() = Some(quorum);
         self.review_containment()
     }
 
     /// Recomputes whether alarms are contained. Returns whether that changed.
-    pub(super) fn review_containment(&self) -> bool {
+    fn review_containment(&self) -> bool {
         let quorum = self.quorum.lock();
         let contained = quorum.as_ref().is_some_and(|quorum| {
             let others = self.others.lock();
@@ -207,7 +210,7 @@ impl Alarms {
     }
 
     /// Like [`Self::reason`], as if no alarm were contained.
-    pub(super) fn cluster_reason(&self) -> Option<String> {
+    fn cluster_reason(&self) -> Option<String> {
         self.describe(true)
     }
 
@@ -226,6 +229,13 @@ impl Alarms {
         };
         Some(format!("low on {resources}"))
     }
+}
+
+/// Whether `writers` include a majority of each set of voters. There are two sets during a
+/// membership change.
+pub fn is_majority(voter_sets: &[BTreeSet<u64>], writers: &BTreeSet<u64>) -> bool {
+    let has = |voters: &BTreeSet<u64>| voters.intersection(writers).count() * 2 > voters.len();
+    !voter_sets.is_empty() && voter_sets.iter().all(has)
 }
 
 #[cfg(test)]

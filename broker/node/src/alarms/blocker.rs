@@ -1,0 +1,160 @@
+//! Changes the alarms, and announces each change to connections and peers.
+
+use std::sync::{Arc, OnceLock, Weak};
+
+use super::{Alarms, Limits, Quorum};
+use crate::events::Events;
+use crate::outbox::Event;
+use crate::{Connections, Readiness};
+
+/// The other nodes of a cluster. Both methods are called under the lock of the limits.
+pub(crate) trait AlarmPeers: Send + Sync {
+    /// Sends this node's alarms to all peers.
+    fn broadcast_alarms(&self, memory: bool, disk: bool);
+    /// A peer's name, for the log.
+    fn peer_name(&self, id: u64) -> String;
+}
+
+/// Blocks and unblocks the publishers of a node.
+pub(crate) struct Blocker {
+    name: String,
+    pub(super) alarms: Arc<Alarms>,
+    pub(super) connections: Arc<Connections>,
+    events: Arc<Events>,
+    readiness: Arc<Readiness>,
+    peers: OnceLock<Weak<dyn AlarmPeers>>,
+}
+
+impl Blocker {
+    pub(crate) fn new(
+        name: &str,
+        alarms: &Arc<Alarms>,
+        connections: &Arc<Connections>,
+        events: &Arc<Events>,
+        readiness: &Arc<Readiness>,
+    ) -> Blocker {
+        Blocker {
+            name: name.to_owned(),
+            alarms: Arc::clone(alarms),
+            connections: Arc::clone(connections),
+            events: Arc::clone(events),
+            readiness: Arc::clone(readiness),
+            peers: OnceLock::new(),
+        }
+    }
+
+    /// Called once, when the node has found its cluster.
+    pub(crate) fn set_peers(&self, peers: Weak<dyn AlarmPeers>) {
+        self.peers.get_or_init(|| peers);
+    }
+
+    /// Blocks publishers while this node is cut off from the majority, which carries on without it.
+    pub(crate) fn set_minority(&self, minority: bool) {
+        let limits = self.alarms.limits();
+        if self.alarms.set_minority(minority) {
+            self.broadcast_alarms();
+        }
+        drop(limits);
+    }
+
+    /// Sets this node's (memory, disk) alarms, and notifies connections and peers of a change.
+    pub(crate) fn set_alarms(&self, now: impl FnOnce(&Limits) -> (bool, bool)) {
+        let limits = self.alarms.limits();
+        let (memory, disk) = now(&limits);
+        let was_blocked = self.alarms.any();
+        self.events.alarm("memory", self.alarms.memory(), memory);
+        self.events.alarm("disk", self.alarms.disk(), disk);
+        if self.alarms.set(memory, disk) {
+            self.log_own_alarms();
+            self.announce_change(was_blocked);
+            if let Some(cluster) = self.peers.get().and_then(Weak::upgrade) {
+                cluster.broadcast_alarms(memory, disk);
+            }
+        }
+        drop(limits);
+    }
+
+    /// Records a peer's alarms, or clears them when the peer is gone. They block this node's
+    /// publishers unless they are contained.
+    pub(crate) fn set_peer_alarms(&self, node: u64, memory: bool, disk: bool) {
+        let limits = self.alarms.limits();
+        let was_blocked = self.alarms.any();
+        if self.alarms.set_peer(node, memory, disk) {
+            self.announce_change(was_blocked);
+        }
+        drop(limits);
+    }
+
+    /// Records which nodes a commit needs and which are reachable, so that alarms can be contained.
+    pub(crate) fn set_quorum(&self, quorum: Quorum) {
+        let limits = self.alarms.limits();
+        let before = self.alarms.reason();
+        if self.alarms.set_quorum(quorum) {
+            if self.alarms.memory() || self.alarms.disk() {
+                self.log_own_alarms();
+            }
+            if self.alarms.reason() != before {
+                self.broadcast_alarms();
+            }
+        }
+        drop(limits);
+    }
+
+    /// Notifies the connections after an alarm changed, unless it concerns no publisher here.
+    fn announce_change(&self, was_blocked: bool) {
+        if was_blocked || self.alarms.any() {
+            self.broadcast_alarms();
+        }
+    }
+
+    /// Logs this node's alarms if they are contained.
+    fn log_own_alarms(&self) {
+        match (self.alarms.memory(), self.alarms.disk()) {
+            _ if !self.alarms.is_contained() => {}
+            (false, false) => tracing::info!("the resource alarm has ended; this node catches up"),
+            (memory, disk) => tracing::warn!(
+                memory,
+                disk,
+                "this node has a resource alarm and pauses its replicas; the other nodes lead and \
+                 store new messages without it. Free memory or disk space, and stop no other node \
+                 until it has caught up"
+            ),
+        }
+    }
+
+    /// The names of the nodes that have an alarm, separated by commas.
+    fn alarmed_nodes(&self) -> String {
+        let is_alarmed = self.alarms.memory() || self.alarms.disk() || self.alarms.minority();
+        let mut names = Vec::from_iter(is_alarmed.then(|| self.name.clone()));
+        if let Some(cluster) = self.peers.get().and_then(Weak::upgrade) {
+            let peers = self.alarms.others().into_iter();
+            names.extend(peers.map(|(id, ..)| cluster.peer_name(id)));
+        }
+        names.join(",")
+    }
+
+    pub(super) fn broadcast_alarms(&self) {
+        let reason = self.alarms.reason();
+        // A starting node that has not reached a majority yet has no publishers, and reports
+        // separately what it waits for.
+        let is_starting = self.readiness.not_ready_reason().is_some()
+            && !self.alarms.memory()
+            && !self.alarms.disk();
+        let advice = match self.alarms.minority() {
+            true => "Start the missing nodes, or repair the network",
+            false => "Consume or purge queues, or free memory or disk space on these nodes",
+        };
+        match &reason {
+            Some(reason) if is_starting => tracing::debug!(%reason, "no publishers yet"),
+            Some(reason) => tracing::warn!(
+                %reason,
+                nodes = %self.alarmed_nodes(),
+                "publishers are blocked; queued messages are kept. {advice}"
+            ),
+            None if is_starting => {}
+            None => tracing::info!("publishers are unblocked"),
+        }
+        self.connections
+            .broadcast(|| Event::Blocked(reason.clone()));
+    }
+}

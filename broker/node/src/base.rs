@@ -1,0 +1,231 @@
+//! The bottom row of a node's parts, which all other parts share.
+
+use std::sync::Arc;
+
+use leveret_cluster::LogStore;
+use leveret_cluster::version::Version;
+use leveret_config::Config;
+use leveret_replication::BodyStore;
+use leveret_stats::Logins;
+use leveret_storage::Location;
+use leveret_topology::{Refusal, Topology};
+use leveret_trace::Tracing;
+use parking_lot::RwLockReadGuard;
+use tokio::sync::Notify;
+
+use crate::alarms::Blocker;
+use crate::clock::Clock;
+use crate::events::Events;
+use crate::topology::SharedTopology;
+use crate::{
+    Alarms, Connections, Counters, ExchangeFlows, QueueTime, Readiness, ServingState, Stop,
+};
+
+/// The global parameter that holds the default name of the cluster. Its prefix keeps it out of
+/// exports and backups.
+pub(crate) const KEPT_CLUSTER_NAME: &str = "internal_default_cluster_name";
+
+/// The error text for a client's change that is refused because the disk is full.
+pub(crate) const DISK_FULL: &str = "no room on the disk";
+
+/// The maximum size of a message body in a cluster.
+pub(crate) const CLUSTER_MESSAGE_BYTES_MAX: u64 = 60 << 20;
+
+/// A node's configuration, clocks, stores, topology, alarms and counters. It knows no queue group
+/// and no peer, and each field guards its own state.
+pub struct Base {
+    pub(crate) config: Config,
+    pub(crate) name: String,
+    pub(crate) clock: Clock,
+    pub(crate) queue_time: QueueTime,
+    pub(crate) store: Arc<LogStore>,
+    pub(crate) bodies: Arc<BodyStore>,
+    pub(crate) topology: SharedTopology,
+    pub(crate) counters: Counters,
+    pub(crate) exchange_flows: ExchangeFlows,
+    pub(crate) connections: Arc<Connections>,
+    pub(crate) alarms: Arc<Alarms>,
+    pub(crate) blocker: Blocker,
+    pub(crate) logins: Logins,
+    pub(crate) audit: leveret_audit::Trail,
+    pub(crate) events: Arc<Events>,
+    pub(crate) serving_state: ServingState,
+    pub(crate) readiness: Arc<Readiness>,
+    pub(crate) tracing: Arc<Tracing>,
+    /// Notified when a group's next timer moves earlier.
+    pub(crate) timer: Notify,
+    pub(crate) stop: Arc<Stop>,
+}
+
+impl std::fmt::Debug for Base {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Base({})", self.name)
+    }
+}
+
+impl Base {
+    /// The node's configuration.
+    pub fn config(&self) -> &Config {
+        &self.config
+    }
+
+    /// The node's name, `name@host`.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Steady time, in milliseconds since the Unix epoch. It ignores steps of the host's clock; use
+    /// [`wall_ms`](crate::wall_ms) for a date.
+    #[inline]
+    pub fn now_ms(&self) -> u64 {
+        self.clock.now_ms()
+    }
+
+    /// The time by which messages age.
+    pub fn queue_time(&self) -> &QueueTime {
+        &self.queue_time
+    }
+
+    /// Locks the topology for reading.
+    pub fn topology(&self) -> RwLockReadGuard<'_, Topology> {
+        self.topology.read()
+    }
+
+    /// Increases with every metadata change that can invalidate a cached route or permission.
+    #[inline]
+    pub fn version(&self) -> u64 {
+        self.topology.version()
+    }
+
+    /// The log store.
+    pub fn store(&self) -> &Arc<LogStore> {
+        &self.store
+    }
+
+    /// The store of message bodies, in memory and in the pager.
+    pub fn bodies(&self) -> &Arc<BodyStore> {
+        &self.bodies
+    }
+
+    /// The node's counters.
+    pub fn counters(&self) -> &Counters {
+        &self.counters
+    }
+
+    /// Message counters per exchange.
+    pub fn exchange_flows(&self) -> &ExchangeFlows {
+        &self.exchange_flows
+    }
+
+    /// The registry of open connections.
+    pub fn connections(&self) -> &Connections {
+        &self.connections
+    }
+
+    /// The node's resource alarms.
+    pub fn alarms(&self) -> &Alarms {
+        &self.alarms
+    }
+
+    /// This node's audit trail.
+    pub fn audit(&self) -> &leveret_audit::Trail {
+        &self.audit
+    }
+
+    /// This node's part of the event exchange.
+    #[inline]
+    pub fn events(&self) -> &Events {
+        &self.events
+    }
+
+    /// Login attempts on this node, for throttling.
+    pub fn logins(&self) -> &Logins {
+        &self.logins
+    }
+
+    /// Whether the operator wants this node to serve clients.
+    pub fn serving_state(&self) -> &ServingState {
+        &self.serving_state
+    }
+
+    /// The message tracing state of this node.
+    #[inline]
+    pub fn tracing(&self) -> &Tracing {
+        &self.tracing
+    }
+
+    /// The stop signal that the server waits for.
+    pub fn stop(&self) -> &Arc<Stop> {
+        &self.stop
+    }
+
+    /// Whether the node has finished starting.
+    pub fn readiness(&self) -> &Readiness {
+        &self.readiness
+    }
+
+    /// The cluster's name: the one an operator set, else the configured one, else the name of the
+    /// first node, so that all nodes agree.
+    pub fn cluster_name(&self) -> String {
+        let topology = self.topology();
+        let set = topology.global_parameter("cluster_name");
+        let name = set.and_then(|name| name.as_str());
+        let kept = topology.global_parameter(KEPT_CLUSTER_NAME);
+        let first = topology.nodes().next().map(|node| &*node.name);
+        name.or(self.config.node.cluster_name.as_deref())
+            .or(kept.and_then(|name| name.as_str()))
+            .or(first)
+            .unwrap_or(&self.name)
+            .to_owned()
+    }
+
+    /// Seconds since the node started.
+    pub fn uptime_s(&self) -> u32 {
+        (self.clock.uptime_ms() / 1000) as u32
+    }
+
+    /// Converts a result of [`Self::now_ms`] to seconds since the node started.
+    #[inline]
+    pub fn uptime_s_at(&self, now_ms: u64) -> u32 {
+        (self.clock.uptime_ms_at(now_ms) / 1000) as u32
+    }
+
+    /// The journal location below which every record is durable.
+    #[inline]
+    pub fn durable(&self) -> Location {
+        self.store.journal().durable()
+    }
+
+    /// Calls `notify` once the record at `at` is durable. The caller must check [`Self::durable`]
+    /// again after registering.
+    pub fn wait_durable(&self, at: Location, notify: Arc<dyn leveret_cluster::Notify>) {
+        self.store.watch().wait(at, notify);
+    }
+
+    /// The newest version whose commands, entries, messages and files may be used.
+    pub fn cluster_version(&self) -> Version {
+        match self.store.mode().clustered {
+            true => self.topology().cluster_version(),
+            false => self.store.data_version(),
+        }
+    }
+
+    /// Checks that `feature`, which was introduced with `version`, may be used.
+    ///
+    /// # Errors
+    /// Refuses with 406 and the command that raises the cluster version.
+    pub fn require_version(&self, version: Version, feature: &str) -> Result<(), Refusal> {
+        let current = self.cluster_version();
+        match current >= version {
+            true => Ok(()),
+            false => Err(Refusal::precondition(format!(
+                "{feature} needs cluster version {version}, and the cluster is at version {current}. Upgrade all nodes, then run `leveret ctl finalize_upgrade`"
+            ))),
+        }
+    }
+
+    /// Wakes the timer task because a group's next timer moved earlier.
+    pub fn wake_timers(&self) {
+        self.timer.notify_one();
+    }
+}

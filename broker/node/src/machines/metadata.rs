@@ -1,0 +1,294 @@
+//! The Raft state machine of the metadata group.
+
+use std::any::Any;
+use std::io;
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use leveret_cluster::raft::snapshot::{MemorySink, SnapshotSink, SnapshotSource, memory_source};
+use leveret_cluster::raft::state_machine::{Committed, Machine, PendingCheckpoint, Unapplied};
+use leveret_cluster::version::{NEWEST, Version};
+use leveret_queue::SessionId;
+use leveret_replication::blocking::{LONG_BYTES, run_blocking};
+use leveret_replication::digests::{CheckId, ReplicaDigest};
+use leveret_replication::proposals::{Applied, EncodedCommand, NumberedCommand, split_entry};
+use leveret_topology::{Command, Topology};
+
+/// Size from which a batch is applied off the runtime's worker, in commands. A chain always is.
+const LONG_BATCH_COMMANDS: usize = 128;
+/// How many times longer it takes to encode or decode JSON than to copy it, roughly.
+const JSON_COST: usize = 16;
+
+/// Owns the replicated metadata and reacts to its changes. A cluster node implements it, and so
+/// does the simulation.
+pub trait MetadataHost: Send + Sync + 'static {
+    /// This process's node id and boot number, once it has joined the cluster.
+    fn life(&self) -> Option<SessionId>;
+
+    /// The metadata, encoded for a checkpoint.
+    fn encoded(&self) -> Vec<u8>;
+
+    /// Applies a committed command and notifies its proposer.
+    fn take_command(&self, index: u64, numbered: &NumberedCommand);
+
+    /// Like [`MetadataHost::take_command`], and returns `false` if the command was refused. A host
+    /// in a cluster that uses chains must override it.
+    fn try_command(&self, index: u64, numbered: &NumberedCommand) -> bool {
+        self.take_command(index, numbered);
+        true
+    }
+
+    /// Notifies the proposer that its committed command exceeds a limit of the decoder, or follows
+    /// a refused command in a chain.
+    fn refuse_command(&self, index: u64, session: SessionId, number: u64, error: String);
+
+    /// Whether a node was removed from the cluster.
+    fn has_removed(&self, node: u64) -> bool;
+
+    /// Called when all entries up to `index` are applied.
+    fn come_to(&self, index: u64);
+
+    /// Replaces the metadata with that of a checkpoint or snapshot taken at `index`. `sessions`
+    /// says which commands it includes.
+    fn take_over(&self, index: u64, topology: Topology, sessions: &Applied);
+
+    /// Called when the cluster has marked this process down.
+    fn told_down(&self);
+
+    /// Called when a node has started with a new boot number.
+    fn node_begun(&self, life: SessionId);
+
+    /// Called when the list of nodes or their states may have changed.
+    fn nodes_changed(&self);
+
+    /// Called when a `check_mirrors` entry is applied. The closure computes the metadata digest.
+    fn checked(&self, _id: CheckId, _look: &dyn Fn() -> ReplicaDigest) {}
+}
+
+/// The state machine of the metadata group. The host owns the topology; this type adds command
+/// deduplication and the metadata index.
+///
+/// Each command gets a *metadata index* of its own, which becomes the id of the queue that it
+/// creates. That is its entry's index in the Raft log, or the previous command's index plus one if
+/// that is higher. The two indexes are equal until the first batch.
+pub struct MetadataMachine {
+    host: Weak<dyn MetadataHost>,
+    sessions: Applied,
+    /// The last metadata index that was applied.
+    index: u64,
+    /// The size of the last encoded state plus that of the entries since, in bytes.
+    state_bytes: usize,
+    failure: Option<Unapplied>,
+}
+
+/// Whether a decoding error says that a client's value is too deeply nested or too large. Such a
+/// command can be committed, and every release refuses it in the same way.
+fn exceeds_decoder_limit(error: &str) -> bool {
+    let cause = error.strip_prefix("not a metadata command: ");
+    let limits = [
+        "recursion limit exceeded",
+        "field table is nested deeper",
+        "field table of ",
+    ];
+    cause.is_some_and(|cause| limits.iter().any(|limit| cause.starts_with(limit)))
+}
+
+fn check_supported(cluster_version: Version) -> Result<(), String> {
+    match cluster_version <= NEWEST {
+        true => Ok(()),
+        false => Err(format!(
+            "the cluster is at version {cluster_version}, and the newest version of this build is {NEWEST}"
+        )),
+    }
+}
+
+impl MetadataMachine {
+    /// Creates the machine for a host whose metadata is still empty.
+    pub fn new<K: MetadataHost>(host: &Arc<K>) -> MetadataMachine {
+        let host: Weak<K> = Arc::downgrade(host);
+        MetadataMachine {
+            host,
+            sessions: Applied::default(),
+            index: 0,
+            state_bytes: 0,
+            failure: None,
+        }
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let mut out = self.index.to_le_bytes().to_vec();
+        self.sessions.encode(&mut out);
+        if let Some(host) = self.host.upgrade() {
+            out.extend_from_slice(&host.encoded());
+        }
+        out
+    }
+
+    /// Encodes the state without stalling the runtime's other tasks.
+    fn encode_state(&mut self) -> Vec<u8> {
+        let state = run_blocking(self.state_bytes.saturating_mul(JSON_COST), || self.encode());
+        self.state_bytes = state.len();
+        state
+    }
+
+    /// Applies an entry. Returns the reason if this build cannot.
+    fn apply_entry(&mut self, host: &dyn MetadataHost, entry: &Committed) -> Result<(), String> {
+        let log_index = entry.log_id.index;
+        if let Some(id) = CheckId::decode(&entry.data) {
+            self.index = self.index.max(log_index);
+            host.checked(id, &|| ReplicaDigest::metadata(log_index, || self.encode()));
+            return Ok(());
+        }
+        let (session, commands) = split_entry(&entry.data)?;
+        self.state_bytes = self.state_bytes.saturating_add(entry.data.len());
+        let is_long = commands.len() >= LONG_BATCH_COMMANDS
+            || commands.iter().any(|command| command.is_chained);
+        run_blocking(if is_long { LONG_BYTES } else { 0 }, || {
+            self.apply_commands(host, log_index, session, &commands)
+        })?;
+        self.index = self.index.max(log_index);
+        Ok(())
+    }
+
+    /// Applies the commands of one entry. The host takes its locks for one command at a time.
+    fn apply_commands(
+        &mut self,
+        host: &dyn MetadataHost,
+        log_index: u64,
+        session: SessionId,
+        commands: &[EncodedCommand<'_>],
+    ) -> Result<(), String> {
+        let mut was_accepted = true;
+        for encoded in commands {
+            let number = encoded.number;
+            // Skip commands of removed nodes: their numbers are forgotten, so a duplicate would be
+            // applied again.
+            if host.has_removed(session.node) || !self.sessions.take(session, number) {
+                continue;
+            }
+            self.index = log_index.max(self.index + 1);
+            let refusal = match Command::decode(encoded.json).map_err(|e| e.to_string()) {
+                _ if encoded.is_chained && !was_accepted => {
+                    "the command before this one was refused".to_owned()
+                }
+                Ok(command) => {
+                    command.cluster_version().map_or(Ok(()), check_supported)?;
+                    let numbered = NumberedCommand {
+                        session,
+                        number,
+                        command,
+                    };
+                    was_accepted = self.take_command(host, &numbered);
+                    continue;
+                }
+                Err(error) if exceeds_decoder_limit(&error) => error,
+                Err(error) => return Err(error),
+            };
+            // The number is consumed, so the session's later commands still apply.
+            host.refuse_command(self.index, session, number, refusal);
+            was_accepted = false;
+        }
+        Ok(())
+    }
+
+    /// Applies a command and its side effects on nodes and their sessions. Returns `false` if the
+    /// command was refused.
+    fn take_command(&mut self, host: &dyn MetadataHost, numbered: &NumberedCommand) -> bool {
+        let is_accepted = host.try_command(self.index, numbered);
+        if let Command::NodeDown(down) = &numbered.command {
+            let over = SessionId {
+                node: down.node,
+                incarnation: down.incarnation,
+            };
+            if host.life() == Some(over) {
+                host.told_down();
+            }
+        }
+        if let Command::NodeUp(up) = &numbered.command {
+            let life = SessionId {
+                node: up.node,
+                incarnation: up.incarnation,
+            };
+            self.sessions.forget_before(life);
+            host.node_begun(life);
+        }
+        // A node whose removal was withdrawn keeps its command numbers.
+        if let Command::NodeRemoved(removed) = &numbered.command
+            && host.has_removed(removed.node)
+        {
+            self.sessions.forget_before(SessionId {
+                node: removed.node,
+                incarnation: u64::MAX,
+            });
+        }
+        if numbered.command.is_about_nodes() {
+            host.nodes_changed();
+        }
+        is_accepted
+    }
+
+    fn take(&mut self, state: &[u8]) -> io::Result<()> {
+        let short = || io::Error::other("a metadata checkpoint is too short");
+        let (index, rest) = state.split_first_chunk::<8>().ok_or_else(short)?;
+        let (sessions, rest) = Applied::decode(rest).ok_or_else(short)?;
+        self.state_bytes = state.len();
+        let topology = run_blocking(state.len() * JSON_COST, || Topology::restore(rest));
+        let topology = topology.map_err(io::Error::other)?;
+        check_supported(topology.cluster_version()).map_err(io::Error::other)?;
+        self.index = u64::from_le_bytes(*index);
+        self.sessions = sessions;
+        if let Some(host) = self.host.upgrade() {
+            host.take_over(self.index, topology, &self.sessions);
+        }
+        Ok(())
+    }
+}
+
+impl Machine for MetadataMachine {
+    fn apply(&mut self, entries: &mut dyn Iterator<Item = Committed>) {
+        let Some(host) = self.host.upgrade() else {
+            return;
+        };
+        for entry in entries {
+            if let Err(reason) = self.apply_entry(&*host, &entry) {
+                let log_id = entry.log_id;
+                self.failure = Some(Unapplied { log_id, reason });
+                return;
+            }
+        }
+        host.come_to(self.index);
+    }
+
+    fn failure(&self) -> Option<&Unapplied> {
+        self.failure.as_ref()
+    }
+
+    fn checkpoint(&mut self) -> Vec<u8> {
+        self.encode_state()
+    }
+
+    fn restore(&mut self, state: Bytes) -> io::Result<()> {
+        self.take(&state)
+    }
+
+    fn snapshot(&mut self) -> Arc<dyn SnapshotSource> {
+        memory_source(Bytes::from(self.encode_state()))
+    }
+
+    fn sink(&mut self) -> Box<dyn SnapshotSink> {
+        Box::new(MemorySink::default())
+    }
+
+    fn install(&mut self, received: Box<dyn Any + Send>) -> io::Result<()> {
+        let state = received
+            .downcast::<Bytes>()
+            .map_err(|_| io::Error::other("not a snapshot of the metadata"))?;
+        self.take(&state)
+    }
+}
+
+#[cfg(test)]
+mod batch_tests;
+
+#[cfg(test)]
+mod tests;

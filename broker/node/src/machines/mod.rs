@@ -1,0 +1,7 @@
+//! The state machines that `leveret-cluster` drives with committed entries and snapshots.
+
+mod metadata;
+mod queue;
+
+pub use metadata::{MetadataHost, MetadataMachine};
+pub use queue::{NowMs, QueueMachine};

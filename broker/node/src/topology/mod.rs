@@ -1,0 +1,134 @@
+//! A node's copy of the topology, with its locks and versions. Every part reads it, and only the
+//! metadata log changes it.
+
+pub(crate) mod log;
+mod settings;
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use leveret_cluster::GroupId;
+use leveret_queue::{SessionId, Settings};
+use leveret_topology::{NodeInfo, Topology};
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+use self::log::Metadata;
+pub(crate) use self::settings::settings;
+
+/// The metadata that a replicated group's new leader starts from.
+#[derive(Debug)]
+pub struct GroupMetadata {
+    /// Index of the last metadata command applied on this node.
+    pub index: u64,
+    /// The group's queues and their settings.
+    pub queues: Vec<(u64, Settings)>,
+    /// Metadata index at which the group was last recreated, or 0 if it never was.
+    pub formed: u64,
+    /// The current session id (node and boot number) of every node in the metadata.
+    pub lives: Vec<SessionId>,
+    /// The subset of `lives` whose nodes are not marked down.
+    pub up: Vec<SessionId>,
+}
+
+/// The current session ids of the nodes that are not marked down.
+pub(crate) fn lives_up(topology: &Topology) -> Vec<SessionId> {
+    let up = topology.nodes().filter(|node| node.up);
+    up.map(session_id).collect()
+}
+
+fn session_id(node: &NodeInfo) -> SessionId {
+    SessionId {
+        node: node.id,
+        incarnation: node.incarnation,
+    }
+}
+
+/// The topology behind its read-write lock.
+pub(crate) struct SharedTopology {
+    metadata: Mutex<Metadata>,
+    topology: RwLock<Topology>,
+    version: AtomicU64,
+    /// Added to the topology's version, so that versions never repeat after the whole topology is
+    /// replaced by a snapshot.
+    version_epoch: AtomicU64,
+    latest_command: AtomicU64,
+}
+
+impl SharedTopology {
+    pub(crate) fn new(metadata: Metadata, topology: Topology) -> Self {
+        SharedTopology {
+            metadata: Mutex::new(metadata),
+            topology: RwLock::new(topology),
+            version: AtomicU64::new(1),
+            version_epoch: AtomicU64::new(0),
+            latest_command: AtomicU64::new(0),
+        }
+    }
+
+    /// Takes the metadata lock, which orders commands. It comes before the topology's lock.
+    pub(crate) fn lock_metadata(&self) -> MutexGuard<'_, Metadata> {
+        self.metadata.lock()
+    }
+
+    pub(crate) fn read(&self) -> RwLockReadGuard<'_, Topology> {
+        self.topology.read()
+    }
+
+    /// The caller holds the metadata lock.
+    pub(crate) fn write(&self) -> RwLockWriteGuard<'_, Topology> {
+        self.topology.write()
+    }
+
+    #[inline]
+    pub(crate) fn version(&self) -> u64 {
+        self.version.load(Ordering::Acquire)
+    }
+
+    /// Makes the next stored version invalidate every cached route and permission.
+    pub(crate) fn begin_epoch(&self) {
+        self.version_epoch.fetch_add(1 << 40, Ordering::AcqRel);
+    }
+
+    pub(crate) fn set_latest_command(&self, index: u64) {
+        self.latest_command.store(index, Ordering::Release);
+    }
+
+    /// The index that the next metadata command will have at least. It increases with every command
+    /// applied here.
+    pub(crate) fn metadata_index(&self) -> u64 {
+        self.metadata.lock().next_index
+    }
+
+    /// Index of the last replicated metadata command that is visible in the topology.
+    pub(crate) fn latest_command(&self) -> u64 {
+        self.latest_command.load(Ordering::Acquire)
+    }
+
+    /// Calls `lead` with a group's metadata, under the metadata lock so that it cannot change
+    /// meanwhile.
+    pub(crate) fn with_group_metadata<R>(
+        &self,
+        group: GroupId,
+        lead: impl FnOnce(GroupMetadata) -> R,
+    ) -> R {
+        let metadata = self.metadata.lock();
+        let topology = self.read();
+        let queues = topology.queues().filter(|q| q.group == group);
+        let group_metadata = GroupMetadata {
+            index: metadata.next_index.saturating_sub(1),
+            queues: queues.map(|q| (q.id.0, settings(q))).collect(),
+            formed: topology.formed(group).map_or(0, |formed| formed.index),
+            lives: topology.nodes().map(session_id).collect(),
+            up: lives_up(&topology),
+        };
+        drop(topology);
+        lead(group_metadata)
+    }
+
+    /// Publishes the version of `topology`, whose lock the caller holds.
+    pub(crate) fn store_version(&self, topology: &Topology) {
+        // Each term only increases, so the sum changes whenever one of them does.
+        let epoch = self.version_epoch.load(Ordering::Acquire);
+        let version = epoch + topology.version() + topology.access_version();
+        self.version.store(version, Ordering::Release);
+    }
+}

@@ -1,0 +1,45 @@
+//! Derives the settings of a queue's state machine from its metadata.
+
+use leveret_queue::{Overflow, Settings};
+use leveret_topology::{HOLD_POLICY, PAUSE_POLICY, QueueInfo, QueueType};
+
+/// Converts a queue's metadata into the settings of its state machine.
+pub(crate) fn settings(queue: &QueueInfo) -> Settings {
+    let s = &queue.settings;
+    let is_stream = queue.kind == QueueType::Stream;
+    let settings = Settings {
+        durable: queue.durable && !queue.is_exclusive(),
+        auto_delete: queue.auto_delete,
+        message_ttl_ms: match is_stream {
+            true => s.max_age_ms,
+            false => s.message_ttl_ms,
+        },
+        // `u64::MAX` is reserved for held settings.
+        expires_ms: s.expires_ms.map(|ms| ms.min(u64::MAX - 1)),
+        max_length: s.max_length,
+        // `u64::MAX` is reserved for delay queues.
+        max_length_bytes: s.max_length_bytes.map(|bytes| bytes.min(u64::MAX - 1)),
+        overflow: match s.overflow {
+            leveret_topology::Overflow::DropHead => Overflow::DropHead,
+            leveret_topology::Overflow::RejectPublish => Overflow::RejectPublish,
+            leveret_topology::Overflow::RejectPublishDlx => Overflow::RejectPublishDlx,
+        },
+        dead_letter: s.dead_letter_exchange.is_some(),
+        sure_dead_letters: s.keeps_dead_letters(),
+        max_priority: s.max_priority.unwrap_or(0),
+        delivery_limit: s
+            .delivery_limit
+            .map(|n| u32::try_from(n).unwrap_or(u32::MAX)),
+        count_deliveries: queue.kind == QueueType::Quorum,
+        single_active_consumer: s.single_active_consumer,
+        stream: is_stream,
+    };
+    let settings = queue
+        .delayed_exchange()
+        .map_or(settings, |_| Settings::delay_queue());
+    match queue.operator_policy.as_deref() {
+        Some(HOLD_POLICY) => settings.held(),
+        Some(PAUSE_POLICY) => settings.paused(),
+        _ => settings,
+    }
+}
