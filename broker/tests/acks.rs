@@ -1,4 +1,4 @@
-//! Acknowledgements and the confirm of what is published after them, on a simulated disk whose power is cut.
+//! Checks that a confirm covers earlier acknowledgements, on a simulated disk that loses power.
 
 mod wire;
 
@@ -13,21 +13,21 @@ use leveret_storage::disk::sim::{Fault, SimDisk};
 
 use wire::{Wire, declare, publish};
 
-/// They lie in several groups, and some share one.
+/// The queues span several groups, and some share one.
 const QUEUES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 
 fn start(disk: &SimDisk) -> Arc<Node> {
     let mut config = Config::default();
     config.node.data_dir = "data".into();
     config.journal.segment_size_bytes = 256 << 10;
-    // What nobody waits for is not synced within the test.
+    // Only awaited writes are synced during the test.
     config.journal.sync_interval_ms = 3_600_000;
     let (node, _) = Node::start_on(config, 1 << 30, Arc::new(disk.clone())).expect("a start");
     Arc::new(node)
 }
 
-/// One read of the socket: bytes before, an ack of the message in `acked`, a publish to `target`. Once that publish is
-/// confirmed the power is cut; says whether the acked message is there again afterwards.
+/// Sends, in one socket read, some leading bytes, an ack of the message in `acked` and a publish to
+/// `target`. Cuts the power after the confirm, and returns whether the acked message is back.
 fn comes_back(acked: &str, target: &str, before: &[u8], confirms_before: u64, seed: u64) -> bool {
     let disk = SimDisk::new();
     let node = start(&disk);
@@ -83,13 +83,13 @@ fn a_confirm_covers_the_acks_before_it() {
     let group = |queue| node.topology().queue("/", queue).unwrap().group;
     let groups: BTreeSet<u32> = QUEUES.into_iter().map(group).collect();
     assert!((3..QUEUES.len()).contains(&groups.len()), "{groups:?}");
-    // Alone; behind a publish of the same read; behind so many that a part of the read is submitted before the rest.
+    // The ack comes first, after one publish, or after so many that the read is submitted in parts.
     let small = publish(1, "f", b"before");
     let large = publish(1, "f", &vec![b'.'; 1 << 20]);
     for acked in ["a", "f"] {
         for target in QUEUES {
             for (before, confirms) in [(&[][..], 0), (&small[..], 1), (&large[..], 1)] {
-                // Nothing of what was not durable is there, or some.
+                // The power cut keeps none or some of the unsynced data.
                 for seed in 0..2 {
                     assert!(
                         !comes_back(acked, target, before, confirms, seed),
@@ -124,7 +124,7 @@ fn a_start_that_failed_does_not_hide_a_crash() {
     drop(wire);
     drop(node);
     disk.crash(1);
-    // As one whose address is taken.
+    // The start fails, as it does when the address is in use.
     drop(start(&disk));
     let node = start(&disk);
     let mut wire = Wire::open(&node);

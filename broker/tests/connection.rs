@@ -33,7 +33,7 @@ fn text(came: &Came) -> String {
     }
 }
 
-/// A session whose answers are always the same.
+/// A session with deterministic replies.
 fn session() -> Vec<u8> {
     let mut bytes = handshake();
     put(&mut bytes, 1, ChannelOpen::default());
@@ -71,7 +71,7 @@ const ANSWERS: [&str; 11] = [
 ];
 
 #[test]
-fn however_the_bytes_are_cut_the_answers_are_the_same() {
+fn replies_do_not_depend_on_read_boundaries() {
     let dir = tempfile::tempdir().unwrap();
     let node = node(dir.path());
     for step in [1, 2, 3, 7, 64, usize::MAX] {
@@ -91,14 +91,14 @@ fn however_the_bytes_are_cut_the_answers_are_the_same() {
         );
         let mut wire = Wire::open(&node);
         wire.open_channel(1);
-        // What the session left unacknowledged has come back.
+        // The session's unacknowledged messages were requeued.
         assert_eq!(wire.drain(1, "q").len(), 3);
     }
 }
 
-/// The HTTP API declares, deletes and publishes as the user who asks, with the password that came with the request.
+/// The HTTP API declares, deletes and publishes with the user and password of its request.
 #[test]
-fn whoever_comes_from_within_may_use_plain() {
+fn in_process_connection_may_use_plain() {
     let dir = tempfile::tempdir().unwrap();
     let mut config = Config::default();
     config.node.data_dir = dir.path().to_path_buf();
@@ -116,7 +116,7 @@ fn whoever_comes_from_within_may_use_plain() {
 }
 
 #[test]
-fn a_durable_declare_holds_back_what_is_behind_it() {
+fn durable_declare_delays_later_methods() {
     let dir = tempfile::tempdir().unwrap();
     let node = node(dir.path());
     let mut wire = Wire::open(&node);
@@ -182,7 +182,7 @@ fn nothing_is_confirmed_on_a_channel_after_its_close() {
 }
 
 #[test]
-fn what_a_closed_channel_held_is_back_in_its_place() {
+fn closed_channel_requeues_its_messages_in_order() {
     let dir = tempfile::tempdir().unwrap();
     let node = node(dir.path());
     let mut wire = Wire::open(&node);
@@ -197,7 +197,7 @@ fn what_a_closed_channel_held_is_back_in_its_place() {
     wire.expect("basic.consume-ok");
     let delivered: Vec<_> = (0..3).map(|_| wire.expect("basic.deliver").body).collect();
     assert_eq!(delivered, [b"1", b"2", b"3"]);
-    // More is on its way to the channel when it is closed and opened again at once.
+    // Deliveries are in flight when the channel is closed and reopened.
     let mut bytes = publish(2, "q", b"4");
     put(&mut bytes, 1, ChannelClose::default());
     put(&mut bytes, 1, ChannelOpen::default());
@@ -211,7 +211,7 @@ fn what_a_closed_channel_held_is_back_in_its_place() {
 }
 
 #[test]
-fn nothing_goes_to_another_consumer_of_a_connection_that_is_lost() {
+fn lost_connection_does_not_requeue_to_its_own_consumers() {
     let dir = tempfile::tempdir().unwrap();
     let node = node(dir.path());
     let mut other = Wire::open(&node);
@@ -236,14 +236,14 @@ fn nothing_goes_to_another_consumer_of_a_connection_that_is_lost() {
     for _ in 0..10 {
         wire.expect("basic.deliver");
     }
-    // These would take for good whatever came their way.
+    // Any message delivered to these consumers would be lost.
     for (channel, tag) in [(1, "takes"), (2, "takes, too")] {
         wire.send(channel, consume("q", tag, true));
         wire.expect("basic.consume-ok");
     }
     wire.connection.abort("the test is over");
     assert_eq!(wire.connection.reading(), Reading::Over);
-    // Again: there is nothing left to give back.
+    // The second call has nothing to requeue.
     wire.connection.release();
     let all = other.drain(1, "q");
     let wanted: Vec<_> = (0..10).map(|number| (vec![number], true)).collect();
@@ -251,7 +251,7 @@ fn nothing_goes_to_another_consumer_of_a_connection_that_is_lost() {
 }
 
 #[test]
-fn exclusive_queues_go_with_their_connection() {
+fn exclusive_queues_are_deleted_with_their_connection() {
     let dir = tempfile::tempdir().unwrap();
     let node = node(dir.path());
     let exclusive = || QueueDeclare {
@@ -274,7 +274,7 @@ fn exclusive_queues_go_with_their_connection() {
 }
 
 #[test]
-fn output_that_is_not_taken_stops_the_input() {
+fn unread_output_pauses_input() {
     const BODY: usize = 1 << 20;
     const COUNT: usize = 32;
     let dir = tempfile::tempdir().unwrap();
@@ -328,7 +328,7 @@ fn a_client_that_does_not_read_can_be_closed() {
 }
 
 #[test]
-fn what_is_left_for_a_closed_channel_holds_up_no_other() {
+fn deliveries_for_closed_channel_do_not_block_other_channels() {
     let dir = tempfile::tempdir().unwrap();
     let node = node(dir.path());
     let mut other = Wire::open(&node);
@@ -351,14 +351,14 @@ fn what_is_left_for_a_closed_channel_holds_up_no_other() {
         names,
         ["basic.deliver", "basic.deliver", "channel.close-ok"]
     );
-    // Nobody wakes the task for another turn.
+    // The task gets no further wakeup.
     wire.connection.poll();
     wire.take_output();
     assert_eq!(bodies(&wire.came()), [&b"x"[..]]);
 }
 
 #[test]
-fn each_message_that_is_acknowledged_counts() {
+fn every_acknowledged_message_is_counted() {
     let dir = tempfile::tempdir().unwrap();
     let node = node(dir.path());
     let mut wire = Wire::open(&node);
@@ -377,7 +377,7 @@ fn each_message_that_is_acknowledged_counts() {
     }
     wire.send(1, all());
     assert_eq!(acknowledged(), 3);
-    // In a transaction it is one when that is committed.
+    // An ack in a transaction counts at the commit.
     wire.send(1, TxSelect {});
     wire.expect("tx.select-ok");
     assert!(wire.get(1, "q").is_some());
@@ -418,7 +418,7 @@ fn an_alarm_stops_a_connection_at_its_first_publish() {
 }
 
 #[test]
-fn an_alarm_lets_a_connection_go_on_until_it_publishes_again() {
+fn alarm_blocks_a_connection_only_at_its_next_publish() {
     let dir = tempfile::tempdir().unwrap();
     let node = node(dir.path());
     let mut wire = Wire::open(&node);
@@ -429,7 +429,7 @@ fn an_alarm_lets_a_connection_go_on_until_it_publishes_again() {
     for body in [&b"meanwhile"[..], b"next time"] {
         outbox.push(Event::Blocked(Some("low on memory".to_owned())));
         wire.turn();
-        // Whoever takes messages away makes room.
+        // Consuming frees resources, so it is not blocked.
         assert!(wire.get(1, "q").is_some());
         assert_eq!(wire.connection.reading(), Reading::Yes);
         wire.publish(1, "q", body);
@@ -443,7 +443,7 @@ fn an_alarm_lets_a_connection_go_on_until_it_publishes_again() {
 }
 
 #[test]
-fn a_cancelled_consumer_is_told_after_the_answer() {
+fn cancel_notification_follows_the_reply() {
     let dir = tempfile::tempdir().unwrap();
     let node = node(dir.path());
     let mut wire = Wire::open(&node);
@@ -472,9 +472,9 @@ fn a_cancelled_consumer_is_told_after_the_answer() {
     }
 }
 
-/// The heartbeats between nodes have the same thread.
+/// Long work would delay the other tasks of the worker.
 #[test]
-fn messages_for_many_queues_are_worked_on_piece_by_piece() {
+fn wide_fanout_is_processed_in_slices() {
     use leveret_protocol::method::{BasicPublish, QueueBind};
     const MESSAGES: usize = 100;
     let dir = tempfile::tempdir().unwrap();
@@ -551,16 +551,16 @@ fn a_full_queue_refuses_as_rabbitmq_does() {
     assert_eq!(methods, [ack(1), nack(3), ack(4), nack(5), ack(6)]);
 }
 
-/// Each would have to be told that its queue is gone.
+/// Each consumer would need a buffered cancel notification.
 #[test]
-fn who_takes_nothing_cannot_cause_consumers_without_end() {
+fn client_that_does_not_read_cannot_create_unbounded_consumers() {
     let dir = tempfile::tempdir().unwrap();
     let node = node(dir.path());
     let mut wire = Wire::open(&node);
     wire.open_channel(1);
     wire.declare(1, "q");
     wire.stuck = true;
-    // More than is written at once.
+    // This is more than one write holds.
     wire.publish(1, "q", &[b'.'; 200 << 10]);
     wire.send(1, get("q"));
     let mut consumers = 0;
@@ -619,7 +619,7 @@ fn garbage_ends_the_connection_and_nothing_else() {
     for _ in 0..3000 {
         let mut bytes = whole.clone();
         for _ in 0..1 + random() % 4 {
-            // Not in the protocol header: that is answered with one.
+            // Skip the protocol header: the reply to a wrong one is a protocol header.
             let at = 8 + random() % (bytes.len() - 8);
             bytes[at] = random() as u8;
         }

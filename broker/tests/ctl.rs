@@ -25,7 +25,7 @@ impl Drop for Server {
 }
 
 impl Server {
-    /// Starts one on `folder/data`, with its log in `folder/log`.
+    /// Starts a server on `folder/data`, with its log in `folder/log`.
     fn start(folder: &Path) -> Server {
         let log = std::fs::File::options()
             .create(true)
@@ -51,7 +51,7 @@ impl Server {
         server
     }
 
-    /// Runs a command and answers its exit code, standard output and standard error.
+    /// Runs a command and returns its exit code, standard output and standard error.
     fn ctl(&self, words: &[&str]) -> (i32, String, String) {
         self.ctl_with_input(words, "")
     }
@@ -66,7 +66,7 @@ impl Server {
             .stderr(Stdio::piped())
             .spawn()
             .unwrap();
-        // A command that reads nothing may be over by now.
+        // A command that reads no input may have exited already.
         let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
         let output = child.wait_with_output().unwrap();
         let text = |bytes| String::from_utf8(bytes).unwrap();
@@ -125,7 +125,7 @@ fn users_and_permissions_survive_a_kill() {
 }
 
 #[test]
-fn refusals_have_rabbitmqctls_codes_and_words() {
+fn errors_have_rabbitmqctl_codes_and_texts() {
     let folder = tempfile::tempdir().unwrap();
     let server = Server::start(folder.path());
     for (line, code, complaint) in [
@@ -182,7 +182,7 @@ fn refusals_have_rabbitmqctls_codes_and_words() {
 }
 
 #[test]
-fn definitions_go_out_and_in() {
+fn definitions_export_and_import() {
     let folder = tempfile::tempdir().unwrap();
     let server = Server::start(folder.path());
     let definitions = json!({
@@ -211,7 +211,7 @@ fn definitions_go_out_and_in() {
 }
 
 #[test]
-fn alarms_come_and_go() {
+fn alarms_are_raised_and_cleared() {
     let folder = tempfile::tempdir().unwrap();
     let server = Server::start(folder.path());
     let alarms = || server.json(&["status"])["alarms"].clone();
@@ -227,13 +227,13 @@ fn alarms_come_and_go() {
     assert_eq!(alarms(), json!([]));
 }
 
-/// What comes back for a line that no client of ours would write.
+/// Sends a raw line to the control socket and returns the reply.
 fn say(server: &Server, bytes: &[u8]) -> String {
     let mut stream = UnixStream::connect(server.socket()).unwrap();
     stream
         .set_read_timeout(Some(Duration::from_secs(60)))
         .unwrap();
-    // The node may hang up before it has everything.
+    // The node may close the socket before it has read everything.
     let _ = stream.write_all(bytes);
     let mut line = String::new();
     BufReader::new(stream).read_line(&mut line).unwrap();
@@ -241,7 +241,7 @@ fn say(server: &Server, bytes: &[u8]) -> String {
 }
 
 #[test]
-fn the_socket_is_the_owners_and_takes_no_nonsense() {
+fn control_socket_is_private_and_rejects_malformed_requests() {
     let folder = tempfile::tempdir().unwrap();
     let server = Server::start(folder.path());
     let mode = std::fs::metadata(server.socket()).unwrap().permissions();
@@ -257,7 +257,7 @@ fn the_socket_is_the_owners_and_takes_no_nonsense() {
     let endless = vec![b'x'; leveret_ctl::protocol::REQUEST_BYTES_MAX];
     let reply = say(&server, &endless);
     assert!(reply.contains("longer than"), "{reply}");
-    // Others are served meanwhile, and clients that only look do no harm.
+    // The node still serves other clients, also after a connection that sends nothing.
     let _silent: Vec<UnixStream> = (0..8)
         .map(|_| UnixStream::connect(server.socket()).unwrap())
         .collect();
@@ -270,7 +270,7 @@ fn stop_returns_when_the_node_is_down() {
     let folder = tempfile::tempdir().unwrap();
     let mut server = Server::start(folder.path());
     assert_eq!(server.ctl(&["stop", "-q"]), done(""));
-    // Its last act was to let go of the connection: the process is over but for the kernel's part.
+    // The node closes the connection last, so only the kernel's cleanup remains.
     let status = server.child.wait().unwrap();
     assert!(status.success(), "{status}");
     assert!(!server.socket().exists());
@@ -283,7 +283,7 @@ fn stop_returns_when_the_node_is_down() {
 }
 
 #[test]
-fn a_long_path_is_no_obstacle() {
+fn control_socket_works_with_a_long_path() {
     let folder = tempfile::tempdir().unwrap();
     let deep = folder.path().join("d".repeat(120));
     std::fs::create_dir(&deep).unwrap();

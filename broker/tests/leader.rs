@@ -1,7 +1,6 @@
-//! A group's leader, with sessions and a Raft that commits at once, when asked.
-//!
-//! When it proposes: at once if somebody waits, a little later if nobody does. And cases that seeds of the simulated cluster came upon
-//! (`tests/simulation`).
+//! Tests a group's leader with sessions and a mock Raft that commits on request. The leader
+//! proposes at once if a client waits, and a little later otherwise. Many tests are regression
+//! cases from the simulation.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -27,23 +26,23 @@ use leveret_storage::{Journal, JournalConfig};
 use parking_lot::Mutex;
 
 const QUEUE: QueueId = 5;
-/// Of a single active consumer.
+/// A queue with a single active consumer.
 const SINGLE: QueueId = 6;
-/// It goes when it is not used for [`EXPIRES_MS`].
+/// A queue that expires when it is unused for [`EXPIRES_MS`].
 const EXPIRING: QueueId = 7;
 const EXPIRES_MS: u64 = 1000;
-/// It takes one message, and refuses more.
+/// A queue that holds one message and rejects more.
 const FULL: QueueId = 8;
-/// It goes with its last consumer.
+/// An auto-delete queue.
 const SHORT_LIVED: QueueId = 9;
-/// Its messages are dead letters after [`TTL_MS`].
+/// A queue that dead-letters its messages after [`TTL_MS`].
 const DELAY: QueueId = 10;
 const TTL_MS: u64 = 500;
-/// Of a single active consumer, and it goes with its last one.
+/// An auto-delete queue with a single active consumer.
 const SHORT_SINGLE: QueueId = 11;
 const STREAM: QueueId = 12;
 const NOW_MS: u64 = 1_000_000;
-/// So much is told in a busy group before its clients rest.
+/// The number of replies after which the clients of a busy group stop.
 const BUSY_TOLD: usize = 1000;
 
 fn session(node: u64, incarnation: u64) -> SessionId {
@@ -57,13 +56,13 @@ struct World {
     timer_ms: Mutex<Option<u64>>,
     unused: Mutex<Vec<QueueId>>,
     dead: Mutex<Vec<Seq>>,
-    /// No majority is heard.
+    /// The leader has no valid lease.
     is_alone: AtomicBool,
     /// The node proposes in rounds.
     holds: AtomicBool,
     /// How far the clock here is ahead of that of node 2.
     ahead_ms: AtomicI64,
-    /// Whenever somebody is told something he asks this group again, until [`BUSY_TOLD`].
+    /// Every reply causes a new request to this group, up to [`BUSY_TOLD`].
     busy: OnceLock<(Weak<ReplicatedGroup>, Leader)>,
 }
 
@@ -159,19 +158,19 @@ impl Group {
         }
     }
 
-    /// Leads on node 1, and awaits the claims of these nodes.
+    /// Leads on node 1, and waits for these nodes to reattach.
     fn leading(nodes: &[u64]) -> Group {
         let mut group = Group::new();
         group.leads(nodes);
         group
     }
 
-    /// Leads in the next term, by what its replica has.
+    /// Leads in the next term, from the replica's state.
     fn leads(&mut self, nodes: &[u64]) {
         self.leads_with(|_| nodes.iter().copied().collect());
     }
 
-    /// The same; `up` is what is asked which nodes are up.
+    /// Also leads in the next term; `up` reports which nodes are up.
     fn leads_with(&mut self, up: impl FnOnce(&Arc<ReplicatedGroup>) -> BTreeSet<u64>) {
         let durable = Settings {
             durable: true,
@@ -231,7 +230,7 @@ impl Group {
         self.commit();
     }
 
-    /// Everything that was proposed is committed and applied.
+    /// Commits and applies all proposals.
     fn commit(&self) {
         loop {
             // Settles wait a moment for a message.
@@ -262,13 +261,13 @@ impl Group {
         self.group.receive(from, self.leader, up, NOW_MS);
     }
 
-    /// Takes all that a session has said.
+    /// Passes all messages of a session to the leader.
     fn hears_all(&self, from: SessionId, line: &Line) {
         let said = std::mem::take(&mut *line.0.lock());
         said.into_iter().for_each(|up| self.hears(from, up));
     }
 
-    /// A session hears what it was told.
+    /// Passes the leader's messages to a session.
     fn told_to(&self, session: &Session, id: SessionId) {
         for (to, down) in std::mem::take(&mut *self.world.told.lock()) {
             if to == id {
@@ -287,7 +286,7 @@ impl Group {
         self.hears(from, up);
     }
 
-    /// A batch without messages, as one of acknowledgements is.
+    /// A batch without messages, like a batch of acknowledgements.
     fn settles(&self, from: SessionId, number: u64, now_ms: u64) {
         let up = ToLeader::Batch {
             number,
@@ -342,7 +341,7 @@ impl Group {
         );
     }
 
-    /// What was delivered, and to whom.
+    /// The deliveries, with their consumers.
     fn delivered(&self) -> Vec<(SessionId, Seq)> {
         let told = std::mem::take(&mut *self.world.told.lock());
         let deliveries = told.into_iter().filter_map(|(to, down)| match down {
@@ -364,7 +363,7 @@ impl Group {
         self.commit();
     }
 
-    /// Queues that are deleted for being unused, of those that were found to be.
+    /// Those of the queues reported as unused that the leader then deletes.
     fn deleted(&self) -> Vec<QueueId> {
         let mut found = std::mem::take(&mut *self.world.unused.lock());
         for queue in &found {
@@ -418,7 +417,7 @@ fn counts() -> ToLeader {
     }
 }
 
-/// A leader that one session has claimed of.
+/// A leader to which one session has attached.
 fn claimed() -> (Group, SessionId) {
     let group = Group::leading(&[2]);
     let session = session(2, 1);
@@ -428,7 +427,7 @@ fn claimed() -> (Group, SessionId) {
 }
 
 #[test]
-fn a_message_is_proposed_at_once_and_takes_waiting_settles_along() {
+fn publish_is_proposed_at_once_with_pending_settles() {
     let (group, session) = claimed();
     group.settles(session, 1, NOW_MS);
     assert_eq!(group.proposals(), 0);
@@ -436,13 +435,13 @@ fn a_message_is_proposed_at_once_and_takes_waiting_settles_along() {
     assert_eq!(group.proposals(), 1);
     group.commit();
     assert_eq!(group.last_number(session), 2);
-    // What comes alone again waits again.
+    // The next settle without a publish waits again.
     group.settles(session, 3, NOW_MS);
     assert_eq!(group.proposals(), 0);
 }
 
 #[test]
-fn a_purge_is_answered_when_the_next_leader_would_know_of_it() {
+fn purge_is_answered_after_its_commit() {
     let (group, own) = claimed();
     let purged = || {
         let told = std::mem::take(&mut *group.world.told.lock());
@@ -461,7 +460,7 @@ fn a_purge_is_answered_when_the_next_leader_would_know_of_it() {
     group.publishes_many(3, QUEUE, own, 1);
     group.commit();
     purge(2);
-    // Nothing is left, but the first is not committed yet.
+    // The queue is empty, but the first purge is not committed yet.
     purge(3);
     assert!(purged().is_empty());
     group.commit();
@@ -469,7 +468,7 @@ fn a_purge_is_answered_when_the_next_leader_would_know_of_it() {
 }
 
 #[test]
-fn the_first_consumer_of_an_auto_delete_queue_is_there_when_the_next_leader_would_know_of_it() {
+fn first_consumer_of_auto_delete_queue_attaches_after_its_commit() {
     let (group, own) = claimed();
     let attached = || {
         let told = std::mem::take(&mut *group.world.told.lock());
@@ -495,7 +494,7 @@ fn the_first_consumer_of_an_auto_delete_queue_is_there_when_the_next_leader_woul
     assert!(group.group.pin_replica().was_used(SHORT_LIVED));
     attach(4, SHORT_LIVED);
     assert_eq!(attached(), [4], "it is known");
-    // Who asked is gone before: nobody would let go of what a consumer of his got.
+    // The requester leaves first. Deliveries to its consumer would never be requeued.
     let (group, own) = claimed();
     let (request, attach) = (1, consumer(1));
     let queue = SHORT_LIVED;
@@ -507,9 +506,9 @@ fn the_first_consumer_of_an_auto_delete_queue_is_there_when_the_next_leader_woul
     assert_eq!(view.depth.consumers, 0);
 }
 
-/// The next leader would delete the queue, which nobody has consumed from.
+/// Otherwise the next leader would delete a queue that never had a consumer.
 #[test]
-fn a_consumer_that_is_refused_is_no_use_of_an_auto_delete_queue() {
+fn refused_consumer_does_not_arm_auto_delete() {
     let (group, own) = claimed();
     for exclusive in [true, false] {
         let attach = Attach {
@@ -525,7 +524,7 @@ fn a_consumer_that_is_refused_is_no_use_of_an_auto_delete_queue() {
 }
 
 #[test]
-fn who_looks_at_a_queue_waits_for_what_was_published_before_and_for_nothing_else() {
+fn queue_inspection_waits_only_for_earlier_publishes() {
     let (group, session) = claimed();
     group.publishes(session, 1);
     let first = std::mem::take(&mut *group.world.proposed.lock());
@@ -535,7 +534,7 @@ fn who_looks_at_a_queue_waits_for_what_was_published_before_and_for_nothing_else
         touch: false,
     };
     group.hears(session, counts);
-    // Its node goes on: there is always something on its way.
+    // The node keeps publishing, so an entry is always in flight.
     group.publishes(session, 2);
     let answers = || {
         let told = std::mem::take(&mut *group.world.told.lock());
@@ -550,9 +549,10 @@ fn who_looks_at_a_queue_waits_for_what_was_published_before_and_for_nothing_else
     assert_eq!(answers(), [1]);
 }
 
-/// Its session was without a leader, or the leader's process stood still: the batch comes long after its messages.
+/// A batch can arrive long after its publishes, if the session had no leader or the leader was
+/// paused.
 #[test]
-fn a_message_is_as_old_as_the_node_of_its_client_knows_it() {
+fn message_age_counts_from_its_arrival_at_the_clients_node() {
     const AHEAD_MS: i64 = -70_000;
     let (group, session) = claimed();
     group.world.ahead_ms.store(AHEAD_MS, Ordering::Relaxed);
@@ -563,7 +563,7 @@ fn a_message_is_as_old_as_the_node_of_its_client_knows_it() {
     };
     let (request, attach) = (1, consumer(7));
     group.hears(session, ToLeader::Attach { request, attach });
-    // The last one can have no consumer but the one that waits, and comes as fast as it can.
+    // The last message arrives without delay, and only the waiting consumer can receive it.
     let batch = [
         aged(15_000, 3000),
         aged(15_000, 60_000),
@@ -576,7 +576,7 @@ fn a_message_is_as_old_as_the_node_of_its_client_knows_it() {
         group.delivered(),
         [(session, 2), (session, 3), (session, 4)]
     );
-    // Without a consumer they expire when they would have there.
+    // Without a consumer, the messages expire when they would have on the client's node.
     group.hears(session, ToLeader::Cancel { request, key: 7 });
     group.publishes_these(&[aged(2000, 3000)], QUEUE, session, 2);
     group.commit();
@@ -591,7 +591,7 @@ fn a_message_is_as_old_as_the_node_of_its_client_knows_it() {
 }
 
 #[test]
-fn settles_alone_wait_no_longer_than_their_time() {
+fn settles_without_publishes_are_proposed_by_their_deadline() {
     let (group, session) = claimed();
     group.settles(session, 1, NOW_MS);
     let late_ms = NOW_MS + SETTLES_HELD_MS - 1;
@@ -604,7 +604,7 @@ fn settles_alone_wait_no_longer_than_their_time() {
     assert_eq!(group.proposals(), 1);
     group.commit();
     assert_eq!(group.last_number(session), 2);
-    // Nothing is left that a timer would be for but the queue that expires.
+    // Only the expiring queue still needs a timer.
     assert_eq!(group.group.next_timer_ms(), NOW_MS + EXPIRES_MS);
 }
 
@@ -647,9 +647,9 @@ fn many_settles_do_not_wait() {
     assert!(batches > 1);
 }
 
-/// Seed 318: its consumer held what it was given until another leader came.
+/// Otherwise its consumer would hold its deliveries until the next leader change.
 #[test]
-fn what_a_process_asked_for_before_it_ended_is_not_done_when_the_leader_goes() {
+fn requests_of_an_ended_process_are_dropped() {
     let group = Group::leading(&[1, 2]);
     let (dead, alive) = (session(2, 1), session(1, 1));
     group.claims(dead, 0, Vec::new());
@@ -664,9 +664,9 @@ fn what_a_process_asked_for_before_it_ended_is_not_done_when_the_leader_goes() {
     assert_eq!(group.delivered(), [(alive, 1), (alive, 2)]);
 }
 
-/// Its numbers are forgotten: a batch that was applied would count as new.
+/// The old sequence numbers are forgotten, so an applied batch would count as new.
 #[test]
-fn what_a_process_sent_before_it_ended_is_void_once_its_next_life_is_known() {
+fn batches_of_an_earlier_incarnation_are_ignored() {
     let group = Group::leading(&[1, 2]);
     let (dead, alive) = (session(2, 1), session(1, 1));
     group.claims(alive, 0, Vec::new());
@@ -680,23 +680,23 @@ fn what_a_process_sent_before_it_ended_is_void_once_its_next_life_is_known() {
     group.publishes(dead, 1);
     group.commit();
     assert_eq!(group.messages(), 1);
-    // The next life's own first batch is not that one.
+    // The new incarnation's first batch is a different batch.
     group.claims(session(2, 2), 0, Vec::new());
     group.publishes(session(2, 2), 1);
     group.commit();
     assert_eq!(group.messages(), 2);
 }
 
-/// Seed 268: the first that went left its place to the second, which was given what waited.
+/// Otherwise the first consumer's removal would activate the second, which would get the backlog.
 #[test]
-fn consumers_that_go_together_leave_each_other_nothing() {
+fn consumers_removed_together_get_no_deliveries() {
     let group = Group::leading(&[1, 2]);
     let (publisher, again) = (session(1, 1), session(2, 1));
     group.claims(publisher, 0, Vec::new());
     group.claims(again, 0, Vec::new());
     let closed = |key| Attach {
         queue: SINGLE,
-        // The first has no room.
+        // The first consumer has no credit.
         credit: if key == 7 { 0 } else { 1 << 20 },
         ..consumer(key)
     };
@@ -711,9 +711,9 @@ fn consumers_that_go_together_leave_each_other_nothing() {
     assert_eq!(group.delivered(), []);
 }
 
-/// Seed 1067: it was given what it had given back, and lost it again to its own batch.
+/// Otherwise the session would receive a message that its own pending batch then settles.
 #[test]
-fn who_claims_late_gets_nothing_before_what_it_has_settled_is_done() {
+fn late_reattach_gets_no_delivery_before_its_settles_apply() {
     let group = Group::leading(&[1]);
     let (publisher, late) = (session(1, 1), session(2, 1));
     group.claims(publisher, 0, Vec::new());
@@ -742,7 +742,7 @@ fn who_claims_late_gets_nothing_before_what_it_has_settled_is_done() {
     assert_eq!(group.messages(), 1);
 }
 
-/// What a session says to its leader.
+/// Records a session's messages to its leader.
 #[derive(Default)]
 struct Line(Mutex<Vec<ToLeader>>);
 
@@ -775,7 +775,7 @@ impl Link for Client {
     fn cancelled(&self, _: u64) {}
 }
 
-/// A session with a consumer of [`QUEUE`] whose client is `client`, and what it says to its leader.
+/// A session with a consumer of [`QUEUE`] for `client`, and its messages to the leader.
 fn consuming(
     group: &Group,
     id: SessionId,
@@ -795,9 +795,9 @@ fn consuming(
     (consumes, line, ticket)
 }
 
-/// It was settled when it left, and lost with the link or the leader.
+/// A message that is settled when it is sent would be lost with the link or the leader.
 #[test]
-fn what_needs_no_acknowledgement_stays_until_it_has_arrived() {
+fn no_ack_delivery_is_kept_until_it_arrives() {
     let group = Group::leading(&[1, 2]);
     let (publisher, id) = (session(1, 1), session(2, 1));
     group.claims(publisher, 0, Vec::new());
@@ -813,9 +813,9 @@ fn what_needs_no_acknowledgement_stays_until_it_has_arrived() {
     assert_eq!(group.messages(), 0);
 }
 
-/// Another may lead by now, and have given the same to somebody else.
+/// A new leader may have delivered the same message to another consumer.
 #[test]
-fn nothing_is_delivered_while_no_majority_is_heard() {
+fn nothing_is_delivered_without_a_leader_lease() {
     let (group, session) = claimed();
     let (request, attach) = (1, consumer(7));
     group.hears(session, ToLeader::Attach { request, attach });
@@ -829,9 +829,10 @@ fn nothing_is_delivered_while_no_majority_is_heard() {
     assert_eq!(group.delivered(), [(session, 1)]);
 }
 
-/// Another leader may have given it more by now: an offset behind the end here would count as the end, and what the client had would come again.
+/// A new leader may have delivered later offsets. The old one would clamp the offset to its own
+/// end, and repeat messages.
 #[test]
-fn nobody_begins_to_read_while_no_majority_is_heard() {
+fn no_stream_reader_starts_without_a_leader_lease() {
     let (group, session) = claimed();
     group.world.is_alone.store(true, Ordering::Relaxed);
     let attach = Attach {
@@ -852,9 +853,9 @@ fn nobody_begins_to_read_while_no_majority_is_heard() {
     assert!(is_told());
 }
 
-/// Others get it.
+/// Other consumers receive the message.
 #[test]
-fn what_waits_for_a_majority_does_not_go_to_a_node_that_was_given_up_since() {
+fn held_delivery_is_not_sent_to_a_lost_node() {
     let (group, silent) = claimed();
     group.consumes(silent, 7, QUEUE);
     group.world.is_alone.store(true, Ordering::Relaxed);
@@ -866,9 +867,9 @@ fn what_waits_for_a_majority_does_not_go_to_a_node_that_was_given_up_since() {
     assert_eq!(group.delivered(), []);
 }
 
-/// A declare was answered, and the queue went.
+/// Otherwise a declare would succeed just before the queue is deleted.
 #[test]
-fn what_uses_an_expired_queue_waits_until_its_delete_is_answered() {
+fn requests_for_an_expired_queue_wait_for_its_delete() {
     let (group, session) = claimed();
     group.group.tick(NOW_MS + EXPIRES_MS);
     assert_eq!(*group.world.unused.lock(), [EXPIRING]);
@@ -889,7 +890,7 @@ fn what_uses_an_expired_queue_waits_until_its_delete_is_answered() {
     assert_eq!(answers(), 1);
 }
 
-/// What a client was told of its delete: messages that went with the queue, or messages and consumers that are in the way.
+/// The reply to a delete: the messages deleted, or the messages and consumers that prevent it.
 fn told_of_delete(group: &Group) -> Vec<(bool, u64)> {
     let told = std::mem::take(&mut *group.world.told.lock());
     let answers = told.into_iter().filter_map(|(_, down)| match down {
@@ -911,9 +912,9 @@ fn delete(queue: QueueId, if_empty: bool) -> ToLeader {
     }
 }
 
-/// They were confirmed, and went with it.
+/// Otherwise confirmed messages would be deleted with the queue.
 #[test]
-fn nothing_is_published_to_a_queue_that_is_being_deleted_as_it_is_empty() {
+fn publishes_wait_during_a_delete_if_empty() {
     for is_refused in [false, true] {
         let (group, deletes) = claimed();
         let publisher = session(1, 1);
@@ -923,14 +924,14 @@ fn nothing_is_published_to_a_queue_that_is_being_deleted_as_it_is_empty() {
         assert_eq!(*group.world.unused.lock(), [QUEUE]);
         assert!(group.group.should_delete(QUEUE));
         group.publishes(publisher, 1);
-        // It goes to another queue, but comes behind the other one.
+        // This publish is for another queue, but must keep its order.
         group.publishes_to(SINGLE, publisher, 2);
         group.commit();
-        // News of the metadata let it go on as little.
+        // A metadata change does not release it either.
         group.group.metadata_applied(101, NOW_MS);
         group.commit();
         if is_refused {
-            // The proposal of an earlier leader may be under way still.
+            // An earlier leader's proposal may still be in flight.
             assert!(!group.group.delete_finished(QUEUE, NOW_MS));
             group.group.retry_delete(QUEUE);
             assert_eq!(*group.world.unused.lock(), [QUEUE, QUEUE]);
@@ -947,7 +948,7 @@ fn nothing_is_published_to_a_queue_that_is_being_deleted_as_it_is_empty() {
     }
 }
 
-/// The next one confirmed messages, and the delete of the one before took them along.
+/// Otherwise the old leader's delete would remove messages that the new leader confirmed.
 #[test]
 fn the_next_leader_knows_that_a_queue_is_being_deleted() {
     let (publisher, consumer) = (session(1, 1), session(2, 1));
@@ -963,7 +964,7 @@ fn the_next_leader_knows_that_a_queue_is_being_deleted() {
             group.group.restore(&checkpoint).expect("a checkpoint");
         }
         group.leads(&[]);
-        // The last one may have gone before its word was out.
+        // The old leader may have failed before it proposed the delete.
         assert_eq!(*group.world.unused.lock(), [QUEUE]);
         assert!(group.group.should_delete(QUEUE));
         group.world.told.lock().clear();
@@ -986,7 +987,7 @@ fn the_next_leader_knows_that_a_queue_is_being_deleted() {
 }
 
 #[test]
-fn a_delete_that_was_not_committed_is_not_the_next_leaders() {
+fn next_leader_ignores_an_uncommitted_delete() {
     let (mut group, deletes) = claimed();
     group.claims(session(1, 1), 0, Vec::new());
     group.hears(deletes, delete(QUEUE, true));
@@ -1000,7 +1001,7 @@ fn a_delete_that_was_not_committed_is_not_the_next_leaders() {
 }
 
 #[test]
-fn a_queue_with_a_message_on_its_way_is_not_empty() {
+fn queue_with_a_message_in_flight_is_not_empty() {
     let (group, deletes) = claimed();
     let publisher = session(1, 1);
     group.claims(publisher, 0, Vec::new());
@@ -1014,7 +1015,7 @@ fn a_queue_with_a_message_on_its_way_is_not_empty() {
 }
 
 #[test]
-fn nobody_consumes_from_a_queue_that_is_being_deleted_as_it_is_unused() {
+fn no_consumer_attaches_during_a_delete_if_unused() {
     let (group, deletes) = claimed();
     let other = session(1, 1);
     group.claims(other, 0, Vec::new());
@@ -1022,7 +1023,7 @@ fn nobody_consumes_from_a_queue_that_is_being_deleted_as_it_is_unused() {
     group.commit();
     group.hears(deletes, delete(QUEUE, false));
     group.consumes(other, 7, QUEUE);
-    // What is published goes with it.
+    // Published messages are deleted with the queue.
     group.publishes(other, 2);
     group.commit();
     assert_eq!(group.messages(), 2);
@@ -1032,16 +1033,17 @@ fn nobody_consumes_from_a_queue_that_is_being_deleted_as_it_is_unused() {
     let told = std::mem::take(&mut *group.world.told.lock());
     let is_gone = |down: &FromLeader| matches!(down, FromLeader::Ended { request: 7 });
     assert!(told.iter().any(|(_, down)| is_gone(down)), "{told:?}");
-    // Another one with a consumer stays.
+    // A queue with a consumer is not deleted.
     group.consumes(other, 8, SINGLE);
     group.world.told.lock().clear();
     group.hears(deletes, delete(SINGLE, false));
     assert_eq!(told_of_delete(&group), [(false, 1)]);
 }
 
-/// It is said once that a node is lost: nobody would let it go later, and no queue of the group would expire.
+/// A node's loss is reported once. If the leader missed it, no queue of the group would ever
+/// expire.
 #[test]
-fn a_node_that_is_lost_while_a_leader_begins_is_not_awaited() {
+fn node_lost_during_leader_start_is_not_awaited() {
     let mut group = Group::new();
     let mut lost = None;
     group.leads_with(|group| {
@@ -1051,7 +1053,7 @@ fn a_node_that_is_lost_while_a_leader_begins_is_not_awaited() {
             group.stop_awaiting(2, NOW_MS);
             let _ = told.send(());
         }));
-        // It comes to an end only if nothing holds it up until the leader has begun.
+        // This call ends only if it does not wait for the leader's start.
         let _ = waits.recv_timeout(Duration::from_millis(100));
         up
     });
@@ -1060,7 +1062,8 @@ fn a_node_that_is_lost_while_a_leader_begins_is_not_awaited() {
     assert!(group.group.is_unused(EXPIRING));
 }
 
-/// Seed 573: the answer was lost with a link, and what followed it came behind the next announcement of the same leader.
+/// The attach reply can be lost with a link, while later deliveries follow the same leader's next
+/// announcement.
 #[test]
 fn a_consumer_gets_nothing_before_it_is_attached() {
     let group = Group::leading(&[1, 2]);
@@ -1089,9 +1092,9 @@ fn a_consumer_gets_nothing_before_it_is_attached() {
     assert_eq!(*client.0.lock(), [2]);
 }
 
-/// What the last leader was told to have committed, a session hears from the next: with what was refused of it, and nothing else.
+/// The new leader reports the commits of the old one, with exactly the refusals that they had.
 #[test]
-fn what_was_refused_under_the_last_leader_is_known_to_the_next() {
+fn refusals_survive_a_leader_change() {
     let mut group = Group::leading(&[2]);
     let session = session(2, 1);
     group.claims(session, 0, Vec::new());
@@ -1110,7 +1113,7 @@ fn what_was_refused_under_the_last_leader_is_known_to_the_next() {
     };
     let refused = [(2, vec![0]), (3, vec![0])];
     assert_eq!(answers(&group), refused);
-    // The next leader would read it back from a journal, which there is none of here.
+    // The next leader would read the message from a journal, and this test has none.
     let (request, queue) = (1, FULL);
     group.hears(session, ToLeader::Purge { request, queue });
     group.commit();
@@ -1121,7 +1124,7 @@ fn what_was_refused_under_the_last_leader_is_known_to_the_next() {
     }
     assert_eq!(answers(&group), refused);
 
-    // A mirror that got its state as a snapshot does not know it: nothing counts as safe.
+    // A follower that installed a snapshot does not know the refusals, so it confirms nothing.
     let replica = Replica::clone(&group.group.pin_replica());
     group.group.replace(replica);
     group.leads(&[2]);
@@ -1132,7 +1135,7 @@ fn what_was_refused_under_the_last_leader_is_known_to_the_next() {
     assert_eq!(answers(&group).len(), 3);
 }
 
-/// A session that publishes, and what it says to its leader.
+/// A publishing session, and its messages to the leader.
 struct Publisher {
     id: SessionId,
     session: Session,
@@ -1147,7 +1150,7 @@ impl Publisher {
         Publisher { id, session, line }
     }
 
-    /// Answers which messages are refused, once the batch is committed.
+    /// Returns the refused messages, once the batch is committed.
     fn publishes(&self, queue: QueueId) -> Refused {
         let (mut entry, refused) = (EntryBuilder::default(), Refused::default());
         entry.enqueue(&[queue], &message(), true);
@@ -1155,29 +1158,29 @@ impl Publisher {
         refused
     }
 
-    /// Everything that was said is heard and committed, and so it hears.
+    /// Passes all messages to the leader, commits them, and passes the replies back.
     fn is_heard(&self, group: &Group) {
         group.hears_all(self.id, &self.line);
         group.commit();
         group.told_to(&self.session, self.id);
     }
 
-    /// Its link to the leader is another one.
+    /// Replaces the link to the leader.
     fn claims_again(&self, group: &Group) {
         self.session.set_leader(None);
         self.session.set_leader(Some(group.leader));
     }
 }
 
-/// It was confirmed: the leader remembered refusals for the link that it had heard the batch on.
+/// Refusals must outlast the link on which the batch arrived.
 #[test]
-fn what_is_refused_while_its_session_claims_again_is_not_confirmed() {
+fn publish_refused_during_a_reattach_is_not_confirmed() {
     let group = Group::leading(&[2]);
     let publisher = Publisher::new(&group);
     let [_, refused] = [(); 2].map(|()| publisher.publishes(FULL));
     group.hears_all(publisher.id, &publisher.line);
     publisher.claims_again(&group);
-    // The entry is applied between the claim and what follows it.
+    // The entry is applied between the reattach and the next message.
     let claim = publisher.line.0.lock().remove(0);
     group.hears(publisher.id, claim);
     group.commit();
@@ -1187,9 +1190,10 @@ fn what_is_refused_while_its_session_claims_again_is_not_confirmed() {
     assert_eq!(*refused.lock(), [0]);
 }
 
-/// It was confirmed with the next one, whose answer came over the next link before the leader's name did.
+/// A later batch's reply can arrive on the new link before the leader's announcement. It must not
+/// confirm the refused batch.
 #[test]
-fn what_was_refused_in_an_answer_that_is_lost_is_not_confirmed() {
+fn publish_is_not_confirmed_when_its_refusal_is_lost() {
     let group = Group::leading(&[2]);
     let publisher = Publisher::new(&group);
     let [_, refused] = [(); 2].map(|()| publisher.publishes(FULL));
@@ -1206,14 +1210,14 @@ fn what_was_refused_in_an_answer_that_is_lost_is_not_confirmed() {
 }
 
 #[test]
-fn a_session_with_two_consumers_gets_what_they_share_in_order() {
+fn session_with_two_consumers_receives_in_queue_order() {
     let group = Group::leading(&[2, 3]);
     let (one, other) = (session(2, 1), session(3, 1));
     for of in [one, other] {
         group.claims(of, 0, Vec::new());
     }
     group.commit();
-    // Their turns are the first's, the other session's, the second's.
+    // The round-robin order is: first consumer, the other session, second consumer.
     for (of, key) in [(one, 1), (other, 1), (one, 2)] {
         let (request, attach) = (key, consumer(key));
         group.hears(of, ToLeader::Attach { request, attach });
@@ -1226,9 +1230,9 @@ fn a_session_with_two_consumers_gets_what_they_share_in_order() {
     assert_eq!(got, [1, 3, 4, 6, 7, 9]);
 }
 
-/// All of it went to the first that had places.
+/// The first consumer with credit must not receive the whole backlog.
 #[test]
-fn workers_that_are_asked_for_places_share_what_waits() {
+fn consumers_that_are_asked_for_credit_share_the_backlog() {
     let group = Group::leading(&[2, 3, 4]);
     let workers = [2, 3, 4].map(|node| session(node, 1));
     for worker in workers {
@@ -1254,7 +1258,7 @@ fn workers_that_are_asked_for_places_share_what_waits() {
     assert_eq!(gets((first, 8)), [(2, 1), (2, 2)]);
     assert_eq!(gets((second, 8)), [(3, 3), (3, 4)]);
     assert_eq!(gets((third, 8)), [(4, 5), (4, 6)]);
-    // What was for one that has no place is for the others.
+    // The share of a consumer without credit goes to the others.
     group.publishes_many(3, QUEUE, first, 2);
     group.commit();
     assert_eq!(gets((first, 0)), []);
@@ -1263,7 +1267,7 @@ fn workers_that_are_asked_for_places_share_what_waits() {
 }
 
 #[test]
-fn a_session_forgets_who_fetched_from_a_queue_that_is_gone() {
+fn session_forgets_the_gets_of_a_deleted_queue() {
     let (group, session) = claimed();
     let attach = Attach {
         passive: true,
@@ -1277,9 +1281,9 @@ fn a_session_forgets_who_fetched_from_a_queue_that_is_gone() {
     assert!(told.iter().any(|(_, down)| gone(down)), "{told:?}");
 }
 
-/// Its clients are still there, and had their queues taken away.
+/// The node's clients are still connected, and must keep their queues.
 #[test]
-fn a_silent_nodes_consumers_count_until_the_node_does_not() {
+fn consumers_of_an_unreachable_node_count_until_it_is_down() {
     let group = Group::leading(&[1, 2]);
     let (alive, silent) = (session(1, 1), session(2, 1));
     group.claims(alive, 0, Vec::new());
@@ -1289,7 +1293,7 @@ fn a_silent_nodes_consumers_count_until_the_node_does_not() {
     group.group.node_down(2, NOW_MS);
     group.group.tick(NOW_MS + EXPIRES_MS);
     assert!(group.deleted().is_empty());
-    // It has nothing to do with other queues.
+    // Other queues are not affected.
     assert!(group.group.is_unused(QUEUE));
     group.group.nodes_up(vec![alive], NOW_MS);
     assert_eq!(group.deleted(), [SHORT_LIVED]);
@@ -1298,7 +1302,7 @@ fn a_silent_nodes_consumers_count_until_the_node_does_not() {
 }
 
 #[test]
-fn a_silent_nodes_consumers_are_what_it_claims_when_it_is_back() {
+fn returning_node_keeps_only_the_consumers_that_it_reattaches() {
     for is_consumed in [true, false] {
         let (group, back) = claimed();
         group.claims(session(1, 1), 0, Vec::new());
@@ -1310,7 +1314,7 @@ fn a_silent_nodes_consumers_are_what_it_claims_when_it_is_back() {
         };
         let held = Vec::new();
         let claims = is_consumed.then_some(Claim { attach, held });
-        // Not before what belongs to its claim has come.
+        // The leader waits until the reattach is complete.
         group.claims(back, 1, claims.into_iter().collect());
         assert!(group.deleted().is_empty());
         group.settles(back, 1, NOW_MS);
@@ -1318,9 +1322,9 @@ fn a_silent_nodes_consumers_are_what_it_claims_when_it_is_back() {
     }
 }
 
-/// It cannot know whose consumers a node has that is silent.
+/// A new leader does not know the consumers of an unreachable node.
 #[test]
-fn a_new_leader_deletes_nothing_that_a_silent_node_may_consume() {
+fn new_leader_deletes_no_queue_that_an_unreachable_node_may_consume() {
     let mut group = Group::leading(&[1, 2]);
     let (alive, silent) = (session(1, 1), session(2, 1));
     group.claims(alive, 0, Vec::new());
@@ -1338,9 +1342,9 @@ fn a_new_leader_deletes_nothing_that_a_silent_node_may_consume() {
     assert_eq!(*group.world.unused.lock(), [QUEUE]);
 }
 
-/// It lost its place to the next one, and queues that go with their last consumer went.
+/// The consumer stays the active one, and its auto-delete queues stay.
 #[test]
-fn who_claims_again_over_a_new_link_was_never_gone() {
+fn reattach_over_a_new_link_keeps_the_consumers() {
     let mut group = Group::leading(&[1, 2]);
     let (holder, next) = (session(2, 1), session(1, 1));
     group.claims(holder, 0, Vec::new());
@@ -1376,9 +1380,9 @@ fn who_claims_again_over_a_new_link_was_never_gone() {
     assert!(group.world.unused.lock().is_empty());
 }
 
-/// He had a consumer there, and the answer went with the last leader. So the queue went, with its messages.
+/// The consumer attached to the old leader, whose reply was lost. The queue must keep its messages.
 #[test]
-fn a_queue_that_somebody_is_about_to_consume_from_is_not_unused() {
+fn queue_with_a_pending_consume_is_not_unused() {
     let mut group = Group::leading(&[2]);
     let (id, line) = (session(2, 1), Arc::new(Line::default()));
     let consumes = Session::new(id, 256, line.clone() as Arc<dyn Transport>);
@@ -1399,9 +1403,9 @@ fn a_queue_that_somebody_is_about_to_consume_from_is_not_unused() {
     }
 }
 
-/// Another may lead by now, and have consumers of it.
+/// A new leader may have consumers of the queue.
 #[test]
-fn no_queue_is_unused_while_no_majority_is_heard() {
+fn no_queue_is_unused_without_a_leader_lease() {
     let (group, consumes) = claimed();
     group.claims(session(1, 1), 0, Vec::new());
     group.consumes(consumes, 7, SHORT_LIVED);
@@ -1414,9 +1418,9 @@ fn no_queue_is_unused_while_no_majority_is_heard() {
     assert_eq!(group.deleted(), [SHORT_LIVED]);
 }
 
-/// Another may lead by now, and have sent it: it came twice, and also when somebody had it and was done with it.
+/// A new leader may have dead-lettered the message, or a consumer may have acknowledged it.
 #[test]
-fn no_dead_letter_leaves_while_no_majority_is_heard() {
+fn no_dead_letter_leaves_without_a_leader_lease() {
     for is_deposed in [false, true] {
         let (group, publisher) = claimed();
         group.publishes_to(DELAY, publisher, 1);
@@ -1433,9 +1437,9 @@ fn no_dead_letter_leaves_while_no_majority_is_heard() {
     }
 }
 
-/// It took all of it out of the way at once: for seconds the group served nobody, and another leader did the same.
+/// Expiring the whole backlog at once would block the group for seconds.
 #[test]
-fn who_fetches_from_behind_a_large_expired_backlog_lets_others_have_the_group() {
+fn get_expires_a_large_backlog_in_slices() {
     let (group, own) = claimed();
     group.publishes_many(6000, DELAY, own, 1);
     group.commit();
@@ -1461,9 +1465,9 @@ fn who_fetches_from_behind_a_large_expired_backlog_lets_others_have_the_group() 
     assert_eq!((answers(), ready()), (1, 0));
 }
 
-/// Its claim could not be read by another node, which ended the connection, again and again.
+/// A peer that cannot decode the reattach would close the connection at every attempt.
 #[test]
-fn who_is_the_single_active_consumer_by_a_policy_can_claim() {
+fn single_active_consumer_by_policy_can_reattach() {
     let group = Group::leading(&[2]);
     let (id, client) = (session(2, 1), Arc::new(Client::default()));
     let (consumes, line, _ticket) = consuming(&group, id, &client, false);
@@ -1491,9 +1495,9 @@ fn who_is_the_single_active_consumer_by_a_policy_can_claim() {
     assert_eq!(claims(false), None);
 }
 
-/// It said so to the next leader too, and had its place back or not, as it came.
+/// Otherwise the consumer would report itself as active to the next leader.
 #[test]
-fn who_lost_its_place_as_the_single_active_consumer_hears_of_it() {
+fn deactivated_single_active_consumer_is_notified() {
     let group = Group::leading(&[1, 2]);
     let (next, back) = (session(1, 1), session(2, 1));
     group.claims(next, 0, Vec::new());
@@ -1520,9 +1524,10 @@ fn who_lost_its_place_as_the_single_active_consumer_hears_of_it() {
     assert_eq!(of_places.collect::<Vec<_>>(), [(back, Some(false))]);
 }
 
-/// On many cores all declares waited for as long as one group was busy, if the thread that had to make a queue told others what they got.
+/// If the thread that creates a queue kept sending the replies of a busy group, all declares would
+/// wait for that group.
 #[test]
-fn who_tells_others_is_relieved() {
+fn thread_that_sends_replies_hands_the_work_over() {
     let (group, session) = claimed();
     let world = &group.world;
     let busy = (Arc::downgrade(&group.group), group.leader);

@@ -1,4 +1,4 @@
-//! A node alone: queues that come and go while others use them, and pages on a full disk.
+//! A standalone node: queues that are created and deleted while in use, and paging on a full disk.
 
 mod wire;
 
@@ -30,7 +30,7 @@ fn client(node: &Arc<Node>) -> Wire {
 
 /// Services that start together declare the same queues.
 #[test]
-fn a_queue_that_is_found_takes_messages() {
+fn visible_queue_accepts_messages() {
     let dir = tempfile::tempdir().unwrap();
     let node = wire::node(dir.path());
     let (next, names) = mpsc::channel::<String>();
@@ -65,7 +65,7 @@ fn a_queue_that_is_found_takes_messages() {
     });
 }
 
-/// RabbitMQ takes more.
+/// RabbitMQ allows larger bodies.
 #[test]
 fn a_body_fits_into_a_record() {
     let dir = tempfile::tempdir().unwrap();
@@ -73,13 +73,13 @@ fn a_body_fits_into_a_record() {
     config.node.data_dir = dir.path().to_path_buf();
     config.limits.max_message_size = 512 << 20;
     let (node, _) = Node::start(config, 1 << 30).unwrap();
-    // With its properties, and what was in the entry before it.
+    // The record also holds the properties and the earlier content of the entry.
     assert!(node.message_bytes_max() + (8 << 20) < 256 << 20);
 }
 
-/// A queue that nobody reads has a message in every segment of the pager that other queues fill.
+/// An unread queue has a message in every pager segment that other queues fill.
 #[test]
-fn a_few_pages_keep_no_segments() {
+fn sparse_pages_do_not_pin_segments() {
     const ROUNDS: usize = 40;
     const BUSY: usize = 100;
     let dir = tempfile::tempdir().unwrap();
@@ -98,7 +98,7 @@ fn a_few_pages_keep_no_segments() {
         let body = number.to_string().into_bytes();
         wire.publish(1, "unread", &body);
         unread.push((body, false));
-        // By then what comes to it is on disk.
+        // By then its new messages are paged out.
         let busy = if number < 200 { 0 } else { BUSY };
         for _ in 0..busy {
             wire.publish(1, "busy", &[b'.'; 1000]);
@@ -108,7 +108,7 @@ fn a_few_pages_keep_no_segments() {
     let pager = node.store().pager();
     let segments = || pager.segments().len();
     let begun = Instant::now();
-    // They are there when its thread has written them.
+    // The segments exist once the pager's thread has written them.
     while pager.written() < pager.end() {
         assert!(begun.elapsed() < Duration::from_secs(20));
         std::thread::sleep(Duration::from_millis(1));
@@ -123,7 +123,7 @@ fn a_few_pages_keep_no_segments() {
 }
 
 #[test]
-fn basic_get_finds_what_is_behind_very_many_expired_messages() {
+fn basic_get_skips_a_large_expired_backlog() {
     let dir = tempfile::tempdir().unwrap();
     let node = wire::node(dir.path());
     let mut wire = client(&node);
@@ -319,9 +319,9 @@ fn pages_wait_for_room_on_a_full_disk() {
     }
 }
 
-/// As over HTTP, or with the alarm turned off.
+/// Publishes reach a full disk over HTTP, or with the alarm turned off.
 #[test]
-fn what_a_full_disk_has_no_room_for_is_refused_and_all_else_goes_on() {
+fn full_disk_refuses_only_the_writes_that_do_not_fit() {
     let disk = SimDisk::new();
     let mut config = leveret_config::Config::default();
     config.node.data_dir = "data".into();
@@ -382,7 +382,7 @@ fn what_a_full_disk_has_no_room_for_is_refused_and_all_else_goes_on() {
         taken += 1;
         assert!(taken < 200, "there is no room for so many");
     }
-    // Nobody takes it yet, so it stays where it is.
+    // No target accepts the message yet, so it stays in its queue.
     wire.send(
         1,
         BasicReject {
@@ -404,7 +404,7 @@ fn what_a_full_disk_has_no_room_for_is_refused_and_all_else_goes_on() {
         other.send(1, durable(&name));
         answer(&mut other) == "connection.close"
     }));
-    // More than the rest of the segment has room for.
+    // This exceeds the rest of the segment.
     for delivery_tag in held {
         let multiple = false;
         wire.send(
@@ -434,7 +434,8 @@ fn what_a_full_disk_has_no_room_for_is_refused_and_all_else_goes_on() {
     assert_eq!(client(&start()).drain(1, "q").len(), 1);
 }
 
-/// Says how full it is only while nobody holds `answers`, and has no room for the next checkpoint if it is `full`.
+/// A disk whose free-space query blocks while `answers` is locked. If it is `full`, the next
+/// checkpoint fails.
 #[derive(Clone, Default)]
 struct Hanging {
     disk: SimDisk,
@@ -487,9 +488,10 @@ impl Disk for Hanging {
     }
 }
 
-/// Memory fills just then; and the threads of the runtime tell alarms of other nodes, between the cluster's heartbeats.
+/// Memory fills while a disk hangs. Workers also report the alarms of other nodes, and must not
+/// block.
 #[test]
-fn a_disk_that_hangs_holds_up_no_alarm() {
+fn stalled_disk_delays_no_alarm() {
     let disk = Hanging::default();
     let config = leveret_config::Config::default();
     let (node, _) = Node::start_on(config, 1 << 30, Arc::new(disk.clone())).unwrap();
@@ -514,7 +516,7 @@ fn a_disk_that_hangs_holds_up_no_alarm() {
 }
 
 #[test]
-fn a_checkpoint_without_room_is_tried_again_though_nothing_comes() {
+fn failed_checkpoint_is_retried_on_an_idle_node() {
     let disk = Hanging::default();
     let mut config = leveret_config::Config::default();
     config.node.data_dir = "data".into();
@@ -540,10 +542,10 @@ fn a_checkpoint_without_room_is_tried_again_though_nothing_comes() {
         };
         wire.send(1, durable);
         wire.expect("queue.declare-ok");
-        // The thread may not have looked before.
+        // The maintenance thread may not have run yet.
         wait(Duration::from_secs(1), &has_failed);
     }
-    // Metadata's is the last of a round.
+    // The metadata checkpoint is the last of a round.
     let is_there = || {
         let names = disk.disk.list(Path::new("data/checkpoints")).unwrap();
         names.iter().any(|name| name == "group-0.checkpoint")

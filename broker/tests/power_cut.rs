@@ -1,5 +1,5 @@
-//! A whole node on a simulated disk whose power is cut at every operation: transactions over several groups are there in all
-//! their queues or in none, those that were answered are there, and so is what was confirmed.
+//! A node on a simulated disk that loses power at every operation in turn. Transactions over
+//! several groups are atomic, and committed transactions and confirmed publishes survive.
 
 #[path = "power_cut/damage.rs"]
 mod damage;
@@ -24,7 +24,7 @@ const QUEUES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 /// Queues of publishes with confirms, between the transactions.
 const CONFIRMED: [&str; 2] = ["x", "y"];
 const TRANSACTIONS: u32 = 6;
-/// A checkpoint is written after this one.
+/// A checkpoint is written after this transaction.
 const CHECKPOINT_AFTER: u32 = 2;
 
 const TX: u16 = 1;
@@ -33,7 +33,7 @@ const CONFIRM: u16 = 2;
 fn start(disk: &SimDisk) -> Option<Arc<Node>> {
     let mut config = Config::default();
     config.node.data_dir = "data".into();
-    // A unit of large messages goes over several segments.
+    // A unit of large messages spans several segments.
     config.journal.segment_size_bytes = 64 << 10;
     config.journal.sync_interval_ms = 5;
     match Node::start_on(config, 1 << 30, Arc::new(disk.clone())) {
@@ -45,27 +45,27 @@ fn start(disk: &SimDisk) -> Option<Arc<Node>> {
     }
 }
 
-/// What the client was told.
+/// The replies that the client received.
 #[derive(Debug, Default, Clone, Copy)]
 struct Told {
-    /// The queues are there.
+    /// The queues were declared.
     declared: bool,
-    /// Transactions 0 to here, exclusive, were answered.
+    /// The number of transactions whose commit was answered.
     committed: u32,
-    /// The next one was asked for.
+    /// The next commit was sent.
     asked: u32,
-    /// Publishes with confirm that were confirmed.
+    /// The confirmed publishes.
     confirmed: u32,
 }
 
-/// A client that gives up when the power is gone.
+/// A client that stops at the power cut.
 struct Client<'a> {
     wire: Wire,
     disk: &'a SimDisk,
 }
 
 impl Client<'_> {
-    /// Waits for a method; `None`: the power was cut before.
+    /// Waits for a method. Returns `None` if the power is cut first.
     fn answer(&mut self, name: &str) -> Option<wire::Came> {
         let mut came = None;
         let disk = self.disk;
@@ -103,8 +103,8 @@ fn number(body: &[u8]) -> u32 {
     std::str::from_utf8(text).unwrap().parse().unwrap()
 }
 
-/// Each transaction publishes to every queue, and acknowledges what the one before it published: whatever is whole leaves
-/// one message in each queue, the same everywhere. Stops when the power does.
+/// Each transaction publishes to every queue and acknowledges the previous one's messages, so all
+/// queues always hold the same single message. Stops at the power cut.
 fn work(node: &Arc<Node>, disk: &SimDisk, bytes: usize, told: &mut Told) -> Option<()> {
     let mut client = Client {
         wire: Wire::open(node),
@@ -143,13 +143,13 @@ fn work(node: &Arc<Node>, disk: &SimDisk, bytes: usize, told: &mut Told) -> Opti
         for queue in QUEUES {
             client.wire.publish(TX, queue, &body(transaction, bytes));
         }
-        // One that is written with the unit, without being of it.
+        // This publish is written together with the unit, but is not part of it.
         for queue in CONFIRMED {
             client.wire.publish(CONFIRM, queue, &body(transaction, 0));
         }
         told.asked = transaction + 1;
         client.wire.send(TX, TxCommit::default());
-        // Confirms and the answer come in any order.
+        // Confirms and the commit's reply come in any order.
         let mut open = (true, u64::from(CONFIRMED.len() as u32 * (transaction + 1)));
         let mut acked = 0;
         client.wire.until("the commit", |wire| {
@@ -163,7 +163,8 @@ fn work(node: &Arc<Node>, disk: &SimDisk, bytes: usize, told: &mut Told) -> Opti
                         acked = ack.delivery_tag;
                         told.confirmed = acked as u32 / CONFIRMED.len() as u32;
                     }
-                    // A disk without power has no next segment, and what the last one has no room for is refused.
+                    // A disk without power cannot supply a segment, so writes that exceed the last
+                    // one are refused.
                     Method::ConnectionClose(_) | Method::BasicNack(_) if disk.power_is_cut() => {}
                     other => panic!("{other:?}"),
                 }
@@ -183,7 +184,7 @@ fn work(node: &Arc<Node>, disk: &SimDisk, bytes: usize, told: &mut Told) -> Opti
     Some(())
 }
 
-/// After the power is back: what must hold.
+/// Checks the invariants after the restart.
 fn check(node: &Arc<Node>, told: Told, bytes: usize, context: &str) {
     let mut wire = Wire::open(node);
     let there: Vec<&str> = QUEUES
@@ -192,7 +193,7 @@ fn check(node: &Arc<Node>, told: Told, bytes: usize, context: &str) {
         .filter(|queue| node.topology().queue("/", queue).is_some())
         .collect();
     if !told.declared {
-        // Declared one after the other: there is no gap.
+        // The queues were declared in order, so the surviving ones have no gap.
         let all: Vec<&str> = QUEUES.into_iter().chain(CONFIRMED).collect();
         assert_eq!(there[..], all[..there.len()], "{context}");
         return;
@@ -244,7 +245,7 @@ fn check(node: &Arc<Node>, told: Told, bytes: usize, context: &str) {
     }
 }
 
-/// Opens it, after some attempts in the middle of which the power was cut again.
+/// Opens the node, after some starts that further power cuts interrupt.
 fn reopen(disk: &SimDisk, seed: u64) -> Arc<Node> {
     for attempt in 0..seed % 3 {
         disk.crash(seed * 31 + attempt);
@@ -262,7 +263,7 @@ fn seeds(all: u64) -> std::ops::Range<u64> {
 }
 
 fn cut_at_every_operation(bytes: usize, seed_count: u64) {
-    // The whole of it once, for the number of operations.
+    // One complete run counts the operations.
     let disk = SimDisk::new();
     let node = start(&disk).unwrap();
     let mut told = Told::default();
@@ -310,9 +311,9 @@ fn transactions_of_large_messages() {
     cut_at_every_operation(20_000, 3);
 }
 
-/// Whatever of the first content was written: the next start makes all of it, and guest can log in.
+/// The next start completes partly written default content, so guest can log in.
 #[test]
-fn a_first_start_that_is_cut_off_is_a_first_start_again() {
+fn interrupted_first_start_is_repeated() {
     let disk = SimDisk::new();
     drop(start(&disk).unwrap());
     let operations = disk.operations();

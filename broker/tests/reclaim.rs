@@ -1,4 +1,4 @@
-//! Reclaim of the journal: segments that go, messages that are moved out of others, and both again after a restart.
+//! Journal reclaim: removal of segments and relocation of messages, also after a restart.
 
 mod wire;
 
@@ -15,7 +15,7 @@ use leveret_protocol::method::{BasicAck, BasicPublish, QueueBind, QueueDeclare, 
 use wire::{Wire, declare, get, put_frame, short};
 
 const SEGMENT_BYTES: u64 = 64 << 10;
-/// So that about fifteen messages fill a segment.
+/// About fifteen messages of this size fill a segment.
 const BODY_BYTES: usize = 4000;
 
 fn start(dir: &Path) -> Arc<Node> {
@@ -26,7 +26,7 @@ fn start(dir: &Path) -> Arc<Node> {
     Arc::new(node)
 }
 
-/// A node on the same folder, once the clients of this one are gone.
+/// Restarts the node on the same folder. Its clients must be closed.
 fn restart(node: Arc<Node>, dir: &Path) -> Arc<Node> {
     drop(Arc::into_inner(node).expect("nobody else has it"));
     start(dir)
@@ -48,7 +48,7 @@ fn active(node: &Node) -> u32 {
     journal.written().segment()
 }
 
-/// A client with one durable queue, which it publishes numbered messages to and takes others out of.
+/// A client that publishes numbered messages to one durable queue and consumes from it.
 struct Client {
     wire: Wire,
     next: u32,
@@ -68,7 +68,7 @@ impl Client {
         Client { wire, next: 0 }
     }
 
-    /// Publishes one message; gives its number.
+    /// Publishes one message and returns its number.
     fn publish(&mut self) -> u32 {
         self.wire.publish(1, "q", &body(self.next));
         self.wire.expect("basic.ack");
@@ -76,7 +76,7 @@ impl Client {
         self.next - 1
     }
 
-    /// Publishes until the journal is in its next segment; gives the numbers.
+    /// Publishes until the journal starts a segment, and returns the numbers.
     fn fill_segment(&mut self, node: &Node) -> Vec<u32> {
         let before = active(node);
         let mut numbers = Vec::new();
@@ -86,7 +86,7 @@ impl Client {
         numbers
     }
 
-    /// Takes everything, acks all but `kept`, and gives those back to the queue.
+    /// Consumes all messages, requeues `kept`, and acknowledges the others.
     fn keep(&mut self, node: &Arc<Node>, kept: &[u32]) {
         let mut wire = Wire::open(node);
         wire.open_channel(1);
@@ -105,7 +105,7 @@ impl Client {
                 );
             }
         }
-        // A reply behind the acks; the rest goes back with the connection.
+        // A reply shows that the acks were processed. Closing the connection requeues the rest.
         wire.send(1, get("q"));
         wire.expect("basic.get-empty");
         wire.connection.release();
@@ -118,7 +118,7 @@ impl Client {
 }
 
 #[test]
-fn messages_move_out_of_a_segment_whose_follower_is_gone() {
+fn messages_move_out_of_a_segment_whose_successor_was_removed() {
     let dir = tempfile::tempdir().unwrap();
     let node = start(dir.path());
     let mut client = Client::new(&node);
@@ -141,7 +141,7 @@ fn messages_move_out_of_a_segment_whose_follower_is_gone() {
 }
 
 #[test]
-fn messages_that_moved_in_another_order_are_read_in_theirs() {
+fn messages_relocated_out_of_order_are_read_in_order() {
     let dir = tempfile::tempdir().unwrap();
     let node = start(dir.path());
     let mut client = Client::new(&node);
@@ -150,17 +150,18 @@ fn messages_that_moved_in_another_order_are_read_in_theirs() {
         let round = node.checkpoint().expect("a round");
         assert!(round.relocated_bytes > 0, "{round:?}");
     };
-    // The end of one segment and the beginning of the next, which still is full of others when the end moves on.
+    // Keep the end of one segment and the start of the next, which is still full when the first is
+    // relocated.
     let one = client.fill_segment(&node);
     let two = client.fill_segment(&node);
     let kept = &one[one.len() - 4..];
     let both: Vec<u32> = kept.iter().chain(&two).copied().collect();
     relocate(&mut client, &both);
-    // Now the beginning moves first, as it lies in an earlier segment than the end.
+    // The later messages now lie in an earlier segment, so they move first.
     client.fill_segment(&node);
     client.fill_segment(&node);
     relocate(&mut client, kept);
-    // And then both out of one segment into one record, in that order.
+    // Then both move from one segment into one record, in that order.
     client.fill_segment(&node);
     relocate(&mut client, kept);
     node.checkpoint().expect("a round");
@@ -170,7 +171,7 @@ fn messages_that_moved_in_another_order_are_read_in_theirs() {
 }
 
 #[test]
-fn a_damaged_record_that_is_dead_keeps_no_segment() {
+fn damaged_dead_record_does_not_pin_its_segment() {
     let dir = tempfile::tempdir().unwrap();
     let node = start(dir.path());
     let mut client = Client::new(&node);
@@ -180,7 +181,7 @@ fn a_damaged_record_that_is_dead_keeps_no_segment() {
     client.fill_segment(&node);
     let kept = [one[9], two[3]];
     client.keep(&node, &kept);
-    // In a message that nobody has any more.
+    // Damage a message that no queue holds.
     let path = dir.path().join(format!("journal/{first:010}.journal"));
     let segment = File::options().write(true).open(path).unwrap();
     segment

@@ -16,11 +16,11 @@ use wire::{Wire, declare, get, handshake, handshake_with, node, peer, publish};
 
 /// Bytes that the pipe holds.
 const PIPE_BYTES: usize = 64 << 10;
-/// What may be on its way: the pipe, one read, and what a connection that waits has kept.
+/// The bound on bytes in flight: the pipe, one read, and a waiting connection's buffer.
 const BEHIND_BYTES_MAX: usize = 512 << 10;
 
 #[test]
-fn what_is_sent_behind_methods_that_wait_stays_with_the_client() {
+fn waiting_methods_apply_backpressure() {
     let dir = tempfile::tempdir().unwrap();
     let node = node(dir.path());
     let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -32,7 +32,7 @@ fn what_is_sent_behind_methods_that_wait_stays_with_the_client() {
         client.write_all(&begin).await.unwrap();
         let (before, mut sent) = (node.metadata_index(), 0);
         for number in 100..400 {
-            // Each waits for the disk.
+            // Each method waits for the disk.
             let mut durable = QueueDeclare {
                 durable: true,
                 no_wait: true,
@@ -53,7 +53,7 @@ fn what_is_sent_behind_methods_that_wait_stays_with_the_client() {
 }
 
 #[test]
-fn a_publisher_that_an_alarm_blocks_need_not_be_heard() {
+fn blocked_publisher_has_no_heartbeat_timeout() {
     let dir = tempfile::tempdir().unwrap();
     let node = node(dir.path());
     let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -66,7 +66,7 @@ fn a_publisher_that_an_alarm_blocks_need_not_be_heard() {
         encode::put_method(&mut all, 1, &declare("q").into());
         all.extend_from_slice(&publish(1, "q", b"x"));
         client.write_all(&all).await.unwrap();
-        // Any other is given up after two heartbeats.
+        // Any other connection is closed after two heartbeat intervals.
         tokio::time::sleep(Duration::from_secs(4)).await;
         node.set_peer_alarms(2, false, false);
         let queue = node.topology().queue("/", "q").cloned().unwrap();
@@ -78,9 +78,9 @@ fn a_publisher_that_an_alarm_blocks_need_not_be_heard() {
     });
 }
 
-/// Without heartbeats nothing else ends it.
+/// Without heartbeats, nothing else would close the connection.
 #[test]
-fn who_closes_and_takes_nothing_more_is_hung_up_on() {
+fn closing_client_that_does_not_read_is_disconnected() {
     let dir = tempfile::tempdir().unwrap();
     let node = node(dir.path());
     let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -99,9 +99,9 @@ fn who_closes_and_takes_nothing_more_is_hung_up_on() {
     });
 }
 
-/// The cluster's heartbeats have the same thread.
+/// The cluster's tasks share the thread.
 #[test]
-fn a_busy_publisher_leaves_the_thread_to_others() {
+fn busy_publisher_yields_to_other_tasks() {
     /// Milliseconds of work.
     const SENT_BYTES: usize = 2 << 20;
     let dir = tempfile::tempdir().unwrap();

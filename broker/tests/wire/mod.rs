@@ -17,7 +17,7 @@ use leveret_protocol::method::{
 };
 use leveret_protocol::{FieldTable, FieldValue, FrameKind, Method, ShortStr, encode, parse_frame};
 
-/// How long a condition may take.
+/// The timeout for a condition.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// A node on an empty folder.
@@ -33,7 +33,7 @@ pub fn short(text: &str) -> ShortStr {
     ShortStr::truncated(text.as_bytes())
 }
 
-/// What came from the broker: a method, and the body behind it if it has one.
+/// A method from the broker, with its body if it has one.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Came {
     pub channel: u16,
@@ -44,9 +44,9 @@ pub struct Came {
 pub struct Wire {
     pub connection: Connection,
     came: VecDeque<Came>,
-    /// Bytes of the client that the connection has not taken yet.
+    /// The client's bytes that the connection has not consumed yet.
     rest: Vec<u8>,
-    /// The output is not taken: the client does not read.
+    /// The client does not read the output.
     pub stuck: bool,
 }
 
@@ -65,7 +65,7 @@ pub fn peer() -> Peer {
 }
 
 impl Wire {
-    /// A connection that has said nothing yet.
+    /// A connection before its handshake.
     pub fn accepted(node: &Arc<Node>) -> Wire {
         Wire {
             connection: Connection::new(Arc::clone(node), peer()),
@@ -89,7 +89,7 @@ impl Wire {
         self.turn();
     }
 
-    /// Lets the connection work on what there is, and takes what it sends.
+    /// Lets the connection process its input, and collects its output.
     pub fn turn(&mut self) {
         if self.connection.reading() == Reading::Yes && !self.rest.is_empty() {
             let used = self.connection.input(&self.rest);
@@ -123,7 +123,7 @@ impl Wire {
         assert_eq!(at, out.len(), "half a frame");
     }
 
-    /// The bytes that are to be written, untouched.
+    /// The raw output.
     pub fn output_len(&mut self) -> usize {
         self.connection.output().len()
     }
@@ -134,7 +134,7 @@ impl Wire {
         self.send_raw(&bytes);
     }
 
-    /// Turns until something holds.
+    /// Runs the connection until a condition holds.
     pub fn until(&mut self, what: &str, mut holds: impl FnMut(&mut Wire) -> bool) {
         let end = Instant::now() + PATIENCE;
         while !holds(self) {
@@ -148,7 +148,7 @@ impl Wire {
         }
     }
 
-    /// The next that comes; its name must be this.
+    /// Returns the next method, which must have this name.
     pub fn expect(&mut self, name: &str) -> Came {
         self.until(name, |wire| !wire.came.is_empty());
         let came = self.came.pop_front().expect("something came");
@@ -161,7 +161,7 @@ impl Wire {
         came
     }
 
-    /// What came and was not expected yet.
+    /// The received methods that the test has not consumed.
     pub fn came(&mut self) -> Vec<Came> {
         self.came.drain(..).collect()
     }
@@ -196,7 +196,7 @@ impl Wire {
         }
     }
 
-    /// Takes everything out of a queue.
+    /// Drains a queue.
     pub fn drain(&mut self, channel: u16, queue: &str) -> Vec<(Vec<u8>, bool)> {
         let mut all = Vec::new();
         while let Some(came) = self.get(channel, queue) {
@@ -221,7 +221,7 @@ pub fn handshake() -> Vec<u8> {
     handshake_with(0)
 }
 
-/// The same with heartbeats, in seconds.
+/// The client's half of the handshake, with a heartbeat interval in seconds.
 pub fn handshake_with(heartbeat: u16) -> Vec<u8> {
     let mut capabilities = FieldTable::default();
     for name in [
@@ -288,7 +288,7 @@ pub fn publish(channel: u16, queue: &str, body: &[u8]) -> Vec<u8> {
     publish_to(channel, "", queue, body)
 }
 
-/// The same for any exchange.
+/// A persistent message to any exchange.
 pub fn publish_to(channel: u16, exchange: &str, key: &str, body: &[u8]) -> Vec<u8> {
     /// Payload of a body frame.
     const PART: usize = 131_072 - 8;
