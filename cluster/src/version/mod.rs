@@ -18,6 +18,7 @@
 mod file;
 
 use std::fmt;
+use std::sync::atomic::{AtomicU16, Ordering};
 
 pub(crate) use file::MARKER_GROUP;
 pub use file::{read, write};
@@ -39,6 +40,19 @@ pub const V5: Version = 5;
 pub const V6: Version = 6;
 /// The newest version that this build supports.
 pub const NEWEST: Version = V6;
+
+static INITIAL: AtomicU16 = AtomicU16::new(NEWEST);
+
+/// The highest version at which a new cluster or standalone node starts.
+pub fn initial() -> Version {
+    INITIAL.load(Ordering::Relaxed)
+}
+
+/// Lowers [`initial`] for this process, so that the simulation has an upgrade to finalize.
+#[doc(hidden)]
+pub fn set_initial(version: Version) {
+    INITIAL.store(version.min(NEWEST), Ordering::Relaxed);
+}
 
 /// The versions that a node can use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

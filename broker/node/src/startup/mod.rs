@@ -268,7 +268,7 @@ impl Node {
             // No command was ever applied, so this is a new node.
             let raised = self
                 .store
-                .raise_data_version(leveret_cluster::version::NEWEST);
+                .raise_data_version(leveret_cluster::version::initial());
             raised.map_err(OpenError::from)?;
         }
         for group in &self.groups {

@@ -73,7 +73,7 @@ pub(crate) async fn adopt_version(
     };
     let ranges: Vec<_> = seeds.iter().map(range_of).collect();
     let version = match is_creator {
-        true => supported_by_all(&ranges),
+        true => supported_by_all(&ranges).min(leveret_cluster::version::initial()),
         false => node.required_data_version(&ranges),
     };
     peers.set_build(build());
