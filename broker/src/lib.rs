@@ -9,6 +9,7 @@
 //! - [`rabbitmq_server`]: starts a node from RabbitMQ's files and variables.
 //! - [`local_cluster`]: runs a cluster on one machine.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]
 
 pub mod admin;

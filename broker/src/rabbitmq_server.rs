@@ -7,6 +7,8 @@
 //! Listeners default to all interfaces, as in RabbitMQ, whereas `leveret server` defaults to
 //! loopback. The CLI tools look for the node in the same locations.
 
+#![allow(clippy::disallowed_methods, reason = "a command-line tool")]
+
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 

@@ -19,6 +19,7 @@
 //! replica on every member unless they are [placed](is_placed), and an entry is committed once a
 //! majority of the group has it.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]
 
 pub mod address_book;

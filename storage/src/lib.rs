@@ -8,6 +8,7 @@
 //! The crate is independent of AMQP and Raft: a record has a kind, a group, an index, a term and a
 //! payload. It has no retention policy; the caller decides which segments to remove.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![deny(unsafe_code)]
 
 pub mod checkpoint;

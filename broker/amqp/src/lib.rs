@@ -6,6 +6,7 @@
 //! [`Subscription`](leveret_node::Subscription), and cannot tell a standalone node from a cluster
 //! member. `connection/publish.rs` has the path from publish to confirm.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]
 
 pub mod channel;

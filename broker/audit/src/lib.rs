@@ -6,6 +6,7 @@
 //!
 //! An [`Action`] removes secrets while it is built, so an [`Entry`] never holds one.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]
 
 mod action;

@@ -11,6 +11,7 @@
 //! | `service` | answers those requests on a node |
 //! | `tool` | the two commands |
 
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]
 
 pub mod check;

@@ -1,5 +1,7 @@
 //! A client for management APIs and authentication services: one request per connection.
 
+#![allow(clippy::disallowed_methods, reason = "HTTP is not simulated")]
+
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 

@@ -9,6 +9,7 @@
 //! lapin cannot use. Shovels pass message properties through as raw bytes. And lapin would bring
 //! its own async reactor, with about forty crates.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]
 
 pub mod amqp;

@@ -94,6 +94,7 @@ impl fmt::Debug for TlsOptions {
 }
 
 /// The bundle of CA certificates that `SSL_CERT_FILE` names, or else the operating system's.
+#[allow(clippy::disallowed_methods, reason = "the operator's files")]
 pub fn system_ca_file() -> Option<&'static Path> {
     static NAMED: LazyLock<Option<PathBuf>> = LazyLock::new(|| {
         let named = std::env::var_os("SSL_CERT_FILE");

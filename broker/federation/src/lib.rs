@@ -11,6 +11,7 @@
 //! - `headers` records each hop in the message.
 //! - `status` lists and restarts the links of all nodes.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]
 
 mod exchange;

@@ -13,6 +13,7 @@
 //!
 //! Deliberately absent: AMQP, and its own handshake timeout.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]
 
 mod bind;

@@ -4,6 +4,7 @@
 //! calls [`Node`] for everything else. These work the same on a standalone node and in a cluster.
 //! This crate contains no client protocol and no HTTP.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]
 
 pub mod accounts;

@@ -64,6 +64,7 @@
 //! [`ReplicatedGroup::become_leader`]: leader::ReplicatedGroup::become_leader
 //! [`ReplicatedGroup::receive`]: leader::ReplicatedGroup::receive
 
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]
 
 pub mod blocking;

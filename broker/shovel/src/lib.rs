@@ -14,6 +14,7 @@
 //! stays below [`leveret_client::amqp::BACKLOG_BYTES`] plus one message, and unconfirmed messages
 //! stay below the prefetch count.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]
 
 mod compat;

@@ -63,6 +63,7 @@ pub(super) fn run<T>(
 }
 
 /// The name of a system user, or its number if `/etc/passwd` lacks it.
+#[allow(clippy::disallowed_methods, reason = "only in a real process")]
 fn system_user(uid: u32) -> String {
     let users = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
     let uid = uid.to_string();
@@ -72,6 +73,7 @@ fn system_user(uid: u32) -> String {
 }
 
 /// The client of the control socket, as the kernel identifies it.
+#[allow(clippy::disallowed_methods, reason = "only in a real process")]
 pub(super) fn local_origin(peer: UCred) -> Origin {
     let pid = peer.pid().unwrap_or_default();
     let mut source = format!("local pid {pid}");

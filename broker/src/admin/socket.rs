@@ -136,6 +136,7 @@ impl CtlServer {
 }
 
 impl Drop for CtlServer {
+    #[allow(clippy::disallowed_methods, reason = "only in a real process")]
     fn drop(&mut self) {
         let Some((path, accepting)) = &self.socket else {
             return;
@@ -148,6 +149,7 @@ impl Drop for CtlServer {
 }
 
 /// Binds the socket. This process owns the data directory, so an existing socket file is stale.
+#[allow(clippy::disallowed_methods, reason = "only in a real process")]
 fn listen(path: &std::path::Path) -> std::io::Result<UnixListener> {
     match std::fs::remove_file(path) {
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
@@ -160,6 +162,7 @@ fn listen(path: &std::path::Path) -> std::io::Result<UnixListener> {
 }
 
 /// This process's uid, read from the owner of a file that it has just created.
+#[allow(clippy::disallowed_methods, reason = "only in a real process")]
 fn own_uid(path: &std::path::Path) -> Option<u32> {
     use std::os::unix::fs::MetadataExt;
     Some(std::fs::metadata(path).ok()?.uid())

@@ -1,5 +1,7 @@
 //! The commands that describe the program: `version`, `completions` and `man`.
 
+#![allow(clippy::disallowed_methods, reason = "a command-line tool")]
+
 use std::io::{ErrorKind, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;

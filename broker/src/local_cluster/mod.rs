@@ -3,6 +3,8 @@
 //! Each node is a separate `leveret server` process with its own data directory, so it can be
 //! killed or paused like a real node. The nodes stop when this process exits for any reason.
 
+#![allow(clippy::disallowed_methods, reason = "a command-line tool")]
+
 mod control;
 mod nodes;
 

@@ -3,6 +3,8 @@
 //! Both run on a separate runtime with one worker and a few blocking threads, so that no HTTP
 //! request delays an AMQP connection. `broker` gives the API access to the node.
 
+#![allow(clippy::disallowed_methods, reason = "HTTP is not simulated")]
+
 mod broker;
 pub mod queries;
 pub(crate) mod report;

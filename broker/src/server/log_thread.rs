@@ -5,6 +5,8 @@
 //!
 //! Lines collect in one byte buffer. A channel would allocate for each line and costs more CPU.
 
+#![allow(clippy::disallowed_methods, reason = "only in a real process")]
+
 use std::io::Write;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

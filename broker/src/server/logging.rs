@@ -1,5 +1,7 @@
 //! Log setup: console and file outputs in text, JSON or RabbitMQ's format.
 
+#![allow(clippy::disallowed_methods, reason = "only in a real process")]
+
 use std::fs::{File, OpenOptions};
 use std::io::{IsTerminal, Write};
 use std::os::unix::fs::MetadataExt;

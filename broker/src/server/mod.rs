@@ -94,6 +94,7 @@ pub(crate) fn run_loaded(loaded: Loaded) -> Result<ExitCode, String> {
 ///
 /// # Errors
 /// Returns the reason why the node did not start or had to stop.
+#[allow(clippy::disallowed_methods, reason = "only in a real process")]
 pub fn run(config: Config) -> Result<ExitCode, String> {
     let _flush_logs = log_thread::Finish;
     leveret_node::check_restrictions(&config)?;

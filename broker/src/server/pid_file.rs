@@ -1,5 +1,7 @@
 //! The pid file, which `rabbitmqctl wait` and init scripts read.
 
+#![allow(clippy::disallowed_methods, reason = "only in a real process")]
+
 use std::path::{Path, PathBuf};
 
 /// Removes the pid file when dropped. A killed process leaves the file, and the next one overwrites

@@ -1,5 +1,7 @@
 //! Restarts the process in place, after commands such as `join_cluster` and `reset`.
 
+#![allow(clippy::disallowed_methods, reason = "only in a real process")]
+
 use leveret_node::Presence;
 
 use super::log_thread;

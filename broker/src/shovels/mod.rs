@@ -67,6 +67,7 @@ impl Drop for Supervisor {
 ///
 /// # Errors
 /// Fails if the runtime cannot be started.
+#[allow(clippy::disallowed_methods, reason = "only in a real process")]
 pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Supervisor, String> {
     let build = || {
         Builder::new_multi_thread()

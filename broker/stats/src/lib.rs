@@ -3,6 +3,7 @@
 //!
 //! This crate holds data types only. It lets the node fill reports without depending on HTTP.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]
 
 mod account;

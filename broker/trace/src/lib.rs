@@ -11,6 +11,7 @@
 //! - All stored state is bounded.
 //! - Neither tracing nor the loss of a trace changes what happens to a message.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]
 
 mod compat;

@@ -214,6 +214,7 @@ impl Cookie {
     ///
     /// # Errors
     /// The file is unreadable, empty, longer than 4 KiB, or accessible to other users.
+    #[allow(clippy::disallowed_methods, reason = "the operator's files")]
     pub fn load(path: &Path) -> Result<Cookie, CookieError> {
         let wrong = |reason: String| CookieError {
             path: path.to_owned(),

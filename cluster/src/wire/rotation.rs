@@ -23,6 +23,7 @@ fn second_path(path: &Path) -> PathBuf {
 }
 
 impl Cookies {
+    #[allow(clippy::disallowed_methods, reason = "the operator's files")]
     fn load(path: &Path, configured: Option<&Cookie>) -> Result<Cookies, FileError> {
         let load = |path| Cookie::load(path).map_err(|error| FileError::new(path, error.reason));
         let (first, second) = (load(path)?, second_path(path));

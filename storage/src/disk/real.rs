@@ -1,5 +1,7 @@
 //! The disk implementation that uses the operating system's files.
 
+#![allow(clippy::disallowed_methods, reason = "the real disk")]
+
 use std::fs::{self, File, FileType, OpenOptions, TryLockError};
 use std::io::{self, IoSlice};
 use std::num::NonZeroU64;

@@ -19,6 +19,7 @@ const DAMAGE_RESTARTS_MAX: u32 = 16;
 /// Limit on one pause, so that a stall of the node is not multiplied.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
+#[allow(clippy::disallowed_methods, reason = "the operator's files")]
 pub(super) fn run(options: &Options<'_>, progress: &mut Progress) -> Result<(), Failure> {
     let mut client = Client::new(options)?;
     let mut pull = |out: &mut dyn Write| pull(&mut client, options, out, progress);
@@ -52,6 +53,7 @@ pub(super) fn run(options: &Options<'_>, progress: &mut Progress) -> Result<(), 
 
 /// Writes under a temporary name with mode 0600, and renames the file once it is durable. A pipe or
 /// a device is written directly.
+#[allow(clippy::disallowed_methods, reason = "the operator's files")]
 fn write_file(
     path: &Path,
     write: impl FnOnce(&mut dyn Write) -> Result<String, Failure>,

@@ -1,5 +1,7 @@
 //! The input of a restore: a backup that is checked completely before any node is contacted.
 
+#![allow(clippy::disallowed_methods, reason = "the operator's files")]
+
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufReader, IsTerminal, Read, Seek};

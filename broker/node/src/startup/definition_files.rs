@@ -1,5 +1,7 @@
 //! Finds and reads the files that `load_definitions` names.
 
+#![allow(clippy::disallowed_methods, reason = "the operator's files")]
+
 use std::path::{Path, PathBuf};
 
 use leveret_topology::definitions_text;

@@ -5,6 +5,8 @@
 //! its state file; messages that were in flight are sent again and marked. Everything runs on one
 //! thread, with two connections at a time.
 
+#![allow(clippy::disallowed_methods, reason = "a command-line tool")]
+
 mod address;
 mod definitions;
 mod http;

@@ -175,6 +175,7 @@ fn local_address(address: SocketAddr) -> SocketAddr {
 }
 
 /// `check_port_connectivity`: the node connects to each of its own ports.
+#[allow(clippy::disallowed_methods, reason = "only in a real process")]
 pub fn connectivity(node: &Node) -> Result {
     let name = node.name();
     let all = crate::management::listeners(node);

@@ -150,6 +150,7 @@ pub fn log_after(node: &Node, request: &Request) -> Result {
     Ok(Output::Report { text, value }.into())
 }
 
+#[allow(clippy::disallowed_methods, reason = "only in a real process")]
 fn lines_after(path: &Path, after: Option<u64>) -> std::io::Result<(String, u64)> {
     let mut file = File::open(path)?;
     let end = file.metadata()?.len();
@@ -171,6 +172,7 @@ fn lines_after(path: &Path, after: Option<u64>) -> std::io::Result<(String, u64)
     Ok((String::from_utf8_lossy(&piece).into_owned(), next))
 }
 
+#[allow(clippy::disallowed_methods, reason = "only in a real process")]
 fn tail(path: &Path, lines: usize) -> std::io::Result<String> {
     let mut file = File::open(path)?;
     let from = file.metadata()?.len().saturating_sub(TAIL_BYTES_MAX);

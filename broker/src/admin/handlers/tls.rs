@@ -14,6 +14,7 @@ use crate::management::{listeners, tls_files};
 
 /// Extracts the certificates of a PEM file and drops the rest, which may be a private key. Returns
 /// `None` if the file is unreadable.
+#[allow(clippy::disallowed_methods, reason = "the operator's files")]
 fn certificates_in(path: &Path) -> Option<String> {
     /// About five times the size of a system CA bundle.
     const FILE_BYTES_MAX: u64 = 1 << 20;
