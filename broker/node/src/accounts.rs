@@ -3,8 +3,6 @@
 //! Each group is read under its lock, so every sum balances while messages flow. The functions that
 //! ask other nodes block, and runtime threads must not call them.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-
 use leveret_cluster::GroupId;
 use leveret_cluster::version::V6;
 use leveret_queue::QueueId;
@@ -25,25 +23,14 @@ pub fn is_mover(connection_name: &str) -> bool {
     PREFIXES.iter().any(|it| connection_name.starts_with(it))
 }
 
-/// The dead letters that were dropped for lack of a route. RabbitMQ's counters of unroutable
-/// messages leave them out.
-#[derive(Default)]
-struct UnroutableLetters(AtomicU64);
-
-/// Counts a dead letter that is dropped because it was routed to no queue.
-pub(crate) fn count_unroutable_letter(node: &Node) {
-    let UnroutableLetters(letters) = node.extension();
-    letters.fetch_add(1, Ordering::Relaxed);
-}
-
 fn unroutable(node: &Node) -> Account {
-    let (UnroutableLetters(letters), counts) = (node.extension(), node.counters().read());
+    let (letters, counts) = (
+        node.queues().dead_letters().unroutable(),
+        node.counters().read(),
+    );
     let publishes = counts.messages_unroutable_dropped + counts.messages_unroutable_returned;
     let mut tally = Tally::default();
-    tally.refuse(
-        Reason::Unroutable,
-        publishes + letters.load(Ordering::Relaxed),
-    );
+    tally.refuse(Reason::Unroutable, publishes + letters);
     tally.account()
 }
 

@@ -8,13 +8,10 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use leveret_audit::{Origin, Via};
-use leveret_topology::{Command, Refusal};
 
 use crate::Node;
 use crate::cluster::rpc::RequestKind;
-
-/// Checks a command of a definitions import before the node proposes it.
-pub type ParameterValidator = fn(&Command) -> Result<(), Refusal>;
+pub use crate::definitions::ParameterValidator;
 
 /// Executes admin requests. Both methods may block, and run on a blocking thread.
 pub trait AdminHandler: Send + Sync {
@@ -37,7 +34,7 @@ impl Node {
 
     /// Sets the check for later definitions imports.
     pub fn set_parameter_validator(&mut self, validator: ParameterValidator) {
-        self.validate_parameter = validator;
+        self.definitions().set_validator(validator);
     }
 
     /// Passes another member's request to the [`AdminHandler`].

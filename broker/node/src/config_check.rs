@@ -8,7 +8,7 @@ use leveret_topology::{ImportOptions, plan_import};
 
 use crate::cluster::config::founders;
 use crate::cluster::listener::load_inter_node_tls;
-use crate::startup::definition_files;
+use crate::definitions::files as definition_files;
 
 /// Checks the restrictions, the form of the definitions, the node names, the cookie and the
 /// inter-node certificates. Changes nothing.

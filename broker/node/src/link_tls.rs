@@ -16,7 +16,7 @@ use leveret_cluster::version::V6;
 use leveret_topology::{SetParameter, Topology, keep_passwords};
 use serde_json::Value;
 
-use crate::Node;
+use crate::Base;
 
 /// The query parameters that exempt an old link. Clients ignore the second, which tells the link
 /// from one whose operator chose `verify_none`.
@@ -118,9 +118,9 @@ pub(crate) fn keep_exempt_passwords(value: &mut Value, stored: &Value) {
 }
 
 /// The parameter as it is to be stored.
-pub(crate) fn completed(node: &Node, set: &SetParameter) -> SetParameter {
-    let is_finalized = node.cluster_version() >= V6;
-    let topology = node.topology();
+pub(crate) fn completed(base: &Base, set: &SetParameter) -> SetParameter {
+    let is_finalized = base.cluster_version() >= V6;
+    let topology = base.topology();
     let vhost = topology.vhost(&set.vhost);
     let stored = vhost.and_then(|vhost| vhost.parameter(&set.component, &set.name));
     let mut stored = stored.cloned().unwrap_or_default();
@@ -140,18 +140,18 @@ pub(crate) fn completed(node: &Node, set: &SetParameter) -> SetParameter {
 
 /// Whether this node's links verify the server of a bare URI. The data version decides, because it
 /// rises only after the exemptions are committed, and is set before a new member has any metadata.
-pub fn verifies_bare_uris(node: &Node) -> bool {
-    node.store().data_version() >= V6
+pub fn verifies_bare_uris(base: &Base) -> bool {
+    base.store().data_version() >= V6
 }
 
 /// The links that do not verify a server only because an earlier release stored them.
-pub fn unverified(node: &Node) -> BTreeSet<UnverifiedLink> {
-    let verifies_bare = verifies_bare_uris(node);
+pub fn unverified(base: &Base) -> BTreeSet<UnverifiedLink> {
+    let verifies_bare = verifies_bare_uris(base);
     let is_unverified = |uri: &mut String| match before_exemption(uri) {
         Some(_) => tls_of(uri).is_some_and(|tls| tls.verify == Some(false)),
         None => !verifies_bare && is_bare(uri),
     };
-    let mut all = links(&node.topology());
+    let mut all = links(&base.topology());
     all.retain_mut(|link| uris(&mut link.value).any(is_unverified));
     let named = |link: &SetParameter| UnverifiedLink {
         vhost: link.vhost.to_string(),
@@ -162,8 +162,8 @@ pub fn unverified(node: &Node) -> BTreeSet<UnverifiedLink> {
 }
 
 /// The TLS parameters of every URI of every link.
-pub fn options(node: &Node) -> Vec<TlsOptions> {
-    let mut all = links(&node.topology());
+pub fn options(base: &Base) -> Vec<TlsOptions> {
+    let mut all = links(&base.topology());
     let uris = all.iter_mut().flat_map(|link| uris(&mut link.value));
     uris.filter_map(|uri| tls_of(uri)).collect()
 }

@@ -7,43 +7,45 @@
 //! never runs under a group's lock.
 
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use leveret_cluster::LogStore;
 use leveret_config::Config;
 use leveret_stats::Logins;
-use leveret_topology::{Command, SetGlobalParameter, Topology};
+use leveret_topology::Topology;
 use leveret_trace::Tracing;
 use parking_lot::{Mutex, RwLockReadGuard};
 
 use crate::Stop;
-use crate::admin::{AdminHandler, ParameterValidator};
-use crate::base::{Base, CLUSTER_MESSAGE_BYTES_MAX, KEPT_CLUSTER_NAME};
+use crate::admin::AdminHandler;
+use crate::base::Base;
 use crate::cluster::ClusterNode;
 use crate::extensions::Extensions;
 use crate::{
-    AdminLock, Alarms, Connections, Counters, ExchangeFlows, InFlightBudget, QueueGroup,
-    ReplyRoutes, ServingState,
+    AdminLock, Alarms, Connections, Counters, ExchangeFlows, InFlightBudget, ReplyRoutes,
+    ServingState,
 };
+use crate::{Backup, Definitions, EventExchange, MetadataLog, QueueReports, Queues, Rules};
 
 use leveret_replication::BodyStore;
 
 /// One broker node, standalone or a member of a cluster. All connections share it.
 pub struct Node {
     pub(crate) base: Arc<Base>,
-    pub(crate) rules: crate::restrictions::Rules,
-    pub(crate) groups: Vec<Arc<QueueGroup>>,
-    pub(crate) dead_letters: crate::queues::dead_letter::DeadLetters,
+    pub(crate) rules: Arc<Rules>,
+    pub(crate) queues: Arc<Queues>,
+    pub(crate) metadata: Arc<MetadataLog>,
+    pub(crate) queue_reports: Arc<QueueReports>,
+    pub(crate) definitions: Arc<Definitions>,
+    pub(crate) backup: Arc<Backup>,
+    pub(crate) event_exchange: Arc<EventExchange>,
     pub(crate) reply_routes: ReplyRoutes,
     pub(crate) in_flight_budget: InFlightBudget,
     pub(crate) incoming: Arc<crate::resources::incoming::IncomingBodies>,
     pub(crate) damage: crate::damage::Damage,
     /// The cluster runtime. Unset on a standalone node.
     pub(crate) cluster: OnceLock<Arc<ClusterNode>>,
-    /// Cluster startup is complete. From then on a blocking metadata change fails at once without a
-    /// majority, instead of waiting for one.
-    pub(crate) cluster_started: AtomicBool,
     /// AMQP listener addresses, each with a flag for TLS.
     pub(crate) listeners: Mutex<Vec<(SocketAddr, bool)>>,
     /// HTTP listener addresses, each with its protocol name.
@@ -52,8 +54,6 @@ pub struct Node {
     pub(crate) extensions: Extensions,
     /// Answers the admin requests that arrive from other nodes.
     pub(crate) admin: OnceLock<Arc<dyn AdminHandler>>,
-    /// Checks each command of a definitions import.
-    pub(crate) validate_parameter: ParameterValidator,
     /// Counts the requests to discard the samples from which rates are computed.
     pub(crate) sample_resets: AtomicU64,
     pub(crate) admin_lock: AdminLock,
@@ -91,6 +91,48 @@ impl Node {
         &self.base
     }
 
+    /// The configured restrictions and authentication backends.
+    #[inline]
+    pub fn rules(&self) -> &Arc<Rules> {
+        &self.rules
+    }
+
+    /// The queues.
+    #[inline]
+    pub fn queues(&self) -> &Arc<Queues> {
+        &self.queues
+    }
+
+    /// The log of metadata changes.
+    #[inline]
+    pub fn metadata(&self) -> &Arc<MetadataLog> {
+        &self.metadata
+    }
+
+    /// Read-only queries on queues.
+    #[inline]
+    pub fn queue_reports(&self) -> &Arc<QueueReports> {
+        &self.queue_reports
+    }
+
+    /// The import of definitions.
+    #[inline]
+    pub fn definitions(&self) -> &Arc<Definitions> {
+        &self.definitions
+    }
+
+    /// The node's part in backup and restore.
+    #[inline]
+    pub fn backup(&self) -> &Arc<Backup> {
+        &self.backup
+    }
+
+    /// The event exchange.
+    #[inline]
+    pub fn event_exchange(&self) -> &Arc<EventExchange> {
+        &self.event_exchange
+    }
+
     /// The node's configuration.
     pub fn config(&self) -> &Config {
         &self.base.config
@@ -99,19 +141,6 @@ impl Node {
     /// The node's name, `name@host`.
     pub fn name(&self) -> &str {
         &self.base.name
-    }
-
-    /// Stores the cluster's name if it is the default, so that it outlasts the first node. Needs
-    /// cluster version 5, and does not wait for the outcome.
-    pub fn keep_cluster_name(&self) {
-        let is_stored = |name| self.topology().global_parameter(name).is_some();
-        let is_given = is_stored("cluster_name") || self.base.config.node.cluster_name.is_some();
-        if !is_given && !is_stored(KEPT_CLUSTER_NAME) {
-            self.propose_quietly(&Command::SetGlobalParameter(SetGlobalParameter {
-                name: KEPT_CLUSTER_NAME.into(),
-                value: self.cluster_name().into(),
-            }));
-        }
     }
 
     /// The time by which messages age.
@@ -124,20 +153,6 @@ impl Node {
     #[inline]
     pub fn now_ms(&self) -> u64 {
         self.base.clock.now_ms()
-    }
-
-    /// The maximum size of a message body, which must fit into one journal record.
-    ///
-    /// The limit is lower in a cluster. A leader that briefly loses its majority starts a new era
-    /// every 50 ms and is sent all uncommitted data again each time; larger messages would starve
-    /// the heartbeats between nodes.
-    pub fn message_bytes_max(&self) -> u64 {
-        const STANDALONE_MAX: u64 = 240 << 20;
-        let configured = self.base.config.limits.max_message_size;
-        match self.cluster.get() {
-            Some(_) => configured.min(CLUSTER_MESSAGE_BYTES_MAX),
-            None => configured.min(STANDALONE_MAX),
-        }
     }
 
     /// Locks the topology for reading.
@@ -299,6 +314,8 @@ impl Node {
         self.base
             .blocker
             .set_peers(Arc::<ClusterNode>::downgrade(&cluster));
+        self.queues.set_cluster(Arc::clone(&cluster));
+        self.metadata.set_cluster(Arc::clone(&cluster));
         let _ = self.cluster.set(cluster);
     }
 

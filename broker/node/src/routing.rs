@@ -88,7 +88,7 @@ impl Node {
             topology.route_with_rules(vhost, &exchange, &publication, &mut queues, &mut rules)?;
         drop(topology);
         let has_rules = !rules.is_empty();
-        let checks = self.duplicate_checks(rules);
+        let checks = DuplicateChecks::of(&self.base, rules);
         // Rules without checks wait for the upgrade to be finalized, which empties no route cache.
         let stable = stable && has_rules == checks.is_some();
         Ok((queues.into(), checks, stable))
@@ -102,29 +102,6 @@ impl Node {
         keys: &[&[u8]],
         attributes: &Attributes<'_>,
     ) -> Vec<Arc<QueueInfo>> {
-        self.route_own_checked(vhost, exchange, keys, attributes).0
-    }
-
-    /// Like [`Node::route_own`], and also returns the checks for duplicates on the route.
-    pub(crate) fn route_own_checked(
-        &self,
-        vhost: &str,
-        exchange: &str,
-        keys: &[&[u8]],
-        attributes: &Attributes<'_>,
-    ) -> (Vec<Arc<QueueInfo>>, Option<Arc<DuplicateChecks>>) {
-        let (mut queues, mut rules) = (Vec::new(), Vec::new());
-        let publication = Publication {
-            routing_keys: keys,
-            attributes,
-        };
-        let _ = self.topology().route_with_rules(
-            vhost,
-            exchange,
-            &publication,
-            &mut queues,
-            &mut rules,
-        );
-        (queues, self.duplicate_checks(rules))
+        crate::queues::route_own_checked(&self.base, vhost, exchange, keys, attributes).0
     }
 }

@@ -40,3 +40,8 @@ pub struct StartReport {
     /// The store was empty.
     pub fresh: bool,
 }
+
+/// The error for a setting that stops the start.
+pub(crate) fn refused(reason: String) -> StartError {
+    StartError::Metadata(Refusal::precondition(reason))
+}

@@ -55,7 +55,7 @@ pub(crate) fn diagnose(node: &Node, scope: &Scope, window_s: u64) -> Diagnosis {
     clients::gather(node, scope, &mut facts);
     let mut more = facts::MoreFacts::default();
     more.tls = tls;
-    let stuck = leveret_node::stuck_reports_everywhere(node).into_iter();
+    let stuck = node.queue_reports().stuck_reports_everywhere().into_iter();
     more.stuck_dead_letters = stuck
         .map(|(id, it)| (id, (it.messages, it.cause)))
         .collect();

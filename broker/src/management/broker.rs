@@ -258,8 +258,8 @@ impl Broker for NodeBroker {
 
     fn stuck_reports(&self, reach: Reach) -> FxHashMap<u64, leveret_stats::StuckReport> {
         FxHashMap::from_iter(match reach {
-            Reach::Here => leveret_node::stuck_reports(&self.node),
-            Reach::Everywhere => leveret_node::stuck_reports_everywhere(&self.node),
+            Reach::Here => self.node.queue_reports().stuck_reports(),
+            Reach::Everywhere => self.node.queue_reports().stuck_reports_everywhere(),
         })
     }
 

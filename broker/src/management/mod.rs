@@ -169,7 +169,7 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
     // `doctor` and the other nodes need the samples even if this node has no HTTP listener.
     handle.spawn(api.sample());
     handle.spawn(leveret_node::audit::copy_to_peers(Arc::clone(node)));
-    handle.spawn(leveret_node::events::enable_when_possible(Arc::clone(node)));
+    handle.spawn(Arc::clone(node.event_exchange()).enable_when_possible());
     Ok(management)
 }
 

@@ -75,7 +75,7 @@ pub(super) async fn serve(
         ctl,
     } = services;
     let timers = leveret_host::spawn(Arc::clone(&node).run_timers());
-    let events = leveret_host::spawn(leveret_node::events::publish(Arc::clone(&node)));
+    let events = leveret_host::spawn(Arc::clone(node.event_exchange()).publish());
     // Accept clients last, so that they find all services running. A node that was reset waits for
     // `start_app`.
     let accepts_clients = node.serving_state().presence() != Presence::Stopped;

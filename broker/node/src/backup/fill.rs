@@ -9,12 +9,15 @@ use std::sync::Arc;
 
 use leveret_cluster::GroupId;
 use leveret_protocol::ReplyCode;
-use leveret_queue::EntryBuilder;
+use leveret_queue::{EntryBuilder, NewMessage};
+use leveret_storage::AppendError;
 use leveret_topology::{QueueInfo, Refusal, Topology, VHost, is_restore_policy};
 
+use super::BackupError;
 use super::await_cluster;
+use crate::DuplicateChecks;
 use crate::pending_reply::{Answer, PendingReply, Question};
-use crate::{Node, Refused};
+use crate::{Backup, Refused};
 
 /// Whether an unfinished restore holds this virtual host.
 pub fn is_held(vhost: &VHost) -> bool {
@@ -35,22 +38,23 @@ pub fn check_not_held(topology: &Topology, vhost: &str) -> Result<(), Refusal> {
     Ok(())
 }
 
-impl Node {
+impl Backup {
     /// Submits entries of [`EntryBuilder::restore`] in order, and waits until they are durable or
     /// committed. Returns `false` if a queue refused messages. Each queue always has a prefix of
     /// its messages.
     ///
     /// # Errors
     /// Fails if the journal is poisoned or the cluster has no majority.
-    pub fn fill(&self, entries: Vec<(GroupId, EntryBuilder)>) -> Result<bool, String> {
+    pub fn fill(&self, entries: Vec<(GroupId, EntryBuilder)>) -> Result<bool, BackupError> {
         let is_accepted = |(id, (number, refused)): (GroupId, (u64, Refused))| {
-            await_cluster(|| self.committed(id) >= number).map(|()| refused.lock().is_empty())
+            await_cluster(|| self.queues.committed(id) >= number)
+                .map(|()| refused.lock().is_empty())
         };
         // One entry per group is in flight. A stream takes any offset above its last, so it would
         // accept an entry behind a refused one and keep a gap.
         let mut in_flight = BTreeMap::new();
         for (id, entry) in entries {
-            if let Some(session) = self.session(id) {
+            if let Some(session) = self.queues.session(id) {
                 if let Some(previous) = in_flight.remove_entry(&id)
                     && !is_accepted(previous)?
                 {
@@ -61,17 +65,20 @@ impl Node {
                 in_flight.insert(id, (number, refused));
                 continue;
             }
-            let Some(group) = self.group(id) else {
+            let Some(group) = self.queues.group(id) else {
                 return Ok(false);
             };
-            let submitted = self.submit_local(group, Some(entry), &[], false, self.now_ms());
-            if !submitted.map_err(|e| e.to_string())?.refused.is_empty() {
+            let submitted =
+                self.queues
+                    .submit_local(group, Some(entry), &[], false, self.base.now_ms());
+            if !submitted?.refused.is_empty() {
                 return Ok(false);
             }
         }
-        let journal = self.store.journal();
-        let synced = journal.wait_durable(journal.end());
-        synced.map_err(|error| error.to_string())?;
+        let journal = self.base.store.journal();
+        journal
+            .wait_durable(journal.end())
+            .map_err(AppendError::from)?;
         let mut last = in_flight.into_iter();
         last.try_fold(true, |all, entry| Ok(is_accepted(entry)? && all))
     }
@@ -80,10 +87,13 @@ impl Node {
     ///
     /// # Errors
     /// Fails if the cluster has no majority.
-    pub fn count_ready(&self, queues: &[Arc<QueueInfo>]) -> Result<Vec<u64>, String> {
+    pub fn count_ready(&self, queues: &[Arc<QueueInfo>]) -> Result<Vec<u64>, BackupError> {
         let ask = |queue: &Arc<QueueInfo>| {
             let reply = PendingReply::new(Question::Counts, Arc::default());
-            if let Some(answer) = self.counts_for(queue, false, self.now_ms(), &reply) {
+            if let Some(answer) = self
+                .queues
+                .counts_for(queue, false, self.base.now_ms(), &reply)
+            {
                 reply.answer(answer);
             }
             reply
@@ -92,8 +102,25 @@ impl Node {
         await_cluster(|| replies.iter().all(|reply| reply.is_answered()))?;
         let count = |reply: &Arc<PendingReply>| match reply.get() {
             Some(Answer::Counts(ready, _)) => Ok(ready),
-            _ => Err("a queue's leader did not count its messages".to_owned()),
+            _ => Err(BackupError::NotCounted),
         };
         replies.iter().map(count).collect()
+    }
+
+    /// Adds the keys of a message of a backup, which was just added to `entry` for `queue`.
+    pub fn add_restored_keys(
+        &self,
+        entry: &mut EntryBuilder,
+        queue: &QueueInfo,
+        message: &NewMessage<'_>,
+    ) {
+        let topology = self.base.topology();
+        let vhost = topology.vhost(&queue.vhost).filter(|it| it.deduplicates());
+        let exchange = || String::from_utf8_lossy(message.exchange);
+        let rules = vhost.map(|vhost| vhost.dedup_rules(&exchange(), queue));
+        drop(topology);
+        if let Some(checks) = DuplicateChecks::of(&self.base, rules.unwrap_or_default()) {
+            checks.add_to(entry, &[queue.id.0], message);
+        }
     }
 }

@@ -7,26 +7,65 @@ mod capture;
 mod fill;
 mod replicas;
 
-use std::time::Duration;
+use std::sync::Arc;
+
+use leveret_cluster::GroupId;
+
+use crate::blocking_wait::{NoMajority, await_cluster};
+use crate::{Base, MetadataLog, Queues};
 
 pub use capture::Capture;
 pub use fill::{check_not_held, is_held};
 pub use replicas::ReplicaCapture;
 
-/// Timeout for the cluster to commit a batch.
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Captures the queues of a node for a backup, and fills them from one.
+pub struct Backup {
+    base: Arc<Base>,
+    queues: Arc<Queues>,
+    metadata: Arc<MetadataLog>,
+    capturing: replicas::Capturing,
+}
 
-/// Polls `is_done` until it returns `true` or [`COMMIT_TIMEOUT`] has passed.
-fn await_cluster(mut is_done: impl FnMut() -> bool) -> Result<(), String> {
-    let deadline = leveret_host::now() + COMMIT_TIMEOUT;
-    while !is_done() {
-        if leveret_host::now() >= deadline {
-            return Err(format!(
-                "this node could not reach a majority of the cluster for {} s",
-                COMMIT_TIMEOUT.as_secs()
-            ));
+impl Backup {
+    pub(crate) fn new(base: &Arc<Base>, queues: &Arc<Queues>, metadata: &Arc<MetadataLog>) -> Self {
+        Backup {
+            base: Arc::clone(base),
+            queues: Arc::clone(queues),
+            metadata: Arc::clone(metadata),
+            capturing: Default::default(),
         }
-        leveret_host::thread::sleep(Duration::from_millis(1));
     }
-    Ok(())
+}
+
+/// The reason why queues were not captured or filled.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum BackupError {
+    #[error("this node is standalone")]
+    Standalone,
+    #[error("a cluster's queues are captured on the nodes that hold them")]
+    Clustered,
+    #[error(transparent)]
+    NoMajority(#[from] NoMajority),
+    #[error("group {0} has no majority, so its queues cannot be saved. Start {1} first")]
+    GroupInMinority(GroupId, String),
+    #[error("no node of group {0} is reachable")]
+    Unreachable(GroupId),
+    #[error("the replica of group {0} has moved to another node")]
+    Moved(GroupId),
+    #[error("another backup is still capturing the same queues")]
+    Busy,
+    #[error("this node is catching up with the cluster")]
+    CatchingUp,
+    #[error("a queue's leader did not count its messages")]
+    NotCounted,
+    #[error(transparent)]
+    Journal(#[from] leveret_storage::AppendError),
+}
+
+impl From<BackupError> for String {
+    fn from(error: BackupError) -> String {
+        error.to_string()
+    }
 }

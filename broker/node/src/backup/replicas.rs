@@ -19,13 +19,14 @@ use leveret_replication::leader::ReplicatedGroup;
 use leveret_topology::{QueueId, QueueInfo, QueueType};
 use parking_lot::Mutex;
 
+use super::BackupError;
 use super::{Capture, await_cluster};
-use crate::Node;
+use crate::Backup;
 use crate::cluster::{ClusterNode, Mirrored};
 
 /// The groups that are being captured on this node. A replica has one capture at a time.
 #[derive(Clone, Default)]
-struct Capturing(Arc<Mutex<BTreeSet<GroupId>>>);
+pub(super) struct Capturing(Arc<Mutex<BTreeSet<GroupId>>>);
 
 /// The exclusive right to capture some replicas. Dropping it ends their captures.
 struct Claim {
@@ -48,7 +49,7 @@ pub struct ReplicaCapture {
     pin: SegmentPin,
 }
 
-impl Node {
+impl Backup {
     /// Chooses a node for each group that has a `wanted` queue and is not among `captured`. Returns
     /// the groups by node.
     ///
@@ -58,11 +59,11 @@ impl Node {
         &self,
         wanted: impl Fn(&QueueInfo) -> bool,
         captured: &BTreeSet<GroupId>,
-    ) -> Result<BTreeMap<u64, Vec<GroupId>>, String> {
-        let cluster = self.cluster().ok_or("this node is standalone")?;
-        self.await_current_metadata()?;
+    ) -> Result<BTreeMap<u64, Vec<GroupId>>, BackupError> {
+        let cluster = self.queues.cluster().ok_or(BackupError::Standalone)?;
+        self.metadata.await_current_metadata()?;
         let (groups, has_placement) = {
-            let topology = self.topology();
+            let topology = self.base.topology();
             let queues = topology.queues().filter(|queue| wanted(queue));
             let groups: BTreeSet<GroupId> = queues.map(|queue| queue.group).collect();
             (&groups - captured, topology.has_placement())
@@ -85,16 +86,18 @@ impl Node {
         cluster: &ClusterNode,
         group: GroupId,
         plan: &BTreeMap<u64, Vec<GroupId>>,
-    ) -> Result<u64, String> {
+    ) -> Result<u64, BackupError> {
         if let Some(missing) = cluster.missing_voters(group) {
-            return Err(format!(
-                "group {group} has no majority, so its queues cannot be saved. Start {} first",
-                cluster.names_of(missing)
+            return Err(BackupError::GroupInMinority(
+                group,
+                cluster.names_of(missing),
             ));
         }
-        let mut alarmed = self.alarms().pausable_peers();
-        alarmed.extend((self.alarms().memory() || self.alarms().disk()).then(|| cluster.id()));
-        let staying = self.topology().placed_group(group).cloned();
+        let mut alarmed = self.base.alarms().pausable_peers();
+        alarmed.extend(
+            (self.base.alarms().memory() || self.base.alarms().disk()).then(|| cluster.id()),
+        );
+        let staying = self.base.topology().placed_group(group).cloned();
         let stays = |id: u64| staying.as_ref().is_none_or(|g| g.voters().any(|v| v == id));
         let rank = |id: &u64| {
             let is_unfit = alarmed.contains(id) || !stays(*id);
@@ -102,30 +105,30 @@ impl Node {
         };
         let reachable = &cluster.voters_of(group) & &cluster.up_nodes();
         let best = reachable.into_iter().min_by_key(rank);
-        best.ok_or_else(|| format!("no node of group {group} is reachable"))
+        best.ok_or(BackupError::Unreachable(group))
     }
 
     /// Starts to capture this node's replicas of `groups`.
     ///
     /// # Errors
     /// Fails if this node lacks one of the replicas, or a group has no majority.
-    pub fn start_capture(&self, groups: &[GroupId]) -> Result<ReplicaCapture, String> {
-        let cluster = self.cluster().ok_or("this node is standalone")?;
+    pub fn start_capture(&self, groups: &[GroupId]) -> Result<ReplicaCapture, BackupError> {
+        let cluster = self.queues.cluster().ok_or(BackupError::Standalone)?;
         let ids = BTreeSet::from_iter(groups.iter().copied());
         let replicas = ids
             .iter()
-            .map(|id| Ok(Arc::clone(&held(cluster, *id)?.group)));
-        let groups = replicas.collect::<Result<Vec<_>, String>>()?;
-        let capturing = self.extension::<Capturing>().clone();
+            .map(|id| Ok(Arc::clone(&self.held(cluster, *id)?.group)));
+        let groups = replicas.collect::<Result<Vec<_>, BackupError>>()?;
+        let capturing = self.capturing.clone();
         let claimed = await_cluster(|| {
             let mut busy = capturing.0.lock();
             let is_free = busy.is_disjoint(&ids);
             busy.extend(ids.iter().filter(|_| is_free));
             is_free
         });
-        claimed.map_err(|_| "another backup is still capturing the same queues")?;
+        claimed.map_err(|_| BackupError::Busy)?;
         let claim = Claim { groups, capturing };
-        let pin = self.bodies.pins().pin_all();
+        let pin = self.base.bodies.pins().pin_all();
         // A lagging replica would contribute messages that were acknowledged long ago.
         self.catch_up(cluster, &claim)?;
         claim.groups.iter().for_each(|group| group.start_capture());
@@ -140,16 +143,16 @@ impl Node {
         &self,
         ReplicaCapture { claim, pin }: ReplicaCapture,
         wanted: impl Fn(&QueueInfo) -> bool,
-    ) -> Result<Capture, String> {
-        let cluster = self.cluster().ok_or("this node is standalone")?;
+    ) -> Result<Capture, BackupError> {
+        let cluster = self.queues.cluster().ok_or(BackupError::Standalone)?;
         self.catch_up(cluster, &claim)?;
         let replicas = claim.groups.iter().map(|group| group.finish_capture());
         let replicas: Option<Vec<Replica>> = replicas.collect();
-        let replicas = replicas.ok_or("this node is catching up with the cluster")?;
+        let replicas = replicas.ok_or(BackupError::CatchingUp)?;
         drop(claim);
-        self.await_current_metadata()?;
+        self.metadata.await_current_metadata()?;
         let capture = |(id, state)| {
-            let queue = self.topology().queue_by_id(QueueId(id)).cloned()?;
+            let queue = self.base.topology().queue_by_id(QueueId(id)).cloned()?;
             let is_stream = queue.kind == QueueType::Stream;
             wanted(&queue).then(|| QueueCapture::of_state(id, state, is_stream))
         };
@@ -165,7 +168,7 @@ impl Node {
     /// Waits until the claimed replicas have applied everything that is committed now.
     ///
     /// It sends a message for no queue through each group, which leaders of every release accept.
-    fn catch_up(&self, cluster: &ClusterNode, claim: &Claim) -> Result<(), String> {
+    fn catch_up(&self, cluster: &ClusterNode, claim: &Claim) -> Result<(), BackupError> {
         let message = NewMessage {
             exchange: &[],
             routing_key: &[],
@@ -174,11 +177,11 @@ impl Node {
             persistent: false,
             expiration_ms: None,
             priority: 0,
-            time_ms: self.now_ms(),
+            time_ms: self.base.now_ms(),
         };
         let mut pending = Vec::new();
         for group in &claim.groups {
-            let session = &held(cluster, group.id())?.session;
+            let session = &self.held(cluster, group.id())?.session;
             let mut entry = EntryBuilder::default();
             entry.enqueue(&[], &message, false);
             pending.push((group, session.submit(Some(entry), &[], None, None)));
@@ -188,22 +191,25 @@ impl Node {
             pending.retain(|(group, number)| group.last_applied(cluster.session_id()) < *number);
             deleted = pending
                 .iter()
-                .find_map(|(g, _)| held(cluster, g.id()).err());
+                .find_map(|(g, _)| self.held(cluster, g.id()).err());
             pending.is_empty() || deleted.is_some()
         })?;
         deleted.map_or(Ok(()), Err)
     }
-}
 
-/// A group of which this node has a replica, or is about to start one.
-fn held(cluster: &ClusterNode, group: GroupId) -> Result<&Mirrored, String> {
-    let is_holder = |node: Arc<Node>| {
-        let topology = node.topology();
-        let placed = topology.placed_group(group);
+    /// A group of which this node has a replica, or is about to start one.
+    fn held<'a>(
+        &self,
+        cluster: &'a ClusterNode,
+        group: GroupId,
+    ) -> Result<&'a Mirrored, BackupError> {
+        let mirrored = cluster.mirrored(group);
+        let topology = self.base.topology();
         // A group that the local metadata lack is newer than they are.
-        placed.is_none_or(|placed| placed.replica(cluster.id()).is_some())
-    };
-    let mirrored = cluster.mirrored(group);
-    let mirrored = mirrored.filter(|_| cluster.node().is_some_and(is_holder));
-    mirrored.ok_or_else(|| format!("the replica of group {group} has moved to another node"))
+        let placed = topology.placed_group(group);
+        let is_holder = placed.is_none_or(|placed| placed.replica(cluster.id()).is_some());
+        mirrored
+            .filter(|_| is_holder)
+            .ok_or(BackupError::Moved(group))
+    }
 }

@@ -75,7 +75,7 @@ impl ClusterNode {
                     self.broadcast(kind, group, &u64::from(generation).to_le_bytes());
                 });
                 if let Some(node) = self.node() {
-                    node.dead_letters.in_flight.watch(&node);
+                    node.queues().watch_dead_letters();
                 }
                 self.watch_disk(&mut watchdog);
                 self.transfer_unreadable_groups().await;

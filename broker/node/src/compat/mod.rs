@@ -19,6 +19,7 @@ macro_rules! forward {
 }
 
 mod base;
+mod queues;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -59,7 +60,9 @@ impl Node {
         now_ms: u64,
     ) -> Result<Submitted, AppendError> {
         match self.group(group) {
-            Some(group) => self.submit_local(group, entry, settles, sync, now_ms),
+            Some(group) => self
+                .queues
+                .submit_local(group, entry, settles, sync, now_ms),
             None => Ok(Submitted::default()),
         }
     }

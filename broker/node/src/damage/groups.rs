@@ -25,7 +25,7 @@ impl Node {
         let mut add = |segment| {
             live.insert(segment);
         };
-        for group in &self.groups {
+        for group in self.queues.groups() {
             group.lock_machine().visit_segments(&mut add);
         }
         for group in self.replicas() {
@@ -41,7 +41,7 @@ impl Node {
     /// The live messages of all groups in one segment.
     pub(super) fn live_in(&self, segment: u32) -> Unseen {
         let mut live = Unseen::default();
-        for group in &self.groups {
+        for group in self.queues.groups() {
             let runs = group.lock_machine().runs_in(segment);
             live.add(group.id(), runs);
         }

@@ -13,9 +13,9 @@ pub const BY: &str = "user_who_performed_action";
 /// Otherwise any client could disconnect the consumers of events with a large argument.
 const PROPERTIES_BYTES_MAX: usize = 4000;
 
-pub(super) struct Event {
-    pub(super) key: &'static str,
-    pub(super) properties: Vec<u8>,
+pub(crate) struct Event {
+    pub(crate) key: &'static str,
+    pub(crate) properties: Vec<u8>,
 }
 
 impl Event {

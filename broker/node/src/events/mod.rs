@@ -8,27 +8,29 @@
 
 mod message;
 mod metadata;
-mod publish;
-mod switch;
 
+use std::collections::BTreeSet;
 use std::collections::VecDeque;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use leveret_audit::{Origin, Via};
 use leveret_host::Age;
+use leveret_storage::disk::{RealDisk, small};
 use leveret_topology::{Command, EVENT_EXCHANGE, INTERNAL_USER, Name, Topology};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 
-use message::Event;
+pub(crate) use message::Event;
 pub use message::{BY, pid, terms};
-pub use publish::publish;
-pub(crate) use switch::enable_at_start;
-pub use switch::{
-    EXPLICIT_PLUGINS_FILE, PLUGIN, disable, enable, enable_when_possible, explicit_plugins,
-};
+
+/// The name of RabbitMQ's plugin.
+pub const PLUGIN: &str = "rabbitmq_event_exchange";
+
+/// The file in the data directory that lists the explicitly enabled plugins, one on each line.
+pub const EXPLICIT_PLUGINS_FILE: &str = "explicit_plugins";
 
 /// The estimated size of the backlog from which new events are dropped.
 const BACKLOG_BYTES_MAX: usize = 16 << 20;
@@ -37,7 +39,7 @@ const PROPOSED_MAX: usize = 4096;
 const PROPOSED_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Events that are built when they are published. One command can delete a million bindings.
-type Source = Box<dyn Iterator<Item = Event> + Send>;
+pub(crate) type Source = Box<dyn Iterator<Item = Event> + Send>;
 
 #[derive(Default)]
 struct Backlog {
@@ -52,13 +54,11 @@ struct Backlog {
 #[derive(Default)]
 pub struct Events {
     node: Name,
-    vhost: Name,
+    pub(crate) vhost: Name,
     is_on: AtomicBool,
-    /// The node's settings enable the exchange, but that was not possible at its start.
-    is_due: AtomicBool,
     switched: Notify,
     backlog: Mutex<Backlog>,
-    added: Notify,
+    pub(crate) added: Notify,
     /// This node's replicated commands in flight, with their users.
     proposed: Mutex<VecDeque<(Command, String, Instant)>>,
 }
@@ -174,12 +174,27 @@ impl Events {
         self.added.notify_one();
     }
 
-    fn pop(&self) -> Option<Source> {
+    /// The number of changes whose events were dropped since the last call.
+    pub(crate) fn take_dropped(&self) -> u64 {
+        std::mem::take(&mut self.backlog.lock().dropped)
+    }
+
+    pub(crate) fn pop(&self) -> Option<Source> {
         let mut backlog = self.backlog.lock();
         let (source, bytes) = backlog.sources.pop_front()?;
         backlog.bytes -= bytes;
         Some(source)
     }
+}
+
+/// The plugins that `enable` or `set` named on the node with this data directory.
+///
+/// # Errors
+/// The file cannot be read, or is larger than 1 MiB.
+pub fn explicit_plugins(data_dir: &Path) -> std::io::Result<BTreeSet<String>> {
+    let bytes = small::read(&RealDisk, &data_dir.join(EXPLICIT_PLUGINS_FILE), 1 << 20)?;
+    let text = String::from_utf8(bytes.unwrap_or_default()).map_err(std::io::Error::other)?;
+    Ok(text.lines().map(str::to_owned).collect())
 }
 
 #[cfg(test)]

@@ -17,9 +17,9 @@ use leveret_topology::{Command, Outcome, Refusal};
 use super::internal;
 use crate::pending_reply::Proposed;
 use crate::topology::log::payload;
-use crate::{FollowUp, Node};
+use crate::{FollowUp, MetadataLog};
 
-impl Node {
+impl MetadataLog {
     /// Applies a command on a standalone node. A returned location must be durable before the
     /// client is answered.
     ///
@@ -29,7 +29,7 @@ impl Node {
         self.propose_if(command, || Ok(()))
     }
 
-    /// Like [`Node::propose`], but first calls `check` under the topology's write lock, where no
+    /// Like [`Self::propose`], but first calls `check` under the topology's write lock, where no
     /// connection can look a queue up. An error from `check` cancels the command.
     pub(crate) fn propose_if(
         &self,
@@ -37,13 +37,13 @@ impl Node {
         check: impl FnOnce() -> Result<(), Refusal>,
     ) -> Result<(Outcome, Option<Location>), Refusal> {
         let mut follow_up = FollowUp::default();
-        let now_ms = self.now_ms();
-        let mut metadata = self.topology.lock_metadata();
+        let now_ms = self.base.now_ms();
+        let mut metadata = self.base.topology.lock_metadata();
         let index = metadata.next_index;
-        let mut topology = self.topology.write();
+        let mut topology = self.base.topology.write();
         check()?;
         let durable = command.is_durable(&topology);
-        let before = self.events.before(command, &topology);
+        let before = self.base.events.before(command, &topology);
         let outcome = topology.apply(index, command)?;
         if outcome.changed {
             self.set_version_after(command, &topology);
@@ -59,21 +59,21 @@ impl Node {
         }
         self.follow(&outcome, &mut follow_up, now_ms);
         drop(topology_guard);
-        self.events.applied(before, command, &outcome);
+        self.base.events.applied(before, command, &outcome);
         drop(metadata);
-        self.run_follow_up(follow_up, now_ms);
+        self.queues.run_follow_up(follow_up, now_ms);
         self.close_affected_connections(command, &outcome);
         Ok((outcome, at))
     }
 
-    /// Like [`Node::propose`], but refuses to create an object on a full disk. The journal's last
+    /// Like [`Self::propose`], but refuses to create an object on a full disk. The journal's last
     /// reserve is kept for deletes and other commands that cannot be refused.
     pub(super) fn propose_if_space(&self, command: &Command) -> Proposed {
         let creates = matches!(
             command,
             Command::DeclareExchange(_) | Command::DeclareQueue(_) | Command::Bind(_)
         );
-        if creates && !self.store.journal().has_last_room(0) {
+        if creates && !self.base.store.journal().has_last_room(0) {
             return Err(Refusal::new(ReplyCode::ResourceError, crate::DISK_FULL));
         }
         self.propose(command)
@@ -85,8 +85,8 @@ impl Node {
     /// # Errors
     /// Returns the topology's refusal.
     pub(crate) fn propose_default_content(&self, commands: &[Command]) -> Result<(), Refusal> {
-        let mut metadata = self.topology.lock_metadata();
-        let mut topology = self.topology.write();
+        let mut metadata = self.base.topology.lock_metadata();
+        let mut topology = self.base.topology.write();
         let mut unit = Vec::with_capacity(commands.len());
         for command in commands {
             let index = metadata.next_index;
@@ -98,20 +98,20 @@ impl Node {
         }
         self.set_version(&topology);
         drop(topology);
-        let journal = self.store.journal();
+        let journal = self.base.store.journal();
         journal.append_unit(unit, true).map_err(internal)?;
         Ok(())
     }
 }
 
-impl Reclaim for Node {
+impl Reclaim for MetadataLog {
     fn group(&self) -> GroupId {
         METADATA_GROUP
     }
 
     fn snapshot(&self) -> Snapshot {
-        let metadata = self.topology.lock_metadata();
-        let topology = self.topology.read();
+        let metadata = self.base.topology.lock_metadata();
+        let topology = self.base.topology.read();
         let mut state = metadata.next_index.to_le_bytes().to_vec();
         state.extend_from_slice(&topology.snapshot());
         Snapshot {

@@ -2,7 +2,7 @@
 //! metadata leader and waits for their outcome.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use leveret_protocol::ReplyCode;
 use leveret_topology::{Command, Outcome, Refusal};
 
 use super::internal;
-use crate::Node;
+use crate::Base;
 use crate::cluster::ClusterNode;
 use crate::pending_reply::{Answer, PendingReply, Proposed};
 
@@ -20,15 +20,17 @@ const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A cluster member's access to the replicated metadata log.
-#[derive(Clone, Copy)]
-pub(super) struct Proposer<'a> {
-    pub(super) node: &'a Node,
-    pub(super) cluster: &'a ClusterNode,
+pub(super) struct Proposer {
+    pub(super) base: Arc<Base>,
+    pub(super) cluster: Arc<ClusterNode>,
+    /// The node's start is complete. From then on a blocking change fails at once without a
+    /// majority, instead of waiting for one.
+    pub(super) is_started: AtomicBool,
 }
 
-impl Proposer<'_> {
+impl Proposer {
     /// Proposes a client's command and answers `reply` with its outcome.
-    pub(super) fn propose(self, command: &Command, reply: &Arc<PendingReply>) {
+    pub(super) fn propose(&self, command: &Command, reply: &Arc<PendingReply>) {
         // A disconnected client's command is not proposed again: the client may by now use, through
         // another node, what it wanted to delete. Only the close of its connection is proposed
         // however late.
@@ -42,14 +44,14 @@ impl Proposer<'_> {
         };
         // `on_done` holds one reference; any other is the connection's.
         let wanted = move || is_close || client.strong_count() > 1;
-        self.node.events.proposing(command);
+        self.base.events.proposing(command);
         let proposals = self.cluster.proposals();
         proposals.propose_while(command, Box::new(wanted), Box::new(on_done));
     }
 
     /// Proposes the first of `commands` as a chain, and blocks until their outcomes are known or
     /// the majority is lost. Only the last result can be an error.
-    pub(super) fn propose_chain(self, commands: &[&Command]) -> Vec<Proposed> {
+    pub(super) fn propose_chain(&self, commands: &[&Command]) -> Vec<Proposed> {
         if self.is_in_minority() {
             // The majority may be back without the failure detector having noticed yet.
             leveret_host::thread::sleep(POLL_INTERVAL);
@@ -67,7 +69,7 @@ impl Proposer<'_> {
             let position = proposed;
             proposed += 1;
             if let Some(command) = commands.get(position) {
-                self.node.events.proposing(command);
+                self.base.events.proposing(command);
             }
             let on_done = move |result: Result<Outcome, Refusal>| {
                 // The caller may have timed out.
@@ -80,19 +82,19 @@ impl Proposer<'_> {
     }
 
     /// Blocks until every node that may serve clients has applied what this node has.
-    pub(super) fn wait_for_propagation(self) -> Result<(), Refusal> {
+    pub(super) fn wait_for_propagation(&self) -> Result<(), Refusal> {
         let (sender, receiver) = mpsc::channel();
         let on_done = move || {
             // The caller may have timed out.
             let _ = sender.send(());
         };
-        let index = self.node.latest_command();
+        let index = self.base.topology.latest_command();
         self.cluster.proposals().await_propagation(index, on_done);
         self.receive(&receiver)
     }
 
     /// Blocks until a callback has sent its value, the majority is lost or the timeout expires.
-    fn receive<T>(self, receiver: &mpsc::Receiver<T>) -> Result<T, Refusal> {
+    fn receive<T>(&self, receiver: &mpsc::Receiver<T>) -> Result<T, Refusal> {
         let deadline = leveret_host::now() + PROPOSAL_TIMEOUT;
         loop {
             if let Ok(value) = leveret_host::sync::recv_timeout(&receiver, POLL_INTERVAL) {
@@ -106,8 +108,8 @@ impl Proposer<'_> {
         }
     }
 
-    fn is_in_minority(self) -> bool {
-        self.node.cluster_started.load(Ordering::Acquire) && self.cluster.is_cut_off()
+    fn is_in_minority(&self) -> bool {
+        self.is_started.load(Ordering::Acquire) && self.cluster.is_cut_off()
     }
 }
 

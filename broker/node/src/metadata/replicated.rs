@@ -1,24 +1,26 @@
 //! Applies the committed commands and the snapshots of a cluster's metadata group.
 
+use leveret_cluster::version::V3;
 use leveret_queue::SessionId;
 use leveret_replication::digests::{CheckId, ReplicaDigest};
 use leveret_replication::proposals::{Applied, NumberedCommand};
 use leveret_topology::{Refusal, Topology};
 
-use crate::Node;
+use crate::FollowUp;
+use crate::MetadataLog;
 pub use crate::machines::{MetadataHost, MetadataMachine, NowMs, QueueMachine};
 
-impl MetadataHost for Node {
+impl MetadataHost for MetadataLog {
     fn life(&self) -> Option<SessionId> {
         self.cluster().map(|cluster| cluster.session_id())
     }
 
     fn encoded(&self) -> Vec<u8> {
-        self.topology().snapshot()
+        self.base.topology().snapshot()
     }
 
     fn take_command(&self, index: u64, numbered: &NumberedCommand) {
-        self.apply_command(index, numbered);
+        self.try_apply_command(index, numbered);
     }
 
     fn try_command(&self, index: u64, numbered: &NumberedCommand) -> bool {
@@ -33,11 +35,13 @@ impl MetadataHost for Node {
     }
 
     fn has_removed(&self, node: u64) -> bool {
-        self.topology().forgotten_node(node).is_some()
+        self.base.topology().forgotten_node(node).is_some()
     }
 
     fn come_to(&self, index: u64) {
-        self.metadata_applied(index);
+        if let Some(cluster) = self.cluster() {
+            cluster.metadata_applied(index);
+        }
     }
 
     fn take_over(&self, index: u64, topology: Topology, sessions: &Applied) {
@@ -76,5 +80,68 @@ impl MetadataHost for Node {
         if let Some(cluster) = self.cluster() {
             cluster.record_metadata_digest(id, look);
         }
+    }
+}
+
+impl MetadataLog {
+    /// Applies a committed command. Returns `false` if it was refused.
+    fn try_apply_command(&self, index: u64, numbered: &NumberedCommand) -> bool {
+        let mut follow_up = FollowUp::default();
+        let now_ms = self.base.now_ms();
+        let mut metadata = self.base.topology.lock_metadata();
+        let mut topology = self.base.topology.write();
+        let is_own = self
+            .cluster()
+            .is_some_and(|it| it.session_id() == numbered.session);
+        let before = is_own.then(|| self.base.events.before(&numbered.command, &topology));
+        let result = topology.apply(index, &numbered.command);
+        metadata.next_index = index + 1;
+        self.base.topology.set_latest_command(index);
+        if result.as_ref().is_ok_and(|outcome| outcome.changed) {
+            self.set_version_after(&numbered.command, &topology);
+        }
+        drop(topology);
+        if let Ok(outcome) = &result {
+            self.follow(outcome, &mut follow_up, now_ms);
+            self.base
+                .events
+                .applied(before.flatten(), &numbered.command, outcome);
+        }
+        drop(metadata);
+        self.queues.run_follow_up(follow_up, now_ms);
+        if let Ok(outcome) = &result {
+            self.close_affected_connections(&numbered.command, outcome);
+        }
+        if numbered.command.cluster_version().is_some() {
+            self.allow_batches_if_finalized();
+        }
+        let is_accepted = result.is_ok();
+        if let Some(cluster) = self.cluster() {
+            cluster
+                .proposals()
+                .applied(index, numbered.session, numbered.number, result);
+        }
+        is_accepted
+    }
+
+    /// Lets this node's commands share entries if every member can read such entries.
+    fn allow_batches_if_finalized(&self) {
+        let version = self.base.topology().cluster_version();
+        if let Some(cluster) = self.cluster().filter(|_| version >= V3) {
+            cluster.proposals().allow_batches();
+        }
+    }
+
+    /// Replaces the topology with that of a checkpoint or a peer's snapshot. `index` is the last
+    /// command that it includes.
+    pub(crate) fn replace_topology(&self, index: u64, topology: Topology) {
+        let mut metadata = self.base.topology.lock_metadata();
+        metadata.next_index = index + 1;
+        let mut current = self.base.topology.write();
+        *current = topology;
+        self.base.topology.set_latest_command(index);
+        self.base.topology.begin_epoch();
+        self.load_retries(&current);
+        self.set_version(&current);
     }
 }

@@ -14,7 +14,6 @@ mod commands;
 mod lifecycle;
 mod mover;
 mod planner;
-mod prefer;
 mod recreate;
 mod replicas;
 mod steps;

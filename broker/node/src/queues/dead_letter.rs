@@ -3,41 +3,75 @@
 //! `x-death` header.
 
 pub(super) mod attempt;
+mod cycles;
 mod in_flight;
 pub(crate) mod stuck;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use leveret_protocol::PropertiesRef;
 use leveret_protocol::properties::{PropertiesEdit, Property};
 use leveret_queue::{DeadLetter, DeadReason, NewMessage, Obstacle};
 use leveret_topology::{QueueId, QueueInfo};
 use leveret_trace::event::{EventKind, Ids, QUEUES_MAX};
+use parking_lot::{RwLock, RwLockWriteGuard};
 
 use self::attempt::Attempt;
-use super::cycles::Cycles;
+use self::cycles::Cycles;
 use super::delayed::Delayed;
+use super::route_own_checked;
 use super::x_death::{add_death, is_cycle, original_keys};
-use crate::{Attributes, Counts, FollowUp, Node};
+use crate::{Attributes, Base, Counts, FollowUp, Queues};
 
-/// A node's state for moving dead letters and due messages.
-#[derive(Default)]
+/// Moves dead letters and due messages into their target queues.
 pub(crate) struct DeadLetters {
-    pub(super) cycles: Cycles,
-    pub(crate) in_flight: in_flight::InFlight,
-    stuck: stuck::StuckQueues,
+    pub(super) base: Arc<Base>,
+    pub(crate) cycles: Cycles,
+    pub(super) in_flight: in_flight::InFlight,
+    pub(crate) stuck: stuck::StuckQueues,
+    /// Moving a local dead letter holds a read lock.
+    moving: RwLock<()>,
+    unroutable: AtomicU64,
 }
 
-impl Node {
+impl DeadLetters {
+    pub(super) fn new(base: &Arc<Base>) -> DeadLetters {
+        DeadLetters {
+            base: Arc::clone(base),
+            cycles: Cycles::default(),
+            in_flight: Default::default(),
+            stuck: Default::default(),
+            moving: RwLock::default(),
+            unroutable: AtomicU64::new(0),
+        }
+    }
+
+    /// Stops local dead letters, so that a backup finds none in both its source and its target.
+    pub(crate) fn pause(&self) -> RwLockWriteGuard<'_, ()> {
+        self.moving.write()
+    }
+
+    /// The dead letters that were dropped for lack of a route. RabbitMQ's counters of unroutable
+    /// messages leave them out.
+    pub(crate) fn unroutable(&self) -> u64 {
+        self.unroutable.load(Ordering::Relaxed)
+    }
+
     /// Publishes a local queue's dead letter to its targets, then settles it at its source.
-    pub(super) fn dead_letter(&self, mut dead: DeadLetter, now_ms: u64) -> FollowUp {
-        let _moving = self.defer_capture();
+    pub(super) fn dead_letter(
+        &self,
+        groups: &Queues,
+        mut dead: DeadLetter,
+        now_ms: u64,
+    ) -> FollowUp {
+        let _moving = self.moving.read();
         let mut follow_up = FollowUp::default();
-        let Some(mut attempt) = self.begin_attempt(&mut dead, now_ms) else {
+        let Some(mut attempt) = self.begin_attempt(groups, &mut dead, now_ms) else {
             return follow_up;
         };
         for (target, entry) in attempt.take_entries() {
-            let group = self
+            let group = groups
                 .group(target.group)
                 .filter(|group| group.has_room(&entry));
             match group.map(|group| group.submit(Some(entry), &[], false, now_ms)) {
@@ -49,8 +83,8 @@ impl Node {
                 None | Some(Err(_)) => attempt.failed(&target),
             }
         }
-        if let Some(group) = self.group(attempt.source.group).filter(|_| dead.held) {
-            follow_up.merge(match attempt.finish(self) {
+        if let Some(group) = groups.group(attempt.source.group).filter(|_| dead.held) {
+            follow_up.merge(match attempt.finish(groups) {
                 Some(stuck) => {
                     group
                         .with(|m, store, effects| stuck.apply(m, now_ms, store, effects))
@@ -62,27 +96,27 @@ impl Node {
         follow_up
     }
 
-    /// Publishes a replicated queue's dead letter. The source settles it once every target has
-    /// committed it.
-    pub fn dead_letter_replicated(self: &Arc<Self>, _group: u32, mut dead: DeadLetter) {
-        if let Some(attempt) = self.begin_attempt(&mut dead, self.now_ms()) {
-            self.dead_letters
-                .in_flight
-                .submit(self, attempt, dead.share);
-        }
-    }
-
     /// Routes a dead letter or a due message. Returns `None` if its source is deleted: that has
     /// nothing to settle, and RabbitMQ does not dead-letter its messages.
-    fn begin_attempt(&self, dead: &mut DeadLetter, now_ms: u64) -> Option<Attempt> {
-        let source = self.topology().queue_by_id(QueueId(dead.queue)).cloned()?;
-        let mut attempt = Attempt::new(self, Arc::clone(&source), dead);
-        let is_ready = match self.cluster() {
+    pub(super) fn begin_attempt(
+        &self,
+        groups: &Queues,
+        dead: &mut DeadLetter,
+        now_ms: u64,
+    ) -> Option<Attempt> {
+        let source = self
+            .base
+            .topology()
+            .queue_by_id(QueueId(dead.queue))
+            .cloned()?;
+        let mut attempt = Attempt::new(groups, Arc::clone(&source), dead);
+        let is_ready = match groups.cluster() {
             // Without the lease, a binding may be missing here.
-            Some(_) => self.metadata_is_current(now_ms),
+            Some(cluster) => cluster.has_metadata_lease(now_ms),
             None => {
                 !dead.message.is_persistent()
                     || self
+                        .base
                         .store
                         .journal()
                         .has_room(dead.message.encoded_len() as u64)
@@ -92,8 +126,10 @@ impl Node {
             attempt.postpone(Obstacle::Node, &[]);
         }
         match source.delayed_exchange() {
-            Some(exchange) => self.route_due((&source, exchange), dead, &mut attempt, now_ms),
-            None => self.route_dead(&source, dead, &mut attempt, now_ms),
+            Some(exchange) => {
+                self.route_due(groups, (&source, exchange), dead, &mut attempt, now_ms)
+            }
+            None => self.route_dead(groups, &source, dead, &mut attempt, now_ms),
         }
         Some(attempt)
     }
@@ -101,6 +137,7 @@ impl Node {
     /// Adds a dead letter's targets to `attempt`.
     fn route_dead(
         &self,
+        groups: &Queues,
         source: &Arc<QueueInfo>,
         dead: &DeadLetter,
         attempt: &mut Attempt,
@@ -133,7 +170,7 @@ impl Node {
         let properties_ref = PropertiesRef::new(&properties);
         let attributes = Attributes::new(&properties_ref);
         let (mut queues, checks) =
-            self.route_own_checked(&source.vhost, &exchange, &key_refs, &attributes);
+            route_own_checked(&self.base, &source.vhost, &exchange, &key_refs, &attributes);
         if dead.reason != DeadReason::Rejected {
             let cyclic: Vec<_> = queues
                 .extract_if(.., |queue| {
@@ -141,16 +178,16 @@ impl Node {
                 })
                 .collect();
             if !dead.refused {
-                self.report_cycle(source, &cyclic, now_ms);
+                self.cycles.report(source, &cyclic, now_ms);
             }
         }
         if queues.is_empty() && !attempt.is_postponed() {
             match dead.sure {
                 true => attempt.postpone(Obstacle::Unroutable, &[]),
-                false => crate::accounts::count_unroutable_letter(self),
+                false => _ = self.unroutable.fetch_add(1, Ordering::Relaxed),
             }
         }
-        if self.tracing().has_watches() && !dead.refused {
+        if self.base.tracing().has_watches() && !dead.refused {
             self.trace_dead(source, dead, exchange.as_str(), &queues, now_ms);
         }
         let message = NewMessage {
@@ -165,11 +202,11 @@ impl Node {
         };
         let checks = checks.as_deref();
         let Some(delayed) = Delayed::split(&queues, &properties, &[]) else {
-            return attempt.add(self, queues, checks, &message, deaths);
+            return attempt.add(groups, queues, checks, &message, deaths);
         };
-        let waiting = delayed.message(&message, self.now_ms());
-        attempt.add(self, delayed.queues.clone(), checks, &waiting, deaths);
-        attempt.add(self, delayed.others.clone(), checks, &message, deaths);
+        let waiting = delayed.message(&message, self.base.now_ms());
+        attempt.add(groups, delayed.queues.clone(), checks, &waiting, deaths);
+        attempt.add(groups, delayed.others.clone(), checks, &message, deaths);
     }
 
     fn count_dead(&self, reason: DeadReason) {
@@ -180,7 +217,7 @@ impl Node {
             DeadReason::MaxLen => counts.dead_lettered_maxlen = 1,
             DeadReason::DeliveryLimit => counts.dead_lettered_delivery_limit = 1,
         }
-        self.counters().add(&mut counts);
+        self.base.counters().add(&mut counts);
     }
 
     /// Records the dead letter's targets for message tracing.
@@ -196,7 +233,7 @@ impl Node {
         let involves = |name: &str| {
             source.name.as_str() == name || queues.iter().any(|q| q.name.as_str() == name)
         };
-        let tracing = self.tracing();
+        let tracing = self.base.tracing();
         if !tracing.wants(source.vhost.as_str(), now_ms, properties, involves) {
             return;
         }

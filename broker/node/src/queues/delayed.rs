@@ -11,9 +11,11 @@ use leveret_protocol::{FieldValue, PropertiesRef};
 use leveret_queue::{DeadLetter, NewMessage};
 use leveret_topology::{DELAY_HEADER, MessageAttributes, QueueInfo, delay_ms};
 
+use super::dead_letter::DeadLetters;
 use super::dead_letter::attempt::Attempt;
+use super::route_own_checked;
 use super::x_death::original_keys;
-use crate::{Attributes, Counts, Node};
+use crate::{Attributes, Counts, Queues};
 
 /// The part of a route that ends at delay queues.
 #[derive(Debug)]
@@ -72,25 +74,26 @@ impl<'a> Delayed<'a> {
     }
 }
 
-impl Node {
+impl DeadLetters {
     /// Adds to `attempt` the targets of a message that leaves the delay queue `source` of
     /// `exchange`.
     pub(super) fn route_due(
         &self,
+        groups: &Queues,
         (source, exchange): (&Arc<QueueInfo>, &str),
         dead: &DeadLetter,
         attempt: &mut Attempt,
         now_ms: u64,
     ) {
         let (message, deaths) = (dead.message.clone(), dead.message.deaths());
-        let due_ms = self.queue_time.clock().due_ms(&message, now_ms);
+        let due_ms = self.base.queue_time.clock().due_ms(&message, now_ms);
         // A message that has reached a target stays due, whatever the clock says now.
         if let left_ms @ 1.. = due_ms.saturating_sub(now_ms)
             && !attempt.has_reached_a_target()
         {
             let queues = vec![Arc::clone(source)];
             return message.with_new(|it| {
-                attempt.add(self, queues, None, &it.delayed(left_ms, now_ms), deaths)
+                attempt.add(groups, queues, None, &it.delayed(left_ms, now_ms), deaths)
             });
         }
         let (published_to, routing_key, raw, body) = message.content();
@@ -109,14 +112,19 @@ impl Node {
         let properties = PropertiesEdit::new(raw).headers(&headers).to_bytes();
         let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
         let encoded = PropertiesRef::new(&properties);
-        let (queues, checks) =
-            self.route_own_checked(&source.vhost, exchange, &keys, &Attributes::new(&encoded));
+        let (queues, checks) = route_own_checked(
+            &self.base,
+            &source.vhost,
+            exchange,
+            &keys,
+            &Attributes::new(&encoded),
+        );
         if queues.is_empty() && !attempt.is_postponed() {
             let mut counts = Counts::default();
             counts.unroutable(false);
-            self.counters().add(&mut counts);
+            self.base.counters().add(&mut counts);
         }
-        if self.tracing().has_watches() && !dead.refused {
+        if self.base.tracing().has_watches() && !dead.refused {
             self.trace_dead(source, dead, exchange, &queues, now_ms);
         }
         let due = NewMessage {
@@ -129,7 +137,7 @@ impl Node {
             priority: stored.priority().unwrap_or(0),
             time_ms: now_ms,
         };
-        attempt.add(self, queues, checks.as_deref(), &due, deaths);
+        attempt.add(groups, queues, checks.as_deref(), &due, deaths);
     }
 }
 

@@ -2,10 +2,9 @@
 //! the metadata: waking consumers, dead-lettering and deleting unused queues.
 
 use leveret_queue::{DeadLetter, QueueId, Waiter};
-use leveret_topology::Refusal;
 
 use super::local::dead_letters::DEAD_LETTERS;
-use crate::Node;
+use crate::Queues;
 
 /// Follow-up work that must run after the group's lock is released.
 #[derive(Debug, Default)]
@@ -37,7 +36,7 @@ impl FollowUp {
     }
 }
 
-impl Node {
+impl Queues {
     /// Runs the follow-up work that a group returned, and any further work that it causes.
     #[inline]
     pub fn run_follow_up(&self, follow_up: FollowUp, now_ms: u64) {
@@ -50,7 +49,7 @@ impl Node {
         // Consumers that wake each other cannot loop forever: each wakeup moves a message.
         while !follow_up.is_empty() {
             if std::mem::take(&mut follow_up.timer) {
-                self.timer.notify_one();
+                self.base.timer.notify_one();
             }
             let mut more = FollowUp::default();
             for waiter in std::mem::take(&mut follow_up.wakes) {
@@ -58,36 +57,25 @@ impl Node {
                     match waiter.queue {
                         DEAD_LETTERS => group.route_dead_letters(|dead| {
                             // The letter may come from a thread that read the clock later.
-                            more.merge(self.dead_letter(dead, now_ms.max(self.now_ms())));
+                            more.merge(self.dead_letters.dead_letter(
+                                self,
+                                dead,
+                                now_ms.max(self.base.now_ms()),
+                            ));
                         }),
                         _ => more.merge(group.resume(waiter, now_ms)),
                     }
                 }
             }
             for dead in std::mem::take(&mut follow_up.dead) {
-                more.merge(self.dead_letter(dead, now_ms));
+                more.merge(self.dead_letters.dead_letter(self, dead, now_ms));
             }
             for queue in std::mem::take(&mut follow_up.unused) {
-                self.delete_unused(queue);
+                if let Some(unused) = self.unused.upgrade() {
+                    unused.delete_unused(queue);
+                }
             }
             follow_up = more;
-        }
-    }
-
-    /// Deletes a local queue that lost its last consumer or expired, if it is still unused.
-    pub fn delete_unused(&self, id: u64) {
-        let Some((queue, command)) = self.delete_command(id) else {
-            return;
-        };
-        let is_unused = || {
-            let group = self.group(queue.group);
-            match group.is_some_and(|group| group.is_still_unused(id)) {
-                true => Ok(()),
-                false => Err(Refusal::precondition("it is used again")),
-            }
-        };
-        if let Err(error) = self.propose_if(&command, is_unused) {
-            tracing::debug!(queue = %queue.name, %error, "unused queue was not deleted");
         }
     }
 }

@@ -27,7 +27,6 @@ pub(crate) use self::checkpoint::replay;
 pub(crate) use self::compaction::Pages;
 pub use self::submit::Submitted;
 use super::follow_up::FollowUp;
-use crate::Node;
 
 struct State {
     machine: Machine,
@@ -205,18 +204,5 @@ impl QueueGroup {
         while !queues.is_empty() {
             self.state.lock().machine.unpin(&mut queues);
         }
-    }
-}
-
-impl Node {
-    /// The local group with this id.
-    #[inline]
-    pub(crate) fn group(&self, id: GroupId) -> Option<&Arc<QueueGroup>> {
-        self.groups.get((id as usize).checked_sub(1)?)
-    }
-
-    /// All local queue groups.
-    pub fn groups(&self) -> &[Arc<QueueGroup>] {
-        &self.groups
     }
 }

@@ -5,335 +5,108 @@
 //! groups (`replicated`), where an operation travels to the leader and is answered later.
 //! `GroupHandle` chooses between the two with one `match` per operation or batch.
 
-mod cycles;
 pub(crate) mod dead_letter;
 pub(crate) mod delayed;
-mod demand;
 pub(crate) mod follow_up;
+mod group_choice;
+mod handle;
+mod key_sweep;
 pub(crate) mod local;
 mod replicated;
 mod requests;
-pub(crate) mod retries;
 pub(crate) mod route_entries;
 mod settle_slices;
-mod stats;
-mod stats_codec;
+mod timers;
 pub(crate) mod transaction;
 mod x_death;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 
 use leveret_cluster::GroupId;
-use leveret_queue::{
-    ConsumerSlot, ConsumerSpec, GetResult, Limiter, QueueId, QueueView, Settings, StoreError,
-    Waiter,
-};
+use leveret_queue::{ConsumerSlot, Waiter};
 use leveret_storage::AppendError;
 
+use self::dead_letter::DeadLetters;
 use self::follow_up::FollowUp;
+pub(crate) use self::handle::GroupHandle;
+pub(crate) use self::key_sweep::KeySweeper;
 use self::local::QueueGroup;
 use self::replicated::GroupMember;
-use crate::CommitPoint;
+pub(crate) use self::route_entries::route_own_checked;
+use crate::base::{Base, CLUSTER_MESSAGE_BYTES_MAX};
+use crate::cluster::ClusterNode;
 use crate::outbox::Outbox;
-use crate::pending_reply::{Answer, PendingReply};
-use crate::{Node, Receipt, Submission};
+use crate::{CommitPoint, Receipt, Submission};
 
-/// A queue group of either kind. It only borrows, so getting one costs no reference count.
-///
-/// A method that returns `Option<Answer>` returns `None` if the answer comes later, through
-/// `reply`.
-#[derive(Clone, Copy)]
-pub(crate) enum GroupHandle<'a> {
-    /// A local group, and the node that runs its follow-up work.
-    Local(&'a Node, &'a QueueGroup),
-    Replicated(GroupMember<'a>),
+/// Receives the local queues that lost their last consumer or expired.
+pub(crate) trait UnusedQueues: Send + Sync {
+    /// Deletes the queue if it is still unused.
+    fn delete_unused(&self, id: u64);
 }
 
-/// Operations of clients. The caller must hold no lock of the node.
-impl GroupHandle<'_> {
-    /// Applies or forwards publishes and settlements. `outbox` is woken by a replicated commit.
+/// Handles the damage that a read of a local queue has found.
+pub(crate) trait ReadRepair: Send + Sync {
+    /// Whether a read has failed since there were `failures` of them, and can be repeated now.
+    fn resolves_failed_read(&self, failures: u64) -> bool;
+}
+
+/// The queues of a node, local or replicated.
+pub struct Queues {
+    base: Arc<Base>,
+    groups: Vec<Arc<QueueGroup>>,
+    /// Unset on a standalone node, and until a member has found its cluster.
+    cluster: OnceLock<Arc<ClusterNode>>,
+    dead_letters: DeadLetters,
+    unused: Weak<dyn UnusedQueues>,
+    read_repair: OnceLock<Weak<dyn ReadRepair>>,
+}
+
+impl std::fmt::Debug for Queues {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Queues({})", self.base.name)
+    }
+}
+
+impl Queues {
+    pub(crate) fn new(
+        base: &Arc<Base>,
+        groups: Vec<Arc<QueueGroup>>,
+        unused: Weak<dyn UnusedQueues>,
+    ) -> Queues {
+        Queues {
+            base: Arc::clone(base),
+            groups,
+            cluster: OnceLock::new(),
+            dead_letters: DeadLetters::new(base),
+            unused,
+            read_repair: OnceLock::new(),
+        }
+    }
+
+    /// Switches to the replicated groups. Called once, before any client is served.
+    pub(crate) fn set_cluster(&self, cluster: Arc<ClusterNode>) {
+        self.cluster.get_or_init(|| cluster);
+    }
+
+    pub(crate) fn set_read_repair(&self, repair: Weak<dyn ReadRepair>) {
+        self.read_repair.get_or_init(|| repair);
+    }
+
     #[inline]
-    pub(crate) fn submit(
-        self,
-        submission: Submission<'_>,
-        outbox: &Arc<Outbox>,
-        now_ms: u64,
-    ) -> Result<Receipt, AppendError> {
-        match self {
-            Self::Local(node, group) => {
-                let Submission {
-                    entry,
-                    settles,
-                    sync,
-                    ..
-                } = submission;
-                let submitted = node.submit_local(group, entry, settles, sync, now_ms)?;
-                Ok(Receipt {
-                    commit: submitted
-                        .location
-                        .map_or(CommitPoint::Now, CommitPoint::Journal),
-                    settled: submitted.settled,
-                    refused: submitted.refused,
-                    refused_later: None,
-                    congested: submitted.crowded,
-                })
-            }
-            Self::Replicated(group) => Ok(group.submit(submission, outbox)),
-        }
+    pub(crate) fn cluster(&self) -> Option<&Arc<ClusterNode>> {
+        self.cluster.get()
     }
 
-    /// Attaches a consumer.
-    pub(crate) fn attach(
-        self,
-        queue: QueueId,
-        spec: ConsumerSpec,
-        cancel_on_failover: bool,
-        now_ms: u64,
-        reply: &Arc<PendingReply>,
-    ) -> Option<Answer> {
-        match self {
-            Self::Local(_, group) => Some(Answer::Attached(group.consume(queue, spec, now_ms))),
-            Self::Replicated(group) => {
-                group.attach(queue, spec, cancel_on_failover, reply);
-                None
-            }
-        }
+    /// Whether the queues are those of a cluster.
+    #[inline]
+    pub fn is_replicated(&self) -> bool {
+        self.cluster().is_some()
     }
 
-    /// Delivers a queue's ready messages after an attach. A replicated group's leader does that
-    /// unprompted.
-    pub(crate) fn deliver(self, queue: QueueId, now_ms: u64) {
-        if let Self::Local(node, group) = self {
-            node.run_follow_up(group.run(queue, now_ms), now_ms);
-        }
+    pub(crate) fn dead_letters(&self) -> &DeadLetters {
+        &self.dead_letters
     }
 
-    /// Stops deliveries to a consumer whose channel is closing.
-    pub(crate) fn pause(self, queue: QueueId, slot: ConsumerSlot, now_ms: u64) {
-        match self {
-            Self::Local(node, group) => {
-                node.run_follow_up(group.pause(queue, slot, now_ms), now_ms)
-            }
-            Self::Replicated(group) => group.session().stop_deliveries(slot),
-        }
-    }
-
-    /// Cancels a consumer. Answers once all its deliveries have reached this node.
-    pub(crate) fn cancel(
-        self,
-        queue: QueueId,
-        slot: ConsumerSlot,
-        now_ms: u64,
-        reply: &Arc<PendingReply>,
-    ) -> Option<Answer> {
-        match self {
-            Self::Local(node, group) => {
-                node.run_follow_up(group.cancel(queue, slot, now_ms), now_ms);
-                Some(Answer::Ended)
-            }
-            Self::Replicated(group) => {
-                group.session().cancel(slot, reply);
-                None
-            }
-        }
-    }
-
-    /// Detaches a consumer and requeues its unacknowledged messages.
-    fn release(self, queue: QueueId, slot: ConsumerSlot, now_ms: u64) {
-        match self {
-            Self::Local(node, group) => {
-                node.run_follow_up(group.release(queue, slot, now_ms), now_ms)
-            }
-            Self::Replicated(group) => group.session().release(slot),
-        }
-    }
-
-    /// Subjects a consumer to a shared prefetch window.
-    pub(crate) fn set_limiter(self, queue: QueueId, slot: ConsumerSlot, limiter: &Arc<Limiter>) {
-        match self {
-            Self::Local(_, group) => group.set_limiter(queue, slot, limiter),
-            Self::Replicated(group) => group.session().share_window(slot, limiter),
-        }
-    }
-
-    /// Fetches one message.
-    pub(crate) fn get(
-        self,
-        queue: QueueId,
-        holder: Option<ConsumerSlot>,
-        now_ms: u64,
-        reply: &Arc<PendingReply>,
-    ) -> Option<Answer> {
-        match self {
-            Self::Local(node, group) => {
-                Some(Answer::Got(node.get_local(group, queue, holder, now_ms)))
-            }
-            Self::Replicated(group) => {
-                group.session().get(queue, holder, reply);
-                None
-            }
-        }
-    }
-
-    /// Removes a queue's ready messages.
-    fn purge(self, queue: QueueId, now_ms: u64, reply: &Arc<PendingReply>) -> Option<Answer> {
-        match self {
-            Self::Local(node, group) => {
-                let (purged, follow_up) = group.purge(queue, now_ms);
-                node.run_follow_up(follow_up, now_ms);
-                Some(Answer::Purged(purged))
-            }
-            Self::Replicated(group) => {
-                group.session().purge(queue, reply);
-                None
-            }
-        }
-    }
-
-    /// Counts a queue's ready messages and consumers. `touch` restarts its `x-expires` timer.
-    fn counts(
-        self,
-        queue: QueueId,
-        touch: bool,
-        now_ms: u64,
-        reply: &Arc<PendingReply>,
-    ) -> Option<Answer> {
-        match self {
-            Self::Local(_, group) => {
-                if touch {
-                    group.touch(queue, now_ms);
-                }
-                let (ready, consumers) = group.counts(queue);
-                Some(Answer::Counts(ready, consumers))
-            }
-            Self::Replicated(group) => {
-                group.session().counts(queue, touch, reply);
-                None
-            }
-        }
-    }
-}
-
-/// Changes that follow the metadata. The caller holds the metadata lock, so follow-up work is added
-/// to `follow_up` instead of being run.
-impl GroupHandle<'_> {
-    pub(crate) fn create(
-        self,
-        queue: QueueId,
-        settings: Settings,
-        now_ms: u64,
-        follow_up: &mut FollowUp,
-    ) {
-        match self {
-            Self::Local(_, group) => follow_up.merge(group.create(queue, settings, now_ms)),
-            Self::Replicated(group) => group.create(queue, settings, now_ms),
-        }
-    }
-
-    pub(crate) fn update(
-        self,
-        queue: QueueId,
-        settings: Settings,
-        now_ms: u64,
-        follow_up: &mut FollowUp,
-    ) {
-        match self {
-            Self::Local(_, group) => follow_up.merge(group.update(queue, settings, now_ms)),
-            Self::Replicated(group) => group.replica().update(queue, settings, now_ms),
-        }
-    }
-
-    pub(crate) fn remove(self, queue: QueueId, follow_up: &mut FollowUp) {
-        match self {
-            Self::Local(_, group) => follow_up.merge(group.remove(queue).1),
-            Self::Replicated(group) => group.replica().remove(queue),
-        }
-    }
-}
-
-/// Background work and queries on this node's copy of the group.
-impl GroupHandle<'_> {
-    /// The time at which [`Self::tick`] is due, or `u64::MAX` without a timer.
-    pub(crate) fn next_timer_ms(self) -> u64 {
-        match self {
-            Self::Local(_, group) => group.next_timer_ms(),
-            Self::Replicated(group) => group.replica().next_timer_ms(),
-        }
-    }
-
-    /// Runs the timers that are due.
-    pub(crate) fn tick(self, now_ms: u64) {
-        match self {
-            Self::Local(node, group) => node.run_follow_up(group.tick(now_ms), now_ms),
-            Self::Replicated(group) => group.replica().tick(now_ms),
-        }
-    }
-
-    /// Runs [`leveret_queue::Machine::clock_changed`], if this node serves the queues.
-    pub(crate) fn clock_changed(self, now_ms: u64) {
-        match self {
-            Self::Local(node, group) => {
-                let ((), follow_up) = group.with(|machine, _, _| machine.clock_changed(now_ms));
-                node.run_follow_up(follow_up, now_ms);
-            }
-            Self::Replicated(group) => {
-                let replica = group.replica();
-                replica.with_leading_machine(now_ms, |machine, _| machine.clock_changed(now_ms));
-            }
-        }
-    }
-
-    /// Runs [`leveret_queue::Machine::sweep_keys`], if this node serves the queues.
-    pub(crate) fn sweep_keys(self, is_deleted: &dyn Fn(u64) -> bool, now_ms: u64) -> bool {
-        match self {
-            Self::Local(node, group) => {
-                let reached_ms = node.queue_time.clock().reached_ms(now_ms);
-                let (has_more, follow_up) = group.with(|machine, _, effects| {
-                    machine.sweep_keys(is_deleted, reached_ms, effects)
-                });
-                node.run_follow_up(follow_up, now_ms);
-                has_more
-            }
-            Self::Replicated(group) => group.replica().sweep_keys(is_deleted, now_ms),
-        }
-    }
-
-    /// Runs `work` on the queue machine under the group's lock, if this node serves the queues.
-    pub(crate) fn with_machine<R>(
-        self,
-        work: impl FnOnce(&mut leveret_queue::Machine) -> R,
-    ) -> Option<R> {
-        match self {
-            Self::Local(_, group) => Some(group.with_machine(work)),
-            Self::Replicated(group) => group.replica().with_machine(work),
-        }
-    }
-
-    /// Stats snapshots of the group's queues, if this node serves them.
-    fn views(self) -> Vec<QueueView> {
-        match self {
-            Self::Local(_, group) => group.views(),
-            // A node in a minority may have been replaced as leader without knowing it.
-            Self::Replicated(group) if group.is_cut_off() => Vec::new(),
-            Self::Replicated(group) => group.replica().views(),
-        }
-    }
-
-    /// Reads ready messages without removing them, if this node serves the queue.
-    fn peek(
-        self,
-        queue: QueueId,
-        skip: u64,
-        count: usize,
-    ) -> Option<Result<Vec<GetResult>, StoreError>> {
-        match self {
-            Self::Local(_, group) => group.peek(queue, skip, count),
-            Self::Replicated(group) => group.replica().peek(queue, skip, count),
-        }
-    }
-}
-
-impl Node {
     /// The group with this id, if the node has one.
     #[inline]
     pub(crate) fn group_handle(&self, id: GroupId) -> Option<GroupHandle<'_>> {
@@ -364,6 +137,32 @@ impl Node {
             .map_or(u64::MAX, |session| session.committed())
     }
 
+    /// Submits publishes and settlements to a group, for the connection that owns `outbox`.
+    #[inline]
+    pub(crate) fn submit(
+        &self,
+        group: GroupId,
+        submission: Submission<'_>,
+        outbox: &Arc<Outbox>,
+        now_ms: u64,
+    ) -> Result<Receipt, AppendError> {
+        let entry = submission.entry.as_ref();
+        self.base.blocker.block_if_alarmed(group, entry, outbox);
+        match self.group_handle(group) {
+            Some(group) => group.submit(submission, outbox, now_ms),
+            None => Ok(Receipt::default()),
+        }
+    }
+
+    /// Whether a submission is durable or committed.
+    pub(crate) fn has_reached(&self, point: CommitPoint) -> bool {
+        match point {
+            CommitPoint::Now => true,
+            CommitPoint::Journal(at) => at < self.base.durable(),
+            CommitPoint::Group { id, number } => self.committed(id) >= number,
+        }
+    }
+
     /// Detaches a consumer whose channel has closed, and requeues its unacknowledged messages.
     pub fn release(&self, group: u32, queue: u64, slot: ConsumerSlot, now_ms: u64) {
         if let Some(group) = self.group_handle(group) {
@@ -381,5 +180,30 @@ impl Node {
             }
         }
         self.run_follow_up(follow_up, now_ms);
+    }
+
+    /// The local group with this id.
+    #[inline]
+    pub(crate) fn group(&self, id: GroupId) -> Option<&Arc<QueueGroup>> {
+        self.groups.get((id as usize).checked_sub(1)?)
+    }
+
+    /// All local queue groups.
+    pub fn groups(&self) -> &[Arc<QueueGroup>] {
+        &self.groups
+    }
+
+    /// The maximum size of a message body, which must fit into one journal record.
+    ///
+    /// The limit is lower in a cluster. A leader that briefly loses its majority starts a new era
+    /// every 50 ms and is sent all uncommitted data again each time; larger messages would starve
+    /// the heartbeats between nodes.
+    pub fn message_bytes_max(&self) -> u64 {
+        const STANDALONE_MAX: u64 = 240 << 20;
+        let configured = self.base.config.limits.max_message_size;
+        match self.cluster() {
+            Some(_) => configured.min(CLUSTER_MESSAGE_BYTES_MAX),
+            None => configured.min(STANDALONE_MAX),
+        }
     }
 }

@@ -3,24 +3,21 @@
 //! Client operations go through this node's session to the group's leader, which may be this node.
 //! Metadata changes and timers go to this node's replica.
 
-use std::hash::BuildHasher;
 use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_cluster::{GroupId, Notify};
-use leveret_config::LeaderLocator;
-use leveret_queue::ConsumerSpec;
+use leveret_queue::{ConsumerSpec, DeadLetter};
 use leveret_replication::blocking::{LONG_BYTES, run_blocking};
 use leveret_replication::leader::ReplicatedGroup;
 use leveret_replication::session::{Refused, Session};
 use leveret_topology::{Outcome, QueueId, Refusal};
-use rustc_hash::FxBuildHasher;
 
 use super::settle_slices;
 use crate::cluster::{ClusterNode, Mirrored};
 use crate::outbox::Outbox;
 use crate::pending_reply::PendingReply;
-use crate::{CommitPoint, Node, Receipt, Submission};
+use crate::{CommitPoint, Queues, Receipt, Submission};
 
 /// Delay before the delete of a queue that still has to go is proposed again.
 const DELETE_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -28,7 +25,7 @@ const DELETE_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// A replicated queue group, as seen from this node.
 #[derive(Clone, Copy)]
 pub(crate) struct GroupMember<'a> {
-    pub(super) cluster: &'a ClusterNode,
+    pub(crate) cluster: &'a ClusterNode,
     pub(super) member: &'a Mirrored,
 }
 
@@ -53,7 +50,7 @@ impl<'a> GroupMember<'a> {
     }
 
     /// The leader's node id, unless there is none or this node is in a minority and cannot know.
-    pub(super) fn leader(self) -> Option<u64> {
+    pub(crate) fn leader(self) -> Option<u64> {
         let leader = self.session().leader()?;
         (!self.is_cut_off()).then_some(leader.node)
     }
@@ -118,10 +115,10 @@ impl<'a> GroupMember<'a> {
     }
 }
 
-impl Node {
+impl Queues {
     /// The replicated group with this id. `None` on a standalone node.
     #[inline]
-    pub(super) fn replicated_group(&self, id: GroupId) -> Option<GroupMember<'_>> {
+    pub(crate) fn replicated_group(&self, id: GroupId) -> Option<GroupMember<'_>> {
         let cluster = self.cluster()?;
         let member = cluster.mirrored(id)?;
         Some(GroupMember { cluster, member })
@@ -133,45 +130,24 @@ impl Node {
         self.cluster()?.session(group)
     }
 
-    /// The group for a new reply queue of one of this node's clients: a non-durable queue that is
-    /// exclusive or expires. Returns `None` if the queue is placed like any other.
-    ///
-    /// The client that declares such a queue consumes from it, so a local leader saves each message
-    /// a hop. More groups than workers would add entries and no parallelism.
-    pub fn reply_queue_group(&self, name: &str) -> Option<GroupId> {
-        let cluster = self.cluster().filter(|_| self.leads_reply_queues())?;
-        let workers = cluster.runtime()?.metrics().num_workers();
-        cluster.choose_own_group(FxBuildHasher.hash_one(name) >> 32, false, workers)
-    }
-
-    /// Whether reply queues prefer this node as their leader: no other locator is configured.
-    pub(crate) fn leads_reply_queues(&self) -> bool {
-        let mut given = self.config.given.iter();
-        let is_chosen = given.any(|(key, _)| key.ends_with("_locator"));
-        !is_chosen || self.config.queues.leader_locator == LeaderLocator::ClientLocal
-    }
-
     /// Proposes the delete of a replicated queue that this node leads, because it is unused or a
     /// client deleted it conditionally. The group defers requests for the queue meanwhile.
-    pub fn delete_unused_replicated(
-        self: &Arc<Self>,
-        cluster: &ClusterNode,
-        group: GroupId,
-        id: u64,
-    ) {
-        let Some(mirrored) = cluster.mirrored(group) else {
+    pub(crate) fn delete_unused_replicated(self: &Arc<Self>, group: GroupId, id: u64) {
+        let Some(GroupMember { cluster, member }) = self.replicated_group(group) else {
             return;
         };
-        let replica = Arc::clone(&mirrored.group);
+        let replica = Arc::clone(&member.group);
         let command = self.delete_command(id).map(|(_, command)| command);
         let Some(command) = command.filter(|_| replica.should_delete(id)) else {
             return self.finish_delete(replica, id);
         };
-        let node = Arc::downgrade(self);
+        let queues = Arc::downgrade(self);
         let on_done = move |result: Result<Outcome, Refusal>| {
-            let Some(node) = node.upgrade() else { return };
+            let Some(queues) = queues.upgrade() else {
+                return;
+            };
             match result {
-                Ok(_) if node.topology().queue_by_id(QueueId(id)).is_some() => {
+                Ok(_) if queues.base.topology().queue_by_id(QueueId(id)).is_some() => {
                     return replica.retry_delete(id);
                 }
                 Ok(_) => {}
@@ -179,7 +155,7 @@ impl Node {
                     tracing::debug!(queue = id, %error, "a queue was not deleted");
                 }
             }
-            node.finish_delete(replica, id);
+            queues.finish_delete(replica, id);
         };
         // Never proposed again: if this node is cut off first, a new leader may have put the queue
         // back in use.
@@ -191,7 +167,7 @@ impl Node {
     /// Reports the end of a delete proposal to the group, and schedules a retry if the group asks
     /// for one.
     fn finish_delete(&self, group: Arc<ReplicatedGroup>, id: u64) {
-        if !group.delete_finished(id, self.now_ms())
+        if !group.delete_finished(id, self.base.now_ms())
             && let Some(runtime) = self.cluster().and_then(|cluster| cluster.runtime())
         {
             leveret_host::spawn_on(runtime, async move {
@@ -199,5 +175,23 @@ impl Node {
                 group.retry_delete(id);
             });
         }
+    }
+
+    /// Publishes a replicated queue's dead letter. The source settles it once every target has
+    /// committed it.
+    pub(crate) fn dead_letter_replicated(self: &Arc<Self>, mut dead: DeadLetter) {
+        if let Some(attempt) = self
+            .dead_letters
+            .begin_attempt(self, &mut dead, self.base.now_ms())
+        {
+            self.dead_letters
+                .in_flight
+                .submit(self, attempt, dead.share);
+        }
+    }
+
+    /// Finds the target groups of dead letters that have stalled. The cluster's tick calls this.
+    pub(crate) fn watch_dead_letters(&self) {
+        self.dead_letters.in_flight.watch(self);
     }
 }

@@ -6,10 +6,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_storage::Location;
-use leveret_topology::{Command, DeleteQueue, QueueId, QueueInfo, Refusal};
+use leveret_topology::{Command, DeleteQueue, QueueId, QueueInfo};
 
-use crate::Node;
+use crate::Queues;
 use crate::pending_reply::{Answer, PendingReply, Question};
 
 /// Timeout for the answer of a queue's leader to a blocking request.
@@ -17,7 +16,13 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often a blocking request checks for its answer.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-impl Node {
+impl Queues {
+    /// The numbers of ready messages and consumers of a local queue.
+    pub fn counts(&self, queue: &QueueInfo) -> (u64, u32) {
+        self.group(queue.group)
+            .map_or((0, 0), |group| group.counts(queue.id.0))
+    }
+
     /// Asks for a queue's numbers of ready messages and consumers. The answer is `Counts`. `touch`
     /// marks a declare, which restarts the `x-expires` timer.
     pub fn counts_for(
@@ -46,22 +51,6 @@ impl Node {
         }
     }
 
-    /// Deletes a queue at once if `check` accepts its numbers of ready messages and consumers. The
-    /// check and the delete are atomic.
-    ///
-    /// Returns the number of deleted messages and the location that must be durable before the
-    /// client is answered, or the refusal of `check` or of the topology. Returns `None` if only the
-    /// queue's leader can decide: see [`Node::delete_for`].
-    pub fn try_delete_if(
-        &self,
-        queue: &QueueInfo,
-        check: impl FnOnce(u64, u32) -> Result<(), Refusal>,
-    ) -> Option<Result<(u64, Option<Location>), Refusal>> {
-        self.cluster()
-            .is_none()
-            .then(|| self.delete_if(queue, check))
-    }
-
     /// Asks a replicated queue's leader to delete it if it is empty or unused.
     ///
     /// The answer is `Purged` once the queue is deleted, or `Counts` if the condition does not
@@ -80,7 +69,7 @@ impl Node {
 
     /// The numbers of ready messages and consumers of any queue. Blocks.
     pub fn counts_and_wait(&self, queue: &QueueInfo) -> Option<(u64, u32)> {
-        let now_ms = self.now_ms();
+        let now_ms = self.base.now_ms();
         match wait_for(Question::Counts, |reply| {
             self.counts_for(queue, false, now_ms, reply)
         })? {
@@ -91,7 +80,7 @@ impl Node {
 
     /// Purges any queue and returns the number of removed messages. Blocks.
     pub fn purge_and_wait(&self, queue: &QueueInfo) -> Option<u64> {
-        let now_ms = self.now_ms();
+        let now_ms = self.base.now_ms();
         match wait_for(Question::Purge, |reply| {
             self.purge_for(queue, now_ms, reply)
         })? {
@@ -100,7 +89,7 @@ impl Node {
         }
     }
 
-    /// The blocking form of [`Node::delete_for`].
+    /// The blocking form of [`Self::delete_for`].
     pub fn delete_and_wait(
         &self,
         queue: &QueueInfo,
@@ -113,8 +102,8 @@ impl Node {
     }
 
     /// A queue and the command that deletes it, or `None` if it is gone.
-    pub(super) fn delete_command(&self, id: u64) -> Option<(Arc<QueueInfo>, Command)> {
-        let queue = self.topology().queue_by_id(QueueId(id)).cloned()?;
+    pub(crate) fn delete_command(&self, id: u64) -> Option<(Arc<QueueInfo>, Command)> {
+        let queue = self.base.topology().queue_by_id(QueueId(id)).cloned()?;
         let command = Command::DeleteQueue(DeleteQueue {
             vhost: queue.vhost.clone(),
             name: queue.name.clone(),

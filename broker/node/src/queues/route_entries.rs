@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use leveret_cluster::GroupId;
 use leveret_queue::{EntryBuilder, NewMessage, QueueId};
-use leveret_topology::QueueInfo;
+use leveret_topology::{Publication, QueueInfo};
 
-use crate::DuplicateChecks;
+use crate::{Attributes, Base, DuplicateChecks};
 
 /// The maximum number of queues in one enqueue operation.
 const QUEUES_MAX: usize = 0x4000;
@@ -98,4 +98,23 @@ fn add_op(
         checks.add_to(entry, queues, message);
     }
     true
+}
+
+/// Routes a message that the broker itself publishes. A missing exchange yields no queues.
+pub(crate) fn route_own_checked(
+    base: &Base,
+    vhost: &str,
+    exchange: &str,
+    keys: &[&[u8]],
+    attributes: &Attributes<'_>,
+) -> (Vec<Arc<QueueInfo>>, Option<Arc<DuplicateChecks>>) {
+    let (mut queues, mut rules) = (Vec::new(), Vec::new());
+    let publication = Publication {
+        routing_keys: keys,
+        attributes,
+    };
+    let _ =
+        base.topology()
+            .route_with_rules(vhost, exchange, &publication, &mut queues, &mut rules);
+    (queues, DuplicateChecks::of(base, rules))
 }

@@ -17,7 +17,7 @@ use crate::Committed;
 use crate::pending_reply::{Answer, PendingReply};
 use crate::queues::local::QueueGroup;
 use crate::queues::settle_slices;
-use crate::{DuplicateChecks, EntrySink, Node, enqueue_route};
+use crate::{DuplicateChecks, EntrySink, Queues, enqueue_route};
 
 /// The part of a transaction that belongs to one group.
 #[derive(Debug, Default)]
@@ -95,7 +95,7 @@ impl Transaction {
     }
 }
 
-impl Node {
+impl Queues {
     /// The maximum size of one transaction in bytes.
     pub fn transaction_bytes_max(&self) -> usize {
         /// Less than one journal record.
@@ -126,7 +126,7 @@ impl Node {
             return Ok(());
         }
         let eighths = if bytes < LARGE_BYTES { 6 } else { 5 };
-        let limit = LIMIT_MIN.max(self.bodies().memory_budget().watermark() / 8 * eighths);
+        let limit = LIMIT_MIN.max(self.base.bodies().memory_budget().watermark() / 8 * eighths);
         if open <= limit { Ok(()) } else { Err(limit) }
     }
 
@@ -142,7 +142,7 @@ impl Node {
                 parts.push((group.as_ref(), part));
             }
         }
-        let (committed, follow_up) = QueueGroup::commit(parts, self.store.journal(), now_ms)?;
+        let (committed, follow_up) = QueueGroup::commit(parts, self.base.store.journal(), now_ms)?;
         self.run_follow_up(follow_up, now_ms);
         Ok(committed)
     }
@@ -178,12 +178,12 @@ impl Node {
         now_ms: u64,
         reply: &Arc<PendingReply>,
     ) -> Option<Answer> {
-        if self.cluster().is_some() {
+        if self.is_replicated() {
             self.commit_replicated(transaction, reply);
             return None;
         }
         let bytes = transaction.bytes();
-        if bytes > 0 && !self.store.journal().has_room(bytes) {
+        if bytes > 0 && !self.base.store.journal().has_room(bytes) {
             return Some(Answer::Unavailable(crate::DISK_FULL.to_owned()));
         }
         Some(match self.commit(transaction, now_ms) {
@@ -199,7 +199,7 @@ impl Node {
         reply: &Arc<PendingReply>,
     ) {
         let pending = Arc::new_cyclic(|pending| PendingCommit {
-            node: Arc::downgrade(self),
+            queues: Arc::downgrade(self),
             reply: Arc::clone(reply),
             this: pending.clone(),
             settles: Mutex::new(transaction.take_settles()),
@@ -208,7 +208,9 @@ impl Node {
         let mut parts = Vec::with_capacity(transaction.parts.len());
         for (group, part) in transaction.parts {
             if let Some(session) = self.session(group) {
-                self.block_if_alarmed(group, part.entry.as_ref(), reply.outbox());
+                self.base
+                    .blocker
+                    .block_if_alarmed(group, part.entry.as_ref(), reply.outbox());
                 let waker: Arc<dyn Notify> = pending.clone();
                 let refused = Refused::default();
                 let number = session.submit(part.entry, &part.settles, Some(waker), Some(&refused));
@@ -222,7 +224,7 @@ impl Node {
 
 /// A replicated transaction that waits for its groups to commit.
 struct PendingCommit {
-    node: Weak<Node>,
+    queues: Weak<Queues>,
     reply: Arc<PendingReply>,
     /// A reference to itself, to be notified when the deferred settlements commit.
     this: Weak<PendingCommit>,
@@ -235,12 +237,12 @@ struct PendingCommit {
 
 impl Notify for PendingCommit {
     fn notify(&self) {
-        let Some(node) = self.node.upgrade() else {
+        let Some(queues) = self.queues.upgrade() else {
             return;
         };
         let mut parts = self.parts.lock();
         let is_committed =
-            |(group, number, _): &(GroupId, u64, Refused)| node.committed(*group) >= *number;
+            |(group, number, _): &(GroupId, u64, Refused)| queues.committed(*group) >= *number;
         let Some(mut done) = parts.take_if(|parts| parts.iter().all(is_committed)) else {
             return;
         };
@@ -248,7 +250,8 @@ impl Notify for PendingCommit {
         let settles = std::mem::take(&mut *self.settles.lock());
         if !settles.is_empty() {
             for (group, settles) in settles {
-                if let (Some(session), Some(pending)) = (node.session(group), self.this.upgrade()) {
+                if let (Some(session), Some(pending)) = (queues.session(group), self.this.upgrade())
+                {
                     let waker: Arc<dyn Notify> = pending;
                     let number = session.submit(None, &settles, Some(waker), None);
                     done.push((group, number, Refused::default()));

@@ -13,7 +13,7 @@ use super::budget::{Evictor, Sampler};
 use super::locators::LocatorWriter;
 use super::reclaim::Reclaimer;
 use crate::Node;
-use crate::dedup::KeySweeper;
+use crate::queues::KeySweeper;
 
 /// The background threads: one for checkpoints and reclaim, one that evicts messages from memory,
 /// one that writes locator files, and one each for the memory and disk alarms.
@@ -161,7 +161,7 @@ fn maintain(node: &Arc<Node>, shared: &Shared) {
         }
         node.trim_pager();
         node.tracing().tick(node.now_ms());
-        sweeper.run_if_due(node);
+        sweeper.run_if_due(node.queues());
         reclaimer.run_if_due();
         shared.sleep(POLL_INTERVAL);
     }

@@ -10,4 +10,3 @@ pub(crate) mod maintenance;
 mod monitor;
 mod reclaim;
 mod space;
-mod timers;

@@ -141,7 +141,12 @@ impl Node {
     /// can keep one message in every segment.
     pub fn trim_pager(&self) {
         self.bodies.trim_pager();
-        let pages: Vec<Pages<'_>> = self.groups.iter().map(|group| Pages(group)).collect();
+        let pages: Vec<Pages<'_>> = self
+            .queues
+            .groups()
+            .iter()
+            .map(|group| Pages(group))
+            .collect();
         let groups: Vec<_> = pages.iter().map(|p| p as &dyn Compactable).collect();
         if let Err(error) = self.bodies.compact_pager(&groups) {
             // A queue that needs an unreadable page reports it.
@@ -162,7 +167,7 @@ impl Node {
     /// messages.
     fn reclaim(&self, relocate_bytes_max: u64) -> Result<reclaim::Round, reclaim::ReclaimError> {
         let mut groups: Vec<&dyn Reclaim> = vec![self];
-        groups.extend(self.groups.iter().map(|g| &**g as &dyn Reclaim));
+        groups.extend(self.queues.groups().iter().map(|g| &**g as &dyn Reclaim));
         let compactor = self.bodies.compactor();
         reclaim::round_with(&self.store, &groups, compactor, relocate_bytes_max)
     }

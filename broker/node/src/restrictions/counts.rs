@@ -6,7 +6,8 @@
 use leveret_protocol::ReplyCode;
 use leveret_topology::{Command, DeclareQueue, Refusal, VHost};
 
-use crate::Node;
+use super::Rules;
+use crate::Base;
 
 /// Returns the limit if there is one and `count` plus `pending` has reached it.
 fn reached(
@@ -17,11 +18,12 @@ fn reached(
     limit.filter(|limit| count().is_some_and(|count| (count + pending) as u64 >= *limit))
 }
 
-impl Node {
+impl Rules {
     /// Refuses a command that would create an object beyond its limit, if `pending` more objects of
     /// its kind are created first.
     pub(crate) fn check_count_limits(
         &self,
+        base: &Base,
         command: &Command,
         pending: usize,
     ) -> Result<(), Refusal> {
@@ -30,12 +32,12 @@ impl Node {
             && let Some(name) = declare.delay_queue()
         {
             let queue = DeclareQueue::new(&declare.vhost, &name);
-            self.check_count_limits(&Command::DeclareQueue(queue), pending)?;
+            self.check_count_limits(base, &Command::DeclareQueue(queue), pending)?;
         }
         // Each count is `None` if the object exists, because the command then creates nothing.
         let refusal = match command {
             Command::PutVhost(put) => reached(limits.vhosts.map(|limit| limit.max(1)), pending, || {
-                let topology = self.topology();
+                let topology = base.topology();
                 let is_new = topology.vhost(&put.name).is_none();
                 is_new.then(|| topology.vhosts().count())
             })
@@ -44,7 +46,7 @@ impl Node {
                 format!("cannot create vhost '{name}': vhost limit of {limit} is reached")
             }),
             Command::DeclareQueue(declare) => reached(limits.queues, pending, || {
-                let topology = self.topology();
+                let topology = base.topology();
                 let is_new = topology.queue(&declare.vhost, &declare.name).is_none();
                 is_new.then(|| topology.vhosts().map(VHost::queue_count).sum())
             })
@@ -53,7 +55,7 @@ impl Node {
                 format!("cannot declare queue '{name}': queue limit in cluster ({limit}) is reached")
             }),
             Command::DeclareExchange(declare) => reached(limits.exchanges, pending, || {
-                let topology = self.topology();
+                let topology = base.topology();
                 let is_new = topology.exchange(&declare.vhost, &declare.name).is_none();
                 is_new.then(|| topology.vhosts().map(VHost::exchange_count).sum())
             })
@@ -66,7 +68,7 @@ impl Node {
             Command::SetParameter(set) => {
                 let component = set.component.as_str();
                 reached(limits.parameters.get(component).copied(), pending, || {
-                    let topology = self.topology();
+                    let topology = base.topology();
                     let is_new = topology.vhost(&set.vhost)?.parameter(component, &set.name).is_none();
                     let counts = topology.vhosts().map(|v| v.parameters_of(component).count());
                     is_new.then(|| counts.sum())
@@ -84,14 +86,14 @@ impl Node {
     ///
     /// # Errors
     /// Refuses with 530 if `channel_max_per_node` is reached.
-    pub fn check_node_channel_limit(&self) -> Result<(), Refusal> {
+    pub fn check_node_channel_limit(&self, base: &Base) -> Result<(), Refusal> {
         let limit = self.restrictions().counts.channels;
-        let Some(limit) = limit.filter(|limit| self.connections().channel_count() >= *limit) else {
+        let Some(limit) = limit.filter(|limit| base.connections().channel_count() >= *limit) else {
             return Ok(());
         };
         let text = format!(
             "number of channels opened on node '{}' has reached the maximum allowed limit of ({limit})",
-            self.name()
+            base.name()
         );
         Err(Refusal::new(ReplyCode::NotAllowed, text))
     }

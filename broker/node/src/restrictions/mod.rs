@@ -13,13 +13,12 @@ use leveret_auth::Auth;
 use leveret_config::{Config, Restrictions};
 use leveret_topology::Pattern;
 
-use crate::Node;
 use passwords::PasswordRules;
 use vhost_defaults::VhostDefaults;
 
 /// A node's restrictions, with their patterns compiled.
 #[derive(Debug)]
-pub(crate) struct Rules {
+pub struct Rules {
     configured: Restrictions,
     passwords: PasswordRules,
     vhost_defaults: VhostDefaults,
@@ -55,15 +54,15 @@ pub fn check_restrictions(config: &Config) -> Result<(), String> {
     Ok(())
 }
 
-impl Node {
+impl Rules {
     /// The node's configured restrictions.
     pub fn restrictions(&self) -> &Restrictions {
-        &self.rules.configured
+        &self.configured
     }
 
     /// The node's authentication backends; `None` if only stored users may log in.
     pub fn auth(&self) -> Option<&Arc<Auth>> {
-        self.rules.auth.as_ref()
+        self.auth.as_ref()
     }
 }
 

@@ -4,8 +4,9 @@ use leveret_config::{AccessConfig, Restrictions};
 use leveret_topology::{HashingAlgorithm, Pattern};
 use serde_json::Value;
 
+use super::Rules;
 use super::compile;
-use crate::Node;
+use crate::Base;
 
 #[derive(Debug)]
 pub(super) struct PasswordRules {
@@ -57,28 +58,28 @@ impl PasswordRules {
     }
 }
 
-impl Node {
+impl Rules {
     /// Checks a new password against the configured rules.
     ///
     /// # Errors
     /// Returns the rule that the password breaks.
     pub fn check_password(&self, password: &str) -> Result<(), String> {
-        self.rules.passwords.check(password)
+        self.passwords.check(password)
     }
 
     /// The hash function of new passwords.
     pub fn password_hashing(&self) -> HashingAlgorithm {
-        self.rules.passwords.hashing
+        self.passwords.hashing
     }
 
     /// Checks the password of the default user, which is about to be created.
-    pub(crate) fn check_default_password(&self) -> Result<(), String> {
-        self.rules.passwords.check_default_user(&self.config.access)
+    pub(crate) fn check_default_password(&self, base: &Base) -> Result<(), String> {
+        self.passwords.check_default_user(&base.config.access)
     }
 
     /// Checks the clear-text passwords in a definitions file. A hash cannot be checked.
     pub(crate) fn check_imported_passwords(&self, file: &[u8]) -> Result<(), String> {
-        let rules = &self.rules.passwords;
+        let rules = &self.passwords;
         if rules.length_min.is_none() && rules.pattern.is_none() {
             return Ok(());
         }

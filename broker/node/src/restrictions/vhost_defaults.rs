@@ -1,16 +1,16 @@
 //! The limits, operator policies and users that a new virtual host gets.
 
 use leveret_config::{DefaultPolicy, DefaultUser, Restrictions};
-use leveret_storage::Location;
 use leveret_topology::{
     ApplyTo, Command, DefaultContent, Name, PasswordHash, Pattern, PutUser, Refusal,
     SetPermissions, SetPolicy, SetVhostLimits, Topology,
 };
 use serde_json::{Map, Value};
 
+use super::Rules;
 use super::compile;
 use super::passwords::PasswordRules;
-use crate::{Node, random};
+use crate::{Base, random};
 
 const EVERYTHING: &str = ".*";
 
@@ -98,11 +98,11 @@ fn valid_policy(id: &str, policy: &DefaultPolicy) -> Result<SetPolicy, String> {
     Ok(set)
 }
 
-impl Node {
+impl Rules {
     /// The commands that give a new virtual host its defaults. Limits and policies come first, so
     /// that no default user can enter before they apply.
-    pub(crate) fn vhost_defaults(&self, vhost: &Name) -> Vec<Command> {
-        let defaults = &self.rules.vhost_defaults;
+    pub(crate) fn vhost_defaults(&self, base: &Base, vhost: &Name) -> Vec<Command> {
+        let defaults = &self.vhost_defaults;
         let mut commands = Vec::new();
         let limits = defaults.limits.iter().find(|(it, _)| it.is_match(vhost));
         commands.extend(limits.map(|(_, limits)| {
@@ -121,7 +121,7 @@ impl Node {
             }));
         }
         for (_, name, user) in defaults.users.iter().filter(|(it, ..)| it.is_match(vhost)) {
-            if self.topology().user(name).is_none() {
+            if base.topology().user(name).is_none() {
                 let password = user.password.as_deref().unwrap_or_default();
                 commands.push(Command::PutUser(PutUser {
                     name: name.clone(),
@@ -151,27 +151,5 @@ impl Node {
             }));
         }
         commands
-    }
-
-    /// Proposes the defaults of a virtual host that was just created. Returns the location that must
-    /// be durable before the caller reports success.
-    pub(crate) fn propose_vhost_defaults(&self, vhost: &Name) -> Result<Option<Location>, Refusal> {
-        let mut durable = None;
-        for command in self.vhost_defaults(vhost) {
-            match (self.propose_and_wait(&command), &command) {
-                (Ok((_, at)), _) => durable = durable.max(at),
-                // A concurrent request has created the user.
-                (Err(_), Command::PutUser(put)) if self.topology().user(&put.name).is_some() => {}
-                (Err(refusal), _) => {
-                    let text = format!(
-                        "vhost '{vhost}' was created without all of its default limits, policies \
-                         and users: {}. Delete it and create it again",
-                        refusal.text
-                    );
-                    return Err(Refusal::new(refusal.reply_code, text));
-                }
-            }
-        }
-        Ok(durable)
     }
 }

@@ -1,14 +1,9 @@
 //! Node startup: opens the store, restores the metadata and the queues, and drops everything
 //! transient.
 
-mod default_content;
-pub(crate) mod definition_files;
-pub(crate) mod definitions;
-mod import_batch;
 mod overflowed;
-mod unused;
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
 use leveret_cluster::{
@@ -30,6 +25,7 @@ use crate::recovery::Recovery;
 use crate::topology::SharedTopology;
 use crate::topology::log::{Metadata, Replayed};
 use crate::{Alarms, Base, Node, ReplyRoutes, StartError, StartReport, Stop};
+use crate::{Backup, Definitions, EventExchange, MetadataLog, QueueReports};
 use leveret_cluster::name::host_name;
 
 /// The minimum number of local queue groups. A host with more cores gets one per core.
@@ -102,7 +98,8 @@ impl Node {
         disk: Arc<dyn Disk>,
         clustered: bool,
     ) -> Result<(Node, StartReport, Recovered), StartError> {
-        let rules = crate::restrictions::Rules::new(&config).map_err(default_content::refused)?;
+        let rules =
+            crate::restrictions::Rules::new(&config).map_err(crate::start_error::refused)?;
         let clock = Clock::default();
         let stop = Arc::new(Stop::default());
         let on_failure = Arc::clone(&stop);
@@ -190,7 +187,6 @@ impl Node {
         if let Some((id, _)) = machines.first_key_value() {
             return Err(StartError::Group(String::new(), *id));
         }
-        let queues = topology.queues().count();
         let metadata = Metadata::new(store.group_log(METADATA_GROUP, &recovered), next_index);
         let name = config.node.name.clone().unwrap_or_else(default_name);
         let store = Arc::new(store);
@@ -223,32 +219,37 @@ impl Node {
             tracing,
             stop,
         });
+        let rules = Arc::new(rules);
+        let (metadata, queues) = MetadataLog::new(&base, &rules, groups);
+        let definitions = Arc::new(Definitions::new(&base, &rules, &queues, &metadata));
+        definitions.set_validator(crate::compat::DEFAULT_VALIDATOR);
         let node = Node {
-            groups,
-            dead_letters: Default::default(),
+            queue_reports: Arc::new(QueueReports::new(&base, &queues)),
+            backup: Arc::new(Backup::new(&base, &queues, &metadata)),
+            event_exchange: Arc::new(EventExchange::new(&base, &queues, &metadata, &definitions)),
             reply_routes: ReplyRoutes::default(),
             in_flight_budget: Default::default(),
             incoming: Arc::default(),
             damage: crate::damage::Damage::open(disk, &base.config.node.data_dir),
             cluster: OnceLock::new(),
-            cluster_started: AtomicBool::new(false),
             listeners: Mutex::default(),
             http_listeners: Mutex::default(),
-            rules,
             extensions: Default::default(),
             admin: OnceLock::new(),
-            validate_parameter: crate::compat::DEFAULT_VALIDATOR,
             sample_resets: AtomicU64::new(0),
             admin_lock: crate::AdminLock::default(),
             next_id: AtomicU64::new(now_ms),
             base,
+            rules,
+            queues,
+            metadata,
+            definitions,
         };
         node.bodies.index().attach(&node.store);
         node.tracing.sync_firehose(&node.topology.read());
-        node.load_retries(&node.topology.read());
         let report = StartReport {
             recovery: recovered.report.clone(),
-            queues,
+            queues: node.topology().queues().count(),
             messages,
             fresh,
         };
@@ -259,7 +260,7 @@ impl Node {
     /// Finishes a standalone start: journals the restart marker, creates the default content of an
     /// empty store, and imports the configured definitions.
     fn finish_standalone_start(&self) -> Result<(), StartError> {
-        self.set_version(&self.topology.read());
+        self.metadata.set_version(&self.topology.read());
         self.topology
             .lock_metadata()
             .log_restart()
@@ -271,18 +272,19 @@ impl Node {
                 .raise_data_version(leveret_cluster::version::initial());
             raised.map_err(OpenError::from)?;
         }
-        for group in &self.groups {
+        for group in self.queues.groups() {
             // Drop what expired while the node was down.
             let follow_up = group.tick(self.now_ms());
-            self.run_follow_up(follow_up, self.now_ms());
+            self.queues.run_follow_up(follow_up, self.now_ms());
         }
-        if self.needs_default_content() {
-            let commands = self.default_content()?;
-            self.propose_default_content(&commands)
+        if self.definitions.needs_default_content() {
+            let commands = self.definitions.default_content()?;
+            self.metadata
+                .propose_default_content(&commands)
                 .map_err(StartError::Metadata)?;
         }
-        crate::events::enable_at_start(self);
-        self.load_definitions()
+        self.event_exchange.enable_at_start();
+        self.definitions.load_definitions()
     }
 
     /// Finishes a cluster member's start: creates the default content if `first` is set and it is
@@ -291,15 +293,16 @@ impl Node {
     /// # Errors
     /// Returns an error if there is no majority or the definitions cannot be imported.
     pub fn finish_cluster_start(&self, first: bool) -> Result<(), StartError> {
-        if first && self.needs_default_content() {
-            for command in self.default_content()? {
-                self.propose_and_wait(&command)
+        if first && self.definitions.needs_default_content() {
+            for command in self.definitions.default_content()? {
+                self.metadata
+                    .propose_and_wait(&command)
                     .map_err(StartError::Metadata)?;
             }
         }
-        crate::events::enable_at_start(self);
-        self.load_definitions()?;
-        self.cluster_started.store(true, Ordering::Release);
+        self.event_exchange.enable_at_start();
+        self.definitions.load_definitions()?;
+        self.metadata.set_started();
         Ok(())
     }
 }

@@ -27,7 +27,7 @@ pub(super) fn enqueue_again(node: &Node, letters: Vec<Overflowed>) -> Result<(),
             enqueue_route(&mut entries, &route, None, &message)
         });
         for (group, _, mut entry) in entries.0 {
-            let Some(local) = node.group(group) else {
+            let Some(local) = node.queues.group(group) else {
                 continue;
             };
             entry.set_deaths(letter.message.deaths());
@@ -37,7 +37,7 @@ pub(super) fn enqueue_again(node: &Node, letters: Vec<Overflowed>) -> Result<(),
                 group,
                 source: error.into(),
             })?;
-            node.run_follow_up(follow_up, now_ms);
+            node.queues.run_follow_up(follow_up, now_ms);
         }
     }
     let checkpointed = node.checkpoint().is_ok();

@@ -82,7 +82,7 @@ pub fn queues(node: &Node, request: &Request) -> Result {
         .map(|view| (view.id, view))
         .collect();
     let retrying = node.retry_reports_everywhere();
-    let stuck = leveret_node::stuck_reports_everywhere(node);
+    let stuck = node.queue_reports().stuck_reports_everywhere();
     stream(request, queues, move |node, queue, column| {
         let view = views.get(&queue.id.0);
         let delayed = retrying.get(&queue.id.0).map_or(0, |it| it.messages);

@@ -39,8 +39,8 @@ fn change_explicit(
     let before = explicit(node)?;
     let was_on = node.events().is_on();
     let durable = match events_on {
-        Some(true) => events::enable(node).map_err(refused)?,
-        Some(false) => events::disable(node).map_err(refused)?,
+        Some(true) => node.event_exchange().enable().map_err(refused)?,
+        Some(false) => node.event_exchange().disable().map_err(refused)?,
         None => None,
     };
     let mut names = before.clone();

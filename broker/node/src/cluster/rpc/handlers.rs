@@ -11,7 +11,6 @@ use crate::cluster::ClusterNode;
 use crate::cluster::rpc::direct_reply::decode_reply;
 use crate::cluster::rpc::{RequestKind, kind};
 use crate::panic_scope::read_only;
-use crate::queues::dead_letter::stuck;
 use crate::{Counts, Node, Taken};
 
 /// Maximum size of a response; a larger one is sent as absent. This is below the frame size limit
@@ -109,15 +108,9 @@ impl ClusterNode {
                 Some(kind @ (RequestKind::Verb | RequestKind::Report)) => {
                     read_only(|| node.handle_admin(kind, &body))
                 }
-                Some(RequestKind::Views)
-                    if body[..] == *crate::queues::retries::RETRY_REPORTS_REQUEST =>
-                {
-                    Some(read_only(|| node.encode_retry_reports()))
+                Some(RequestKind::Views) => {
+                    Some(read_only(|| node.queue_reports().answer_views(&body)))
                 }
-                Some(RequestKind::Views) if body[..] == *stuck::REQUEST => {
-                    Some(read_only(|| stuck::encode_reports(&node)))
-                }
-                Some(RequestKind::Views) => Some(read_only(|| node.encode_views())),
                 Some(RequestKind::View) => read_only(|| node.encode_view(&body)),
                 Some(RequestKind::Command) => node.handle_admin(RequestKind::Command, &body),
                 Some(RequestKind::Check) => {

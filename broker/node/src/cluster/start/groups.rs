@@ -56,7 +56,7 @@ pub async fn start_groups(
         group_config(node, METADATA_GROUP, me),
         Arc::clone(node.store()),
         recovered.take_raft(METADATA_GROUP),
-        Box::new(MetadataMachine::new(node)),
+        Box::new(MetadataMachine::new(node.metadata())),
         network.group(METADATA_GROUP, me),
     )
     .await

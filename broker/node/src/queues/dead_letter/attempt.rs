@@ -13,12 +13,12 @@ use leveret_topology::QueueInfo;
 
 use crate::queues::route_entries::SeparateEntries;
 use crate::topology::settings;
-use crate::{DuplicateChecks, Node, enqueue_route, groups_of};
+use crate::{DuplicateChecks, Queues, enqueue_route, groups_of};
 
 /// The bytes that one attempt copies for targets that need an entry of their own.
 const COPIES_BYTES_MAX: usize = 32 << 20;
 
-pub(in crate::queues) struct Attempt {
+pub(crate) struct Attempt {
     pub(super) source: Arc<QueueInfo>,
     pub(super) seq: Seq,
     pub(super) reason: DeadReason,
@@ -70,9 +70,9 @@ impl Stuck {
 }
 
 impl Attempt {
-    pub(super) fn new(node: &Node, source: Arc<QueueInfo>, dead: &mut DeadLetter) -> Attempt {
+    pub(super) fn new(groups: &Queues, source: Arc<QueueInfo>, dead: &mut DeadLetter) -> Attempt {
         let ask = |machine: &mut Machine| machine.dead_letter_state(dead.queue, dead.seq);
-        let state = node
+        let state = groups
             .group_handle(source.group)
             .and_then(|it| it.with_machine(ask)?);
         let (ahead, lacking) = state.unwrap_or_default();
@@ -133,7 +133,7 @@ impl Attempt {
     /// Builds the entries for the queues of `route` that lack the message and can get it now.
     pub fn add(
         &mut self,
-        node: &Node,
+        groups: &Queues,
         mut route: Vec<Arc<QueueInfo>>,
         checks: Option<&DuplicateChecks>,
         message: &NewMessage<'_>,
@@ -151,8 +151,8 @@ impl Attempt {
             let is_done = self.done.binary_search(&queue.id.0).is_ok();
             !is_done && self.lacking.matches(&queue.name)
         });
-        if node.cluster().is_some() {
-            self.postpone_unavailable(node, &mut route);
+        if groups.cluster().is_some() {
+            self.postpone_unavailable(groups, &mut route);
         }
         // A refusal names only the entry, so each queue that may refuse gets its own.
         let mut limited: Vec<_> = route
@@ -181,11 +181,11 @@ impl Attempt {
     }
 
     /// Removes the queues of unavailable groups from `route`.
-    fn postpone_unavailable(&mut self, node: &Node, route: &mut Vec<Arc<QueueInfo>>) {
+    fn postpone_unavailable(&mut self, groups: &Queues, route: &mut Vec<Arc<QueueInfo>>) {
         for group in groups_of(route) {
             let obstacle = Obstacle::Unavailable(group);
-            let in_flight = &node.dead_letters.in_flight;
-            let session = node.session(group).filter(|_| !self.is_behind(obstacle));
+            let in_flight = &groups.dead_letters.in_flight;
+            let session = groups.session(group).filter(|_| !self.is_behind(obstacle));
             if !session.is_some_and(|session| in_flight.admits(group, session, self.is_held)) {
                 for queue in route.extract_if(.., |queue| queue.group == group) {
                     self.postpone(obstacle, &[queue.id.0]);
@@ -242,12 +242,15 @@ impl Attempt {
     }
 
     /// Ends the attempt of a held message. Returns `None` if the source is to settle it.
-    pub(super) fn finish(self, node: &Node) -> Option<Stuck> {
+    pub(super) fn finish(self, groups: &Queues) -> Option<Stuck> {
         let obstacle = *self.obstacles.first()?;
-        node.dead_letters.stuck.note(node, &self.source, obstacle);
+        groups
+            .dead_letters
+            .stuck
+            .note(groups, &self.source, obstacle);
         let mut lacking = TargetFilter::default();
-        if self.has_reached_a_target() && node.cluster_version() >= V6 {
-            let topology = node.topology();
+        if self.has_reached_a_target() && groups.base.cluster_version() >= V6 {
+            let topology = groups.base.topology();
             let queue = |id: &QueueId| topology.queue_by_id(leveret_topology::QueueId(*id));
             for queue in self.missed.iter().filter_map(queue) {
                 lacking.add(&queue.name);

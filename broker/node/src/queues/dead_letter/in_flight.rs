@@ -15,7 +15,7 @@ use leveret_replication::session::{Refused, Session};
 use parking_lot::Mutex;
 
 use super::attempt::{Attempt, Target};
-use crate::Node;
+use crate::Queues;
 
 /// A group with letters in flight has stalled if it commits nothing for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -62,15 +62,15 @@ impl InFlight {
     }
 
     /// Submits the entries of an attempt. The source learns the outcome when all have committed.
-    pub(super) fn submit(&self, node: &Arc<Node>, mut attempt: Attempt, share: Share) {
+    pub(crate) fn submit(&self, queues: &Arc<Queues>, mut attempt: Attempt, share: Share) {
         let pending = Arc::new(Pending {
-            node: Arc::downgrade(node),
+            queues: Arc::downgrade(queues),
             share: Mutex::new(share),
             state: Mutex::new(None),
         });
         let mut sent = Vec::new();
         for (target, entry) in attempt.take_entries() {
-            let Some(session) = node.session(target.group) else {
+            let Some(session) = queues.session(target.group) else {
                 attempt.failed(&target);
                 continue;
             };
@@ -96,10 +96,10 @@ impl InFlight {
     }
 
     /// Finds the groups that have stalled. The cluster's tick calls this.
-    pub(crate) fn watch(&self, node: &Node) {
+    pub(crate) fn watch(&self, queues: &Queues) {
         let mut stalled = Vec::new();
         self.0.lock().retain(|group, backlog| {
-            backlog.advance(node.committed(*group));
+            backlog.advance(queues.committed(*group));
             if backlog.since.get_or_insert_with(leveret_host::now).age() >= STALL_TIMEOUT {
                 (backlog.is_stalled, backlog.since) = (true, None);
                 let letters = backlog.entries.iter().filter_map(|it| it.2.upgrade());
@@ -115,9 +115,10 @@ impl InFlight {
             }
         }
         for (source, group) in sources.into_values() {
-            node.dead_letters
+            queues
+                .dead_letters
                 .stuck
-                .note(node, &source, Obstacle::Unavailable(group));
+                .note(queues, &source, Obstacle::Unavailable(group));
         }
     }
 }
@@ -133,7 +134,7 @@ struct Sent {
 
 /// A letter that waits for its targets to commit.
 struct Pending {
-    node: Weak<Node>,
+    queues: Weak<Queues>,
     /// Accounts for the message's memory while sessions hold it uncommitted.
     share: Mutex<Share>,
     /// `None` until all entries are submitted, and again after completion.
@@ -142,10 +143,10 @@ struct Pending {
 
 impl Notify for Pending {
     fn notify(&self) {
-        let Some(node) = self.node.upgrade() else {
+        let Some(queues) = self.queues.upgrade() else {
             return;
         };
-        let is_committed = |sent: &Sent| node.committed(sent.target.group) >= sent.number;
+        let is_committed = |sent: &Sent| queues.committed(sent.target.group) >= sent.number;
         let state = self
             .state
             .lock()
@@ -157,14 +158,14 @@ impl Notify for Pending {
             let is_refused = sent.refused.is_some_and(|ops| !ops.lock().is_empty());
             attempt.answered(&sent.target, is_refused);
         }
-        let Some(source) = node.replicated_group(attempt.source.group) else {
+        let Some(source) = queues.replicated_group(attempt.source.group) else {
             return;
         };
-        let (group, now_ms) = (source.replica(), node.now_ms());
+        let (group, now_ms) = (source.replica(), queues.base.now_ms());
         let (queue, seq, reason) = (attempt.source.id.0, attempt.seq, attempt.reason);
-        if let Some(stuck) = attempt.finish(&node) {
+        if let Some(stuck) = attempt.finish(&queues) {
             group.with_leading_machine(now_ms, |machine, effects| {
-                stuck.apply(machine, now_ms, &**node.bodies(), effects);
+                stuck.apply(machine, now_ms, &**queues.base.bodies(), effects);
             });
         } else if !group.dead_lettered(queue, seq, reason, now_ms) {
             // This node is not the leader any more, so the settlement goes through the session.

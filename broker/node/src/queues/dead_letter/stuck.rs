@@ -4,18 +4,13 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use leveret_cluster::GroupId;
-use leveret_cluster::version::V6;
 use leveret_host::Age;
 use leveret_queue::{Obstacle, QueueId};
 use leveret_stats::StuckReport;
 use leveret_topology::QueueInfo;
 use parking_lot::Mutex;
 
-use crate::Node;
-use crate::cluster::rpc::RequestKind;
-
-/// The body of a `Views` request that asks for stuck dead letters. It needs cluster version 6.
-pub(crate) const REQUEST: &[u8] = b"stuck";
+use crate::Queues;
 
 /// A queue that has met no obstacle for this long is forgotten. Retries are more frequent.
 const FORGET_AFTER: Duration = Duration::from_secs(10);
@@ -47,13 +42,36 @@ struct Source {
 }
 
 impl StuckQueues {
+    /// The stuck dead letters and due messages of each queue that this node serves and that has any.
+    pub(crate) fn reports(&self, groups: &Queues) -> BTreeMap<QueueId, StuckReport> {
+        let queues = self.0.lock().queues.clone();
+        let report = |(id, source): (QueueId, Source)| {
+            let messages = groups
+                .group_handle(source.group)?
+                .with_machine(|machine| {
+                    let queue = machine.queue(id)?;
+                    // The letters in flight to a stalled group have not come back to their source.
+                    let is_stalled = matches!(source.obstacle, Obstacle::Unavailable(_))
+                        && source.met_at.age() < LOG_AFTER;
+                    (is_stalled || queue.stuck_dead_letters() > 0).then(|| queue.dead_letters())
+                })??;
+            (messages > 0).then(|| {
+                (
+                    id,
+                    StuckReport::new(messages, describe(groups, source.obstacle)),
+                )
+            })
+        };
+        queues.into_iter().filter_map(report).collect()
+    }
+
     /// Records that a letter of `queue` has met an obstacle.
-    pub(super) fn note(&self, node: &Node, queue: &QueueInfo, obstacle: Obstacle) {
+    pub(super) fn note(&self, groups: &Queues, queue: &QueueInfo, obstacle: Obstacle) {
         if self.0.lock().note(queue, obstacle, leveret_host::now()) {
             tracing::warn!(
                 vhost = queue.vhost.as_str(),
                 queue = queue.name.as_str(),
-                cause = describe(node, obstacle).as_str(),
+                cause = describe(groups, obstacle).as_str(),
                 "dead letters or due messages are stuck; they stay in this queue and are retried. \
                  Check the bindings and the target queues, or run `leveret ctl doctor`"
             );
@@ -89,10 +107,14 @@ impl State {
     }
 }
 
-fn describe(node: &Node, obstacle: Obstacle) -> String {
+fn describe(groups: &Queues, obstacle: Obstacle) -> String {
     match obstacle {
         Obstacle::Unroutable => "no route to a queue that can take them".to_owned(),
-        Obstacle::Refused(id) => match node.topology().queue_by_id(leveret_topology::QueueId(id)) {
+        Obstacle::Refused(id) => match groups
+            .base
+            .topology()
+            .queue_by_id(leveret_topology::QueueId(id))
+        {
             Some(target) => format!(
                 "queue '{}' refuses them",
                 target.name.as_str().escape_debug()
@@ -102,50 +124,4 @@ fn describe(node: &Node, obstacle: Obstacle) -> String {
         Obstacle::Unavailable(group) => format!("a target queue in group {group} is unavailable"),
         Obstacle::Node => "the node lacks disk space or current metadata".to_owned(),
     }
-}
-
-/// The stuck dead letters and due messages of each queue that `node` serves and that has any.
-pub fn stuck_reports(node: &Node) -> BTreeMap<QueueId, StuckReport> {
-    let queues = node.dead_letters.stuck.0.lock().queues.clone();
-    let report = |(id, source): (QueueId, Source)| {
-        let messages = node.group_handle(source.group)?.with_machine(|machine| {
-            let queue = machine.queue(id)?;
-            // The letters in flight to a stalled group have not come back to their source.
-            let is_stalled = matches!(source.obstacle, Obstacle::Unavailable(_))
-                && source.met_at.age() < LOG_AFTER;
-            (is_stalled || queue.stuck_dead_letters() > 0).then(|| queue.dead_letters())
-        })??;
-        (messages > 0).then(|| {
-            (
-                id,
-                StuckReport::new(messages, describe(node, source.obstacle)),
-            )
-        })
-    };
-    queues.into_iter().filter_map(report).collect()
-}
-
-/// Like [`stuck_reports`], for all queues of the cluster. Blocks, so runtime threads must not call
-/// it.
-pub fn stuck_reports_everywhere(node: &Node) -> BTreeMap<QueueId, StuckReport> {
-    let mut reports = stuck_reports(node);
-    let is_used = || {
-        node.topology()
-            .queues()
-            .any(|queue| queue.passes_messages_on())
-    };
-    if let Some(cluster) = node
-        .cluster()
-        .filter(|_| node.cluster_version() >= V6 && is_used())
-    {
-        for (_, bytes) in cluster.request_all(RequestKind::Views, REQUEST) {
-            reports.append(&mut serde_json::from_slice(&bytes).unwrap_or_default());
-        }
-    }
-    reports
-}
-
-/// The answer to a peer's [`REQUEST`].
-pub(crate) fn encode_reports(node: &Node) -> Vec<u8> {
-    serde_json::to_vec(&stuck_reports(node)).unwrap_or_default()
 }

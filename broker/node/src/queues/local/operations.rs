@@ -7,10 +7,10 @@ use leveret_queue::{
     ConsumerSlot, ConsumerSpec, DeadReason, GetResult, Limiter, QueueId, Seq, Settings, Waiter,
 };
 use leveret_replication::blocking::{LONG_BYTES, run_blocking};
-use leveret_topology::{QueueInfo, Refusal};
+use leveret_topology::QueueInfo;
 
 use super::QueueGroup;
-use crate::Node;
+use crate::Queues;
 use crate::queues::follow_up::FollowUp;
 
 impl QueueGroup {
@@ -143,7 +143,13 @@ impl QueueGroup {
     }
 }
 
-impl Node {
+impl Queues {
+    fn resolves_failed_read(&self, failures: u64) -> bool {
+        let repair = || self.read_repair.get()?.upgrade();
+        self.base.bodies.read_failures().count() != failures
+            && repair().is_some_and(|it| it.resolves_failed_read(failures))
+    }
+
     /// Fetches one message from a local queue, dropping any number of expired ones before it.
     pub(in crate::queues) fn get_local(
         &self,
@@ -153,7 +159,7 @@ impl Node {
         now_ms: u64,
     ) -> Option<GetResult> {
         let get = |now_ms| {
-            let failures = self.bodies.read_failures().count();
+            let failures = self.base.bodies.read_failures().count();
             let (got, follow_up) = group.get(id, holder, now_ms);
             self.run_follow_up(follow_up, now_ms);
             match got {
@@ -169,7 +175,7 @@ impl Node {
             ControlFlow::Continue(()) => run_blocking(LONG_BYTES, || {
                 loop {
                     group.store.wait_for_read(id);
-                    if let ControlFlow::Break(got) = get(self.now_ms()) {
+                    if let ControlFlow::Break(got) = get(self.base.now_ms()) {
                         break got;
                     }
                 }
@@ -183,36 +189,5 @@ impl Node {
         if let Some(group) = self.group(queue.group) {
             group.touch(queue.id.0, now_ms);
         }
-    }
-
-    /// Deletes a local queue if `check` accepts its numbers of ready messages and consumers. The
-    /// check and the delete are atomic.
-    ///
-    /// Returns the number of deleted messages and the location that must be durable before the
-    /// client is answered.
-    ///
-    /// # Errors
-    /// Returns the refusal of `check` or of the topology.
-    pub fn delete_if(
-        &self,
-        queue: &QueueInfo,
-        check: impl FnOnce(u64, u32) -> Result<(), Refusal>,
-    ) -> Result<(u64, Option<leveret_storage::Location>), Refusal> {
-        let Some((_, command)) = self.delete_command(queue.id.0) else {
-            return Ok((0, None));
-        };
-        let mut messages = 0;
-        let (_, at) = self.propose_if(&command, || {
-            let (ready, consumers) = self.counts(queue);
-            let retrying = |machine: &mut leveret_queue::Machine| {
-                machine
-                    .queue(queue.id.0)
-                    .map_or(0, |it| it.retrying() + it.stuck_dead_letters())
-            };
-            let group = self.group(queue.group);
-            messages = ready + group.map_or(0, |group| group.with_machine(retrying));
-            check(messages, consumers)
-        })?;
-        Ok((messages, at))
     }
 }

@@ -12,7 +12,7 @@ use leveret_replication::slices::TimedGuard;
 use leveret_storage::AppendError;
 
 use super::{QueueGroup, State};
-use crate::Node;
+use crate::Queues;
 use crate::queues::follow_up::FollowUp;
 use crate::queues::settle_slices;
 
@@ -138,7 +138,7 @@ impl QueueGroup {
     }
 }
 
-impl Node {
+impl Queues {
     /// Submits a connection's batch to one local group.
     ///
     /// If the disk has no space for the entry, its publishes are refused as a full queue would
@@ -155,7 +155,7 @@ impl Node {
         sync: bool,
         now_ms: u64,
     ) -> Result<Submitted, AppendError> {
-        let journal = self.store.journal();
+        let journal = self.base.store.journal();
         let refused = entry.take_if(|e| !group.has_room(e));
         let (mut submitted, follow_up) = group.submit(entry, settles, sync, now_ms)?;
         if let Some(refused) = refused {

@@ -2,10 +2,8 @@
 
 use leveret_queue::capture::QueueCapture;
 use leveret_queue::{ConsumerView, GetResult, PEEK_BYTES_MAX, QueueId, QueueView, StoreError};
-use leveret_topology::QueueInfo;
 
 use super::QueueGroup;
-use crate::Node;
 
 impl QueueGroup {
     /// The stats snapshot of one queue.
@@ -67,13 +65,5 @@ impl QueueGroup {
             .queues()
             .map(|q| q.view())
             .collect()
-    }
-}
-
-impl Node {
-    /// The numbers of ready messages and consumers of a local queue.
-    pub fn counts(&self, queue: &QueueInfo) -> (u64, u32) {
-        self.group(queue.group)
-            .map_or((0, 0), |group| group.counts(queue.id.0))
     }
 }

@@ -9,9 +9,9 @@ use std::mem::discriminant;
 use leveret_replication::proposals::BATCH_COMMANDS_MAX;
 use leveret_topology::{Command, ImportStep, PutUser, Refusal};
 
-use super::definitions::Imported;
-use crate::Node;
+use super::{ImportError, Imported};
 use crate::pending_reply::Proposed;
+use crate::{Base, MetadataLog};
 
 /// Limit on the pattern matches of a batch. Other metadata commands wait while a batch is applied,
 /// and a node that falls behind by 0.8 s loses its metadata lease.
@@ -19,7 +19,8 @@ const BATCH_MATCHES_MAX: usize = 200_000;
 
 /// An import of one or more files.
 pub(super) struct Import<'a> {
-    node: &'a Node,
+    base: &'a Base,
+    metadata: &'a MetadataLog,
     pub(super) imported: Imported,
     /// The number of objects that were created or changed.
     pub(super) changed: usize,
@@ -54,9 +55,10 @@ fn audit(
 }
 
 impl<'a> Import<'a> {
-    pub(super) fn new(node: &'a Node) -> Import<'a> {
+    pub(super) fn new(base: &'a Base, metadata: &'a MetadataLog) -> Import<'a> {
         Import {
-            node,
+            base,
+            metadata,
             imported: Imported::default(),
             changed: 0,
             warnings: Vec::new(),
@@ -68,7 +70,7 @@ impl<'a> Import<'a> {
 
     /// Proposes the batch if `step` cannot join it. The topology then has everything that `step`
     /// depends on.
-    pub(super) fn prepare_for(&mut self, step: &ImportStep) -> Result<(), String> {
+    pub(super) fn prepare_for(&mut self, step: &ImportStep) -> Result<(), ImportError> {
         let Some(last) = self.batch.last() else {
             return Ok(());
         };
@@ -84,10 +86,9 @@ impl<'a> Import<'a> {
     }
 
     /// Skips a step or adds it to the batch. Call [`Import::prepare_for`] first.
-    pub(super) fn add(&mut self, step: ImportStep) -> Result<(), String> {
-        let node = self.node;
-        let is_current = node.metadata_is_current(node.now_ms());
-        let topology = node.topology();
+    pub(super) fn add(&mut self, step: ImportStep) -> Result<(), ImportError> {
+        let is_current = self.metadata.metadata_is_current(self.base.now_ms());
+        let topology = self.base.topology();
         if is_current && step.is_in_effect(&topology) {
             drop(topology);
             self.count_unchanged(&step);
@@ -103,11 +104,13 @@ impl<'a> Import<'a> {
         }
         let matches = step.estimated_matches(&topology);
         drop(topology);
-        let checked = node.check_proposal(&step.command, self.batch.len());
-        if checked.is_err() || node.adds_vhost_defaults(&step.command) {
+        let checked = self
+            .metadata
+            .check_proposal(&step.command, self.batch.len());
+        if checked.is_err() || self.metadata.adds_vhost_defaults(&step.command) {
             // The check took each waiting step for a new object, so it is repeated after them.
             self.flush()?;
-            let proposed = node.propose_and_wait(&step.command);
+            let proposed = self.metadata.propose_and_wait(&step.command);
             return self.record(step, proposed);
         }
         self.matches += matches;
@@ -117,12 +120,12 @@ impl<'a> Import<'a> {
 
     /// Proposes the batch and waits for its outcome. An error names the refused step; the steps
     /// after it are dropped.
-    pub(super) fn flush(&mut self) -> Result<(), String> {
+    pub(super) fn flush(&mut self) -> Result<(), ImportError> {
         self.matches = 0;
         let mut steps = std::mem::take(&mut self.batch).into_iter();
         while !steps.as_slice().is_empty() {
             let commands: Vec<_> = steps.as_slice().iter().map(|step| &step.command).collect();
-            let results = self.node.propose_chain(&commands);
+            let results = self.metadata.propose_chain(&commands);
             for (proposed, step) in results.into_iter().zip(&mut steps) {
                 self.record(step, proposed)?;
             }
@@ -130,7 +133,7 @@ impl<'a> Import<'a> {
         Ok(())
     }
 
-    fn record(&mut self, step: ImportStep, proposed: Proposed) -> Result<(), String> {
+    fn record(&mut self, step: ImportStep, proposed: Proposed) -> Result<(), ImportError> {
         match proposed {
             Ok((outcome, durable)) if outcome.changed => {
                 audit(&step);
@@ -140,14 +143,14 @@ impl<'a> Import<'a> {
             }
             Ok(_) => self.count_unchanged(&step),
             Err(refusal) if step.may_be_skipped(&refusal) => self.unbound.push((step, refusal)),
-            Err(refusal) => return Err(format!("{}: {refusal}", step.object)),
+            Err(refusal) => return Err(ImportError::Refused(step.object, refusal)),
         }
         Ok(())
     }
 
     fn count_unchanged(&mut self, step: &ImportStep) {
         self.imported.count += 1;
-        if let Some(difference) = step.conflict(&self.node.topology()) {
+        if let Some(difference) = step.conflict(&self.base.topology()) {
             let object = &step.object;
             let warning = format!("{object}: it exists and stays unchanged: {difference}");
             self.warnings.push(warning);

@@ -4,7 +4,7 @@
 use leveret_queue::memory::Area;
 use rustc_hash::FxHashSet;
 
-use crate::Node;
+use crate::Queues;
 
 const INTERVAL_MS: u64 = 1000;
 /// Limit on the slices of one group in one run: 2 million keys.
@@ -18,21 +18,21 @@ pub(crate) struct KeySweeper {
 
 impl KeySweeper {
     /// Takes no lock while the node has no keys.
-    pub(crate) fn run_if_due(&mut self, node: &Node) {
-        let now_ms = node.now_ms();
+    pub(crate) fn run_if_due(&mut self, queues: &Queues) {
+        let now_ms = queues.base.now_ms();
         if Area::Deduplication.bytes() == 0 || now_ms.abs_diff(self.last_ms) < INTERVAL_MS {
             return;
         }
         self.last_ms = now_ms;
         // An exchange's id is the index of its declare. One that this node has not applied yet is
         // new, not deleted.
-        let next_index = node.metadata_index();
-        let topology = node.topology();
+        let next_index = queues.base.topology.metadata_index();
+        let topology = queues.base.topology();
         let exchanges = topology.vhosts().flat_map(|it| it.dedup_exchanges().keys());
         let exchanges: FxHashSet<u64> = exchanges.copied().collect();
         drop(topology);
         let is_deleted = |id: u64| id < next_index && !exchanges.contains(&id);
-        for group in node.group_handles() {
+        for group in queues.group_handles() {
             for _ in 0..SLICES_MAX {
                 if !group.sweep_keys(&is_deleted, now_ms) {
                     break;

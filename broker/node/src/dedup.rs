@@ -1,4 +1,5 @@
 //! Turns the rules of a route and the properties of a message into the key checks of an entry.
+//! See `docs/internals/deduplication.md`.
 
 use std::sync::Arc;
 
@@ -7,10 +8,10 @@ use leveret_protocol::PropertiesRef;
 use leveret_protocol::field_table::FieldRef;
 use leveret_queue::dedup::{Key, KeyCheck, Scope};
 use leveret_queue::{EntryBuilder, NewMessage, QueueId};
-use leveret_topology::{DedupBy, DedupRule, QueueInfo};
+use leveret_topology::{DedupBy, DedupRule};
 use sha2::{Digest, Sha256};
 
-use crate::Node;
+use crate::Base;
 
 const KEY_HEADER: &[u8] = b"x-deduplication-header";
 const TTL_HEADER: &[u8] = b"x-cache-ttl";
@@ -58,6 +59,16 @@ pub struct DuplicateChecks {
 }
 
 impl DuplicateChecks {
+    /// The checks for a route's rules. Returns `None` without rules, and below cluster version 5.
+    /// The caller must not hold the topology lock.
+    #[inline]
+    pub(crate) fn of(base: &Base, rules: Vec<DedupRule>) -> Option<Arc<DuplicateChecks>> {
+        let checks = DuplicateChecks::new(rules);
+        checks
+            .filter(|_| base.cluster_version() >= V5)
+            .map(Arc::new)
+    }
+
     fn new(rules: Vec<DedupRule>) -> Option<DuplicateChecks> {
         let is_by_id = |rule: &DedupRule| rule.by == DedupBy::MessageId;
         (!rules.is_empty()).then(|| DuplicateChecks {
@@ -139,35 +150,6 @@ impl DuplicateChecks {
                     entry.check_key(queue, &check, message.persistent);
                 }
             }
-        }
-    }
-}
-
-impl Node {
-    /// The checks for a route's rules. Returns `None` without rules, and below cluster version 5.
-    /// The caller must not hold the topology lock.
-    #[inline]
-    pub(crate) fn duplicate_checks(&self, rules: Vec<DedupRule>) -> Option<Arc<DuplicateChecks>> {
-        let checks = DuplicateChecks::new(rules);
-        checks
-            .filter(|_| self.cluster_version() >= V5)
-            .map(Arc::new)
-    }
-
-    /// Adds the keys of a message of a backup, which was just added to `entry` for `queue`.
-    pub fn add_restored_keys(
-        &self,
-        entry: &mut EntryBuilder,
-        queue: &QueueInfo,
-        message: &NewMessage<'_>,
-    ) {
-        let topology = self.topology();
-        let vhost = topology.vhost(&queue.vhost).filter(|it| it.deduplicates());
-        let exchange = || String::from_utf8_lossy(message.exchange);
-        let rules = vhost.map(|vhost| vhost.dedup_rules(&exchange(), queue));
-        drop(topology);
-        if let Some(checks) = self.duplicate_checks(rules.unwrap_or_default()) {
-            checks.add_to(entry, &[queue.id.0], message);
         }
     }
 }

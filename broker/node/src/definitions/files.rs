@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use leveret_topology::definitions_text;
 
-use super::StartError;
+use crate::StartError;
 
 /// Limit on the size of a directory's file whose name does not end in `.json`.
 const OTHER_FILE_BYTES_MAX: u64 = 256 << 20;

@@ -1,30 +1,26 @@
 //! The default virtual host and user that an empty node or a new cluster gets.
 
-use leveret_topology::{Command, DefaultContent, Refusal};
+use leveret_topology::{Command, DefaultContent, PutUser, Topology};
 
-use super::StartError;
-use crate::{Node, random};
+use crate::StartError;
+use crate::start_error::refused;
+use crate::{Definitions, random};
 
-/// The error for a setting that stops the start.
-pub(super) fn refused(reason: String) -> StartError {
-    StartError::Metadata(Refusal::precondition(reason))
-}
-
-impl Node {
+impl Definitions {
     /// Whether the default virtual host and user still have to be created. As in RabbitMQ, they are
     /// not created if definitions are configured, because those decide who may log in.
     pub fn needs_default_content(&self) -> bool {
-        let topology = self.topology();
+        let topology = self.base.topology();
         // The previous start may have been interrupted after it created only the user.
-        let is_default = |user: &str| user == self.config.access.default_user;
-        self.config.definitions.path.is_none()
+        let is_default = |user: &str| user == self.base.config.access.default_user;
+        self.base.config.definitions.path.is_none()
             && topology.vhosts().next().is_none()
             && topology.users().all(|user| is_default(&user.name))
     }
 
     /// The commands that create the default virtual host and user.
-    pub(super) fn default_content(&self) -> Result<Vec<Command>, StartError> {
-        let access = &self.config.access;
+    pub(crate) fn default_content(&self) -> Result<Vec<Command>, StartError> {
+        let access = &self.base.config.access;
         let content = DefaultContent {
             vhost: access.default_vhost.clone(),
             user: access.default_user.clone(),
@@ -36,15 +32,19 @@ impl Node {
         };
         let mut commands = content.commands(random::bytes());
         // An existing user keeps its password and tags.
-        if self.topology().user(&access.default_user).is_some() {
+        if self.base.topology().user(&access.default_user).is_some() {
             commands.retain(|command| !matches!(command, Command::PutUser(_)));
         } else {
-            self.check_default_password().map_err(refused)?;
+            self.rules
+                .check_default_password(&self.base)
+                .map_err(refused)?;
         }
         // A standalone node writes these commands as one unit. In a cluster, proposing the virtual
         // host adds its defaults. In both, the last command sets the default user's permissions.
-        if self.cluster().is_none() {
-            let mut defaults = self.vhost_defaults(&access.default_vhost.as_str().into());
+        if !self.queues.is_replicated() {
+            let mut defaults = self
+                .rules
+                .vhost_defaults(&self.base, &access.default_vhost.as_str().into());
             defaults.retain(
                 |it| !matches!(it, Command::PutUser(put) if *put.name == *access.default_user),
             );
@@ -52,6 +52,42 @@ impl Node {
             commands.extend(defaults.into_iter().chain(last));
         }
         Ok(commands)
+    }
+
+    /// Whether the metadata are empty, or are exactly the configured or the built-in default user
+    /// and virtual host. Erasing such a node loses nothing.
+    pub(crate) fn has_only_default_content(&self) -> bool {
+        let (built_in, access) = (DefaultContent::default(), &self.base.config.access);
+        let configured = self.default_content().unwrap_or_default();
+        let topology = self.base.topology();
+        let snapshot = topology.snapshot();
+        let matches = |user: &str, password: &str, commands: Vec<Command>| {
+            let Ok(user) = topology.authenticate(user, password.as_bytes()) else {
+                return false;
+            };
+            // The salt is random, so take the stored hash.
+            let put_user = Command::PutUser(PutUser {
+                name: user.name.clone(),
+                password: Some(user.password.clone()),
+                tags: Some(user.tags.clone()),
+                must_be_new: false,
+                must_exist: false,
+            });
+            let others = commands
+                .iter()
+                .filter(|command| !matches!(command, Command::PutUser(_)));
+            let mut expected = Topology::new();
+            let mut commands = (1..).zip(std::iter::once(&put_user).chain(others));
+            commands.all(|(index, command)| expected.apply(index, command).is_ok())
+                && expected.snapshot() == snapshot
+        };
+        snapshot == Topology::new().snapshot()
+            || matches(&access.default_user, &access.default_pass, configured)
+            || matches(
+                &built_in.user,
+                &built_in.password,
+                built_in.commands([0; 4]),
+            )
     }
 }
 
@@ -61,6 +97,7 @@ mod tests {
     use leveret_topology::{DeleteVhost, HashingAlgorithm, Name, PasswordHash, PutUser};
 
     use super::*;
+    use crate::Node;
 
     #[test]
     fn changed_password_survives_deleting_the_last_vhost() {

@@ -11,10 +11,11 @@ use leveret_protocol::PropertiesRef;
 use leveret_queue::{EntryBuilder, NewMessage, QueueId};
 use leveret_topology::EVENT_EXCHANGE;
 
-use super::message::Event;
-use super::{Events, Source};
-use crate::publisher::{Batch, ENTRY_BYTES_MAX};
-use crate::{Attributes, EntrySink, GroupId, Node, Publisher, Submission, enqueue_route};
+use super::EventExchange;
+use crate::events::{Event, Events, Source};
+use crate::publisher::ENTRY_BYTES_MAX;
+use crate::queues::route_own_checked;
+use crate::{Attributes, Base, CommitPoint, EntrySink, GroupId, Queues, Submission, enqueue_route};
 
 /// Limit on the work between two yields: each event and each of its queues counts as one.
 const SLICE_MAX: usize = 256;
@@ -25,6 +26,9 @@ const IN_FLIGHT_BATCHES_MAX: usize = 1024;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The minimum time between two warnings about dropped events.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The commit points and sizes of the entries of one slice.
+type Batch = Vec<(CommitPoint, usize)>;
 
 #[derive(Default)]
 struct Entries(BTreeMap<GroupId, Vec<EntryBuilder>>);
@@ -44,11 +48,16 @@ impl EntrySink for Entries {
 
 impl Entries {
     /// Returns the number of queues that the event is routed to.
-    fn add(&mut self, node: &Node, event: &Event) -> usize {
+    fn add(&mut self, base: &Base, event: &Event) -> usize {
         let (properties, key) = (PropertiesRef::new(&event.properties), event.key.as_bytes());
         let attributes = Attributes::new(&properties);
-        let (route, checks) =
-            node.route_own_checked(&node.events.vhost, EVENT_EXCHANGE, &[key], &attributes);
+        let (route, checks) = route_own_checked(
+            base,
+            &base.events.vhost,
+            EVENT_EXCHANGE,
+            &[key],
+            &attributes,
+        );
         let message = NewMessage {
             exchange: EVENT_EXCHANGE.as_bytes(),
             routing_key: key,
@@ -57,15 +66,15 @@ impl Entries {
             persistent: true,
             expiration_ms: None,
             priority: 0,
-            time_ms: node.now_ms(),
+            time_ms: base.now_ms(),
         };
         enqueue_route(self, &route, checks.as_deref(), &message);
         route.len()
     }
 
-    fn submit(self, node: &Arc<Node>) -> (Publisher, Batch) {
+    fn submit(self, base: &Base, queues: &Queues) -> Batch {
         // Nothing reads the outbox, so each batch has its own.
-        let publisher = Publisher::new(Arc::clone(node), Arc::default());
+        let outbox = Arc::default();
         let mut batch = Batch::default();
         for (group, entries) in self.0 {
             for entry in entries {
@@ -77,12 +86,14 @@ impl Entries {
                     is_awaited: false,
                 };
                 // After an error the journal is poisoned, and the node stops.
-                if let Ok(receipt) = publisher.submit(group, submission, node.now_ms()) {
-                    batch.record(receipt, bytes, &[]);
+                if let Ok(receipt) = queues.submit(group, submission, &outbox, base.now_ms()) {
+                    batch.extend(
+                        (receipt.commit != CommitPoint::Now).then_some((receipt.commit, bytes)),
+                    );
                 }
             }
         }
-        (publisher, batch)
+        batch
     }
 }
 
@@ -97,7 +108,7 @@ fn next_event(events: &Events, source: &mut Source) -> Option<Event> {
 
 /// Logs the dropped events. Returns whether there were any.
 fn warn_of_drops(events: &Events) -> bool {
-    let changes = std::mem::take(&mut events.backlog.lock().dropped);
+    let changes = events.take_dropped();
     if changes > 0 {
         tracing::warn!(
             changes,
@@ -108,36 +119,38 @@ fn warn_of_drops(events: &Events) -> bool {
     changes > 0
 }
 
-/// Publishes the node's events. Never returns.
-pub async fn publish(node: Arc<Node>) {
-    let mut source: Source = Box::new(std::iter::empty());
-    let mut in_flight: Vec<(Publisher, Batch)> = Vec::new();
-    let mut next_warning = leveret_host::now();
-    node.events.added.notified().await;
-    loop {
-        if leveret_host::now() >= next_warning && warn_of_drops(&node.events) {
-            next_warning = leveret_host::now() + WARNING_INTERVAL;
+impl EventExchange {
+    /// Publishes the node's events. Never returns.
+    pub async fn publish(self: Arc<Self>) {
+        let mut source: Source = Box::new(std::iter::empty());
+        let mut in_flight: Vec<Batch> = Vec::new();
+        let mut next_warning = leveret_host::now();
+        self.base.events.added.notified().await;
+        loop {
+            if leveret_host::now() >= next_warning && warn_of_drops(&self.base.events) {
+                next_warning = leveret_host::now() + WARNING_INTERVAL;
+            }
+            in_flight.retain(|batch| !batch.iter().all(|(at, _)| self.queues.has_reached(*at)));
+            let bytes: usize = in_flight.iter().flatten().map(|(_, bytes)| bytes).sum();
+            if bytes >= IN_FLIGHT_BYTES_MAX
+                || in_flight.len() >= IN_FLIGHT_BATCHES_MAX
+                || !self.base.store.journal().has_room(0)
+                || !self.metadata.metadata_is_current(self.base.now_ms())
+            {
+                tokio::time::sleep(POLL_INTERVAL).await;
+                continue;
+            }
+            let (mut entries, mut work) = (Entries::default(), 0);
+            while work < SLICE_MAX
+                && let Some(event) = next_event(&self.base.events, &mut source)
+            {
+                work += 1 + entries.add(&self.base, &event);
+            }
+            in_flight.push(entries.submit(&self.base, &self.queues));
+            if work < SLICE_MAX {
+                self.base.events.added.notified().await;
+            }
+            tokio::task::yield_now().await;
         }
-        in_flight.retain(|(publisher, batch)| !publisher.has_committed(batch));
-        let bytes: usize = in_flight.iter().map(|(_, batch)| batch.bytes).sum();
-        if bytes >= IN_FLIGHT_BYTES_MAX
-            || in_flight.len() >= IN_FLIGHT_BATCHES_MAX
-            || !node.store.journal().has_room(0)
-            || !node.metadata_is_current(node.now_ms())
-        {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            continue;
-        }
-        let (mut entries, mut work) = (Entries::default(), 0);
-        while work < SLICE_MAX
-            && let Some(event) = next_event(&node.events, &mut source)
-        {
-            work += 1 + entries.add(&node, &event);
-        }
-        in_flight.push(entries.submit(&node));
-        if work < SLICE_MAX {
-            node.events.added.notified().await;
-        }
-        tokio::task::yield_now().await;
     }
 }

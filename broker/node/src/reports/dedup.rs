@@ -6,7 +6,7 @@ use leveret_stats::{DedupReport, DedupTotals};
 use leveret_topology::{QueueId, VHost};
 use serde::{Deserialize, Serialize};
 
-use crate::Node;
+use crate::QueueReports;
 use crate::cluster::rpc::RequestKind;
 
 /// A request between nodes, in JSON.
@@ -15,10 +15,10 @@ enum Request {
     Deduplication { vhost: String },
 }
 
-impl Node {
+impl QueueReports {
     /// The sets of keys of the queues that this node leads.
     fn key_stats(&self) -> Vec<KeyStats> {
-        let groups = self.group_handles();
+        let groups = self.queues.group_handles();
         let stats = groups.filter_map(|group| group.with_machine(|machine| machine.key_stats()));
         stats.flatten().collect()
     }
@@ -34,7 +34,7 @@ impl Node {
 
     fn own_dedup_reports(&self, vhost: &str) -> Vec<DedupReport> {
         let stats = self.key_stats();
-        let topology = self.topology();
+        let topology = self.base.topology();
         let report = |set: KeyStats| {
             let queue = topology.queue_by_id(QueueId(set.queue));
             let queue = queue.filter(|queue| queue.vhost.as_str() == vhost)?;
@@ -62,17 +62,18 @@ impl Node {
     /// missing. Blocks, so runtime threads must not call it.
     pub fn dedup_reports(&self, vhost: &str) -> Vec<DedupReport> {
         let is_used = self
+            .base
             .topology()
             .vhost(vhost)
             .is_some_and(VHost::deduplicates);
         // Older builds do not know the request.
-        if !is_used || self.cluster_version() < V5 {
+        if !is_used || self.base.cluster_version() < V5 {
             return Vec::new();
         }
         let mut reports = self.own_dedup_reports(vhost);
         let vhost = vhost.to_owned();
         let request = serde_json::to_vec(&Request::Deduplication { vhost });
-        if let (Some(cluster), Ok(request)) = (self.cluster(), request) {
+        if let (Some(cluster), Ok(request)) = (self.queues.cluster(), request) {
             for (_, json) in cluster.request_all(RequestKind::Report, &request) {
                 let answer = serde_json::from_slice::<Vec<DedupReport>>(&json);
                 reports.extend(answer.unwrap_or_default());
@@ -84,7 +85,7 @@ impl Node {
         reports
     }
 
-    /// Answers a peer's [`Node::dedup_reports`]. Returns `None` for any other request.
+    /// Answers a peer's [`Self::dedup_reports`]. Returns `None` for any other request.
     pub fn answer_dedup_request(&self, request: &[u8]) -> Option<Vec<u8>> {
         let Request::Deduplication { vhost } = serde_json::from_slice(request).ok()?;
         serde_json::to_vec(&self.own_dedup_reports(&vhost)).ok()

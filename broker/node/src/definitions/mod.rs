@@ -1,18 +1,26 @@
 //! Imports definitions in RabbitMQ's JSON format, at startup and on an operator's request.
 
+mod batch;
+mod default_content;
+pub(crate) mod files;
+
+use std::sync::Arc;
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use leveret_audit::{Action, Origin, Pending, Verdict, Via};
 use leveret_storage::Location;
 use leveret_topology::{
-    Command, ImportOptions, ImportPlan, Name, SetGlobalParameter, definitions_text, keep_passwords,
+    Command, ImportOptions, ImportPlan, Name, Refusal, SetGlobalParameter, definitions_text,
+    keep_passwords,
 };
+use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
-use super::StartError;
-use super::definition_files::{self, failed};
-use super::import_batch::Import;
-use crate::{Node, random};
+use self::batch::Import;
+use self::files::failed;
+use crate::StartError;
+use crate::{Base, MetadataLog, Queues, Rules, random};
 
 /// The global parameter that holds the hash of the last imported definitions. Its `internal_`
 /// prefix keeps it out of exports.
@@ -30,15 +38,72 @@ pub struct Imported {
 /// Limit on the warnings of one import that are logged or shown. The rest are only counted.
 const WARNINGS_MAX: usize = 100;
 
-impl Node {
+/// Checks a command of a definitions import before the node proposes it.
+pub type ParameterValidator = fn(&Command) -> Result<(), Refusal>;
+
+/// The reason why an import stopped.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ImportError {
+    /// The file is malformed or breaks a rule for passwords. Nothing of it was imported.
+    #[error("{0}")]
+    Invalid(String),
+    /// The named object was refused. The objects before it stay imported.
+    #[error("{0}: {1}")]
+    Refused(String, Refusal),
+    /// The objects are imported, but may not have reached all nodes.
+    #[error("{0}")]
+    NotPropagated(Refusal),
+}
+
+impl From<ImportError> for String {
+    fn from(error: ImportError) -> String {
+        error.to_string()
+    }
+}
+
+/// Imports definitions, and creates the default content of an empty node.
+pub struct Definitions {
+    base: Arc<Base>,
+    rules: Arc<Rules>,
+    queues: Arc<Queues>,
+    metadata: Arc<MetadataLog>,
+    validator: Mutex<ParameterValidator>,
+}
+
+impl Definitions {
+    pub(crate) fn new(
+        base: &Arc<Base>,
+        rules: &Arc<Rules>,
+        queues: &Arc<Queues>,
+        metadata: &Arc<MetadataLog>,
+    ) -> Self {
+        Definitions {
+            base: Arc::clone(base),
+            rules: Arc::clone(rules),
+            queues: Arc::clone(queues),
+            metadata: Arc::clone(metadata),
+            validator: Mutex::new(|_| Ok(())),
+        }
+    }
+
+    /// Sets the check for the parameters of later imports.
+    pub(crate) fn set_validator(&self, validator: ParameterValidator) {
+        *self.validator.lock() = validator;
+    }
+
     /// Imports the configured definitions, unless `skip_if_unchanged` is set and their hash matches
     /// the last import.
-    pub(super) fn load_definitions(&self) -> Result<(), StartError> {
-        let Some(path) = &self.config.definitions.path else {
+    pub(crate) fn load_definitions(&self) -> Result<(), StartError> {
+        let Some(path) = &self.base.config.definitions.path else {
             return Ok(());
         };
         let origin = Origin::new(Via::File, leveret_topology::INTERNAL_USER, path.display());
-        let mut pending = Pending::new(&self.audit, origin, Action::named("import_definitions"));
+        let mut pending = Pending::new(
+            &self.base.audit,
+            origin,
+            Action::named("import_definitions"),
+        );
         pending.skip_plain_success();
         let result = pending.run(|| self.import_path(path));
         match &result {
@@ -49,23 +114,23 @@ impl Node {
     }
 
     fn import_path(&self, path: &std::path::Path) -> Result<(), StartError> {
-        let files = definition_files::read(path)?;
-        let hash = self.config.definitions.skip_if_unchanged.then(|| {
+        let files = files::read(path)?;
+        let hash = self.base.config.definitions.skip_if_unchanged.then(|| {
             let hasher = Sha256::new();
             let hasher = files
                 .iter()
                 .fold(hasher, |h, (_, text)| h.chain_update(text));
             serde_json::Value::from(STANDARD.encode(hasher.finalize()))
         });
-        if hash.is_some() && self.topology().global_parameter(IMPORTED_HASH) == hash.as_ref() {
+        if hash.is_some() && self.base.topology().global_parameter(IMPORTED_HASH) == hash.as_ref() {
             tracing::info!(path = %path.display(), "definitions skipped: they are unchanged");
             return Ok(());
         }
-        let mut import = Import::new(self);
+        let mut import = Import::new(&self.base, &self.metadata);
         for (file, text) in &files {
             match self.import_file(&mut import, text, None, None) {
                 Ok(()) => tracing::info!(file = %file.display(), "definitions imported"),
-                Err(reason) if definition_files::is_optional(path, file) => {
+                Err(reason) if files::is_optional(path, file) => {
                     let file = file.display();
                     let warning = format!("{file}: the rest of the file is skipped: {reason}");
                     import.warnings.push(warning);
@@ -78,7 +143,9 @@ impl Node {
         if let Some(value) = hash {
             let name = Name::from(IMPORTED_HASH);
             let set = Command::SetGlobalParameter(SetGlobalParameter { name, value });
-            self.propose_and_wait(&set).map_err(StartError::Metadata)?;
+            self.metadata
+                .propose_and_wait(&set)
+                .map_err(StartError::Metadata)?;
         }
         Ok(())
     }
@@ -93,23 +160,23 @@ impl Node {
         file: &[u8],
         vhost: Option<&str>,
         user: Option<&str>,
-    ) -> Result<Imported, String> {
+    ) -> Result<Imported, ImportError> {
         let (imported, _) = self.import_with_warnings(file, vhost, user)?;
         Ok(imported)
     }
 
-    /// Like [`Node::import`], and also returns the warnings that it logs: one line for each part of
+    /// Like [`Self::import`], and also returns the warnings that it logs: one line for each part of
     /// the file that did not take effect as written.
     ///
     /// # Errors
-    /// As [`Node::import`].
+    /// As [`Self::import`].
     pub fn import_with_warnings(
         &self,
         file: &[u8],
         vhost: Option<&str>,
         user: Option<&str>,
-    ) -> Result<(Imported, Vec<String>), String> {
-        let mut import = Import::new(self);
+    ) -> Result<(Imported, Vec<String>), ImportError> {
+        let mut import = Import::new(&self.base, &self.metadata);
         self.import_file(&mut import, file, vhost, user)?;
         self.finish_import(import)
     }
@@ -120,36 +187,42 @@ impl Node {
         file: &[u8],
         vhost: Option<&str>,
         user: Option<&str>,
-    ) -> Result<(), String> {
+    ) -> Result<(), ImportError> {
         let options = ImportOptions {
             vhost,
             user,
             salt: &mut random::bytes,
         };
-        let text = definitions_text(file).map_err(|reason| format!("definitions: {reason}"))?;
-        let plan = ImportPlan::new(text.as_bytes(), options, self.password_hashing());
-        let plan = plan.map_err(|e| e.to_string())?;
+        let text = definitions_text(file)
+            .map_err(|reason| ImportError::Invalid(format!("definitions: {reason}")))?;
+        let plan = ImportPlan::new(text.as_bytes(), options, self.rules.password_hashing());
+        let plan = plan.map_err(|e| ImportError::Invalid(e.to_string()))?;
         if vhost.is_none() && !plan.steps.is_empty() {
-            self.check_imported_passwords(text.as_bytes())?;
+            self.rules
+                .check_imported_passwords(text.as_bytes())
+                .map_err(ImportError::Invalid)?;
         }
         import.warnings.extend(plan.warnings);
+        let validate = *self.validator.lock();
         for mut step in plan.steps {
             import.prepare_for(&step)?;
             if let Command::DeclareQueue(declare) = &mut step.command {
                 let durable = declare.durable && declare.exclusive_owner.is_none();
-                let group = self.choose_group(&declare.vhost, &declare.name, durable, false);
+                let group = self
+                    .queues
+                    .choose_group(&declare.vhost, &declare.name, durable, false);
                 declare.placement.local = group;
                 declare.placement.mirrored = group;
             }
             if let Command::SetParameter(set) = &mut step.command {
-                let topology = self.topology();
+                let topology = self.base.topology();
                 let vhost = topology.vhost(&set.vhost);
                 if let Some(present) = vhost.and_then(|v| v.parameter(&set.component, &set.name)) {
                     keep_passwords(&mut set.value, present);
                     crate::link_tls::keep_exempt_passwords(&mut set.value, present);
                 }
             }
-            let mut checked = (self.validate_parameter)(&step.command);
+            let mut checked = validate(&step.command);
             // Release 0.1.0 stores and exports any federation parameter, valid or not.
             // The warning omits the reason, which can quote a password.
             if let Command::SetParameter(set) = &step.command
@@ -164,7 +237,7 @@ impl Node {
             }
             if let Err(refusal) = checked {
                 import.flush()?;
-                return Err(format!("{}: {refusal}", step.object));
+                return Err(ImportError::Refused(step.object, refusal));
             }
             import.add(step)?;
         }
@@ -172,14 +245,19 @@ impl Node {
     }
 
     /// Retries the bindings that lacked an end, and logs the warnings.
-    fn finish_import(&self, mut import: Import<'_>) -> Result<(Imported, Vec<String>), String> {
+    fn finish_import(
+        &self,
+        mut import: Import<'_>,
+    ) -> Result<(Imported, Vec<String>), ImportError> {
         for (step, _) in std::mem::take(&mut import.unbound) {
             import.prepare_for(&step)?;
             import.add(step)?;
         }
         import.flush()?;
         // A skipped object may come from another client's command that has not reached all nodes.
-        self.wait_for_propagation().map_err(|e| e.to_string())?;
+        self.metadata
+            .wait_for_propagation()
+            .map_err(ImportError::NotPropagated)?;
         let (objects, changed) = (import.imported.count, import.changed);
         leveret_audit::note(&format!("objects={objects} changed={changed}"));
         let (imported, mut warnings) = (import.imported, import.warnings);
@@ -210,6 +288,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+    use crate::Node;
 
     /// Starts a node in `dir` that imports `definitions.json` from there.
     fn start(dir: &Path, skip_if_unchanged: bool) -> Node {

@@ -5,8 +5,6 @@ use std::sync::Arc;
 use leveret_topology::QueueInfo;
 use parking_lot::Mutex;
 
-use crate::Node;
-
 /// Log lines per second. The `total` of the next line includes the messages that got no line.
 const LINES_PER_SECOND_MAX: u32 = 100;
 
@@ -22,17 +20,16 @@ struct Tally {
     lines: u32,
 }
 
-impl Node {
-    /// The number of dead letters that this node did not route to a queue because of a cycle.
-    pub fn dead_letter_cycles(&self) -> u64 {
-        self.dead_letters.cycles.0.lock().total
+impl Cycles {
+    pub(crate) fn total(&self) -> u64 {
+        self.0.lock().total
     }
 
-    pub(super) fn report_cycle(&self, source: &QueueInfo, targets: &[Arc<QueueInfo>], now_ms: u64) {
+    pub(super) fn report(&self, source: &QueueInfo, targets: &[Arc<QueueInfo>], now_ms: u64) {
         let Some(target) = targets.first() else {
             return;
         };
-        let mut tally = self.dead_letters.cycles.0.lock();
+        let mut tally = self.0.lock();
         tally.total += 1;
         if tally.second != now_ms / 1000 {
             (tally.second, tally.lines) = (now_ms / 1000, 0);

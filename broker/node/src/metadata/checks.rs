@@ -1,0 +1,150 @@
+//! The steps before a proposal that depend on this node's configuration or clock, and so cannot
+//! be part of the state machine.
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+use leveret_cluster::version::V2;
+use leveret_storage::Location;
+use leveret_topology::{Command, Name, Pattern, Refusal, SetPolicy};
+
+use crate::MetadataLog;
+
+/// Time limit for matching a policy's pattern against all names in its virtual host.
+const PATTERN_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl MetadataLog {
+    /// The checks of [`Self::propose_and_wait`] that the state machine does not make. `pending` is
+    /// the number of objects that may be created before the command is applied.
+    pub(crate) fn check_proposal(&self, command: &Command, pending: usize) -> Result<(), Refusal> {
+        command.check_keeps_cluster_version()?;
+        command.check_plugin_version(self.base.cluster_version())?;
+        if self.base.cluster_version() < V2
+            && let Some(pattern) = command.pcre_pattern()
+        {
+            self.base
+                .require_version(V2, &format!("the pattern '{pattern}'"))?;
+        }
+        if let Command::SetPolicy(set) = command {
+            self.try_pattern(set, PATTERN_TIMEOUT)?;
+        }
+        self.rules.check_count_limits(&self.base, command, pending)
+    }
+
+    /// The virtual host that a command would create.
+    pub(super) fn new_vhost<'c>(&self, command: &'c Command) -> Option<&'c Name> {
+        match command {
+            Command::PutVhost(put) if self.base.topology().vhost(&put.name).is_none() => {
+                Some(&put.name)
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether [`Self::propose_and_wait`] would follow a command with a virtual host's defaults.
+    pub(crate) fn adds_vhost_defaults(&self, command: &Command) -> bool {
+        let vhost = self.new_vhost(command);
+        vhost.is_some_and(|vhost| !self.rules.vhost_defaults(&self.base, vhost).is_empty())
+    }
+
+    /// Adds the group of its delay queue to the declare of a delayed exchange, and `verify` to the
+    /// URIs of a link where [`crate::link_tls`] needs it.
+    pub(super) fn completed<'c>(&self, command: &'c Command) -> Cow<'c, Command> {
+        if let Command::SetParameter(set) = command {
+            return Cow::Owned(Command::SetParameter(crate::link_tls::completed(
+                &self.base, set,
+            )));
+        }
+        let Command::DeclareExchange(declare) = command else {
+            return Cow::Borrowed(command);
+        };
+        let group = || {
+            self.queues
+                .choose_group(&declare.vhost, &declare.name, true, false)
+        };
+        match declare.with_delay_group(group) {
+            Some(declare) => Cow::Owned(Command::DeclareExchange(declare)),
+            None => Cow::Borrowed(command),
+        }
+    }
+
+    /// Proposes the defaults of a virtual host that was just created. Returns the location that must
+    /// be durable before the caller reports success.
+    pub(super) fn propose_vhost_defaults(&self, vhost: &Name) -> Result<Option<Location>, Refusal> {
+        let mut durable = None;
+        for command in self.rules.vhost_defaults(&self.base, vhost) {
+            match (self.propose_and_wait(&command), &command) {
+                (Ok((_, at)), _) => durable = durable.max(at),
+                // A concurrent request has created the user.
+                (Err(_), Command::PutUser(put))
+                    if self.base.topology().user(&put.name).is_some() => {}
+                (Err(refusal), _) => {
+                    let text = format!(
+                        "vhost '{vhost}' was created without all of its default limits, policies \
+                         and users: {}. Delete it and create it again",
+                        refusal.text
+                    );
+                    return Err(Refusal::new(refusal.reply_code, text));
+                }
+            }
+        }
+        Ok(durable)
+    }
+
+    /// Times a policy's pattern against the existing names. Every node will do the same matching
+    /// under the metadata lock, so a slow pattern is refused beforehand.
+    ///
+    /// # Errors
+    /// Refuses with 406 if matching exceeds the time limit.
+    fn try_pattern(&self, set: &SetPolicy, timeout: Duration) -> Result<(), Refusal> {
+        /// Names that are matched between two reads of the clock.
+        const STRIDE: usize = 16;
+        let names: Vec<Name> = match self.base.topology().vhost(&set.vhost) {
+            Some(vhost) => vhost.resource_names().cloned().collect(),
+            None => return Ok(()),
+        };
+        let Ok(pattern) = Pattern::new(&set.pattern) else {
+            // The topology reports the syntax error when the command is applied.
+            return Ok(());
+        };
+        let deadline = leveret_host::now() + timeout;
+        for names in names.chunks(STRIDE) {
+            for name in names {
+                pattern.is_match(name);
+            }
+            if leveret_host::now() >= deadline {
+                let text = "the pattern takes too long for the names of queues and exchanges";
+                return Err(Refusal::precondition(text));
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Node;
+
+    #[test]
+    fn slow_policy_pattern_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut config = leveret_config::Config::default();
+        config.node.data_dir = dir.path().to_owned();
+        let (node, _) = Node::start(config, 1 << 30).unwrap();
+        let set = SetPolicy {
+            vhost: "/".into(),
+            name: "p".into(),
+            operator: false,
+            pattern: "^amq".to_owned(),
+            definition: serde_json::Map::new(),
+            priority: 0,
+            apply_to: leveret_topology::ApplyTo::All,
+        };
+        assert_eq!(
+            node.metadata().try_pattern(&set, Duration::from_secs(60)),
+            Ok(())
+        );
+        assert!(node.metadata().try_pattern(&set, Duration::ZERO).is_err());
+    }
+}

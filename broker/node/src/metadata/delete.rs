@@ -1,0 +1,74 @@
+//! Conditional deletes of local queues. The check and the delete share the topology's write lock.
+
+use leveret_storage::Location;
+use leveret_topology::{QueueInfo, Refusal};
+
+use crate::MetadataLog;
+use crate::queues::UnusedQueues;
+
+impl MetadataLog {
+    /// Deletes a queue at once if `check` accepts its numbers of ready messages and consumers. The
+    /// check and the delete are atomic.
+    ///
+    /// Returns the number of deleted messages and the location that must be durable before the
+    /// client is answered, or the refusal of `check` or of the topology. Returns `None` if only the
+    /// queue's leader can decide: see [`crate::Queues::delete_for`].
+    pub fn try_delete_if(
+        &self,
+        queue: &QueueInfo,
+        check: impl FnOnce(u64, u32) -> Result<(), Refusal>,
+    ) -> Option<Result<(u64, Option<Location>), Refusal>> {
+        self.cluster()
+            .is_none()
+            .then(|| self.delete_if(queue, check))
+    }
+
+    /// Deletes a local queue if `check` accepts its numbers of ready messages and consumers. The
+    /// check and the delete are atomic.
+    ///
+    /// Returns the number of deleted messages and the location that must be durable before the
+    /// client is answered.
+    ///
+    /// # Errors
+    /// Returns the refusal of `check` or of the topology.
+    pub fn delete_if(
+        &self,
+        queue: &QueueInfo,
+        check: impl FnOnce(u64, u32) -> Result<(), Refusal>,
+    ) -> Result<(u64, Option<Location>), Refusal> {
+        let Some((_, command)) = self.queues.delete_command(queue.id.0) else {
+            return Ok((0, None));
+        };
+        let mut messages = 0;
+        let (_, at) = self.propose_if(&command, || {
+            let (ready, consumers) = self.queues.counts(queue);
+            let retrying = |machine: &mut leveret_queue::Machine| {
+                machine
+                    .queue(queue.id.0)
+                    .map_or(0, |it| it.retrying() + it.stuck_dead_letters())
+            };
+            let group = self.queues.group(queue.group);
+            messages = ready + group.map_or(0, |group| group.with_machine(retrying));
+            check(messages, consumers)
+        })?;
+        Ok((messages, at))
+    }
+}
+
+impl UnusedQueues for MetadataLog {
+    fn delete_unused(&self, id: u64) {
+        let Some((queue, command)) = self.queues.delete_command(id) else {
+            return;
+        };
+        let is_unused = || {
+            let group = self.queues.group(queue.group);
+            match group.is_some_and(|group| group.is_still_unused(id)) {
+                true => Ok(()),
+                false => Err(Refusal::precondition("it is used again")),
+            }
+        };
+        if let Err(error) = self.propose_if(&command, is_unused) {
+            tracing::debug!(queue = %queue.name, %error, "unused queue was not deleted");
+        }
+    }
+}

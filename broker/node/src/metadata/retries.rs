@@ -1,0 +1,41 @@
+//! Passes the settings of delayed retry from the metadata to the queue machines.
+
+use leveret_queue::Retry;
+use leveret_topology::{Command, QueueInfo, Topology};
+
+use crate::MetadataLog;
+
+fn retry_of(topology: &Topology, queue: &QueueInfo) -> Option<Retry> {
+    topology.delayed_retry(queue).map(|retry| Retry {
+        delays_failed: retry.delays_failed,
+        delays_returned: retry.delays_returned,
+        min_ms: retry.min_ms,
+        max_ms: retry.max_ms,
+    })
+}
+
+impl MetadataLog {
+    /// Takes the settings of all queues from a topology that replaces the previous one.
+    pub(super) fn load_retries(&self, topology: &Topology) {
+        let queues = topology.queues();
+        let retries = queues.filter_map(|queue| Some((queue.id.0, retry_of(topology, queue)?)));
+        self.base.bodies.retries().replace(retries.collect());
+    }
+
+    /// Updates the settings that an applied command may have changed.
+    pub(super) fn update_retries(&self, command: &Command, topology: &Topology) {
+        let retries = self.base.bodies.retries();
+        let update = |queue: &QueueInfo| retries.set(queue.id.0, retry_of(topology, queue));
+        let vhost = match command {
+            Command::DeclareQueue(declare) => {
+                let queue = topology.queue(&declare.vhost, &declare.name);
+                return queue.into_iter().for_each(|queue| update(queue));
+            }
+            Command::SetPolicy(set) => &set.vhost,
+            Command::DeletePolicy(delete) => &delete.vhost,
+            _ => return,
+        };
+        let queues = topology.vhost(vhost).map(|vhost| vhost.unsorted_queues());
+        queues.into_iter().flatten().for_each(|queue| update(queue));
+    }
+}

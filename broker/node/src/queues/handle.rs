@@ -1,0 +1,316 @@
+//! One queue group of either kind.
+
+use std::sync::Arc;
+
+use leveret_queue::{
+    ConsumerSlot, ConsumerSpec, GetResult, Limiter, QueueId, QueueView, Settings, StoreError,
+};
+use leveret_storage::AppendError;
+
+use super::follow_up::FollowUp;
+use super::local::QueueGroup;
+use super::replicated::GroupMember;
+use crate::CommitPoint;
+use crate::outbox::Outbox;
+use crate::pending_reply::{Answer, PendingReply};
+use crate::{Queues, Receipt, Submission};
+
+/// A queue group of either kind. It only borrows, so getting one costs no reference count.
+///
+/// A method that returns `Option<Answer>` returns `None` if the answer comes later, through
+/// `reply`.
+#[derive(Clone, Copy)]
+pub(crate) enum GroupHandle<'a> {
+    /// A local group, and the part that runs its follow-up work.
+    Local(&'a Queues, &'a QueueGroup),
+    Replicated(GroupMember<'a>),
+}
+
+/// Operations of clients. The caller must hold no lock of the node.
+impl GroupHandle<'_> {
+    /// Applies or forwards publishes and settlements. `outbox` is woken by a replicated commit.
+    #[inline]
+    pub(crate) fn submit(
+        self,
+        submission: Submission<'_>,
+        outbox: &Arc<Outbox>,
+        now_ms: u64,
+    ) -> Result<Receipt, AppendError> {
+        match self {
+            Self::Local(queues, group) => {
+                let Submission {
+                    entry,
+                    settles,
+                    sync,
+                    ..
+                } = submission;
+                let submitted = queues.submit_local(group, entry, settles, sync, now_ms)?;
+                Ok(Receipt {
+                    commit: submitted
+                        .location
+                        .map_or(CommitPoint::Now, CommitPoint::Journal),
+                    settled: submitted.settled,
+                    refused: submitted.refused,
+                    refused_later: None,
+                    congested: submitted.crowded,
+                })
+            }
+            Self::Replicated(group) => Ok(group.submit(submission, outbox)),
+        }
+    }
+
+    /// Attaches a consumer.
+    pub(crate) fn attach(
+        self,
+        queue: QueueId,
+        spec: ConsumerSpec,
+        cancel_on_failover: bool,
+        now_ms: u64,
+        reply: &Arc<PendingReply>,
+    ) -> Option<Answer> {
+        match self {
+            Self::Local(_, group) => Some(Answer::Attached(group.consume(queue, spec, now_ms))),
+            Self::Replicated(group) => {
+                group.attach(queue, spec, cancel_on_failover, reply);
+                None
+            }
+        }
+    }
+
+    /// Delivers a queue's ready messages after an attach. A replicated group's leader does that
+    /// unprompted.
+    pub(crate) fn deliver(self, queue: QueueId, now_ms: u64) {
+        if let Self::Local(queues, group) = self {
+            queues.run_follow_up(group.run(queue, now_ms), now_ms);
+        }
+    }
+
+    /// Stops deliveries to a consumer whose channel is closing.
+    pub(crate) fn pause(self, queue: QueueId, slot: ConsumerSlot, now_ms: u64) {
+        match self {
+            Self::Local(queues, group) => {
+                queues.run_follow_up(group.pause(queue, slot, now_ms), now_ms)
+            }
+            Self::Replicated(group) => group.session().stop_deliveries(slot),
+        }
+    }
+
+    /// Cancels a consumer. Answers once all its deliveries have reached this node.
+    pub(crate) fn cancel(
+        self,
+        queue: QueueId,
+        slot: ConsumerSlot,
+        now_ms: u64,
+        reply: &Arc<PendingReply>,
+    ) -> Option<Answer> {
+        match self {
+            Self::Local(queues, group) => {
+                queues.run_follow_up(group.cancel(queue, slot, now_ms), now_ms);
+                Some(Answer::Ended)
+            }
+            Self::Replicated(group) => {
+                group.session().cancel(slot, reply);
+                None
+            }
+        }
+    }
+
+    /// Detaches a consumer and requeues its unacknowledged messages.
+    pub(crate) fn release(self, queue: QueueId, slot: ConsumerSlot, now_ms: u64) {
+        match self {
+            Self::Local(queues, group) => {
+                queues.run_follow_up(group.release(queue, slot, now_ms), now_ms)
+            }
+            Self::Replicated(group) => group.session().release(slot),
+        }
+    }
+
+    /// Subjects a consumer to a shared prefetch window.
+    pub(crate) fn set_limiter(self, queue: QueueId, slot: ConsumerSlot, limiter: &Arc<Limiter>) {
+        match self {
+            Self::Local(_, group) => group.set_limiter(queue, slot, limiter),
+            Self::Replicated(group) => group.session().share_window(slot, limiter),
+        }
+    }
+
+    /// Fetches one message.
+    pub(crate) fn get(
+        self,
+        queue: QueueId,
+        holder: Option<ConsumerSlot>,
+        now_ms: u64,
+        reply: &Arc<PendingReply>,
+    ) -> Option<Answer> {
+        match self {
+            Self::Local(queues, group) => {
+                Some(Answer::Got(queues.get_local(group, queue, holder, now_ms)))
+            }
+            Self::Replicated(group) => {
+                group.session().get(queue, holder, reply);
+                None
+            }
+        }
+    }
+
+    /// Removes a queue's ready messages.
+    pub(crate) fn purge(
+        self,
+        queue: QueueId,
+        now_ms: u64,
+        reply: &Arc<PendingReply>,
+    ) -> Option<Answer> {
+        match self {
+            Self::Local(queues, group) => {
+                let (purged, follow_up) = group.purge(queue, now_ms);
+                queues.run_follow_up(follow_up, now_ms);
+                Some(Answer::Purged(purged))
+            }
+            Self::Replicated(group) => {
+                group.session().purge(queue, reply);
+                None
+            }
+        }
+    }
+
+    /// Counts a queue's ready messages and consumers. `touch` restarts its `x-expires` timer.
+    pub(crate) fn counts(
+        self,
+        queue: QueueId,
+        touch: bool,
+        now_ms: u64,
+        reply: &Arc<PendingReply>,
+    ) -> Option<Answer> {
+        match self {
+            Self::Local(_, group) => {
+                if touch {
+                    group.touch(queue, now_ms);
+                }
+                let (ready, consumers) = group.counts(queue);
+                Some(Answer::Counts(ready, consumers))
+            }
+            Self::Replicated(group) => {
+                group.session().counts(queue, touch, reply);
+                None
+            }
+        }
+    }
+}
+
+/// Changes that follow the metadata. The caller holds the metadata lock, so follow-up work is added
+/// to `follow_up` instead of being run.
+impl GroupHandle<'_> {
+    pub(crate) fn create(
+        self,
+        queue: QueueId,
+        settings: Settings,
+        now_ms: u64,
+        follow_up: &mut FollowUp,
+    ) {
+        match self {
+            Self::Local(_, group) => follow_up.merge(group.create(queue, settings, now_ms)),
+            Self::Replicated(group) => group.create(queue, settings, now_ms),
+        }
+    }
+
+    pub(crate) fn update(
+        self,
+        queue: QueueId,
+        settings: Settings,
+        now_ms: u64,
+        follow_up: &mut FollowUp,
+    ) {
+        match self {
+            Self::Local(_, group) => follow_up.merge(group.update(queue, settings, now_ms)),
+            Self::Replicated(group) => group.replica().update(queue, settings, now_ms),
+        }
+    }
+
+    pub(crate) fn remove(self, queue: QueueId, follow_up: &mut FollowUp) {
+        match self {
+            Self::Local(_, group) => follow_up.merge(group.remove(queue).1),
+            Self::Replicated(group) => group.replica().remove(queue),
+        }
+    }
+}
+
+/// Background work and queries on this node's copy of the group.
+impl GroupHandle<'_> {
+    /// The time at which [`Self::tick`] is due, or `u64::MAX` without a timer.
+    pub(crate) fn next_timer_ms(self) -> u64 {
+        match self {
+            Self::Local(_, group) => group.next_timer_ms(),
+            Self::Replicated(group) => group.replica().next_timer_ms(),
+        }
+    }
+
+    /// Runs the timers that are due.
+    pub(crate) fn tick(self, now_ms: u64) {
+        match self {
+            Self::Local(queues, group) => queues.run_follow_up(group.tick(now_ms), now_ms),
+            Self::Replicated(group) => group.replica().tick(now_ms),
+        }
+    }
+
+    /// Runs [`leveret_queue::Machine::clock_changed`], if this node serves the queues.
+    pub(crate) fn clock_changed(self, now_ms: u64) {
+        match self {
+            Self::Local(queues, group) => {
+                let ((), follow_up) = group.with(|machine, _, _| machine.clock_changed(now_ms));
+                queues.run_follow_up(follow_up, now_ms);
+            }
+            Self::Replicated(group) => {
+                let replica = group.replica();
+                replica.with_leading_machine(now_ms, |machine, _| machine.clock_changed(now_ms));
+            }
+        }
+    }
+
+    /// Runs [`leveret_queue::Machine::sweep_keys`], if this node serves the queues.
+    pub(crate) fn sweep_keys(self, is_deleted: &dyn Fn(u64) -> bool, now_ms: u64) -> bool {
+        match self {
+            Self::Local(queues, group) => {
+                let reached_ms = queues.base.queue_time.clock().reached_ms(now_ms);
+                let (has_more, follow_up) = group.with(|machine, _, effects| {
+                    machine.sweep_keys(is_deleted, reached_ms, effects)
+                });
+                queues.run_follow_up(follow_up, now_ms);
+                has_more
+            }
+            Self::Replicated(group) => group.replica().sweep_keys(is_deleted, now_ms),
+        }
+    }
+
+    /// Runs `work` on the queue machine under the group's lock, if this node serves the queues.
+    pub(crate) fn with_machine<R>(
+        self,
+        work: impl FnOnce(&mut leveret_queue::Machine) -> R,
+    ) -> Option<R> {
+        match self {
+            Self::Local(_, group) => Some(group.with_machine(work)),
+            Self::Replicated(group) => group.replica().with_machine(work),
+        }
+    }
+
+    /// Stats snapshots of the group's queues, if this node serves them.
+    pub(crate) fn views(self) -> Vec<QueueView> {
+        match self {
+            Self::Local(_, group) => group.views(),
+            // A node in a minority may have been replaced as leader without knowing it.
+            Self::Replicated(group) if group.is_cut_off() => Vec::new(),
+            Self::Replicated(group) => group.replica().views(),
+        }
+    }
+
+    /// Reads ready messages without removing them, if this node serves the queue.
+    pub(crate) fn peek(
+        self,
+        queue: QueueId,
+        skip: u64,
+        count: usize,
+    ) -> Option<Result<Vec<GetResult>, StoreError>> {
+        match self {
+            Self::Local(_, group) => group.peek(queue, skip, count),
+            Self::Replicated(group) => group.replica().peek(queue, skip, count),
+        }
+    }
+}

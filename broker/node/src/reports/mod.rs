@@ -1,0 +1,189 @@
+//! Read-only queries on queues for operators: statistics, leaders, replicas and peeks.
+
+mod codec;
+mod dedup;
+mod retries;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use leveret_cluster::GroupId;
+use leveret_cluster::version::V6;
+use leveret_queue::{GetResult, QueueId, QueueView, StoreError};
+use leveret_stats::StuckReport;
+use leveret_topology::{NodeInfo, QueueInfo};
+
+use self::codec::{decode_views, encode_views};
+use crate::cluster::rpc::RequestKind;
+use crate::queues::GroupHandle;
+use crate::{Base, Queues};
+
+/// Timeout for a leader's answer to a request for one queue's stats.
+const VIEW_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The body of a `Views` request that asks for stuck dead letters. It needs cluster version 6.
+const STUCK_REQUEST: &[u8] = b"stuck";
+
+/// Answers questions about queues, from this node and from its peers.
+pub struct QueueReports {
+    base: Arc<Base>,
+    queues: Arc<Queues>,
+}
+
+impl QueueReports {
+    pub(crate) fn new(base: &Arc<Base>, queues: &Arc<Queues>) -> Self {
+        QueueReports {
+            base: Arc::clone(base),
+            queues: Arc::clone(queues),
+        }
+    }
+
+    /// Stats snapshots of the queues that this node serves: in a cluster, those that it leads.
+    pub fn views(&self) -> Vec<QueueView> {
+        self.queues
+            .group_handles()
+            .flat_map(GroupHandle::views)
+            .collect()
+    }
+
+    /// Stats snapshots of all queues of the cluster. Blocks, so runtime threads must not call it.
+    pub fn views_everywhere(&self) -> Vec<QueueView> {
+        let mut views = self.views();
+        if let Some(cluster) = self.queues.cluster() {
+            for (_, bytes) in cluster.request_all(RequestKind::Views, &[]) {
+                views.extend(decode_views(&bytes));
+            }
+        }
+        views
+    }
+
+    /// The stats snapshot of one queue, or `None` if its leader does not answer. Blocks, so runtime
+    /// threads must not call it.
+    pub fn view_everywhere(&self, queue: &QueueInfo) -> Option<QueueView> {
+        let id = queue.id.0;
+        let group = match self.queues.group_handle(queue.group)? {
+            GroupHandle::Local(_, group) => return group.view(id),
+            GroupHandle::Replicated(group) => group,
+        };
+        let (cluster, leader) = (group.cluster, group.leader()?);
+        if leader == cluster.id() {
+            return group.replica().view(id);
+        }
+        let mut request = id.to_le_bytes().to_vec();
+        request.extend_from_slice(&queue.group.to_le_bytes());
+        let answer = cluster.request_blocking(leader, RequestKind::View, &request, VIEW_TIMEOUT)?;
+        decode_views(&answer).pop()
+    }
+
+    /// Answers a peer's request (`queue u64, group u32`) for the stats of a queue that this node
+    /// leads, in the format of [`Self::encode_views`].
+    pub fn encode_view(&self, request: &[u8]) -> Option<Vec<u8>> {
+        let (id, group) = request.split_first_chunk::<8>()?;
+        let group = self
+            .queues
+            .replicated_group(u32::from_le_bytes(group.try_into().ok()?))?;
+        let view = group.replica().view(u64::from_le_bytes(*id))?;
+        Some(encode_views(&[view]))
+    }
+
+    /// Encodes [`Self::views`] for a peer: 20 little-endian `u64` words per queue.
+    pub fn encode_views(&self) -> Vec<u8> {
+        encode_views(&self.views())
+    }
+
+    /// Reads ready messages without removing them, skipping the first `skip`. Returns `None` if
+    /// this node does not serve the queue.
+    pub fn peek(
+        &self,
+        group: u32,
+        queue: u64,
+        skip: u64,
+        count: usize,
+    ) -> Option<Result<Vec<GetResult>, StoreError>> {
+        self.queues.group_handle(group)?.peek(queue, skip, count)
+    }
+
+    /// The id of the node that leads a replicated group. `None` if there is no leader, or if this
+    /// node is in a minority and cannot know.
+    pub fn leader_id(&self, group: GroupId) -> Option<u64> {
+        self.queues.replicated_group(group)?.leader()
+    }
+
+    /// The name of the node that serves a queue. `None` in the same cases as [`Self::leader_id`].
+    pub fn leader_of(&self, queue: &QueueInfo) -> Option<String> {
+        let Some(group) = self.queues.replicated_group(queue.group) else {
+            return Some(self.base.name().to_owned());
+        };
+        let leader = group.leader()?;
+        let topology = self.base.topology();
+        topology.node(leader).map(|node| node.name.to_string())
+    }
+
+    /// The names of the nodes that hold a replica of a queue, and of those among them that are up.
+    pub fn members_of(&self, queue: &QueueInfo) -> (Vec<String>, Vec<String>) {
+        let topology = self.base.topology();
+        if self.queues.cluster().is_none() {
+            return (
+                vec![self.base.name().to_owned()],
+                vec![self.base.name().to_owned()],
+            );
+        }
+        let placed = topology.placed_group(queue.group);
+        let votes = |node: &&NodeInfo| placed.is_none_or(|g| g.voters().any(|id| id == node.id));
+        let members = || topology.nodes().filter(votes);
+        let name = |node: &NodeInfo| node.name.to_string();
+        let up = members().filter(|node| node.up).map(name).collect();
+        (members().map(name).collect(), up)
+    }
+
+    /// Whether the queue is empty and a consumer of priority 0 or higher could take a message.
+    /// False if this node does not serve the queue.
+    pub fn has_demand(&self, queue: &QueueInfo) -> bool {
+        let demand = self.queues.group_handle(queue.group).and_then(|group| {
+            group.with_machine(|machine| machine.queue(queue.id.0).is_some_and(|q| q.has_demand()))
+        });
+        demand == Some(true)
+    }
+
+    /// The number of dead letters that this node did not route to a queue because of a cycle.
+    pub fn dead_letter_cycles(&self) -> u64 {
+        self.queues.dead_letters().cycles.total()
+    }
+
+    /// The stuck dead letters and due messages of each queue that this node serves and that has any.
+    pub fn stuck_reports(&self) -> BTreeMap<QueueId, StuckReport> {
+        self.queues.dead_letters().stuck.reports(&self.queues)
+    }
+
+    /// Like [`Self::stuck_reports`], for all queues of the cluster. Blocks, so runtime threads
+    /// must not call it.
+    pub fn stuck_reports_everywhere(&self) -> BTreeMap<QueueId, StuckReport> {
+        let mut reports = self.stuck_reports();
+        let is_used = || {
+            self.base
+                .topology()
+                .queues()
+                .any(|queue| queue.passes_messages_on())
+        };
+        if let Some(cluster) = self
+            .queues
+            .cluster()
+            .filter(|_| self.base.cluster_version() >= V6 && is_used())
+        {
+            for (_, bytes) in cluster.request_all(RequestKind::Views, STUCK_REQUEST) {
+                reports.append(&mut serde_json::from_slice(&bytes).unwrap_or_default());
+            }
+        }
+        reports
+    }
+
+    /// Answers a peer's request of the kind `Views`.
+    pub(crate) fn answer_views(&self, request: &[u8]) -> Vec<u8> {
+        match request {
+            retries::RETRY_REPORTS_REQUEST => self.encode_retry_reports(),
+            STUCK_REQUEST => serde_json::to_vec(&self.stuck_reports()).unwrap_or_default(),
+            _ => self.encode_views(),
+        }
+    }
+}
