@@ -99,7 +99,7 @@ pub use reports::QueueReports;
 pub use resources::allocator::{Allocator, release_thread_pages};
 pub use resources::incoming::Reservation;
 pub use resources::maintenance::Maintenance;
-pub use restrictions::{Rules, check_restrictions};
+pub use restrictions::{PasswordError, Rules, check_restrictions};
 pub use routing::Route;
 pub use serving_state::{Presence, STOPPED, ServingState};
 pub use start_error::{StartError, StartReport};

@@ -97,7 +97,6 @@ forward! {
 
 forward! {
     Node => .rules;
-    pub fn check_password(password: &str) -> Result<(), String>;
     pub fn password_hashing() -> HashingAlgorithm;
     pub fn restrictions() -> &Restrictions;
     pub fn auth() -> Option<&Arc<Auth>>;
@@ -168,6 +167,12 @@ impl Node {
 
     pub fn await_current_metadata(&self) -> Result<(), String> {
         Ok(self.metadata.await_current_metadata()?)
+    }
+
+    pub fn check_password(&self, password: &str) -> Result<(), String> {
+        self.rules
+            .check_password(password)
+            .map_err(|e| e.to_string())
     }
 
     pub fn check_node_channel_limit(&self) -> Result<(), Refusal> {

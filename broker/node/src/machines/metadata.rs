@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use leveret_cluster::raft::snapshot::{MemorySink, SnapshotSink, SnapshotSource, memory_source};
-use leveret_cluster::raft::state_machine::{Committed, Machine, PendingCheckpoint, Unapplied};
+use leveret_cluster::raft::state_machine::{Committed, Machine, Unapplied};
 use leveret_cluster::version::{NEWEST, Version};
 use leveret_queue::SessionId;
 use leveret_replication::blocking::{LONG_BYTES, run_blocking};

@@ -14,7 +14,6 @@ mod proposer;
 pub mod replicated;
 mod retries;
 
-use std::hash::Hasher;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock, Weak};
 

@@ -13,6 +13,7 @@ use leveret_auth::Auth;
 use leveret_config::{Config, Restrictions};
 use leveret_topology::Pattern;
 
+pub use passwords::PasswordError;
 use passwords::PasswordRules;
 use vhost_defaults::VhostDefaults;
 

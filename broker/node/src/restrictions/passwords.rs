@@ -8,6 +8,18 @@ use super::Rules;
 use super::compile;
 use crate::Base;
 
+/// The rule that a new password breaks.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum PasswordError {
+    /// It has fewer bytes than this.
+    #[error("minimum required password length is {0}")]
+    TooShort(u64),
+    /// It does not match the configured pattern.
+    #[error("provided password does not match the validator regular expression")]
+    NoMatch,
+}
+
 #[derive(Debug)]
 pub(super) struct PasswordRules {
     length_min: Option<u64>,
@@ -30,15 +42,13 @@ impl PasswordRules {
         })
     }
 
-    pub(super) fn check(&self, password: &str) -> Result<(), String> {
+    pub(super) fn check(&self, password: &str) -> Result<(), PasswordError> {
         if let Some(length) = self.length_min.filter(|min| (password.len() as u64) < *min) {
-            return Err(format!("minimum required password length is {length}"));
+            return Err(PasswordError::TooShort(length));
         }
         match self.pattern.as_ref().is_none_or(|it| it.is_match(password)) {
             true => Ok(()),
-            false => {
-                Err("provided password does not match the validator regular expression".to_owned())
-            }
+            false => Err(PasswordError::NoMatch),
         }
     }
 
@@ -63,7 +73,7 @@ impl Rules {
     ///
     /// # Errors
     /// Returns the rule that the password breaks.
-    pub fn check_password(&self, password: &str) -> Result<(), String> {
+    pub fn check_password(&self, password: &str) -> Result<(), PasswordError> {
         self.passwords.check(password)
     }
 
