@@ -22,7 +22,7 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// Another stream that comes from this one.
+    /// An independent stream, seeded from this one.
     pub fn fork(&mut self) -> Random {
         Random::new(self.draw())
     }
@@ -37,24 +37,36 @@ impl Random {
         low + self.below(high - low + 1)
     }
 
-    /// Once in `of` times.
+    /// Returns `true` once in `of` calls on average.
     pub fn one_in(&mut self, of: u64) -> bool {
         self.below(of) == 0
     }
 
-    /// `permille` times in 1000.
+    /// Returns `true` with a probability of `permille` in 1000.
     pub fn permille(&mut self, permille: u64) -> bool {
         self.below(1000) < permille
     }
 
-    /// A number from `low` to `high`, small ones more often: as many between 1 and 10 as between 10 and 100.
+    /// A log-uniform number from `low` to `high`: 1 to 10 is as likely as 10 to 100.
     pub fn skewed(&mut self, low: u64, high: u64) -> u64 {
         let part = self.below(1 << 16) as f64 / f64::from(1 << 16);
         let (low, high) = (low.max(1) as f64, high.max(1) as f64);
         (low * (high / low).powf(part)) as u64
     }
 
-    /// One of these.
+    /// One element of a non-empty array.
+    pub fn choose<T: Copy, const N: usize>(&mut self, of: [T; N]) -> T {
+        of[self.below(N as u64) as usize]
+    }
+
+    /// Puts `items` into a random order.
+    pub fn shuffle<T>(&mut self, items: &mut [T]) {
+        for last in 1..items.len() {
+            items.swap(last, self.between(0, last as u64) as usize);
+        }
+    }
+
+    /// One element, or `None` if the slice is empty.
     pub fn pick<'a, T>(&mut self, of: &'a [T]) -> Option<&'a T> {
         match of.len() {
             0 => None,

@@ -1,0 +1,150 @@
+//! Adds time to a machine's [`SimDisk`]: syncs block their caller, and a process can halt at any
+//! operation.
+
+use std::future::pending;
+use std::io::{self, ErrorKind, IoSlice};
+use std::path::Path;
+use std::sync::Arc;
+
+use leveret_host::disk::{DirLock, Disk, DiskFile, EntryKind, Mapping, Space};
+use leveret_storage::disk::sim::SimDisk;
+use parking_lot::Mutex;
+
+use crate::host::Hardware;
+use crate::kernel::os::entropy;
+use crate::kernel::{self, Process};
+
+const STALL_POLL_MS: u64 = 20;
+/// A node stops after 20 s without a completed write. It may have waited for an earlier sync too.
+const FATAL_STALL_MS: u64 = 15_000;
+
+#[derive(Clone)]
+pub(crate) struct TimedDisk(pub(crate) Arc<Mutex<Hardware>>);
+
+impl TimedDisk {
+    fn disk(&self) -> SimDisk {
+        self.0.lock().disk.clone()
+    }
+
+    /// Runs an operation that changes the disk, unless the process is due to halt.
+    fn change<T>(&self, operation: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        let halt = self.0.lock().halt.take_if(|(left, _)| {
+            *left -= 1;
+            *left == 0
+        });
+        if halt.is_some_and(|(_, halted)| halted.send(()).is_ok()) {
+            Process::current().kill();
+            kernel::block_on(pending::<()>());
+        }
+        operation().inspect_err(|error| {
+            let is_fault = matches!(error.kind(), ErrorKind::Other | ErrorKind::StorageFull);
+            self.0.lock().has_disk_failed |= is_fault;
+        })
+    }
+
+    fn sync(&self, operation: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        let (longest, start) = (self.0.lock().sync_ms, kernel::now_ms());
+        kernel::block_on(async {
+            kernel::sleep(longest - entropy() % (longest.div_ceil(2) + 1)).await;
+            while self.0.lock().stalls > 0 {
+                self.0.lock().has_disk_failed |= kernel::now_ms() - start > FATAL_STALL_MS;
+                kernel::sleep(STALL_POLL_MS).await;
+            }
+        });
+        self.change(operation)
+    }
+
+    fn wrap(&self, file: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
+        let disk = self.clone();
+        Arc::new(TimedFile { disk, file })
+    }
+}
+
+impl Disk for TimedDisk {
+    fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
+        self.disk().create_dir_all(dir)
+    }
+
+    fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
+        self.disk().list(dir)
+    }
+
+    fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        Ok(self.wrap(self.change(|| self.disk().create(path))?))
+    }
+
+    fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        Ok(self.wrap(self.disk().open(path)?))
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.change(|| self.disk().rename(from, to))
+    }
+
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        self.change(|| self.disk().remove(path))
+    }
+
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        self.sync(|| self.disk().sync_dir(dir))
+    }
+
+    fn space(&self, dir: &Path) -> io::Result<Space> {
+        self.disk().space(dir)
+    }
+
+    fn list_with_links(&self, dir: &Path) -> io::Result<Vec<String>> {
+        self.disk().list_with_links(dir)
+    }
+
+    fn kind(&self, path: &Path) -> io::Result<Option<EntryKind>> {
+        self.disk().kind(path)
+    }
+
+    fn lock(&self, dir: &Path) -> io::Result<Box<dyn DirLock>> {
+        self.disk().lock(dir)
+    }
+}
+
+struct TimedFile {
+    disk: TimedDisk,
+    file: Arc<dyn DiskFile>,
+}
+
+impl DiskFile for TimedFile {
+    fn len(&self) -> io::Result<u64> {
+        self.file.len()
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.disk.change(|| self.file.set_len(len))
+    }
+
+    fn allocate(&self, len: u64) -> io::Result<bool> {
+        self.disk.change(|| self.file.allocate(len))
+    }
+
+    fn write_all_at(&self, buffers: &mut [IoSlice<'_>], offset: u64) -> io::Result<()> {
+        self.disk.change(|| self.file.write_all_at(buffers, offset))
+    }
+
+    fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        self.file.read_exact_at(buffer, offset)
+    }
+
+    fn read_cached_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        let one_in = self.disk.0.lock().cold_one_in;
+        match entropy().checked_rem(one_in) {
+            Some(0) => Err(ErrorKind::WouldBlock.into()),
+            _ => self.file.read_exact_at(buffer, offset),
+        }
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.disk.sync(|| self.file.sync_data())
+    }
+
+    fn map(&self, len: u64) -> io::Result<Arc<dyn Mapping>> {
+        self.file.map(len)
+    }
+}

@@ -1,0 +1,100 @@
+//! Faults of the network.
+
+use super::Fault;
+use crate::network::{self, Link};
+use crate::world::CLIENTS;
+
+/// The links that a fault affects.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Shape {
+    /// Between one node and its peers. Clients still reach it.
+    Isolated,
+    /// Between one node and all machines, those of the clients too.
+    Unplugged,
+    Inbound,
+    Outbound,
+    /// Between two nodes.
+    Pair,
+    /// Between two sets of nodes.
+    Split,
+    /// Between all nodes but one, which can relay.
+    Bridge,
+    /// Each direction of each link by chance.
+    Random,
+    All,
+}
+
+impl Shape {
+    pub(super) const ALL: [Shape; 9] = [
+        Shape::Isolated,
+        Shape::Unplugged,
+        Shape::Inbound,
+        Shape::Outbound,
+        Shape::Pair,
+        Shape::Split,
+        Shape::Bridge,
+        Shape::Random,
+        Shape::All,
+    ];
+}
+
+fn change(links: &[(usize, usize)], change: impl Fn(&mut Link)) {
+    for &(from, to) in links {
+        network::with(|network| change(network.link(from, to)));
+    }
+}
+
+impl Fault {
+    fn links(&mut self, shape: Shape) -> Vec<(usize, usize)> {
+        let (node, side, mut machines) = (self.node, self.several_nodes(), self.world.nodes());
+        let other = self.random.between(1, machines.len() as u64) as usize;
+        machines.extend(matches!(shape, Shape::Unplugged).then_some(CLIENTS));
+        let from_each = |&from| machines.iter().map(move |&to| (from, to));
+        let mut links: Vec<_> = machines.iter().flat_map(from_each).collect();
+        links.retain(|(from, to)| from != to);
+        links.retain(|&(from, to)| match shape {
+            Shape::Isolated | Shape::Unplugged => from == node || to == node,
+            Shape::Inbound => to == node,
+            Shape::Outbound => from == node,
+            Shape::Pair => (from, to) == (node, other) || (from, to) == (other, node),
+            Shape::Split => side.contains(&from) != side.contains(&to),
+            Shape::Bridge => from != node && to != node,
+            Shape::Random => self.random.one_in(3),
+            Shape::All => true,
+        });
+        links
+    }
+
+    pub(super) async fn partition(&mut self) {
+        let any = self.random.choose(Shape::ALL);
+        let shape = self.random.choose([Shape::Isolated, any, any]);
+        let links = self.links(shape);
+        self.world.reached(&format!("fault: partition, {shape:?}"));
+        self.world.note(format_args!("fault: cut {links:?}"));
+        change(&links, |link| link.cuts += 1);
+        self.last().await;
+        change(&links, |link| link.cuts -= 1);
+        self.world.note(format_args!("fault: healed {links:?}"));
+    }
+
+    pub(super) async fn slow_link(&mut self) {
+        let shape = self.random.choose(Shape::ALL);
+        let links = self.links(shape);
+        let (ms, loss) = (self.random.skewed(5, 600), self.random.choose([0, 20, 200]));
+        let text = format!("fault: {ms} ms and {loss} losses in 1000 on {links:?}");
+        self.world.note(text);
+        change(&links, |link| link.delay_ms += ms);
+        change(&links, |link| link.loss_permille += loss);
+        self.last().await;
+        change(&links, |link| link.delay_ms -= ms);
+        change(&links, |link| link.loss_permille -= loss);
+    }
+
+    pub(super) async fn reset(&mut self) {
+        for _ in 0..self.random.skewed(1, 5) {
+            let (one_in, pause_ms) = (self.random.choose([1, 3, 8]), self.random.skewed(1, 300));
+            network::with(|network| network.reset(self.node, one_in));
+            self.wait(pause_ms).await;
+        }
+    }
+}

@@ -1,0 +1,221 @@
+//! Draws a seed's kinds of faults, and injects them at random times.
+//!
+//! Each fault is a task that does harm, waits, and undoes it, so faults overlap freely. Only those
+//! that destroy data exclude each other, because no guarantee covers the loss of every copy.
+
+mod damage;
+mod data_loss;
+mod links;
+mod machine;
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use leveret_storage::disk::sim::SimDisk;
+
+use crate::random::Random;
+use crate::world::{DisturbanceKind, NodeId, Role, World};
+
+macro_rules! kinds {
+    ($($kind:ident $name:literal,)*) => {
+        /// A kind of fault. `docs/internals/simulation.md` describes each.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub(crate) enum Kind {
+            $($kind,)*
+        }
+
+        impl Kind {
+            pub(crate) const ALL: [Kind; [$($name),*].len()] = [$(Kind::$kind),*];
+
+            pub(crate) fn name(self) -> &'static str {
+                [$($name),*][self as usize]
+            }
+        }
+    };
+}
+
+kinds! {
+    Kill "kill",
+    Restart "restart",
+    PowerCut "power-cut",
+    Blackout "blackout",
+    Freeze "freeze",
+    Partition "partition",
+    Reset "reset",
+    SlowLink "slow-link",
+    SlowDisk "slow-disk",
+    StalledDisk "stalled-disk",
+    FullDisk "full-disk",
+    FailingDisk "failing-disk",
+    Memory "memory",
+    ClockStep "clock-step",
+    LostDisk "lost-disk",
+    OlderCopy "older-copy",
+    Damage "damage",
+}
+
+/// The coverage names that a long run must reach.
+pub(crate) fn expected() -> Vec<String> {
+    let kinds = Kind::ALL.map(|kind| format!("fault: {}", kind.name()));
+    let shapes = links::Shape::ALL.map(|shape| format!("fault: partition, {shape:?}"));
+    let damages = damage::Damage::ALL.map(|damage| format!("fault: damage, {damage:?}"));
+    [&kinds[..], &shapes, &damages].concat()
+}
+
+/// The faults of one seed.
+pub(crate) struct Faults {
+    kinds: Vec<Kind>,
+    /// The longest pause between two faults.
+    interval_ms: u64,
+}
+
+impl Faults {
+    pub(crate) fn draw(random: &mut Random, allowed: Option<&[Kind]>) -> Faults {
+        let mut kinds = Kind::ALL.to_vec();
+        random.shuffle(&mut kinds);
+        kinds.truncate(random.choose([0, 1, 2, 2, 3, 3, 4, 4, 6, 6, 9, Kind::ALL.len()]));
+        // Kills alone leave the most guarantees to check.
+        if random.one_in(12) {
+            kinds = vec![Kind::Kill];
+        }
+        kinds.retain(|kind| allowed.is_none_or(|allowed| allowed.contains(kind)));
+        let interval_ms = random.skewed(400, 4000);
+        Faults { kinds, interval_ms }
+    }
+
+    /// Injects faults for the plan's time, and returns when all are undone or repaired.
+    pub(crate) async fn run(&self, world: &World) {
+        world.note(format_args!("faults: {:?}", self.kinds));
+        let (mut random, mut tasks) = (world.random(), Vec::new());
+        let shared = Rc::new(Shared::default());
+        let mut left_ms = world.plan().fault_ms;
+        while left_ms > 0 {
+            // Bursts hit the recovery from the previous fault.
+            let longest = random.choose([100, self.interval_ms, self.interval_ms]);
+            let pause_ms = random.between(0, longest).min(left_ms);
+            world.sleep(pause_ms).await;
+            left_ms -= pause_ms;
+            world.wait_until(u64::MAX, || !shared.is_paused.get()).await;
+            let targets = targets(world);
+            if let (Some(&kind), Some(&node)) = (random.pick(&self.kinds), random.pick(&targets)) {
+                let fault = Fault {
+                    world: world.clone(),
+                    random: random.fork(),
+                    shared: Rc::clone(&shared),
+                    kind,
+                    node,
+                    copy: None,
+                };
+                tasks.push(world.spawn(fault.run()));
+            }
+        }
+        world.end_faults();
+        for task in tasks {
+            task.await;
+        }
+    }
+}
+
+fn targets(world: &World) -> Vec<NodeId> {
+    world.with_roles(&[Role::Joining, Role::Member, Role::Leaving])
+}
+
+/// What the faults of a run know about each other.
+#[derive(Default)]
+struct Shared {
+    /// No new fault starts while this is set.
+    is_paused: Cell<bool>,
+    is_destroying_data: Cell<bool>,
+    active: Cell<usize>,
+}
+
+/// One injection.
+struct Fault {
+    world: World,
+    random: Random,
+    shared: Rc<Shared>,
+    kind: Kind,
+    node: NodeId,
+    /// A snapshot of the node's disk, and the number of members at its time.
+    copy: Option<(SimDisk, usize)>,
+}
+
+impl Fault {
+    async fn run(mut self) {
+        if self.world.has_faults_ended() {
+            return;
+        }
+        self.shared.active.update(|count| count + 1);
+        match self.kind {
+            Kind::LostDisk | Kind::OlderCopy | Kind::Damage => self.destroy_data().await,
+            _ => self.inject().await,
+        }
+        self.shared.active.update(|count| count - 1);
+    }
+
+    async fn inject(&mut self) {
+        let (name, node) = (self.kind.name(), self.node);
+        self.world.note(format_args!("fault: {name} on n{node}"));
+        self.world.reached(&format!("fault: {name}"));
+        // The world records the ends of processes by itself.
+        let is_exit = matches!(self.kind, Kind::Kill | Kind::Restart);
+        let _disturbing = (!is_exit).then(|| self.world.disturb(None, DisturbanceKind::Other));
+        match self.kind {
+            Kind::Kill => self.end_process(World::crash).await,
+            Kind::PowerCut => self.end_process(World::cut_power).await,
+            Kind::Restart => self.restart().await,
+            Kind::Blackout => self.blackout().await,
+            Kind::Freeze => self.freeze().await,
+            Kind::Partition => self.partition().await,
+            Kind::Reset => self.reset().await,
+            Kind::SlowLink => self.slow_link().await,
+            Kind::SlowDisk => self.slow_disk().await,
+            Kind::StalledDisk => self.stall_disk().await,
+            Kind::FullDisk => self.fill_disk().await,
+            Kind::FailingDisk => self.fail_disk().await,
+            Kind::Memory => self.use_memory().await,
+            Kind::ClockStep => self.step_clock().await,
+            Kind::LostDisk => self.lose_disk().await,
+            Kind::OlderCopy => self.restore_older_copy().await,
+            Kind::Damage => self.damage().await,
+        }
+    }
+
+    /// Waits for a random duration: below the failure-detection timeout, near it, or far above.
+    async fn last(&mut self) {
+        let ms = match self.random.below(16) {
+            0..5 => self.random.skewed(1, 700),
+            5..10 => self.random.between(700, 1500),
+            10..15 => self.random.between(1500, 5000),
+            _ => self.random.between(5000, 30_000),
+        };
+        self.wait(ms).await;
+    }
+
+    /// Waits for `ms`, or until the faults end.
+    async fn wait(&self, ms: u64) {
+        tokio::select! {
+            () = self.world.sleep(ms) => {}
+            () = self.world.faults_ended() => {}
+        }
+    }
+
+    /// The fault's node with all others, with those of its zone, or with a random half.
+    fn several_nodes(&mut self) -> Vec<NodeId> {
+        let (mut nodes, zones) = (targets(&self.world), self.world.plan().zones);
+        match self.random.below(3) {
+            0 => {}
+            1 if zones > 0 => nodes.retain(|node| node % zones == self.node % zones),
+            _ => nodes.retain(|node| *node == self.node || self.random.one_in(2)),
+        }
+        nodes
+    }
+
+    /// Usually the fault's node alone.
+    fn some_nodes(&mut self) -> Vec<NodeId> {
+        match self.random.one_in(4) {
+            true => self.several_nodes(),
+            false => vec![self.node],
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! Receives the nodes' log events: counts them for the coverage report, and prints them on request.
+
+use std::fmt::{self, Write};
+
+use tracing::field::{Field, Visit};
+use tracing::level_filters::LevelFilter;
+use tracing::span::{Attributes, Id, Record};
+use tracing::{Event, Level, Metadata, Subscriber};
+
+use crate::kernel::Process;
+use crate::trace;
+
+/// Characters of a message that name it in the coverage report.
+const NAME_CHARS: usize = 80;
+
+/// Prints the events up to `printed`. The level `trace` includes openraft's debug events.
+pub(crate) fn install(printed: LevelFilter) {
+    tracing::subscriber::set_global_default(Logs { printed }).expect("one run for each process");
+}
+
+struct Logs {
+    printed: LevelFilter,
+}
+
+fn is_counted(metadata: &Metadata<'_>) -> bool {
+    metadata.target().starts_with("leveret") && *metadata.level() <= Level::INFO
+}
+
+impl Subscriber for Logs {
+    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        let is_wanted = match metadata.target().starts_with("leveret") {
+            true => *metadata.level() <= self.printed.max(LevelFilter::INFO),
+            false => self.printed == LevelFilter::TRACE && *metadata.level() <= Level::DEBUG,
+        };
+        metadata.is_event() && is_wanted
+    }
+
+    fn max_level_hint(&self) -> Option<LevelFilter> {
+        Some(self.printed.max(LevelFilter::INFO))
+    }
+
+    fn event(&self, event: &Event<'_>) {
+        let (mut line, level) = (Line::default(), *event.metadata().level());
+        event.record(&mut line);
+        if is_counted(event.metadata()) {
+            let clause = line.message.split([':', ';', '\'']).next().unwrap_or("");
+            let name = clause.chars().filter(|c| !c.is_ascii_digit());
+            let name: String = name.take(NAME_CHARS).collect();
+            trace::reached(&format!("log: {}", name.trim_end()));
+        }
+        if level <= self.printed {
+            let (node, Line { message, fields }) = (Process::current().machine, line);
+            trace::print(format_args!("n{node} {level} {message}{fields}"));
+        }
+    }
+
+    fn new_span(&self, _: &Attributes<'_>) -> Id {
+        Id::from_u64(1)
+    }
+
+    fn record(&self, _: &Id, _: &Record<'_>) {}
+
+    fn record_follows_from(&self, _: &Id, _: &Id) {}
+
+    fn enter(&self, _: &Id) {}
+
+    fn exit(&self, _: &Id) {}
+}
+
+#[derive(Default)]
+struct Line {
+    message: String,
+    fields: String,
+}
+
+impl Visit for Line {
+    fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
+        let _ = match field.name() {
+            "message" => write!(self.message, "{value:?}"),
+            name => write!(self.fields, " {name}={value:?}"),
+        };
+    }
+}

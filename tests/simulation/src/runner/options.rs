@@ -1,0 +1,113 @@
+//! The command line of `simulate`.
+
+use std::ops::RangeInclusive;
+
+use clap::{Command, arg, value_parser};
+use tracing::level_filters::LevelFilter;
+
+use crate::faults::Kind;
+
+pub(crate) struct Options {
+    pub(crate) seeds: RangeInclusive<u64>,
+    pub(crate) jobs: usize,
+    pub(crate) cpu_minutes: Option<u64>,
+    /// Limits the faults that a seed draws to these.
+    pub(crate) faults: Option<Vec<Kind>>,
+    pub(crate) trace: bool,
+    pub(crate) log: LevelFilter,
+    pub(crate) twice: bool,
+    pub(crate) fail_fast: bool,
+    pub(crate) coverage: bool,
+    pub(crate) require_coverage: bool,
+    /// Run this seed in this process.
+    pub(crate) child: Option<u64>,
+}
+
+impl Options {
+    pub(crate) fn parse() -> Options {
+        let args = [
+            arg!(<seeds> "A seed, FIRST..LAST (both included), or FIRST..").value_parser(seeds),
+            arg!(--jobs <COUNT> "Seeds that run at once [default: one for each core]")
+                .value_parser(value_parser!(u16).range(1..)),
+            arg!(--"cpu-minutes" <MINUTES> "Start no seed after this much processor time")
+                .value_parser(value_parser!(u64)),
+            arg!(--faults <LIST> "Inject only these of a seed's faults, or `none`")
+                .value_parser(faults),
+            arg!(--trace "Print the faults, operations and actions of clients"),
+            arg!(--log <LEVEL> "Print the nodes' logs: error, warn, info, debug or trace")
+                .value_parser(value_parser!(LevelFilter)),
+            arg!(--twice "Run each seed twice, and fail if its traces differ"),
+            arg!(--"fail-fast" "Start no seed after a failure"),
+            arg!(--coverage "Print how often each feature, fault and branch was reached"),
+            arg!(--"require-coverage" "Also fail if one was never reached"),
+            arg!(--child <SEED>)
+                .value_parser(value_parser!(u64))
+                .hide(true),
+        ];
+        let mut matches = Command::new("simulate")
+            .about("Runs real Leveret nodes under simulated faults, from seeds")
+            .args(args)
+            .get_matches();
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        Options {
+            seeds: matches.remove_one("seeds").expect("a required argument"),
+            jobs: matches.remove_one::<u16>("jobs").map_or(cores, usize::from),
+            cpu_minutes: matches.remove_one("cpu-minutes"),
+            faults: matches.remove_one("faults"),
+            trace: matches.get_flag("trace"),
+            log: matches.remove_one("log").unwrap_or(LevelFilter::OFF),
+            twice: matches.get_flag("twice"),
+            fail_fast: matches.get_flag("fail-fast"),
+            coverage: matches.get_flag("coverage"),
+            require_coverage: matches.get_flag("require-coverage"),
+            child: matches.remove_one("child"),
+        }
+    }
+
+    /// The command that runs `seed` again and prints what happens.
+    pub(crate) fn replay_command(&self, seed: u64) -> String {
+        // Debug assertions can change a run, so the command keeps the profile.
+        let program = std::env::current_exe().unwrap_or_default();
+        let folder = program.parent().and_then(|dir| dir.file_name()?.to_str());
+        let profile = match folder {
+            Some(profile @ ("gate" | "quick" | "profiling")) => profile,
+            _ if cfg!(debug_assertions) => "dev",
+            _ => "release",
+        };
+        let faults = match self.faults.as_deref() {
+            None => String::new(),
+            Some([]) => " --faults none".to_owned(),
+            Some(kinds) => format!(" --faults {}", names(kinds)),
+        };
+        format!(
+            "cargo run --profile {profile} -p leveret-simulation -- {seed}{faults} --trace --log info"
+        )
+    }
+}
+
+fn seeds(text: &str) -> Result<RangeInclusive<u64>, String> {
+    let number = |text: &str| text.parse().map_err(|_| format!("`{text}` is not a seed"));
+    let seeds = match text.split_once("..") {
+        None => number(text)?..=number(text)?,
+        Some((first, "")) => number(first)?..=u64::MAX,
+        Some((first, last)) => number(first)?..=number(last)?,
+    };
+    match seeds.is_empty() {
+        true => Err("the range is empty".to_owned()),
+        false => Ok(seeds),
+    }
+}
+
+fn names(kinds: &[Kind]) -> String {
+    let names: Vec<_> = kinds.iter().map(|kind| kind.name()).collect();
+    names.join(",")
+}
+
+fn faults(text: &str) -> Result<Vec<Kind>, String> {
+    let kind = |name: &str| {
+        let kind = Kind::ALL.into_iter().find(|kind| kind.name() == name);
+        kind.ok_or_else(|| format!("the faults are {}", names(&Kind::ALL)))
+    };
+    let listed = text.split(',').filter(|name| *name != "none");
+    listed.map(kind).collect()
+}

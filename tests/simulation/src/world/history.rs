@@ -1,0 +1,143 @@
+//! What has happened to the nodes, and which promises of `docs/guarantees.md` that has voided.
+
+use std::collections::BTreeSet;
+
+use super::{NodeId, World};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Event {
+    Started(NodeId),
+    /// The node's process ended, for any reason.
+    Ended(NodeId),
+    PowerCut(NodeId),
+    /// The node may lack data that it had synced.
+    DataLost(NodeId),
+    /// The node's clients may have been disconnected or held up.
+    Disturbed(NodeId),
+    ClockStepped(NodeId),
+    /// All nodes went back to an earlier state.
+    RolledBack,
+}
+
+/// How a message is stored.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Stored {
+    /// The queue is durable. On a standalone node, the message is also persistent.
+    pub(crate) durable: bool,
+    /// `None` means every node.
+    pub(crate) replicas: Option<usize>,
+}
+
+/// A period in which clients may see pauses, redeliveries or lost connections.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Disturbance {
+    pub(crate) from_ms: u64,
+    /// `u64::MAX` while it lasts.
+    pub(crate) until_ms: u64,
+    /// `None` if any node may be affected.
+    pub(crate) node: Option<NodeId>,
+    pub(crate) kind: DisturbanceKind,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DisturbanceKind {
+    /// A graceful stop, or another action of the operator.
+    Planned,
+    /// From the end of a process until the node listens again.
+    Exit,
+    Other,
+}
+
+/// Ends a disturbance when it is dropped.
+pub(crate) struct Disturbing(World, usize);
+
+impl Drop for Disturbing {
+    fn drop(&mut self) {
+        self.0.0.disturbances.borrow_mut()[self.1].until_ms = self.0.now_ms();
+    }
+}
+
+pub(super) struct Recorded {
+    at_ms: u64,
+    event: Event,
+    was_standalone: bool,
+}
+
+impl World {
+    pub(crate) fn record(&self, event: Event) {
+        self.note(format_args!("{event:?}"));
+        if let Event::Disturbed(node) = event {
+            self.disturb(Some(node), DisturbanceKind::Planned);
+        }
+        self.0.history.borrow_mut().push(Recorded {
+            at_ms: self.now_ms(),
+            event,
+            was_standalone: self.is_standalone(),
+        });
+    }
+
+    pub(crate) fn history(&self) -> Vec<(u64, Event)> {
+        let history = self.0.history.borrow();
+        history.iter().map(|it| (it.at_ms, it.event)).collect()
+    }
+
+    /// Whether a message that was confirmed at `since_ms` may be gone, or an acked one back.
+    pub(crate) fn may_have_lost(&self, stored: Stored, since_ms: u64) -> bool {
+        let mut losers = BTreeSet::new();
+        for recorded in self.0.history.borrow().iter() {
+            let is_later = recorded.at_ms >= since_ms;
+            match recorded.event {
+                Event::RolledBack if is_later => return true,
+                Event::Ended(_) if is_later && recorded.was_standalone && !stored.durable => {
+                    return true;
+                }
+                // An earlier loss counts too, because the node may not have rejoined the group.
+                Event::PowerCut(node) | Event::DataLost(node) if !stored.durable => {
+                    losers.insert(node);
+                }
+                Event::DataLost(node) if is_later => drop(losers.insert(node)),
+                _ => {}
+            }
+        }
+        let asked = stored.replicas.map(|n| if n == 2 { 3 } else { n });
+        let replicas = asked.unwrap_or(usize::MAX).min(self.0.fewest_members.get());
+        match stored.durable {
+            // Each loss of synced data is repaired before the next one.
+            true => replicas == 1 && !losers.is_empty(),
+            false => losers.len() * 2 >= replicas && self.is_disturbed_since(since_ms),
+        }
+    }
+
+    /// Whether a fault was active or a process ended, at any time from `since_ms` on.
+    pub(crate) fn is_disturbed_since(&self, since_ms: u64) -> bool {
+        self.0
+            .disturbances
+            .borrow()
+            .iter()
+            .any(|it| it.until_ms >= since_ms)
+    }
+
+    /// Whether a clock stepped and a host rebooted, so that nodes may misjudge the downtime.
+    pub(crate) fn may_have_wrong_time(&self) -> bool {
+        let history = self.0.history.borrow();
+        let has = |test: fn(Event) -> bool| history.iter().any(|it| test(it.event));
+        has(|event| matches!(event, Event::ClockStepped(_)))
+            && has(|event| matches!(event, Event::PowerCut(_) | Event::RolledBack))
+    }
+
+    pub(crate) fn disturbances(&self) -> Vec<Disturbance> {
+        self.0.disturbances.borrow().clone()
+    }
+
+    /// Records a disturbance that lasts until the result is dropped.
+    pub(crate) fn disturb(&self, node: Option<NodeId>, kind: DisturbanceKind) -> Disturbing {
+        let mut all = self.0.disturbances.borrow_mut();
+        all.push(Disturbance {
+            from_ms: self.now_ms(),
+            until_ms: u64::MAX,
+            node,
+            kind,
+        });
+        Disturbing(self.clone(), all.len() - 1)
+    }
+}

@@ -1,0 +1,76 @@
+//! The size, duration and settings that a seed draws before its nodes start.
+
+use crate::random::Random;
+
+const LATEST_VERSION: u32 = 6;
+
+#[derive(Debug)]
+pub(crate) struct Plan {
+    /// The number of initial members.
+    pub(crate) nodes: usize,
+    /// Whether the only node starts without a cluster.
+    pub(crate) standalone: bool,
+    /// Further machines, which are off and have no node list.
+    pub(crate) spares: usize,
+    /// The nodes are spread over this many zones; 0 means that they name none.
+    pub(crate) zones: usize,
+    /// The cluster version at the start.
+    pub(crate) version: u32,
+    /// Whether a queue may have one replica, so that a node of a cluster holds the only copy.
+    pub(crate) has_single_replicas: bool,
+    /// How long faults are injected.
+    pub(crate) fault_ms: u64,
+    /// The longest sync of a healthy disk.
+    pub(crate) sync_ms: u64,
+    /// The configuration of all nodes. A later value of a key replaces an earlier one.
+    pub(crate) settings: Vec<(String, String)>,
+}
+
+impl Plan {
+    /// Draws mostly small and short runs, because each group and each second costs time.
+    pub(crate) fn draw(random: &mut Random) -> Plan {
+        let nodes = random.choose([1, 1, 1, 2, 3, 3, 3, 3, 3, 3, 3, 3, 3, 4, 4, 5, 5, 5, 6, 7]);
+        let mut plan = Plan {
+            nodes,
+            standalone: nodes == 1 && !random.one_in(4),
+            spares: 0,
+            version: LATEST_VERSION,
+            has_single_replicas: false,
+            zones: random.choose([0, 0, 2, 3]),
+            fault_ms: match random.one_in(12) {
+                true => random.between(20_000, 45_000),
+                false => random.skewed(3000, 15_000),
+            },
+            sync_ms: random.choose([0, 1, 2, 8]),
+            settings: Vec::new(),
+        };
+        let mut draw = |key, values: &[&str]| {
+            if let Some(value) = random.pick(values).filter(|value| !value.is_empty()) {
+                plan.set(key, value);
+            }
+        };
+        draw("cluster.queue_groups", &["1", "1", "1", "2", "2", "3"]);
+        draw(
+            "journal.checkpoint_interval_ms",
+            &["100", "500", "2000", ""],
+        );
+        draw("journal.sync_interval_ms", &["", "", "10"]);
+        draw("journal.scrub_interval_ms", &["", "", "2000"]);
+        draw("cluster.log_keep_bytes", &["0", "0", "64kB", ""]);
+        draw("cluster.catch_up_bytes_per_second", &["", "", "1MiB"]);
+        draw("cluster.replace_after", &["", "", "2s"]);
+        draw("cluster.alarm_scope", &["", "", "", "cluster"]);
+        draw("cluster_partition_handling", &["", "", "", "ignore"]);
+        draw("leveret.memory_budget", &["", "", "", "0"]);
+        draw("leveret.clock_settle_ms", &["0", "3000"]);
+        plan
+    }
+
+    pub(crate) fn is_finalized(&self) -> bool {
+        self.version == LATEST_VERSION
+    }
+
+    pub(crate) fn set(&mut self, key: &str, value: impl ToString) {
+        self.settings.push((key.to_owned(), value.to_string()));
+    }
+}
