@@ -1,24 +1,230 @@
-//! The operator of a run.
+//! The operator: runs the procedures of the manual, with the real commands, while faults are active.
+//!
+//! A command may fail during a fault, and the operator repeats it. Each procedure must complete in
+//! bounded time once the faults end. One procedure on nodes, one on data and one on replicas can
+//! run at the same time.
 
+mod archive;
+mod backup;
+mod commands;
+mod nodes;
+mod upkeep;
+
+use std::cell::RefCell;
 use std::rc::Rc;
 
-use crate::random::Random;
-use crate::world::{Plan, World};
+use leveret_cluster::version::{self, NEWEST};
 
-pub(crate) fn expected() -> Vec<String> {
-    Vec::new()
+use crate::random::Random;
+use crate::world::{DisturbanceKind, NodeId, Plan, Role, World};
+use archive::Archive;
+pub(crate) use commands::ctl;
+
+const NODES_MAX: usize = 7;
+/// The time within which a repeated step must succeed after the faults have ended.
+const STEP_TIMEOUT_MS: u64 = 120_000;
+const RETRY_MS: u64 = 300;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Operation {
+    Join,
+    Forget,
+    Drain,
+    RollingRestart,
+    Backup,
+    Restore,
+    Reclaim,
+    Scrub,
+    Replicas,
+    Finalize,
 }
 
-pub(crate) struct Operator;
+use Operation::*;
+
+/// The operations of each list run one after the other.
+const LANES: [&[Operation]; 3] = [
+    &[Join, Forget, Drain, RollingRestart],
+    &[Backup, Restore, Reclaim, Scrub],
+    &[Replicas, Finalize],
+];
+
+/// The coverage names that a long run must reach.
+pub(crate) fn expected() -> Vec<String> {
+    let names = [&nodes::OUTCOMES[..], &backup::OUTCOMES, &upkeep::OUTCOMES].concat();
+    names
+        .iter()
+        .map(|name| format!("operation: {name}"))
+        .collect()
+}
+
+/// The operations of one seed.
+pub(crate) struct Operator {
+    operations: Vec<Operation>,
+    archive: Archive,
+    /// The last complete backup of all virtual hosts.
+    backup: RefCell<Option<backup::Backup>>,
+}
 
 impl Operator {
-    pub(crate) fn draw(_: &mut Random, _: &mut Plan) -> Rc<Self> {
-        Rc::new(Operator)
+    pub(crate) fn draw(random: &mut Random, plan: &mut Plan) -> Rc<Operator> {
+        let mut operations = LANES.concat();
+        random.shuffle(&mut operations);
+        operations.truncate(random.choose([0, 0, 0, 1, 1, 2, 2, 3, 4, 7]));
+        if plan.nodes == 1 && random.one_in(3) {
+            operations.push(Join);
+        }
+        if operations.contains(&Join) {
+            plan.spares = (NODES_MAX - plan.nodes).min(2);
+        }
+        // The last machine is the target of the final restore.
+        plan.spares += usize::from(operations.contains(&Backup));
+        if operations.contains(&Finalize) {
+            plan.version = (NEWEST - 1).into();
+            version::set_initial(NEWEST - 1);
+        }
+        Rc::new(Operator {
+            operations,
+            archive: Archive::default(),
+            backup: RefCell::default(),
+        })
     }
-    pub(crate) async fn prepare(self: &Rc<Self>, _: &World) {}
-    pub(crate) async fn run(self: &Rc<Self>, _: &World) {}
-    pub(crate) async fn verify(self: &Rc<Self>, _: &World) {}
+
+    fn has_archive(&self) -> bool {
+        self.operations
+            .iter()
+            .any(|it| matches!(it, Backup | Restore | Reclaim))
+    }
+
+    fn procedure(self: &Rc<Self>, world: &World) -> Procedure {
+        Procedure {
+            operator: Rc::clone(self),
+            world: world.clone(),
+            random: RefCell::new(world.random()),
+        }
+    }
+
+    pub(crate) async fn prepare(self: &Rc<Self>, world: &World) {
+        world.note(format_args!("operations: {:?}", self.operations));
+        if self.has_archive() {
+            self.procedure(world).create_archive().await;
+        }
+    }
+
+    /// Starts operations until the faults end, and returns when all are complete.
+    pub(crate) async fn run(self: &Rc<Self>, world: &World) {
+        for lane in LANES.map(|lane| world.spawn(self.procedure(world).run_lane(lane))) {
+            lane.await;
+        }
+    }
+
+    pub(crate) async fn verify(self: &Rc<Self>, world: &World) {
+        let procedure = self.procedure(world);
+        procedure.verify_members().await;
+        if self.has_archive() {
+            procedure
+                .verify_archive(procedure.member(), &self.archive.expected())
+                .await;
+        }
+        if let Some(backup) = self.backup.take() {
+            procedure.restore_on_spare(backup).await;
+        }
+    }
 }
-pub(crate) async fn ctl(_: &World, _: usize, _: &[&str]) -> Result<String, String> {
-    Err("no commands yet".to_owned())
+
+/// The context of a running operation.
+struct Procedure {
+    operator: Rc<Operator>,
+    world: World,
+    random: RefCell<Random>,
+}
+
+impl Procedure {
+    async fn run_lane(self, lane: &[Operation]) {
+        let mut operations = self.operator.operations.clone();
+        operations.retain(|operation| lane.contains(operation));
+        while let Some(operation) = self.pick(&operations) {
+            self.pause(self.world.plan().fault_ms / 2).await;
+            if self.world.has_faults_ended() {
+                return;
+            }
+            self.world.note(format_args!("operator: {operation:?}"));
+            match operation {
+                Join => self.add_node().await,
+                Forget => self.remove_node().await,
+                Drain => self.drain(self.member()).await,
+                RollingRestart => self.restart_all().await,
+                Backup => self.back_up_all().await,
+                Restore => self.restore_archive().await,
+                Reclaim => self.reclaim().await,
+                Scrub => self.scrub().await,
+                Replicas => self.change_replicas().await,
+                Finalize => self.finalize().await,
+            }
+        }
+    }
+
+    fn pick<T: Clone>(&self, of: &[T]) -> Option<T> {
+        self.random.borrow_mut().pick(of).cloned()
+    }
+
+    fn below(&self, bound: u64) -> u64 {
+        self.random.borrow_mut().below(bound)
+    }
+
+    fn one_in(&self, of: u64) -> bool {
+        self.below(of) == 0
+    }
+
+    /// A random member, or the first node while a fault replaces the only one.
+    fn member(&self) -> NodeId {
+        self.pick(&self.world.with_roles(&[Role::Member]))
+            .unwrap_or(1)
+    }
+
+    /// Waits for a random time below `ms`, or until the faults end.
+    async fn pause(&self, ms: u64) {
+        self.world
+            .wait_until(self.below(ms), || self.world.has_faults_ended())
+            .await;
+    }
+
+    /// Lets the checks expect that the clients of `node` are disturbed, until the result is dropped.
+    fn planned(&self, node: NodeId) -> impl Drop {
+        self.world.disturb(Some(node), DisturbanceKind::Planned)
+    }
+
+    fn completed(&self, outcome: &str) {
+        self.world
+            .note(format_args!("operator: completed {outcome}"));
+        self.world.reached(&format!("operation: {outcome}"));
+    }
+
+    /// Repeats `step` until it succeeds. Fails the run if that takes too long without faults.
+    async fn insist<T>(&self, name: &str, mut step: impl AsyncFnMut() -> Result<T, String>) -> T {
+        let (world, mut healed_ms) = (&self.world, None);
+        loop {
+            if world.has_faults_ended() {
+                healed_ms.get_or_insert(world.now_ms());
+            }
+            match step().await {
+                Ok(output) => return output,
+                Err(error) if healed_ms.is_some_and(|ms| world.now_ms() > ms + STEP_TIMEOUT_MS) => {
+                    world.fail(&format!("the operator cannot {name}"), error);
+                }
+                Err(_) => world.sleep(RETRY_MS).await,
+            }
+        }
+    }
+
+    async fn ctl(&self, node: NodeId, words: &[&str]) -> Result<String, String> {
+        ctl(&self.world, node, words).await
+    }
+
+    /// Repeats a command on random members until it succeeds.
+    async fn insist_on(&self, words: &[&str]) -> String {
+        self.insist(&format!("run {}", words[0]), async || {
+            self.ctl(self.member(), words).await
+        })
+        .await
+    }
 }

@@ -100,7 +100,9 @@ impl World {
             }
         }
         let asked = stored.replicas.map(|n| if n == 2 { 3 } else { n });
-        let replicas = asked.unwrap_or(usize::MAX).min(self.0.fewest_members.get());
+        let excluded = asked.map_or(0, |_| self.0.excluded.borrow().len());
+        let eligible = self.0.fewest_members.get().saturating_sub(excluded).max(1);
+        let replicas = asked.unwrap_or(usize::MAX).min(eligible);
         match stored.durable {
             // Each loss of synced data is repaired before the next one.
             true => replicas == 1 && !losers.is_empty(),

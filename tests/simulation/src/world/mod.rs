@@ -5,6 +5,7 @@ mod plan;
 mod process;
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::io;
 use std::net::SocketAddr;
@@ -53,6 +54,8 @@ struct State {
     machines: Vec<Machine>,
     is_standalone: Cell<bool>,
     fewest_members: Cell<usize>,
+    /// The nodes that the operator may have taken out of groups.
+    excluded: RefCell<BTreeSet<NodeId>>,
     members_lock: Arc<Mutex<()>>,
     history: RefCell<Vec<history::Recorded>>,
     disturbances: RefCell<Vec<Disturbance>>,
@@ -70,6 +73,7 @@ impl World {
             clients: new_process(CLIENTS, &Arc::default()),
             is_standalone: Cell::new(plan.standalone),
             fewest_members: Cell::new(plan.nodes),
+            excluded: RefCell::default(),
             members_lock: Arc::default(),
             history: RefCell::default(),
             disturbances: RefCell::default(),
@@ -161,6 +165,11 @@ impl World {
         self.machine(node).role.set(role);
         let members = self.with_roles(&[Role::Member]).len().max(1);
         self.0.fewest_members.update(|fewest| fewest.min(members));
+    }
+
+    /// Notes that groups may continue without `node`, with fewer replicas than they asked for.
+    pub(crate) fn may_remove_replicas(&self, node: NodeId) {
+        self.0.excluded.borrow_mut().insert(node);
     }
 
     pub(crate) fn is_listening(&self, node: NodeId) -> bool {

@@ -1,0 +1,228 @@
+//! The operator's own virtual host, whose messages no client consumes.
+//!
+//! Its content is therefore known at any time. Each confirmed message must be in each queue once,
+//! intact and in order, after any number of compactions, backups and restores.
+
+use std::cell::{Cell, RefCell};
+
+use leveret_client::amqp::uri::Uri;
+use leveret_client::amqp::{Client, Closed, Event, short};
+use leveret_protocol::Method;
+use leveret_protocol::method::{
+    BasicConsume, BasicPublish, BasicQos, ConfirmSelect, QueueBind, QueueDeclare, QueuePurge,
+};
+use tokio::time::{Duration, timeout};
+
+use super::Procedure;
+use crate::world::{NodeId, Stored};
+
+pub(super) const VHOST: &str = "archive";
+const EXCHANGE: &str = "amq.fanout";
+/// The name, type and replica count of each queue.
+const QUEUES: [(&str, &str, Option<usize>); 4] = [
+    ("classic", "classic", None),
+    ("three", "quorum", Some(3)),
+    ("one", "quorum", Some(1)),
+    ("stream", "stream", None),
+];
+/// The queue whose messages are purged.
+const BALLAST: &str = "ballast";
+/// Encoded properties with only `delivery_mode = 2`.
+const PERSISTENT: [u8; 3] = [0x10, 0, 2];
+const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The numbers of the published messages.
+#[derive(Default)]
+pub(super) struct Archive {
+    next: Cell<u64>,
+    confirmed: RefCell<Vec<u64>>,
+}
+
+impl Archive {
+    /// The messages that each queue must have.
+    pub(super) fn expected(&self) -> Vec<u64> {
+        self.confirmed.borrow().clone()
+    }
+}
+
+fn body(number: u64) -> Vec<u8> {
+    number
+        .to_le_bytes()
+        .repeat(1 + (number * 37 % 200) as usize)
+}
+
+fn publish(client: &mut Client, exchange: &str, body: &[u8]) -> Result<(), Closed> {
+    let publish = BasicPublish {
+        exchange: short(exchange)?,
+        routing_key: short(BALLAST)?,
+        ..Default::default()
+    };
+    client.publish(publish, &PERSISTENT, body);
+    Ok(())
+}
+
+async fn next_event(client: &mut Client) -> Result<Option<Event>, Closed> {
+    let event = timeout(REPLY_TIMEOUT, client.step(true)).await;
+    event.map_err(|_| Closed::Lost("timed out".to_owned()))?
+}
+
+/// Waits for the confirm of the publish with this tag.
+async fn confirmed(client: &mut Client, tag: u64) -> Result<(), Closed> {
+    loop {
+        match next_event(client).await? {
+            Some(Event::Method(Method::BasicAck(ack))) if ack.delivery_tag >= tag => return Ok(()),
+            Some(Event::Method(Method::BasicNack(_))) => {
+                return Err(Closed::Lost("nacked".to_owned()));
+            }
+            _ => {}
+        }
+    }
+}
+
+impl Procedure {
+    async fn connect(&self, node: NodeId) -> Result<Client, Closed> {
+        let uri = Uri::parse(&format!("amqp://{}", self.world.address(node))).expect("a URI");
+        let mut client = Client::connect(&uri, VHOST, "operator").await?;
+        client.call(ConfirmSelect::default()).await?;
+        Ok(client)
+    }
+
+    async fn declare_archive(&self) -> Result<(), Closed> {
+        let mut client = self.connect(self.member()).await?;
+        for (name, kind, replicas) in QUEUES.into_iter().chain([(BALLAST, "classic", None)]) {
+            let (queue, exchange) = (short(name)?, short(EXCHANGE)?);
+            let mut declare = QueueDeclare {
+                queue: queue.clone(),
+                durable: true,
+                ..Default::default()
+            };
+            declare.arguments.insert("x-queue-type", kind);
+            if let Some(count) = replicas {
+                declare
+                    .arguments
+                    .insert("x-quorum-initial-group-size", count as i32);
+            }
+            client.call(declare).await?;
+            client
+                .call(QueueBind {
+                    queue,
+                    exchange,
+                    ..Default::default()
+                })
+                .await?;
+        }
+        client.close().await
+    }
+
+    pub(super) async fn create_archive(&self) {
+        self.insist_on(&["add_vhost", VHOST]).await;
+        self.insist_on(&["set_permissions", "-p", VHOST, "guest", ".*", ".*", ".*"])
+            .await;
+        let create = async {
+            self.declare_archive().await?;
+            self.add_to_archive(1 + self.below(12), 0).await
+        };
+        if let Err(error) = create.await {
+            self.world
+                .fail("the operator cannot create its queues", error);
+        }
+    }
+
+    /// Publishes `count` messages, each after `ballast_bytes` that are purged at the end.
+    pub(super) async fn add_to_archive(
+        &self,
+        count: u64,
+        ballast_bytes: usize,
+    ) -> Result<(), Closed> {
+        let archive = &self.operator.archive;
+        let mut client = self.connect(self.member()).await?;
+        for published in 1..=count {
+            let number = archive.next.replace(archive.next.get() + 1);
+            publish(&mut client, "", &vec![7; ballast_bytes])?;
+            publish(&mut client, EXCHANGE, &body(number))?;
+            confirmed(&mut client, 2 * published).await?;
+            self.world.note(format_args!("operator: archived {number}"));
+            archive.confirmed.borrow_mut().push(number);
+        }
+        client
+            .call(QueuePurge {
+                queue: short(BALLAST)?,
+                ..Default::default()
+            })
+            .await?;
+        client.close().await
+    }
+
+    /// Reads the numbers in each queue, up to a new message that marks the end. Acknowledges none.
+    async fn read_archive(&self, node: NodeId) -> Result<Vec<Vec<u64>>, Closed> {
+        let next = &self.operator.archive.next;
+        let (end, mut queues) = (next.replace(next.get() + 1), Vec::new());
+        let mut client = self.connect(node).await?;
+        publish(&mut client, EXCHANGE, &body(end))?;
+        confirmed(&mut client, 1).await?;
+        client
+            .call(BasicQos {
+                prefetch_count: 2000,
+                ..Default::default()
+            })
+            .await?;
+        for (name, kind, _) in QUEUES {
+            let mut consume = BasicConsume {
+                queue: short(name)?,
+                ..Default::default()
+            };
+            if kind == "stream" {
+                consume.arguments.insert("x-stream-offset", "first");
+            }
+            client.call(consume).await?;
+            let mut numbers = Vec::new();
+            while numbers.last() != Some(&end) {
+                if let Some(Event::Delivery(delivery)) = next_event(&mut client).await? {
+                    let bytes = &delivery.content.body[..];
+                    let number = bytes.first_chunk().map_or(0, |it| u64::from_le_bytes(*it));
+                    if number > end || bytes != body(number) {
+                        self.world.fail("an archived message has changed", name);
+                    }
+                    numbers.push(number);
+                }
+            }
+            queues.push(numbers);
+        }
+        client.close().await.map(|()| queues)
+    }
+
+    pub(super) async fn verify_archive(&self, node: NodeId, expected: &[u64]) {
+        let read = async || self.read_archive(node).await.map_err(|it| it.to_string());
+        let queues = self.insist("read its queues", read).await;
+        let mut settings = self.world.plan().settings.iter();
+        let default = settings.rfind(|(key, _)| key == "cluster.default_replicas");
+        for ((name, _, replicas), found) in QUEUES.into_iter().zip(queues) {
+            let replicas = replicas.or(default.and_then(|(_, count)| count.parse().ok()));
+            let fail = |check| {
+                self.world.fail(
+                    check,
+                    format_args!("{name} on n{node} has {found:?}; confirmed were {expected:?}"),
+                )
+            };
+            if (1..found.len()).any(|at| found[..at].contains(&found[at])) {
+                fail("an archived message is repeated");
+            }
+            // An unconfirmed message can arrive after those of a later connection.
+            let kept = Vec::from_iter(found.iter().filter(|number| expected.contains(number)));
+            if !kept.is_sorted() {
+                fail("archived messages are out of order");
+            }
+            if kept.len() < expected.len()
+                && !self.world.may_have_lost(
+                    Stored {
+                        durable: true,
+                        replicas,
+                    },
+                    0,
+                )
+            {
+                fail("an archived message is lost");
+            }
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Sends control commands to the real handlers of a node.
+
+use std::time::Duration;
+
+use leveret_ctl::format::{Format, Style, render};
+use leveret_ctl::protocol::{Answer, Failure, Reply, Request, VERSION, exit};
+
+use crate::world::{NodeId, World};
+
+/// The default timeout of `leveret ctl`.
+const TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Runs a request in the node's process. After `limit`, the node goes on without a client.
+pub(super) async fn send(
+    world: &World,
+    node: NodeId,
+    request: Request,
+    limit: Duration,
+) -> Result<Reply, Failure> {
+    let unreachable = || Failure::new(exit::UNAVAILABLE, "the node is not running");
+    let control = world.control(node).ok_or_else(unreachable)?;
+    let reply = world.run_in(node, async move { control.call(request).await });
+    match tokio::time::timeout(limit, reply).await {
+        Ok(reply) => reply.ok_or_else(unreachable),
+        Err(_) => Err(Failure::new(exit::TEMPORARY, "the command timed out")),
+    }
+}
+
+/// Parses a command line that starts with the command. A switch without a value comes last.
+fn parse(words: &[&str]) -> Request {
+    let mut words = words.iter().map(|word| (*word).to_owned());
+    let mut request = Request {
+        v: VERSION,
+        verb: words.next().expect("a command"),
+        ..Request::default()
+    };
+    while let Some(word) = words.next() {
+        match word
+            .strip_prefix("--")
+            .or((word == "-p").then_some("vhost"))
+        {
+            Some(name) => {
+                let value = words.next().unwrap_or_else(|| "true".to_owned());
+                request.options.insert(name.to_owned(), value);
+            }
+            None => request.args.push(word),
+        }
+    }
+    request
+}
+
+/// Runs `leveret ctl` on a node. Returns the output, without table headers, or the error's text.
+pub(crate) async fn ctl(world: &World, node: NodeId, words: &[&str]) -> Result<String, String> {
+    let (request, line) = (parse(words), words.join(" "));
+    let format = request.option("formatter").and_then(Format::from_name);
+    let style = Style {
+        format: format.unwrap_or(Format::Table),
+        headers: false,
+        line_when_empty: false,
+        node: &world.name(node),
+    };
+    world.note(format_args!("ctl n{node}: {line}"));
+    match send(world, node, request, TIMEOUT)
+        .await
+        .map(|reply| reply.result)
+    {
+        Ok(Answer::Ok(output)) => {
+            world.note(format_args!("ctl n{node}: {} succeeded", words[0]));
+            Ok(render(&output, style))
+        }
+        Ok(Answer::Error(failure)) | Err(failure) => {
+            let text = failure.text.replace('\n', " ");
+            world.note(format_args!("ctl n{node}: {} failed: {text}", words[0]));
+            Err(text)
+        }
+    }
+}
