@@ -2,6 +2,7 @@
 //!
 //! `docs/internals/simulation.md` describes the model and the commands.
 
+mod checks;
 mod disk;
 mod faults;
 mod host;

@@ -2,7 +2,7 @@
 
 use super::Fault;
 use crate::network::{self, Link};
-use crate::world::CLIENTS;
+use crate::world::{CLIENTS, DisturbanceKind, Disturbing};
 
 /// The links that a fault affects.
 #[derive(Clone, Copy, Debug)]
@@ -65,10 +65,18 @@ impl Fault {
         links
     }
 
+    fn disturb_clients(&self, shape: Shape) -> Option<Disturbing> {
+        matches!(shape, Shape::Unplugged).then(|| {
+            self.world
+                .disturb(Some(self.node), DisturbanceKind::ClientLink)
+        })
+    }
+
     pub(super) async fn partition(&mut self) {
         let any = self.random.choose(Shape::ALL);
         let shape = self.random.choose([Shape::Isolated, any, any]);
         let links = self.links(shape);
+        let _clients = self.disturb_clients(shape);
         self.world.reached(&format!("fault: partition, {shape:?}"));
         self.world.note(format_args!("fault: cut {links:?}"));
         change(&links, |link| link.cuts += 1);
@@ -80,6 +88,7 @@ impl Fault {
     pub(super) async fn slow_link(&mut self) {
         let shape = self.random.choose(Shape::ALL);
         let links = self.links(shape);
+        let _clients = self.disturb_clients(shape);
         let (ms, loss) = (self.random.skewed(5, 600), self.random.choose([0, 20, 200]));
         let text = format!("fault: {ms} ms and {loss} losses in 1000 on {links:?}");
         self.world.note(text);

@@ -1,21 +1,143 @@
-//! The workload of a run.
+//! The clients of a run. They speak AMQP over the simulated network, reconnect after failures, and
+//! record what they see in a history, which [`crate::checks`] judges.
 
+mod changes;
+mod connection;
+mod consumer;
+mod content;
+mod context;
+mod declare;
+mod draw;
+mod features;
+mod metadata;
+mod methods;
+mod publisher;
+mod recovery;
+mod replies;
+pub(crate) mod topology;
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use crate::random::Random;
-use crate::world::{Plan, World};
+use futures_util::future::join_all;
 
+use crate::checks::{History, OUTCOMES};
+use crate::random::Random;
+use crate::world::{Plan, Stored, World};
+use context::Context;
+use features::{Feature, Features};
+use metadata::Metadata;
+use publisher::Publisher;
+use replies::ReplyKind;
+use topology::Topology;
+
+/// The coverage names that a long run must reach.
 pub(crate) fn expected() -> Vec<String> {
-    Vec::new()
+    let features = Feature::ALL.iter().map(|feature| feature.name());
+    let replies = ReplyKind::ALL.map(ReplyKind::name);
+    features
+        .chain(replies)
+        .chain(OUTCOMES.map(|(name, _)| name))
+        .map(str::to_owned)
+        .collect()
 }
 
-pub(crate) struct Workload;
+pub(crate) struct Workload {
+    features: Features,
+    topology: Topology,
+    topology_features: Vec<Feature>,
+    random: RefCell<Random>,
+    history: RefCell<History>,
+    metadata: Rc<Metadata>,
+    /// The queues that must be gone at the end, each with the storage that its deletion relies on.
+    temporary_queues: RefCell<Vec<(String, Option<Stored>)>>,
+    /// The routes that a client is declaring again.
+    repairs: RefCell<BTreeSet<usize>>,
+}
 
 impl Workload {
-    pub(crate) fn draw(_: &mut Random, _: &mut Plan) -> Rc<Self> {
-        Rc::new(Workload)
+    pub(crate) fn draw(random: &mut Random, plan: &mut Plan) -> Rc<Workload> {
+        let features = Features::draw(random, plan.version);
+        let (topology, topology_features) = draw::topology(random, &features);
+        if let Some(count) = topology.default_replicas {
+            plan.set("cluster.default_replicas", count);
+        }
+        let mut counts = topology
+            .queues
+            .iter()
+            .map(|queue| queue.replicas)
+            .chain([topology.default_replicas]);
+        plan.has_single_replicas |= counts.any(|count| count == Some(1));
+        Rc::new(Workload {
+            features,
+            topology,
+            topology_features,
+            random: RefCell::new(random.fork()),
+            history: RefCell::default(),
+            metadata: Rc::default(),
+            temporary_queues: RefCell::default(),
+            repairs: RefCell::default(),
+        })
     }
-    pub(crate) async fn prepare(self: &Rc<Self>, _: &World) {}
-    pub(crate) async fn run(self: &Rc<Self>, _: &World) {}
-    pub(crate) async fn verify(self: &Rc<Self>, _: &World) {}
+
+    fn context(self: &Rc<Self>, world: &World) -> Context {
+        Context {
+            world: world.clone(),
+            workload: self.clone(),
+        }
+    }
+
+    /// Declares the topology, before any fault.
+    pub(crate) async fn prepare(self: &Rc<Self>, world: &World) {
+        let cx = self.context(world);
+        for feature in &self.topology_features {
+            world.reached(feature.name());
+        }
+        let declare = async |index: usize| {
+            let route = &self.topology.routes[index];
+            world.note(format_args!("route {index} is {route:?}"));
+            for id in route.queues() {
+                world.note(format_args!("q{id} is {:?}", self.topology.queues[id]));
+            }
+            if let Err(error) = declare::route(&cx, index).await {
+                world.fail(
+                    "a route cannot be declared",
+                    format!("route {index}: {error}"),
+                );
+            }
+        };
+        join_all((0..self.topology.routes.len()).map(declare)).await;
+    }
+
+    /// Runs the clients until the faults end.
+    pub(crate) async fn run(self: &Rc<Self>, world: &World) {
+        let (cx, mut clients) = (self.context(world), Vec::new());
+        for route in 0..self.topology.routes.len() {
+            for _ in 0..cx.between(1, 2) {
+                clients.push(world.spawn(Publisher::new(cx.clone(), route).run()));
+            }
+        }
+        for (id, queue) in self.topology.queues.iter().enumerate() {
+            for _ in 0..queue.consumers {
+                clients.push(world.spawn(consumer::run(cx.clone(), id, false)));
+            }
+        }
+        clients.push(world.spawn(changes::run(cx.clone())));
+        if cx.uses(Feature::Metadata, 1) {
+            clients.push(world.spawn(self.metadata.clone().run(cx.clone())));
+        }
+        if cx.uses(Feature::ReplyQueues, 1) {
+            clients.extend((0..2).map(|_| world.spawn(replies::run(cx.clone()))));
+        }
+        if cx.uses(Feature::ReplicaChecks, 1) {
+            clients.push(world.spawn(recovery::monitor(cx.clone())));
+        }
+        join_all(clients).await;
+    }
+
+    /// Empties the queues, and judges the history.
+    pub(crate) async fn verify(self: &Rc<Self>, world: &World) {
+        recovery::verify(&self.context(world)).await;
+    }
 }

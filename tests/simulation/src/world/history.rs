@@ -45,6 +45,8 @@ pub(crate) enum DisturbanceKind {
     Planned,
     /// From the end of a process until the node listens again.
     Exit,
+    /// The link between the node and the clients holds bytes back.
+    ClientLink,
     Other,
 }
 

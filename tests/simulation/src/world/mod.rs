@@ -20,7 +20,7 @@ use crate::host::{Hardware, new_process};
 use crate::kernel::{self, Process, Task};
 use crate::random::Random;
 use crate::{network, trace};
-pub(crate) use history::{Disturbance, DisturbanceKind, Event, Stored};
+pub(crate) use history::{Disturbance, DisturbanceKind, Disturbing, Event, Stored};
 pub(crate) use plan::Plan;
 use process::Machine;
 pub(crate) use process::{DATA_DIR, Outage};

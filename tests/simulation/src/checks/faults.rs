@@ -1,0 +1,59 @@
+//! What the faults of a run permit. A check applies wherever no fault voids its guarantee.
+
+use crate::world::{Disturbance, DisturbanceKind, NodeId, Stored, World};
+
+/// How long the effects of a fault outlast it: elections, reattaching consumers, returning shovels.
+const AFTERMATH_MS: u64 = 5000;
+
+pub(crate) struct Faults {
+    pub(super) disturbances: Vec<Disturbance>,
+    /// Whether storage of this kind may have lost data since a time.
+    pub(super) may_have_lost: Box<dyn Fn(Stored, u64) -> bool>,
+    pub(super) may_have_wrong_time: bool,
+    /// The run began with a standalone node.
+    pub(super) is_standalone: bool,
+}
+
+impl Faults {
+    pub(crate) fn of(world: &World) -> Faults {
+        let losses = world.clone();
+        Faults {
+            disturbances: world.disturbances(),
+            may_have_lost: Box::new(move |stored, since_ms| losses.may_have_lost(stored, since_ms)),
+            may_have_wrong_time: world.may_have_wrong_time(),
+            is_standalone: world.plan().standalone,
+        }
+    }
+
+    pub(super) fn during(&self, from_ms: u64, until_ms: u64) -> impl Iterator<Item = &Disturbance> {
+        let overlaps = move |it: &&Disturbance| {
+            it.from_ms <= until_ms && from_ms <= it.until_ms.saturating_add(AFTERMATH_MS)
+        };
+        self.disturbances.iter().filter(overlaps)
+    }
+
+    /// Whether no fault or operation had an effect in this period.
+    pub(crate) fn is_calm(&self, from_ms: u64, until_ms: u64) -> bool {
+        self.during(from_ms, until_ms).next().is_none()
+    }
+
+    /// Whether all disturbances in this period were planned.
+    pub(super) fn is_planned(&self, from_ms: u64, until_ms: u64) -> bool {
+        self.during(from_ms, until_ms)
+            .all(|it| it.kind == DisturbanceKind::Planned)
+    }
+
+    /// Whether `node` ran and was reachable in this period, while other nodes may have ended.
+    pub(super) fn spares(&self, node: NodeId, from_ms: u64, until_ms: u64) -> bool {
+        self.during(from_ms, until_ms).all(|it| {
+            matches!(it.kind, DisturbanceKind::Planned | DisturbanceKind::Exit)
+                && it.node != Some(node)
+        })
+    }
+
+    /// Whether bytes between `node` and its clients may have been held back at this time.
+    pub(crate) fn delays_clients(&self, node: NodeId, at_ms: u64) -> bool {
+        self.during(at_ms, at_ms)
+            .any(|it| it.kind == DisturbanceKind::ClientLink && it.node == Some(node))
+    }
+}

@@ -1,0 +1,225 @@
+//! Everything that the clients sent and received. Times are milliseconds of the run.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use crate::workload::topology::QueueId;
+use crate::world::NodeId;
+
+/// An index into [`History::messages`]. A publisher's ids rise.
+pub(crate) type MessageId = usize;
+/// An index into [`History::connections`].
+pub(crate) type ConnectionId = usize;
+
+#[derive(Debug, Default)]
+pub(crate) struct ConnectionRecord {
+    pub(crate) node: NodeId,
+    pub(crate) opened_ms: u64,
+    /// When the client began to close the connection, or dropped it.
+    pub(crate) ended_ms: Option<u64>,
+    pub(crate) is_closed_in_order: bool,
+    /// When and how the broker ended the connection or failed to reply.
+    pub(crate) failure: Option<(u64, String)>,
+    pub(crate) subscription: Option<Subscription>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Subscription {
+    pub(crate) queue: QueueId,
+    pub(crate) prefetch: usize,
+    /// The offset at which the reader of a stream asked to start.
+    pub(crate) from_offset: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    /// `basic.ack` or `tx.commit-ok`.
+    Confirmed,
+    /// `basic.nack`, or a commit that failed with 406.
+    Refused,
+    RolledBack,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Publish {
+    pub(crate) connection: ConnectionId,
+    pub(crate) at_ms: u64,
+    pub(crate) reply: Option<(u64, Outcome)>,
+}
+
+impl Publish {
+    pub(crate) fn is(&self, outcome: Outcome) -> bool {
+        self.reply.is_some_and(|(_, it)| it == outcome)
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Message {
+    pub(crate) route: usize,
+    pub(crate) body_bytes: usize,
+    pub(crate) has_large_header: bool,
+    pub(crate) is_transient: bool,
+    pub(crate) priority: u8,
+    pub(crate) delay_ms: Option<u64>,
+    pub(crate) expiration_ms: Option<u64>,
+    /// The first message of its transaction.
+    pub(crate) transaction: Option<MessageId>,
+    /// The first publish and the resends.
+    pub(crate) publishes: Vec<Publish>,
+    /// Indexes into [`History::deliveries`].
+    pub(crate) deliveries: Vec<usize>,
+}
+
+impl Message {
+    pub(crate) fn published_ms(&self) -> u64 {
+        self.publishes[0].at_ms
+    }
+
+    pub(crate) fn is_confirmed(&self) -> bool {
+        self.publishes.iter().any(|it| it.is(Outcome::Confirmed))
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Ack,
+    /// An ack, in one transaction with a publish to the next queue.
+    Forward,
+    Reject,
+    Requeue,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Settlement {
+    pub(crate) at_ms: u64,
+    pub(crate) verdict: Verdict,
+    /// When `tx.commit-ok` arrived.
+    pub(crate) committed_ms: Option<u64>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Delivery {
+    pub(crate) message: MessageId,
+    pub(crate) queue: QueueId,
+    pub(crate) connection: ConnectionId,
+    pub(crate) at_ms: u64,
+    pub(crate) is_redelivered: bool,
+    /// The consumer started after the faults.
+    pub(crate) is_drained: bool,
+    /// The number of deliveries that the consumer already held.
+    pub(crate) unsettled: usize,
+    pub(crate) offset: Option<u64>,
+    /// The queues and reasons in `x-death`.
+    pub(crate) deaths: Vec<(QueueId, String)>,
+    pub(crate) settlement: Option<Settlement>,
+}
+
+impl Delivery {
+    pub(crate) fn verdict(&self) -> Option<Verdict> {
+        self.settlement.map(|it| it.verdict)
+    }
+}
+
+impl fmt::Display for Delivery {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "connection {} gets message {} from q{}",
+            self.connection, self.message, self.queue
+        )?;
+        if self.is_redelivered {
+            write!(f, ", redelivered")?;
+        }
+        if let Some(offset) = self.offset {
+            write!(f, ", offset {offset}")?;
+        }
+        for (queue, reason) in &self.deaths {
+            write!(f, ", {reason} in q{queue}")?;
+        }
+        self.settlement.map_or(Ok(()), |it| write!(f, ", {it:?}"))
+    }
+}
+
+/// A queue may have dropped the messages that were published up to a time: a client purged it,
+/// lost a connection with automatic acks, or had to declare it again.
+#[derive(Debug)]
+pub(crate) struct Gap {
+    pub(crate) queue: QueueId,
+    pub(crate) until_ms: u64,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct History {
+    pub(crate) connections: Vec<ConnectionRecord>,
+    pub(crate) messages: Vec<Message>,
+    /// The deliveries of one connection are in their order of arrival.
+    pub(crate) deliveries: Vec<Delivery>,
+    pub(crate) gaps: Vec<Gap>,
+    /// The queues that lacked their binding at some time.
+    pub(crate) unbound: BTreeSet<QueueId>,
+}
+
+type Occurred = fn(&History) -> bool;
+
+/// Coverage names, each with the test that shows that clients saw it.
+pub(crate) const OUTCOMES: [(&str, Occurred); 8] = [
+    ("client: confirm", |it| it.has_outcome(Outcome::Confirmed)),
+    ("client: nack", |it| it.has_outcome(Outcome::Refused)),
+    ("client: redelivery", |it| {
+        it.deliveries.iter().any(|it| it.is_redelivered)
+    }),
+    ("client: lost connection", |it| {
+        it.connections.iter().any(|it| it.failure.is_some())
+    }),
+    ("client: expired dead letter", |it| it.has_death("expired")),
+    ("client: rejected dead letter", |it| {
+        it.has_death("rejected")
+    }),
+    ("client: dead letter over the length limit", |it| {
+        it.has_death("maxlen")
+    }),
+    ("client: dead letter over the delivery limit", |it| {
+        it.has_death("delivery_limit")
+    }),
+];
+
+impl History {
+    /// Records a delivery, and returns its index.
+    pub(crate) fn deliver(&mut self, delivery: Delivery) -> usize {
+        let index = self.deliveries.len();
+        let known = &mut self.messages[delivery.message].deliveries;
+        let position = known.partition_point(|&it| self.deliveries[it].at_ms <= delivery.at_ms);
+        known.insert(position, index);
+        self.deliveries.push(delivery);
+        index
+    }
+
+    /// The deliveries of a message from all queues, in their order of arrival.
+    pub(crate) fn deliveries_of(&self, id: MessageId) -> impl Iterator<Item = &Delivery> {
+        self.messages[id]
+            .deliveries
+            .iter()
+            .map(|&index| &self.deliveries[index])
+    }
+
+    /// The names in [`OUTCOMES`] that have occurred.
+    pub(crate) fn outcomes(&self) -> impl Iterator<Item = &'static str> {
+        OUTCOMES
+            .into_iter()
+            .filter_map(|(name, occurred)| occurred(self).then_some(name))
+    }
+
+    fn has_outcome(&self, outcome: Outcome) -> bool {
+        self.messages
+            .iter()
+            .flat_map(|it| &it.publishes)
+            .any(|it| it.is(outcome))
+    }
+
+    fn has_death(&self, reason: &str) -> bool {
+        self.deliveries
+            .iter()
+            .flat_map(|it| &it.deaths)
+            .any(|(_, it)| it == reason)
+    }
+}

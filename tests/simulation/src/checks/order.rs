@@ -1,0 +1,76 @@
+//! The first deliveries of one publisher's messages keep their order, within a priority.
+
+use std::collections::BTreeMap;
+
+use super::{Checked, Checker, Delivery};
+use crate::workload::topology::{Entry, Inlet, Outlet};
+
+impl Checker<'_> {
+    pub(super) fn check_order(&self) -> Checked {
+        let mut latest = BTreeMap::new();
+        for delivery in self
+            .history
+            .deliveries
+            .iter()
+            .filter(|it| self.is_ordered(it))
+        {
+            let message = &self.history.messages[delivery.message];
+            let has_priorities = self
+                .topology
+                .path_to(delivery.queue)
+                .iter()
+                .any(|it| it.has_priorities);
+            let priority = has_priorities.then_some(message.priority);
+            let flow = (
+                message.publishes[0].connection,
+                delivery.connection,
+                priority,
+            );
+            if let Some(before) = latest.insert(flow, delivery.message)
+                && before > delivery.message
+            {
+                return self.violation(
+                    "messages are out of order",
+                    delivery.queue,
+                    &[delivery.message, before],
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether each step from the publisher to this delivery keeps the order.
+    fn is_ordered(&self, delivery: &Delivery) -> bool {
+        let message = &self.history.messages[delivery.message];
+        let is_calm = self.faults.is_calm(message.published_ms(), delivery.at_ms);
+        let keeps_order = |id: usize| {
+            let queue = &self.topology.queues[id];
+            let accepts = !queue.may_refuse() && !self.history.unbound.contains(&id);
+            let enters = match queue.inlet {
+                Inlet::Delayed => message.delay_ms.is_none(),
+                Inlet::Shovel => is_calm && accepts,
+                _ => true,
+            };
+            let arrives = self.topology.fed_by(id).is_none_or(|outlet| {
+                let source = &self.topology.queues[id - 1];
+                let is_fifo = accepts && source.consumers == 0 && !source.may_refuse();
+                match outlet {
+                    // A stream has no flag that would distinguish a repeated dead letter.
+                    Outlet::DeadLetters { .. } => {
+                        is_fifo
+                            && message.expiration_ms.is_none()
+                            && (is_calm || !queue.is_stream())
+                    }
+                    Outlet::Shovel { .. } => is_fifo && is_calm,
+                    Outlet::Federation { .. } | Outlet::Worker => false,
+                }
+            });
+            enters && arrives && queue.outlet != Some(Outlet::Federation { both_ways: true })
+        };
+        !delivery.is_redelivered
+            && message.publishes.len() == 1
+            && (is_calm || self.topology.routes[message.route].entry != Entry::Federated)
+            && (self.topology.locate(delivery.queue).1.start..=delivery.queue).all(keeps_order)
+            && !self.may_have_lost_before(message, delivery.queue)
+    }
+}

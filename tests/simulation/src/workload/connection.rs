@@ -1,0 +1,207 @@
+//! A client's connection: the product's AMQP client with timeouts, and its record in the history.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use leveret_client::amqp::uri::Mechanism;
+use leveret_client::amqp::{Client, Closed, Content, Incoming, Login};
+use leveret_protocol::method::{BasicPublish, ConfirmSelect, QueueDeclare, QueueDeclareOk};
+use leveret_protocol::{Method, ReplyCode};
+use tokio::time::timeout;
+
+use super::methods::short;
+use super::topology::Address;
+use super::{Context, content};
+use crate::checks::{ConnectionId, ConnectionRecord};
+use crate::world::NodeId;
+
+pub(super) type Result<T> = std::result::Result<T, Closed>;
+
+/// A client gives up a connection that owes it a reply for this long.
+pub(super) const REPLY_TIMEOUT_MS: u64 = 8000;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(super) struct Connection {
+    pub(super) id: ConnectionId,
+    pub(super) node: NodeId,
+    cx: Context,
+    client: Client,
+    /// Deliveries and cancels that arrived during a call, with their times of arrival.
+    pub(super) deferred: VecDeque<(u64, Incoming)>,
+    has_confirms: bool,
+}
+
+impl Connection {
+    pub(super) async fn open(cx: &Context, node: NodeId, vhost: &str) -> Result<Connection> {
+        let login = Login {
+            user: "guest",
+            password: "guest",
+            mechanisms: &[Mechanism::Plain],
+            vhost,
+            name: "workload",
+            heartbeat_s: 0,
+            frame_max: 0,
+            channel_max: 0,
+        };
+        let open = async {
+            let stream = cx
+                .world
+                .connect(node)
+                .await
+                .map_err(|error| Closed::Lost(error.to_string()))?;
+            Client::open(Box::new(stream), &login).await
+        };
+        let opened_ms = cx.now();
+        let client = timeout(CONNECT_TIMEOUT, open)
+            .await
+            .map_err(|_| Closed::Lost("timed out connecting".to_owned()))??;
+        let id = cx.history().connections.len();
+        cx.history().connections.push(ConnectionRecord {
+            node,
+            opened_ms,
+            ..Default::default()
+        });
+        cx.world
+            .note(format_args!("connection {id} is open to node {node}"));
+        Ok(Connection {
+            id,
+            node,
+            cx: cx.clone(),
+            client,
+            deferred: VecDeque::new(),
+            has_confirms: false,
+        })
+    }
+
+    pub(super) fn send(&mut self, method: impl Into<Method>) {
+        self.client.put(method);
+    }
+
+    pub(super) fn publish(&mut self, to: &Address, content: &Content, mandatory: bool) {
+        let publish = BasicPublish {
+            exchange: short(&to.exchange),
+            routing_key: short(&to.key),
+            mandatory,
+            ..Default::default()
+        };
+        self.client
+            .publish(publish, &content.properties, &content.body);
+    }
+
+    /// Records that the broker ended the connection or did not reply. The callers judge 404 and 406.
+    pub(super) fn failed(&self, error: Closed) -> Closed {
+        self.cx
+            .world
+            .note(format_args!("connection {}: {error}", self.id));
+        if !error.is(ReplyCode::NotFound) && !error.is(ReplyCode::PreconditionFailed) {
+            self.cx.history().connections[self.id].failure =
+                Some((self.cx.now(), error.to_string()));
+        }
+        error
+    }
+
+    /// Writes the queued output, and returns the next method that arrives before `until_ms`.
+    pub(super) async fn receive(&mut self, until_ms: u64) -> Result<Option<Incoming>> {
+        let wait = Duration::from_millis(until_ms.saturating_sub(self.cx.now()));
+        let received = timeout(wait, self.client.receive()).await.ok().transpose();
+        received.map_err(|error| self.failed(error))
+    }
+
+    async fn reply(&mut self, request: &str) -> Result<Incoming> {
+        let until_ms = self.cx.now() + REPLY_TIMEOUT_MS;
+        while let Some(incoming) = self.receive(until_ms).await? {
+            match incoming.method {
+                Method::BasicDeliver(_) | Method::BasicCancel(_) => {
+                    self.deferred.push_back((self.cx.now(), incoming))
+                }
+                _ => return Ok(incoming),
+            }
+        }
+        Err(self.failed(Closed::Lost(format!("no reply to {request}"))))
+    }
+
+    pub(super) async fn call(&mut self, method: impl Into<Method>) -> Result<Incoming> {
+        let method = method.into();
+        let name = method.name();
+        self.send(method);
+        self.reply(name).await
+    }
+
+    /// Calls a method that may close the channel with `code`. Returns whether it succeeded.
+    pub(super) async fn try_call(
+        &mut self,
+        method: impl Into<Method>,
+        code: ReplyCode,
+    ) -> Result<bool> {
+        match self.call(method).await {
+            Err(error) if error.is(code) => self.reopen_channel().await.map(|()| false),
+            result => result.map(|_| true),
+        }
+    }
+
+    pub(super) async fn reopen_channel(&mut self) -> Result<()> {
+        self.has_confirms = false;
+        self.call(leveret_protocol::method::ChannelOpen::default())
+            .await
+            .map(drop)
+    }
+
+    pub(super) async fn counts(&mut self, queue: &str) -> Result<QueueDeclareOk> {
+        let declare = QueueDeclare {
+            queue: short(queue),
+            passive: true,
+            ..Default::default()
+        };
+        match self.call(declare).await?.method {
+            Method::QueueDeclareOk(counts) => Ok(counts),
+            other => panic!("{other:?} is no reply to queue.declare"),
+        }
+    }
+
+    pub(super) async fn has_queue(&mut self, queue: &str) -> Result<bool> {
+        let declare = QueueDeclare {
+            queue: short(queue),
+            passive: true,
+            ..Default::default()
+        };
+        self.try_call(declare, ReplyCode::NotFound).await
+    }
+
+    /// Publishes a probe. Returns whether it was routed, or `None` if it was nacked.
+    pub(super) async fn probe(&mut self, to: &Address) -> Result<Option<bool>> {
+        if !std::mem::replace(&mut self.has_confirms, true) {
+            self.send(ConfirmSelect { no_wait: true });
+        }
+        self.publish(to, &content::probe(), true);
+        match self.reply("basic.publish").await?.method {
+            Method::BasicAck(_) => Ok(Some(true)),
+            Method::BasicNack(_) => Ok(None),
+            Method::BasicReturn(_) => self.reply("basic.publish").await.map(|_| Some(false)),
+            other => panic!("{other:?} is no reply to basic.publish"),
+        }
+    }
+
+    /// Closes the connection in order, which proves that the node has read all acks.
+    pub(super) async fn close(&mut self) -> Result<()> {
+        self.record_end();
+        let client =
+            std::mem::replace(&mut self.client, Client::over(Box::new(tokio::io::empty())));
+        let closed = client
+            .close_within(Duration::from_millis(REPLY_TIMEOUT_MS))
+            .await;
+        self.cx.history().connections[self.id].is_closed_in_order = closed.is_ok();
+        closed.map_err(|error| self.failed(error))
+    }
+
+    fn record_end(&self) {
+        self.cx.history().connections[self.id]
+            .ended_ms
+            .get_or_insert(self.cx.now());
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.record_end();
+    }
+}

@@ -1,0 +1,389 @@
+//! A consumer of one queue or stream. Each of its connections has other habits.
+
+use std::collections::VecDeque;
+
+use leveret_client::amqp::{Closed, Event, Incoming};
+use leveret_protocol::method::{
+    BasicAck, BasicCancel, BasicConsume, BasicGet, BasicNack, BasicQos, BasicReject, TxCommit,
+    TxSelect,
+};
+use leveret_protocol::{FieldTable, Method, ReplyCode};
+
+use super::connection::{Connection, Result};
+use super::features::Feature;
+use super::methods::short;
+use super::topology::{Outlet, Queue, QueueId, VHOST, queue_name};
+use super::{Context, content};
+use crate::checks::{Delivery, Gap, Settlement, Subscription, Verdict};
+
+const TAG: &str = "consumer";
+/// How often an idle consumer checks whether it should end.
+const POLL_MS: u64 = 250;
+
+#[derive(Debug, Default)]
+struct Habits {
+    /// The consumer runs after the faults, and acks everything at once.
+    drains: bool,
+    gets: bool,
+    auto_ack: bool,
+    transactional: bool,
+    cancels_on_failover: bool,
+    prefetch: u16,
+    /// The longest pause between two rounds of settling.
+    hold_ms: u64,
+}
+
+impl Habits {
+    fn draw(cx: &Context, queue: &Queue, drains: bool) -> Habits {
+        let is_worker = queue.outlet == Some(Outlet::Worker);
+        if drains {
+            return Habits {
+                drains,
+                transactional: is_worker,
+                prefetch: 200,
+                hold_ms: 10,
+                ..Habits::default()
+            };
+        }
+        let is_plain = !queue.is_stream() && !is_worker;
+        let auto_ack = is_plain && cx.uses(Feature::AutoAck, 6);
+        Habits {
+            drains,
+            gets: is_plain && !queue.has_single_active_consumer && cx.uses(Feature::Gets, 4),
+            auto_ack,
+            transactional: is_worker
+                || (is_plain && !auto_ack && cx.uses(Feature::Transactions, 5)),
+            cancels_on_failover: is_plain && cx.uses(Feature::ConsumerArguments, 8),
+            prefetch: cx.skewed(1, 60) as u16,
+            hold_ms: cx.skewed(10, 3000),
+        }
+    }
+}
+
+struct Consumer<'a> {
+    cx: &'a Context,
+    id: QueueId,
+    queue: &'a Queue,
+    habits: Habits,
+    connection: Connection,
+    /// The unsettled deliveries: their tags, and their indexes in the history unless they are probes.
+    held: VecDeque<(u64, Option<usize>)>,
+    is_cancelled: bool,
+}
+
+/// Consumes until the faults end or, if `drains` is set, until the run does.
+pub(super) async fn run(cx: Context, id: QueueId, drains: bool) {
+    while drains || !cx.world.has_faults_ended() {
+        let result = use_connection(&cx, id, drains).await;
+        cx.recover(cx.topology().locate(id).0, result).await;
+        if !drains && cx.one_in(3) {
+            cx.world.sleep(cx.skewed(100, 2000)).await;
+        }
+    }
+}
+
+async fn use_connection(cx: &Context, id: QueueId, drains: bool) -> Result<()> {
+    let queue = &cx.topology().queues[id];
+    let connection = Connection::open(cx, cx.any_node(), VHOST).await?;
+    let habits = Habits::draw(cx, queue, drains);
+    cx.world.note(format_args!(
+        "connection {} reads q{id} with {habits:?}",
+        connection.id
+    ));
+    let mut consumer = Consumer {
+        cx,
+        id,
+        queue,
+        habits,
+        connection,
+        held: VecDeque::new(),
+        is_cancelled: false,
+    };
+    let result = consumer.consume().await;
+    consumer.accept_deferred();
+    if result.is_err() && consumer.habits.auto_ack {
+        // A node that still runs may send into the broken connection until it learns of the end.
+        let is_running = cx.world.is_running(consumer.connection.node);
+        let until_ms = if is_running { u64::MAX } else { cx.now() };
+        cx.history().gaps.push(Gap {
+            queue: id,
+            until_ms,
+        });
+    }
+    result
+}
+
+impl Consumer<'_> {
+    async fn consume(&mut self) -> Result<()> {
+        let cx = self.cx;
+        if self.habits.transactional {
+            self.connection.call(TxSelect {}).await?;
+        }
+        if !self.habits.gets {
+            self.subscribe().await?;
+        }
+        let until_ms = cx.now() + cx.skewed(500, 40_000);
+        let mut settle_ms = cx.now();
+        while !self.is_cancelled
+            && (self.habits.drains || (cx.now() < until_ms && !cx.world.has_faults_ended()))
+        {
+            if self.habits.gets {
+                self.get().await?;
+            }
+            self.accept_deferred();
+            let was_idle = self.held.is_empty();
+            let wake_ms = if was_idle { u64::MAX } else { settle_ms };
+            if let Some(incoming) = self
+                .connection
+                .receive(wake_ms.min(cx.now() + POLL_MS))
+                .await?
+            {
+                self.accept(cx.now(), incoming);
+            }
+            if was_idle || cx.now() >= settle_ms {
+                if !was_idle {
+                    self.settle().await?;
+                }
+                settle_ms = cx.now() + cx.between(1, self.habits.hold_ms);
+            }
+        }
+        self.leave().await
+    }
+
+    async fn subscribe(&mut self) -> Result<()> {
+        let (cx, habits) = (self.cx, &self.habits);
+        let mut arguments = FieldTable::new();
+        let mut subscription = Subscription {
+            queue: self.id,
+            prefetch: habits.prefetch.into(),
+            from_offset: None,
+        };
+        let is_plain = !self.queue.is_stream() && !habits.drains;
+        if self.queue.is_stream() {
+            let latest = cx
+                .history()
+                .deliveries
+                .iter()
+                .rfind(|it| it.queue == self.id)
+                .and_then(|it| it.offset);
+            match (cx.between(0, 4), latest) {
+                (0, _) if !habits.drains => arguments.insert("x-stream-offset", "next"),
+                (1, _) if !habits.drains => arguments.insert("x-stream-offset", "last"),
+                (2 | 3, Some(offset)) if !habits.drains => {
+                    arguments.insert("x-stream-offset", offset as i64);
+                    subscription.from_offset = Some(offset);
+                }
+                _ => {
+                    arguments.insert("x-stream-offset", "first");
+                    subscription.from_offset = Some(0);
+                }
+            }
+        }
+        if is_plain
+            && !self.queue.has_single_active_consumer
+            && cx.uses(Feature::ConsumerArguments, 3)
+        {
+            arguments.insert("x-priority", cx.between(0, 2) as i64);
+        }
+        if habits.cancels_on_failover {
+            arguments.insert("x-cancel-on-ha-failover", true);
+        }
+        cx.history().connections[self.connection.id].subscription = Some(subscription);
+        let global = is_plain && cx.uses(Feature::ChannelPrefetch, 3);
+        self.connection
+            .call(BasicQos {
+                prefetch_size: 0,
+                prefetch_count: habits.prefetch,
+                global,
+            })
+            .await?;
+        let consume = BasicConsume {
+            queue: short(&queue_name(self.id)),
+            consumer_tag: short(TAG),
+            no_ack: habits.auto_ack,
+            arguments,
+            ..Default::default()
+        };
+        self.connection.call(consume).await.map(drop)
+    }
+
+    async fn get(&mut self) -> Result<()> {
+        for _ in self.held.len()..self.habits.prefetch.min(8).into() {
+            let get = BasicGet {
+                ticket: 0,
+                queue: short(&queue_name(self.id)),
+                no_ack: self.habits.auto_ack,
+            };
+            let reply = self.connection.call(get).await?;
+            if reply.content.is_none() {
+                break;
+            }
+            self.accept(self.cx.now(), reply);
+        }
+        Ok(())
+    }
+
+    fn accept_deferred(&mut self) {
+        while let Some((at_ms, incoming)) = self.connection.deferred.pop_front() {
+            self.accept(at_ms, incoming);
+        }
+    }
+
+    fn accept(&mut self, at_ms: u64, incoming: Incoming) {
+        let delivery = match Event::from(incoming) {
+            Event::Delivery(delivery) => delivery,
+            Event::Method(Method::BasicCancel(_)) => return self.is_cancelled = true,
+            other => panic!("a consumer received {other:?}"),
+        };
+        let (world, mut history) = (&self.cx.world, self.cx.history());
+        let decoded = match content::decode(&delivery.content, &history.messages) {
+            Ok(decoded) => decoded,
+            Err(error) => {
+                return world.fail("a message is not intact", format!("q{}: {error}", self.id));
+            }
+        };
+        let index = decoded.map(|decoded| {
+            let automatic = Settlement {
+                at_ms,
+                verdict: Verdict::Ack,
+                committed_ms: None,
+            };
+            let record = Delivery {
+                message: decoded.id,
+                queue: self.id,
+                connection: self.connection.id,
+                at_ms,
+                is_redelivered: delivery.redelivered,
+                is_drained: self.habits.drains,
+                unsettled: self.held.len(),
+                offset: decoded.offset.filter(|_| self.queue.is_stream()),
+                deaths: decoded.deaths,
+                settlement: self.habits.auto_ack.then_some(automatic),
+            };
+            world.note(format_args!("{record}"));
+            history.deliver(record)
+        });
+        if !self.habits.auto_ack {
+            self.held.push_back((delivery.tag, index));
+        }
+    }
+
+    fn verdict(&self) -> Verdict {
+        let may_return = !self.habits.drains && !self.queue.is_stream();
+        if may_return
+            && self.cx.uses(
+                Feature::Requeues,
+                if self.queue.delivery_limit.is_some() {
+                    2
+                } else {
+                    6
+                },
+            )
+        {
+            Verdict::Requeue
+        } else if may_return
+            && self.cx.uses(
+                Feature::Rejects,
+                if self.queue.has_dead_letters() { 2 } else { 20 },
+            )
+        {
+            Verdict::Reject
+        } else if self.queue.outlet == Some(Outlet::Worker) {
+            Verdict::Forward
+        } else {
+            Verdict::Ack
+        }
+    }
+
+    /// Settles most of the held deliveries, singly in any order or several at once.
+    async fn settle(&mut self) -> Result<()> {
+        let (cx, mut settled) = (self.cx, Vec::new());
+        let keep = usize::from(!self.habits.drains && self.held.len() > 1 && cx.one_in(3));
+        while self.held.len() > keep {
+            let last = cx.between(0, self.held.len() as u64 - 1) as usize;
+            let (delivery_tag, multiple, verdict) =
+                (self.held[last].0, cx.one_in(2), self.verdict());
+            let first = if multiple { 0 } else { last };
+            for index in self.held.drain(first..=last).filter_map(|(_, index)| index) {
+                let mut history = cx.history();
+                history.deliveries[index].settlement = Some(Settlement {
+                    at_ms: cx.now(),
+                    verdict,
+                    committed_ms: None,
+                });
+                let id = history.deliveries[index].message;
+                cx.world.note(format_args!(
+                    "connection {} settles message {id}: {verdict:?}",
+                    self.connection.id
+                ));
+                if verdict == Verdict::Forward {
+                    let content = content::encode_forwarded(id, &history.messages[id]);
+                    self.connection.publish(
+                        &cx.topology().inlet_address(self.id + 1),
+                        &content,
+                        false,
+                    );
+                }
+                settled.push(index);
+            }
+            let requeue = verdict == Verdict::Requeue;
+            match verdict {
+                Verdict::Ack | Verdict::Forward => self.connection.send(BasicAck {
+                    delivery_tag,
+                    multiple,
+                }),
+                _ if multiple => self.connection.send(BasicNack {
+                    delivery_tag,
+                    multiple,
+                    requeue,
+                }),
+                _ => self.connection.send(BasicReject {
+                    delivery_tag,
+                    requeue,
+                }),
+            }
+        }
+        if self.habits.transactional {
+            self.commit(&settled).await?;
+        }
+        Ok(())
+    }
+
+    async fn commit(&mut self, settled: &[usize]) -> Result<()> {
+        match self.connection.call(TxCommit {}).await {
+            // The targets of workers have no limits, so only a fault can cause this.
+            Err(error) if error.is(ReplyCode::PreconditionFailed) => {
+                return Err(self.connection.failed(Closed::Lost(error.to_string())));
+            }
+            result => result?,
+        };
+        for &index in settled {
+            if let Some(settlement) = &mut self.cx.history().deliveries[index].settlement {
+                settlement.committed_ms = Some(self.cx.now());
+            }
+        }
+        Ok(())
+    }
+
+    async fn leave(&mut self) -> Result<()> {
+        if self.is_cancelled && !self.habits.cancels_on_failover {
+            return Err(self
+                .connection
+                .failed(Closed::Lost("the broker cancelled the consumer".to_owned())));
+        }
+        if !self.habits.auto_ack && self.cx.uses(Feature::Disconnects, 3) {
+            return Ok(());
+        }
+        if !self.habits.gets && (self.habits.auto_ack || self.cx.uses(Feature::Cancels, 2)) {
+            self.connection
+                .call(BasicCancel {
+                    consumer_tag: short(TAG),
+                    no_wait: false,
+                })
+                .await?;
+            self.accept_deferred();
+            self.settle().await?;
+        }
+        self.connection.close().await
+    }
+}

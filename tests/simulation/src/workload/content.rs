@@ -1,0 +1,165 @@
+//! The bytes of a message. They follow from its id, so a consumer can verify each of them.
+
+use leveret_client::amqp::Content;
+use leveret_protocol::{BasicProperties, FieldTable, FieldValue};
+
+use super::methods::short;
+use super::topology::QueueId;
+use crate::checks::{Message, MessageId};
+use crate::random::Random;
+
+/// The size of properties that nearly fill a frame, and exceed it once the broker adds a header.
+const LARGE_PROPERTIES_BYTES: usize = (128 << 10) - 64;
+const PADDING: &str = "padding";
+
+fn body(id: MessageId, bytes: usize) -> Vec<u8> {
+    let mut random = Random::new(id as u64);
+    let mut pattern = Vec::from_iter((0..8).flat_map(|_| random.draw().to_le_bytes()));
+    // With a prime period, a block at the wrong offset does not match.
+    pattern.truncate(61);
+    let mut body = pattern.repeat(bytes.div_ceil(pattern.len()));
+    body.truncate(bytes);
+    body
+}
+
+fn properties(id: MessageId, message: &Message) -> BasicProperties {
+    let mut headers = FieldTable::new();
+    headers.insert("x-deduplication-header", id.to_string());
+    if let Some(ms) = message.delay_ms {
+        headers.insert("x-delay", ms as i64);
+    }
+    let mut properties = BasicProperties {
+        headers: Some(headers),
+        delivery_mode: Some(if message.is_transient { 1 } else { 2 }),
+        priority: Some(message.priority),
+        expiration: message.expiration_ms.map(|ms| short(&ms.to_string())),
+        message_id: Some(short(&id.to_string())),
+        ..Default::default()
+    };
+    if message.has_large_header {
+        let padding = "p".repeat(LARGE_PROPERTIES_BYTES - properties.to_bytes().len());
+        properties
+            .headers
+            .get_or_insert_default()
+            .insert(PADDING, padding);
+    }
+    properties
+}
+
+pub(super) fn encode(id: MessageId, message: &Message) -> Content {
+    Content {
+        properties: properties(id, message).to_bytes(),
+        body: body(id, message.body_bytes),
+    }
+}
+
+/// Like [`encode`] for a later queue of the chain, where the message must not expire.
+pub(super) fn encode_forwarded(id: MessageId, message: &Message) -> Content {
+    let properties = BasicProperties {
+        expiration: None,
+        ..properties(id, message)
+    };
+    Content {
+        properties: properties.to_bytes(),
+        body: body(id, message.body_bytes),
+    }
+}
+
+/// A message that only tests a route. Consumers discard it.
+pub(super) fn probe() -> Content {
+    let properties = BasicProperties {
+        delivery_mode: Some(2),
+        ..Default::default()
+    };
+    Content {
+        properties: properties.to_bytes(),
+        body: b"probe".to_vec(),
+    }
+}
+
+/// An intact message, with the headers that the broker added.
+pub(super) struct Decoded {
+    pub(super) id: MessageId,
+    pub(super) offset: Option<u64>,
+    pub(super) deaths: Vec<(QueueId, String)>,
+}
+
+/// Compares a delivery with the published message. Returns `None` for a probe.
+pub(super) fn decode(content: &Content, messages: &[Message]) -> Result<Option<Decoded>, String> {
+    let got = BasicProperties::decode(&content.properties).map_err(|error| error.to_string())?;
+    if got.message_id.is_none() && content.body == probe().body {
+        return Ok(None);
+    }
+    let id = got
+        .message_id
+        .as_ref()
+        .and_then(|id| id.as_str()?.parse().ok());
+    let id: MessageId = id
+        .filter(|&id| id < messages.len())
+        .ok_or_else(|| format!("no client published the id {:?}", got.message_id))?;
+    if content.body != body(id, messages[id].body_bytes) {
+        return Err(format!(
+            "message {id} has another body, of {} bytes",
+            content.body.len()
+        ));
+    }
+    let sent = properties(id, &messages[id]);
+    let (headers, sent_headers) = (
+        got.headers.unwrap_or_default(),
+        sent.headers.unwrap_or_default(),
+    );
+    let is_kept = |name| headers.get(name) == sent_headers.get(name);
+    if (got.delivery_mode, got.priority) != (sent.delivery_mode, sent.priority)
+        || !is_kept(PADDING)
+        || !is_kept("x-deduplication-header")
+    {
+        return Err(format!("message {id} has other properties"));
+    }
+    let deaths = headers
+        .get("x-death")
+        .and_then(FieldValue::as_array)
+        .unwrap_or_default();
+    let offset = headers
+        .get("x-stream-offset")
+        .and_then(FieldValue::as_integer);
+    Ok(Some(Decoded {
+        id,
+        offset: offset.map(|it| it as u64),
+        deaths: deaths.iter().filter_map(death).collect(),
+    }))
+}
+
+fn death(entry: &FieldValue) -> Option<(QueueId, String)> {
+    let text = |name| entry.as_table()?.get(name)?.as_text();
+    Some((
+        text("queue")?.strip_prefix('q')?.parse().ok()?,
+        text("reason")?.to_owned(),
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn changed_or_invented_messages_are_detected() {
+        let message = Message {
+            body_bytes: 500,
+            ..Message::default()
+        };
+        let messages = std::slice::from_ref(&message);
+        let mut content = encode(0, &message);
+        assert!(matches!(
+            decode(&content, messages),
+            Ok(Some(Decoded { id: 0, .. }))
+        ));
+        content.body[499] ^= 1;
+        assert!(decode(&content, messages).is_err());
+        assert!(decode(&encode(1, &message), messages).is_err());
+        let urgent = Message {
+            priority: 1,
+            ..message.clone()
+        };
+        assert!(decode(&encode(0, &urgent), messages).is_err());
+    }
+}

@@ -1,0 +1,106 @@
+//! The features that a seed can use. Each seed enables its own subset, because a feature that is
+//! always on hides the faults that need its absence.
+
+use crate::random::Random;
+
+macro_rules! features {
+    ($($variant:ident = $name:literal,)*) => {
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub(crate) enum Feature {
+            $($variant,)*
+        }
+
+        impl Feature {
+            pub(crate) const ALL: &[Feature] = &[$(Feature::$variant,)*];
+
+            /// The name in the coverage report.
+            pub(crate) fn name(self) -> &'static str {
+                match self {
+                    $(Feature::$variant => concat!("feature: ", $name),)*
+                }
+            }
+        }
+    };
+}
+
+features! {
+    AutoAck = "automatic acks",
+    Backlogs = "backlogs",
+    Cancels = "consumer cancels",
+    ChannelPrefetch = "channel prefetch",
+    ConsumerArguments = "consumer arguments",
+    DeadLetters = "dead letters",
+    DeadLettersAtLeastOnce = "at-least-once dead letters",
+    DeduplicationExchanges = "deduplication exchanges",
+    DeduplicationHeaders = "deduplication headers",
+    DeduplicationWindows = "deduplication windows",
+    DefaultReplicas = "default replica count",
+    DelayedRetry = "delayed retry",
+    Delays = "delayed exchanges",
+    DeliveryLimits = "delivery limits",
+    Disconnects = "client disconnects",
+    Exchanges = "exchange types",
+    ExchangeShovels = "shovels from exchanges",
+    Expiration = "message expiration",
+    Fanout = "routes to several queues",
+    FederatedExchanges = "federated exchanges",
+    FederatedQueues = "federated queues",
+    Gets = "basic.get",
+    LargeHeaders = "large headers",
+    LargeMessages = "large messages",
+    LengthLimits = "length limits",
+    LongTimers = "timers that outlast the run",
+    Metadata = "declares, binds and deletes",
+    NoConfirms = "publishes without confirms",
+    NonDurableQueues = "non-durable queues",
+    Policies = "policies",
+    PolicyChanges = "policy changes",
+    Priorities = "priorities",
+    Purges = "purges",
+    QuorumQueues = "quorum queues",
+    Rebinding = "missing bindings",
+    Rejects = "rejects",
+    ReplicaChecks = "replica checks during faults",
+    ReplicaCounts = "replica counts",
+    ReplyQueues = "reply queues",
+    Requeues = "requeues",
+    Resends = "resends",
+    Shovels = "shovels",
+    SingleActiveConsumer = "single active consumer",
+    Streams = "streams",
+    Transactions = "transactions",
+    TransientMessages = "transient messages",
+    Ttl = "queue TTL",
+    Workers = "transactional workers",
+}
+
+impl Feature {
+    /// The lowest cluster version in which the feature has the guarantees that are checked.
+    fn version(self) -> u32 {
+        use Feature::*;
+        match self {
+            ExchangeShovels | FederatedExchanges | FederatedQueues | Shovels => 6,
+            DeduplicationExchanges | DeduplicationHeaders | DeduplicationWindows => 5,
+            DelayedRetry | Delays => 5,
+            _ => 1,
+        }
+    }
+}
+
+/// The enabled features of a seed.
+#[derive(Debug)]
+pub(crate) struct Features(Vec<Feature>);
+
+impl Features {
+    pub(crate) fn draw(random: &mut Random, version: u32) -> Features {
+        let permille = random.between(200, 900);
+        let all = Feature::ALL.iter().copied();
+        let enabled = all.filter(|it| random.permille(permille) && it.version() <= version);
+        Features(enabled.collect())
+    }
+
+    /// Whether to use `feature` now: once in `of` times if it is enabled.
+    pub(crate) fn uses(&self, feature: Feature, random: &mut Random, of: u64) -> bool {
+        self.0.contains(&feature) && random.one_in(of)
+    }
+}

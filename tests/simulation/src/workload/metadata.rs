@@ -1,0 +1,259 @@
+//! Declares, binds and deletes through one node, and checks at once that all others see the change.
+//!
+//! A *pair* is an exchange and a queue. One operation at a time works on a pair, so its state is
+//! known. A pair is abandoned when an operation gets no reply.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use futures_util::future::join_all;
+use leveret_protocol::method::{ExchangeDeclare, ExchangeDelete, QueueDeclare, QueueDelete};
+use leveret_protocol::{Method, ReplyCode};
+
+use super::Context;
+use super::connection::{Connection, Result};
+use super::methods::{bind, short, unbind};
+use super::topology::{Address, VHOST};
+use crate::world::{NodeId, Stored};
+
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+struct State {
+    exchange: bool,
+    queue: bool,
+    binding: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Pair {
+    number: usize,
+    state: State,
+    /// The queue has confirmed a probe, which distinguishes it from another queue of its name.
+    has_message: bool,
+}
+
+impl Pair {
+    fn name(&self) -> String {
+        format!("pair{}", self.number)
+    }
+
+    /// Chooses an idempotent operation, and applies it to the expected state.
+    fn operate(&mut self, cx: &Context) -> Method {
+        let (name, auto_delete, before) = (self.name(), self.number.is_multiple_of(3), self.state);
+        let state = &mut self.state;
+        let method = match cx.between(0, 4) {
+            _ if !state.queue => {
+                state.queue = true;
+                QueueDeclare {
+                    queue: short(&name),
+                    durable: true,
+                    ..Default::default()
+                }
+                .into()
+            }
+            _ if !state.exchange => {
+                state.exchange = true;
+                ExchangeDeclare {
+                    exchange: short(&name),
+                    kind: short("direct"),
+                    durable: true,
+                    auto_delete,
+                    ..Default::default()
+                }
+                .into()
+            }
+            0 => {
+                (state.queue, state.binding, self.has_message) = (false, false, false);
+                QueueDelete {
+                    queue: short(&name),
+                    if_unused: cx.one_in(2),
+                    ..Default::default()
+                }
+                .into()
+            }
+            1 => {
+                (state.exchange, state.binding) = (false, false);
+                ExchangeDelete {
+                    exchange: short(&name),
+                    ..Default::default()
+                }
+                .into()
+            }
+            _ => {
+                state.binding = !state.binding;
+                if state.binding {
+                    bind(&name, &name).into()
+                } else {
+                    unbind(&name, &name).into()
+                }
+            }
+        };
+        if auto_delete && before.binding && !state.binding {
+            state.exchange = false;
+        }
+        method
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Metadata {
+    idle_pairs: RefCell<Vec<Pair>>,
+    /// Connections stay open, so that a paused node finds a request waiting when it resumes.
+    idle_connections: RefCell<Vec<Connection>>,
+}
+
+impl Metadata {
+    pub(super) async fn run(self: Rc<Self>, cx: Context) {
+        let (pause_ms, mut tasks) = (cx.skewed(200, 1000), Vec::new());
+        while !cx.world.has_faults_ended() {
+            let idle = self.idle_pairs.borrow_mut().pop();
+            let pair = idle.unwrap_or(Pair {
+                number: tasks.len(),
+                ..Pair::default()
+            });
+            tasks.push(cx.world.spawn(self.clone().step(cx.clone(), pair)));
+            cx.world.sleep(cx.between(1, pause_ms)).await;
+        }
+        join_all(tasks).await;
+        self.idle_connections.take();
+    }
+
+    /// Checks that every member has each pair as its last reply left it.
+    pub(super) async fn verify(&self, cx: &Context) {
+        let pairs = self.idle_pairs.take();
+        let on_node = async |node| {
+            for pair in &pairs {
+                let deadline = cx.deadline();
+                while let Err(error) = self.observe(cx, node, pair).await {
+                    deadline
+                        .pause(format!("{} on node {node}: {error}", pair.name()))
+                        .await;
+                }
+            }
+        };
+        join_all(cx.world.members().into_iter().map(on_node)).await;
+        self.idle_connections.take();
+    }
+
+    async fn connection(&self, cx: &Context, node: NodeId) -> Result<Connection> {
+        let index = self
+            .idle_connections
+            .borrow()
+            .iter()
+            .position(|it| it.node == node);
+        match index {
+            Some(index) => Ok(self.idle_connections.borrow_mut().remove(index)),
+            None => Connection::open(cx, node, VHOST).await,
+        }
+    }
+
+    /// Runs one operation, sometimes through two nodes at once.
+    async fn step(self: Rc<Self>, cx: Context, mut pair: Pair) {
+        let mut connections = Vec::new();
+        for _ in 0..if cx.one_in(4) { 2 } else { 1 } {
+            connections.extend(self.connection(&cx, cx.any_node()).await);
+        }
+        if !connections.is_empty() {
+            let method = pair.operate(&cx);
+            let results = join_all(
+                connections
+                    .into_iter()
+                    .map(|it| self.apply(&cx, it, &method, &pair)),
+            )
+            .await;
+            if results.iter().any(Result::is_err) {
+                return;
+            }
+            pair.has_message |= results.contains(&Ok(true));
+        }
+        self.idle_pairs.borrow_mut().insert(0, pair);
+    }
+
+    /// Returns whether the queue confirmed a probe.
+    async fn apply(
+        &self,
+        cx: &Context,
+        mut connection: Connection,
+        method: &Method,
+        pair: &Pair,
+    ) -> Result<bool> {
+        let what = format!(
+            "{} of {} on node {}",
+            method.name(),
+            pair.name(),
+            connection.node
+        );
+        cx.world.note(format_args!("{what} begins"));
+        if !connection
+            .try_call(method.clone(), ReplyCode::NotFound)
+            .await?
+            && !cx.may_have_lost_metadata(true)
+        {
+            cx.world.fail(
+                "a node lacks a metadata change after its reply",
+                format!("{what}: 404"),
+            );
+        }
+        cx.world.note(format_args!("{what} is answered"));
+        let seen = join_all(
+            cx.world
+                .members()
+                .into_iter()
+                .map(|node| self.observe(cx, node, pair)),
+        )
+        .await;
+        if pair.has_message && cx.one_in(3) {
+            let delete = QueueDelete {
+                queue: short(&pair.name()),
+                if_empty: true,
+                ..Default::default()
+            };
+            if connection
+                .try_call(delete, ReplyCode::PreconditionFailed)
+                .await?
+            {
+                let stored = Stored {
+                    durable: true,
+                    replicas: cx.topology().default_replicas,
+                };
+                if !cx.world.may_have_lost(stored, 0) {
+                    cx.world.fail(
+                        "if-empty deleted a queue with a confirmed message",
+                        pair.name(),
+                    );
+                }
+                return Err(leveret_client::amqp::Closed::Lost(
+                    "the queue is deleted".to_owned(),
+                ));
+            }
+        }
+        self.idle_connections.borrow_mut().push(connection);
+        Ok(seen.contains(&Ok(true)))
+    }
+
+    /// Compares a node's view with `pair`. Returns whether the queue confirmed a probe.
+    async fn observe(&self, cx: &Context, node: NodeId, pair: &Pair) -> Result<bool> {
+        let mut connection = self.connection(cx, node).await?;
+        let (mut seen, since_ms) = (pair.state, cx.now());
+        let compare = |seen: State| {
+            if seen != pair.state && !cx.may_have_lost_metadata(true) {
+                let detail =
+                    format!("node {node}, asked at {since_ms} ms, has {seen:?} for {pair:?}");
+                cx.world
+                    .fail("a node lacks a metadata change after its reply", detail);
+            }
+        };
+        let routed = match connection.probe(&Address::exchange(pair.name())).await {
+            Err(error) if error.is(ReplyCode::NotFound) => {
+                connection.reopen_channel().await.map(|()| None)?
+            }
+            routed => Some(routed?),
+        };
+        seen.exchange = routed.is_some();
+        seen.binding = routed.flatten().unwrap_or(seen.binding);
+        compare(seen);
+        seen.queue = connection.has_queue(&pair.name()).await?;
+        compare(seen);
+        self.idle_connections.borrow_mut().push(connection);
+        Ok(routed == Some(Some(true)))
+    }
+}

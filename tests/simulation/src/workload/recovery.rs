@@ -1,0 +1,205 @@
+//! The end of a run: every route serves through every node, all messages arrive, the queues empty,
+//! the replicas are equal and the accounts balance, each in bounded time.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::join_all;
+
+use super::connection::{Connection, Result};
+use super::context::RECOVERY_MS;
+use super::publisher::Publisher;
+use super::topology::{VHOST, queue_name};
+use super::{Context, changes, consumer};
+use crate::checks::{Checker, Faults};
+use crate::operator::ctl;
+use crate::world::NodeId;
+
+pub(super) async fn verify(cx: &Context) {
+    let (topology, members) = (cx.topology(), cx.world.members());
+    // Empty queues are equal more easily, so the first comparison precedes the consumers.
+    await_equal_replicas(cx).await;
+    for id in (0..topology.queues.len()).filter(|&id| topology.is_drained(id)) {
+        cx.world.spawn(consumer::run(cx.clone(), id, true));
+    }
+    for route in 0..topology.routes.len() {
+        await_route(cx, route).await;
+    }
+    await_messages(cx).await;
+    let pairs = members
+        .iter()
+        .flat_map(|&node| (0..topology.routes.len()).map(move |route| (node, route)));
+    join_all(pairs.map(|(node, route)| await_confirm(cx, node, route))).await;
+    await_messages(cx).await;
+    cx.workload.metadata.verify(cx).await;
+    let lengths = await_empty_queues(cx).await;
+    judge(cx, |checker| {
+        checker
+            .check()
+            .and_then(|()| checker.check_delay_queues(&lengths))
+    });
+    await_equal_replicas(cx).await;
+    let deadline = cx.deadline();
+    for node in members {
+        while let Err(error) = check_accounts(cx, node).await {
+            deadline.pause(error).await;
+        }
+    }
+    for outcome in cx.history().outcomes() {
+        cx.world.reached(outcome);
+    }
+}
+
+/// Compares replicas and accounts during the faults, before a restart or a snapshot can hide a
+/// difference. A node may be unable to answer then.
+pub(super) async fn monitor(cx: Context) {
+    while !cx.world.has_faults_ended() {
+        let _ = compare_replicas(&cx).await;
+        let _ = check_accounts(&cx, cx.any_node()).await;
+        cx.world.sleep(cx.between(500, 3000)).await;
+    }
+}
+
+async fn await_equal_replicas(cx: &Context) {
+    let deadline = cx.deadline();
+    while let Err(error) = compare_replicas(cx).await {
+        deadline.pause(error).await;
+    }
+}
+
+async fn compare_replicas(cx: &Context) -> std::result::Result<String, String> {
+    let result = ctl(
+        &cx.world,
+        cx.any_node(),
+        &["check_mirrors", "--timeout", "3"],
+    )
+    .await;
+    if let Err(error) = &result
+        && error.contains("Mirrors differ")
+    {
+        cx.world.fail("replicas differ", error);
+    }
+    result
+}
+
+async fn check_accounts(cx: &Context, node: NodeId) -> std::result::Result<String, String> {
+    let result = ctl(&cx.world, node, &["check_message_accounts"]).await;
+    if let Err(error) = &result
+        && error.contains("do not balance")
+    {
+        cx.world.fail("the message accounts do not balance", error);
+    }
+    result
+}
+
+fn with_checker<T>(cx: &Context, work: impl FnOnce(&Checker) -> T) -> T {
+    work(&Checker {
+        topology: cx.topology(),
+        history: &cx.history(),
+        faults: &Faults::of(&cx.world),
+    })
+}
+
+fn judge(cx: &Context, check: impl FnOnce(&Checker) -> crate::checks::Checked) {
+    if let Err(violation) = with_checker(cx, check) {
+        cx.world.fail(violation.check, violation.detail);
+    }
+}
+
+/// Waits until each queue of `route` answers and is bound.
+async fn await_route(cx: &Context, route: usize) {
+    let attempt = async || -> Result<()> {
+        let mut connection = Connection::open(cx, cx.any_node(), VHOST).await?;
+        for id in cx.topology().routes[route].queues() {
+            connection.counts(&queue_name(id)).await?;
+            if cx.history().unbound.contains(&id) {
+                changes::rebind(cx, id).await?;
+            }
+        }
+        Ok(())
+    };
+    let deadline = cx.deadline();
+    while let Err(error) = attempt().await {
+        deadline.pause(format!("route {route}: {error}")).await;
+        cx.recover(route, Err(error)).await;
+    }
+}
+
+async fn await_confirm(cx: &Context, node: NodeId, route: usize) {
+    let deadline = cx.deadline();
+    loop {
+        let result = Publisher::new(cx.clone(), route).publish_one(node).await;
+        if result == Ok(true) {
+            return;
+        }
+        deadline
+            .pause(format!(
+                "node {node} confirms nothing on route {route}: {result:?}"
+            ))
+            .await;
+        cx.recover(route, result.map(drop)).await;
+    }
+}
+
+/// Waits for the messages that the broker owes. The bound starts again with each one that arrives,
+/// because a shovel fills a short queue only once a second.
+async fn await_messages(cx: &Context) {
+    let (mut fewest, mut progress_ms) = (usize::MAX, cx.now());
+    loop {
+        match with_checker(cx, |checker| checker.missing().len()) {
+            0 => return,
+            count if count < fewest => (fewest, progress_ms) = (count, cx.now()),
+            _ if cx.now() > progress_ms + RECOVERY_MS => {
+                return judge(cx, |checker| checker.check());
+            }
+            _ => {}
+        }
+        cx.world.sleep(250 + (cx.now() - progress_ms) / 4).await;
+    }
+}
+
+/// Waits until the queues are empty and the temporary ones are deleted. Returns all queue lengths.
+async fn await_empty_queues(cx: &Context) -> BTreeMap<String, usize> {
+    let (mut deadline, mut fewest) = (cx.deadline(), usize::MAX);
+    loop {
+        let args = ["list_queues", "name", "messages"];
+        let table = match ctl(&cx.world, cx.any_node(), &args).await {
+            Ok(table) => table,
+            Err(error) => {
+                deadline.pause(error).await;
+                continue;
+            }
+        };
+        let rows = table.lines().filter_map(|line| line.split_once('\t'));
+        let lengths = BTreeMap::from_iter(
+            rows.filter_map(|(name, count)| Some((name.to_owned(), count.parse().ok()?))),
+        );
+        let queues = cx
+            .topology()
+            .queues
+            .iter()
+            .enumerate()
+            .filter(|(_, queue)| !queue.is_stream());
+        let mut left = Vec::from_iter(
+            queues
+                .map(|(id, _)| queue_name(id))
+                .filter(|name| lengths.get(name) != Some(&0)),
+        );
+        for (name, stored) in cx.workload.temporary_queues.borrow().iter() {
+            if lengths.contains_key(name) && !stored.is_some_and(|it| cx.world.may_have_lost(it, 0))
+            {
+                left.push(name.clone());
+            }
+        }
+        if left.is_empty() && with_checker(cx, |checker| checker.missing().is_empty()) {
+            return lengths;
+        }
+        let total = lengths.values().sum();
+        if total < fewest {
+            (deadline, fewest) = (cx.deadline(), total);
+        }
+        await_messages(cx).await;
+        deadline
+            .pause(format!("{left:?} should be empty or deleted: {lengths:?}"))
+            .await;
+    }
+}
