@@ -13,8 +13,8 @@ use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
 
 use crate::Node;
-use crate::cluster::rpc::RequestKind;
 use crate::queues::GroupHandle;
+use crate::rpc::RequestKind;
 
 /// Whether a `connection_name` is that of a shovel, a federation link or a migration. The name is
 /// the one sign that the movers of other brokers give too.

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use leveret_audit::{Origin, Via};
 
 use crate::Node;
-use crate::cluster::rpc::RequestKind;
 pub use crate::definitions::ParameterValidator;
+use crate::rpc::RequestKind;
 
 /// Executes admin requests. Both methods may block, and run on a blocking thread.
 pub trait AdminHandler: Send + Sync {

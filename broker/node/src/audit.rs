@@ -14,7 +14,7 @@ use leveret_config::Config;
 use serde::{Deserialize, Serialize};
 
 use crate::Node;
-use crate::cluster::rpc::RequestKind;
+use crate::rpc::RequestKind;
 
 /// The pause between two rounds of copies, during which entries collect.
 const COPY_INTERVAL: Duration = Duration::from_millis(20);

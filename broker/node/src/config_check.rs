@@ -6,8 +6,8 @@ use std::path::Path;
 use leveret_config::Config;
 use leveret_topology::{ImportOptions, plan_import};
 
-use crate::cluster::config::founders;
-use crate::cluster::listener::load_inter_node_tls;
+use crate::cluster_config::founders;
+use crate::cluster_config::listener::load_inter_node_tls;
 use crate::definitions::files as definition_files;
 
 /// Checks the restrictions, the form of the definitions, the node names, the cookie and the
@@ -27,7 +27,7 @@ pub fn check_config(config: &Config) -> Result<(), String> {
         NodeName::parse(name).map_err(|e| format!("leveret.node_name: {e}"))?;
     }
     if config.cluster.cookie_file.is_some() {
-        crate::cluster::config::load_cookie(config)?;
+        crate::cluster_config::load_cookie(config)?;
     }
     let flaw = load_inter_node_tls(config)?.and_then(|tls| tls.flaw());
     flaw.map_or(Ok(()), |flaw| Err(flaw.to_string()))

@@ -22,6 +22,7 @@ use crate::admin::AdminHandler;
 use crate::base::Base;
 use crate::cluster::ClusterNode;
 use crate::extensions::Extensions;
+use crate::leadership::assignment::{Assignment, serves_jobs};
 use crate::{
     AdminLock, Alarms, Connections, Counters, ExchangeFlows, InFlightBudget, ReplyRoutes,
     ServingState,
@@ -71,16 +72,6 @@ impl std::ops::Deref for Node {
 
     fn deref(&self) -> &Base {
         &self.base
-    }
-}
-
-impl crate::alarms::AlarmPeers for ClusterNode {
-    fn broadcast_alarms(&self, memory: bool, disk: bool) {
-        ClusterNode::broadcast_alarms(self, memory, disk);
-    }
-
-    fn peer_name(&self, id: u64) -> String {
-        ClusterNode::peer_name(self, id)
     }
 }
 
@@ -308,12 +299,33 @@ impl Node {
         self.cluster.get()
     }
 
+    /// The current assignment of background jobs to nodes.
+    pub fn assignment(&self) -> Assignment {
+        Assignment::current(&self.base, self.cluster().map(|it| &**it.leadership()))
+    }
+
+    /// Whether this node serves the queues of a group, and runs the jobs that follow a queue.
+    pub fn runs_jobs_of_group(&self, group: leveret_cluster::GroupId) -> bool {
+        let cluster = self.cluster();
+        serves_jobs(&self.base, cluster.map(|it| &**it.leadership()))
+            && cluster.is_none_or(|it| it.majorities().leader_id(group) == Some(it.id()))
+    }
+
+    /// How alarms and slowness affect this node and each of its peers. Sends no request.
+    pub fn conditions(&self) -> Vec<leveret_stats::NodeCondition> {
+        crate::health::conditions(&self.base, self.cluster().map(|it| &**it.health()))
+    }
+
+    /// All Raft groups of the cluster, by id. Empty on a standalone node. Sends no request.
+    pub fn group_conditions(&self) -> Vec<leveret_stats::GroupCondition> {
+        self.cluster()
+            .map_or_else(Vec::new, |it| it.majorities().group_conditions())
+    }
+
     /// Makes this node a cluster member.
     pub fn set_cluster(&self, cluster: Arc<ClusterNode>) {
         // Called once, before any client is served.
-        self.base
-            .blocker
-            .set_peers(Arc::<ClusterNode>::downgrade(&cluster));
+        cluster.attach(&self.base, &self.queues, &self.metadata);
         self.queues.set_cluster(Arc::clone(&cluster));
         self.metadata.set_cluster(Arc::clone(&cluster));
         let _ = self.cluster.set(cluster);

@@ -8,9 +8,9 @@ use parking_lot::RwLock;
 use rustc_hash::FxHashMap;
 
 use super::Node;
-use crate::cluster::rpc::RequestKind;
 use crate::outbox::Outbox;
 use crate::pending_reply::{Answer, PendingReply};
+use crate::rpc::RequestKind;
 
 /// A connection with this many undelivered bytes takes no more replies. The limit is needed because
 /// reply publishers get no backpressure.

@@ -1,70 +1,174 @@
-//! The cluster runtime of a node: its Raft groups, its peers, and the traffic between its sessions
-//! and the group leaders. [`ClusterNode`] holds the state, and each module adds its methods.
-//!
-//! | Topic | Modules |
-//! |---|---|
-//! | Startup | [`start`], [`config`], `listener` |
-//! | Traffic between nodes | [`rpc`], `relay`, `clocks` |
-//! | Full and slow nodes | [`health`] |
-//! | Failures | `failure_detector`, `quorum`, `majorities`, `reachability`, `lease_renewal`, `disk_watchdog`, `repair` |
-//! | Leaders | `leadership`, `rounds`, `lag`, `failover_log` |
-//! | Upkeep | `tick`, `checkpoint`, [`compare`], `stats` |
-//!
-//! Each node sends its traffic over the `session` connection that it dialled, so frames arrive in
-//! order. A leader announces itself. A session sends to the leader that announced itself last, and
-//! resynchronises when that leader announces itself again.
+//! The wiring of a cluster member. [`ClusterNode`] builds the parts, starts and stops their tasks,
+//! and passes the frames of peers to them. The parts hold all state and logic.
 
-mod assignment;
-mod checkpoint;
-mod clocks;
-pub mod compare;
-mod compat;
-pub mod config;
-pub mod delivery_lease;
-pub(crate) mod directory;
-mod disk_watchdog;
-mod failover_log;
-mod failure_detector;
-pub(crate) mod generations;
-pub(crate) mod handover;
-pub mod health;
-mod holders;
-mod lag;
-mod leadership;
-mod lease_renewal;
-pub(crate) mod listener;
-pub(crate) mod log_reports;
-mod majorities;
-pub(crate) mod member_ids;
-mod placed;
-mod quorum;
-pub(crate) mod raft_slot;
-mod reachability;
-mod relay;
+mod frames;
+mod parts;
 mod repair;
-mod rounds;
-pub mod rpc;
-mod runtime;
+mod requests;
 pub mod start;
-mod stats;
 #[cfg(test)]
 mod tests;
 mod tick;
 
-pub use assignment::Assignment;
-pub use rpc::frames::SessionService;
-pub use runtime::{ClusterNode, Mirrored};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock, Weak};
 
-/// Builds a `NodeUp` command for tests.
-#[cfg(test)]
-pub(crate) fn node_up(node: u64, epoch: u16) -> leveret_topology::Command {
-    leveret_topology::Command::NodeUp(leveret_topology::NodeUp {
-        node,
-        name: format!("n{node}@h").as_str().into(),
-        incarnation: 1,
-        disk: node,
-        address: "".into(),
-        epoch,
-        founders: Default::default(),
-    })
+use leveret_cluster::METADATA_GROUP;
+use leveret_cluster::peers::Peers;
+use leveret_queue::SessionId;
+use leveret_replication::BodyStore;
+
+use crate::Node;
+use crate::cluster::parts::Parts;
+use crate::groups::directory::Directory;
+use crate::groups::generations::Generations;
+use crate::membership::{fork, roster};
+use crate::rpc::kind;
+use crate::transport::ClusterTransport;
+
+pub use crate::checkpoints::{CheckpointError, Checkpoints};
+pub use crate::compat::cluster_paths::{compare, config, delivery_lease, health, rpc};
+pub use crate::drain::{DrainError, Drainer};
+pub use crate::failure_detector::FailureDetector;
+pub use crate::groups::{Groups, Holders, Mirrored};
+pub use crate::leadership::assignment::Assignment;
+pub use crate::leadership::{Leadership, RebalanceError};
+pub use crate::lease::Leases;
+pub use crate::majorities::Majorities;
+pub use crate::mirror_check::MirrorCheck;
+pub use crate::rpc::PeerRpc;
+pub use frames::SessionService;
+
+/// The cluster runtime: the parts that a cluster member has and a standalone node lacks.
+///
+/// A new runtime has only its groups and its directory. `Node::set_cluster` builds the other parts,
+/// and their accessors panic before that.
+pub struct ClusterNode {
+    pub(crate) node: OnceLock<Weak<Node>>,
+    /// The work in flight on this node's replicas of placed groups.
+    pub(crate) replicas: crate::placement::LocalReplicas,
+    /// State of membership changes.
+    pub(crate) membership: crate::membership::Changes,
+    /// State for repairs from peers. A runtime without it restricts nothing.
+    repair: OnceLock<repair::Repair>,
+    /// Log epochs and group generations of the transient groups.
+    pub generations: Generations,
+    groups: Arc<Groups>,
+    pub(crate) directory: Arc<Directory>,
+    transport: Arc<ClusterTransport>,
+    parts: OnceLock<Parts>,
+}
+
+impl std::fmt::Debug for ClusterNode {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "ClusterNode(node {})", self.id())
+    }
+}
+
+impl ClusterNode {
+    /// Creates the runtime without peers or running groups. `incarnation` is the boot number and
+    /// `groups_per_class` the number of queue groups per durability class.
+    pub fn new(
+        id: u64,
+        incarnation: u64,
+        groups_per_class: u32,
+        bodies: &Arc<BodyStore>,
+    ) -> Arc<ClusterNode> {
+        let transport = Arc::new(ClusterTransport::default());
+        let session = SessionId {
+            node: id,
+            incarnation,
+        };
+        let groups = Groups::new(session, groups_per_class, bodies, transport.clone());
+        Arc::new(ClusterNode {
+            node: OnceLock::new(),
+            replicas: Default::default(),
+            membership: Default::default(),
+            repair: OnceLock::new(),
+            generations: groups.generations().clone(),
+            groups,
+            directory: Arc::default(),
+            transport,
+            parts: OnceLock::new(),
+        })
+    }
+
+    /// This node's id.
+    pub fn id(&self) -> u64 {
+        self.groups.id()
+    }
+
+    /// Attaches the node and its peer connections.
+    pub fn begin(&self, node: &Arc<Node>, peers: Peers) {
+        self.node.get_or_init(|| Arc::downgrade(node));
+        let parts = self.parts();
+        parts.handler.get_or_init(|| Arc::<Node>::downgrade(node));
+        parts.rpc.connect(peers);
+    }
+
+    pub(crate) fn node(&self) -> Option<Arc<Node>> {
+        self.node.get()?.upgrade()
+    }
+
+    /// Spawns the background tasks that track leaders, peers and membership. Call once all groups
+    /// run.
+    pub fn spawn_tasks(self: &Arc<Self>) {
+        let Some(parts) = self.attached() else { return };
+        for at in 0..self.groups.base_groups().len() {
+            leveret_host::spawn(Arc::clone(&parts.roles).follow_role(at));
+        }
+        self.groups.spawn_rounds(&parts.base);
+        leveret_host::spawn(Arc::clone(&parts.roles).follow_metadata_role());
+        leveret_host::spawn(Arc::clone(&parts.failover).follow_peers());
+        leveret_host::spawn(tick::run(Arc::clone(self)));
+        leveret_host::spawn(Arc::clone(self).follow_versions());
+        leveret_host::spawn(Arc::clone(&parts.health).watch_health());
+        leveret_host::spawn(Arc::clone(self).drive_membership());
+        leveret_host::spawn(Arc::clone(self).notify_replaced_nodes());
+        leveret_host::spawn(roster::exchange_with_absent(Arc::clone(self)));
+        leveret_host::spawn(fork::leave_forked_majority(Arc::clone(self)));
+        leveret_host::spawn(Arc::clone(self).exchange_statuses());
+        leveret_host::spawn(Arc::clone(self).fetch_entries());
+    }
+
+    /// Records that the local metadata has caught up with the cluster. Only then may this node lead
+    /// queue groups.
+    pub fn set_ready(&self) {
+        self.groups.set_ready();
+        if let Some(repair) = self.repair.get() {
+            repair.review();
+        }
+        self.directory.changed();
+    }
+
+    /// Records that the metadata is applied up to `index`, and notifies the lease, the queue groups
+    /// and the peers.
+    pub fn metadata_applied(&self, index: u64) {
+        let Some(parts) = self.attached() else {
+            self.groups
+                .applied_cell()
+                .fetch_max(index, Ordering::AcqRel);
+            return;
+        };
+        parts.leases.metadata_applied(index);
+        let now_ms = parts.base.now_ms();
+        for mirrored in self.groups.all_groups() {
+            mirrored.group.metadata_applied(index, now_ms);
+        }
+        parts
+            .rpc
+            .broadcast(kind::APPLIED, METADATA_GROUP, &index.to_le_bytes());
+    }
+
+    /// Transfers this node's leaderships, then shuts down the groups and the peer connections.
+    pub async fn stop(&self) {
+        let Some(parts) = self.attached() else {
+            return self.groups.stop().await;
+        };
+        let _pauses = parts.leadership.resign().await;
+        self.groups.stop().await;
+        if let Some(peers) = parts.rpc.peers() {
+            peers.stop().await;
+        }
+    }
 }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -15,44 +14,50 @@ use leveret_cluster::wire::hello::Cookie;
 use leveret_cluster::wire::sender::Lane;
 use leveret_cluster::{METADATA_GROUP, MIRRORED_DURABLE};
 use leveret_queue::SessionId;
-use leveret_replication::BodyStore;
 use leveret_replication::leader::{LeaderInit, ReplicatedGroup};
 use leveret_replication::message::FromLeader;
 use leveret_replication::session::Leader;
-use leveret_storage::disk::sim::SimDisk;
-use leveret_storage::{Journal, JournalConfig, Location};
 use leveret_topology::{Command, NodeDown, Outcome};
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
 
-use crate::cluster::reachability::RELAYED;
-use crate::cluster::rpc::frames::kind;
+use crate::Node;
+use crate::cluster::frames::dispatch;
 use crate::cluster::{ClusterNode, SessionService};
+use crate::failure_detector::RELAYED;
+use crate::rpc::kind;
 
-/// The runtime of node 1, without a `Node` or peers.
-fn cluster() -> Arc<ClusterNode> {
+/// The runtime of node 1, without peers.
+struct Fixture {
+    cluster: Arc<ClusterNode>,
+    _node: Node,
+    _dir: tempfile::TempDir,
+}
+
+impl std::ops::Deref for Fixture {
+    type Target = Arc<ClusterNode>;
+
+    fn deref(&self) -> &Arc<ClusterNode> {
+        &self.cluster
+    }
+}
+
+fn cluster() -> Fixture {
     cluster_of(1)
 }
 
-/// The runtime of node 1 with the given number of groups per durability class.
-fn cluster_of(groups_per_class: u32) -> Arc<ClusterNode> {
-    let config = JournalConfig {
-        segment_size_bytes: 1 << 20,
-        ..JournalConfig::new(std::path::Path::new("data"))
-    };
-    let disk = Arc::new(SimDisk::new());
-    let opened = Journal::open_manual(config, disk, Box::new(|_| ()), Location::ZERO, &mut |_| {
-        Ok(())
-    });
-    let (journal, _) = opened.expect("an empty journal");
-    let bodies = BodyStore::new(
-        journal.clone(),
-        journal,
-        Arc::default(),
-        1 << 20,
-        Box::new(|error| panic!("{error}")),
-    );
-    ClusterNode::new(1, 5, groups_per_class, &Arc::new(bodies))
+fn cluster_of(groups_per_class: u32) -> Fixture {
+    let dir = tempfile::tempdir().expect("a folder");
+    let mut config = leveret_config::Config::default();
+    config.node.data_dir = dir.path().to_owned();
+    let (node, ..) = Node::start_member(config, 1 << 30).expect("a member");
+    let cluster = ClusterNode::new(1, 5, groups_per_class, node.bodies());
+    node.set_cluster(Arc::clone(&cluster));
+    Fixture {
+        cluster,
+        _node: node,
+        _dir: dir,
+    }
 }
 
 fn lead(group: &ReplicatedGroup) {
@@ -84,7 +89,7 @@ async fn last_node_stops_without_delay() {
 fn client_local_placement_prefers_groups_led_here() {
     let cluster = cluster_of(8);
     let places = |client_local| {
-        let place = |hash| cluster.choose_group(hash, true, client_local);
+        let place = |hash| cluster.raft_groups().choose_group(hash, true, client_local);
         (0..100).map(place).collect::<BTreeSet<_>>()
     };
     assert_eq!(places(true).len(), 8, "it leads nothing");
@@ -94,7 +99,9 @@ fn client_local_placement_prefers_groups_led_here() {
     assert_eq!(places(false).len(), 8);
     let (node, term, era) = (2, 1, 1);
     for mirrored in &cluster.groups()[..3] {
-        cluster.handle_announcement(mirrored.group.id(), Leader { node, term, era }, 1);
+        cluster
+            .roles()
+            .handle_announcement(mirrored.group.id(), Leader { node, term, era }, 1);
     }
     assert_eq!(places(true).len(), 8, "it has just started");
 }
@@ -103,7 +110,7 @@ fn client_local_placement_prefers_groups_led_here() {
 fn reply_queues_share_as_many_groups_as_there_are_workers() {
     let cluster = cluster_of(8);
     let chosen = |workers| {
-        let choose = |hash| cluster.choose_own_group(hash, false, workers);
+        let choose = |hash| cluster.raft_groups().choose_own_group(hash, false, workers);
         (0..100).filter_map(choose).collect::<BTreeSet<_>>()
     };
     assert!(chosen(1).is_empty(), "it leads nothing");
@@ -171,7 +178,12 @@ async fn new_inbound_connection_fails_earlier_requests() {
     let on_response = Box::new(move |answer| {
         let _ = sender.send(answer);
     });
-    cluster.requests.open(2, on_response).ok().expect("room");
+    cluster
+        .rpc()
+        .requests()
+        .open(2, on_response)
+        .ok()
+        .expect("room");
     let handlers = Handlers {
         session: Arc::new(Greeter),
         ..Handlers::default()
@@ -192,14 +204,14 @@ fn announcement_of_earlier_leader_is_ignored() {
     let leader = |node, term| Leader { node, term, era: 1 };
     let known = |group| match cluster.session(group) {
         Some(session) => session.leader(),
-        None => cluster.proposals.leader(),
+        None => cluster.proposals().leader(),
     };
     for group in [METADATA_GROUP, MIRRORED_DURABLE] {
-        cluster.handle_announcement(group, leader(3, 5), 1);
-        cluster.handle_peer_lost(3);
-        cluster.handle_announcement(group, leader(2, 4), 2);
+        cluster.roles().handle_announcement(group, leader(3, 5), 1);
+        cluster.failover().handle_peer_lost(3);
+        cluster.roles().handle_announcement(group, leader(2, 4), 2);
         assert_eq!(known(group), None);
-        cluster.handle_announcement(group, leader(3, 5), 1);
+        cluster.roles().handle_announcement(group, leader(3, 5), 1);
         assert_eq!(known(group), Some(leader(3, 5)));
     }
 }
@@ -211,7 +223,9 @@ fn leader_frames_are_accepted_after_racing_announcements() {
     let cluster = cluster();
     let mirrored = cluster.mirrored(MIRRORED_DURABLE).expect("a group");
     let leader = |node, term| Leader { node, term, era: 1 };
-    cluster.handle_announcement(MIRRORED_DURABLE, leader(2, 6), 2);
+    cluster
+        .roles()
+        .handle_announcement(MIRRORED_DURABLE, leader(2, 6), 2);
     // Simulates another thread that passed the check for an earlier leader just before.
     *mirrored.via.lock() = Some((leader(3, 5), (3, 0)));
     let session = SessionId {
@@ -227,9 +241,7 @@ fn leader_frames_are_accepted_after_racing_announcements() {
     let mut body: Vec<u8> = head.into_iter().flat_map(u64::to_le_bytes).collect();
     FromLeader::NotLeading.encode(&mut body);
     let body = body.into();
-    cluster
-        .handle_frame(session, 2, &Frame { header, body })
-        .expect("a frame");
+    dispatch(cluster.parts(), session, 2, &Frame { header, body }).expect("a frame");
     assert_eq!(mirrored.session.leader(), None);
 }
 
@@ -237,11 +249,15 @@ fn leader_frames_are_accepted_after_racing_announcements() {
 #[test]
 fn starting_or_stopping_node_declines_leadership() {
     let cluster = cluster();
-    let told = || cluster.reachability_report(&BTreeSet::from([1, 2]));
+    let told = || {
+        cluster
+            .leadership()
+            .reachability_report(&BTreeSet::from([1, 2]))
+    };
     assert_eq!(told(), [1 | RELAYED, 2]);
     cluster.set_ready();
     assert_eq!(told(), [1, 2]);
-    cluster.shutting_down.store(true, Ordering::Release);
+    cluster.raft_groups().begin_shutdown();
     assert_eq!(told(), [1 | RELAYED, 2]);
 }
 
@@ -251,20 +267,24 @@ fn starting_or_stopping_node_declines_leadership() {
 async fn node_with_unreadable_message_declines_leadership() {
     let cluster = cluster();
     cluster.set_ready();
-    let told = || cluster.reachability_report(&BTreeSet::from([1]));
-    cluster.transfer_unreadable_groups().await;
+    let told = || {
+        cluster
+            .leadership()
+            .reachability_report(&BTreeSet::from([1]))
+    };
+    cluster.leadership().transfer_unreadable_groups().await;
     assert_eq!(told(), [1]);
     let group = &cluster.groups()[0].group;
     // A failing disk is slow: the read error arrives after another node has taken over.
     group.mark_unreadable("a damaged record");
-    cluster.transfer_unreadable_groups().await;
+    cluster.leadership().transfer_unreadable_groups().await;
     assert_eq!(told(), [1]);
     lead(group);
     assert!(!group.is_unreadable());
     group.mark_unreadable("a damaged record");
-    cluster.transfer_unreadable_groups().await;
+    cluster.leadership().transfer_unreadable_groups().await;
     group.step_down();
-    cluster.transfer_unreadable_groups().await;
+    cluster.leadership().transfer_unreadable_groups().await;
     assert_eq!(told(), [1 | RELAYED]);
 }
 
@@ -278,9 +298,9 @@ fn late_frame_of_lost_node_does_not_block_metadata_changes() {
         incarnation: 1,
     });
     cluster
-        .proposals
+        .proposals()
         .propose(&command, Box::new(move |_| *sender.lock() = true));
-    cluster.handle_peer_lost(2);
+    cluster.failover().handle_peer_lost(2);
     let session = SessionId {
         node: 2,
         incarnation: 7,
@@ -291,12 +311,12 @@ fn late_frame_of_lost_node_does_not_block_metadata_changes() {
     };
     let body = 9_u64.to_le_bytes().to_vec().into();
     let frame = Frame { header, body };
-    cluster.handle_frame(session, 1, &frame).expect("a frame");
-    cluster.handle_inbound_closed(2);
+    dispatch(cluster.parts(), session, 1, &frame).expect("a frame");
+    cluster.failover().handle_inbound_closed(2);
     let outcome = Ok(Outcome::default());
     cluster
-        .proposals
+        .proposals()
         .applied(10, cluster.session_id(), 1, outcome);
     assert!(*told.lock());
-    assert!(cluster.late_peers.lock().contains(&2));
+    assert!(cluster.failover().late_peers.lock().contains(&2));
 }

@@ -19,6 +19,10 @@ macro_rules! forward {
 }
 
 mod base;
+mod cluster;
+mod cluster_names;
+pub(crate) mod cluster_paths;
+mod cluster_private;
 mod queues;
 
 use std::net::SocketAddr;

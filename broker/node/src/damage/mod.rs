@@ -33,7 +33,7 @@ use serde::{Deserialize, Serialize};
 use self::ledger::Ledger;
 pub(crate) use self::scrub::run;
 use crate::Node;
-use crate::cluster::rpc::RequestKind;
+use crate::rpc::RequestKind;
 
 /// The number of findings and repairs that a report lists.
 const RECENT_MAX: usize = 20;

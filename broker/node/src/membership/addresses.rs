@@ -10,7 +10,7 @@ use crate::cluster::ClusterNode;
 
 impl ClusterNode {
     pub(super) fn update_peers(&self, peers: &[Peer], forgotten: BTreeSet<u64>, before: &[Peer]) {
-        let Some(connections) = self.peers.get() else {
+        let Some(connections) = self.peers() else {
             return;
         };
         connections.set_forgotten(forgotten);
@@ -18,10 +18,10 @@ impl ClusterNode {
         for peer in before {
             if !peers.iter().any(|p| p.node == peer.node) {
                 tracing::info!(peer = %peer.address.name, "node was removed from the cluster");
-                self.handle_peer_lost(peer.node);
+                self.failover().handle_peer_lost(peer.node);
                 // The failure detector does not watch a removed node, so release its consumers
                 // here.
-                self.release_consumers(peer.node);
+                self.failover().release_consumers(peer.node);
             }
         }
     }

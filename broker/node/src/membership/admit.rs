@@ -28,7 +28,7 @@ const NODE_MAX: u64 = u16::MAX as u64;
 impl ClusterNode {
     /// Admits a joining node. On success the node is in the metadata.
     pub async fn admit(&self, joiner: Joiner) -> Result<Joined, String> {
-        if !self.ready.load(Ordering::Acquire) {
+        if !self.raft_groups().is_ready() {
             return Err("the member is still starting".into());
         }
         if let Some(reason) = self.missing_majority() {
@@ -73,8 +73,7 @@ impl ClusterNode {
 
     pub(super) fn join_response(&self, topology: &Topology, node: u64) -> Result<Joined, String> {
         let cluster = self
-            .peers
-            .get()
+            .peers()
             .ok_or("this node is still starting")?
             .me()
             .cluster;

@@ -21,7 +21,8 @@ use leveret_host::Age;
 use leveret_topology::{Command, Topology};
 use parking_lot::Mutex;
 
-use crate::cluster::{ClusterNode, handover};
+use crate::cluster::ClusterNode;
+use crate::leadership::handover;
 use crate::membership::plan::{completion, keeps_metadata, next_learner, target_members};
 use crate::placement::{metadata_target, settlement};
 
@@ -74,11 +75,10 @@ impl ClusterNode {
             if forgotten.contains(&self.id()) {
                 self.mark_forgotten();
             }
-            let drained = self.is_drained_node(self.id());
-            self.membership.drained.store(drained, Ordering::Release);
+            self.leadership().refresh_drained();
             if self.must_not_lead(self.id()) && transferred_at.age() >= STEP_BACKOFF {
                 transferred_at = leveret_host::now();
-                self.transfer_all_leaderships().await;
+                self.leadership().transfer_all_leaderships().await;
             }
             if connected.as_ref() != Some(&peers) {
                 self.update_peers(&peers, forgotten, connected.as_deref().unwrap_or_default());
@@ -225,7 +225,7 @@ impl ClusterNode {
     /// On the metadata leader, the command that ends the current change once all groups have
     /// completed it.
     fn completion_command(&self, topology: &Topology) -> Option<Command> {
-        if self.leads_metadata.load(Ordering::Acquire) == 0 {
+        if self.metadata_leader().is_none() {
             return None;
         }
         let groups = self.rafts();

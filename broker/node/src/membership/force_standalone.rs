@@ -25,7 +25,7 @@ use leveret_topology::{
 
 use crate::Node;
 use crate::cluster::ClusterNode;
-use crate::cluster::rpc::RequestKind;
+use crate::rpc::RequestKind;
 
 const FILE: &str = "alone";
 const FILE_BYTES: usize = 33;

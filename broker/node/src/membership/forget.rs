@@ -9,7 +9,7 @@ use leveret_cluster::{METADATA_GROUP, MIRRORED_DURABLE};
 use leveret_topology::{ChangeNode, Command, NodeState};
 
 use crate::cluster::ClusterNode;
-use crate::cluster::member_ids::current_change;
+use crate::groups::member_ids::current_change;
 use crate::membership::driver::RECONCILE_INTERVAL;
 use crate::placement::removal_obstacle;
 
@@ -46,7 +46,7 @@ impl ClusterNode {
         }
         self.check_removable(known.id, name)?;
         // A node that fails while its replicas move may return, so nothing is given up for it.
-        let is_given_up = !self.reachable_nodes().contains(&known.id);
+        let is_given_up = !self.detector().reachable_nodes().contains(&known.id);
         let forget = Command::ForgetNode(ChangeNode { node: known.id });
         node.propose_and_wait(&forget)
             .map_err(|refusal| refusal.text)?;
@@ -109,7 +109,7 @@ impl ClusterNode {
     /// reachable.
     pub(crate) async fn ask_whether_forgotten(&self) {
         let (Some(peers), Some(identity), Some(sources), Some(node)) = (
-            self.peers.get(),
+            self.peers(),
             self.directory.identity(),
             self.directory.sources(),
             self.node(),

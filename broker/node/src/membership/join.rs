@@ -18,7 +18,7 @@ use leveret_storage::disk::{Disk, RealDisk, small};
 use super::join_target::{self, Target};
 use super::reset::remove_store;
 use crate::Node;
-use crate::cluster::config::PORT_DEFAULT;
+use crate::cluster_config::PORT_DEFAULT;
 
 const FILE: &str = "join";
 
@@ -66,7 +66,7 @@ pub fn prepare_with_port(node: &Node, target: &str, port: Option<u16>) -> Result
         return Err("this node is a member of a cluster and is waiting for its peers. Run force_reset first, which erases its data".to_owned());
     }
     check_empty(node)?;
-    let configured = crate::cluster::config::founders(node.config())?;
+    let configured = crate::cluster_config::founders(node.config())?;
     if !configured.is_empty() {
         let known = configured
             .into_iter()

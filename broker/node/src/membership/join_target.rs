@@ -11,7 +11,7 @@ use leveret_cluster::wire::handshake::HandshakeError;
 use leveret_host::Age;
 
 use crate::Node;
-use crate::cluster::listener::inter_node_tls;
+use crate::cluster_config::listener::inter_node_tls;
 
 /// Timeout for one response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -34,7 +34,7 @@ pub(super) struct Target {
 pub(super) fn contact(node: &Node, addresses: Vec<NodeAddress>) -> Result<Target, String> {
     let name = NodeName::parse(node.name()).map_err(|e| e.to_string())?;
     let me = Me::without_cluster(name).map_err(|e| e.to_string())?;
-    let mut config = PeersConfig::new(me, crate::cluster::config::load_cookie(node.config())?);
+    let mut config = PeersConfig::new(me, crate::cluster_config::load_cookie(node.config())?);
     config.tls = inter_node_tls(node.config())?;
     leveret_host::block_on(&tokio::runtime::Handle::current(), async {
         let mut contact = Contact {

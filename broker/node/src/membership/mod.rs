@@ -36,8 +36,8 @@ use driver::Proposed;
 use leveret_cluster::GroupId;
 use parking_lot::Mutex;
 
-pub use crate::cluster::directory::{AddressSources, Directory as Membership};
-pub use crate::cluster::member_ids::{current_change, must_not_lead};
+pub use crate::groups::directory::{AddressSources, Directory as Membership};
+pub use crate::groups::member_ids::{current_change, must_not_lead};
 pub use admit::ClusterHost;
 pub use forget::FORGOTTEN;
 pub use plan::{completion, target_members};
@@ -59,8 +59,8 @@ pub(crate) struct Changes {
 
 /// Log epochs, group generations and the member ids that follow from them.
 pub mod generations {
-    pub use crate::cluster::generations::Generations;
-    pub use crate::cluster::log_reports::{LogReport, LossReports};
-    pub use crate::cluster::member_ids::{generation, global_term, lacks_log, member};
-    pub use crate::cluster::raft_slot::RaftSlot;
+    pub use crate::groups::generations::Generations;
+    pub use crate::groups::log_reports::{LogReport, LossReports};
+    pub use crate::groups::member_ids::{generation, global_term, lacks_log, member};
+    pub use crate::groups::raft_slot::RaftSlot;
 }

@@ -7,7 +7,7 @@ use leveret_cluster::raft::types::{MemberId, Membership as Members, node_of};
 use leveret_cluster::{GroupId, METADATA_GROUP, is_placed};
 use leveret_topology::{ChangeNode, Command, NodeInfo, NodeState, Topology};
 
-use crate::cluster::member_ids::{current_change, member};
+use crate::groups::member_ids::{current_change, member};
 use crate::placement::{metadata_target, placed_target};
 
 /// The target membership of a group whose current members are `present`.
@@ -127,8 +127,8 @@ mod tests {
     use leveret_topology::{AdmitNode, FormGroup};
 
     use super::*;
-    use crate::cluster::member_ids::must_not_lead;
-    use crate::cluster::node_up as up;
+    use crate::groups::member_ids::must_not_lead;
+    use crate::groups::node_up as up;
 
     fn topology(commands: &[Command]) -> Topology {
         let mut topology = Topology::new();

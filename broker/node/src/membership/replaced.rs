@@ -22,8 +22,8 @@ use leveret_topology::NodeState;
 use super::{grow, join, reset, roster};
 use crate::admin::handle_external;
 use crate::cluster::ClusterNode;
-use crate::cluster::config::PORT_DEFAULT;
-use crate::cluster::listener::{inter_node_tls, listen_for_nodes};
+use crate::cluster_config::PORT_DEFAULT;
+use crate::cluster_config::listener::{inter_node_tls, listen_for_nodes};
 use crate::{Node, default_name};
 
 const FILE: &str = "replaced";
@@ -65,7 +65,7 @@ impl Listening {
         port: u16,
         handler: impl FnOnce(u64) -> Alone,
     ) -> Result<Listening, String> {
-        let cookie = crate::cluster::config::load_cookie(config)?;
+        let cookie = crate::cluster_config::load_cookie(config)?;
         let name = config.node.name.clone().unwrap_or_else(default_name);
         let name = NodeName::parse(&name).map_err(|e| e.to_string())?;
         let me = Me::without_cluster(name).map_err(|e| e.to_string())?;
@@ -235,7 +235,7 @@ impl ClusterNode {
     pub(crate) async fn notify_replaced_nodes(self: Arc<Self>) {
         loop {
             tokio::time::sleep(PROBE_INTERVAL).await;
-            let (Some(connections), Some(node)) = (self.peers.get(), self.node()) else {
+            let (Some(connections), Some(node)) = (self.peers(), self.node()) else {
                 return;
             };
             let members = self.directory.peers(&node.topology());

@@ -50,7 +50,7 @@ impl MetadataHost for MetadataLog {
         if let Some(cluster) = self.cluster() {
             // This must precede waking the requests that wait for a queue: a snapshot creates no
             // queues in the groups, so the current leader would not find them.
-            cluster.metadata_replaced();
+            cluster.failover().metadata_replaced();
             cluster.metadata_applied(index);
             cluster.nodes_changed();
             let last = sessions.last(cluster.session_id());
@@ -78,7 +78,7 @@ impl MetadataHost for MetadataLog {
 
     fn checked(&self, id: CheckId, look: &dyn Fn() -> ReplicaDigest) {
         if let Some(cluster) = self.cluster() {
-            cluster.record_metadata_digest(id, look);
+            cluster.mirror_check().record_metadata_digest(id, look);
         }
     }
 }

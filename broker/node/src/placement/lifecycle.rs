@@ -42,7 +42,7 @@ impl ClusterNode {
         };
         let raft = start_group_electing(
             !self.guards_elections(),
-            crate::cluster::config::group_config(node, group, me),
+            crate::cluster_config::group_config(node, group, me),
             Arc::clone(node.store()),
             recovered,
             Box::new(machine),

@@ -35,7 +35,7 @@ pub(crate) use self::replicas::LocalReplicas;
 pub(crate) use self::steps::placed_target;
 pub use self::steps::{ReplicaStep, Running, recreation, replica_step, settlement};
 pub use self::voters::{MetadataTarget, metadata_target};
-pub use crate::cluster::member_ids::METADATA_VOTERS_MAX;
+pub use crate::groups::member_ids::METADATA_VOTERS_MAX;
 
 /// How long an operator's change may take to commit.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);

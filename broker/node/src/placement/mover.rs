@@ -1,7 +1,6 @@
 //! Proposes what the planner decides. Every node keeps the timers, and the metadata leader acts.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use leveret_config::PlacementSettings;
@@ -124,7 +123,7 @@ impl ClusterNode {
 
     /// Keeps this node's settings in the table and, on the metadata leader, proposes the next move.
     pub(crate) fn move_replicas(&self, node: &Node, mover: &mut Mover) {
-        if !self.ready.load(Ordering::Acquire) || !node.topology().has_placement() {
+        if !self.raft_groups().is_ready() || !node.topology().has_placement() {
             return;
         }
         let now = leveret_host::now();
@@ -177,7 +176,7 @@ mod tests {
     use leveret_topology::{Command, NodeDown};
 
     use super::*;
-    use crate::cluster::node_up;
+    use crate::groups::node_up;
 
     #[test]
     fn absence_counts_from_the_last_time_that_the_node_went_down() {

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use leveret_cluster::raft::group::Role;
@@ -13,9 +12,9 @@ use leveret_cluster::{GroupId, RecoveredGroup, is_durable, is_placed};
 use leveret_host::Age;
 
 use crate::Node;
-use crate::cluster::log_reports::LogReport;
-use crate::cluster::member_ids::{generation, lacks_log};
 use crate::cluster::{ClusterNode, Mirrored};
+use crate::groups::log_reports::LogReport;
+use crate::groups::member_ids::{generation, lacks_log};
 
 /// Retry interval for proposing a generation.
 const RETRY_INTERVAL: Duration = Duration::from_secs(3);
@@ -33,7 +32,7 @@ impl ClusterNode {
         broadcast: impl Fn(GroupId, u32, LogReport),
     ) {
         let Some(node) = self.node() else { return };
-        if !self.ready.load(Ordering::Acquire) {
+        if !self.raft_groups().is_ready() {
             // The local metadata may be stale.
             return;
         }
@@ -69,9 +68,9 @@ impl ClusterNode {
     }
 
     fn recreate_if_due(&self, node: &Arc<Node>, group: GroupId) {
-        let leads = self.leads_metadata.load(Ordering::Acquire) > 0;
+        let leads = self.metadata_leader().is_some();
         let mut losses = self.generations.reports();
-        let silence = crate::cluster::config::silence(node.config());
+        let silence = crate::cluster_config::silence(node.config());
         let topology = node.topology();
         let command = losses.recreation_due(&topology, group, leads, silence, leveret_host::now());
         drop(losses);

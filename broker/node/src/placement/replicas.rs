@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
@@ -52,7 +51,7 @@ impl ClusterNode {
     pub(crate) fn follow_placement(self: &Arc<Self>) {
         let Some(node) = self.node() else { return };
         // Read before the metadata, which have caught up once it is set.
-        let is_ready = self.ready.load(Ordering::Acquire);
+        let is_ready = self.raft_groups().is_ready();
         // Held throughout, so that no step ends between the look at a replica and the next step.
         let mut busy = self.replicas.busy.lock();
         let topology = node.topology();
@@ -224,7 +223,7 @@ impl ClusterNode {
             return;
         };
         while mirrored.raft.is(&raft) && !self.is_stopping() {
-            self.follow_role_of(mirrored, &raft).await;
+            self.roles().follow_role_of(mirrored, &raft).await;
         }
     }
 

@@ -10,7 +10,7 @@ use leveret_topology::{
     Command, FormGroup, InitialMember, PlacedGroup, PlacementChange, ReplicaState, Topology,
 };
 
-use crate::cluster::member_ids::{generation, member};
+use crate::groups::member_ids::{generation, member};
 
 /// A replica that runs on a node.
 #[derive(Clone, Copy, Debug)]
@@ -177,7 +177,8 @@ mod tests {
     use leveret_topology::{ChangeNode, DeclareQueue, DefaultContent, NodeDown, PLACED_DURABLE};
 
     use super::*;
-    use crate::cluster::node_up as up;
+    use crate::groups::log_reports::has_lost_majority;
+    use crate::groups::node_up as up;
     use crate::membership::force_standalone::claim_placed_group;
     use crate::membership::target_members;
 

@@ -14,7 +14,7 @@ use leveret_topology::{NodeInfo, NodeState, PlacementChange, Topology};
 use super::planner::{Conditions, new_members};
 use crate::Node;
 use crate::cluster::ClusterNode;
-use crate::cluster::member_ids::generation;
+use crate::groups::member_ids::generation;
 
 /// The last entry of a holder's log, and the latest members in it.
 pub(super) type LogEnd = (Option<LogId>, Membership);

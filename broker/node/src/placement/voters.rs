@@ -7,7 +7,7 @@ use leveret_cluster::raft::reconcile::Wanted;
 use leveret_cluster::raft::types::{MemberId, Membership, node_of};
 use leveret_topology::{NodeInfo, NodeState, Topology};
 
-use crate::cluster::member_ids::METADATA_VOTERS_MAX;
+use crate::groups::member_ids::METADATA_VOTERS_MAX;
 use crate::membership::target_members;
 
 /// The target membership of the metadata group.
@@ -69,7 +69,7 @@ mod tests {
     use leveret_topology::{ChangeNode, Command, NodeDown, PlacementChange};
 
     use super::*;
-    use crate::cluster::node_up as up;
+    use crate::groups::node_up as up;
 
     /// The nodes that are to vote and those to demote, among seven of which `voters` vote.
     fn target(version: u16, more: &[Command], voters: &[u64]) -> (Vec<u64>, Vec<u64>) {

@@ -7,7 +7,7 @@ use leveret_topology::{QueueId, VHost};
 use serde::{Deserialize, Serialize};
 
 use crate::QueueReports;
-use crate::cluster::rpc::RequestKind;
+use crate::rpc::RequestKind;
 
 /// A request between nodes, in JSON.
 #[derive(Serialize, Deserialize)]

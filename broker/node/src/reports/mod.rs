@@ -15,8 +15,8 @@ use leveret_stats::StuckReport;
 use leveret_topology::{NodeInfo, QueueInfo};
 
 use self::codec::{decode_views, encode_views};
-use crate::cluster::rpc::RequestKind;
 use crate::queues::GroupHandle;
+use crate::rpc::RequestKind;
 use crate::{Base, Queues};
 
 /// Timeout for a leader's answer to a request for one queue's stats.

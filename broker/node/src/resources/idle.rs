@@ -104,7 +104,9 @@ impl IdleWatch {
         let traffic = traffic_bytes(node);
         let written = traffic.saturating_sub(std::mem::replace(&mut self.traffic_bytes, traffic));
         let is_idle = written < node.config().journal.segment_size_bytes / IDLE_DIVISOR;
-        let is_whole = node.cluster().is_none_or(|c| c.are_all_connected());
+        let is_whole = node
+            .cluster()
+            .is_none_or(|c| c.detector().are_all_connected());
         let is_calm = is_idle && is_whole && node.alarms().others().is_empty();
         let count = |windows: u32, holds: bool| if holds { windows.saturating_add(1) } else { 0 };
         self.idle_windows = count(self.idle_windows, is_idle);
@@ -124,7 +126,9 @@ impl IdleWatch {
     /// How much of the journal a cluster node keeps for followers that are behind. While no node is
     /// away or busy, that is only the current segment.
     pub(super) fn log_keep_bytes(&self, node: &Node) -> u64 {
-        let is_whole = node.cluster().is_some_and(|c| c.are_all_connected());
+        let is_whole = node
+            .cluster()
+            .is_some_and(|c| c.detector().are_all_connected());
         match self.calm_windows > 0 && is_whole {
             true => node.store().journal().end().offset().into(),
             false => u64::MAX,

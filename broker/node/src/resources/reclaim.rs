@@ -111,7 +111,9 @@ impl Reclaimer {
         };
         let done = match self.node.cluster() {
             Some(cluster) => cluster
+                .checkpoints()
                 .reclaim_keeping(relocate_bytes_max, self.idle.log_keep_bytes(&self.node))
+                .map_err(|e| e.to_string())
                 .map(|removed| tracing::debug!(removed, "checkpoint")),
             None => self
                 .node

@@ -2,6 +2,7 @@
 //! transient.
 
 mod overflowed;
+mod peer_requests;
 
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};

@@ -100,7 +100,7 @@ impl ClusterNode {
         others.retain(|peer| peer.node != self.id());
         let members = others.len();
         let may_ask = node.store().data_version() >= V3;
-        let Some(peers) = self.peers.get().filter(|_| may_ask) else {
+        let Some(peers) = self.peers().filter(|_| may_ask) else {
             return (Vec::new(), members == 0);
         };
         others.retain(|peer| peers.state(peer.node).0 == PeerState::Up);
@@ -119,7 +119,7 @@ impl ClusterNode {
         request: Vec<u8>,
     ) -> (Vec<(u64, Bytes)>, bool) {
         let (sender, answers) = std::sync::mpsc::channel();
-        if let (Some(runtime), Some(node)) = (self.runtime.get(), self.node()) {
+        if let (Some(runtime), Some(node)) = (self.runtime(), self.node()) {
             let this = Arc::clone(self);
             leveret_host::spawn_on(runtime, async move {
                 sender.send(this.ask_members(&node, group, &request).await)

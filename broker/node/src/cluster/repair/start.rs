@@ -18,9 +18,9 @@ use leveret_storage::disk::RealDisk;
 
 use super::Repaired;
 use super::fetch::ask_all;
-use crate::cluster::config::founders;
-use crate::cluster::config::own_address;
-use crate::cluster::listener::{inter_node_tls, listen_for_nodes};
+use crate::cluster_config::founders;
+use crate::cluster_config::listener::{inter_node_tls, listen_for_nodes};
+use crate::cluster_config::own_address;
 use crate::damage::offline::member;
 use crate::{StartError, default_name};
 
@@ -123,7 +123,7 @@ async fn listen(
         incarnation: identity.incarnation,
         ..Me::without_cluster(identity.name.clone()).map_err(|e| e.to_string())?
     };
-    let mut peers = PeersConfig::new(me, crate::cluster::config::load_cookie(config)?);
+    let mut peers = PeersConfig::new(me, crate::cluster_config::load_cookie(config)?);
     peers.tls = inter_node_tls(config)?;
     let handlers = Handlers {
         founding: salvage.clone(),

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
@@ -78,7 +77,7 @@ impl ClusterNode {
 
     /// The task that keeps this node's standing up to date.
     pub(crate) async fn exchange_statuses(self: Arc<Self>) {
-        let (Some(repair), Some(peers)) = (self.repair.get(), self.peers.get()) else {
+        let (Some(repair), Some(peers)) = (self.repair.get(), self.peers()) else {
             return;
         };
         let standing = &repair.standing;
@@ -86,7 +85,7 @@ impl ClusterNode {
         let (mut saving, mut was_recovering) = (Paced::default(), false);
         let started = leveret_host::now();
         let mut voters = VoterCheck::default();
-        while !self.stopping.load(Ordering::Acquire) {
+        while !self.raft_groups().is_stopping() {
             let Some(node) = self.node() else { return };
             let mut others = peers.nodes();
             others.retain(|peer| *peer != self.id());
@@ -148,7 +147,7 @@ impl ClusterNode {
             );
         }
         // A group that is being recreated or restored has no member for a moment.
-        let has_all = self.runs_all_replicas(node);
+        let has_all = self.holders().runs_all_replicas();
         let rafts: Vec<_> = self.rafts().collect();
         let holders = |group| {
             let (topology, mut others) = (node.topology(), others.to_vec());

@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{MemberId, node_of};
@@ -26,7 +25,7 @@ fn logged_voters(raft: &NodeGroup) -> Nodes {
 /// Whether a member that has just started has its voters from stored state that may be outdated.
 pub(super) fn needs_check(cluster: &ClusterNode, raft: &NodeGroup) -> bool {
     let (group, own, logged) = (raft.group(), cluster.id(), logged_voters(raft));
-    let is_resumed = !cluster.ready.load(Ordering::Acquire);
+    let is_resumed = !cluster.raft_groups().is_ready();
     if !is_placed(group) {
         // Other voters would return their marks before an election, as in the metadata group.
         let is_alone = logged.iter().eq([&own]) && logged != cluster.voters();
@@ -156,7 +155,7 @@ impl VoterCheck {
         node: &Arc<Node>,
         standing: &Standing,
     ) {
-        if !cluster.ready.load(Ordering::Acquire) {
+        if !cluster.raft_groups().is_ready() {
             return;
         }
         for key @ (group, member) in standing.held() {

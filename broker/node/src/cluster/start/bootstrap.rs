@@ -14,10 +14,10 @@ use leveret_config::Config;
 
 use crate::Node;
 use crate::cluster::ClusterNode;
-use crate::cluster::config::silence;
-use crate::cluster::listener::{inter_node_tls, listen_for_nodes};
 use crate::cluster::start::Services;
 use crate::cluster::start::files::ClusterFiles;
+use crate::cluster_config::listener::{inter_node_tls, listen_for_nodes};
+use crate::cluster_config::silence;
 use crate::membership::ClusterHost;
 
 /// The bootstrap protocol of one process, and the handlers of its peer connections.

@@ -126,7 +126,7 @@ pub(super) fn restart_if_epoch_is_stale(node: &Node, cluster: &ClusterNode) -> R
 pub(super) async fn wait_for_leaders(cluster: &ClusterNode) {
     let deadline = tokio::time::Instant::now() + Duration::from_secs(5);
     while tokio::time::Instant::now() < deadline {
-        let led = |m: &crate::cluster::Mirrored| {
+        let led = |m: &crate::groups::Mirrored| {
             let role = m.raft.get().map(|r| r.role());
             matches!(role, Some(Role::Leading { .. } | Role::Following { .. }))
                 && m.session.leader().is_some()

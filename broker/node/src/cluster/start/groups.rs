@@ -10,8 +10,8 @@ use leveret_cluster::raft::types::generation_of;
 use leveret_cluster::{METADATA_GROUP, Recovered, is_placed};
 
 use crate::Node;
-use crate::cluster::config::group_config;
 use crate::cluster::{ClusterNode, SessionService};
+use crate::cluster_config::group_config;
 use crate::machines::MetadataMachine;
 use crate::membership::generations;
 

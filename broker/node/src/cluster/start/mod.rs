@@ -19,8 +19,8 @@ use leveret_config::Config;
 use leveret_storage::JournalError;
 use leveret_storage::disk::RealDisk;
 
-use crate::cluster::config::{founders, own_address};
 use crate::cluster::repair::{Repaired, repair_store};
+use crate::cluster_config::{founders, own_address};
 use crate::damage::offline::member::withdraw_permit;
 use crate::membership::{AddressSources, force_standalone, rejoin, roster};
 use crate::{Node, Presence, StartError, StartReport, upgrade};
@@ -60,7 +60,7 @@ fn explain_open_error(data_dir: &Path, error: &StartError) -> String {
 /// Checks the cluster settings, so that invalid ones are refused before any data are created.
 fn check_settings(config: &Config) -> Result<(), String> {
     founders(config)?;
-    crate::cluster::config::load_cookie(config).map(drop)
+    crate::cluster_config::load_cookie(config).map(drop)
 }
 
 /// The inputs for bootstrapping or joining a cluster.
@@ -127,7 +127,7 @@ impl Member {
         validator: crate::admin::ParameterValidator,
     ) -> Result<(Member, StartReport), String> {
         let configured = founders(config)?;
-        let cookie = crate::cluster::config::load_cookie(config)?;
+        let cookie = crate::cluster_config::load_cookie(config)?;
         let (mut node, report, recovered) =
             opened.map_err(|e| explain_open_error(&config.node.data_dir, &e))?;
         node.set_parameter_validator(validator);

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use super::*;
 use crate::Node;
 use crate::cluster::ClusterNode;
-use crate::cluster::node_up as up;
+use crate::groups::node_up as up;
 use crate::machines::QueueMachine;
 use crate::pending_reply::{PendingReply, Question};
 use leveret_replication::leader::LeaderInit;

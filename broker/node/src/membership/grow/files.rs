@@ -26,7 +26,7 @@ use leveret_storage::checkpoint::{self, Covers};
 use leveret_storage::disk::Disk;
 
 use crate::Node;
-use crate::cluster::config::{founders, own_address};
+use crate::cluster_config::{founders, own_address};
 use crate::membership::join;
 
 /// The first member's node id.

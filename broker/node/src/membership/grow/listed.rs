@@ -18,8 +18,8 @@ use leveret_storage::disk::RealDisk;
 
 use crate::Node;
 use crate::admin::handle_external;
-use crate::cluster::config::{founders, own_address};
 use crate::cluster::start::is_undecodable;
+use crate::cluster_config::{founders, own_address};
 use crate::membership::replaced::{Listening, roster_handler};
 use crate::membership::{join, reset};
 

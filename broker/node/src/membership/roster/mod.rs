@@ -23,7 +23,7 @@ use super::admit::peers_of;
 use super::{grow, rejoin};
 use crate::Node;
 use crate::cluster::ClusterNode;
-use crate::cluster::member_ids::lacks_log;
+use crate::groups::member_ids::lacks_log;
 
 pub(super) use self::message::Roster;
 

@@ -12,7 +12,7 @@ use leveret_topology::{
 use proptest::prelude::*;
 
 use super::*;
-use crate::cluster::node_up;
+use crate::groups::node_up;
 use crate::placement::Mover;
 use crate::placement::survivor::rescue;
 

@@ -1,0 +1,143 @@
+//! Checkpoints all groups and reclaims the journal segments that they make obsolete.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures_util::{StreamExt, stream};
+use leveret_cluster::GroupId;
+use leveret_cluster::log::compactor::Compactable;
+use leveret_cluster::raft::group::GroupError;
+
+use crate::Base;
+use crate::groups::Groups;
+use crate::rpc::PeerRpc;
+
+/// Number of groups checkpointed concurrently. Each waits for several fsyncs, which the disk can
+/// batch.
+const CONCURRENT_CHECKPOINTS: usize = 6;
+
+/// Why a round of checkpoints has failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum CheckpointError {
+    /// A group could not purge its log or write its checkpoint.
+    #[error("group {0}: {1}")]
+    Group(GroupId, GroupError),
+    /// The store could not complete the round, remove a segment or relocate messages.
+    #[error(transparent)]
+    Store(Box<dyn std::error::Error + Send + Sync>),
+}
+
+/// Frees the journal of a cluster member.
+pub struct Checkpoints {
+    base: Arc<Base>,
+    groups: Arc<Groups>,
+    rpc: Arc<PeerRpc>,
+}
+
+impl Checkpoints {
+    pub(crate) fn new(base: Arc<Base>, groups: Arc<Groups>, rpc: Arc<PeerRpc>) -> Arc<Self> {
+        Arc::new(Self { base, groups, rpc })
+    }
+
+    /// Checkpoints all groups, then removes the segments that no log and no live message needs.
+    /// Relocates up to about `relocate_bytes_max` bytes of messages out of mostly dead segments.
+    /// Returns the number of segments removed. Blocks: do not call on a runtime thread.
+    ///
+    /// # Errors
+    /// Returns an error if a checkpoint fails or a segment cannot be removed.
+    pub fn reclaim(&self, relocate_bytes_max: u64) -> Result<usize, CheckpointError> {
+        self.reclaim_keeping(relocate_bytes_max, u64::MAX)
+    }
+
+    /// Like [`Self::reclaim`], but keeps the logs in at most the last `log_keep_bytes` of
+    /// the journal.
+    pub(crate) fn reclaim_keeping(
+        &self,
+        relocate_bytes_max: u64,
+        log_keep_bytes: u64,
+    ) -> Result<usize, CheckpointError> {
+        let (Some(runtime), Some(metadata)) = (self.rpc.runtime(), self.groups.metadata_raft())
+        else {
+            return Ok(0);
+        };
+        if self.groups.generations().is_switching() {
+            return Ok(0);
+        }
+        // Collect the live segments before and after the checkpoints: the checkpointed state lies
+        // between the two.
+        let mut before = BTreeMap::new();
+        for mirrored in self.groups.all_groups() {
+            mirrored.group.live(&mut before);
+        }
+        let mut needed = leveret_storage::Location::NONE;
+        let rafts = self.groups.all_groups().filter_map(|m| m.raft.get());
+        let rafts: Vec<_> = std::iter::once(Arc::clone(metadata)).chain(rafts).collect();
+        let covered = stream::iter(&rafts).map(|raft| async move {
+            // Purge first, because the checkpoint fixes where replay begins. Entries purged later
+            // keep their segments until the next round.
+            raft.purge_keeping(log_keep_bytes).await?;
+            raft.checkpoint().await
+        });
+        let covered: Vec<_> =
+            leveret_host::block_on(runtime, covered.buffered(CONCURRENT_CHECKPOINTS).collect());
+        for (raft, covered) in rafts.iter().zip(covered) {
+            let covered = match covered {
+                // The group is being recreated, so this Raft instance is obsolete.
+                Err(_) if self.groups.generations().is_switching() => return Ok(0),
+                // The replica was deleted.
+                Err(_) if !self.groups.rafts().any(|now| Arc::ptr_eq(&now, raft)) => return Ok(0),
+                covered => covered.map_err(|e| CheckpointError::Group(raft.group(), e))?,
+            };
+            needed = needed.min(covered.replay_from);
+        }
+        self.base
+            .store()
+            .finish_round()
+            .map_err(|e| CheckpointError::Store(e.into()))?;
+        let mut live = BTreeMap::new();
+        for mirrored in self.groups.all_groups() {
+            mirrored.group.live(&mut live);
+        }
+        // A placed replica may have started during this round. Listing the replicas on both sides
+        // of the check below misses none that has a checkpoint.
+        let replay_from = || self.groups.rafts().map(|raft| raft.covered().replay_from);
+        needed = replay_from().fold(needed, Ord::min);
+        if self.groups.generations().is_switching() {
+            // Until its new checkpoint exists, a recreated group needs the record that drops its
+            // old log.
+            return Ok(0);
+        }
+        needed = replay_from().fold(needed, Ord::min);
+        let journal = self.base.store().journal();
+        let mut removed = 0;
+        let mut kept = Vec::new();
+        for segment in journal.segments() {
+            if !segment.sealed || segment.id >= needed.segment() {
+                continue;
+            }
+            if let Some(live) = live.get(&segment.id) {
+                kept.push((segment, live.messages));
+            } else if !before.contains_key(&segment.id) {
+                journal
+                    .remove_segment(segment.id)
+                    .map_err(|e| CheckpointError::Store(e.into()))?;
+                removed += 1;
+            }
+        }
+        let groups = self
+            .groups
+            .all_groups()
+            .map(|m| &*m.group as &dyn Compactable);
+        let groups: Vec<_> = groups.collect();
+        let compactor = self.base.bodies().compactor();
+        let written = compactor.run(journal, &kept, &groups, relocate_bytes_max);
+        if written.map_err(|e| CheckpointError::Store(e.into()))? > 0 {
+            // The copies must be durable before a checkpoint refers to their locations.
+            journal
+                .wait_durable(journal.end())
+                .map_err(|e| CheckpointError::Store(e.into()))?;
+        }
+        Ok(removed)
+    }
+}

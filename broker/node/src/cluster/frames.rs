@@ -1,0 +1,245 @@
+//! Dispatches the frames of `session` connections to the parts.
+
+use std::sync::{Arc, OnceLock};
+
+use futures_util::future::BoxFuture;
+use leveret_cluster::peers::{Handler, Inbound, Link, PeerId};
+use leveret_cluster::wire::frame::Frame;
+use leveret_cluster::{GroupId, METADATA_GROUP};
+use leveret_queue::SessionId;
+use leveret_replication::message::ToLeader;
+use leveret_replication::session::Leader;
+
+use crate::cluster::parts::Parts;
+use crate::cluster::{ClusterNode, requests};
+use crate::groups::log_reports::LogReport;
+use crate::rpc::{RequestKind, decode_reply, encode_epoch, kind};
+use crate::{Counts, Taken};
+
+const SHORT: &str = "truncated frame";
+
+/// Handles a frame that arrived on the inbound `session` connection numbered `connection`.
+pub(super) fn dispatch(
+    parts: &Parts,
+    session: SessionId,
+    connection: u64,
+    frame: &Frame,
+) -> Result<(), &'static str> {
+    let (from, body) = (session.node, &frame.body);
+    let group = GroupId::from(frame.header.group);
+    let u64_at = |at: usize| {
+        let bytes = body.get(at..).and_then(<[u8]>::first_chunk);
+        bytes.copied().map(u64::from_le_bytes).ok_or(SHORT)
+    };
+    match frame.header.kind {
+        kind::TO_LEADER => {
+            let leader = Leader {
+                node: parts.groups.id(),
+                term: u64_at(0)?,
+                era: u64_at(8)?,
+            };
+            let up = ToLeader::decode(&body.slice(16..)).map_err(|_| "malformed up")?;
+            let mirrored = parts.groups.mirrored(group).ok_or("unknown group")?;
+
+            mirrored
+                .group
+                .receive(session, leader, up, parts.base.now_ms());
+        }
+        kind::FROM_LEADER => {
+            let (term, era, to) = (u64_at(0)?, u64_at(8)?, u64_at(16)?);
+            if to != parts.groups.session_id().incarnation {
+                // Addressed to an earlier process of this node.
+                return Ok(());
+            }
+            let down = parts.received_bodies.decode(body.slice(24..));
+            let down = down.map_err(|_| "malformed down")?;
+            let mirrored = parts.groups.mirrored(group).ok_or("unknown group")?;
+            let leader = Leader {
+                node: from,
+                term,
+                era,
+            };
+            mirrored.receive(leader, connection, down);
+        }
+        kind::PROPOSE => parts.groups.propose_metadata(u64_at(0)?, body.slice(8..)),
+        kind::APPLIED => parts.groups.proposals().peer_applied(from, u64_at(0)?),
+        kind::LEADS => {
+            let leader = Leader {
+                node: from,
+                term: u64_at(0)?,
+                era: u64_at(8)?,
+            };
+            parts.roles.handle_announcement(group, leader, connection);
+        }
+        kind::WHO_LEADS => {
+            if let Some(link) = parts.rpc.link(from) {
+                parts.roles.announce_all(&link);
+            }
+        }
+        kind::WHO_LEADS_IT => {
+            if let Some(leader) = parts.groups.own_leader(group)
+                && let Some(link) = parts.rpc.link(from)
+            {
+                parts
+                    .rpc
+                    .push_on(&link, kind::LEADS, group, encode_epoch(leader), None);
+            }
+        }
+        kind::LACKS_LOG | kind::LEADS_MAJORITY => {
+            let generation = u32::try_from(u64_at(0)?).unwrap_or(u32::MAX);
+            let report = match frame.header.kind {
+                kind::LACKS_LOG => LogReport::Nothing,
+                _ => LogReport::Led,
+            };
+            if parts.groups.mirrored(group).is_some() {
+                parts
+                    .groups
+                    .generations()
+                    .record_report(group, from, generation, report);
+            }
+        }
+        kind::IS_LAGGING => parts.majorities.record_lagging(group, u64_at(0)?),
+        kind::LATENCY => {
+            let received = parts.health.latencies.receive(from, &frame.body);
+            received.ok_or(SHORT)?;
+        }
+        kind::REPLICA => {
+            parts.groups.mirrored(group).ok_or("unknown group")?;
+            let received = parts.health.replicas.receive(group, from, &frame.body);
+            received.ok_or(SHORT)?;
+        }
+        kind::REQUEST => {
+            let (id, rest) = body.split_first_chunk::<8>().ok_or(SHORT)?;
+            let request_kind = rest.first().ok_or(SHORT)?;
+            let id = u64::from_le_bytes(*id);
+            requests::handle(
+                parts,
+                from,
+                id,
+                RequestKind::of(*request_kind),
+                body.slice(9..),
+            );
+        }
+        kind::RESPONSE => {
+            let (id, rest) = body.split_first_chunk::<8>().ok_or(SHORT)?;
+            let present = *rest.first().ok_or(SHORT)?;
+            if let Some(on_done) = parts.rpc.requests().take(from, u64::from_le_bytes(*id)) {
+                on_done((present == 1).then(|| body.slice(9..)));
+            }
+        }
+        kind::ALARMS => {
+            let [memory, disk] = body[..] else {
+                return Err(SHORT);
+            };
+            parts
+                .base
+                .blocker
+                .set_peer_alarms(from, memory == 1, disk == 1);
+        }
+        kind::REPLY => {
+            let (token, message) = decode_reply(body)?;
+            if let Some(handler) = parts.handler()
+                && handler.take_reply(token, message) != Taken::Yes
+            {
+                let mut counts = Counts::default();
+                counts.unroutable(false);
+                parts.base.counters().add(&mut counts);
+            }
+        }
+        _ => return Err("unknown frame type"),
+    }
+    Ok(())
+}
+
+/// Serves this node's `session` connections once the cluster runtime is set.
+#[derive(Default)]
+pub struct SessionService(pub OnceLock<Arc<ClusterNode>>);
+
+impl SessionService {
+    fn parts(&self) -> Option<&Parts> {
+        self.0.get()?.attached()
+    }
+}
+
+impl Handler for SessionService {
+    fn serve(self: Arc<Self>, mut inbound: Inbound) -> BoxFuture<'static, ()> {
+        let cluster = self.0.get().cloned();
+        Box::pin(async move {
+            // A peer that connects too early will reconnect.
+            let Some(parts) = cluster.as_deref().and_then(ClusterNode::attached) else {
+                return;
+            };
+            let node = inbound.peer().node;
+            let session = SessionId {
+                node,
+                incarnation: inbound.peer().boot,
+            };
+            let connection = parts.rpc.next_connection();
+            let mut is_first = true;
+            loop {
+                match inbound.next().await {
+                    Ok(Some(frame)) => {
+                        if let Err(error) = dispatch(parts, session, connection, &frame) {
+                            tracing::error!(
+                                peer = %inbound.peer().name,
+                                error,
+                                "invalid frame from a peer; reconnecting and resending what was \
+                                 in flight. Check the network, and that all nodes run the same \
+                                 version"
+                            );
+                            return parts.failover.handle_inbound_closed(node);
+                        }
+                        if std::mem::take(&mut is_first) {
+                            // Responses that the peer sent while it had no connection to this node
+                            // are lost. Fail the requests that still wait for them.
+                            parts.rpc.fail_requests_to(node);
+                        }
+                    }
+                    Ok(None) => return parts.failover.handle_inbound_closed(node),
+                    Err(error) => {
+                        tracing::debug!(
+                            peer = %inbound.peer().name,
+                            %error,
+                            "session connection from a peer ended"
+                        );
+                        return parts.failover.handle_inbound_closed(node);
+                    }
+                }
+            }
+        })
+    }
+
+    fn replaced(&self, peer: &PeerId) {
+        if let Some(parts) = self.parts() {
+            parts.failover.handle_inbound_closed(peer.node);
+        }
+    }
+
+    fn connected(&self, link: &Link) {
+        let Some(parts) = self.parts() else { return };
+        parts.rpc.renew_outbound(link.peer().node);
+        parts.roles.announce_all(link);
+
+        let alarms = parts.base.alarms();
+        let alarms = vec![u8::from(alarms.memory()), u8::from(alarms.disk())];
+        parts
+            .rpc
+            .push_on(link, kind::ALARMS, METADATA_GROUP, alarms, None);
+        let index = parts.groups.applied().to_le_bytes();
+        parts
+            .rpc
+            .push_on(link, kind::APPLIED, METADATA_GROUP, index.to_vec(), None);
+        parts
+            .rpc
+            .push_on(link, kind::WHO_LEADS, METADATA_GROUP, Vec::new(), None);
+    }
+
+    fn disconnected(&self, link: &Link) {
+        let node = link.peer().node;
+        let Some(parts) = self.parts() else { return };
+        parts.rpc.fail_requests_to(node);
+        for mirrored in parts.groups.all_groups() {
+            mirrored.not_led_by(node);
+        }
+    }
+}

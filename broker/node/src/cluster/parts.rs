@@ -1,0 +1,194 @@
+//! Builds the parts of a cluster member, each from the parts below it, and hands them out.
+
+use std::sync::{Arc, OnceLock, Weak};
+
+use leveret_replication::message::ReceivedBodies;
+
+use crate::checkpoints::Checkpoints;
+use crate::cluster::ClusterNode;
+use crate::drain::Drainer;
+use crate::failover::Failover;
+use crate::failure_detector::FailureDetector;
+use crate::groups::directory::Directory;
+use crate::groups::{Groups, Holders};
+use crate::health::Health;
+use crate::leadership::{Leadership, Roles};
+use crate::lease::Leases;
+use crate::majorities::Majorities;
+use crate::mirror_check::MirrorCheck;
+use crate::peer_clocks::PeerClocks;
+use crate::rpc::{PeerRpc, RequestHandler};
+use crate::transport::Endpoints;
+use crate::{Base, MetadataLog, Queues};
+
+/// The parts that need the node's own.
+pub(crate) struct Parts {
+    pub(crate) base: Arc<Base>,
+    pub(crate) groups: Arc<Groups>,
+    pub(crate) holders: Arc<Holders>,
+    pub(crate) rpc: Arc<PeerRpc>,
+    pub(crate) detector: Arc<FailureDetector>,
+    pub(crate) majorities: Arc<Majorities>,
+    pub(crate) clocks: Arc<PeerClocks>,
+    pub(crate) leases: Arc<Leases>,
+    pub(crate) roles: Arc<Roles>,
+    pub(crate) leadership: Arc<Leadership>,
+    pub(crate) health: Arc<Health>,
+    pub(crate) failover: Arc<Failover>,
+    pub(crate) checkpoints: Arc<Checkpoints>,
+    pub(crate) mirror_check: Arc<MirrorCheck>,
+    pub(crate) drainer: Arc<Drainer>,
+    pub(super) endpoints: Arc<Endpoints>,
+    /// Large messages that leaders on other nodes have delivered to this one.
+    pub(super) received_bodies: ReceivedBodies,
+    pub(super) handler: OnceLock<Weak<dyn RequestHandler>>,
+}
+
+impl Parts {
+    pub(super) fn handler(&self) -> Option<Arc<dyn RequestHandler>> {
+        self.handler.get()?.upgrade()
+    }
+}
+
+/// Calls the constructor of a part with a clone of each argument.
+macro_rules! build {
+    ($part:ident: $($lower:expr),*) => { $part::new($($lower.clone()),*) };
+}
+
+impl ClusterNode {
+    /// Builds the parts on top of those of a node.
+    pub(crate) fn attach(
+        &self,
+        base: &Arc<Base>,
+        queues: &Arc<Queues>,
+        metadata: &Arc<MetadataLog>,
+    ) {
+        let (groups, directory) = (&self.groups, &self.directory);
+        let holders = build!(Holders: base, groups, directory);
+        let rpc = build!(PeerRpc: base, groups.id());
+        let detector = build!(FailureDetector: base, groups, rpc);
+        let majorities = build!(Majorities: base, groups, holders, rpc, detector);
+        let clocks = build!(PeerClocks: base, groups, rpc);
+        let leases = build!(Leases: base, groups, rpc, detector, clocks);
+        let roles = build!(Roles: base, groups, holders, rpc, detector, clocks);
+        let leadership = build!(Leadership: base, groups, holders, rpc, detector);
+        let health = build!(Health: base, groups, holders, rpc, detector, majorities, leadership);
+        let failover =
+            build!(Failover: base, groups, rpc, detector, majorities, leases, leadership);
+        let checkpoints = build!(Checkpoints: base, groups, rpc);
+        let mirror_check = build!(MirrorCheck: base, groups, rpc, detector, majorities);
+        let drainer =
+            build!(Drainer: base, groups, holders, detector, majorities, leadership, metadata);
+        let endpoints = Arc::new(Endpoints {
+            base: Arc::clone(base),
+            groups: Arc::clone(groups),
+            rpc: Arc::clone(&rpc),
+            clocks: Arc::clone(&clocks),
+            queues: Arc::clone(queues),
+        });
+        self.transport.connect(&endpoints);
+        base.blocker.set_peers(Arc::<PeerRpc>::downgrade(&rpc));
+        self.parts.get_or_init(|| Parts {
+            base: Arc::clone(base),
+            groups: Arc::clone(groups),
+            holders,
+            rpc,
+            detector,
+            majorities,
+            clocks,
+            leases,
+            roles,
+            leadership,
+            health,
+            failover,
+            checkpoints,
+            mirror_check,
+            drainer,
+            endpoints,
+            received_bodies: ReceivedBodies::default(),
+            handler: OnceLock::new(),
+        });
+    }
+
+    /// The parts; `None` until a node has adopted this runtime.
+    #[inline]
+    pub(crate) fn attached(&self) -> Option<&Parts> {
+        self.parts.get()
+    }
+
+    #[inline]
+    pub(super) fn parts(&self) -> &Parts {
+        self.attached().expect("Node::set_cluster builds the parts")
+    }
+
+    /// The Raft groups, and this node's sessions with their leaders.
+    #[inline]
+    pub fn raft_groups(&self) -> &Arc<Groups> {
+        &self.groups
+    }
+
+    /// This node's identity and the addresses of the members.
+    pub fn directory(&self) -> &Arc<Directory> {
+        &self.directory
+    }
+
+    /// Which nodes hold and may lead each group.
+    pub fn holders(&self) -> &Arc<Holders> {
+        &self.parts().holders
+    }
+
+    /// Requests to peers, and the names of the nodes.
+    pub fn rpc(&self) -> &Arc<PeerRpc> {
+        &self.parts().rpc
+    }
+
+    /// Which nodes are reachable.
+    pub fn detector(&self) -> &Arc<FailureDetector> {
+        &self.parts().detector
+    }
+
+    /// Which groups have a majority.
+    pub fn majorities(&self) -> &Arc<Majorities> {
+        &self.parts().majorities
+    }
+
+    /// The metadata lease and the delivery lease.
+    pub fn leases(&self) -> &Arc<Leases> {
+        &self.parts().leases
+    }
+
+    /// This node's Raft roles.
+    pub fn roles(&self) -> &Arc<Roles> {
+        &self.parts().roles
+    }
+
+    /// Elections and leadership transfers.
+    pub fn leadership(&self) -> &Arc<Leadership> {
+        &self.parts().leadership
+    }
+
+    /// The alarms and latencies of the nodes.
+    pub fn health(&self) -> &Arc<Health> {
+        &self.parts().health
+    }
+
+    /// The reaction to lost peers.
+    pub fn failover(&self) -> &Arc<Failover> {
+        &self.parts().failover
+    }
+
+    /// The checkpoints of the groups.
+    pub fn checkpoints(&self) -> &Arc<Checkpoints> {
+        &self.parts().checkpoints
+    }
+
+    /// The comparison of replicas.
+    pub fn mirror_check(&self) -> &Arc<MirrorCheck> {
+        &self.parts().mirror_check
+    }
+
+    /// Drains and revives this node.
+    pub fn drainer(&self) -> &Arc<Drainer> {
+        &self.parts().drainer
+    }
+}

@@ -1,0 +1,73 @@
+//! Derives the cluster runtime's settings from the node's configuration.
+
+pub(crate) mod listener;
+
+use leveret_cluster::name::{NodeAddress, NodeName};
+use leveret_cluster::raft::group::GroupConfig;
+use leveret_cluster::silence::Silence;
+use leveret_cluster::wire::hello::Cookie;
+use leveret_config::Config;
+
+use crate::Base;
+
+/// The default inter-node port, the same as RabbitMQ's.
+pub(crate) const PORT_DEFAULT: u16 = 25672;
+
+/// The inter-node addresses of the initial members in the configuration.
+///
+/// # Errors
+/// Returns an error if an entry is not a valid node address.
+pub fn founders(config: &Config) -> Result<Vec<NodeAddress>, String> {
+    let parse = |text: &String| NodeAddress::parse(text, PORT_DEFAULT).map_err(|e| e.to_string());
+    config.cluster.nodes.iter().map(parse).collect()
+}
+
+/// The inter-node port of the named node according to the configuration.
+pub fn port_between_nodes(config: &Config, name: &str) -> u16 {
+    if let Some(listen) = &config.cluster.listen {
+        return listen.port;
+    }
+    let listed = founders(config).unwrap_or_default();
+    let own = listed.iter().find(|address| address.name.as_str() == name);
+    own.map_or(PORT_DEFAULT, |address| address.port)
+}
+
+/// The configured failure-detection timeout.
+pub(crate) fn silence(config: &Config) -> Silence {
+    Silence::from_millis(config.cluster.silence_ms)
+}
+
+pub(crate) fn group_config(base: &Base, group: leveret_cluster::GroupId, me: u64) -> GroupConfig {
+    GroupConfig {
+        log_keep_bytes: base.config().cluster.log_keep_bytes,
+        timing: leveret_cluster::raft::group::Timing::of(silence(base.config())),
+        ..GroupConfig::new(group, me)
+    }
+}
+
+/// Loads the configured cookie, without which a node cannot talk to another.
+pub(crate) fn load_cookie(config: &Config) -> Result<Cookie, String> {
+    let cluster = config.section("cluster");
+    let second = cluster.get("second_cookie").map(str::trim);
+    let second = second.filter(|it| !it.is_empty()).map(Cookie::new);
+    match &config.cluster.cookie_file {
+        Some(path) => Cookie::watch(path, second).map_err(|e| format!("cookie file {e}")),
+        None => Err("cluster.cookie_file: a cluster needs a secret. Set this key to a file with the same content on all nodes".to_owned()),
+    }
+}
+
+/// This node's inter-node address. A node that is not among the `configured` ones derives it from
+/// its name.
+pub(crate) fn own_address(
+    config: &Config,
+    name: &NodeName,
+    configured: &[NodeAddress],
+) -> NodeAddress {
+    let listed = configured.iter().find(|address| address.name == *name);
+    let listen = config.cluster.listen.as_ref();
+    listed.cloned().unwrap_or_else(|| NodeAddress {
+        host: name.host().trim_matches(['[', ']']).to_owned(),
+        port: listen.map_or(PORT_DEFAULT, |address| address.port),
+        name: name.clone(),
+    })
+}

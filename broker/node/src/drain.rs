@@ -1,0 +1,192 @@
+//! Drains a node before it is stopped: the node disconnects its clients and transfers its
+//! leaderships.
+//!
+//! The drained state is in the metadata, so no peer transfers a leadership to the node until it
+//! restarts or is revived. A drained node keeps its logs and its votes, and counts towards a
+//! majority.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leveret_cluster::raft::group::Role;
+use leveret_cluster::raft::node::NodeGroup;
+use leveret_cluster::raft::types::node_of;
+use leveret_host::Age;
+use leveret_topology::{Command, NodeInfo, OtherVoters, Refusal, SetMaintenance};
+
+use crate::failure_detector::FailureDetector;
+use crate::groups::{Groups, Holders};
+use crate::leadership::Leadership;
+use crate::majorities::Majorities;
+use crate::majorities::risk::{LAG_REPORT_DELAY, Rules};
+use crate::{Base, MetadataLog};
+
+/// Poll interval while a drain is in progress.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Why a node was not drained or revived.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum DrainError {
+    /// A group has no majority, or would have none without this node. The text says what to do.
+    #[error("{0}")]
+    NoMajority(String),
+    /// The metadata do not allow the change.
+    #[error("{}", .0.text)]
+    Refused(#[from] Refusal),
+    /// The timeout has passed.
+    #[error(
+        "the node is marked as drained, but still has {clients} client connections and leads {leads} groups. Run drain again"
+    )]
+    TimedOut {
+        /// The open client connections.
+        clients: usize,
+        /// The groups that the node still leads.
+        leads: usize,
+    },
+}
+
+/// Drains and revives this node.
+pub struct Drainer {
+    base: Arc<Base>,
+    groups: Arc<Groups>,
+    holders: Arc<Holders>,
+    detector: Arc<FailureDetector>,
+    majorities: Arc<Majorities>,
+    leadership: Arc<Leadership>,
+    metadata: Arc<MetadataLog>,
+}
+
+impl Drainer {
+    pub(crate) fn new(
+        base: Arc<Base>,
+        groups: Arc<Groups>,
+        holders: Arc<Holders>,
+        detector: Arc<FailureDetector>,
+        majorities: Arc<Majorities>,
+        leadership: Arc<Leadership>,
+        metadata: Arc<MetadataLog>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            base,
+            groups,
+            holders,
+            detector,
+            majorities,
+            leadership,
+            metadata,
+        })
+    }
+
+    /// Disconnects the clients, transfers this node's leaderships, and waits until both are done.
+    /// Blocks: do not call on a runtime thread.
+    ///
+    /// # Errors
+    /// Returns the reason why the node must not be stopped now.
+    pub fn drain(&self, timeout: Duration) -> Result<(), DrainError> {
+        // A one-node cluster has no majority to preserve and no peer to take over.
+        let is_only = self.groups.voters().len() == 1;
+        let begun = leveret_host::now();
+        let report_wait = LAG_REPORT_DELAY.min(timeout / 4);
+        // A queue with one replica has accepted that it waits while its node is stopped.
+        let rules = |exclude_lagging| Rules {
+            exclude_lagging,
+            include_unreplicated: false,
+        };
+        while !is_only
+            && let Some(reason) = self.majorities.quorum_risk_within(report_wait, rules(true))
+        {
+            // Wait for a returning node to catch up, but leave half of the timeout for the drain
+            // itself.
+            if self.majorities.assess_quorum_risk(rules(false)).is_some()
+                || begun.age() >= timeout / 2
+            {
+                return Err(DrainError::NoMajority(reason));
+            }
+            leveret_host::thread::sleep(POLL_INTERVAL);
+        }
+        let (voters, up) = (self.groups.voters(), self.detector.up_nodes());
+        // The metadata group repeats this check, but knows only which nodes are marked down.
+        let is_up = |info: &NodeInfo| up.contains(&info.id);
+        self.base
+            .topology()
+            .check_drained_groups(self.groups.id(), is_up)?;
+        let heard = voters.intersection(&up).copied();
+        // The metadata group discounts voters that are drained, because they will be stopped too.
+        let beside = OtherVoters {
+            heard: heard.filter(|id| *id != self.groups.id()).collect(),
+            of: voters.len() as u64,
+        };
+        self.set_maintenance(true, Some(beside))?;
+        self.wait_until_drained(timeout.saturating_sub(begun.age()), is_only)
+    }
+
+    /// Like [`Self::drain`], for a process that keeps running and voting. It does not require a
+    /// majority without this node, and keeps the leaderships that no peer can take.
+    ///
+    /// # Errors
+    /// Returns a description of what is not done yet.
+    pub fn drain_keeping_votes(&self, timeout: Duration) -> Result<(), DrainError> {
+        match self.detector.missing_majority() {
+            // The clients are already disconnected, and without a majority nothing can be
+            // committed.
+            Some(_) => Ok(()),
+            None => {
+                self.set_maintenance(true, None)?;
+                self.wait_until_drained(timeout, true)
+            }
+        }
+    }
+
+    /// Waits until this drained node has no clients and has transferred its leaderships.
+    fn wait_until_drained(&self, timeout: Duration, may_lead: bool) -> Result<(), DrainError> {
+        let until = leveret_host::now() + timeout;
+        loop {
+            let (clients, leads) = (self.base.connections().len(), self.groups.leaderships());
+            let handed_over = self
+                .groups
+                .rafts()
+                .all(|raft| self.is_handed_over(&raft, may_lead));
+            if self.leadership.is_drained() && clients == 0 && handed_over {
+                return Ok(());
+            }
+            if leveret_host::now() >= until {
+                return Err(DrainError::TimedOut { clients, leads });
+            }
+            leveret_host::thread::sleep(POLL_INTERVAL);
+        }
+    }
+
+    /// Whether another node leads the group, or none could. With `may_lead`, a voter that is
+    /// unreachable or drained could not.
+    fn is_handed_over(&self, raft: &NodeGroup, may_lead: bool) -> bool {
+        if !matches!(raft.role(), Role::Leading { .. } | Role::Elected { .. }) {
+            return true;
+        }
+        let (up, membership) = (self.detector.up_nodes(), raft.membership());
+        let takes = |id: u64| !may_lead || (up.contains(&id) && !self.holders.is_drained_node(id));
+        let mut voters = membership.voter_ids().map(node_of);
+        !voters.any(|id| id != self.groups.id() && takes(id))
+    }
+
+    /// Clears the drained state, so that the node serves clients again.
+    ///
+    /// # Errors
+    /// Returns an error if this node lacks a majority or the command is refused.
+    pub fn revive(&self) -> Result<(), DrainError> {
+        match self.detector.missing_majority() {
+            Some(reason) => Err(DrainError::NoMajority(reason)),
+            None => self.set_maintenance(false, None),
+        }
+    }
+
+    fn set_maintenance(&self, on: bool, beside: Option<OtherVoters>) -> Result<(), DrainError> {
+        let set = Command::SetMaintenance(SetMaintenance {
+            node: self.groups.id(),
+            on,
+            beside,
+        });
+        self.metadata.propose_and_wait(&set)?;
+        Ok(())
+    }
+}

@@ -1,0 +1,279 @@
+//! Reacts to a lost peer: starts elections, fails the requests that wait for it, requeues the
+//! messages that its connections hold, and marks it down in the metadata.
+
+mod log;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use leveret_cluster::peers::{PeerEvent, PeerState};
+use leveret_cluster::silence::FENCE;
+use leveret_host::Age;
+use leveret_topology::{Command, NodeDown, NodeUp};
+use parking_lot::Mutex;
+
+use crate::Base;
+use crate::failover::log::FailoverLog;
+use crate::failure_detector::FailureDetector;
+use crate::groups::Groups;
+use crate::leadership::Leadership;
+use crate::lease::{Leases, is_given_up, is_reachable_only_by_peers};
+use crate::majorities::Majorities;
+use crate::rpc::PeerRpc;
+
+/// A node that is unreachable for this long is marked down, which deletes the exclusive queues of
+/// its connections.
+const MARK_DOWN_TIMEOUT: Duration = Duration::from_secs(10);
+/// Retry interval for a `NodeDown` command.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// The close reason that clients get when the cluster has marked this node down.
+const MARKED_DOWN_REASON: &str =
+    "broker forced connection closure with reason 'the cluster counted this node as down'";
+
+/// What the periodic checks have done about the unreachable nodes.
+#[derive(Default)]
+pub(crate) struct LostNodes {
+    since: BTreeMap<u64, Instant>,
+    /// When `NodeDown` was last proposed for each node.
+    proposed_at: BTreeMap<u64, Instant>,
+    /// Nodes whose consumers and unacked messages were released.
+    released: BTreeSet<u64>,
+}
+
+/// Carries out the failovers of this node.
+pub struct Failover {
+    base: Arc<Base>,
+    groups: Arc<Groups>,
+    rpc: Arc<PeerRpc>,
+    detector: Arc<FailureDetector>,
+    majorities: Arc<Majorities>,
+    leases: Arc<Leases>,
+    leadership: Arc<Leadership>,
+    /// Nodes whose frames were still being processed after they were declared lost.
+    pub(crate) late_peers: Mutex<BTreeSet<u64>>,
+    log: Mutex<FailoverLog>,
+}
+
+impl Failover {
+    pub(crate) fn new(
+        base: Arc<Base>,
+        groups: Arc<Groups>,
+        rpc: Arc<PeerRpc>,
+        detector: Arc<FailureDetector>,
+        majorities: Arc<Majorities>,
+        leases: Arc<Leases>,
+        leadership: Arc<Leadership>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            base,
+            groups,
+            rpc,
+            detector,
+            majorities,
+            leases,
+            leadership,
+            late_peers: Mutex::default(),
+            log: Mutex::default(),
+        })
+    }
+
+    /// Reacts to peers that come up, time out or exit.
+    pub(crate) async fn follow_peers(self: Arc<Self>) {
+        let Some(peers) = self.rpc.peers().cloned() else {
+            return;
+        };
+        let mut events = peers.subscribe();
+        loop {
+            match events.next().await {
+                PeerEvent::Up { node, .. } => {
+                    tracing::info!(peer = %self.rpc.peer_name(node), "node is up");
+                    self.log.lock().peer_returned(node);
+                    // The peer serves clients again, so metadata changes must wait for it.
+                    self.groups.proposals().peer_applied(node, 0);
+                    // This peer may complete the majority that an election needs.
+                    self.leadership.elect_after_timeout();
+                }
+                PeerEvent::Silent { node, .. } => {
+                    tracing::warn!(
+                        peer = %self.rpc.peer_name(node),
+                        state = ?PeerState::Silent,
+                        "node is silent: no heartbeat within cluster.silence_ms; a majority \
+                         keeps all confirmed messages and redelivers those that its consumers \
+                         held. Check its host and the network"
+                    );
+                    self.leadership.elect_after_timeout();
+                    self.handle_peer_lost(node);
+                    self.log_failover_start(node, PeerState::Silent);
+                }
+                PeerEvent::Gone { node, .. } => {
+                    tracing::warn!(
+                        peer = %self.rpc.peer_name(node),
+                        state = ?PeerState::Gone,
+                        "node is gone: its process exited; a majority keeps all confirmed \
+                         messages and redelivers those that its consumers held. Restart it"
+                    );
+                    self.leadership.elect_after_exit(node);
+                    self.handle_peer_lost(node);
+                    self.log_failover_start(node, PeerState::Gone);
+                }
+            }
+        }
+    }
+
+    /// Stops waiting for a lost node. Metadata changes still wait for it if it may hold a lease.
+    pub(crate) fn handle_peer_lost(&self, node: u64) {
+        if is_given_up(&*self.leases, node) {
+            self.groups.proposals().remove_peer(node);
+        }
+        self.rpc.fail_requests_to(node);
+        self.base.blocker.set_peer_alarms(node, false, false);
+        let now_ms = self.base.now_ms();
+        for mirrored in self.groups.all_groups() {
+            mirrored.not_led_by(node);
+            mirrored.group.stop_awaiting(node, now_ms);
+        }
+        self.groups.proposals().clear_leader_on(node);
+    }
+
+    /// Handles the end of a peer's inbound `session` connection. If the peer was already lost, its
+    /// late frames may have registered it again. Repeat the cleanup, or metadata changes would wait
+    /// for its return and its consumers would keep their messages.
+    pub(crate) fn handle_inbound_closed(&self, node: u64) {
+        self.rpc.fail_requests_to(node);
+        if self.rpc.state(node) != PeerState::Up {
+            self.handle_peer_lost(node);
+            self.late_peers.lock().insert(node);
+        }
+    }
+
+    /// Releases the consumers and unacked messages of unreachable nodes. Call only with a majority:
+    /// otherwise a new leader may deliver the same messages to other consumers.
+    pub(crate) fn release_unreachable(&self, lost: &mut LostNodes) {
+        let Some(peers) = self.rpc.peers() else {
+            return;
+        };
+        for node in std::mem::take(&mut *self.late_peers.lock()) {
+            lost.released.remove(&node);
+        }
+        for node in peers.nodes() {
+            if peers.state(node).0 == PeerState::Up {
+                lost.released.remove(&node);
+            } else if lost.released.insert(node) {
+                self.release_consumers(node);
+            }
+        }
+    }
+
+    /// Releases the consumers and unacked messages of a node's connections.
+    pub(crate) fn release_consumers(&self, node: u64) {
+        let now_ms = self.base.now_ms();
+        for mirrored in self.groups.all_groups() {
+            mirrored.group.node_down(node, now_ms);
+        }
+    }
+
+    /// On the metadata leader, proposes `NodeDown`: at once for an exited node, after a timeout for
+    /// an unreachable one. A leader without a majority proposes nothing, because the command would
+    /// reach the next leader after the partition heals.
+    pub(crate) fn propose_nodes_down(&self, lost: &mut LostNodes) {
+        let Some(peers) = self.rpc.peers() else {
+            return;
+        };
+        if self.detector.without_majority() >= FENCE {
+            // The fault lies with this node or with the whole network. Restart the timeouts,
+            // because peers do not all return at the same moment.
+            lost.since.clear();
+        }
+        let may_propose = self.groups.metadata_leader().is_some() && self.detector.has_majority();
+        for id in peers.nodes() {
+            let (state, peer) = peers.state(id);
+            if state == PeerState::Up {
+                lost.since.remove(&id);
+                lost.proposed_at.remove(&id);
+                continue;
+            }
+            let since = *lost.since.entry(id).or_insert_with(leveret_host::now);
+            let known = self
+                .base
+                .topology()
+                .node(id)
+                .filter(|n| n.up)
+                .map(|n| n.incarnation);
+            let Some(incarnation) = known.filter(|_| may_propose) else {
+                continue;
+            };
+            let has_exited =
+                state == PeerState::Gone && peer.is_some_and(|p| p.boot == incarnation);
+            let proposed_at = lost.proposed_at.get(&id);
+            let is_down = (has_exited || since.age() >= MARK_DOWN_TIMEOUT)
+                && !is_reachable_only_by_peers(&*self.leases, id);
+            if is_down && proposed_at.is_none_or(|t| t.age() >= RETRY_INTERVAL) {
+                lost.proposed_at.insert(id, leveret_host::now());
+                let down = Command::NodeDown(NodeDown {
+                    node: id,
+                    incarnation,
+                });
+                self.groups
+                    .proposals()
+                    .propose_once(&down, Box::new(|_| ()));
+            }
+        }
+    }
+
+    /// Handles the cluster marking this running node down. The exclusive queues of its connections
+    /// are gone, so it closes the connections and announces itself again.
+    pub fn handle_marked_down(&self) {
+        let Some(runtime) = self.rpc.runtime() else {
+            return;
+        };
+        tracing::warn!(
+            "the cluster marked this node down while it was unreachable; clients are disconnected, \
+             and their exclusive queues are lost with their messages. The node rejoins by itself"
+        );
+        self.base
+            .connections()
+            .close_where(|_| true, MARKED_DOWN_REASON);
+        let up = Command::NodeUp(NodeUp {
+            node: self.groups.id(),
+            name: self.base.name().into(),
+            incarnation: self.groups.session_id().incarnation,
+            // A zero disk id and an empty address keep the recorded values.
+            disk: 0,
+            address: "".into(),
+            epoch: self.groups.generations().epoch(),
+            founders: BTreeMap::new(),
+        });
+        let on_done = Box::new(|result| {
+            if let Err(error) = result {
+                tracing::debug!(%error, "a command was refused");
+            }
+        });
+        let groups = Arc::clone(&self.groups);
+        leveret_host::spawn_on(
+            runtime,
+            async move { groups.proposals().propose(&up, on_done) },
+        );
+    }
+
+    /// Handles a metadata snapshot by making up for the side effects of the commands that it
+    /// skipped.
+    pub(crate) fn metadata_replaced(&self) {
+        for mirrored in self.groups.all_groups() {
+            // The set of queues may have changed, so the leader starts a new era.
+            if mirrored.group.leader_term() > 0 {
+                mirrored.group.step_down();
+            }
+        }
+        let is_down = {
+            let topology = self.base.topology();
+            let own = topology.node(self.groups.id());
+            own.is_some_and(|own| {
+                !own.up && own.incarnation == self.groups.session_id().incarnation
+            })
+        };
+        if is_down {
+            self.handle_marked_down();
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! Recovers transient groups from logs lost in a power cut, with log epochs and group generations.
+//!
+//! A transient group acknowledges entries without an fsync, so a rebooted machine may lack entries
+//! that it acknowledged ([`leveret_cluster::power`]). Such a node announces a new log epoch. The
+//! group's leader adds it as a learner under a new member id, then promotes it in place of the old
+//! member.
+//!
+//! If a majority has lost the log, the group cannot commit anything. Each node that is not a voter
+//! according to its own log broadcasts that, and a leader with a majority broadcasts that it leads.
+//! When the nodes that have the log are no majority and the group has had no leader for
+//! `RECREATE_DELAY`, the metadata leader proposes the next generation: an empty group whose initial
+//! members the command names. Each node that applies it stops the old member, drops its log for
+//! good and starts the new member. Split brain is impossible: the metadata log decides, and once a
+//! majority has applied the command the old generation has no majority.
+//!
+//! A later generation has higher terms (`lasting_term`) and message numbers that no earlier one
+//! used, and it lets an unknown session continue at its current position. Sessions on surviving
+//! nodes only see a new leader that lacks their messages.
+
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use leveret_cluster::GroupId;
+use leveret_cluster::power::Power;
+use leveret_cluster::raft::network::{Network, RaftService};
+use parking_lot::{Mutex, MutexGuard};
+
+use crate::groups::log_reports::{LogReport, LossReports};
+
+/// This node's log epoch, and the reports about lost logs. Clones share their state.
+#[derive(Clone, Default)]
+pub struct Generations(Arc<Shared>);
+
+#[derive(Default)]
+struct Shared {
+    power: OnceLock<Power>,
+    network: OnceLock<(Network, Arc<RaftService>)>,
+    losses: Mutex<LossReports>,
+    /// Number of groups that are being recreated. No journal segment is removed while it is
+    /// nonzero.
+    switching_count: AtomicU32,
+}
+
+/// See [`Generations::hold_reclaim`].
+pub(crate) struct ReclaimHold<'a>(&'a AtomicU32);
+
+impl Drop for ReclaimHold<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::AcqRel);
+    }
+}
+
+impl Generations {
+    /// Sets the power-loss record. Called once at startup.
+    pub fn begin(&self, power: Power) {
+        let _ = self.0.power.set(power);
+    }
+
+    /// Sets the network that recreated groups use. Called once at startup.
+    pub fn connect(&self, network: Network, service: Arc<RaftService>) {
+        let _ = self.0.network.set((network, service));
+    }
+
+    /// The log epoch of this node's transient groups.
+    pub fn epoch(&self) -> u16 {
+        self.0.power.get().map_or(0, Power::epoch)
+    }
+
+    /// Makes the next start use a log epoch above `known`, if this one's is below it. Returns
+    /// whether it is: the leaders then replicate to a member that this process does not run.
+    pub(crate) fn skip_stale_epoch(&self, known: u16) -> std::io::Result<bool> {
+        let stale = self.0.power.get().filter(|power| power.epoch() < known);
+        stale.map_or(Ok(false), |power| power.skip_past(known).map(|()| true))
+    }
+
+    /// Records a clean shutdown. Call after the last write of this process is synced.
+    pub fn mark_clean_shutdown(&self) {
+        if let Some(power) = self.0.power.get()
+            && let Err(error) = power.end_clean()
+        {
+            tracing::warn!(%error, "cannot record the clean shutdown; after a reboot this node will fetch its non-durable queues from its peers again. Check the disk");
+        }
+    }
+
+    /// The network and the service of groups that start after the node has.
+    pub(crate) fn network(&self) -> Result<&(Network, Arc<RaftService>), &'static str> {
+        self.0.network.get().ok_or("this node is still starting")
+    }
+
+    /// Keeps all journal segments while the result lives, for a replica that starts or stops.
+    pub(crate) fn hold_reclaim(&self) -> ReclaimHold<'_> {
+        self.0.switching_count.fetch_add(1, Ordering::AcqRel);
+        ReclaimHold(&self.0.switching_count)
+    }
+
+    /// Whether any group is between two generations, or a placed replica starts or stops.
+    pub fn is_switching(&self) -> bool {
+        self.0.switching_count.load(Ordering::Acquire) > 0
+    }
+
+    /// The recent reports of all nodes.
+    pub(crate) fn reports(&self) -> MutexGuard<'_, LossReports> {
+        self.0.losses.lock()
+    }
+
+    /// Records a node's report about one generation of a group.
+    pub fn record_report(&self, group: GroupId, node: u64, generation: u32, report: LogReport) {
+        let mut losses = self.0.losses.lock();
+        losses.record(group, node, (generation, report), leveret_host::now());
+    }
+}

@@ -1,0 +1,328 @@
+//! This node's Raft groups: the metadata group, and a replica and a session for each queue group.
+//!
+//! [`Groups`] knows only what the logs say. [`Holders`] adds what the metadata say about the groups.
+
+mod changes;
+mod choice;
+pub(crate) mod directory;
+pub(crate) mod generations;
+mod holders;
+mod leading;
+pub(crate) mod log_reports;
+pub(crate) mod member_ids;
+mod mirrored;
+mod placed;
+pub(crate) mod raft_slot;
+mod rounds;
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use leveret_cluster::raft::figures::Figures;
+use leveret_cluster::raft::node::NodeGroup;
+use leveret_cluster::raft::types::{MemberId, member_id, member_of, node_of};
+use leveret_cluster::{
+    GroupId, METADATA_GROUP, MIRRORED_DURABLE, MIRRORED_TRANSIENT, is_durable, is_placed,
+};
+use leveret_host::Age;
+use leveret_queue::SessionId;
+use leveret_replication::BodyStore;
+use leveret_replication::leader::GroupHost;
+use leveret_replication::proposals::{Carrier, Proposals};
+use leveret_replication::session::{Session, Transport};
+use leveret_topology::{Command, Outcome, Refusal, Topology};
+use tokio::sync::oneshot;
+
+use crate::groups::generations::Generations;
+use crate::groups::member_ids::member;
+use crate::groups::placed::PlacedHandles;
+use crate::groups::rounds::Rounds;
+use crate::pending_reply::Orphans;
+
+pub use holders::Holders;
+pub use mirrored::Mirrored;
+
+/// Timeout for shutting down the Raft groups.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Carries the messages between sessions and leaders, and the effects of the leaders.
+pub(crate) trait GroupTransport: Transport + Carrier + GroupHost {}
+
+/// The Raft groups of one process.
+pub struct Groups {
+    session: SessionId,
+    /// Number of queue groups per durability class.
+    groups_per_class: u32,
+    /// The base groups, which are on every node.
+    groups: Vec<Mirrored>,
+    placed: PlacedHandles,
+    /// The rounds of proposals of the non-durable and of the durable groups.
+    rounds: [Arc<Rounds>; 2],
+    metadata: OnceLock<Arc<NodeGroup>>,
+    proposals: Arc<Proposals>,
+    generations: Generations,
+    /// The term in which this node leads the metadata group and accepts commands; 0 otherwise.
+    leads_metadata: AtomicU64,
+    /// Raft refused a metadata command while this node led the metadata group.
+    refused: Arc<AtomicBool>,
+    applied: AtomicU64,
+    orphans: Arc<Orphans>,
+    ready: AtomicBool,
+    shutting_down: AtomicBool,
+    stopping: AtomicBool,
+    started: Instant,
+}
+
+impl Groups {
+    /// Creates empty replicas. No Raft instance runs yet.
+    pub(crate) fn new(
+        session: SessionId,
+        groups_per_class: u32,
+        bodies: &Arc<BodyStore>,
+        transport: Arc<dyn GroupTransport>,
+    ) -> Arc<Groups> {
+        let class = |first| first..first + groups_per_class;
+        let ids = class(MIRRORED_DURABLE).chain(class(MIRRORED_TRANSIENT));
+        let groups = ids.map(|id| Mirrored::new(id, session, bodies, &transport));
+        Arc::new(Groups {
+            session,
+            groups_per_class,
+            groups: groups.collect(),
+            placed: PlacedHandles::new(bodies, &transport),
+            rounds: Default::default(),
+            metadata: OnceLock::new(),
+            proposals: Arc::new(Proposals::new(session, transport)),
+            generations: Generations::default(),
+            leads_metadata: AtomicU64::new(0),
+            refused: Arc::default(),
+            applied: AtomicU64::new(0),
+            orphans: Arc::default(),
+            ready: AtomicBool::new(false),
+            shutting_down: AtomicBool::new(false),
+            stopping: AtomicBool::new(false),
+            started: leveret_host::now(),
+        })
+    }
+
+    /// This node's id.
+    pub fn id(&self) -> u64 {
+        self.session.node
+    }
+
+    /// This process as the groups identify it: node id and boot number.
+    pub fn session_id(&self) -> SessionId {
+        self.session
+    }
+
+    /// Number of queue groups per durability class.
+    pub(crate) fn queue_groups(&self) -> u8 {
+        u8::try_from(self.groups_per_class).unwrap_or(u8::MAX)
+    }
+
+    /// The queue group with this id.
+    #[inline]
+    pub fn mirrored(&self, group: GroupId) -> Option<&Mirrored> {
+        if leveret_cluster::is_placed(group) {
+            return self.placed(group);
+        }
+        let at = match group.checked_sub(MIRRORED_TRANSIENT) {
+            Some(at) => at.checked_add(self.groups_per_class)?,
+            None => group.checked_sub(MIRRORED_DURABLE)?,
+        };
+        self.groups.get(at as usize)
+    }
+
+    /// The base groups, the durable ones first. See also [`Self::all_groups`].
+    pub fn base_groups(&self) -> &[Mirrored] {
+        &self.groups
+    }
+
+    /// This node's session with a group.
+    #[inline]
+    pub fn session(&self, group: GroupId) -> Option<&Arc<Session>> {
+        self.mirrored(group).map(|m| &m.session)
+    }
+
+    /// The Raft instances that run on this node, the metadata group first.
+    pub fn rafts(&self) -> impl Iterator<Item = Arc<NodeGroup>> {
+        let queues = self.all_groups().filter_map(|m| m.raft.get());
+        self.metadata.get().cloned().into_iter().chain(queues)
+    }
+
+    /// Registers the running metadata group.
+    pub fn set_metadata(&self, raft: Arc<NodeGroup>) {
+        let _ = self.metadata.set(raft);
+    }
+
+    /// The metadata group, once it runs.
+    pub(crate) fn metadata_raft(&self) -> Option<&Arc<NodeGroup>> {
+        self.metadata.get()
+    }
+
+    /// The log epoch and the group generations of the transient groups.
+    pub fn generations(&self) -> &Generations {
+        &self.generations
+    }
+
+    /// This node's pending metadata commands.
+    pub fn proposals(&self) -> &Proposals {
+        &self.proposals
+    }
+
+    /// Proposes a metadata command and waits for its outcome, up to the given timeout.
+    pub async fn propose(&self, command: &Command, timeout: Duration) -> Result<Outcome, Refusal> {
+        let (sender, outcome) = oneshot::channel();
+        let on_done = move |result| {
+            // The caller may have timed out.
+            let _ = sender.send(result);
+        };
+        self.proposals().propose(command, Box::new(on_done));
+        match tokio::time::timeout(timeout, outcome).await {
+            Ok(Ok(result)) => result,
+            _ => Err(Refusal::precondition(
+                "timed out waiting for the cluster to commit the change",
+            )),
+        }
+    }
+
+    /// Index of the last metadata command applied on this node.
+    pub fn applied(&self) -> u64 {
+        self.applied.load(Ordering::Acquire)
+    }
+
+    /// The cell that holds [`Self::applied`].
+    pub(crate) fn applied_cell(&self) -> &AtomicU64 {
+        &self.applied
+    }
+
+    /// The voters of the metadata group; empty until this node knows them.
+    pub fn voters(&self) -> BTreeSet<u64> {
+        let metadata = self.metadata.get();
+        metadata.map_or_else(BTreeSet::new, |raft| {
+            raft.membership().voter_ids().map(node_of).collect()
+        })
+    }
+
+    pub(crate) fn are_majority(&self, nodes: &BTreeSet<u64>) -> bool {
+        let voters = self.voters();
+        nodes.intersection(&voters).count() * 2 > voters.len()
+    }
+
+    /// This node's member id in the given generation of a group.
+    pub fn own_member(&self, group: GroupId, generation: u32) -> MemberId {
+        match is_durable(group) {
+            true if is_placed(group) => member_of(generation, self.id(), 0),
+            true => member_of(0, self.id(), 0),
+            false => member_of(generation, self.id(), self.generations.epoch()),
+        }
+    }
+
+    /// Whether `raft` is the member that the metadata name for this node.
+    pub(crate) fn is_listed(&self, topology: &Topology, raft: &NodeGroup) -> bool {
+        let own = topology.node(self.id());
+        own.is_some_and(|own| member(topology, raft.group(), own) == raft.member())
+    }
+
+    /// The initial member ids of a group in which all of these nodes vote.
+    pub fn members(nodes: &[u64]) -> BTreeSet<u64> {
+        nodes.iter().map(|node| member_id(*node, 0)).collect()
+    }
+
+    /// Collects consumers that were attached but that no channel took over.
+    pub fn orphans(&self) -> &Arc<Orphans> {
+        &self.orphans
+    }
+
+    /// Retries what the leaders could not do earlier, and cancels the [orphans](Self::orphans).
+    pub(crate) fn tick(&self) {
+        for mirrored in self.all_groups() {
+            mirrored.group.retry_blocked_actions();
+        }
+        for (group, slot) in self.orphans.take() {
+            if let Some(session) = self.session(group) {
+                session.release(slot);
+            }
+        }
+    }
+
+    /// Tells all sessions that the clients were disconnected because this node is cut off.
+    pub fn clients_left(&self) {
+        for mirrored in self.all_groups() {
+            mirrored.session.clients_disconnected();
+        }
+    }
+
+    /// The Raft statistics of each group on this node, by group id. The metadata group has id 0.
+    pub fn raft_stats(&self) -> Vec<(GroupId, Figures)> {
+        let metadata = self
+            .metadata
+            .get()
+            .cloned()
+            .map(|raft| (METADATA_GROUP, raft));
+        let queues = self.all_groups();
+        let queues = queues.filter_map(|m| Some((m.group.id(), m.raft.get()?)));
+        let all = metadata.into_iter().chain(queues);
+        all.map(|(id, raft)| (id, raft.figures())).collect()
+    }
+
+    /// The time since the groups were created.
+    pub(crate) fn uptime(&self) -> Duration {
+        self.started.age()
+    }
+
+    /// Whether the local metadata has caught up with what the cluster had when this process joined.
+    /// Only then may this node lead queue groups.
+    pub(crate) fn is_ready(&self) -> bool {
+        self.ready.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_ready(&self) {
+        self.ready.store(true, Ordering::Release);
+    }
+
+    /// Whether this process has begun to transfer its leaderships in order to exit.
+    pub(crate) fn is_shutting_down(&self) -> bool {
+        self.shutting_down.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn begin_shutdown(&self) {
+        self.shutting_down.store(true, Ordering::Release);
+    }
+
+    /// Whether the Raft groups are being shut down.
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.stopping.load(Ordering::Acquire)
+    }
+
+    /// Shuts down the Raft instances, the metadata group last.
+    pub(crate) async fn stop(&self) {
+        self.stopping.store(true, Ordering::Release);
+        let ended = async {
+            let rafts: Vec<_> = self.all_groups().filter_map(|m| m.raft.get()).collect();
+            for raft in rafts {
+                raft.shutdown().await;
+            }
+            if let Some(metadata) = self.metadata.get() {
+                metadata.shutdown().await;
+            }
+        };
+        // The groups do not stop while the disk is stalled, and peers must not wait for this node.
+        let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, ended).await;
+    }
+}
+
+/// Builds a `NodeUp` command for tests.
+#[cfg(test)]
+pub(crate) fn node_up(node: u64, epoch: u16) -> leveret_topology::Command {
+    leveret_topology::Command::NodeUp(leveret_topology::NodeUp {
+        node,
+        name: format!("n{node}@h").as_str().into(),
+        incarnation: 1,
+        disk: node,
+        address: "".into(),
+        epoch,
+        founders: Default::default(),
+    })
+}

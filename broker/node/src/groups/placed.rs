@@ -1,0 +1,90 @@
+//! This node's handles on the placed groups, whether it holds a replica of them or not.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use leveret_cluster::{BASE_GROUPS_MAX, GROUPS_END, GroupId, MIRRORED_DURABLE, MIRRORED_TRANSIENT};
+use leveret_replication::BodyStore;
+use leveret_topology::{PLACED_DURABLE, PLACED_TRANSIENT};
+
+use crate::groups::{GroupTransport, Groups, Mirrored};
+
+const _: () = assert!(
+    PLACED_DURABLE.start == MIRRORED_DURABLE + BASE_GROUPS_MAX
+        && PLACED_DURABLE.end == MIRRORED_TRANSIENT
+        && PLACED_TRANSIENT.start == MIRRORED_TRANSIENT + BASE_GROUPS_MAX
+        && PLACED_TRANSIENT.end == GROUPS_END
+        && leveret_topology::PLACEMENT_VERSION == leveret_cluster::version::V4
+);
+
+/// The handles of one range of ids. A handle is created at its first use and never dropped.
+struct Slots {
+    first: GroupId,
+    slots: Box<[OnceLock<Box<Mirrored>>]>,
+    /// No slot from this position on is filled.
+    used: AtomicUsize,
+}
+
+impl Slots {
+    fn new(ids: std::ops::Range<GroupId>) -> Slots {
+        Slots {
+            first: ids.start,
+            slots: ids.map(|_| OnceLock::new()).collect(),
+            used: AtomicUsize::new(0),
+        }
+    }
+
+    fn iter(&self) -> impl Iterator<Item = &Mirrored> {
+        let used = self.slots.iter().take(self.used.load(Ordering::Acquire));
+        used.filter_map(|slot| slot.get().map(|mirrored| &**mirrored))
+    }
+}
+
+/// The handles on the placed groups, and what creating one needs.
+pub(super) struct PlacedHandles {
+    durable: Slots,
+    transient: Slots,
+    bodies: Arc<BodyStore>,
+    transport: Arc<dyn GroupTransport>,
+}
+
+impl PlacedHandles {
+    pub(super) fn new(bodies: &Arc<BodyStore>, transport: &Arc<dyn GroupTransport>) -> Self {
+        PlacedHandles {
+            durable: Slots::new(PLACED_DURABLE),
+            transient: Slots::new(PLACED_TRANSIENT),
+            bodies: Arc::clone(bodies),
+            transport: Arc::clone(transport),
+        }
+    }
+}
+
+impl Groups {
+    /// The handle on a placed group. It is created on demand, because a client or a peer may name
+    /// the group as soon as any node has applied the command that creates it.
+    #[inline]
+    pub(super) fn placed(&self, group: GroupId) -> Option<&Mirrored> {
+        let handles = &self.placed;
+        let slots = match leveret_cluster::is_durable(group) {
+            true => &handles.durable,
+            false => &handles.transient,
+        };
+        let at = group.checked_sub(slots.first)? as usize;
+        let mirrored = slots.slots.get(at)?.get_or_init(|| {
+            slots.used.fetch_max(at + 1, Ordering::AcqRel);
+            let (bodies, transport) = (&handles.bodies, &handles.transport);
+            Box::new(Mirrored::new(group, self.session, bodies, transport))
+        });
+        Some(mirrored)
+    }
+
+    /// The base groups and the placed groups. In a group that this node is not in, the replica is
+    /// empty and no Raft instance runs.
+    pub fn all_groups(&self) -> impl Iterator<Item = &Mirrored> {
+        let placed = self.placed.durable.iter();
+        self.groups
+            .iter()
+            .chain(placed)
+            .chain(self.placed.transient.iter())
+    }
+}

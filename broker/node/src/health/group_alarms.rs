@@ -1,0 +1,53 @@
+//! Finds the placed groups whose majority needs a node with an alarm.
+
+use std::collections::BTreeSet;
+
+use leveret_cluster::GroupId;
+
+use crate::health::Health;
+
+/// Whether a group has a majority among the nodes that are `up`, but only with an `alarmed` one.
+fn needs_alarmed(voters: &BTreeSet<u64>, up: &BTreeSet<u64>, alarmed: &BTreeSet<u64>) -> bool {
+    let reachable = voters & up;
+    reachable.len() * 2 > voters.len() && (&reachable - alarmed).len() * 2 <= voters.len()
+}
+
+impl Health {
+    /// Brings the blocked groups in line with the alarms and the reachable nodes.
+    pub(super) fn review_group_alarms(&self) {
+        let alarms = self.base.alarms();
+        if !alarms.is_raised() && alarms.groups.is_empty() {
+            return;
+        }
+        let mut alarmed: BTreeSet<u64> = alarms.others().iter().map(|(id, ..)| *id).collect();
+        alarmed.extend((alarms.memory() || alarms.disk()).then(|| self.groups.id()));
+        let up = self.detector.up_nodes();
+        let mut blocked: BTreeSet<GroupId> = {
+            let topology = self.base.topology();
+            topology.placed_groups().map(|(id, _)| id).collect()
+        };
+        blocked.retain(|group| needs_alarmed(&self.holders.voters_of(*group), &up, &alarmed));
+        self.base
+            .blocker
+            .set_blocked_groups(blocked, || self.rpc.names_of(alarmed));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn group_is_blocked_only_if_its_majority_needs_an_alarmed_node() {
+        let blocked = |voters: &[u64], up: &[u64], alarmed: &[u64]| {
+            let set = |ids: &[u64]| BTreeSet::from_iter(ids.iter().copied());
+            needs_alarmed(&set(voters), &set(up), &set(alarmed))
+        };
+        let (three, all): (&[u64], &[u64]) = (&[1, 2, 3], &[1, 2, 3, 4, 5]);
+        assert!(!blocked(three, all, &[3, 4]));
+        assert!(blocked(three, all, &[2, 3]));
+        assert!(blocked(three, &[2, 3, 4, 5], &[3]));
+        assert!(blocked(&[3], all, &[3]));
+        assert!(!blocked(three, &[3, 4, 5], &[3]), "it commits nothing");
+    }
+}

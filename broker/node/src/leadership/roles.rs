@@ -1,0 +1,290 @@
+//! Follows this node's Raft roles, and exchanges the announcements of leaders.
+//!
+//! A leader announces itself. A session sends to the leader that announced itself last, and
+//! resynchronises when that leader announces itself again.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leveret_cluster::grid::next_line;
+use leveret_cluster::peers::Link;
+use leveret_cluster::raft::group::Role;
+use leveret_cluster::raft::node::NodeGroup;
+use leveret_cluster::{GroupId, METADATA_GROUP};
+use leveret_replication::leader::LeaderInit;
+use leveret_replication::session::Leader;
+
+use crate::Base;
+use crate::failure_detector::FailureDetector;
+use crate::groups::member_ids::global_term;
+use crate::groups::{Groups, Holders, Mirrored};
+use crate::leadership::POLL_INTERVAL;
+use crate::peer_clocks::PeerClocks;
+use crate::rpc::{PeerRpc, encode_epoch, kind};
+use leveret_queue::Location;
+
+/// How often a non-leader rechecks its role. Role changes also wake it.
+const FOLLOWER_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Poll interval while the last proposals of the previous era are in flight.
+const IN_FLIGHT_POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// Starts and stops the leader logic of the groups, and points the sessions at their leaders.
+pub struct Roles {
+    base: Arc<Base>,
+    groups: Arc<Groups>,
+    holders: Arc<Holders>,
+    rpc: Arc<PeerRpc>,
+    detector: Arc<FailureDetector>,
+    clocks: Arc<PeerClocks>,
+}
+
+impl Roles {
+    pub(crate) fn new(
+        base: Arc<Base>,
+        groups: Arc<Groups>,
+        holders: Arc<Holders>,
+        rpc: Arc<PeerRpc>,
+        detector: Arc<FailureDetector>,
+        clocks: Arc<PeerClocks>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            base,
+            groups,
+            holders,
+            rpc,
+            detector,
+            clocks,
+        })
+    }
+
+    /// Announces a leadership of this node to all nodes, including this one.
+    fn announce(&self, group: GroupId, leader: Leader) {
+        self.rpc
+            .broadcast(kind::LEADS, group, &encode_epoch(leader));
+        self.handle_announcement(group, leader, 0);
+    }
+
+    /// Makes the nodes resend their metadata commands if Raft has refused one. Call on every tick.
+    pub(crate) fn recover_refused_commands(&self) {
+        if let Some(leader) = self.groups.metadata_leader()
+            && self.groups.take_refusal()
+        {
+            self.announce(METADATA_GROUP, leader);
+        }
+    }
+
+    /// Announces all of this node's leaderships to one peer. Requests the peer's clock first,
+    /// because the messages that its sessions then send are stamped by that clock.
+    pub(crate) fn announce_all(&self, to: &Link) {
+        self.clocks.request_clock(to.peer().node);
+        let announce = |group: GroupId, leader: Option<Leader>| {
+            if let Some(leader) = leader {
+                self.rpc
+                    .push_on(to, kind::LEADS, group, encode_epoch(leader), None);
+            }
+        };
+        announce(METADATA_GROUP, self.groups.metadata_leader());
+        for mirrored in self.groups.all_groups() {
+            announce(mirrored.group.id(), mirrored.group.leader());
+        }
+    }
+
+    /// Asks for the leader of each group that has no known leader. An announcement may have been
+    /// lost, or may have arrived before the previous leader was forgotten.
+    pub(crate) fn ask_for_leaders(&self) {
+        let ask = |group: GroupId| match self.groups.own_leader(group) {
+            Some(own) => self.handle_announcement(group, own, 0),
+            None => self.rpc.broadcast(kind::WHO_LEADS_IT, group, &[]),
+        };
+        if self.groups.proposals().leader().is_none() {
+            ask(METADATA_GROUP);
+        }
+        for mirrored in self.groups.all_groups() {
+            if mirrored.session.leader().is_none() {
+                ask(mirrored.group.id());
+            }
+        }
+    }
+
+    /// Handles a leader's announcement, received on the inbound connection `connection` (0 for this
+    /// node).
+    ///
+    /// An earlier leader's announcement is ignored even while the current leader is unreachable:
+    /// deposed leaders send no notice, so a session would stay with it. A repeated announcement
+    /// means that frames may have been lost, so the session resynchronises.
+    pub(crate) fn handle_announcement(&self, group: GroupId, leader: Leader, connection: u64) {
+        let earlier = |known: Option<Leader>| {
+            known.is_some_and(|l| (l.term, l.era) > (leader.term, leader.era))
+        };
+        if group == METADATA_GROUP {
+            if !earlier(self.groups.proposals().last_leader()) {
+                self.groups.proposals().set_leader(None);
+                self.groups.proposals().set_leader(Some(leader));
+            }
+        } else if let Some(mirrored) = self.groups.mirrored(group)
+            && !earlier(mirrored.session.last_leader())
+        {
+            mirrored.follow(leader, (connection, self.rpc.outbound(leader.node)));
+        }
+    }
+
+    /// Follows this node's Raft role in the queue group at index `at`, across generations.
+    pub(crate) async fn follow_role(self: Arc<Self>, at: usize) {
+        let Some(mirrored) = self.groups.base_groups().get(at) else {
+            return;
+        };
+        loop {
+            // There is no Raft instance between two generations.
+            match mirrored.raft.get() {
+                Some(raft) => self.follow_role_of(mirrored, &raft).await,
+                None => tokio::time::sleep(POLL_INTERVAL).await,
+            }
+            if self.groups.is_stopping() {
+                return;
+            }
+        }
+    }
+
+    /// Starts and stops the leader logic as the role changes, until this Raft instance stops.
+    pub(crate) async fn follow_role_of(&self, mirrored: &Mirrored, raft: &Arc<NodeGroup>) {
+        use openraft_watch::changed;
+        let mut roles = raft.watch_role();
+        let mut began = 0;
+        loop {
+            let role = raft.role();
+            // Nothing signals that a leader must start a new era, so a leader polls.
+            let mut next_check = match role {
+                Role::Leading { .. } => next_line(),
+                _ => tokio::time::Instant::now() + FOLLOWER_POLL_INTERVAL,
+            };
+            match role {
+                _ if !mirrored.raft.is(raft) => return,
+                // Start another era in the same term only with a valid leader lease: each new era
+                // makes all sessions resend everything that is not committed.
+                Role::Leading { term, .. }
+                    if mirrored.group.leader_term() != global_term(raft, term)
+                        && (began != term || self.groups.has_leader_lease(mirrored))
+                        && self.may_begin_era(raft) =>
+                {
+                    if mirrored.group.leader_term() > 0 {
+                        mirrored.group.step_down();
+                    }
+                    if mirrored.group.no_proposals_in_flight() {
+                        began = term;
+                        self.begin_to_lead(mirrored, global_term(raft, term));
+                    } else {
+                        next_check = tokio::time::Instant::now() + IN_FLIGHT_POLL_INTERVAL;
+                    }
+                }
+                Role::Leading { .. } => {}
+                Role::Stopped => {
+                    self.handle_group_stopped(raft.group());
+                    return tokio::time::sleep(POLL_INTERVAL).await;
+                }
+                _ if mirrored.group.leader_term() > 0 => {
+                    mirrored.group.step_down();
+                    mirrored.not_led_by(self.groups.id());
+                }
+                _ => {}
+            }
+            // The timeout covers a group that was elected before the node was ready, or that needs
+            // a new era.
+            if let Ok(false) = tokio::time::timeout_at(next_check, changed(&mut roles)).await {
+                return tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        }
+    }
+
+    /// Whether this node may start to serve a group that it leads. Its metadata must have caught
+    /// up. If the group's majority need not be one of the metadata group, it must reach that too:
+    /// a new era requeues the messages of unreachable nodes, whose delivery leases may be valid.
+    fn may_begin_era(&self, raft: &NodeGroup) -> bool {
+        let has_same_voters = || self.holders.voters_of(raft.group()) == self.groups.voters();
+        self.groups.is_ready() && (self.detector.has_majority() || has_same_voters())
+    }
+
+    /// Handles a stopped Raft group. Outside a shutdown this means that a write failed, so the node
+    /// stops, as it does when the journal fails.
+    fn handle_group_stopped(&self, group: GroupId) {
+        let failure = self
+            .groups
+            .rafts()
+            .find_map(|raft| raft.failure().map(str::to_owned));
+        if let Some(failure) = failure {
+            return self.base.stop().request(&failure);
+        }
+        if !self.groups.is_stopping() {
+            self.base.stop().request(&format!(
+                "Raft group {group} stopped after a storage error. Check the disk, then restart \
+                 the node"
+            ));
+        }
+    }
+
+    fn begin_to_lead(&self, mirrored: &Mirrored, term: u64) {
+        let id = mirrored.group.id();
+        let leader = self.base.topology.with_group_metadata(id, |known| {
+            let beginning = LeaderInit {
+                term,
+                queues: known.queues,
+                metadata: known.index,
+                formed: known.formed,
+                lives: known.lives,
+                up: known.up,
+                end: Location(self.base.store().journal().end().to_u64()),
+                now_ms: self.base.now_ms(),
+            };
+            mirrored
+                .group
+                .become_leader(beginning, || self.detector.reachable_nodes())
+        });
+        tracing::debug!(group = id, term, era = leader.era, "leading");
+        self.announce(id, leader);
+    }
+
+    pub(crate) async fn follow_metadata_role(self: Arc<Self>) {
+        use openraft_watch::changed;
+        let Some(raft) = self.groups.metadata_raft().cloned() else {
+            return;
+        };
+        let mut roles = raft.watch_role();
+        loop {
+            match raft.role() {
+                Role::Leading { term, .. } => {
+                    if self.groups.swap_metadata_term(term) != term {
+                        tracing::debug!(group = METADATA_GROUP, term, "leading");
+                        let leader = Leader {
+                            node: self.groups.id(),
+                            term,
+                            era: 0,
+                        };
+                        self.announce(METADATA_GROUP, leader);
+                    }
+                }
+                Role::Stopped => return self.handle_group_stopped(raft.group()),
+                _ => {
+                    if self.groups.swap_metadata_term(0) > 0 {
+                        self.groups.proposals().clear_leader_on(self.groups.id());
+                    }
+                }
+            }
+            if !changed(&mut roles).await {
+                return;
+            }
+        }
+    }
+}
+
+/// Helper for openraft's watch channels.
+mod openraft_watch {
+    use openraft::async_runtime::watch::WatchReceiver;
+
+    /// Waits for the next change. Returns `false` if the sender was dropped.
+    pub async fn changed<W, T>(watch: &mut impl WatchReceiver<W, T>) -> bool
+    where
+        W: openraft::async_runtime::watch::Watch,
+        T: openraft::OptionalSend + openraft::OptionalSync,
+    {
+        watch.changed().await.is_ok()
+    }
+}

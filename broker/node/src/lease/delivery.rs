@@ -1,0 +1,114 @@
+//! The delivery lease: the time for which no other node redelivers what this node's consumers hold.
+//!
+//! Peers requeue those messages once a majority has not heard from this node for the failure
+//! detector's timeout. The lease ends earlier: `FENCE` after the last poll that a majority answered.
+//! From then on, every delivery that is not yet in a socket is marked as redelivered.
+//!
+//! An expired lease is restored once every reachable peer has answered a later poll. An answer
+//! follows the peer's earlier deliveries on the same connection, so none of those is still in flight.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use leveret_cluster::silence::FENCE;
+use parking_lot::Mutex;
+
+/// The delivery lease of one node. All times are those of [`Base::now_ms`](crate::Base::now_ms).
+#[derive(Default)]
+pub struct DeliveryLease {
+    /// Zero while the lease cannot expire: before the first poll, and on the only voter.
+    until_ms: AtomicU64,
+    /// Per peer, the send time of the latest poll that it answered.
+    answered: Mutex<BTreeMap<u64, u64>>,
+}
+
+impl DeliveryLease {
+    /// Whether peers may have redelivered the messages of this node's consumers.
+    #[inline]
+    pub fn has_expired(&self, now_ms: u64) -> bool {
+        (1..=now_ms).contains(&self.until_ms.load(Ordering::Acquire))
+    }
+
+    /// Records that `node` answered the poll sent at `asked_ms`; the node itself answers each poll
+    /// at once. Calls `before_restore` before an expired lease becomes valid again.
+    pub fn renew(
+        &self,
+        peers: &Peers<'_>,
+        (node, asked_ms): (u64, u64),
+        now_ms: impl FnOnce() -> u64,
+        before_restore: impl FnOnce(),
+    ) {
+        let mut answered = self.answered.lock();
+        let last = answered.entry(node).or_default();
+        *last = asked_ms.max(*last);
+        let time = |node: &u64| answered.get(node).copied().unwrap_or(0);
+        let mut times: Vec<u64> = peers.voters.iter().map(time).collect();
+        times.sort_unstable_by(|a, b| b.cmp(a));
+        let Some(majority_ms) = times.get(times.len() / 2).filter(|ms| **ms > 0) else {
+            return;
+        };
+        let until_ms = self.until_ms.load(Ordering::Acquire);
+        let next_ms = majority_ms + FENCE.as_millis() as u64;
+        let now_ms = now_ms();
+        if self.has_expired(now_ms) {
+            if next_ms <= now_ms || peers.reachable.iter().any(|peer| time(peer) < until_ms) {
+                return;
+            }
+            before_restore();
+        }
+        let is_alone =
+            peers.voters.len() == 1 && peers.voters.contains(&node) && peers.reachable.is_empty();
+        let next_ms = if is_alone { 0 } else { next_ms.max(until_ms) };
+        self.until_ms.store(next_ms, Ordering::Release);
+    }
+}
+
+/// The other nodes, as the lease's node sees them.
+pub struct Peers<'a> {
+    /// The voters of the metadata group.
+    pub voters: &'a BTreeSet<u64>,
+    /// The reachable nodes, without this one.
+    pub reachable: &'a [u64],
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Node 1 polls at `now_ms`, and `answering` answer at once. Returns the number of restores.
+    fn poll(lease: &DeliveryLease, reachable: &[u64], answering: &[u64], now_ms: u64) -> u32 {
+        let voters = &BTreeSet::from([1, 2, 3]);
+        let mut restores = 0;
+        for node in [1].iter().chain(answering) {
+            lease.renew(
+                &Peers { voters, reachable },
+                (*node, now_ms),
+                || now_ms,
+                || restores += 1,
+            );
+        }
+        restores
+    }
+
+    #[test]
+    fn lease_stays_valid_while_a_majority_answers() {
+        let lease = DeliveryLease::default();
+        assert!(!lease.has_expired(1000));
+        for now_ms in (1000..9000).step_by(200) {
+            assert_eq!(poll(&lease, &[2, 3], &[2], now_ms), 0);
+            assert!(!lease.has_expired(now_ms + 200));
+        }
+    }
+
+    #[test]
+    fn expired_lease_is_restored_once_every_reachable_peer_has_answered() {
+        let lease = DeliveryLease::default();
+        poll(&lease, &[2, 3], &[2, 3], 1000);
+        assert_eq!(poll(&lease, &[], &[], 1500), 0);
+        assert!(lease.has_expired(1000 + FENCE.as_millis() as u64));
+        assert_eq!(poll(&lease, &[2, 3], &[2], 5000), 0);
+        assert!(lease.has_expired(5000));
+        assert_eq!(poll(&lease, &[2, 3], &[2, 3], 5100), 1);
+        assert!(!lease.has_expired(5100));
+    }
+}

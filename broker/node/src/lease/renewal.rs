@@ -1,0 +1,189 @@
+//! Renews the metadata lease and the delivery lease: polls the peers and answers their polls.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use leveret_cluster::peers::PeerState;
+use leveret_cluster::silence::SURE;
+use leveret_queue::Link;
+use leveret_replication::proposals::Proposals;
+
+use crate::Base;
+use crate::failure_detector::FailureDetector;
+use crate::groups::Groups;
+use crate::lease::delivery::DeliveryLease;
+use crate::lease::delivery::Peers;
+use crate::lease::{ClusterView, MetadataLease, PollResponse, PollRound};
+use crate::peer_clocks::PeerClocks;
+use crate::pending_reply::{Answer, PendingReply};
+use crate::rpc::{PeerRpc, RequestKind};
+
+/// The leases of this node.
+pub struct Leases {
+    base: Arc<Base>,
+    groups: Arc<Groups>,
+    rpc: Arc<PeerRpc>,
+    detector: Arc<FailureDetector>,
+    clocks: Arc<PeerClocks>,
+    /// Allows this node to route by its own metadata.
+    lease: MetadataLease,
+    /// Allows this node to write deliveries without the redelivered flag.
+    delivery_lease: DeliveryLease,
+}
+
+impl Leases {
+    pub(crate) fn new(
+        base: Arc<Base>,
+        groups: Arc<Groups>,
+        rpc: Arc<PeerRpc>,
+        detector: Arc<FailureDetector>,
+        clocks: Arc<PeerClocks>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            base,
+            groups,
+            rpc,
+            detector,
+            clocks,
+            lease: MetadataLease::default(),
+            delivery_lease: DeliveryLease::default(),
+        })
+    }
+
+    /// Whether deliveries that are written now must have the redelivered flag, because other nodes
+    /// may have given the messages to their consumers.
+    #[inline]
+    pub fn has_lost_deliveries(&self) -> bool {
+        self.delivery_lease.has_expired(self.base.now_ms())
+    }
+
+    /// Records that the metadata is applied up to `index`.
+    pub(crate) fn metadata_applied(&self, index: u64) {
+        self.groups
+            .applied_cell()
+            .fetch_max(index, Ordering::AcqRel);
+        self.lease.applied(index);
+    }
+
+    /// Whether the metadata lease is valid, so that messages may be routed by the local metadata.
+    #[inline]
+    pub fn has_metadata_lease(&self, now_ms: u64) -> bool {
+        self.lease.is_valid(now_ms)
+    }
+
+    /// Returns an answer at once if the metadata lease is valid. Otherwise completes the pending
+    /// reply when the lease is restored.
+    pub fn await_metadata(&self, reply: &Arc<PendingReply>) -> Option<Answer> {
+        self.lease.wait(self.base.now_ms(), reply)
+    }
+
+    /// Encodes the response to a lease poll: `index u64, leads u8, memory u8, disk u8`. The last
+    /// two are this node's alarms, which a peer clears while it cannot reach this node.
+    pub(crate) fn encode_lease_response(&self, from: u64) -> Vec<u8> {
+        let response = PollResponse::to(from, self);
+        let mut out = response.index.to_le_bytes().to_vec();
+        out.push(u8::from(response.leads));
+        let alarms = self.base.alarms();
+        out.extend([alarms.memory(), alarms.disk()].map(u8::from));
+        out
+    }
+
+    /// Polls the peers to renew the metadata lease.
+    pub(crate) fn renew_lease(self: &Arc<Self>) {
+        // The only voter of a cluster gets no response that would do this.
+        self.clocks.agree_on_time();
+        let (round, nodes) = self.lease.start_poll(&**self);
+        self.renew_delivery_lease(self.groups.id(), round.asked_ms);
+        for node in nodes {
+            self.clocks.request_clock(node);
+            let leases = Arc::clone(self);
+            let on_response = move |answer: Option<bytes::Bytes>| {
+                if let Some(answer) = answer {
+                    leases.handle_lease_response(node, round, &answer);
+                }
+            };
+            self.rpc
+                .request(node, RequestKind::HowFar, &[], Box::new(on_response));
+        }
+    }
+
+    /// Renews the delivery lease. Deliveries that waited while it was expired are marked first.
+    fn renew_delivery_lease(&self, peer: u64, asked_ms: u64) {
+        let mut reachable = self.others();
+        reachable.retain(|peer| self.hears(*peer));
+        let peers = Peers {
+            voters: &self.groups.voters(),
+            reachable: &reachable,
+        };
+        self.delivery_lease.renew(
+            &peers,
+            (peer, asked_ms),
+            || self.base.now_ms(),
+            || {
+                for connection in self.base.connections().list() {
+                    connection.outbox.mark_redelivered();
+                }
+            },
+        );
+    }
+
+    fn handle_lease_response(&self, node: u64, round: PollRound, answer: &[u8]) {
+        let Some((index, [leads, memory, disk])) = answer.split_first_chunk::<8>() else {
+            return;
+        };
+        self.base
+            .blocker
+            .set_peer_alarms(node, *memory == 1, *disk == 1);
+        let response = PollResponse {
+            index: u64::from_le_bytes(*index),
+            leads: *leads == 1,
+        };
+        self.renew_delivery_lease(node, round.asked_ms);
+        self.lease.record_response(self, round, node, response);
+    }
+}
+
+impl ClusterView for Leases {
+    fn id(&self) -> u64 {
+        self.groups.id()
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.base.now_ms()
+    }
+
+    fn others(&self) -> Vec<u64> {
+        self.rpc.others()
+    }
+
+    fn state(&self, node: u64) -> PeerState {
+        self.rpc.state(node)
+    }
+
+    fn boot(&self, node: u64) -> Option<u64> {
+        Some(self.rpc.peers()?.state(node).1?.boot)
+    }
+
+    fn reach(&self, node: u64) -> BTreeSet<u64> {
+        self.detector.reach(node)
+    }
+
+    fn voters(&self) -> BTreeSet<u64> {
+        self.groups.voters()
+    }
+
+    fn led_since(&self) -> Option<u64> {
+        self.groups.metadata_leader()?;
+        let age = self.groups.metadata_raft()?.quorum_age()?;
+        (age < SURE).then_some(age.as_millis() as u64)
+    }
+
+    fn index(&self) -> &AtomicU64 {
+        self.groups.applied_cell()
+    }
+
+    fn proposals(&self) -> &Proposals {
+        self.groups.proposals()
+    }
+}

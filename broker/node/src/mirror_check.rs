@@ -1,0 +1,359 @@
+//! `check_mirrors`: verifies that all replicas of each group are equal at the same log index.
+//!
+//! The coordinating node numbers a check and sends it to every node. Each node proposes the check
+//! in the groups that it leads, waits until its own replicas have applied it, and returns the
+//! digests that they recorded. All digests of a group thus refer to one index, however many entries
+//! are in flight, and no group pauses. If the members recorded different entries (after a leader
+//! change or a snapshot), the group is checked again under the next number until the timeout.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use leveret_cluster::raft::types::{Payload, node_of};
+use leveret_cluster::{GroupId, METADATA_GROUP, is_placed};
+use leveret_replication::digests::{CheckId, RecentDigests, ReplicaDigest};
+use leveret_replication::session::Leader;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use crate::Base;
+use crate::failure_detector::FailureDetector;
+use crate::groups::Groups;
+use crate::majorities::Majorities;
+use crate::rpc::{PeerRpc, RequestKind};
+
+/// Timeout of the first round. It doubles with each further round.
+const FIRST_ROUND_TIMEOUT: Duration = Duration::from_secs(4);
+/// Poll interval while the local replicas apply a check.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// Extra time allowed for a peer's response, beyond the time that the peer itself waits.
+const RESPONSE_MARGIN: Duration = Duration::from_secs(1);
+/// Upper limit on how long a node waits for its replicas, whatever the request says.
+const TIMEOUT_MAX: Duration = Duration::from_secs(60);
+
+/// This node's check counter and its recent metadata digests.
+#[derive(Debug, Default)]
+pub struct CheckState {
+    last: AtomicU64,
+    metadata: Mutex<RecentDigests>,
+}
+
+/// A request to run one check on the given groups.
+#[derive(Debug, Serialize, Deserialize)]
+struct CheckRequest {
+    id: CheckId,
+    groups: Vec<GroupId>,
+    within_ms: u64,
+}
+
+/// The digests that a node's replicas recorded, by group.
+type CheckResponse = BTreeMap<GroupId, ReplicaDigest>;
+
+/// The result of a check for one replica.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ReplicaCheck {
+    /// The replica applied the check and recorded this digest.
+    Seen(ReplicaDigest),
+    /// The node responded, but the replica did not apply the check in time.
+    Behind,
+    /// The node did not respond or is unreachable.
+    Silent,
+}
+
+/// The result of a check for one group.
+#[derive(Clone, Debug)]
+pub struct GroupCheck {
+    /// The group's id.
+    pub group: GroupId,
+    /// The result for each member, by node id.
+    pub members: BTreeMap<u64, ReplicaCheck>,
+}
+
+/// The outcome of comparing a group's replicas.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// All replicas had the same state at the same log index.
+    Equal,
+    /// Two replicas had different states at the same log index.
+    Different,
+    /// Not all members reported the same index, and no difference was found among those that did.
+    Unknown,
+}
+
+impl GroupCheck {
+    fn of(
+        group: GroupId,
+        members: &BTreeSet<u64>,
+        answers: &BTreeMap<u64, CheckResponse>,
+    ) -> GroupCheck {
+        let seen = |node: &u64| match answers.get(node).map(|answer| answer.get(&group)) {
+            Some(Some(seen)) => ReplicaCheck::Seen(seen.clone()),
+            Some(None) => ReplicaCheck::Behind,
+            None => ReplicaCheck::Silent,
+        };
+        GroupCheck {
+            group,
+            members: members.iter().map(|node| (*node, seen(node))).collect(),
+        }
+    }
+
+    fn seen(&self) -> impl Iterator<Item = &ReplicaDigest> {
+        self.members.values().filter_map(|member| match member {
+            ReplicaCheck::Seen(seen) => Some(seen),
+            ReplicaCheck::Behind | ReplicaCheck::Silent => None,
+        })
+    }
+
+    /// Compares the members' digests.
+    pub fn verdict(&self) -> Verdict {
+        let mut at: BTreeMap<u64, &str> = BTreeMap::new();
+        for seen in self.seen() {
+            if *at.entry(seen.index).or_insert(&seen.digest) != seen.digest {
+                return Verdict::Different;
+            }
+        }
+        match at.len() == 1 && self.seen().count() == self.members.len() {
+            true => Verdict::Equal,
+            false => Verdict::Unknown,
+        }
+    }
+}
+
+/// Coordinates comparisons of replicas, and takes part in those of the peers.
+pub struct MirrorCheck {
+    base: Arc<Base>,
+    groups: Arc<Groups>,
+    rpc: Arc<PeerRpc>,
+    detector: Arc<FailureDetector>,
+    majorities: Arc<Majorities>,
+    checks: CheckState,
+}
+
+impl MirrorCheck {
+    pub(crate) fn new(
+        base: Arc<Base>,
+        groups: Arc<Groups>,
+        rpc: Arc<PeerRpc>,
+        detector: Arc<FailureDetector>,
+        majorities: Arc<Majorities>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            base,
+            groups,
+            rpc,
+            detector,
+            majorities,
+            checks: CheckState::default(),
+        })
+    }
+
+    /// Records the metadata digest when the metadata group applies a check.
+    pub(crate) fn record_metadata_digest(
+        &self,
+        id: CheckId,
+        digest: impl FnOnce() -> ReplicaDigest,
+    ) {
+        self.checks.metadata.lock().note(id, digest);
+    }
+
+    fn recorded_digest(&self, group: GroupId, id: CheckId) -> Option<ReplicaDigest> {
+        match self.groups.mirrored(group) {
+            Some(mirrored) => mirrored.group.digest_at(id),
+            None if group == METADATA_GROUP => self.checks.metadata.lock().get(id).cloned(),
+            None => None,
+        }
+    }
+
+    /// Proposes a check to a group that this node leads, at most once per era.
+    fn propose_check(&self, group: GroupId, id: CheckId, before: Option<Leader>) -> Option<Leader> {
+        let leader = self
+            .groups
+            .own_leader(group)
+            .filter(|now| Some(*now) != before)?;
+        if group != METADATA_GROUP {
+            return self
+                .groups
+                .mirrored(group)?
+                .group
+                .propose_check(id, self.base.now_ms());
+        }
+        let (raft, payload) = (self.groups.metadata_raft()?, Payload::new(id.encode())?);
+        raft.propose(leader.term, payload, |_| {}).ok()?;
+        Some(leader)
+    }
+
+    /// Runs a check on this node. Returns the digests of the replicas that applied it in time.
+    fn run_check(&self, request: &CheckRequest) -> CheckResponse {
+        let within = Duration::from_millis(request.within_ms).min(TIMEOUT_MAX);
+        let until = leveret_host::now() + within;
+        let mut proposed: BTreeMap<GroupId, Leader> = BTreeMap::new();
+        let mut answer = CheckResponse::new();
+        let mut groups = request.groups.clone();
+        {
+            let topology = self.base.topology();
+            groups
+                .retain(|g| !is_placed(*g) || topology.holders_of(*g).contains(&self.groups.id()));
+        }
+        loop {
+            for group in &groups {
+                if answer.contains_key(group) {
+                    continue;
+                }
+                if let Some(seen) = self.recorded_digest(*group, request.id) {
+                    answer.insert(*group, seen);
+                    continue;
+                }
+                let before = proposed.get(group).copied();
+                if let Some(leader) = self.propose_check(*group, request.id, before) {
+                    proposed.insert(*group, leader);
+                }
+            }
+            let all = groups.iter().all(|g| answer.contains_key(g));
+            if all || leveret_host::now() >= until {
+                return answer;
+            }
+            leveret_host::thread::sleep(POLL_INTERVAL);
+        }
+    }
+
+    /// Handles a peer's check request. Returns `None` if it is malformed.
+    pub(crate) fn handle_check_request(&self, body: &[u8]) -> Option<Vec<u8>> {
+        let request = serde_json::from_slice(body).ok()?;
+        serde_json::to_vec(&self.run_check(&request)).ok()
+    }
+
+    /// The nodes in a group's membership, as this node knows it.
+    fn members_of(&self, group: GroupId) -> BTreeSet<u64> {
+        let raft = match self.groups.mirrored(group) {
+            Some(mirrored) => mirrored.raft.get(),
+            None => self.groups.metadata_raft().cloned(),
+        };
+        let logged = raft.map_or_else(BTreeSet::new, |raft| {
+            let membership = raft.membership();
+            membership.nodes().map(|(id, ())| node_of(*id)).collect()
+        });
+        match logged.is_empty() && is_placed(group) {
+            true => self.base.topology().holders_of(group),
+            false => logged,
+        }
+    }
+
+    /// Compares the replicas of all groups, for about the given time at most. Blocks: do not call
+    /// on a thread that serves connections.
+    pub fn compare(&self, timeout: Duration) -> Vec<GroupCheck> {
+        let until = leveret_host::now() + timeout;
+        let queues = self.groups.base_groups().iter().map(|m| m.group.id());
+        let mut open: Vec<GroupId> = std::iter::once(METADATA_GROUP).chain(queues).collect();
+        open.extend(self.base.topology().placed_groups().map(|(id, _)| id));
+        let mut known: BTreeMap<GroupId, GroupCheck> = BTreeMap::new();
+        let mut round_timeout = FIRST_ROUND_TIMEOUT;
+        loop {
+            let left = until.saturating_duration_since(leveret_host::now());
+            let answers = self.run_check_everywhere(&open, round_timeout.min(left));
+            let up = self.detector.up_nodes();
+            open.retain(|group| {
+                let members = self.members_of(*group);
+                let check = GroupCheck::of(*group, &members, &answers);
+                // Do not wait for an unreachable node.
+                let awaited = check.members.iter().any(|(node, member)| match member {
+                    ReplicaCheck::Seen(_) => false,
+                    ReplicaCheck::Behind => true,
+                    ReplicaCheck::Silent => up.contains(node),
+                });
+                let indexes: BTreeSet<u64> = check.seen().map(|seen| seen.index).collect();
+                let verdict = check.verdict();
+                known.insert(*group, check);
+                let can_commit = !self.majorities.is_waiting(*group);
+                verdict == Verdict::Unknown && (awaited || indexes.len() != 1) && can_commit
+            });
+            if open.is_empty() || leveret_host::now() >= until {
+                return known.into_values().collect();
+            }
+            // A node that has just given up its replica answers at once.
+            leveret_host::thread::sleep(POLL_INTERVAL);
+            round_timeout = TIMEOUT_MAX.min(round_timeout * 2);
+        }
+    }
+
+    /// Runs the next check on all nodes, including this one.
+    fn run_check_everywhere(
+        &self,
+        groups: &[GroupId],
+        within: Duration,
+    ) -> BTreeMap<u64, CheckResponse> {
+        let number = self.checks.last.fetch_add(1, Ordering::AcqRel) + 1;
+        let request = CheckRequest {
+            id: CheckId::of(self.groups.session_id(), number),
+            groups: groups.to_vec(),
+            within_ms: u64::try_from(within.as_millis()).unwrap_or(u64::MAX),
+        };
+        let body = serde_json::to_vec(&request).unwrap_or_default();
+        let asked = self.rpc.start_request_all(RequestKind::Check, &body);
+        let own = self.run_check(&request);
+        let mut answers = BTreeMap::from([(self.groups.id(), own)]);
+        for (node, bytes) in asked.wait(within + RESPONSE_MARGIN) {
+            match serde_json::from_slice(&bytes) {
+                Ok(answer) => {
+                    answers.insert(node, answer);
+                }
+                Err(error) => {
+                    tracing::warn!(
+                        peer = %self.rpc.peer_name(node),
+                        %error,
+                        "cannot decode a peer's reply to check_mirrors; its replicas are not \
+                         compared. Check that all nodes run the same version"
+                    );
+                }
+            }
+        }
+        answers
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn check(members: &[(u64, Option<(u64, &str)>)]) -> Verdict {
+        let nodes = members.iter().map(|(node, _)| *node).collect();
+        let answers = members.iter().map(|(node, seen)| {
+            let seen = seen.map(|(index, digest)| ReplicaDigest {
+                index,
+                digest: digest.to_owned(),
+                took_us: node * 7,
+            });
+            (*node, seen.map(|seen| (256, seen)).into_iter().collect())
+        });
+        let mut answers: BTreeMap<u64, CheckResponse> = answers.collect();
+        // A response from a non-member is ignored.
+        answers.insert(99, CheckResponse::new());
+        GroupCheck::of(256, &nodes, &answers).verdict()
+    }
+
+    #[test]
+    fn verdict_is_equal_only_if_all_digests_match_at_one_index() {
+        let (a, b) = (Some((7, "a")), Some((7, "b")));
+        assert_eq!(check(&[(1, a), (2, a), (3, a)]), Verdict::Equal);
+        assert_eq!(check(&[(1, a), (2, a), (3, b)]), Verdict::Different);
+        assert_eq!(check(&[(1, a), (2, b), (3, None)]), Verdict::Different);
+        assert_eq!(check(&[(1, a), (2, a), (3, None)]), Verdict::Unknown);
+        assert_eq!(check(&[]), Verdict::Unknown);
+        // Two leaders proposed the check, and one replica saw only the second entry.
+        let later = Some((9, "c"));
+        assert_eq!(check(&[(1, a), (2, a), (3, later)]), Verdict::Unknown);
+        let differs = [(1, later), (2, a), (3, Some((9, "d")))];
+        assert_eq!(check(&differs), Verdict::Different);
+    }
+
+    #[test]
+    fn unresponsive_node_is_distinguished_from_lagging_replica() {
+        let members = BTreeSet::from([1, 2]);
+        let answers = BTreeMap::from([(1, CheckResponse::new())]);
+        let check = GroupCheck::of(256, &members, &answers);
+        assert_eq!(check.members[&1], ReplicaCheck::Behind);
+        assert_eq!(check.members[&2], ReplicaCheck::Silent);
+        assert_eq!(check.verdict(), Verdict::Unknown);
+    }
+}

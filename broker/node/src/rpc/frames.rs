@@ -1,0 +1,113 @@
+//! Sends frames that have no response. A frame for a peer without a connection is dropped.
+
+use bytes::Bytes;
+use leveret_cluster::peers::{Link, RequestError};
+use leveret_cluster::wire::sender::Lane;
+use leveret_cluster::{GroupId, METADATA_GROUP};
+use leveret_replication::session::Leader;
+
+use crate::groups::log_reports::LogReport;
+use crate::rpc::{PeerRpc, kind};
+
+/// Encodes a leader's term and era as a frame prefix.
+pub(crate) fn encode_epoch(leader: Leader) -> Vec<u8> {
+    let mut out = leader.term.to_le_bytes().to_vec();
+    out.extend_from_slice(&leader.era.to_le_bytes());
+    out
+}
+
+fn parts(head: Vec<u8>, tail: Option<Bytes>) -> Vec<Bytes> {
+    let mut parts = vec![Bytes::from(head)];
+    parts.extend(tail.filter(|t| !t.is_empty()));
+    parts
+}
+
+/// Aborts the connection if it did not accept a frame. Returns whether the frame was accepted.
+fn abort_on_error(link: &Link, pushed: Result<(), RequestError>) -> bool {
+    let Err(error) = pushed else {
+        return true;
+    };
+    // A dropped frame would go unnoticed, so abort: both ends resynchronise on the next connection.
+    // A connection that is already closed needs no warning.
+    if !matches!(error, RequestError::NotConnected) {
+        tracing::warn!(
+            peer = %link.peer().name,
+            %error,
+            "cannot queue more data for a peer; reconnecting and resending what was in flight. \
+             If this repeats, check the peer's load and the network"
+        );
+    }
+    link.sender().abort();
+    false
+}
+
+impl PeerRpc {
+    pub(crate) fn push(
+        &self,
+        to: u64,
+        kind: u8,
+        group: GroupId,
+        head: Vec<u8>,
+        tail: Option<Bytes>,
+    ) {
+        if let Some(link) = self.link(to) {
+            self.push_on(&link, kind, group, head, tail);
+        }
+    }
+
+    /// Sends a frame whose body is the concatenation of `parts`.
+    pub(crate) fn push_parts(&self, to: u64, kind: u8, group: GroupId, parts: Vec<Bytes>) {
+        if let Some(link) = self.link(to) {
+            abort_on_error(&link, link.push(Lane::Bulk, kind, group as u16, parts));
+        }
+    }
+
+    /// Sends a frame that may be delayed briefly, so that it can share a write with later frames.
+    pub(crate) fn push_later(
+        &self,
+        to: u64,
+        kind: u8,
+        group: GroupId,
+        head: Vec<u8>,
+        tail: Option<Bytes>,
+    ) {
+        if let Some(link) = self.link(to) {
+            let pushed = link.push_later(Lane::Bulk, kind, group as u16, parts(head, tail));
+            abort_on_error(&link, pushed);
+        }
+    }
+
+    /// Sends a frame on `link`. Returns `false` if the connection was closed or is aborted now.
+    pub(crate) fn push_on(
+        &self,
+        link: &Link,
+        kind: u8,
+        group: GroupId,
+        head: Vec<u8>,
+        tail: Option<Bytes>,
+    ) -> bool {
+        let pushed = link.push(Lane::Bulk, kind, group as u16, parts(head, tail));
+        abort_on_error(link, pushed)
+    }
+
+    pub(crate) fn broadcast(&self, kind: u8, group: GroupId, body: &[u8]) {
+        for node in self.others() {
+            self.push(node, kind, group, body.to_vec(), None);
+        }
+    }
+
+    /// Broadcasts this node's alarms.
+    pub fn broadcast_alarms(&self, memory: bool, disk: bool) {
+        let alarms = [u8::from(memory), u8::from(disk)];
+        self.broadcast(kind::ALARMS, METADATA_GROUP, &alarms);
+    }
+
+    /// Broadcasts what this node has of one generation of a transient group.
+    pub(crate) fn broadcast_log_report(&self, group: GroupId, generation: u32, report: LogReport) {
+        let kind = match report {
+            LogReport::Nothing => kind::LACKS_LOG,
+            LogReport::Led => kind::LEADS_MAJORITY,
+        };
+        self.broadcast(kind, group, &u64::from(generation).to_le_bytes());
+    }
+}

@@ -1,0 +1,36 @@
+//! Frame kinds on `session` connections.
+
+/// Session to leader: `term u64, era u64`, then a `ToLeader`.
+pub const TO_LEADER: u8 = 1;
+/// Leader to session: `term u64, era u64, boot u64`, then a `FromLeader`.
+pub const FROM_LEADER: u8 = 2;
+/// A command for the metadata leader: `term u64`, then the payload.
+pub const PROPOSE: u8 = 3;
+/// The sender has applied the metadata up to `index u64`.
+pub const APPLIED: u8 = 4;
+/// The sender leads the group: `term u64, era u64`.
+pub const LEADS: u8 = 5;
+/// Asks the receiver to announce all groups that it leads.
+pub const WHO_LEADS: u8 = 6;
+/// The sender knows no leader of the group; the leader should announce itself.
+pub const WHO_LEADS_IT: u8 = 7;
+/// The sender has no usable log of the group: `generation u64`.
+pub const LACKS_LOG: u8 = 8;
+/// The sender leads the group and a majority follows it: `generation u64`.
+pub const LEADS_MAJORITY: u8 = 9;
+/// A member of a group that the sender leads lags far behind: `member u64`.
+pub const IS_LAGGING: u8 = 10;
+/// The sender's disk latency and what is slow on it, from cluster version 3 on: `sync_us u64,
+/// slow u64`. Bit 0 of `slow` is the disk, and bit 1 the link.
+pub const LATENCY: u8 = 24;
+/// The replica of a sender that has an alarm, from cluster version 3 on: `applied_index u64,
+/// messages u64, bytes u64, free_bytes u64`.
+pub const REPLICA: u8 = 25;
+/// A request: `id u64, kind u8`, then its body.
+pub const REQUEST: u8 = 32;
+/// A response: `id u64, present u8`, then the body if it is present.
+pub const RESPONSE: u8 = 33;
+/// The sender's alarms: `memory u8, disk u8`.
+pub const ALARMS: u8 = 34;
+/// A direct reply: `length u8, token`, then the message.
+pub const REPLY: u8 = 35;

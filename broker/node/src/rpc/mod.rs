@@ -1,0 +1,156 @@
+//! Frames and requests to peers, over the `session` connections.
+//!
+//! Each node sends over the connection that it dialled, so frames arrive in order. Requests concern
+//! state that no Raft group holds: direct reply-to messages, limits and operator queries. Every
+//! request completes: with a response, or with `None` once the connection to the peer is lost.
+
+mod connections;
+mod direct_reply;
+mod frames;
+pub(crate) mod kind;
+mod request_kind;
+mod requests;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use leveret_cluster::peers::{Link, PeerState, Peers};
+use leveret_cluster::wire::hello::Purpose;
+use leveret_queue::Message;
+use leveret_topology::NodeInfo;
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+
+use crate::alarms::AlarmPeers;
+use crate::{Base, Taken};
+
+pub(crate) use direct_reply::decode_reply;
+pub(crate) use frames::encode_epoch;
+pub use request_kind::RequestKind;
+pub use requests::{OnResponse, PendingRequests, REQUEST_TIMEOUT};
+
+/// Answers the requests that concern the parts above the Raft groups.
+pub(crate) trait RequestHandler: Send + Sync {
+    /// Gives a direct reply to its consumer on this node.
+    fn take_reply(&self, token: &str, message: Message) -> Taken;
+    /// The response to a request of the peer `from`. It may block if an operator waits for it.
+    fn answer(&self, from: u64, kind: RequestKind, body: &Bytes) -> Option<Vec<u8>>;
+}
+
+/// Sends frames and requests to the other nodes, and knows their names.
+pub struct PeerRpc {
+    base: Arc<Base>,
+    id: u64,
+    /// Unset until the groups start. No peer is reachable before that.
+    network: OnceLock<(Peers, Handle)>,
+    requests: PendingRequests,
+    /// Counter that numbers the `session` connections.
+    connections: AtomicU64,
+    /// The number of the current outbound connection to each peer.
+    outbound: Mutex<BTreeMap<u64, u64>>,
+}
+
+impl PeerRpc {
+    pub(crate) fn new(base: Arc<Base>, id: u64) -> Arc<Self> {
+        Arc::new(Self {
+            base,
+            id,
+            network: OnceLock::new(),
+            requests: PendingRequests::default(),
+            connections: AtomicU64::new(0),
+            outbound: Mutex::default(),
+        })
+    }
+
+    /// Starts to use the peer connections, and the caller's runtime.
+    pub(crate) fn connect(&self, peers: Peers) {
+        self.network.get_or_init(|| (peers, Handle::current()));
+    }
+
+    /// This node's id.
+    pub fn id(&self) -> u64 {
+        self.id
+    }
+
+    pub(crate) fn peers(&self) -> Option<&Peers> {
+        self.network.get().map(|(peers, _)| peers)
+    }
+
+    pub(crate) fn runtime(&self) -> Option<&Handle> {
+        self.network.get().map(|(_, runtime)| runtime)
+    }
+
+    pub(crate) fn requests(&self) -> &PendingRequests {
+        &self.requests
+    }
+
+    /// The ids of all peers, reachable or not.
+    pub(crate) fn others(&self) -> Vec<u64> {
+        self.peers().map(Peers::nodes).unwrap_or_default()
+    }
+
+    /// A peer's state according to its heartbeats.
+    pub(crate) fn state(&self, node: u64) -> PeerState {
+        self.peers().map_or(PeerState::Unknown, |p| p.state(node).0)
+    }
+
+    /// The outbound `session` connection to a peer.
+    pub(crate) fn link(&self, node: u64) -> Option<Link> {
+        self.peers()?.link(node, Purpose::Session)
+    }
+
+    /// Allocates the number of a new `session` connection, counted from 1.
+    pub(crate) fn next_connection(&self) -> u64 {
+        self.connections.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    /// Records that the outbound connection to a peer is a new one.
+    pub(crate) fn renew_outbound(&self, node: u64) {
+        self.outbound.lock().insert(node, self.next_connection());
+    }
+
+    /// The number of the outbound connection to a peer; 0 if there has been none.
+    pub(crate) fn outbound(&self, node: u64) -> u64 {
+        self.outbound.lock().get(&node).copied().unwrap_or(0)
+    }
+
+    /// A node's name for messages, or `node <id>` if it is unknown.
+    pub fn name_of(&self, id: u64) -> String {
+        let known = self.base.topology().node(id).map(|n| n.name.to_string());
+        known.unwrap_or_else(|| format!("node {id}"))
+    }
+
+    /// The nodes' names, separated by commas.
+    pub fn names_of(&self, nodes: impl IntoIterator<Item = u64>) -> String {
+        let names: Vec<String> = nodes.into_iter().map(|id| self.name_of(id)).collect();
+        names.join(", ")
+    }
+
+    /// The name of this node, or of a peer that has connected to it, for the log. Unlike
+    /// [`Self::name_of`] it does not read the metadata, so the caller may hold any lock of the node.
+    pub fn peer_name(&self, id: u64) -> String {
+        if id == self.id {
+            return self.base.name().to_owned();
+        }
+        let peer = self.peers().and_then(|peers| peers.state(id).1);
+        peer.map_or_else(|| format!("node {id}"), |peer| peer.name.to_string())
+    }
+
+    /// The node with this name.
+    pub fn node_named(&self, name: &str) -> Option<NodeInfo> {
+        let topology = self.base.topology();
+        topology.nodes().find(|n| n.name == name).cloned()
+    }
+}
+
+impl AlarmPeers for PeerRpc {
+    fn broadcast_alarms(&self, memory: bool, disk: bool) {
+        PeerRpc::broadcast_alarms(self, memory, disk);
+    }
+
+    fn peer_name(&self, id: u64) -> String {
+        PeerRpc::peer_name(self, id)
+    }
+}

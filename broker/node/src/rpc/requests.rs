@@ -1,0 +1,253 @@
+//! Matches requests with their responses.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use leveret_cluster::METADATA_GROUP;
+use leveret_cluster::peers::PeerState;
+use leveret_cluster::wire::sender::Lane;
+use parking_lot::Mutex;
+
+use crate::rpc::{PeerRpc, RequestKind, kind};
+
+/// Callback for a response. It gets `None` if the peer is unreachable or has no response.
+pub type OnResponse = Box<dyn FnOnce(Option<Bytes>) + Send>;
+
+/// Maximum size of a response; a larger one is sent as absent. This is below the frame size limit
+/// between nodes.
+const RESPONSE_BYTES_MAX: usize = 48 << 20;
+/// Maximum number of requests in flight.
+const IN_FLIGHT_MAX: usize = 65_536;
+/// Timeout for a request to one node, or a command to all, when a reachable node does not respond.
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+/// Timeout for listings, which can show the other nodes' results, and for requests that are
+/// retried.
+const LIST_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Default)]
+struct Inner {
+    last: u64,
+    /// The peer and the callback of each request in flight, by request id.
+    open: BTreeMap<u64, (u64, OnResponse)>,
+}
+
+/// The requests to peers that await a response.
+#[derive(Default)]
+pub struct PendingRequests(Mutex<Inner>);
+
+impl PendingRequests {
+    pub(crate) fn open(&self, node: u64, on_done: OnResponse) -> Result<u64, OnResponse> {
+        let mut inner = self.0.lock();
+        if inner.open.len() >= IN_FLIGHT_MAX {
+            return Err(on_done);
+        }
+        inner.last += 1;
+        let id = inner.last;
+        inner.open.insert(id, (node, on_done));
+        Ok(id)
+    }
+
+    pub(crate) fn take(&self, node: u64, id: u64) -> Option<OnResponse> {
+        let mut inner = self.0.lock();
+        if inner.open.get(&id)?.0 != node {
+            return None;
+        }
+        inner.open.remove(&id).map(|(_, on_done)| on_done)
+    }
+
+    fn take_all(&self, node: u64) -> Vec<OnResponse> {
+        let mut inner = self.0.lock();
+        let ids: Vec<u64> = inner
+            .open
+            .iter()
+            .filter(|(_, (asked, _))| *asked == node)
+            .map(|(id, _)| *id)
+            .collect();
+        let on_done = ids.iter().filter_map(|id| inner.open.remove(id));
+        on_done.map(|(_, on_done)| on_done).collect()
+    }
+}
+
+/// A request in flight to all peers.
+pub(crate) struct PendingResponses {
+    asked: usize,
+    responses: std::sync::mpsc::Receiver<(u64, Option<Bytes>)>,
+}
+
+impl PendingResponses {
+    /// Returns the responses that arrive within the timeout, sorted by node. Blocks: do not call on
+    /// a thread that serves connections.
+    pub(crate) fn wait(self, timeout: Duration) -> Vec<(u64, Bytes)> {
+        let until = leveret_host::now() + timeout;
+        let mut answers = Vec::new();
+        for _ in 0..self.asked {
+            let left = until.saturating_duration_since(leveret_host::now());
+            match leveret_host::sync::recv_timeout(&self.responses, left) {
+                Ok((node, answer)) => answers.extend(answer.map(|bytes| (node, bytes))),
+                Err(_) => break,
+            }
+        }
+        answers.sort_unstable_by_key(|(node, _)| *node);
+        answers
+    }
+}
+
+impl PeerRpc {
+    /// Sends a request to a peer. The callback may run on any thread.
+    pub fn request(&self, node: u64, request_kind: RequestKind, body: &[u8], on_done: OnResponse) {
+        self.request_with_tail(node, request_kind, body, None, on_done);
+    }
+
+    /// Sends a request with a large payload: `tail` follows `body` and is not copied.
+    pub(super) fn request_with_tail(
+        &self,
+        node: u64,
+        request_kind: RequestKind,
+        body: &[u8],
+        tail: Option<Bytes>,
+        on_done: OnResponse,
+    ) {
+        let Some(link) = self.link(node) else {
+            return on_done(None);
+        };
+        let id = match self.requests.open(node, on_done) {
+            Ok(id) => id,
+            Err(on_done) => return on_done(None),
+        };
+        // A hung process keeps its connections, so check that the peer is reachable. Do so after
+        // registering the request: the failure detector then fails it if the peer times out later.
+        let is_reachable = request_kind.is_urgent() || self.state(node) == PeerState::Up;
+        if !is_reachable
+            && request_kind.is_for_operators()
+            && let Some(on_done) = self.requests.take(node, id)
+        {
+            return on_done(None);
+        }
+        let mut bytes = id.to_le_bytes().to_vec();
+        bytes.push(request_kind as u8);
+        bytes.extend_from_slice(body);
+        if !request_kind.is_urgent() {
+            let is_sent = self.push_on(&link, kind::REQUEST, METADATA_GROUP, bytes, tail);
+            // A direct reply may still arrive, but its publisher must not wait for it.
+            if !(is_reachable && is_sent)
+                && let Some(on_done) = self.requests.take(node, id)
+            {
+                on_done(None);
+            }
+            return;
+        }
+        let asked = link.push(Lane::Urgent, kind::REQUEST, METADATA_GROUP as u16, bytes);
+        if asked.is_err()
+            && let Some(on_done) = self.requests.take(node, id)
+        {
+            on_done(None);
+        }
+    }
+
+    /// Sends a request to all reachable peers and waits for the responses. Blocks: do not call on a
+    /// thread that serves connections.
+    pub fn request_all(&self, request_kind: RequestKind, body: &[u8]) -> Vec<(u64, Bytes)> {
+        let timeout = match request_kind {
+            RequestKind::Views | RequestKind::Report | RequestKind::Spread => LIST_TIMEOUT,
+            _ => REQUEST_TIMEOUT,
+        };
+        self.start_request_all(request_kind, body).wait(timeout)
+    }
+
+    /// Sends a request to all reachable peers without waiting.
+    pub(crate) fn start_request_all(
+        &self,
+        request_kind: RequestKind,
+        body: &[u8],
+    ) -> PendingResponses {
+        let (sender, responses) = std::sync::mpsc::channel();
+        let mut asked = 0;
+        for node in self.others() {
+            let sender = sender.clone();
+            asked += 1;
+            let on_done = move |answer| {
+                // The caller may have timed out.
+                let _ = sender.send((node, answer));
+            };
+            self.request(node, request_kind, body, Box::new(on_done));
+        }
+        PendingResponses { asked, responses }
+    }
+
+    /// Sends a request to a peer and waits for the response. Returns `None` on failure or timeout.
+    /// Blocks: do not call on a thread that serves connections.
+    pub fn request_blocking(
+        &self,
+        node: u64,
+        request_kind: RequestKind,
+        body: &[u8],
+        timeout: Duration,
+    ) -> Option<Bytes> {
+        let (sender, responses) = std::sync::mpsc::channel();
+        let on_response = move |answer| {
+            // The caller may have timed out.
+            let _ = sender.send(answer);
+        };
+        self.request(node, request_kind, body, Box::new(on_response));
+        leveret_host::sync::recv_timeout(&responses, timeout)
+            .ok()
+            .flatten()
+    }
+
+    /// Sends the response to the request `id` of a peer.
+    pub(crate) fn respond(&self, to: u64, id: u64, answer: Option<Vec<u8>>) {
+        let answer = answer.filter(|bytes| bytes.len() <= RESPONSE_BYTES_MAX);
+        let mut head = id.to_le_bytes().to_vec();
+        head.push(u8::from(answer.is_some()));
+        let tail = answer.map(Bytes::from);
+        self.push(to, kind::RESPONSE, METADATA_GROUP, head, tail);
+    }
+
+    /// Sends a response that overtakes queued publishes.
+    pub(crate) fn respond_urgently(&self, to: u64, id: u64, answer: &[u8]) {
+        if let Some(link) = self.link(to) {
+            let body = [&id.to_le_bytes()[..], &[1], answer].concat();
+            // A failure is ignored: the requester does not wait long for an urgent response.
+            let _ = link.push(Lane::Urgent, kind::RESPONSE, METADATA_GROUP as u16, body);
+        }
+    }
+
+    /// Fails all requests in flight to a peer. Called when a connection to or from it is lost or
+    /// replaced.
+    pub(crate) fn fail_requests_to(&self, node: u64) {
+        for on_done in self.requests.take_all(node) {
+            on_done(None);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+
+    #[test]
+    fn response_is_accepted_once_and_only_from_requested_peer() {
+        let remote = PendingRequests::default();
+        let heard: Arc<Mutex<Vec<Option<Bytes>>>> = Arc::default();
+        let hear = |heard: &Arc<Mutex<Vec<_>>>| -> OnResponse {
+            let heard = Arc::clone(heard);
+            Box::new(move |answer| heard.lock().push(answer))
+        };
+        let first = remote.open(2, hear(&heard)).ok().expect("room");
+        let second = remote.open(3, hear(&heard)).ok().expect("room");
+        assert!(remote.take(3, first).is_none());
+        remote.take(2, first).expect("asked")(Some(Bytes::from_static(b"x")));
+        assert!(remote.take(2, first).is_none());
+        assert_eq!(*heard.lock(), [Some(Bytes::from_static(b"x"))]);
+        // Losing a peer fails its remaining requests.
+        assert!(remote.take_all(2).is_empty());
+        for on_done in remote.take_all(3) {
+            on_done(None);
+        }
+        assert!(remote.take(3, second).is_none());
+        assert_eq!(heard.lock().len(), 2);
+    }
+}

@@ -1,0 +1,36 @@
+//! Answers the requests of peers that concern the upper parts of a node.
+
+use bytes::Bytes;
+use leveret_queue::Message;
+
+use crate::panic_scope::read_only;
+use crate::rpc::{RequestHandler, RequestKind};
+use crate::{Node, Taken};
+
+impl RequestHandler for Node {
+    fn take_reply(&self, token: &str, message: Message) -> Taken {
+        Node::take_reply(self, token, message)
+    }
+
+    fn answer(&self, from: u64, kind: RequestKind, body: &Bytes) -> Option<Vec<u8>> {
+        match kind {
+            RequestKind::Reply => {
+                let token = std::str::from_utf8(body).ok();
+                let present = token.is_some_and(|t| self.reply_routes().find(t).is_some());
+                Some(vec![u8::from(present)])
+            }
+            RequestKind::Alone => {
+                let cluster = self.cluster()?;
+                let mut alone = cluster.membership.forced_standalone.lock();
+                let too = alone.contains(&cluster.id());
+                alone.insert(from);
+                Some(vec![u8::from(too)])
+            }
+            RequestKind::Verb | RequestKind::Report => read_only(|| self.handle_admin(kind, body)),
+            RequestKind::Command => self.handle_admin(kind, body),
+            RequestKind::Views => Some(read_only(|| self.queue_reports().answer_views(body))),
+            RequestKind::View => read_only(|| self.queue_reports().encode_view(body)),
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,222 @@
+//! Connects sessions, leaders and metadata proposers: by a direct call on the same node, by a frame
+//! otherwise.
+
+use std::sync::{Arc, OnceLock, Weak};
+
+use bytes::Bytes;
+use leveret_cluster::raft::types::{Payload, raft_term};
+use leveret_cluster::{GroupId, METADATA_GROUP};
+use leveret_host::Age;
+use leveret_queue::{DeadLetter, QueueId, SessionId};
+use leveret_replication::leader::{Flow, GroupHost};
+use leveret_replication::message::{FromLeader, ToLeader};
+use leveret_replication::proposals::Carrier;
+use leveret_replication::session::{Leader, Transport};
+
+use crate::groups::member_ids::global_term;
+use crate::groups::{GroupTransport, Groups};
+use crate::peer_clocks::PeerClocks;
+use crate::rpc::{PeerRpc, encode_epoch, kind};
+use crate::{Base, Queues};
+
+/// The parts that the traffic of the groups reaches.
+pub(crate) struct Endpoints {
+    pub(crate) base: Arc<Base>,
+    pub(crate) groups: Arc<Groups>,
+    pub(crate) rpc: Arc<PeerRpc>,
+    pub(crate) clocks: Arc<PeerClocks>,
+    pub(crate) queues: Arc<Queues>,
+}
+
+/// Implements the replication crate's transport and host traits. The groups own it, so it refers to
+/// them weakly.
+#[derive(Default)]
+pub(crate) struct ClusterTransport(OnceLock<Weak<Endpoints>>);
+
+impl ClusterTransport {
+    /// Carries traffic for as long as the caller keeps `endpoints`.
+    pub(crate) fn connect(&self, endpoints: &Arc<Endpoints>) {
+        self.0.get_or_init(|| Arc::downgrade(endpoints));
+    }
+
+    fn ends(&self) -> Option<Arc<Endpoints>> {
+        self.0.get()?.upgrade()
+    }
+}
+
+impl GroupTransport for ClusterTransport {}
+
+impl Transport for ClusterTransport {
+    fn send(&self, to: Leader, group: GroupId, from: SessionId, up: ToLeader) {
+        let Some(ends) = self.ends() else { return };
+        if to.node == ends.groups.id() {
+            if let Some(mirrored) = ends.groups.mirrored(group) {
+                mirrored.group.receive(from, to, up, ends.base.now_ms());
+            }
+            return;
+        }
+        let mut head = encode_epoch(to);
+        let tail = up.encode(&mut head);
+        ends.rpc.push(to.node, kind::TO_LEADER, group, head, tail);
+    }
+
+    fn send_later(&self, to: Leader, group: GroupId, from: SessionId, up: ToLeader) {
+        let Some(ends) = self.ends() else { return };
+        if to.node == ends.groups.id() {
+            return self.send(to, group, from, up);
+        }
+        let mut head = encode_epoch(to);
+        let tail = up.encode(&mut head);
+        ends.rpc
+            .push_later(to.node, kind::TO_LEADER, group, head, tail);
+    }
+
+    fn wake(&self, waiters: Vec<leveret_queue::Waiter>) {
+        if let Some(ends) = self.ends() {
+            ends.queues.resume(waiters, ends.base.now_ms());
+        }
+    }
+
+    fn relieve(&self, group: GroupId) -> bool {
+        let Some(ends) = self.ends() else {
+            return false;
+        };
+        let (Some(runtime), Some(session)) = (ends.rpc.runtime(), ends.groups.session(group))
+        else {
+            return false;
+        };
+        let session = Arc::clone(session);
+        leveret_host::spawn_on(runtime, async move { session.resume_sending() });
+        true
+    }
+}
+
+impl Carrier for ClusterTransport {
+    fn carry(&self, to: Leader, payload: Bytes) {
+        let Some(ends) = self.ends() else { return };
+        if to.node == ends.groups.id() {
+            return ends.groups.propose_metadata(to.term, payload);
+        }
+        let head = to.term.to_le_bytes().to_vec();
+        ends.rpc
+            .push(to.node, kind::PROPOSE, METADATA_GROUP, head, Some(payload));
+    }
+}
+
+impl GroupHost for ClusterTransport {
+    fn propose(&self, group: GroupId, term: u64, payload: Bytes) {
+        let Some(ends) = self.ends() else { return };
+        let Some(mirrored) = ends.groups.mirrored(group) else {
+            return;
+        };
+        let (Some(raft), Some(payload)) = (mirrored.raft.get(), Payload::new(payload)) else {
+            return mirrored.group.proposal_ended();
+        };
+        let state = Arc::clone(&mirrored.group);
+        if global_term(&raft, raft_term(term)) != term {
+            // The proposal predates the recreation of the group (an earlier generation), so it is
+            // dropped.
+            return mirrored.group.proposal_ended();
+        }
+        let rounds = Arc::clone(ends.groups.rounds_of(group));
+        let proposed_at = leveret_host::now();
+        let refused = raft.propose(raft_term(term), payload, move |result| {
+            // On success the state machine has already reported the entry. An error means that this
+            // node has lost the leadership.
+            if result.is_err() && state.leader_term() == term {
+                state.step_down();
+            }
+            state.proposal_ended();
+            rounds.ended(group, result.is_ok().then(|| proposed_at.age()));
+        });
+        if refused.is_err() {
+            // Raft has more proposals in flight than a leader ever submits. This era cannot
+            // continue.
+            tracing::error!(
+                group,
+                "Raft refused a proposal; resetting the leader state, after which nodes resend \
+                 their unconfirmed publishes. Report a bug if this repeats"
+            );
+            mirrored.group.step_down();
+            mirrored.group.proposal_ended();
+        }
+    }
+
+    fn holds_proposal(&self, group: GroupId, flow: Flow) -> bool {
+        let ends = self.ends();
+        ends.is_some_and(|ends| ends.groups.rounds_of(group).holds(group, flow))
+    }
+
+    fn tell(&self, to: SessionId, group: GroupId, from: Leader, down: FromLeader) {
+        let Some(ends) = self.ends() else { return };
+        if to.node == ends.groups.id() {
+            if to == ends.groups.session_id()
+                && let Some(mirrored) = ends.groups.mirrored(group)
+            {
+                mirrored.session.receive(from, down);
+            }
+            return;
+        }
+        let mut head = encode_epoch(from);
+        head.extend_from_slice(&to.incarnation.to_le_bytes());
+        ends.rpc
+            .push_parts(to.node, kind::FROM_LEADER, group, down.encode_parts(head));
+    }
+
+    fn applied(&self, group: GroupId, index: u64, payload: &Bytes, now_ms: u64) {
+        if let Some(ends) = self.ends()
+            && ends.base.tracing().has_watches()
+        {
+            ends.base.tracing().applied(group, index, payload, now_ms);
+        }
+    }
+
+    fn dead_letter(&self, _: GroupId, dead: DeadLetter) {
+        if let Some(ends) = self.ends() {
+            ends.queues.dead_letter_replicated(dead);
+        }
+    }
+
+    fn unused(&self, group: GroupId, queue: QueueId) {
+        if let Some(ends) = self.ends() {
+            ends.queues.delete_unused_replicated(group, queue);
+        }
+    }
+
+    fn is_sure(&self, group: GroupId) -> bool {
+        let Some(ends) = self.ends() else {
+            return false;
+        };
+        ends.groups
+            .mirrored(group)
+            .is_some_and(|m| ends.groups.has_leader_lease(m))
+    }
+
+    fn ahead_ms(&self, of: SessionId) -> Option<i64> {
+        self.ends()?.clocks.ahead_ms(of)
+    }
+
+    fn node_name(&self, node: u64) -> String {
+        let ends = self.ends();
+        ends.map_or_else(|| format!("node {node}"), |ends| ends.rpc.peer_name(node))
+    }
+
+    fn timer(&self, _: GroupId, _: u64) {
+        if let Some(ends) = self.ends() {
+            ends.base.wake_timers();
+        }
+    }
+
+    fn relieve(&self, group: GroupId) -> bool {
+        let Some(ends) = self.ends() else {
+            return false;
+        };
+        let (Some(runtime), Some(mirrored)) = (ends.rpc.runtime(), ends.groups.mirrored(group))
+        else {
+            return false;
+        };
+        let state = Arc::clone(&mirrored.group);
+        leveret_host::spawn_on(runtime, async move { state.pump() });
+        true
+    }
+}
