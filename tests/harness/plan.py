@@ -48,9 +48,17 @@ FULL_PROGRAMS = {
     "partition": ["haproxy", "keepalived", "helm"],
 }
 
-# The gate simulates the seeds from 1 to this number at each of the three levels.
-GATE_SEEDS = 4
-LONG_SEEDS = 20_000
+# The gate simulates the seeds from 1 to this number. The other runs add seeds in release.
+GATE_SEEDS = 30
+FULL_SEEDS = 300
+LONG_SEEDS = 10_000
+
+
+def simulation_command(long: bool) -> list[str]:
+    """The simulation in release. A long run takes new seeds, and must reach every feature, fault and branch."""
+    if long:
+        return [".ci/seeds", str(LONG_SEEDS)]
+    return ["cargo", "run", "--release", "--locked", "-p", "leveret-simulation", "--", f"1..{FULL_SEEDS}"]
 
 
 def background_checks(parts: Collection[str], full: bool) -> dict[str, list[list[str]]]:

@@ -148,9 +148,8 @@ class Run:
             targets = plan.foreground_targets(json.loads(metadata))
         count.add(self.cargo_test([*command, *targets], environment))
         if self.options.full:
-            # With the broker selected too, the simulation reuses the libraries of the release binary.
-            command = ["cargo", "test", "--release", "--locked", "-p", "leveret", "-p", "leveret-simulation", "--test", "seeds"]
-            count.add(self.cargo_test(command, {"LEVERET_SIM_SEEDS": str(plan.LONG_SEEDS)} if self.options.long else {}))
+            code, _ = self.command(plan.simulation_command(self.options.long))
+            count.add(self.at_least_one_failure(Count(passed=int(code == 0)), code, "simulation"))
         return count
 
     def cargo_test(self, command, environment):

@@ -56,9 +56,15 @@ struct Inode {
     unreadable: Range<usize>,
 }
 
+/// Like `Vec::resize` with zeros, but also fast without optimisation.
+fn resize(bytes: &mut Vec<u8>, len: usize) {
+    bytes.truncate(len);
+    bytes.extend_from_slice(&vec![0; len - bytes.len()]);
+}
+
 impl Inode {
     fn resize(&mut self, len: usize) {
-        self.current.resize(len, 0);
+        resize(&mut self.current, len);
         self.versions
             .retain(|sector, _| sector * SECTOR_BYTES < len);
     }
@@ -66,7 +72,7 @@ impl Inode {
     fn write(&mut self, bytes: &[u8], offset: usize) {
         let end = offset + bytes.len();
         if end > self.current.len() {
-            self.current.resize(end, 0);
+            resize(&mut self.current, end);
         }
         self.current[offset..end].copy_from_slice(bytes);
         for sector in offset / SECTOR_BYTES..end.div_ceil(SECTOR_BYTES) {
@@ -80,7 +86,7 @@ impl Inode {
     /// Makes the dirty sectors durable. Sectors of a failed sync are no longer dirty.
     fn sync(&mut self) {
         let len = self.current.len();
-        self.durable.resize(len, 0);
+        resize(&mut self.durable, len);
         for sector in std::mem::take(&mut self.versions).into_keys() {
             let start = (sector * SECTOR_BYTES).min(len);
             let stop = len.min(start + SECTOR_BYTES);
@@ -95,7 +101,7 @@ impl Inode {
         } else {
             self.durable.len()
         };
-        self.durable.resize(len, 0);
+        resize(&mut self.durable, len);
         for (sector, mut versions) in std::mem::take(&mut self.versions) {
             if !keep.pick(random) {
                 continue;
@@ -579,10 +585,8 @@ impl DiskFile for SimFile {
     }
 
     fn write_all_at(&self, buffers: &mut [IoSlice<'_>], offset: u64) -> io::Result<()> {
-        let bytes: Vec<u8> = buffers
-            .iter()
-            .flat_map(|buffer| buffer.iter().copied())
-            .collect();
+        let parts: Vec<&[u8]> = buffers.iter().map(|buffer| &**buffer).collect();
+        let bytes = parts.concat();
         let mut state = self.disk.state.lock();
         let offset = offset as usize;
         let len = self.node.lock().current.len();

@@ -96,7 +96,7 @@ impl Fault {
             let peer: NodeId = *random.pick(&peers).expect("two other members");
             match ctl(&world, peer, &["forget_cluster_node", &name]).await {
                 // An earlier attempt has succeeded.
-                Err(error) if error.contains("not_a_cluster_node") => Ok(error),
+                Err(error) if error.contains("is no member of this cluster") => Ok(error),
                 result => result,
             }
         })
