@@ -123,7 +123,7 @@ pub struct Mode {
     /// If set, the metadata group and the replicated queue groups are Raft groups ([`is_raft`]);
     /// otherwise no group is.
     pub clustered: bool,
-    /// For simulation: the journals have no threads and no clock, and [`LogStore::step`] does their
+    /// For tests: the journals have no threads and no clock, and [`LogStore::step`] does their
     /// work.
     pub manual: bool,
 }

@@ -1,7 +1,7 @@
 //! openraft's type configuration.
 //!
 //! [`Types`] is generic over the async runtime, so that the same code runs on tokio
-//! ([`TokioTypes`]) and in the deterministic simulation. Everything else is fixed:
+//! ([`TokioTypes`]) and on the runtime of a test. Everything else is fixed:
 //!
 //! - A [`MemberId`] packs the node id and log epoch into one integer, and is never reused.
 //! - As in standard Raft, a term has one leader. A log id is thus (term, index), as in a journal

@@ -6,7 +6,7 @@
 //! - [`Standing`] detects lost data with the help of the peers, and restricts voting.
 //! - [`message`] has the requests between nodes.
 //!
-//! These types do no network I/O: the node and the simulation carry their requests.
+//! These types do no network I/O: the node carries their requests.
 
 mod entries;
 mod log;

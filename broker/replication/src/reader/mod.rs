@@ -5,7 +5,7 @@
 //! record becomes a *request* to the reader threads. The queue retries and finds the *answer*.
 //! Those threads also read ahead of consumers.
 //!
-//! Until [`Reader::start`] is called, every read is done by its caller. The simulation runs so.
+//! Until [`Reader::start`] is called, every read is done by its caller.
 
 mod cache;
 mod locator;
@@ -136,7 +136,7 @@ impl Reader {
         let (wanted, max) = (Wanted::of(group, queue, run), run.count as usize);
         let shared = &*self.shared;
         let read = if !self.is_started() {
-            // Without reader threads, as in the simulation, a read blocks and has no time budget.
+            // Without reader threads, a read blocks and has no time budget.
             let read = shared.walk(&wanted, Mode::Blocking, (max, shared.result_bytes()), out);
             read.map(|_| 0)
         } else if let Some(answer) = shared.take_answer(&wanted) {
