@@ -82,11 +82,14 @@ impl Operator {
             plan.version = (NEWEST - 1).into();
             version::set_initial(NEWEST - 1);
         }
-        Rc::new(Operator {
+        let operator = Operator {
             operations,
             archive: Archive::default(),
             backup: RefCell::default(),
-        })
+        };
+        plan.has_single_replicas |=
+            operator.has_archive() || operator.operations.contains(&Replicas);
+        Rc::new(operator)
     }
 
     fn has_archive(&self) -> bool {

@@ -128,7 +128,7 @@ impl Procedure {
         let had_fault = all.any(|it| {
             it.kind != DisturbanceKind::Planned
                 && it.from_ms <= asked_ms
-                && it.until_ms + RECONNECT_MS >= since_ms
+                && it.until_ms.saturating_add(RECONNECT_MS) >= since_ms
         });
         if !has_left && (is_dead || had_fault) {
             world.record(Event::DataLost(node));
