@@ -1,14 +1,15 @@
-//! File descriptors: connections must not take the last ones, whoever listens for them. Without any the node cannot write a checkpoint or make a
-//! segment, and ends.
+//! Reserves file descriptors. Without one, a node cannot write a checkpoint or create a segment,
+//! and stops.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Kept for the store and other nodes; a quarter where there are few.
+/// Descriptors reserved for the store and peers, but at most a quarter of the limit.
 const KEPT: u64 = 512;
-/// Connections that each listener may have of those: clients of AMQP that take all others do not shut out operators and health checks.
+/// Reserved descriptors that each listener may use, so that AMQP clients cannot lock out operators
+/// and health checks.
 pub(crate) const SHARE: u64 = 16;
 
-/// Takes as many descriptors as the system allows this process, and answers which number is the first that is not for connections.
+/// Raises the open-file limit to its maximum, and returns the first reserved descriptor number.
 pub(crate) fn for_connections() -> u64 {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit {

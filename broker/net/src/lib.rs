@@ -1,17 +1,15 @@
-//! From a port to a stream that AMQP can be spoken on.
+//! Listeners, the PROXY protocol and TLS.
 //!
-//! The server binds the [`Listeners`] that a [`Config`](leveret_config::Config) names and gives
-//! [`accept`](Listeners::accept) a function; for every connection that passes what comes before AMQP (the PROXY
-//! header, the TLS handshake) the function gets an [`Accepted`], in the task that stays the
-//! connection's own.
+//! The server binds the [`Listeners`] that a [`Config`](leveret_config::Config) names, and passes a
+//! handler to [`accept`](Listeners::accept). After a connection's PROXY header and TLS handshake,
+//! the handler gets an [`Accepted`], in the connection's own task.
 //!
 //! Invariants:
-//! - an accept loop ends only when it is told to; an error of `accept` never ends it and never makes
-//!   it spin;
-//! - what is before AMQP is limited in time and in bytes, and holds up no other connection;
-//! - a TLS configuration that does not work never replaces one that does.
+//! - An accept loop ends only when it is stopped. An error of `accept` does not make it spin.
+//! - The header and the handshake are limited in time and size, and delay no other connection.
+//! - An invalid TLS configuration never replaces a working one.
 //!
-//! Deliberately absent: AMQP, and its own handshake timeout.
+//! AMQP and its handshake timeout are not part of this crate.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]

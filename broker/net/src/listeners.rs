@@ -26,7 +26,7 @@ use crate::tls::{TlsError, TlsInfo, TlsState, info};
 /// A connection on which AMQP can begin.
 #[derive(Debug)]
 pub struct Accepted<S = tokio::net::TcpStream> {
-    /// Its bytes.
+    /// The byte stream.
     pub stream: Stream<S>,
     /// The client's address: the PROXY header's, or the socket's.
     pub peer: SocketAddr,
@@ -36,7 +36,7 @@ pub struct Accepted<S = tokio::net::TcpStream> {
     pub proxy: Option<SocketAddr>,
     /// The TLS session, if it is one.
     pub tls: Option<TlsInfo>,
-    /// The place among the open connections. To be kept as long as the connection.
+    /// The connection counts as open until this is dropped.
     pub slot: ConnectionSlot,
 }
 
@@ -83,7 +83,7 @@ pub struct Listeners {
 #[derive(Debug)]
 struct Shared {
     net: NetConfig,
-    /// There whenever a socket is a TLS one.
+    /// Set if any socket uses TLS.
     tls: Option<TlsState>,
     /// File descriptors from this number on are not for connections.
     descriptors: u64,
@@ -117,8 +117,8 @@ impl Listeners {
         Ok(Self::listen(Arc::new(shared)).await?)
     }
 
-    /// Listens where it did before it was stopped. Connections that are still open count on, and certificates are those of before until
-    /// their files have others that can be used.
+    /// Reopens stopped listeners. Open connections still count towards the limit, and the loaded
+    /// certificates stay in use until valid new ones replace them.
     ///
     /// # Errors
     /// The first address that cannot be used.
@@ -204,7 +204,7 @@ impl Listeners {
     }
 }
 
-/// What is left of listeners that were stopped; see [`Listeners::again`].
+/// The state of stopped listeners; see [`Listeners::again`].
 #[derive(Debug)]
 pub struct Stopped(Arc<Shared>);
 
@@ -223,13 +223,13 @@ impl Serving {
         &self.addresses
     }
 
-    /// What was counted so far.
+    /// The current counters.
     pub fn counters(&self) -> Counters {
         self.shared.stats.counters()
     }
 
-    /// Stops accepting: closes the listening sockets and what is before AMQP. Returns when the sockets
-    /// are closed. Connections that were handed over are not touched. What is answered can listen again.
+    /// Closes the listening sockets and unfinished handshakes, and waits for the sockets to close.
+    /// Connections that reached the handler stay open.
     pub async fn stop(self) -> Stopped {
         drop(self.stop);
         for task in self.tasks {
@@ -281,8 +281,8 @@ async fn accept_loop<S: Transport, H, F>(
     }
 }
 
-/// How long to wait after the `failures`-th error in a row. One of the connection that was about to be
-/// accepted says nothing about the next; the others (no file descriptors, no memory) stay for a while.
+/// The pause after `failures` consecutive errors. An aborted connection needs none, but a lack of
+/// descriptors or memory lasts.
 fn pause_after(error: &io::Error, failures: u32) -> Duration {
     use io::ErrorKind::{ConnectionAborted, ConnectionReset, Interrupted};
     match error.kind() {
@@ -293,7 +293,7 @@ fn pause_after(error: &io::Error, failures: u32) -> Duration {
 
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// Gives a connection its place and its task.
+/// Gives a connection a slot and a task.
 fn begin<S: Transport, H, F>(
     stream: TcpStream,
     peer: SocketAddr,
@@ -306,7 +306,7 @@ fn begin<S: Transport, H, F>(
     F: Future<Output = ()> + Send + 'static,
 {
     shared.stats.accepted.fetch_add(1, Ordering::Relaxed);
-    // The system gives the lowest number that is free, so all below are in use: by clients, the store, HTTP.
+    // The system assigns the lowest free number, so all lower descriptors are in use.
     let mut max = shared.net.connection_max;
     if matches!(&stream, TcpStream::Os(it) if it.as_raw_fd() as u64 >= shared.descriptors) {
         max = Some(max.unwrap_or(u64::MAX).min(descriptors::SHARE));
@@ -321,7 +321,7 @@ fn begin<S: Transport, H, F>(
     };
     let (shared, handler, mut stopped) = (Arc::clone(shared), Arc::clone(handler), stopped.clone());
     leveret_host::spawn(async move {
-        // In a box, so that the task of an open connection does not keep the room for it.
+        // Boxed, so that an open connection's task does not keep this memory.
         let prepared = Box::pin(prepare(stream, peer, tls, &shared, slot));
         let prepared = tokio::select! {
             prepared = prepared => prepared,
@@ -418,7 +418,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_few_get_one_of_the_last_descriptors_and_others_are_sent_away() {
+    async fn listener_uses_only_its_share_of_reserved_descriptors() {
         let mut config = Config::default();
         config.net.tcp_listeners = vec![ListenAddr::loopback(0)];
         let mut listeners = Listeners::bind(&config).await.unwrap();
@@ -443,7 +443,7 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[tokio::test]
-    async fn who_takes_nothing_loses_the_connection() {
+    async fn client_that_does_not_read_is_disconnected() {
         let mut config = Config::default();
         config.net.tcp_listeners = vec![ListenAddr::loopback(0)];
         config.net.tcp.unread_timeout_ms = Some(500);
