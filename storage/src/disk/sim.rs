@@ -722,6 +722,24 @@ mod tests {
     }
 
     #[test]
+    fn files_move_with_their_directory_and_a_copy_stays_unchanged() {
+        let path = Path::new;
+        for seed in 0..20 {
+            let disk = SimDisk::new();
+            disk.create(path("d/a")).unwrap();
+            let copy = disk.copy();
+            disk.rename(path("d/a"), path("e/partial/a")).unwrap();
+            disk.rename(path("e/partial"), path("e/whole")).unwrap();
+            disk.sync_dir(path("e")).unwrap();
+            disk.crash(seed);
+            assert_eq!(disk.paths(), [path("e/whole/a")]);
+            assert_eq!(disk.kind(path("e/whole")).unwrap(), Some(EntryKind::Other));
+            assert_eq!(disk.kind(path("e/partial")).unwrap(), None);
+            assert_eq!(copy.paths(), [path("d/a")]);
+        }
+    }
+
+    #[test]
     fn retry_of_failed_sync_succeeds_without_persisting_data() {
         let disk = SimDisk::new();
         let file = disk.create(Path::new("d/f")).unwrap();
