@@ -29,36 +29,58 @@ pub struct Switch {
     pub takes: Takes,
 }
 
-/// Defines a switch.
-pub const fn switch(name: &'static str, letter: Option<char>, takes: Takes) -> Switch {
-    Switch {
-        name,
-        letter,
-        takes,
+/// Defines a switch without a value.
+pub(crate) const fn flag(name: &'static str) -> Switch {
+    Switch::new(name, Takes::Nothing)
+}
+
+/// Defines a switch that takes any string.
+pub(crate) const fn text(name: &'static str) -> Switch {
+    Switch::new(name, Takes::Text)
+}
+
+/// Defines a switch that takes an integer.
+pub(crate) const fn integer(name: &'static str) -> Switch {
+    Switch::new(name, Takes::Integer)
+}
+
+impl Switch {
+    const fn new(name: &'static str, takes: Takes) -> Switch {
+        Switch {
+            name,
+            letter: None,
+            takes,
+        }
+    }
+
+    /// Adds a short name.
+    pub(crate) const fn short(mut self, letter: char) -> Switch {
+        self.letter = Some(letter);
+        self
     }
 }
 
 /// Switches that every command accepts.
 pub(crate) const GLOBAL: &[Switch] = &[
-    switch("node", Some('n'), Takes::Text),
-    switch("quiet", Some('q'), Takes::Nothing),
-    switch("silent", Some('s'), Takes::Nothing),
-    switch("longnames", Some('l'), Takes::Nothing),
-    switch("timeout", Some('t'), Takes::Integer),
-    switch("vhost", Some('p'), Takes::Text),
-    switch("formatter", None, Takes::Text),
-    switch("table-headers", None, Takes::Nothing),
-    switch("no-table-headers", None, Takes::Nothing),
-    switch("data-dir", None, Takes::Text),
-    switch("socket", None, Takes::Text),
-    switch("uri", None, Takes::Text),
-    switch("username", None, Takes::Text),
-    switch("password-file", None, Takes::Text),
-    switch("cacert", None, Takes::Text),
-    switch("erlang-cookie", None, Takes::Text),
-    switch("print-stacktrace", None, Takes::Nothing),
-    switch("help", Some('h'), Takes::Nothing),
-    switch("version", None, Takes::Nothing),
+    text("node").short('n'),
+    flag("quiet").short('q'),
+    flag("silent").short('s'),
+    flag("longnames").short('l'),
+    integer("timeout").short('t'),
+    text("vhost").short('p'),
+    text("formatter"),
+    flag("table-headers"),
+    flag("no-table-headers"),
+    text("data-dir"),
+    text("socket"),
+    text("uri"),
+    text("username"),
+    text("password-file"),
+    text("cacert"),
+    text("erlang-cookie"),
+    flag("print-stacktrace"),
+    flag("help").short('h'),
+    flag("version"),
 ];
 
 /// A parsed command line.

@@ -6,11 +6,12 @@ use leveret_topology::{HashingAlgorithm, PasswordHash, RABBITMQ_VERSION};
 use serde_json::json;
 
 use crate::args::{Invocation, parse};
+use crate::commands::{Property, describe};
 pub use crate::console::Console;
 use crate::console::{print, printable};
 use crate::files::{read_definitions, read_password};
 use crate::format::Format;
-use crate::protocol::{Answer, Failure, Reply, Request, SOCKET_ONLY_COMMANDS, VERSION, exit};
+use crate::protocol::{Answer, Failure, Reply, Request, VERSION, exit};
 use crate::reply::show;
 use crate::timeouts::{await_startup, poll_until_ready, timeout};
 use crate::tools::Tool;
@@ -153,7 +154,7 @@ fn execute(
         return show(&request, Ok(reply), invocation, format, console);
     }
     let target = Target::of(tool, invocation)?;
-    if matches!(target, Target::Http(_)) && SOCKET_ONLY_COMMANDS.contains(&verb.name) {
+    if matches!(target, Target::Http(_)) && describe(verb.name).is(Property::SocketOnly) {
         let text = format!("'{}' must be run on the node's host", verb.name);
         return Err(Failure::new(exit::UNAVAILABLE, text));
     }
@@ -169,7 +170,7 @@ fn execute(
     let limit = timeout(invocation, verb);
     let reply = match verb.name {
         "await_startup" => return await_startup(&target, &request, limit),
-        "wait" => return crate::wait::run(&target, &request, console),
+        "wait" => return crate::wait::run(&target, &request, limit, console),
         "report" => return crate::report::run(&target, &request, console),
         "trace" => return crate::trace::run(&target, &request, format, console),
         "doctor" => {
@@ -177,9 +178,7 @@ fn execute(
             return crate::doctor::show(&request, reply, invocation, format, console);
         }
         "log_tail_stream" => return crate::log_stream::run(&target, &request, console),
-        "await_online_nodes"
-        | "await_online_quorum_plus_one"
-        | "await_online_synchronized_mirror" => poll_until_ready(&target, &request, limit),
+        name if describe(name).is(Property::Polled) => poll_until_ready(&target, &request, limit),
         _ => send(&target, &request, limit),
     };
     show(&request, reply, invocation, format, console)

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::protocol::Request;
 
 /// A list's available columns, then its default columns.
-type Columns = (&'static [&'static str], &'static [&'static str]);
+pub(crate) type Columns = (&'static [&'static str], &'static [&'static str]);
 
 const QUEUE_COLUMNS: &[&str] = &[
     "arguments",
@@ -115,102 +115,110 @@ const CONSUMER_COLUMNS: &[&str] = &[
     "queue_name",
 ];
 
+pub(crate) const VHOSTS: Columns = (
+    &[
+        "name",
+        "description",
+        "tags",
+        "default_queue_type",
+        "protected_from_deletion",
+        "tracing",
+        "cluster_state",
+    ],
+    &["name"],
+);
+
+pub(crate) const QUEUES: Columns = (QUEUE_COLUMNS, &["name", "messages"]);
+
+pub(crate) const UNRESPONSIVE_QUEUES: Columns = (
+    &[
+        "name",
+        "durable",
+        "auto_delete",
+        "arguments",
+        "pid",
+        "recoverable_slaves",
+        "type",
+        "state",
+    ],
+    &["name"],
+);
+
+pub(crate) const DEPRECATED_FEATURES: Columns = (
+    &[
+        "name",
+        "deprecation_phase",
+        "provided_by",
+        "desc",
+        "doc_url",
+    ],
+    &["name", "deprecation_phase"],
+);
+
+pub(crate) const EXCHANGES: Columns = (
+    &[
+        "name",
+        "type",
+        "durable",
+        "auto_delete",
+        "internal",
+        "arguments",
+        "policy",
+        "messages_delayed",
+    ],
+    &["name", "type"],
+);
+
+pub(crate) const BINDINGS: Columns = {
+    const ALL: &[&str] = &[
+        "source_name",
+        "source_kind",
+        "destination_name",
+        "destination_kind",
+        "routing_key",
+        "arguments",
+    ];
+    (ALL, ALL)
+};
+
+pub(crate) const CONNECTIONS: Columns = (
+    CONNECTION_COLUMNS,
+    &["user", "peer_host", "peer_port", "state"],
+);
+
+pub(crate) const CHANNELS: Columns = (
+    CHANNEL_COLUMNS,
+    &["pid", "user", "consumer_count", "messages_unacknowledged"],
+);
+
+pub(crate) const CONSUMERS: Columns = (
+    CONSUMER_COLUMNS,
+    &[
+        "queue_name",
+        "channel_pid",
+        "consumer_tag",
+        "ack_required",
+        "prefetch_count",
+        "active",
+        "arguments",
+    ],
+);
+
+pub(crate) const FEATURE_FLAGS: Columns = (
+    &[
+        "name",
+        "state",
+        "stability",
+        "provided_by",
+        "desc",
+        "doc_url",
+    ],
+    &["name", "state"],
+);
+
 /// The columns that a list command accepts as arguments, or `None` for other commands.
 pub fn columns(verb: &str) -> Option<Columns> {
-    Some(match verb {
-        "list_vhosts" => (
-            &[
-                "name",
-                "description",
-                "tags",
-                "default_queue_type",
-                "protected_from_deletion",
-                "tracing",
-                "cluster_state",
-            ],
-            &["name"],
-        ),
-        "list_queues" => (QUEUE_COLUMNS, &["name", "messages"]),
-        "list_unresponsive_queues" => (
-            &[
-                "name",
-                "durable",
-                "auto_delete",
-                "arguments",
-                "pid",
-                "recoverable_slaves",
-                "type",
-                "state",
-            ],
-            &["name"],
-        ),
-        "list_deprecated_features" => (
-            &[
-                "name",
-                "deprecation_phase",
-                "provided_by",
-                "desc",
-                "doc_url",
-            ],
-            &["name", "deprecation_phase"],
-        ),
-        "list_exchanges" => (
-            &[
-                "name",
-                "type",
-                "durable",
-                "auto_delete",
-                "internal",
-                "arguments",
-                "policy",
-                "messages_delayed",
-            ],
-            &["name", "type"],
-        ),
-        "list_bindings" => {
-            const ALL: &[&str] = &[
-                "source_name",
-                "source_kind",
-                "destination_name",
-                "destination_kind",
-                "routing_key",
-                "arguments",
-            ];
-            (ALL, ALL)
-        }
-        "list_connections" => (
-            CONNECTION_COLUMNS,
-            &["user", "peer_host", "peer_port", "state"],
-        ),
-        "list_channels" => (
-            CHANNEL_COLUMNS,
-            &["pid", "user", "consumer_count", "messages_unacknowledged"],
-        ),
-        "list_consumers" => (
-            CONSUMER_COLUMNS,
-            &[
-                "queue_name",
-                "channel_pid",
-                "consumer_tag",
-                "ack_required",
-                "prefetch_count",
-                "active",
-                "arguments",
-            ],
-        ),
-        "list_feature_flags" => (
-            &[
-                "name",
-                "state",
-                "stability",
-                "provided_by",
-                "desc",
-                "doc_url",
-            ],
-            &["name", "state"],
-        ),
-        _ => return None,
-    })
+    crate::commands::describe(verb).columns
 }
 
 /// The columns that a request selects: its arguments, or else the command's defaults.

@@ -24,6 +24,7 @@ mod args;
 mod banner;
 pub mod client;
 pub mod columns;
+pub mod commands;
 pub mod completion;
 mod console;
 mod doctor;

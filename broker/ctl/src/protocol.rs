@@ -174,8 +174,8 @@ impl Failure {
 /// The socket's name in the data directory.
 pub const SOCKET_NAME: &str = "ctl.sock";
 
-/// Commands that stop the process or need its files. They are accepted only on the node's control
-/// socket.
+/// The commands of release 0.2.0 that have `Property::SocketOnly`.
+#[doc(hidden)]
 pub const SOCKET_ONLY_COMMANDS: &[&str] = &[
     "stop",
     "shutdown",

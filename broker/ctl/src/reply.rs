@@ -4,56 +4,13 @@ use serde_json::json;
 
 use crate::args::Invocation;
 use crate::banner::banner;
+use crate::commands::{Property, describe};
 use crate::console::{Console, print};
 use crate::files::write_definitions;
 use crate::format::{Format, Style, render};
 use crate::offline::check_plugins_exist;
 use crate::protocol::{Answer, Failure, Output, Reply, Request, exit};
 use crate::transport::{NoReply, SOCKET_VARIABLE};
-
-/// Commands whose failures become a JSON object with exit code 69 under `--formatter json`.
-/// RabbitMQ's tools do this for these commands only.
-const JSON_ERROR_COMMANDS: &[&str] = &[
-    "add_user",
-    "change_password",
-    "clear_permissions",
-    "clear_topic_permissions",
-    "delete_user",
-    "peek",
-    "reclaim_quorum_memory",
-    "set_permissions",
-    "set_topic_permissions",
-    "set_user_tags",
-    "set_vhost_tags",
-];
-
-/// Checks that print nothing under `--silent` when they pass.
-const SILENT_CHECKS: &[&str] = &[
-    "check_local_alarms",
-    "check_alarms",
-    "check_virtual_hosts",
-    "check_mirrors",
-    "check_damage",
-    "check_message_accounts",
-    "check_if_node_is_quorum_critical",
-    "check_if_node_is_mirror_sync_critical",
-    "check_if_any_deprecated_features_are_used",
-    "check_certificate_expiration",
-    "await_online_quorum_plus_one",
-    "await_online_synchronized_mirror",
-];
-
-/// Lists that print nothing, rather than a blank line, when they are empty.
-const STREAMED_LISTS: &[&str] = &[
-    "list_queues",
-    "list_exchanges",
-    "list_bindings",
-    "list_connections",
-    "list_channels",
-    "list_consumers",
-    "list_unresponsive_queues",
-    "list_deprecated_features",
-];
 
 /// Prints the banner and the result in the chosen format, or returns the failure to report.
 pub(crate) fn show(
@@ -75,6 +32,7 @@ pub(crate) fn show(
         }
         Err(no_reply) => return Err(no_reply_error(request, no_reply)),
     };
+    let command = describe(&request.verb);
     let quiet = invocation.has("quiet") || invocation.has("silent") || format.is_machine_readable();
     if let Some(banner) = banner(request, &reply.node).filter(|_| !quiet) {
         print(console, &format!("{banner}\n"))?;
@@ -85,9 +43,7 @@ pub(crate) fn show(
         }
         Answer::Ok(output) => output,
     };
-    if invocation.has("silent")
-        && format == Format::Table
-        && SILENT_CHECKS.contains(&request.verb.as_str())
+    if invocation.has("silent") && format == Format::Table && command.is(Property::SilentOnSuccess)
     {
         return Ok(());
     }
@@ -106,8 +62,8 @@ pub(crate) fn show(
         format,
         headers: !(invocation.has("silent")
             || invocation.has("no-table-headers")
-            || request.verb == "list_user_topic_permissions"),
-        line_when_empty: !STREAMED_LISTS.contains(&request.verb.as_str()),
+            || command.is(Property::NoHeaders)),
+        line_when_empty: !command.is(Property::NoBlankLine),
         node: &reply.node,
     };
     print(console, &render(&output, style))
@@ -137,7 +93,7 @@ fn format_failure(request: &Request, failure: Failure, format: Format, node: &st
     }
     match failure.value {
         Some(value) => Failure::plain(failure.code, value.to_string()),
-        None if JSON_ERROR_COMMANDS.contains(&&*request.verb)
+        None if describe(&request.verb).is(Property::JsonErrors)
             && failure.code != exit::TEMPORARY =>
         {
             let message = failure.text.trim_start_matches("Error:\n");

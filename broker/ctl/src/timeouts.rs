@@ -1,40 +1,12 @@
-//! The defaults for `--timeout`, and the commands that poll a node until it expires.
+//! The value of `--timeout`, and the commands that poll a node until it expires.
 
 use std::time::{Duration, Instant};
 
 use crate::args::Invocation;
+use crate::commands::describe;
 use crate::protocol::{Answer, Failure, Reply, Request, exit};
 use crate::transport::{NoReply, Target, send};
 use crate::verbs::Verb;
-
-/// Default for `--timeout`.
-const TIMEOUT: Duration = Duration::from_secs(300);
-
-/// Status commands that, like `check_*`, use [`STATUS_TIMEOUT`], so that a hung node is noticed
-/// soon.
-const STATUS_COMMANDS: &[&str] = &[
-    "ping",
-    "status",
-    "cluster_status",
-    "is_running",
-    "is_booting",
-    "node_health_check",
-    "server_version",
-    "alarms",
-    "listeners",
-];
-
-/// Default `--timeout` of status commands and checks. RabbitMQ's `ping` has the same.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Default `--timeout` of `scrub`, which reads all data at a limited rate.
-const SCRUB_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
-
-/// Default `--timeout` of `await_startup`.
-const STARTUP_TIMEOUT: Duration = Duration::from_secs(300);
-
-/// Default `--timeout` of the commands that wait until the node can stop without costing a quorum.
-const QUORUM_PLUS_ONE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Poll interval while waiting for a node to start.
 pub(crate) const STARTUP_POLL: Duration = Duration::from_millis(100);
@@ -42,25 +14,12 @@ pub(crate) const STARTUP_POLL: Duration = Duration::from_millis(100);
 /// Minimum timeout of one poll, so that a poll at the deadline can still be answered.
 const POLL_TIMEOUT_MIN: Duration = Duration::from_secs(10);
 
-/// The command's default for `--timeout`.
-fn default_timeout(verb: &Verb) -> Duration {
-    match verb.name {
-        "await_startup" => STARTUP_TIMEOUT,
-        "scrub" => SCRUB_TIMEOUT,
-        "await_online_quorum_plus_one" | "await_online_synchronized_mirror" => {
-            QUORUM_PLUS_ONE_TIMEOUT
-        }
-        name if name.starts_with("check_") || STATUS_COMMANDS.contains(&name) => STATUS_TIMEOUT,
-        _ => TIMEOUT,
-    }
-}
-
 /// The value of `--timeout`, or the command's default.
 pub(crate) fn timeout(invocation: &Invocation, verb: &Verb) -> Duration {
     let seconds = invocation.option("timeout").and_then(|t| t.parse().ok());
     match seconds {
         // RabbitMQ's `infinity` does not parse as a number, and 0 would expire at once.
-        Some(0) | None => default_timeout(verb),
+        Some(0) | None => describe(verb.name).timeout,
         Some(seconds) => Duration::from_secs(seconds),
     }
 }

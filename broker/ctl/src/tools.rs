@@ -1,7 +1,8 @@
-//! The RabbitMQ tools that the binary can act as, and the commands of each.
+//! The RabbitMQ tools that the binary can act as.
 
 use std::path::Path;
 
+use crate::commands::describe;
 use crate::verbs::{self, Verb};
 
 /// The name under which the CLI was invoked.
@@ -52,19 +53,7 @@ impl Tool {
 
     /// Whether the tool has this command.
     pub fn has(self, verb: &str) -> bool {
-        match self {
-            Tool::Leveret => true,
-            // `rabbitmqctl` has the shared commands and those that no other tool has.
-            Tool::Ctl => {
-                let others = [DIAGNOSTICS, QUEUES, UPGRADE, PLUGINS, STREAMS, LEVERET_ONLY];
-                SHARED.contains(&verb) || !others.iter().any(|names| names.contains(&verb))
-            }
-            Tool::Diagnostics => SHARED.contains(&verb) || DIAGNOSTICS.contains(&verb),
-            Tool::Queues => QUEUES.contains(&verb),
-            Tool::Upgrade => UPGRADE.contains(&verb),
-            Tool::Plugins => PLUGINS.contains(&verb),
-            Tool::Streams => STREAMS.contains(&verb),
-        }
+        self == Tool::Leveret || describe(verb).tools.contains(&self)
     }
 
     /// The tool's commands, in help order.
@@ -78,131 +67,6 @@ impl Tool {
     }
 }
 
-/// Commands of both `rabbitmqctl` and `rabbitmq-diagnostics`.
-const SHARED: &[&str] = &[
-    "help",
-    "version",
-    "wait",
-    "ping",
-    "status",
-    "cluster_status",
-    "check_if_any_deprecated_features_are_used",
-    "node_health_check",
-    "environment",
-    "report",
-    "shovel_status",
-    "federation_status",
-    "list_deprecated_features",
-    "list_unresponsive_queues",
-    "list_auth_backends",
-    "list_bindings",
-    "list_channels",
-    "list_connections",
-    "list_consumers",
-    "list_deduplication",
-    "list_events",
-    "list_exchanges",
-    "list_feature_flags",
-    "list_global_parameters",
-    "list_node_auth_attempt_stats",
-    "list_operator_policies",
-    "list_parameters",
-    "list_permissions",
-    "list_policies",
-    "list_queues",
-    "list_topic_permissions",
-    "list_user_limits",
-    "list_user_permissions",
-    "list_user_topic_permissions",
-    "list_users",
-    "list_vhost_limits",
-    "list_vhosts",
-];
-
-/// The other commands of `rabbitmq-diagnostics`.
-const DIAGNOSTICS: &[&str] = &[
-    "server_version",
-    "is_running",
-    "is_booting",
-    "check_running",
-    "check_local_alarms",
-    "check_alarms",
-    "alarms",
-    "listeners",
-    "check_port_connectivity",
-    "check_port_listener",
-    "check_protocol_listener",
-    "check_virtual_hosts",
-    "check_mirrors",
-    "check_damage",
-    "check_message_accounts",
-    "doctor",
-    "check_if_node_is_quorum_critical",
-    "check_if_node_is_mirror_sync_critical",
-    "check_certificate_expiration",
-    "certificates",
-    "tls_versions",
-    "memory_breakdown",
-    "os_env",
-    "reset_node_auth_attempt_metrics",
-    "enable_auth_attempt_source_tracking",
-    "disable_auth_attempt_source_tracking",
-    "cipher_suites",
-    "command_line_arguments",
-    "discover_peers",
-    "erlang_cookie_hash",
-    "resolve_hostname",
-    "log_location",
-    "log_tail",
-    "log_tail_stream",
-    "quorum_status",
-    "list_policies_with_classic_queue_mirroring",
-    "list_operator_policies_with_classic_queue_mirroring",
-    "check_if_cluster_has_classic_queue_mirroring_policy",
-];
-
-const QUEUES: &[&str] = &[
-    "help",
-    "peek",
-    "grow",
-    "shrink",
-    "add_member",
-    "delete_member",
-    "reclaim_quorum_memory",
-    "rebalance",
-    "quorum_status",
-    "check_if_node_is_quorum_critical",
-    "check_if_node_is_mirror_sync_critical",
-    "list_policies_with_classic_queue_mirroring",
-    "list_operator_policies_with_classic_queue_mirroring",
-    "check_if_cluster_has_classic_queue_mirroring_policy",
-];
-
-const UPGRADE: &[&str] = &[
-    "help",
-    "drain",
-    "revive",
-    "post_upgrade",
-    "await_online_quorum_plus_one",
-    "await_online_synchronized_mirror",
-];
-
-const PLUGINS: &[&str] = &[
-    "help",
-    "version",
-    "list",
-    "is_enabled",
-    "enable",
-    "disable",
-    "set",
-    "directories",
-];
-
-const STREAMS: &[&str] = &["help", "stream_status", "add_replica", "delete_replica"];
-
-/// Commands that only `leveret ctl` has.
-const LEVERET_ONLY: &[&str] = &["trace"];
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -214,23 +78,6 @@ mod tests {
         assert_eq!(of("rabbitmq-plugins"), Some(Tool::Plugins));
         assert_eq!(of("/opt/rabbitmqctl/leveret"), None);
         assert_eq!(of(""), None);
-    }
-
-    #[test]
-    fn every_listed_command_exists() {
-        for names in [
-            SHARED,
-            DIAGNOSTICS,
-            QUEUES,
-            UPGRADE,
-            PLUGINS,
-            STREAMS,
-            LEVERET_ONLY,
-        ] {
-            for name in names {
-                assert!(verbs::find(name).is_some(), "{name}");
-            }
-        }
     }
 
     #[test]

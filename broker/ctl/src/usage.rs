@@ -1,11 +1,12 @@
 //! Help texts, and the errors for a command line that does not match the command table.
 
 use crate::args::Invocation;
+use crate::commands::{Property, SECTIONS, describe};
 use crate::console::{Console, print};
 use crate::format::Format;
 use crate::protocol::{Failure, exit};
 use crate::tools::Tool;
-use crate::verbs::{Verb, absent, closest, examples, groups, nearest};
+use crate::verbs::{Verb, absent, closest, nearest};
 
 /// A command line whose command is known. Usage errors are built from it.
 pub(crate) struct CommandLine<'a> {
@@ -38,9 +39,9 @@ pub(crate) fn check(invocation: &Invocation, line: &CommandLine<'_>) -> Result<F
     if invocation.args.len() > verb.args_max {
         return refuse("too many arguments.");
     }
-    let default = match verb.name {
-        "quorum_status" | "stream_status" => "pretty_table",
-        _ => "table",
+    let default = match describe(verb.name).is(Property::PrettyTable) {
+        true => "pretty_table",
+        false => "table",
     };
     let name = invocation.option("formatter").unwrap_or(default);
     match Format::from_name(name) {
@@ -105,7 +106,12 @@ pub(crate) fn command_list(tool: Tool) -> String {
     /// Width of the column of names. A longer name pushes its summary to the next line.
     const WIDTH: usize = 30;
     let mut out = String::new();
-    for (title, verbs) in groups::of(tool) {
+    for (title, commands) in SECTIONS {
+        let verbs = commands.iter().map(|command| &command.verb);
+        let verbs = Vec::from_iter(verbs.filter(|verb| tool.has(verb.name)));
+        if verbs.is_empty() {
+            continue;
+        }
         out.push_str(&format!("{title}:\n"));
         for Verb { name, about, .. } in verbs {
             out.push_str(&match name.len() <= WIDTH {
@@ -137,8 +143,10 @@ General options
        --password-file <f> file with the password for --uri [default: the value of LEVERET_CTL_PASSWORD]
        --cacert <file>     trusted CA certificates in PEM format [default: LEVERET_CTL_CACERT, or the system's]
 ";
-    let mut examples: String = examples::of(verb.name)
-        .map(|example| format!("   {} {example}\n", tool.name()))
+    let mut examples: String = describe(verb.name)
+        .examples
+        .iter()
+        .map(|example| format!("   {} {} {example}\n", tool.name(), verb.name))
         .collect();
     if !examples.is_empty() {
         examples.insert_str(0, "\nExamples\n\n");

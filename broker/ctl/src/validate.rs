@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use crate::columns::selected_columns;
+use crate::commands::describe;
 use crate::protocol::{Failure, Request, exit};
 use crate::thresholds;
 
@@ -42,46 +43,67 @@ pub fn check(request: &Request) -> Result<(), Failure> {
     if let Some(Err(failure)) = thresholds::read(request) {
         return Err(failure);
     }
-    let is_port = |port: &str| port.parse::<u16>().is_ok_and(|port| port > 0);
-    let is_position = |position: &str| position.parse::<u64>().is_ok_and(|at| at > 0);
-    match request.verb.as_str() {
-        "wait" => match (request.arg(0), request.option("pid")) {
-            (None, None) => usage_error("\"No pid or pidfile specified\""),
-            (Some(_), Some(_)) => usage_error("\"Cannot specify both pid and pidfile\""),
-            _ => Ok(()),
-        },
-        "check_port_listener" if !request.arg(0).is_some_and(is_port) => {
-            bad_argument("Argument must be a positive integer")
-        }
-        "peek" if !request.arg(1).is_some_and(is_position) => {
-            usage_error("\"position value must be a positive integer\"")
-        }
-        "status" | "memory_breakdown" => check_unit(request, UNITS),
-        "check_certificate_expiration" => check_unit(request, PERIODS),
-        "grow" => match request.arg(1) {
-            Some("all" | "even") | None => Ok(()),
-            Some(strategy) => usage_error(format!("\"strategy '{strategy}' is not recognised.\"")),
-        },
-        "cipher_suites" => match request.option("format").map(str::to_lowercase).as_deref() {
-            Some("openssl" | "erlang" | "map") | None => Ok(()),
-            Some(_) => bad_argument("Format should be either openssl, erlang or map"),
-        },
-        "resolve_hostname" => match request.option("address-family") {
-            Some(family) if !matches!(&*family.to_lowercase(), "ipv4" | "ipv6") => bad_argument(
-                &format!("unsupported IP address family {family}. Valid values are: ipv4, ipv6"),
-            ),
-            _ => Ok(()),
-        },
-        "export_definitions" => {
-            let folder = request.arg(0).and_then(|path| Path::new(path).parent());
-            match folder.filter(|folder| !folder.as_os_str().is_empty() && !folder.is_dir()) {
-                Some(folder) => {
-                    bad_argument(&format!("Directory {} does not exist", folder.display()))
-                }
-                None => Ok(()),
-            }
-        }
+    (describe(&request.verb).validator)(request)
+}
+
+pub(crate) fn pid_or_file(request: &Request) -> Result<(), Failure> {
+    match (request.arg(0), request.option("pid")) {
+        (None, None) => usage_error("\"No pid or pidfile specified\""),
+        (Some(_), Some(_)) => usage_error("\"Cannot specify both pid and pidfile\""),
         _ => Ok(()),
+    }
+}
+
+pub(crate) fn port(request: &Request) -> Result<(), Failure> {
+    match request.arg(0).map(str::parse::<u16>) {
+        Some(Ok(1..)) => Ok(()),
+        _ => bad_argument("Argument must be a positive integer"),
+    }
+}
+
+pub(crate) fn position(request: &Request) -> Result<(), Failure> {
+    match request.arg(1).map(str::parse::<u64>) {
+        Some(Ok(1..)) => Ok(()),
+        _ => usage_error("\"position value must be a positive integer\""),
+    }
+}
+
+pub(crate) fn byte_unit(request: &Request) -> Result<(), Failure> {
+    check_unit(request, UNITS)
+}
+
+pub(crate) fn period_unit(request: &Request) -> Result<(), Failure> {
+    check_unit(request, PERIODS)
+}
+
+pub(crate) fn strategy(request: &Request) -> Result<(), Failure> {
+    match request.arg(1) {
+        Some("all" | "even") | None => Ok(()),
+        Some(strategy) => usage_error(format!("\"strategy '{strategy}' is not recognised.\"")),
+    }
+}
+
+pub(crate) fn cipher_format(request: &Request) -> Result<(), Failure> {
+    match request.option("format").map(str::to_lowercase).as_deref() {
+        Some("openssl" | "erlang" | "map") | None => Ok(()),
+        Some(_) => bad_argument("Format should be either openssl, erlang or map"),
+    }
+}
+
+pub(crate) fn address_family(request: &Request) -> Result<(), Failure> {
+    match request.option("address-family") {
+        Some(family) if !matches!(&*family.to_lowercase(), "ipv4" | "ipv6") => bad_argument(
+            &format!("unsupported IP address family {family}. Valid values are: ipv4, ipv6"),
+        ),
+        _ => Ok(()),
+    }
+}
+
+pub(crate) fn output_folder(request: &Request) -> Result<(), Failure> {
+    let folder = request.arg(0).and_then(|path| Path::new(path).parent());
+    match folder.filter(|folder| !folder.as_os_str().is_empty() && !folder.is_dir()) {
+        Some(folder) => bad_argument(&format!("Directory {} does not exist", folder.display())),
+        None => Ok(()),
     }
 }
 

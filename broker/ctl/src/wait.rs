@@ -13,8 +13,6 @@ use crate::protocol::{Answer, Failure, Reply, Request, exit};
 use crate::timeouts::STARTUP_POLL;
 use crate::transport::{Target, send};
 
-/// Default for `--timeout`, the same as RabbitMQ's.
-const TIMEOUT: Duration = Duration::from_secs(10);
 /// Grace period for initial members that start concurrently. It is capped at half of `--timeout`.
 const BOOTSTRAP_GRACE: Duration = Duration::from_secs(10);
 
@@ -22,11 +20,12 @@ const BOOTSTRAP_GRACE: Duration = Duration::from_secs(10);
 ///
 /// # Errors
 /// Fails on timeout or if the process exits.
-pub fn run(target: &Target, request: &Request, console: &mut Console<'_>) -> Result<(), Failure> {
-    let seconds = request.option("timeout").and_then(|t| t.parse().ok());
-    let limit = seconds
-        .filter(|s| *s > 0)
-        .map_or(TIMEOUT, Duration::from_secs);
+pub fn run(
+    target: &Target,
+    request: &Request,
+    limit: Duration,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
     let until = Instant::now() + limit;
     let timed_out = || {
         let text = format!(

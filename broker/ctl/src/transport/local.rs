@@ -7,8 +7,9 @@ use std::time::Duration;
 use super::inter_node::InterNodeTarget;
 use super::{NoReply, local_cluster};
 use crate::args::Invocation;
+use crate::commands::{Property, describe};
 use crate::environment::Environment;
-use crate::protocol::{Failure, Reply, Request, SOCKET_NAME, SOCKET_ONLY_COMMANDS, exit};
+use crate::protocol::{Failure, Reply, Request, SOCKET_NAME, exit};
 use crate::tools::Tool;
 
 /// The environment variable that names the socket.
@@ -124,7 +125,7 @@ impl LocalTarget {
             return Err(NoReply::Unreachable(address, error));
         };
         let asked = match inter_node {
-            _ if SOCKET_ONLY_COMMANDS.contains(&request.verb.as_str()) => {
+            _ if describe(&request.verb).is(Property::SocketOnly) => {
                 return Err(NoReply::Unreachable(address, error));
             }
             Ok(inter_node) => inter_node.send(request, limit),

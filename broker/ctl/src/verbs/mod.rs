@@ -1,18 +1,11 @@
-//! The command table: each command's name, arguments, switches and help text.
-//!
-//! Banners are in `banner`, and the columns of lists are in `columns`.
+//! The syntax of the commands in the [table](crate::commands), and suggestions for mistyped ones.
 
 pub mod absent;
-mod diagnostics;
-pub(crate) mod examples;
-pub(crate) mod groups;
-mod operations;
-mod table;
-mod tracing;
 
-use super::args::Switch;
+use crate::args::Switch;
+use crate::commands::{self, Property};
 
-/// The definition of a CLI command.
+/// The syntax of a CLI command.
 #[derive(Debug)]
 pub struct Verb {
     /// The command name.
@@ -32,7 +25,7 @@ pub struct Verb {
 impl Verb {
     /// Whether an argument is a password. Error messages then do not echo the arguments.
     pub fn is_secret(&self) -> bool {
-        PASSWORD_VERBS.contains(&self.name)
+        commands::describe(self.name).is(Property::Password)
     }
 
     /// Whether `args` arguments omit only the password, which is then read from standard input.
@@ -41,46 +34,9 @@ impl Verb {
     }
 }
 
-/// Commands whose last argument is a password.
-pub(crate) const PASSWORD_VERBS: &[&str] = &[
-    "add_user",
-    "change_password",
-    "authenticate_user",
-    "hash_password",
-];
-
-const fn verb(
-    name: &'static str,
-    usage: &'static str,
-    args: (usize, usize),
-    about: &'static str,
-) -> Verb {
-    Verb {
-        name,
-        usage,
-        args_min: args.0,
-        args_max: args.1,
-        switches: &[],
-        about,
-    }
-}
-
-const fn with(verb: Verb, switches: &'static [Switch]) -> Verb {
-    Verb { switches, ..verb }
-}
-
-/// No limit on the number of arguments.
-const ANY: usize = usize::MAX;
-
 /// All commands, in help order.
 pub fn all() -> impl Iterator<Item = &'static Verb> {
-    let tables = [
-        table::VERBS,
-        operations::VERBS,
-        diagnostics::VERBS,
-        tracing::VERBS,
-    ];
-    tables.into_iter().flatten()
+    commands::listed().map(|command| &command.verb)
 }
 
 /// Looks up a command by name.
@@ -108,17 +64,6 @@ pub(crate) fn closest(
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn command_names_are_unique() {
-        for (at, verb) in all().enumerate() {
-            assert!(
-                all().skip(at + 1).all(|v| v.name != verb.name),
-                "{}",
-                verb.name
-            );
-        }
-    }
 
     #[test]
     fn typo_suggests_nearest_command() {

@@ -1,0 +1,251 @@
+//! Commands on users, permissions and virtual hosts.
+
+use super::Property::*;
+use super::description::{ANY, Command, command};
+use crate::args::{Switch, flag, text};
+use crate::columns;
+use crate::tools::Tool::{Ctl, Diagnostics};
+
+const VHOST_SWITCHES: &[Switch] = &[
+    text("description"),
+    text("tags"),
+    text("default-queue-type"),
+];
+
+pub(super) const USERS: &[Command] = &[
+    command("list_users")
+        .about("Lists users and their tags")
+        .usage("[--no-table-headers] [--timeout <timeout>]")
+        .tools(&[Ctl, Diagnostics])
+        .properties(&[ReadOnly])
+        .banner("Listing users ...")
+        .examples(&["--formatter json"]),
+    command("add_user")
+        .about("Creates a new user, without permissions for any virtual host")
+        .usage("<username> <password>")
+        .args(1, 2)
+        .properties(&[Password, JsonErrors])
+        .banner("Adding user \"{0}\" ...")
+        .examples(&["nova secret"]),
+    command("delete_user")
+        .about("Removes a user")
+        .usage("<username>")
+        .args(1, 1)
+        .properties(&[JsonErrors])
+        .banner("Deleting user \"{0}\" ...")
+        .examples(&["nova"]),
+    command("change_password")
+        .about("Changes the password of a user")
+        .usage("<username> <password>")
+        .args(1, 2)
+        .properties(&[Password, JsonErrors])
+        .banner("Changing password for user \"{0}\" ...")
+        .examples(&["nova new-secret"]),
+    command("clear_password")
+        .about("Removes a user's password, which disables password logins")
+        .usage("<username>")
+        .args(1, 1)
+        .banner("Clearing password for user \"{0}\" ..."),
+    command("authenticate_user")
+        .about("Checks a user's password")
+        .usage("<username> <password>")
+        .args(1, 2)
+        .properties(&[ReadOnly, Password])
+        .banner("Authenticating user \"{0}\" ...")
+        .examples(&["nova secret"]),
+    command("hash_password")
+        .about("Hashes a password for use in a definitions file")
+        .usage("<cleartext_password>")
+        .args(0, 1)
+        .properties(&[ClientOnly, Password]),
+    command("set_user_tags")
+        .about("Sets the tags of a user")
+        .usage("<username> <tag> [...]")
+        .args(1, ANY)
+        .properties(&[JsonErrors])
+        .banner("Setting tags for user \"{0}\" to [{1..}] ...")
+        .examples(&["admin administrator"]),
+    command("list_user_limits")
+        .about("Displays limits of users")
+        .usage("[--user <username>] [--global]")
+        .switches(&[flag("global"), text("user")])
+        .tools(&[Ctl, Diagnostics])
+        .properties(&[ReadOnly])
+        .banner_by(|request| match request.flag("global") {
+            true => "Listing limits for all users ...",
+            false => "Listing limits for user \"{user=guest}\" ...",
+        }),
+    command("set_user_limits")
+        .about("Sets limits of a user")
+        .usage("<username> <definition>")
+        .args(2, 2)
+        .banner("Setting user limits to \"{1}\" for user \"{0}\" ...")
+        .examples(&[r#"nova '{"max-connections": 100}'"#]),
+    command("clear_user_limits")
+        .about("Clears limits of a user")
+        .usage("<username> <limit_type> | all")
+        .args(2, 2)
+        .banner_by(|request| match request.arg(1) == Some("all") {
+            true => "Clearing all limits for user \"{0}\" ...",
+            false => "Clearing \"{1}\" limit for user \"{0}\" ...",
+        }),
+    command("list_node_auth_attempt_stats")
+        .about("Lists the node's counts of attempted and failed logins")
+        .usage("[--by-source] [--timeout <timeout>]")
+        .switches(&[flag("by-source")])
+        .tools(&[Ctl, Diagnostics])
+        .properties(&[Monitoring])
+        .banner("Listing authentication attempts for node \"{node}\" ..."),
+    command("reset_node_auth_attempt_metrics")
+        .about("Resets the node's login counts")
+        .tools(&[Diagnostics])
+        .banner("Reset auth attempt metrics on node {node} ..."),
+    command("list_auth_backends")
+        .about(
+            "Lists the node's external authentication backends, with their requests and latest \
+             failure",
+        )
+        .tools(&[Ctl, Diagnostics])
+        .properties(&[Monitoring])
+        .banner("Listing authentication backends ..."),
+    command("clear_auth_backend_cache")
+        .about("Empties the cache of logins and rechecks permissions on all nodes that answer")
+        .properties(&[ClusterWide])
+        .banner("Clearing the authentication cache on all nodes ..."),
+];
+
+pub(super) const PERMISSIONS: &[Command] = &[
+    command("list_permissions")
+        .about("Lists permissions in a virtual host")
+        .usage("[--vhost <vhost>] [--no-table-headers] [--timeout <timeout>]")
+        .tools(&[Ctl, Diagnostics])
+        .properties(&[ReadOnly, OfVhost])
+        .banner("Listing permissions for vhost \"{vhost}\" ...")
+        .examples(&["-p nova"]),
+    command("list_user_permissions")
+        .about("Lists permissions of a user in all virtual hosts")
+        .usage("[--no-table-headers] <username> [--timeout <timeout>]")
+        .args(1, 1)
+        .tools(&[Ctl, Diagnostics])
+        .properties(&[ReadOnly])
+        .banner("Listing permissions for user \"{0}\" ...")
+        .examples(&["nova"]),
+    command("set_permissions")
+        .about("Sets the permissions of a user in a virtual host")
+        .usage("[--vhost <vhost>] <username> <conf> <write> <read>")
+        .args(4, 4)
+        .properties(&[JsonErrors])
+        .banner("Setting permissions for user \"{0}\" in vhost \"{vhost}\" ...")
+        .examples(&["-p / nova '.*' '.*' '.*'"]),
+    command("clear_permissions")
+        .about("Revokes the permissions of a user in a virtual host")
+        .usage("[--vhost <vhost>] <username>")
+        .args(1, 1)
+        .properties(&[JsonErrors])
+        .banner("Clearing permissions for user \"{0}\" in vhost \"{vhost}\" ...")
+        .examples(&["-p / nova"]),
+    command("list_topic_permissions")
+        .about("Lists topic permissions in a virtual host")
+        .usage("[--vhost <vhost>] [--no-table-headers] [--timeout <timeout>]")
+        .tools(&[Ctl, Diagnostics])
+        .properties(&[ReadOnly, OfVhost])
+        .banner("Listing topic permissions for vhost \"{vhost}\" ..."),
+    command("list_user_topic_permissions")
+        .about("Lists topic permissions of a user")
+        .usage("[--no-table-headers] <username> [--timeout <timeout>]")
+        .args(1, 1)
+        .tools(&[Ctl, Diagnostics])
+        .properties(&[ReadOnly, NoHeaders])
+        .banner("Listing topic permissions for user \"{0}\" ..."),
+    command("set_topic_permissions")
+        .about("Sets the topic permissions of a user for an exchange")
+        .usage("[--vhost <vhost>] <username> <exchange> <write> <read>")
+        .args(4, 4)
+        .properties(&[JsonErrors])
+        .banner("Setting topic permissions on \"{1}\" for user \"{0}\" in vhost \"{vhost}\" ...")
+        .examples(&["nova amq.topic '^nova[.]' '.*'"]),
+    command("clear_topic_permissions")
+        .about("Clears the topic permissions of a user in a virtual host or for an exchange")
+        .usage("[--vhost <vhost>] <username> [<exchange>]")
+        .args(1, 2)
+        .properties(&[JsonErrors])
+        .banner_by(|request| match request.args.len() > 1 {
+            true => {
+                "Clearing topic permissions on \"{1}\" for user \"{0}\" in vhost \"{vhost}\" ..."
+            }
+            false => "Clearing topic permissions for user \"{0}\" in vhost \"{vhost}\" ...",
+        }),
+];
+
+pub(super) const VHOSTS: &[Command] = &[
+    command("list_vhosts")
+        .about("Lists virtual hosts")
+        .usage("[--no-table-headers] [<column> ...] [--timeout <timeout>]")
+        .args(0, ANY)
+        .columns(columns::VHOSTS)
+        .tools(&[Ctl, Diagnostics])
+        .properties(&[Monitoring])
+        .banner("Listing vhosts ...")
+        .examples(&["name description"]),
+    command("add_vhost")
+        .about("Creates a virtual host")
+        .usage(
+            "<vhost> [--description <description> --tags \"<tag1>,<tag2>,<...>\" \
+             --default-queue-type <quorum|classic|stream>]",
+        )
+        .args(1, 1)
+        .switches(VHOST_SWITCHES)
+        .banner("Adding vhost \"{0}\" ...")
+        .examples(&["nova --description 'Compute service'"]),
+    command("delete_vhost")
+        .about("Deletes a virtual host")
+        .usage("<vhost>")
+        .args(1, 1)
+        .banner("Deleting vhost \"{0}\" ...")
+        .examples(&["nova"]),
+    command("update_vhost_metadata")
+        .about("Updates the description, tags or default queue type of a virtual host")
+        .usage(
+            "<vhost> [--description <description>] [--tags \"<tag1>,<tag2>,<...>\"] \
+             [--default-queue-type <quorum|classic|stream>]",
+        )
+        .args(1, 1)
+        .switches(VHOST_SWITCHES)
+        .banner("Updating metadata of vhost \"{0}\" ..."),
+    command("set_vhost_tags")
+        .about("Sets the tags of a virtual host")
+        .usage("<vhost> <tag> [...]")
+        .args(1, ANY)
+        .properties(&[JsonErrors])
+        .banner("Setting tags for virtual host \"{0}\" to [{1..}] ..."),
+    command("list_vhost_limits")
+        .about("Displays limits of virtual hosts")
+        .usage("[--vhost <vhost>] [--global] [--no-table-headers]")
+        .switches(&[flag("global")])
+        .tools(&[Ctl, Diagnostics])
+        .properties(&[Monitoring, OfVhost])
+        .banner_by(|request| match request.flag("global") {
+            true => "Listing limits for all vhosts ...",
+            false => "Listing limits for vhost \"{vhost}\" ...",
+        }),
+    command("set_vhost_limits")
+        .about("Sets the limits of a virtual host")
+        .usage("[--vhost <vhost>] <definition>")
+        .args(1, 1)
+        .banner("Setting vhost limits to \"{0}\" for vhost \"{vhost}\" ...")
+        .examples(&[r#"-p nova '{"max-queues": 10000}'"#]),
+    command("clear_vhost_limits")
+        .about("Clears the limits of a virtual host")
+        .usage("[--vhost <vhost>]")
+        .banner("Clearing vhost \"{vhost}\" limits ..."),
+    command("enable_vhost_deletion_protection")
+        .about("Protects a virtual host from deletion")
+        .usage("<vhost>")
+        .args(1, 1)
+        .banner("Protecting virtual host \"{0}\" from deletion ..."),
+    command("disable_vhost_deletion_protection")
+        .about("Removes the deletion protection of a virtual host")
+        .usage("<vhost>")
+        .args(1, 1)
+        .banner("Letting virtual host \"{0}\" be deleted again ..."),
+];

@@ -1,0 +1,173 @@
+//! Commands on policies, definitions, parameters, shovels and federation.
+
+use super::Property::*;
+use super::description::{Command, command};
+use crate::args::{Switch, flag, integer, text};
+use crate::tools::Tool::{Ctl, Diagnostics, Queues};
+use crate::validate;
+
+const POLICY_SWITCHES: &[Switch] = &[integer("priority"), text("apply-to")];
+
+pub(super) const POLICIES: &[Command] = &[
+    command("list_policies")
+        .about("Lists the policies of a virtual host")
+        .usage("[--vhost <vhost>] [--no-table-headers] [--timeout <timeout>]")
+        .tools(&[Ctl, Diagnostics])
+        .properties(&[Monitoring, OfVhost])
+        .banner("Listing policies for vhost \"{vhost}\" ...")
+        .examples(&["-p nova"]),
+    command("set_policy")
+        .about("Sets a policy")
+        .usage(
+            "[--vhost <vhost>] [--priority <priority>] [--apply-to <apply-to>] <name> <pattern> \
+             <definition>",
+        )
+        .args(3, 3)
+        .switches(POLICY_SWITCHES)
+        .banner(
+            "Setting policy \"{0}\" for pattern \"{1}\" to \"{2}\" with priority \
+             \"{priority=0}\" for vhost \"{vhost}\" ...",
+        )
+        .examples(&[r#"--apply-to queues expiry '^notifications[.]' '{"message-ttl": 600000}'"#]),
+    command("clear_policy")
+        .about("Clears a policy")
+        .usage("[--vhost <vhost>] <name>")
+        .args(1, 1)
+        .banner("Clearing policy \"{0}\" on vhost \"{vhost}\" ...")
+        .examples(&["expiry"]),
+    command("list_operator_policies")
+        .about("Lists the operator policies of a virtual host")
+        .usage("[--vhost <vhost>] [--no-table-headers] [--timeout <timeout>]")
+        .tools(&[Ctl, Diagnostics])
+        .properties(&[Monitoring, OfVhost])
+        .banner("Listing operator policy overrides for vhost \"{vhost}\" ..."),
+    command("set_operator_policy")
+        .about("Sets an operator policy")
+        .usage(
+            "[--vhost <vhost>] [--priority <priority>] [--apply-to <apply-to>] <name> <pattern> \
+             <definition>",
+        )
+        .args(3, 3)
+        .switches(POLICY_SWITCHES)
+        .banner(
+            "Setting operator policy override \"{0}\" for pattern \"{1}\" to \"{2}\" with \
+             priority \"{priority=0}\" for vhost \"{vhost}\" ...",
+        )
+        .examples(&[r#"cap '.*' '{"max-length": 1000000}'"#]),
+    command("clear_operator_policy")
+        .about("Clears an operator policy")
+        .usage("[--vhost <vhost>] <name>")
+        .args(1, 1)
+        .banner("Clearing operator policy \"{0}\" on vhost \"{vhost}\" ..."),
+    command("list_policies_with_classic_queue_mirroring")
+        .about("Lists the policies with an ha-mode, in all virtual hosts")
+        .usage("[--no-table-headers]")
+        .tools(&[Diagnostics, Queues])
+        .properties(&[ReadOnly])
+        .banner("Listing policies with classic queue mirroring ..."),
+    command("list_operator_policies_with_classic_queue_mirroring")
+        .about("Lists the operator policies with an ha-mode, in all virtual hosts")
+        .usage("[--no-table-headers]")
+        .tools(&[Diagnostics, Queues])
+        .properties(&[ReadOnly])
+        .banner("Listing operator policies with classic queue mirroring ..."),
+    command("remove_classic_queue_mirroring_from_policies")
+        .about("Removes the ha-* keys, which have no effect, from all policies")
+        .banner("Will remove all classic queue mirroring policies and operator policies"),
+];
+
+pub(super) const PARAMETERS: &[Command] = &[
+    command("export_definitions")
+        .about(
+            "Exports definitions as JSON; --secrets includes the passwords in the URIs of \
+             parameters",
+        )
+        .usage("<file_path | \"-\"> [--secrets] [--format <json>] [--timeout <timeout>]")
+        .args(1, 1)
+        .switches(&[text("format"), flag("secrets")])
+        .validate(validate::output_folder)
+        .banner_by(|request| match request.arg(0) != Some("-") {
+            true => "Exporting definitions in JSON to a file at \"{0}\" ...",
+            false => "",
+        })
+        .examples(&["definitions.json"]),
+    command("import_definitions")
+        .about("Imports definitions from JSON")
+        .usage("<file_path | \"-\"> [--format <json>] [--timeout <timeout>]")
+        .args(0, 1)
+        .switches(&[text("format"), flag("skip-if-unchanged")])
+        .banner_by(
+            |request| match matches!(request.arg(0), None | Some("" | "-")) {
+                true => "Importing definitions in JSON from standard input ...",
+                false => "Importing definitions in JSON from a file at \"{0}\" ...",
+            },
+        )
+        .examples(&["definitions.json"]),
+    command("list_parameters")
+        .about("Lists the runtime parameters of a virtual host")
+        .usage("[--vhost <vhost>] [--no-table-headers] [--timeout <timeout>]")
+        .tools(&[Ctl, Diagnostics])
+        .properties(&[ReadOnly, OfVhost])
+        .banner("Listing runtime parameters for vhost \"{vhost}\" ..."),
+    command("set_parameter")
+        .about("Sets a runtime parameter")
+        .usage("[--vhost <vhost>] <component_name> <name> <value>")
+        .args(3, 3)
+        .banner(
+            "Setting runtime parameter \"{1}\" for component \"{0}\" to \"{2}\" in vhost \
+             \"{vhost}\" ...",
+        )
+        .examples(&[
+            "shovel move '{\"src-uri\": \"amqp://\", \"src-queue\": \"old\", \"dest-uri\": \
+             \"amqp://\", \"dest-queue\": \"new\"}'",
+        ]),
+    command("clear_parameter")
+        .about("Clears a runtime parameter")
+        .usage("[--vhost <vhost>] <component_name> <name>")
+        .args(2, 2)
+        .banner("Clearing runtime parameter \"{1}\" for component \"{0}\" on vhost \"{vhost}\" ...")
+        .examples(&["shovel move"]),
+    command("list_global_parameters")
+        .about("Lists global runtime parameters")
+        .usage("[--no-table-headers] [--timeout <timeout>]")
+        .tools(&[Ctl, Diagnostics])
+        .properties(&[ReadOnly])
+        .banner("Listing global runtime parameters ..."),
+    command("set_global_parameter")
+        .about("Sets a global runtime parameter")
+        .usage("<name> <value>")
+        .args(2, 2)
+        .banner("Setting global runtime parameter \"{0}\" to \"{1}\" ..."),
+    command("clear_global_parameter")
+        .about("Clears a global runtime parameter")
+        .usage("<name>")
+        .args(1, 1)
+        .banner("Clearing global runtime parameter \"{0}\" ..."),
+    command("shovel_status")
+        .about("Displays the state of every shovel in the cluster")
+        .tools(&[Ctl, Diagnostics])
+        .properties(&[ReadOnly])
+        .banner("Shovel status of node {node}"),
+    command("restart_shovel")
+        .about("Restarts a shovel")
+        .usage("[--vhost <vhost>] <name>")
+        .args(1, 1)
+        .banner("Restarting dynamic Shovel {0} in virtual host {vhost} on node {node}"),
+    command("delete_shovel")
+        .about("Deletes a shovel")
+        .usage("[--vhost <vhost>] <name>")
+        .args(1, 1)
+        .banner("Deleting shovel {0} in vhost {vhost}"),
+    command("federation_status")
+        .about("Displays the state of every federation link in the cluster")
+        .usage("[--only-down]")
+        .switches(&[flag("only-down")])
+        .tools(&[Ctl, Diagnostics])
+        .properties(&[ReadOnly])
+        .banner("Listing federation links on node {node}..."),
+    command("restart_federation_link")
+        .about("Restarts a federation link")
+        .usage("<link_id>")
+        .args(1, 1)
+        .banner("Restarting federation link {0} on node {node}"),
+];

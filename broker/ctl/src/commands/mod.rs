@@ -1,0 +1,66 @@
+//! The command table. One entry describes a command to the client and to the node.
+//!
+//! To add a command, add its entry here, and bind its name to a handler in
+//! `broker/src/admin/bindings.rs`.
+
+mod access;
+mod cluster;
+mod definitions;
+mod description;
+mod diagnostics;
+mod other;
+mod queues;
+mod status;
+#[cfg(test)]
+mod tests;
+
+use description::command;
+pub use description::{Command, Property};
+
+/// The commands under the headings of the help, in its order.
+pub(crate) const SECTIONS: &[(&str, &[Command])] = &[
+    ("Status", status::STATUS),
+    ("Queues, exchanges and bindings", queues::QUEUES),
+    ("Connections", queues::CONNECTIONS),
+    ("Users", access::USERS),
+    ("Permissions", access::PERMISSIONS),
+    ("Virtual hosts", access::VHOSTS),
+    ("Policies", definitions::POLICIES),
+    (
+        "Definitions, parameters, shovels and federation",
+        definitions::PARAMETERS,
+    ),
+    ("Node", cluster::NODE),
+    ("Cluster", cluster::CLUSTER),
+    ("Maintenance and upgrade", cluster::MAINTENANCE),
+    ("Health checks", status::CHECKS),
+    ("Logs and tracing", diagnostics::LOGS),
+    ("TLS and environment", diagnostics::ENVIRONMENT),
+    ("Plugins", other::PLUGINS),
+    ("Other", other::OTHER),
+];
+
+/// The requests of `leveret backup` and `leveret restore`. No tool lists them.
+const INTERNAL: &[Command] = &[
+    command("backup"),
+    command("backup_read").step_of("backup"),
+    command("restore"),
+    command("restore_write").step_of("restore"),
+];
+
+/// The commands of `leveret ctl`, in help order.
+pub(crate) fn listed() -> impl Iterator<Item = &'static Command> {
+    SECTIONS.iter().flat_map(|(_, commands)| *commands)
+}
+
+/// All commands, including those that no tool lists.
+pub fn all() -> impl Iterator<Item = &'static Command> {
+    listed().chain(INTERNAL)
+}
+
+/// The description of the command `name`. An unknown name has no properties, so a node records the
+/// attempt and accepts it only from an administrator.
+pub fn describe(name: &str) -> &'static Command {
+    const UNKNOWN: &Command = &command("");
+    all().find(|it| it.name() == name).unwrap_or(UNKNOWN)
+}

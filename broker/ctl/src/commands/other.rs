@@ -1,0 +1,172 @@
+//! Commands on plugins and replicas, and those that exist only so that scripts for RabbitMQ work.
+
+use super::Property::*;
+use super::description::{ANY, Command, command};
+use super::status::STATUS_TIMEOUT_S;
+use crate::args::{Switch, flag, text};
+use crate::tools::Tool::{Ctl, Diagnostics, Plugins, Queues, Streams};
+use crate::{columns, validate};
+
+const PLUGIN_SWITCHES: &[Switch] = &[flag("offline"), flag("online"), flag("all")];
+pub(super) const REPLICA_SWITCHES: &[Switch] = &[
+    text("vhost-pattern"),
+    text("queue-pattern"),
+    flag("errors-only"),
+    text("membership"),
+];
+
+pub(super) const PLUGINS: &[Command] = &[
+    command("list")
+        .about("Lists the RabbitMQ plugins that have a built-in equivalent")
+        .usage("[pattern] [--verbose] [--minimal] [--enabled] [--implicitly-enabled]")
+        .args(0, 1)
+        .switches(&[
+            flag("verbose").short('v'),
+            flag("minimal").short('m'),
+            flag("enabled").short('E'),
+            flag("implicitly-enabled").short('e'),
+        ])
+        .tools(&[Plugins])
+        .properties(&[ReadOnly])
+        .banner("Listing plugins with pattern \"{0=.*}\" ..."),
+    command("is_enabled")
+        .about("Fails if a plugin is not enabled")
+        .usage("<plugin1> [ <plugin2>]")
+        .args(1, ANY)
+        .switches(PLUGIN_SWITCHES)
+        .tools(&[Plugins])
+        .properties(&[ReadOnly])
+        .banner_by(|request| match request.args.len() == 1 {
+            true => "Asking node {node} if plugin {0} is enabled...",
+            false => "Asking node {node} if plugins {0..} are enabled...",
+        }),
+    command("enable")
+        .about("Succeeds for built-in plugins, which are always enabled")
+        .usage("<plugin1> [ <plugin2>] [--offline]")
+        .args(1, ANY)
+        .switches(PLUGIN_SWITCHES)
+        .tools(&[Plugins])
+        .banner("Enabling plugins on node {node}:\n{lines}"),
+    command("disable")
+        .about("Fails for built-in plugins; turn them off in the configuration")
+        .usage("<plugin1> [ <plugin2>] [--offline]")
+        .args(1, ANY)
+        .switches(PLUGIN_SWITCHES)
+        .tools(&[Plugins])
+        .banner("Disabling plugins on node {node}:\n{lines}"),
+    command("set")
+        .about("Succeeds for built-in plugins, and disables none")
+        .usage("[<plugin1> [ <plugin2>]] [--offline]")
+        .args(0, ANY)
+        .switches(PLUGIN_SWITCHES)
+        .tools(&[Plugins])
+        .banner("Enabling plugins on node {node}:\n{lines}"),
+    command("directories")
+        .about("Reports that Leveret has no plugin directories")
+        .tools(&[Plugins])
+        .properties(&[ReadOnly])
+        .banner("Listing plugin directories used by node {node}"),
+];
+
+pub(super) const OTHER: &[Command] = &[
+    command("restart_vhost")
+        .about("Checks that a virtual host exists; it never needs a restart")
+        .usage("[--vhost <vhost>] [--timeout <timeout>]")
+        .banner("Trying to restart vhost '{vhost}' on node '{node}' ..."),
+    command("force_gc")
+        .about("Does nothing: Leveret has no garbage collector")
+        .banner("Will ask all processes on node {node} to schedule a full sweep GC"),
+    command("autocomplete")
+        .about("Lists the commands that start with a prefix")
+        .usage("[<prefix>]")
+        .args(0, 1)
+        .properties(&[ClientOnly]),
+    command("force_boot")
+        .about("Does nothing: a node never waits for the node that stopped last")
+        .properties(&[ClientOnly]),
+    command("sync_queue")
+        .about("Does nothing: replicas synchronise automatically")
+        .usage("[--vhost <vhost>] <queue>")
+        .args(1, 1)
+        .banner("Synchronising queue '{0}' in vhost '{vhost}' ..."),
+    command("cancel_sync_queue")
+        .about("Does nothing: replicas synchronise automatically")
+        .usage("[--vhost <vhost>] <queue>")
+        .args(1, 1)
+        .banner("Stopping synchronising queue '{0}' in vhost '{vhost}' ..."),
+    command("list_deprecated_features")
+        .about("Lists RabbitMQ's deprecated features that are absent")
+        .usage("[--used] [<column> ...]")
+        .args(0, ANY)
+        .switches(&[flag("used")])
+        .columns(columns::DEPRECATED_FEATURES)
+        .tools(&[Ctl, Diagnostics])
+        .properties(&[Monitoring, NoBlankLine])
+        .banner_by(|request| match request.flag("used") {
+            true => "Listing deprecated features in use ...",
+            false => "Listing deprecated features ...",
+        }),
+    command("reclaim_quorum_memory")
+        .about("Does nothing: memory is reclaimed automatically")
+        .usage("[--vhost <vhost>] <queue>")
+        .args(1, 1)
+        .tools(&[Queues])
+        .properties(&[JsonErrors]),
+    command("grow")
+        .about("Gives the node a replica of the groups of matching queues")
+        .usage("<node> <all|even> [--vhost-pattern <pattern>] [--queue-pattern <pattern>]")
+        .args(2, 2)
+        .switches(REPLICA_SWITCHES)
+        .validate(validate::strategy)
+        .tools(&[Queues])
+        .banner("Growing {1} quorum queues on {0}..."),
+    command("shrink")
+        .about("Moves the replicas of queues with a replica count off the node")
+        .usage("<node> [--errors-only]")
+        .args(1, 1)
+        .switches(REPLICA_SWITCHES)
+        .tools(&[Queues])
+        .banner("Shrinking quorum queues on {0}..."),
+    command("add_member")
+        .about("Gives the node a replica of the queue's group")
+        .usage("[--vhost <vhost>] <queue> <node>")
+        .args(2, 2)
+        .switches(REPLICA_SWITCHES)
+        .tools(&[Queues])
+        .banner("Adding a replica for queue {0} on node {1}..."),
+    command("delete_member")
+        .about("Takes the node out of the queue's group")
+        .usage("[--vhost <vhost>] <queue> <node>")
+        .args(2, 2)
+        .tools(&[Queues])
+        .banner("Removing a replica of queue {0} on node {1}..."),
+    command("add_replica")
+        .about("Gives the node a replica of the stream's group")
+        .usage("[--vhost <vhost>] <queue> <node>")
+        .args(2, 2)
+        .tools(&[Streams])
+        .banner("Adding a replica for queue {0} on node {1}..."),
+    command("delete_replica")
+        .about("Takes the node out of the stream's group")
+        .usage("[--vhost <vhost>] <queue> <node>")
+        .args(2, 2)
+        .tools(&[Streams])
+        .banner("Removing a replica of queue {0} on node {1}..."),
+    command("check_if_any_deprecated_features_are_used")
+        .about("Always succeeds: Leveret has no deprecated features")
+        .tools(&[Ctl, Diagnostics])
+        .properties(&[Monitoring, SilentOnSuccess])
+        .timeout_s(STATUS_TIMEOUT_S)
+        .banner("Checking if any deprecated features are used ..."),
+    command("enable_auth_attempt_source_tracking")
+        .about("Does nothing: logins are always counted by source address")
+        .tools(&[Diagnostics])
+        .banner("Enabling authentication attempt source tracking ..."),
+    command("disable_auth_attempt_source_tracking")
+        .about("Always fails: logins are always counted by source address")
+        .tools(&[Diagnostics])
+        .banner("Disabling authentication attempt source tracking ..."),
+    command("rotate_logs")
+        .about("Does nothing: the node reopens its log file after an external rotation")
+        .banner("Rotating logs for node {node} ..."),
+];

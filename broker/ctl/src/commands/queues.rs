@@ -1,0 +1,179 @@
+//! Commands on queues, exchanges, bindings and connections.
+
+use super::Property::*;
+use super::description::{ANY, Command, command};
+use crate::args::{flag, integer};
+use crate::tools::Tool::{Ctl, Diagnostics, Queues, Streams};
+use crate::{columns, validate};
+
+pub(super) const QUEUES: &[Command] = &[
+    command("list_queues")
+        .about("Lists queues and their properties")
+        .usage(
+            "[--vhost <vhost>] [--online] [--offline] [--local] [--no-table-headers] [<column>, \
+             ...] [--timeout <timeout>]",
+        )
+        .args(0, ANY)
+        .switches(&[flag("online"), flag("offline"), flag("local")])
+        .columns(columns::QUEUES)
+        .tools(&[Ctl, Diagnostics])
+        .properties(&[Monitoring, OfVhost, NoBlankLine])
+        .banner("Timeout: {timeout=60}.0 seconds ...\nListing queues for vhost {vhost} ...")
+        .examples(&[
+            "name messages consumers",
+            "-p nova name messages_unacknowledged --formatter json",
+        ]),
+    command("list_exchanges")
+        .about("Lists exchanges")
+        .usage("[--vhost <vhost>] [--no-table-headers] [<column> ...] [--timeout <timeout>]")
+        .args(0, ANY)
+        .columns(columns::EXCHANGES)
+        .tools(&[Ctl, Diagnostics])
+        .properties(&[Monitoring, OfVhost, NoBlankLine])
+        .banner("Listing exchanges for vhost {vhost} ...")
+        .examples(&["-p nova name type"]),
+    command("list_bindings")
+        .about("Lists the bindings in a virtual host")
+        .usage("[--vhost <vhost>] [--no-table-headers] [<column> ...] [--timeout <timeout>]")
+        .args(0, ANY)
+        .columns(columns::BINDINGS)
+        .tools(&[Ctl, Diagnostics])
+        .properties(&[Monitoring, OfVhost, NoBlankLine])
+        .banner("Listing bindings for vhost {vhost}...")
+        .examples(&["source_name routing_key destination_name"]),
+    command("list_consumers")
+        .about("Lists the consumers in a virtual host")
+        .usage("[--vhost <vhost>] [--no-table-headers] [<column> ...] [--timeout <timeout>]")
+        .args(0, ANY)
+        .columns(columns::CONSUMERS)
+        .tools(&[Ctl, Diagnostics])
+        .properties(&[Monitoring, OfVhost, ClusterWide, NoBlankLine])
+        .banner("Listing consumers in vhost {vhost} ...")
+        .examples(&["-p nova"]),
+    command("list_unresponsive_queues")
+        .about("Lists queues that have no leader")
+        .usage("[--vhost <vhost>] [--local] [--queue-timeout <milliseconds>] [<column> ...]")
+        .args(0, ANY)
+        .switches(&[flag("local"), integer("queue-timeout")])
+        .columns(columns::UNRESPONSIVE_QUEUES)
+        .tools(&[Ctl, Diagnostics])
+        .properties(&[Monitoring, OfVhost, NoBlankLine])
+        .banner("Listing unresponsive queues for vhost {vhost} ..."),
+    command("peek")
+        .about("Displays the message at a position in a queue without consuming it")
+        .usage("[--vhost <vhost>] <queue> <position>")
+        .args(2, 2)
+        .validate(validate::position)
+        .tools(&[Queues])
+        .properties(&[ReadOnly, JsonErrors])
+        .banner("Peeking at quorum queue {0} at position {1} on node {node} ...")
+        .examples(&["orders 1"]),
+    command("purge_queue")
+        .about("Deletes the ready messages of a queue")
+        .usage("<queue> [--timeout <timeout>]")
+        .args(1, 1)
+        .banner("Purging queue '{0}' in vhost '{vhost}' ...")
+        .examples(&["-p nova notifications.info"]),
+    command("delete_queue")
+        .about("Deletes a queue")
+        .usage("<queue_name> [--if-empty|-e] [--if-unused|-u] [--timeout <timeout>]")
+        .args(1, 1)
+        .switches(&[flag("if-empty").short('e'), flag("if-unused").short('u')])
+        .banner_by(
+            |request| match ["if-empty", "if-unused"].map(|it| request.flag(it)) {
+                [true, true] => {
+                    "Deleting queue '{0}' on vhost '{vhost}' if queue is empty and \
+                     if queue is unused ..."
+                }
+                [true, false] => "Deleting queue '{0}' on vhost '{vhost}' if queue is empty ...",
+                [false, true] => "Deleting queue '{0}' on vhost '{vhost}' if queue is unused ...",
+                [false, false] => "Deleting queue '{0}' on vhost '{vhost}' ...",
+            },
+        )
+        .examples(&["orders --if-empty"]),
+    command("list_deduplication")
+        .about("Lists the deduplication keys and the duplicates of each queue")
+        .usage("[--vhost <vhost>] [--no-table-headers] [--timeout <timeout>]")
+        .tools(&[Ctl, Diagnostics])
+        .properties(&[Monitoring, OfVhost])
+        .banner("Listing deduplication keys in vhost {vhost} ..."),
+    command("quorum_status")
+        .about("Displays the members of a queue's Raft group")
+        .usage("[--vhost <vhost>] <queue>")
+        .args(1, 1)
+        .tools(&[Diagnostics, Queues])
+        .properties(&[Monitoring, OfVhost, ClusterWide, PrettyTable])
+        .banner("Status of quorum queue {0} on node {node} ...")
+        .examples(&["orders"]),
+    command("stream_status")
+        .about("Displays the members of a stream's Raft group")
+        .usage("[--vhost <vhost>] <queue>")
+        .args(1, 1)
+        .tools(&[Streams])
+        .properties(&[Monitoring, OfVhost, PrettyTable])
+        .banner("Status of stream {0} on node {node} ..."),
+];
+
+pub(super) const CONNECTIONS: &[Command] = &[
+    command("list_connections")
+        .about("Lists the connections of the node")
+        .usage("[--no-table-headers] [<column> ...] [--timeout <timeout>]")
+        .args(0, ANY)
+        .columns(columns::CONNECTIONS)
+        .tools(&[Ctl, Diagnostics])
+        .properties(&[Monitoring, ClusterWide, NoBlankLine])
+        .banner("Listing connections ...")
+        .examples(&["user peer_host state"]),
+    command("list_channels")
+        .about("Lists the channels of the node")
+        .usage("[--no-table-headers] [<column> ...]")
+        .args(0, ANY)
+        .columns(columns::CHANNELS)
+        .tools(&[Ctl, Diagnostics])
+        .properties(&[Monitoring, ClusterWide, NoBlankLine])
+        .banner("Listing channels ...")
+        .examples(&["connection messages_unacknowledged"]),
+    command("close_connection")
+        .about("Closes a connection")
+        .usage("<connection pid> <explanation>")
+        .args(2, 2)
+        .properties(&[ClusterWide])
+        .banner("Closing connection {0}, reason: {1}..."),
+    command("close_all_connections")
+        .about("Closes all connections to a virtual host or to the node")
+        .usage(
+            "[--vhost <vhost> --limit <limit>] [-n <node> --global] [--per-connection-delay \
+             <delay>] <explanation>",
+        )
+        .args(1, 1)
+        .switches(&[
+            flag("global"),
+            integer("limit"),
+            integer("per-connection-delay"),
+        ])
+        .properties(&[ClusterWide])
+        .banner_by(|request| match request.flag("global") {
+            true => "Closing all connections to node {node} (global), reason: {0}...",
+            false => "Closing all connections in vhost {vhost}, reason: {0}...",
+        })
+        .examples(&["-p nova 'planned maintenance'"]),
+    command("close_all_user_connections")
+        .about("Closes all connections of a user")
+        .usage("<username> <explanation>")
+        .args(2, 2)
+        .properties(&[ClusterWide])
+        .banner("Closing connections of user {0}, reason: {1}...")
+        .examples(&["nova 'password changed'"]),
+    command("suspend_listeners")
+        .about("Refuses new client connections and keeps existing ones")
+        .banner(
+            "Will suspend client connection listeners on node {node}. The node will no longer \
+             accept client connections!",
+        ),
+    command("resume_listeners")
+        .about("Accepts new client connections again")
+        .banner(
+            "Will resume client connection listeners on node {node}. The node will now accept \
+             client connections",
+        ),
+];

@@ -1,0 +1,63 @@
+use std::collections::BTreeSet;
+
+use super::Property::*;
+use super::*;
+use crate::protocol::{Request, SOCKET_ONLY_COMMANDS};
+use crate::usage::{CommandLine, check};
+use crate::{Tool, args, validate};
+
+#[test]
+fn names_are_unique() {
+    let mut names = BTreeSet::new();
+    for command in all() {
+        assert!(names.insert(command.name()), "{}", command.name());
+    }
+}
+
+#[test]
+fn every_example_is_a_valid_command_line() {
+    for command in listed() {
+        for example in command.examples {
+            let (tool, verb) = (Tool::Leveret, &command.verb);
+            let given = &format!("{} {example}", verb.name);
+            let invocation = args::parse(tool, shlex::split(given).expect(given));
+            check(&invocation, &CommandLine { tool, verb, given }).expect(given);
+            let request = Request {
+                verb: verb.name.to_owned(),
+                args: invocation.args,
+                options: invocation.options,
+                ..Request::default()
+            };
+            validate::check(&request).expect(given);
+        }
+    }
+}
+
+#[test]
+fn monitoring_users_need_access_to_the_vhost_that_a_command_shows() {
+    for command in all().filter(|it| it.is(Monitoring)) {
+        let takes_vhost = command.verb.usage.contains("--vhost");
+        assert_eq!(command.is(OfVhost), takes_vhost, "{}", command.name());
+        assert!(
+            command.is(ReadOnly) && !command.is(SocketOnly),
+            "{}",
+            command.name()
+        );
+    }
+}
+
+#[test]
+fn changes_secrets_and_unknown_commands_need_an_administrator() {
+    let names = "add_user environment list_parameters trace stop set_policy backup check_unknown \
+                 check_if_cluster_has_classic_queue_mirroring_policy";
+    for name in names.split(' ') {
+        assert!(!describe(name).is(Monitoring), "{name}");
+    }
+}
+
+#[test]
+fn released_list_of_socket_only_commands_agrees_with_the_table() {
+    for name in SOCKET_ONLY_COMMANDS {
+        assert!(describe(name).is(SocketOnly), "{name}");
+    }
+}
