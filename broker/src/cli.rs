@@ -1,6 +1,7 @@
 //! The command line of the `leveret` binary. Invoked under the name of a RabbitMQ tool, the binary
 //! acts as that tool.
 
+mod config_check;
 mod help;
 mod manual;
 
@@ -63,7 +64,7 @@ fn ungrouped_command() -> Command {
         .subcommand(local_cluster::command())
         .subcommands(leveret_ctl::messages::commands())
         .subcommands(manual::commands())
-        .subcommand(crate::config_check::command())
+        .subcommand(config_check::command())
         .subcommand(migrate_command())
         .subcommand(ctl_command("status", "Shows the node's status; short for `leveret ctl status`"))
         .subcommand(ctl_command("trace", "Follows messages through the cluster; short for `leveret ctl trace`"))
@@ -160,7 +161,7 @@ pub fn main() -> ExitCode {
             leveret_ctl::messages::run(name, matches)
         }
         Some((name @ ("version" | "completions" | "man"), matches)) => manual::run(name, matches),
-        Some(("config", matches)) => crate::config_check::main(matches),
+        Some(("config", matches)) => config_check::main(matches),
         Some((name @ ("backup" | "restore"), matches)) => Ok(leveret_backup::run(name, matches)),
         Some(("check", matches)) => Ok(leveret_backup::check::run(matches)),
         Some(("migrate", matches)) => migrate(matches),
@@ -179,7 +180,7 @@ pub fn main() -> ExitCode {
 }
 
 /// The settings that `--set`, `--data-dir`, `--node-name` and their variables stand for.
-pub(crate) fn overrides(matches: &ArgMatches) -> Result<Vec<(String, String)>, String> {
+fn overrides(matches: &ArgMatches) -> Result<Vec<(String, String)>, String> {
     let mut overrides = Vec::new();
     for setting in matches.get_many::<String>("set").unwrap_or_default() {
         let (key, value) = setting

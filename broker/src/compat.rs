@@ -243,3 +243,14 @@ pub mod trace {
         };
     }
 }
+
+pub(crate) mod management {
+    pub use crate::status::certificates::{TlsFiles, certificate_ends, tls_files};
+    pub use crate::status::report::{descriptors, listeners, own as own_report};
+    pub use queries as everywhere;
+
+    pub mod queries {
+        pub use crate::admin::peers::answer_report as answer_here;
+        pub use crate::status::queries::*;
+    }
+}

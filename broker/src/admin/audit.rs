@@ -4,19 +4,16 @@
 //! change nothing, so a new command needs no code for it.
 
 use leveret_audit::{Action, Origin, Pending, Verdict, Via};
+use leveret_ctl::commands::{Property, describe};
 use leveret_ctl::protocol::{Failure, Request};
 use leveret_node::Node;
 use tokio::net::unix::UCred;
 
-use super::socket::is_read_only;
-
 pub(super) fn is_audited(request: &Request) -> bool {
-    match request.verb.as_str() {
-        "authenticate_user" | "shovel_status" | "federation_status" => false,
-        // Only the first poll of a trace is recorded.
-        "trace" => request.option("after").is_none_or(|after| after == "{}"),
-        verb => !is_read_only(verb),
-    }
+    let command = describe(&request.verb);
+    let is_later_poll = command.is(Property::AuditsFirstPoll)
+        && request.option("after").is_some_and(|after| after != "{}");
+    !command.is(Property::ReadOnly) && !is_later_poll
 }
 
 /// Runs `handler` for a command, and records the result. Blocks.
@@ -38,12 +35,7 @@ pub(super) fn run<T>(
         Some(_) => request.args.as_slice(),
         None => &[],
     };
-    // A backup or restore sends one of these for each chunk of data.
-    let name = match verb {
-        "backup_read" => "backup",
-        "restore_write" => "restore",
-        other => other,
-    };
+    let name = describe(verb).parent().unwrap_or(verb);
     let action = Action::command(name, args, &request.options);
     let origin = origin();
     if name == verb {

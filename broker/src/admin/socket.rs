@@ -8,11 +8,10 @@ use std::time::Duration;
 
 use leveret_audit::{Action, Origin, Verdict, Via};
 use leveret_ctl::long_output::write_reply;
-use leveret_ctl::protocol::{Answer, Failure, REQUEST_BYTES_MAX, Reply, Request, VERSION, exit};
+use leveret_ctl::protocol::{Failure, REQUEST_BYTES_MAX, Reply, Request, SOCKET_NAME, exit};
 use leveret_ctl::short_socket_path;
 use leveret_node::Node;
 use leveret_node::panic_scope::read_only;
-use leveret_storage::Location;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::unix::UCred;
 use tokio::net::{UnixListener, UnixStream};
@@ -20,49 +19,13 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use super::audit;
-use super::handlers::{self, Handled, Stream};
-use crate::admin::forward::forward_if_remote;
-use leveret_ctl::protocol::SOCKET_NAME;
+use super::handlers::{Handled, Stream};
+use super::{audit, dispatch};
 
 /// Maximum concurrent clients. Further clients wait in the listen backlog.
 const SESSIONS_MAX: usize = 16;
 /// Timeout for a client to send its request, and again to read the reply.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a change may take to become durable.
-const DURABLE_TIMEOUT: Duration = Duration::from_secs(120);
-
-/// Name prefixes of read-only commands. These are not in the audit trail.
-const READ_ONLY: &[&str] = &[
-    "list",
-    "ping",
-    "status",
-    "cluster_status",
-    "await_",
-    "is_",
-    "check_",
-    "doctor",
-    "alarms",
-    "wait",
-    "server_version",
-    "environment",
-    "memory_breakdown",
-    "os_env",
-    "log_location",
-    "log_tail",
-    "quorum_status",
-    "stream_status",
-    "peek",
-    "directories",
-    "node_health_check",
-    "certificates",
-    "tls_versions",
-    "cipher_suites",
-    "command_line_arguments",
-    "discover_peers",
-    "erlang_cookie_hash",
-    "resolve_hostname",
-];
 
 /// The control socket of a running node. Dropping it removes the socket file.
 #[derive(Debug)]
@@ -88,19 +51,11 @@ impl Control {
     /// Runs a command. A long output blocks the calling task.
     pub async fn call(&self, request: Request) -> Reply {
         let origin = || Origin::new(Via::Cli, "leveret", "the node's process");
-        let mut node = self.node.name().to_owned();
-        let answered = answer(Arc::clone(&self.node), origin, request).await;
-        let result = answered.and_then(|(other, handled)| {
-            if let Some(other) = other {
-                node = other;
-            }
-            if handled.stop {
-                self.stop.notify_one();
-            }
-            Ok(handled.collected(&self.node)?.output)
-        });
-        let (v, result) = (VERSION, result.map_or_else(Answer::Error, Answer::Ok));
-        Reply { v, node, result }
+        let result = answer(Arc::clone(&self.node), origin, request).await;
+        if result.as_ref().is_ok_and(|(_, handled)| handled.stop) {
+            self.stop.notify_one();
+        }
+        dispatch::reply(&self.node, result)
     }
 }
 
@@ -215,7 +170,6 @@ async fn accept(listener: UnixListener, node: Arc<Node>, stop: Arc<Notify>) {
 }
 
 async fn serve(mut stream: UnixStream, peer: UCred, node: Arc<Node>, stop: &Notify) {
-    let own = node.name().to_owned();
     let mut handled = match read(&mut stream).await {
         Ok(Some(request)) => {
             answer(
@@ -228,10 +182,10 @@ async fn serve(mut stream: UnixStream, peer: UCred, node: Arc<Node>, stop: &Noti
         Ok(None) => return,
         Err(failure) => Err(failure),
     };
-    if let Ok((other, handled)) = &mut handled
+    if let Ok((name, handled)) = &mut handled
         && let Some(output) = handled.stream.take()
     {
-        let name = other.take().unwrap_or(own);
+        let name = std::mem::take(name);
         let write = move || read_only(|| write_streamed(stream, &node, &name, output));
         if !matches!(leveret_host::spawn_blocking(write).await, Ok(Ok(()))) {
             tracing::debug!("a client of the control socket did not take its reply");
@@ -239,15 +193,7 @@ async fn serve(mut stream: UnixStream, peer: UCred, node: Arc<Node>, stop: &Noti
         return;
     }
     let stopping = handled.as_ref().is_ok_and(|(_, handled)| handled.stop);
-    let (name, result) = match handled {
-        Ok((other, handled)) => (other.unwrap_or(own), Answer::Ok(handled.output)),
-        Err(failure) => (own, Answer::Error(failure)),
-    };
-    let reply = Reply {
-        v: VERSION,
-        node: name,
-        result,
-    };
+    let reply = dispatch::reply(&node, handled);
     let Ok(mut line) = serde_json::to_vec(&reply) else {
         return;
     };
@@ -300,48 +246,22 @@ async fn read(stream: &mut UnixStream) -> Result<Option<Request>, Failure> {
     // Drop the parser's error: it quotes the input, which may contain a password.
     let request: Request =
         serde_json::from_slice(&line).map_err(|_| malformed("not a request".to_owned()))?;
-    if request.v != VERSION {
-        let why = format!(
-            "the client uses control protocol version {}, and the node version {VERSION}",
-            request.v
-        );
-        return Err(malformed(why));
-    }
+    dispatch::check_version(&request)?;
     Ok(Some(request))
 }
 
-pub(super) fn is_read_only(verb: &str) -> bool {
-    READ_ONLY.iter().any(|start| verb.starts_with(start))
-}
-
-/// Runs a command, and leaves a long output in [`Handled::stream`]. A panic in a read-only command
-/// does not abort the process.
-pub(super) fn handle(node: &Node, request: &Request) -> Result<Handled, Failure> {
-    match is_read_only(&request.verb) {
-        true => read_only(|| handlers::handle(node, request)),
-        false => handlers::handle(node, request),
-    }
-}
-
-/// Runs or forwards a command. The result includes the other node's name if it was forwarded.
+/// Runs or forwards a command. Returns the name of the node that ran it, and the result.
 async fn answer(
     node: Arc<Node>,
     origin: impl FnOnce() -> Origin + Send + 'static,
     request: Request,
-) -> Result<(Option<String>, Handled), Failure> {
+) -> Result<(String, Handled), Failure> {
     let verb = request.verb.clone();
-    let worker = Arc::clone(&node);
     // Long queue lists and large imports would block a runtime worker.
-    let handled = leveret_host::spawn_blocking(move || -> Result<_, Failure> {
-        let run = || {
-            Ok(match forward_if_remote(&worker, &request)? {
-                Some((name, handled)) => (Some(name), handled),
-                None => (None, handle(&worker, &request)?),
-            })
-        };
-        audit::run(&worker, &request, origin, run)
+    let handled = leveret_host::spawn_blocking(move || {
+        audit::run(&node, &request, origin, || dispatch::run(&node, &request))
     });
-    let (other, handled) = handled.await.map_err(|error| {
+    handled.await.map_err(|error| {
         tracing::error!(
             verb,
             %error,
@@ -349,34 +269,5 @@ async fn answer(
              this log"
         );
         Failure::new(exit::SOFTWARE, "the command failed; see the node's log")
-    })??;
-    if let Some(at) = handled.durable {
-        durable(&node, at).await?;
-    }
-    Ok((other, handled))
-}
-
-/// Wakes a task when the awaited journal record is durable.
-#[derive(Default)]
-struct DurableWakeup(Notify);
-
-impl leveret_cluster::Notify for DurableWakeup {
-    fn notify(&self) {
-        self.0.notify_one();
-    }
-}
-
-/// Waits until the record at `at` is durable.
-async fn durable(node: &Node, at: Location) -> Result<(), Failure> {
-    let wakeup = Arc::new(DurableWakeup::default());
-    node.wait_durable(at, wakeup.clone());
-    if node.durable() <= at && timeout(DURABLE_TIMEOUT, wakeup.0.notified()).await.is_err() {
-        let text = "the change was made but is not on disk yet";
-        return Err(Failure::new(exit::TEMPORARY, text));
-    }
-    if node.durable() <= at {
-        let text = "the change is not on disk: the node must stop";
-        return Err(Failure::new(exit::SOFTWARE, text));
-    }
-    Ok(())
+    })?
 }

@@ -12,8 +12,8 @@ use leveret_management::{
 };
 use leveret_node::Node;
 
-use crate::management::queries::{self, Ask};
-use crate::management::report;
+use crate::status::queries::{self, Ask};
+use crate::status::report;
 
 /// Limit on the channels, with their exchanges and queues, whose history is fetched. A node sends
 /// no history for more than 6,250 of them.
@@ -61,7 +61,7 @@ fn client(report: &ConnectionReport) -> ((String, String), Connection) {
     let connection = Connection {
         name: report.name.clone(),
         client_name: report.client_name.clone(),
-        pid: crate::admin::pid_on(&report.node, report.id, 0),
+        pid: leveret_node::events::pid(&report.node, report.id, 0),
         user: report.user.clone(),
         vhost: report.vhost.clone(),
         node: report.node.clone(),

@@ -17,7 +17,7 @@ use leveret_node::cluster::rpc::RequestKind;
 use leveret_topology::{Overflow, QueueInfo, QueueType};
 pub(crate) use probe::{answer_probe, sample_disk};
 
-use crate::management::{queries, report};
+use crate::status::{queries, report};
 
 /// Timeout for a peer's clock. A slower answer would say little about the offset.
 const CLOCK_TIMEOUT: Duration = Duration::from_millis(500);

@@ -13,7 +13,8 @@ use leveret_storage::Location;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::management::{certificate_ends, listeners};
+use crate::status::certificates::certificate_ends;
+use crate::status::report::listeners;
 
 /// The samples of the longest window, and one before it.
 const SAMPLES_MAX: usize = 123;

@@ -24,9 +24,9 @@ use rustc_hash::FxHashMap;
 use tokio::io::DuplexStream;
 use tokio::runtime::Handle;
 
-use super::queries::{self, Ask};
-use super::report;
 use crate::admin::FEATURE_FLAGS;
+use crate::status::queries::{self, Ask};
+use crate::status::{certificates, report};
 
 /// How long a change may take to become durable.
 const DURABLE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -325,7 +325,7 @@ impl Broker for NodeBroker {
     }
 
     fn dial(&self, caller: Option<SocketAddr>, trusted: bool) -> DuplexStream {
-        crate::server::dial(&self.node, &self.amqp, caller, trusted)
+        crate::transport::dial(&self.node, &self.amqp, caller, trusted)
     }
 
     fn account(&self, queue: Option<&QueueInfo>) -> Option<leveret_stats::AccountReport> {
@@ -420,6 +420,6 @@ impl Broker for NodeBroker {
     }
 
     fn certificate_ends(&self) -> Vec<(u16, String, Option<u64>)> {
-        super::certificate_ends(&self.node)
+        certificates::certificate_ends(&self.node)
     }
 }

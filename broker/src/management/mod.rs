@@ -6,26 +6,20 @@
 #![allow(clippy::disallowed_methods, reason = "HTTP is not simulated")]
 
 mod broker;
-pub mod queries;
-pub(crate) mod report;
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use broker::NodeBroker;
-use leveret_config::{Config, HttpConfig, TlsConfig};
-use leveret_management::{Api, Http, NodeReport};
+use leveret_config::{Config, HttpConfig};
+use leveret_management::{Api, Http};
 use leveret_net::{Listeners, Serving};
 use leveret_node::Node;
-use leveret_node::cluster::config::port_between_nodes;
-use leveret_tls::{ca_file_expiry, chain_file_expiry};
-#[doc(hidden)]
-pub use queries as everywhere;
-pub use report::descriptors;
 use tokio::runtime::{Builder, Handle, Runtime};
+
+#[doc(hidden)]
+pub use crate::compat::management::*;
 
 /// Name of the threads that handle HTTP requests.
 pub const THREADS: &str = "management";
@@ -171,100 +165,4 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
     handle.spawn(leveret_node::audit::copy_to_peers(Arc::clone(node)));
     handle.spawn(Arc::clone(node.event_exchange()).enable_when_possible());
     Ok(management)
-}
-
-/// The certificate files of a TLS listener.
-pub struct TlsFiles {
-    /// The listener's port.
-    pub port: u16,
-    /// The node's certificate.
-    pub certificate: PathBuf,
-    /// The CA bundle that verifies client certificates.
-    pub authorities: Option<PathBuf>,
-}
-
-/// The certificate files of all TLS listeners, including the inter-node listener.
-pub fn tls_files(node: &Node) -> Vec<TlsFiles> {
-    let config = node.config();
-    let of = |port: u16, tls: &TlsConfig| {
-        Some(TlsFiles {
-            port,
-            certificate: tls.cert_file.clone()?,
-            authorities: tls.ca_file.clone(),
-        })
-    };
-    let amqp = node.listeners().into_iter().filter(|(_, tls)| *tls);
-    let mut all: Vec<_> = amqp
-        .filter_map(|(address, _)| of(address.port(), &config.tls))
-        .collect();
-    let http = [&config.management, &config.prometheus];
-    all.extend(
-        http.into_iter()
-            .filter_map(|http| of(http.tls_port?, &http.tls(&config.tls))),
-    );
-    // Inter-node connections outlive their certificate, so its expiry goes unnoticed until one
-    // breaks.
-    let inter_node = &config.cluster.tls;
-    all.extend(inter_node.cert_file.clone().map(|certificate| TlsFiles {
-        port: port_between_nodes(config, node.name()),
-        certificate,
-        authorities: inter_node.ca_file.clone(),
-    }));
-    all
-}
-
-/// The port, path and expiry in Unix milliseconds of each certificate file and CA file. The port
-/// is 0 for the files of outgoing connections. The expiry is `None` if the file is unreadable.
-pub fn certificate_ends(node: &Node) -> Vec<(u16, String, Option<u64>)> {
-    let mut ends = BTreeMap::new();
-    let in_use = leveret_tls::status().expiries;
-    let listeners = tls_files(node);
-    for files in &listeners {
-        let end = chain_file_expiry(&files.certificate);
-        ends.insert((files.port, files.certificate.clone()), end);
-    }
-    for (path, end) in in_use {
-        let uses =
-            |it: &&TlsFiles| it.certificate == path || it.authorities.as_ref() == Some(&path);
-        let mut ports: Vec<u16> = listeners.iter().filter(uses).map(|it| it.port).collect();
-        if ports.is_empty() {
-            ports.push(0);
-        }
-        for port in ports {
-            // After a refused reload, the certificate in use may expire before the one on disk.
-            let earliest = ends.entry((port, path.clone())).or_insert(Some(end));
-            *earliest = Some(end).min(*earliest);
-        }
-    }
-    // A link reads its files at each connect, and its status reports an unreadable one.
-    let mut of_links = BTreeMap::new();
-    let mut add = |path: Option<PathBuf>, expiry: fn(&Path) -> Option<i64>| {
-        if let Some(path) = path.filter(|path| path.is_file()) {
-            of_links
-                .entry((0, path))
-                .or_insert_with_key(|(_, path)| expiry(path));
-        }
-    };
-    for tls in leveret_node::link_tls::options(node) {
-        add(tls.cert_file, chain_file_expiry);
-        add(tls.ca_file, ca_file_expiry);
-    }
-    for (key, end) in of_links.into_iter().filter(|(_, end)| end.is_some()) {
-        ends.entry(key).or_insert(end);
-    }
-    let row = |((port, path), end): ((u16, PathBuf), Option<i64>)| {
-        let end_ms = end.and_then(|s| u64::try_from(s).ok()).map(|s| s * 1000);
-        (port, path.display().to_string(), end_ms)
-    };
-    ends.into_iter().map(row).collect()
-}
-
-/// This node's listeners, including AMQP listeners that are currently closed.
-pub fn listeners(node: &Node) -> Vec<leveret_management::ListenerReport> {
-    report::listeners(node)
-}
-
-/// This node's status report.
-pub fn own_report(node: &Node) -> NodeReport {
-    report::own(node)
 }

@@ -7,7 +7,7 @@ use leveret_config::PartitionHandling;
 use leveret_net::{Listeners, Serving};
 use leveret_node::{ConnectionInfo, Node, Presence, STOPPED};
 
-use super::task;
+use crate::transport::task;
 
 /// The connection.close text when a node pauses in a minority.
 const MINORITY_REASON: &str = "broker forced connection closure with reason 'partition: this node hears no majority of the cluster'";

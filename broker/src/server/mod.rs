@@ -3,25 +3,20 @@
 mod announce;
 pub(crate) mod cluster_start;
 pub(crate) mod discovery;
-mod in_process;
 mod lifecycle;
 mod listeners;
-mod log_escape;
-mod log_thread;
-pub mod logging;
 mod panic_hook;
 mod pid_file;
 mod restart;
 mod serve;
 mod signal;
-mod task;
 
-pub use in_process::dial;
+pub use crate::logging;
+pub use crate::transport::{dial, serve_stream};
 #[doc(hidden)]
 pub use leveret_node::STOPPED;
 pub use lifecycle::{Exit, Frontend, run_node};
 pub use signal::{ENDS_WITH_VARIABLE, Signals, signals};
-pub use task::serve_stream;
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -85,7 +80,7 @@ pub(crate) fn run_loaded(loaded: Loaded) -> Result<ExitCode, String> {
     // The caller prints the error to standard error, which does not reach the log file.
     if has_log_file && let Err(error) = &result {
         tracing::error!("the node exits with an error: {error}");
-        log_thread::finish();
+        logging::thread::finish();
     }
     result
 }
@@ -96,7 +91,7 @@ pub(crate) fn run_loaded(loaded: Loaded) -> Result<ExitCode, String> {
 /// Returns the reason why the node did not start or had to stop.
 #[allow(clippy::disallowed_methods, reason = "only in a real process")]
 pub fn run(config: Config) -> Result<ExitCode, String> {
-    let _flush_logs = log_thread::Finish;
+    let _flush_logs = logging::thread::Finish;
     leveret_node::check_restrictions(&config)?;
     let threads = config.node.worker_threads.unwrap_or_else(worker_threads);
     let busy_polls = config.busy_polls();

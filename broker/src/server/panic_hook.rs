@@ -3,7 +3,7 @@
 use leveret_management::TRACE_THREADS;
 use leveret_node::panic_scope::is_read_only;
 
-use super::log_thread;
+use crate::logging;
 use crate::management;
 
 /// A guard that makes a panic abort the process.
@@ -32,7 +32,7 @@ impl AbortOnPanic {
             previous_hook(panic);
             tracing::error!("{panic}");
             if !panic_is_recoverable() {
-                log_thread::finish();
+                logging::thread::finish();
                 std::process::abort();
             }
         }));

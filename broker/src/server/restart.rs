@@ -4,7 +4,7 @@
 
 use leveret_node::Presence;
 
-use super::log_thread;
+use crate::logging;
 
 /// Set across the restart after `reset`, so that the node serves no clients until `start_app`. A
 /// process started from outside does not have it, and serves.
@@ -47,6 +47,6 @@ fn exec(presence: Presence) -> std::io::Error {
         Presence::Stopped => command.env(STOPPED_VARIABLE, "1"),
         _ => command.env_remove(STOPPED_VARIABLE),
     };
-    log_thread::finish();
+    logging::thread::finish();
     command.exec()
 }

@@ -15,7 +15,7 @@ type Statuses = BTreeMap<(String, String), Value>;
 
 fn shovels(node: &Node) -> Statuses {
     let mut all = Statuses::new();
-    for it in crate::management::report::shovels(node) {
+    for it in super::reports(node) {
         let mut headers = json!({"name": it.name, "vhost": it.vhost, "status": it.state});
         if it.state == "running" {
             for (end, uri) in [("src", it.src_uri), ("dest", it.dest_uri)] {

@@ -56,7 +56,7 @@ impl Host for InProcess {
     }
 
     fn dial(&self, trusted: bool) -> DuplexStream {
-        crate::server::dial(&self.node, &self.amqp, None, trusted)
+        crate::transport::dial(&self.node, &self.amqp, None, trusted)
     }
 
     fn verifies_bare_uris(&self) -> bool {

@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_host::spawn_on;
+use leveret_management::ShovelReport;
 use leveret_node::Node;
 use leveret_node::backup::is_held;
 use leveret_shovel::definition::Definition;
@@ -41,6 +42,24 @@ const CLEAR_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The shovels that run on this node.
 pub(crate) fn of(node: &Node) -> &Shovels {
     node.extension()
+}
+
+/// The state of each shovel of this node.
+pub(crate) fn reports(node: &Node) -> Vec<ShovelReport> {
+    let one = |status: Status| ShovelReport {
+        vhost: status.vhost,
+        name: status.name,
+        node: status.node,
+        state: status.state.as_str().to_owned(),
+        blocked: status.blocked,
+        reason: status.reason,
+        src_uri: status.src_uri,
+        dest_uri: status.dest_uri,
+        ends: status.ends,
+        moved: status.moved,
+        changed_ms: status.changed_ms,
+    };
+    of(node).list().into_iter().map(one).collect()
 }
 
 /// Owns the shovel runtime. Dropping it stops the shovels; unacknowledged messages stay at their

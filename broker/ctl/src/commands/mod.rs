@@ -1,7 +1,7 @@
 //! The command table. One entry describes a command to the client and to the node.
 //!
 //! To add a command, add its entry here, and bind its name to a handler in
-//! `broker/src/admin/bindings.rs`.
+//! `broker/src/admin/handlers/bindings.rs`.
 
 mod access;
 mod cluster;

@@ -178,7 +178,7 @@ fn local_address(address: SocketAddr) -> SocketAddr {
 #[allow(clippy::disallowed_methods, reason = "only in a real process")]
 pub fn connectivity(node: &Node) -> Result {
     let name = node.name();
-    let all = crate::management::listeners(node);
+    let all = crate::status::report::listeners(node);
     let refuses = |listener: &&ListenerReport| {
         TcpStream::connect_timeout(&local_address(listener.address), CONNECT_TIMEOUT).is_err()
     };
@@ -246,7 +246,7 @@ pub fn protocol(node: &Node, request: &Request) -> Result {
 pub fn virtual_hosts(node: &Node) -> Result {
     let name = node.name();
     let mut down: Vec<String> = Vec::new();
-    if !checks::virtual_hosts_run(&crate::management::own_report(node)) {
+    if !checks::virtual_hosts_run(&crate::status::report::own(node)) {
         let topology = node.topology();
         down.extend(topology.vhosts().map(|vhost| vhost.name().to_string()));
     }
@@ -295,7 +295,10 @@ pub fn certificates(node: &Node, request: &Request) -> Result {
         }
     };
     let until_ms = leveret_node::wall_ms().saturating_add(period_ms);
-    let ending = checks::ending(crate::management::certificate_ends(node), until_ms);
+    let ending = checks::ending(
+        crate::status::certificates::certificate_ends(node),
+        until_ms,
+    );
     if ending.is_empty() {
         return passed(format!(
             "No certificates are expiring within {within} {unit}."

@@ -292,7 +292,7 @@ pub fn status(node: &Node) -> Result {
     };
     let minority = node.cluster().and_then(|mirror| mirror.missing_majority());
     // A node that does not answer has an empty report.
-    let reports = crate::management::queries::nodes(node);
+    let reports = crate::status::queries::nodes(node);
 
     let shown = leveret_ctl::format::escaped(&cluster);
     let mut text = format!("Basics\n\nCluster name: {shown}\n\n");

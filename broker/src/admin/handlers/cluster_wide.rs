@@ -6,32 +6,20 @@ use std::io::Write;
 use leveret_ctl::long_output::write_joined_rows;
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
-use leveret_node::cluster::ClusterNode;
 use leveret_node::cluster::rpc::RequestKind;
 
-use super::{Handled, Result};
+use super::{Handled, Result, handle_local, replicas};
 
 /// The text before and after the count in the output of `close_all_connections`.
 const CLOSED: (&str, &str) = ("Closed ", " connections");
 
-/// Whether the command runs on every node.
-pub fn is_cluster_wide(verb: &str) -> bool {
-    matches!(
-        verb,
-        "list_connections"
-            | "list_channels"
-            | "list_consumers"
-            | "close_connection"
-            | "close_all_connections"
-            | "close_all_user_connections"
-            | "clear_auth_backend_cache"
-            | "quorum_status"
-    )
-}
-
-/// Runs the command on the other nodes and merges their outputs into `own`. Nodes that are down or
-/// do not answer are omitted.
-pub fn gather(node: &Node, mirror: &ClusterNode, request: &Request, own: Handled) -> Result {
+/// Runs the command on all nodes and merges their outputs. Nodes that are down or do not answer are
+/// omitted.
+pub fn run(node: &Node, request: &Request) -> Result {
+    let own = handle_local(node, request)?;
+    let Some(mirror) = node.cluster() else {
+        return Ok(own);
+    };
     if own.stream.is_some() {
         let asked = serde_json::to_vec(request).unwrap_or_default();
         let mut json = Vec::new();
@@ -59,6 +47,9 @@ pub fn gather(node: &Node, mirror: &ClusterNode, request: &Request, own: Handled
         if let Ok(other) = serde_json::from_slice::<Output>(&bytes) {
             output = merge(output, other);
         }
+    }
+    if request.verb == "quorum_status" {
+        output = replicas::complete(node, &request, output);
     }
     Ok(output.into())
 }

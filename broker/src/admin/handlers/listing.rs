@@ -7,7 +7,6 @@ use leveret_ctl::long_output::write_rows;
 use leveret_ctl::protocol::{Failure, Output, Request, cell, exit};
 pub(super) use leveret_ctl::table_cell::arguments;
 use leveret_node::Node;
-pub(crate) use leveret_node::events::pid as pid_on;
 use leveret_protocol::FieldTable;
 use leveret_queue::{QueueId, QueueView};
 use leveret_topology::{Destination, OwnerId, QueueInfo, VHost};
@@ -49,7 +48,7 @@ fn columns(request: &Request) -> Result<Vec<String>> {
 
 /// The identifier shown in place of an Erlang pid. Channel 0 stands for the connection itself.
 pub(super) fn pid(node: &Node, connection: OwnerId, channel: u16) -> String {
-    pid_on(node.name(), connection, channel)
+    leveret_node::events::pid(node.name(), connection, channel)
 }
 
 /// Parses the connection out of an identifier made by [`pid`].

@@ -129,7 +129,7 @@ pub fn alarms_value(node: &Node) -> Value {
 
 /// This node's open listeners.
 pub fn listeners(node: &Node) -> Vec<ListenerReport> {
-    crate::management::own_report(node).listeners
+    crate::status::report::own(node).listeners
 }
 
 /// A listener's interface, port and purpose, in RabbitMQ's wording.
@@ -189,7 +189,7 @@ pub fn set_log_level(request: &Request) -> Result {
         let text = format!("level {word} is not supported. Try one of {levels}");
         Failure::new(exit::UNAVAILABLE, text)
     })?;
-    crate::server::logging::set_level(level);
+    crate::logging::set_level(level);
     Ok(Output::Done.into())
 }
 
@@ -225,7 +225,7 @@ pub fn status(node: &Node) -> Result {
         super::plugins::enabled(node),
         super::diagnostics::log_destinations(node),
     );
-    let (fd_used, fd_total) = crate::management::descriptors();
+    let (fd_used, fd_total) = crate::status::report::descriptors();
     let (watermark, disk_limit) = (limits.memory_bytes(), limits.disk_bytes());
 
     let mut text = String::new();

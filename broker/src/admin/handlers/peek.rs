@@ -8,7 +8,7 @@ use leveret_node::Node;
 use serde_json::{Map, Value, json};
 
 use super::{Result, arg};
-use crate::management::queries;
+use crate::status::queries;
 
 /// Bytes of the body that are shown, as in RabbitMQ.
 const BODY_BYTES_MAX: usize = 64;

@@ -101,11 +101,14 @@ pub fn complete(node: &Node, request: &Request, output: Output) -> Output {
     Output::Rows { columns, rows }
 }
 
-/// Converts `quorum_status` output to that of `stream_status`. Offsets are indexes of the group's
-/// log.
-pub fn as_stream(output: Output) -> Output {
-    let Output::Rows { rows, .. } = output else {
-        return output;
+/// `stream_status`: the output of `quorum_status` in other columns. Offsets are indexes of the
+/// group's log.
+pub fn stream_status(node: &Node, request: &Request) -> Result {
+    let mut of_group = request.clone();
+    "quorum_status".clone_into(&mut of_group.verb);
+    let output = super::cluster_wide::run(node, &of_group)?.output;
+    let Output::Rows { rows: members, .. } = output else {
+        return Ok(output.into());
     };
     let of_member = |row: Vec<Value>| {
         let [name, state, last, committed, ..] = &*row else {
@@ -119,10 +122,7 @@ pub fn as_stream(output: Output) -> Output {
         vec![role, name.clone(), last.clone(), committed.clone()]
     };
     let columns = ["role", "node", "offset", "committed_offset"];
-    Output::Rows {
-        columns: columns.map(str::to_owned).to_vec(),
-        rows: rows.into_iter().map(of_member).collect(),
-    }
+    rows(&columns, members.into_iter().map(of_member).collect())
 }
 
 /// How long `rebalance` waits for leadership transfers. Balancing continues in the background.

@@ -6,8 +6,8 @@ use leveret_topology::{ClearParameter, Command, Name};
 use serde_json::json;
 
 use super::{Result, arg, propose_or, rows};
-use crate::management::queries;
 use crate::shovels::COMPONENT;
+use crate::status::queries;
 
 const COLUMNS: &[&str] = &[
     "name",

@@ -10,7 +10,8 @@ use serde_json::{Value, json};
 
 use super::Result;
 use super::node::{listener_lines, listeners_value};
-use crate::management::{listeners, tls_files};
+use crate::status::certificates::tls_files;
+use crate::status::report::listeners;
 
 /// Extracts the certificates of a PEM file and drops the rest, which may be a private key. Returns
 /// `None` if the file is unreadable.

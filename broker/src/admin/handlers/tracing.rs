@@ -11,7 +11,7 @@ use leveret_trace::watch::{SECONDS_MAX, WatchRequest};
 use serde_json::{Map, Value, json};
 
 use super::{Handled, Result, expect_vhost, propose};
-use crate::management::queries::{Ask, ask_all};
+use crate::status::queries::{Ask, ask_all};
 
 /// Turns the firehose of a virtual host on or off.
 pub fn switch(node: &Node, request: &Request, on: bool) -> Result {

@@ -72,16 +72,8 @@ pub enum Ask {
 
 /// Answers a peer's query in JSON, or returns `None` if it cannot be decoded. This blocks, so it
 /// must not run on a thread that serves connections.
-pub fn answer_here(node: &Node, body: &[u8]) -> Option<Vec<u8>> {
-    let Ok(ask) = serde_json::from_slice(body) else {
-        let damage = node.answer_damage_request(body);
-        let answer = damage.or_else(|| node.answer_dedup_request(body));
-        let answer = answer.or_else(|| leveret_node::accounts::answer_request(node, body));
-        let answer = answer.or_else(|| leveret_federation::answer_request(node, body));
-        let answer = answer.or_else(|| leveret_node::audit::answer_request(node, body));
-        return answer.or_else(|| crate::doctor::answer_probe(node, body));
-    };
-    let answer = match ask {
+pub(crate) fn answer(node: &Node, body: &[u8]) -> Option<Vec<u8>> {
+    let answer = match serde_json::from_slice(body).ok()? {
         Ask::Node => serde_json::to_vec(&report::own(node)),
         Ask::Connections(samples) => {
             serde_json::to_vec(&report::connections(node, samples.as_ref()))
@@ -94,7 +86,7 @@ pub fn answer_here(node: &Node, body: &[u8]) -> Option<Vec<u8>> {
             serde_json::to_vec(&node.connections().vhosts(bytes, messages))
         }
         Ask::Trace(look) => serde_json::to_vec(&look.execute(node)),
-        Ask::Shovels => serde_json::to_vec(&report::shovels(node)),
+        Ask::Shovels => serde_json::to_vec(&crate::shovels::reports(node)),
         Ask::RestartShovel(vhost, name) => {
             serde_json::to_vec(&crate::shovels::of(node).restart(&vhost, &name))
         }
@@ -312,7 +304,7 @@ pub fn forget_samples(node: &Node, name: Option<&str>) {
 
 /// The shovels of all nodes.
 pub fn shovels(node: &Node) -> Vec<leveret_management::ShovelReport> {
-    gather(node, &Ask::Shovels, report::shovels(node))
+    gather(node, &Ask::Shovels, crate::shovels::reports(node))
 }
 
 #[cfg(test)]

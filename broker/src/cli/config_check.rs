@@ -53,7 +53,7 @@ pub(crate) fn main(matches: &ArgMatches) -> Result<ExitCode, String> {
     } else {
         let path = matches.get_one::<PathBuf>("config").map(PathBuf::as_path);
         let variables = |name: &str| std::env::var(name).ok();
-        let loaded = Loaded::for_server(path, &variables, &crate::cli::overrides(matches)?);
+        let loaded = Loaded::for_server(path, &variables, &super::overrides(matches)?);
         (
             (loaded.map_err(|e| e.to_string())?, false),
             "command line or variable",

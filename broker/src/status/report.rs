@@ -9,7 +9,7 @@ use leveret_cluster::raft::types::node_of;
 use leveret_management::{
     AlarmReport, ChannelReport, Channels, Churn, ConnectionReport, ConsumerReport, Flow,
     GroupReport, Histogram, ListenerReport, MessageStats, NodeReport, Place, QueueReport, Samples,
-    ShovelReport, Window,
+    Window,
 };
 use leveret_node::cluster::ClusterNode;
 use leveret_node::outbox::ChannelReport as ChannelState;
@@ -226,6 +226,7 @@ pub fn channels(node: &Node, which: &Channels, window: Option<Window>) -> Vec<Ch
 }
 
 /// The number of open file descriptors and their limit. Each is 0 if `/proc` does not provide it.
+#[allow(clippy::disallowed_methods, reason = "only in a real process")]
 pub fn descriptors() -> (u64, u64) {
     let open = std::fs::read_dir("/proc/self/fd").map_or(0, |entries| entries.count() as u64);
     let limits = std::fs::read_to_string("/proc/self/limits").unwrap_or_default();
@@ -359,7 +360,7 @@ pub fn own(node: &Node) -> NodeReport {
         disk_free_limit: limits.disk_bytes(),
         fd_used,
         fd_total,
-        processors: std::thread::available_parallelism().map_or(1, |n| n.get() as u64),
+        processors: leveret_host::machine::cores() as u64,
         alarms: AlarmReport {
             memory: node.alarms().memory(),
             disk: node.alarms().disk(),
@@ -416,26 +417,4 @@ pub fn own(node: &Node) -> NodeReport {
         journal_written_bytes: stats.written_bytes,
         journal_writes: stats.writes,
     }
-}
-
-/// The shovels of this node.
-pub fn shovels(node: &Node) -> Vec<ShovelReport> {
-    let one = |status: leveret_shovel::shovel::Status| ShovelReport {
-        vhost: status.vhost,
-        name: status.name,
-        node: status.node,
-        state: status.state.as_str().to_owned(),
-        blocked: status.blocked,
-        reason: status.reason,
-        src_uri: status.src_uri,
-        dest_uri: status.dest_uri,
-        ends: status.ends,
-        moved: status.moved,
-        changed_ms: status.changed_ms,
-    };
-    crate::shovels::of(node)
-        .list()
-        .into_iter()
-        .map(one)
-        .collect()
 }

@@ -2,6 +2,9 @@
 
 #![allow(clippy::disallowed_methods, reason = "only in a real process")]
 
+mod escape;
+pub(crate) mod thread;
+
 use std::fs::{File, OpenOptions};
 use std::io::{IsTerminal, Write};
 use std::os::unix::fs::MetadataExt;
@@ -19,8 +22,8 @@ use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, Registry, fmt, reload};
 
-use super::log_escape::{EscapedFields, EscapedJson};
-use super::log_thread::LogThread;
+use self::escape::{EscapedFields, EscapedJson};
+use self::thread::LogThread;
 
 type Boxed = Box<dyn Layer<Registry> + Send + Sync>;
 

@@ -1,0 +1,100 @@
+//! The steps between a transport and a handler, as the command table prescribes them: forwarding,
+//! the readiness check, the admin lock, and the wait for the disk. All functions block.
+
+use leveret_ctl::commands::{Property, describe};
+use leveret_ctl::protocol::{Answer, FOUNDERS_MISSING, Failure, Reply, Request, VERSION, exit};
+use leveret_node::Node;
+use leveret_node::panic_scope::read_only;
+use std::time::Duration;
+
+use super::forward::forward_if_remote;
+use super::handlers::{Handled, cluster_wide, handle_local};
+
+/// Runs or forwards a command. Returns the name of the node that ran it, and the result.
+pub(super) fn run(node: &Node, request: &Request) -> Result<(String, Handled), Failure> {
+    match forward_if_remote(node, request)? {
+        Some(answered) => Ok(answered),
+        None => Ok((node.name().to_owned(), run_here(node, request)?)),
+    }
+}
+
+/// Runs a command, and returns once its change is durable. A long output stays in
+/// [`Handled::stream`]. A panic in a read-only command does not abort the process.
+pub(super) fn run_here(node: &Node, request: &Request) -> Result<Handled, Failure> {
+    let command = describe(&request.verb);
+    check_readiness(node, request)?;
+    let guard = node
+        .admin_lock()
+        .try_acquire(&request.verb)
+        .map_err(|why| Failure::new(exit::UNAVAILABLE, why))?;
+    let handle = || match command.is(Property::ClusterWide) {
+        true => cluster_wide::run(node, request),
+        false => handle_local(node, request),
+    };
+    let handled = match command.is(Property::ReadOnly) {
+        true => read_only(handle)?,
+        false => handle()?,
+    };
+    if let Some(guard) = guard.filter(|_| handled.stop) {
+        guard.hold_until_exit();
+    }
+    when_durable(node, handled)
+}
+
+fn check_readiness(node: &Node, request: &Request) -> Result<(), Failure> {
+    let (command, readiness) = (describe(&request.verb), node.base().readiness());
+    let is_allowed = command.is(Property::WhileStarting)
+        || command.is(Property::WhileWaitingForPeers) && node.cluster().is_some();
+    let Some(why) = readiness.not_ready_reason().filter(|_| !is_allowed) else {
+        return Ok(());
+    };
+    let text = format!("node {} does not serve yet: {why}", node.name());
+    Err(match command.name() {
+        // The client repeats this command only after a temporary failure.
+        "await_online_nodes" => Failure::new(exit::TEMPORARY, text),
+        "wait" if readiness.awaits_initial_members() => {
+            let value = serde_json::json!({ FOUNDERS_MISSING: why });
+            Failure::new(exit::UNAVAILABLE, text).with_value(value)
+        }
+        _ => Failure::new(exit::UNAVAILABLE, text),
+    })
+}
+
+pub(super) fn check_version(request: &Request) -> Result<(), Failure> {
+    if request.v == VERSION {
+        return Ok(());
+    }
+    let text = format!(
+        "bad request: the client uses control protocol version {}, and the node version {VERSION}",
+        request.v
+    );
+    Err(Failure::new(exit::SOFTWARE, text))
+}
+
+/// The reply for a result of [`run`]. It builds a long output in memory.
+pub(super) fn reply(node: &Node, result: Result<(String, Handled), Failure>) -> Reply {
+    let (name, output) = match result {
+        Ok((name, handled)) => (name, read_only(|| handled.collected(node))),
+        Err(failure) => (node.name().to_owned(), Err(failure)),
+    };
+    Reply {
+        v: VERSION,
+        node: name,
+        result: output.map_or_else(Answer::Error, |handled| Answer::Ok(handled.output)),
+    }
+}
+
+/// Returns `handled` once its change is durable.
+fn when_durable(node: &Node, handled: Handled) -> Result<Handled, Failure> {
+    const POLL_INTERVAL: Duration = Duration::from_millis(5);
+    const DURABLE_TIMEOUT: Duration = Duration::from_secs(120);
+    let until = leveret_host::now() + DURABLE_TIMEOUT;
+    while handled.durable.is_some_and(|at| node.durable() <= at) {
+        if leveret_host::now() >= until {
+            let text = "the change was made but is not on disk yet";
+            return Err(Failure::new(exit::TEMPORARY, text));
+        }
+        leveret_host::thread::sleep(POLL_INTERVAL);
+    }
+    Ok(handled)
+}

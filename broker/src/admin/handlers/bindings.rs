@@ -1,0 +1,208 @@
+//! Binds each command of the [table](leveret_ctl::commands) to its handler.
+
+use super::*;
+
+/// Runs a command on this node only.
+type Handler = fn(&Node, &Request) -> Result;
+
+pub(super) fn handler(name: &str) -> Option<Handler> {
+    Some(match name {
+        "add_user" => users::add,
+        "delete_user" => users::delete,
+        "change_password" => users::change_password,
+        "clear_password" => users::clear_password,
+        "clear_auth_backend_cache" => |node, _| backends::clear_cache(node),
+        "list_auth_backends" => |node, _| backends::list(node),
+        "authenticate_user" => users::authenticate,
+        "set_user_tags" => users::set_tags,
+        "list_users" => |node, _| users::list(node),
+        "set_user_limits" => users::set_limits,
+        "clear_user_limits" => users::clear_limits,
+        "list_user_limits" => users::list_limits,
+        "add_vhost" => vhosts::add,
+        "update_vhost_metadata" => vhosts::update,
+        "delete_vhost" => vhosts::delete,
+        "list_vhosts" => vhosts::list,
+        "set_vhost_tags" => vhosts::set_tags,
+        "enable_vhost_deletion_protection" => |node, request| vhosts::protect(node, request, true),
+        "disable_vhost_deletion_protection" => {
+            |node, request| vhosts::protect(node, request, false)
+        }
+        "set_vhost_limits" => vhosts::set_limits,
+        "clear_vhost_limits" => vhosts::clear_limits,
+        "list_vhost_limits" => vhosts::list_limits,
+        "set_permissions" => permissions::set,
+        "clear_permissions" => permissions::clear,
+        "list_permissions" => permissions::list,
+        "list_user_permissions" => permissions::list_of_user,
+        "set_topic_permissions" => permissions::set_topic,
+        "clear_topic_permissions" => permissions::clear_topic,
+        "list_topic_permissions" => permissions::list_topic,
+        "list_user_topic_permissions" => permissions::list_topic_of_user,
+        "set_policy" => |node, request| policies::set(node, request, false),
+        "set_operator_policy" => |node, request| policies::set(node, request, true),
+        "clear_policy" => |node, request| policies::clear(node, request, false),
+        "clear_operator_policy" => |node, request| policies::clear(node, request, true),
+        "list_policies" => |node, request| policies::list(node, request, false),
+        "list_operator_policies" => |node, request| policies::list(node, request, true),
+        "set_parameter" => parameters::set,
+        "clear_parameter" => parameters::clear,
+        "list_parameters" => parameters::list,
+        "shovel_status" => |node, _| shovels::status(node),
+        "delete_shovel" => shovels::delete,
+        "restart_shovel" => shovels::restart,
+        "federation_status" => federation::status,
+        "restart_federation_link" => federation::restart,
+        "set_global_parameter" => parameters::set_global,
+        "clear_global_parameter" => parameters::clear_global,
+        "list_global_parameters" => parameters::list_global,
+        "set_cluster_name" => parameters::set_cluster_name,
+        "list_queues" => listing::queues,
+        "list_deduplication" => queues::deduplication,
+        "list_events" => events::list,
+        "list_exchanges" => listing::exchanges,
+        "list_bindings" => listing::bindings,
+        "list_connections" => connections::list,
+        "list_channels" => connections::list_channels,
+        "list_consumers" => connections::list_consumers,
+        "close_connection" => connections::close,
+        "close_all_connections" => connections::close_all,
+        "close_all_user_connections" => connections::close_all_of_user,
+        "delete_queue" => queues::delete,
+        "purge_queue" => queues::purge,
+        "export_definitions" => definitions::export,
+        "import_definitions" => definitions::import,
+        "set_vm_memory_high_watermark" | "set_disk_free_limit" => node::set_limit,
+        "status" => |node, _| node::status(node),
+        "cluster_status" => |node, _| cluster::status(node),
+        "join_cluster" => cluster::join,
+        "reset" => |node, _| reset::reset(node, true),
+        "force_reset" => |node, _| reset::reset(node, false),
+        "force_standalone_boot" => |node, _| cluster::force_standalone(node),
+        "drain" => serving::drain,
+        "revive" => |node, _| serving::revive(node),
+        "stop_app" => |node, _| serving::stop(node),
+        "start_app" => |node, _| serving::start(node),
+        "suspend_listeners" => |node, _| serving::suspend(node),
+        "resume_listeners" => |node, _| serving::resume(node),
+        "is_running" => |node, _| serving::is_running(node),
+        "is_booting" => |node, _| serving::is_booting(node),
+        "check_running" => |node, _| serving::check_running(node),
+        "node_health_check" => |node, _| serving::health_check(node),
+        "wait" => |node, _| serving::wait(node),
+        "forget_cluster_node" => cluster::forget,
+        "await_online_nodes" => cluster::await_online_nodes,
+        "await_online_quorum_plus_one" | "await_online_synchronized_mirror" => {
+            |node, _| checks::await_quorum_plus_one(node)
+        }
+        "check_if_node_is_quorum_critical" | "check_if_node_is_mirror_sync_critical" => {
+            |node, _| checks::critical(node)
+        }
+        "check_local_alarms" => |node, _| checks::local_alarms(node),
+        "check_alarms" => |node, _| checks::all_alarms(node),
+        "alarms" => |node, _| checks::alarms(node),
+        "listeners" => |node, _| checks::listeners(node),
+        "check_port_connectivity" => |node, _| checks::connectivity(node),
+        "check_port_listener" => checks::port,
+        "check_protocol_listener" => checks::protocol,
+        "doctor" => doctor::run,
+        "scrub" => damage::scrub,
+        "check_damage" => |node, _| damage::check(node),
+        "acknowledge_damage" => |node, _| damage::acknowledge(node),
+        "check_message_accounts" => |node, _| accounts::check(node),
+        "check_mirrors" => check_mirrors::check,
+        "check_virtual_hosts" => |node, _| checks::virtual_hosts(node),
+        "check_certificate_expiration" => checks::certificates,
+        "check_if_any_deprecated_features_are_used" => |_, _| checks::deprecated(),
+        "list_deprecated_features" => |_, request| checks::list_deprecated(request),
+        "list_unresponsive_queues" => listing::unresponsive,
+        "remove_classic_queue_mirroring_from_policies" => {
+            |node, _| policies::remove_mirroring(node)
+        }
+        "list_policies_with_classic_queue_mirroring" => {
+            |node, _| policies::list_mirroring(node, false)
+        }
+        "list_operator_policies_with_classic_queue_mirroring" => {
+            |node, _| policies::list_mirroring(node, true)
+        }
+        "check_if_cluster_has_classic_queue_mirroring_policy" => {
+            |node, _| policies::check_mirroring(node)
+        }
+        "server_version" => |_, _| diagnostics::version(),
+        "memory_breakdown" => diagnostics::memory,
+        "environment" => |node, _| diagnostics::environment(node),
+        "os_env" => |node, _| diagnostics::variables(node),
+        "log_location" => |node, _| diagnostics::log(node),
+        "log_tail" => diagnostics::log_tail,
+        "log_tail_stream" => diagnostics::log_after,
+        "certificates" => |node, _| tls::certificates(node),
+        "tls_versions" => |_, _| tls::versions(),
+        "list_node_auth_attempt_stats" => users::attempts,
+        "reset_node_auth_attempt_metrics" => |node, _| {
+            node.logins().reset();
+            Ok(Output::Done.into())
+        },
+        "enable_auth_attempt_source_tracking" => |_, _| Ok(Output::Done.into()),
+        "disable_auth_attempt_source_tracking" => |_, _| {
+            Err(Failure::new(
+                exit::UNAVAILABLE,
+                "nothing was done: the sources of login attempts are always tracked",
+            ))
+        },
+        "command_line_arguments" => |_, _| environment::arguments(),
+        "discover_peers" => |node, _| environment::peers(node),
+        "erlang_cookie_hash" => |node, _| environment::cookie_hash(node),
+        "resolve_hostname" => {
+            |node, request| leveret_ctl::offline::resolve(node.name(), request).map(Handled::from)
+        }
+        "cipher_suites" => |_, _| environment::cipher_suites(),
+        "trace_on" => |node, request| tracing::switch(node, request, true),
+        "trace_off" => |node, request| tracing::switch(node, request, false),
+        "trace" => tracing::poll,
+        "set_log_level" => |_, request| node::set_log_level(request),
+        "restart_vhost" => node::restart_vhost,
+        "rotate_logs" | "force_gc" => |_, _| Ok(Output::Done.into()),
+        "sync_queue" | "cancel_sync_queue" | "reclaim_quorum_memory" => replicas::sync,
+        "quorum_status" => replicas::status,
+        "stream_status" => replicas::stream_status,
+        verb if leveret_backup::VERBS.contains(&verb) => {
+            |node, request| leveret_backup::handle(node, request).map(Handled::from)
+        }
+        "peek" => peek::peek,
+        "rebalance" => replicas::rebalance,
+        "post_upgrade" => |_, _| Ok(Output::Done.into()),
+        "grow" => replicas::grow,
+        "shrink" => replicas::shrink,
+        "add_member" | "add_replica" => replicas::add_member,
+        "delete_member" | "delete_replica" => replicas::delete_member,
+        "list" => plugins::list,
+        "is_enabled" => plugins::is_enabled,
+        "enable" => plugins::enable,
+        "disable" => plugins::disable,
+        "set" => plugins::set,
+        "directories" => |_, _| plugins::directories(),
+        "list_feature_flags" => upgrade::list_feature_flags,
+        "enable_feature_flag" => upgrade::enable_feature_flag,
+        "finalize_upgrade" => |node, _| upgrade::finalize(node),
+        "ping" => |_, _| Ok(Output::Message("Ping succeeded".to_owned()).into()),
+        "await_startup" => |_, _| Ok(Output::Done.into()),
+        "stop" | "shutdown" => |node, _| {
+            node.stop().request_exit();
+            Ok(Handled::stopping())
+        },
+        _ => return None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use leveret_ctl::commands::{self, Property};
+
+    #[test]
+    fn every_command_that_reaches_a_node_has_a_handler() {
+        for command in commands::all() {
+            let (name, is_local) = (command.name(), command.is(Property::ClientOnly));
+            assert_eq!(super::handler(name).is_none(), is_local, "{name}");
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! Runs the commands of a CLI on another host, which arrive over HTTP or the inter-node port.
+
+use std::io;
+
+use leveret_audit::{Origin, Via};
+use leveret_ctl::commands::{Property, describe};
+use leveret_ctl::long_output::write_reply;
+use leveret_ctl::protocol::{Failure, Reply, Request, exit};
+use leveret_node::Node;
+
+use super::handlers::Handled;
+use super::{audit, dispatch};
+
+/// Whether a user with read-only access (the `monitoring` tag) may run this command.
+pub fn only_shows(verb: &str) -> bool {
+    describe(verb).is(Property::Monitoring)
+}
+
+/// Whether the command's output is limited to the virtual host given by `--vhost`.
+pub fn is_of_vhost(verb: &str) -> bool {
+    describe(verb).is(Property::OfVhost)
+}
+
+/// Runs a command that did not arrive on the control socket, and replies once the change is
+/// durable. `transport` says how it arrived, for the log. The caller must have authorized the
+/// sender.
+pub fn answer_remote(node: &Node, request: &Request, transport: &str) -> Reply {
+    dispatch::reply(node, run(node, request, transport))
+}
+
+/// Like [`answer_remote`], but returns the reply's JSON, which takes far less memory for a long one.
+pub(crate) fn encode_remote(
+    node: &Node,
+    request: &Request,
+    transport: &str,
+) -> io::Result<Vec<u8>> {
+    let mut json = Vec::new();
+    match run(node, request, transport) {
+        Ok((name, handled)) => write_reply(&mut json, &name, |out| handled.write(node, out))?,
+        failed => json = serde_json::to_vec(&dispatch::reply(node, failed))?,
+    }
+    Ok(json)
+}
+
+fn run(node: &Node, request: &Request, transport: &str) -> Result<(String, Handled), Failure> {
+    let origin =
+        || leveret_audit::current_origin().unwrap_or_else(|| Origin::new(Via::Cli, "", transport));
+    audit::run(node, request, origin, || {
+        dispatch::check_version(request)?;
+        if describe(&request.verb).is(Property::SocketOnly) {
+            let text = format!("'{}' must be run on the node's host", request.verb);
+            return Err(Failure::new(exit::UNAVAILABLE, text));
+        }
+        dispatch::run(node, request)
+    })
+}
