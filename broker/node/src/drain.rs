@@ -18,7 +18,7 @@ use crate::failure_detector::FailureDetector;
 use crate::groups::{Groups, Holders};
 use crate::leadership::Leadership;
 use crate::majorities::Majorities;
-use crate::majorities::risk::{LAG_REPORT_DELAY, Rules};
+use crate::majorities::risk::{LAG_REPORT_DELAY, RiskRules};
 use crate::{Base, MetadataLog};
 
 /// Poll interval while a drain is in progress.
@@ -89,7 +89,7 @@ impl Drainer {
         let begun = leveret_host::now();
         let report_wait = LAG_REPORT_DELAY.min(timeout / 4);
         // A queue with one replica has accepted that it waits while its node is stopped.
-        let rules = |exclude_lagging| Rules {
+        let rules = |exclude_lagging| RiskRules {
             exclude_lagging,
             include_unreplicated: false,
         };
@@ -111,10 +111,10 @@ impl Drainer {
         self.base
             .topology()
             .check_drained_groups(self.groups.id(), is_up)?;
-        let heard = voters.intersection(&up).copied();
+        let reachable = voters.intersection(&up).copied();
         // The metadata group discounts voters that are drained, because they will be stopped too.
         let beside = OtherVoters {
-            heard: heard.filter(|id| *id != self.groups.id()).collect(),
+            heard: reachable.filter(|id| *id != self.groups.id()).collect(),
             of: voters.len() as u64,
         };
         self.set_maintenance(true, Some(beside))?;

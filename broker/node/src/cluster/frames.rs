@@ -25,6 +25,7 @@ pub(super) fn dispatch(
     connection: u64,
     frame: &Frame,
 ) -> Result<(), &'static str> {
+    let (base, groups, rpc) = (&parts.base, &parts.groups, &parts.rpc);
     let (from, body) = (session.node, &frame.body);
     let group = GroupId::from(frame.header.group);
     let u64_at = |at: usize| {
@@ -34,26 +35,24 @@ pub(super) fn dispatch(
     match frame.header.kind {
         kind::TO_LEADER => {
             let leader = Leader {
-                node: parts.groups.id(),
+                node: groups.id(),
                 term: u64_at(0)?,
                 era: u64_at(8)?,
             };
             let up = ToLeader::decode(&body.slice(16..)).map_err(|_| "malformed up")?;
-            let mirrored = parts.groups.mirrored(group).ok_or("unknown group")?;
+            let mirrored = groups.mirrored(group).ok_or("unknown group")?;
 
-            mirrored
-                .group
-                .receive(session, leader, up, parts.base.now_ms());
+            mirrored.group.receive(session, leader, up, base.now_ms());
         }
         kind::FROM_LEADER => {
             let (term, era, to) = (u64_at(0)?, u64_at(8)?, u64_at(16)?);
-            if to != parts.groups.session_id().incarnation {
+            if to != groups.session_id().incarnation {
                 // Addressed to an earlier process of this node.
                 return Ok(());
             }
             let down = parts.received_bodies.decode(body.slice(24..));
             let down = down.map_err(|_| "malformed down")?;
-            let mirrored = parts.groups.mirrored(group).ok_or("unknown group")?;
+            let mirrored = groups.mirrored(group).ok_or("unknown group")?;
             let leader = Leader {
                 node: from,
                 term,
@@ -61,8 +60,8 @@ pub(super) fn dispatch(
             };
             mirrored.receive(leader, connection, down);
         }
-        kind::PROPOSE => parts.groups.propose_metadata(u64_at(0)?, body.slice(8..)),
-        kind::APPLIED => parts.groups.proposals().peer_applied(from, u64_at(0)?),
+        kind::PROPOSE => groups.propose_metadata(u64_at(0)?, body.slice(8..)),
+        kind::APPLIED => groups.proposals().peer_applied(from, u64_at(0)?),
         kind::LEADS => {
             let leader = Leader {
                 node: from,
@@ -72,17 +71,15 @@ pub(super) fn dispatch(
             parts.roles.handle_announcement(group, leader, connection);
         }
         kind::WHO_LEADS => {
-            if let Some(link) = parts.rpc.link(from) {
+            if let Some(link) = rpc.link(from) {
                 parts.roles.announce_all(&link);
             }
         }
         kind::WHO_LEADS_IT => {
-            if let Some(leader) = parts.groups.own_leader(group)
-                && let Some(link) = parts.rpc.link(from)
+            if let Some(leader) = groups.own_leader(group)
+                && let Some(link) = rpc.link(from)
             {
-                parts
-                    .rpc
-                    .push_on(&link, kind::LEADS, group, encode_epoch(leader), None);
+                rpc.push_on(&link, kind::LEADS, group, encode_epoch(leader), None);
             }
         }
         kind::LACKS_LOG | kind::LEADS_MAJORITY => {
@@ -91,9 +88,8 @@ pub(super) fn dispatch(
                 kind::LACKS_LOG => LogReport::Nothing,
                 _ => LogReport::Led,
             };
-            if parts.groups.mirrored(group).is_some() {
-                parts
-                    .groups
+            if groups.mirrored(group).is_some() {
+                groups
                     .generations()
                     .record_report(group, from, generation, report);
             }
@@ -104,26 +100,20 @@ pub(super) fn dispatch(
             received.ok_or(SHORT)?;
         }
         kind::REPLICA => {
-            parts.groups.mirrored(group).ok_or("unknown group")?;
+            groups.mirrored(group).ok_or("unknown group")?;
             let received = parts.health.replicas.receive(group, from, &frame.body);
             received.ok_or(SHORT)?;
         }
         kind::REQUEST => {
             let (id, rest) = body.split_first_chunk::<8>().ok_or(SHORT)?;
-            let request_kind = rest.first().ok_or(SHORT)?;
+            let request_kind = RequestKind::of(*rest.first().ok_or(SHORT)?);
             let id = u64::from_le_bytes(*id);
-            requests::handle(
-                parts,
-                from,
-                id,
-                RequestKind::of(*request_kind),
-                body.slice(9..),
-            );
+            requests::handle(parts, from, id, request_kind, body.slice(9..));
         }
         kind::RESPONSE => {
             let (id, rest) = body.split_first_chunk::<8>().ok_or(SHORT)?;
             let present = *rest.first().ok_or(SHORT)?;
-            if let Some(on_done) = parts.rpc.requests().take(from, u64::from_le_bytes(*id)) {
+            if let Some(on_done) = rpc.requests().take(from, u64::from_le_bytes(*id)) {
                 on_done((present == 1).then(|| body.slice(9..)));
             }
         }
@@ -131,10 +121,7 @@ pub(super) fn dispatch(
             let [memory, disk] = body[..] else {
                 return Err(SHORT);
             };
-            parts
-                .base
-                .blocker
-                .set_peer_alarms(from, memory == 1, disk == 1);
+            base.blocker.set_peer_alarms(from, memory == 1, disk == 1);
         }
         kind::REPLY => {
             let (token, message) = decode_reply(body)?;
@@ -143,7 +130,7 @@ pub(super) fn dispatch(
             {
                 let mut counts = Counts::default();
                 counts.unroutable(false);
-                parts.base.counters().add(&mut counts);
+                base.counters().add(&mut counts);
             }
         }
         _ => return Err("unknown frame type"),
@@ -219,19 +206,14 @@ impl Handler for SessionService {
         let Some(parts) = self.parts() else { return };
         parts.rpc.renew_outbound(link.peer().node);
         parts.roles.announce_all(link);
-
+        let push = |kind, body| parts.rpc.push_on(link, kind, METADATA_GROUP, body, None);
         let alarms = parts.base.alarms();
-        let alarms = vec![u8::from(alarms.memory()), u8::from(alarms.disk())];
-        parts
-            .rpc
-            .push_on(link, kind::ALARMS, METADATA_GROUP, alarms, None);
-        let index = parts.groups.applied().to_le_bytes();
-        parts
-            .rpc
-            .push_on(link, kind::APPLIED, METADATA_GROUP, index.to_vec(), None);
-        parts
-            .rpc
-            .push_on(link, kind::WHO_LEADS, METADATA_GROUP, Vec::new(), None);
+        push(
+            kind::ALARMS,
+            vec![alarms.memory().into(), alarms.disk().into()],
+        );
+        push(kind::APPLIED, parts.groups.applied().to_le_bytes().to_vec());
+        push(kind::WHO_LEADS, Vec::new());
     }
 
     fn disconnected(&self, link: &Link) {

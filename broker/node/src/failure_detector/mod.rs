@@ -72,7 +72,6 @@ impl FailureDetector {
     /// Whether every node is connected, so that none is likely to need old log entries.
     pub(crate) fn are_all_connected(&self) -> bool {
         let up = self.up_nodes();
-
         self.groups.voters().is_subset(&up)
             && self.base.topology().nodes().all(|n| up.contains(&n.id))
     }

@@ -94,12 +94,8 @@ impl Holders {
 
     /// Whether this node's metadata have caught up, and say that it is not in a placed group.
     pub(crate) fn is_outside(&self, group: GroupId) -> bool {
-        self.groups.is_ready()
-            && !self
-                .base
-                .topology()
-                .holders_of(group)
-                .contains(&self.groups.id())
+        let holders = || self.base.topology().holders_of(group);
+        self.groups.is_ready() && !holders().contains(&self.groups.id())
     }
 
     /// Whether every replica that this node should have is running.

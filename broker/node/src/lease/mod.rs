@@ -16,7 +16,7 @@
 //! on one is acknowledged once the other has learned it through the third, or once the other's
 //! lease must have expired ([`AppliedHistory`]).
 //!
-//! The lease reads all its inputs from a [`ClusterView`], which the simulation also implements.
+//! The lease reads all its inputs from a [`ClusterView`].
 
 pub mod delivery;
 mod renewal;

@@ -20,7 +20,7 @@ pub(crate) const LAG_REPORT_DELAY: Duration = Duration::from_millis(800);
 
 /// What decides whether a group needs this node.
 #[derive(Clone, Copy)]
-pub(crate) struct Rules {
+pub(crate) struct RiskRules {
     /// Lagging members do not count: a quorum that needs them stalls until they have caught up.
     pub(crate) exclude_lagging: bool,
     /// Groups whose queues asked for one replica are judged too. No other node can stand in there.
@@ -28,7 +28,7 @@ pub(crate) struct Rules {
 }
 
 /// The rules of the checks.
-const SAFE_TO_STOP: Rules = Rules {
+const SAFE_TO_STOP: RiskRules = RiskRules {
     exclude_lagging: true,
     include_unreplicated: true,
 };
@@ -63,7 +63,7 @@ impl Majorities {
         (has_placed && has_metadata).then_some(groups)
     }
 
-    pub(crate) fn quorum_risk_within(&self, time: Duration, rules: Rules) -> Option<String> {
+    pub(crate) fn quorum_risk_within(&self, time: Duration, rules: RiskRules) -> Option<String> {
         let begun = leveret_host::now();
         loop {
             let reason = self.assess_quorum_risk(rules);
@@ -75,7 +75,7 @@ impl Majorities {
     }
 
     /// The groups that need this node, the metadata group and the base groups first.
-    fn shortfalls(&self, rules: Rules) -> Vec<Shortfall> {
+    fn shortfalls(&self, rules: RiskRules) -> Vec<Shortfall> {
         // A peer with an alarm may be far behind, and publishers are blocked once it is needed.
         let up = &self.detector.up_nodes() - &self.base.alarms().pausable_peers();
         let shortfall = |raft: Arc<NodeGroup>| {
@@ -116,7 +116,7 @@ impl Majorities {
         self.groups.rafts().filter_map(shortfall).collect()
     }
 
-    pub(crate) fn assess_quorum_risk(&self, rules: Rules) -> Option<String> {
+    pub(crate) fn assess_quorum_risk(&self, rules: RiskRules) -> Option<String> {
         if let Some(reason) = self.detector.missing_majority() {
             return Some(reason);
         }
