@@ -3,8 +3,7 @@
 //! A cluster spreads its queues over *queue groups*, each with its own Raft log. For every group, a
 //! node has a [`Session`], through which its connections use the group's queues, and a
 //! [`ReplicatedGroup`], which holds the replica and at times leads. This crate contains neither
-//! sockets nor Raft itself. The node supplies them through [`Transport`] and [`GroupHost`], and so
-//! does the simulation, which runs the same code.
+//! sockets nor Raft itself. The node supplies them through [`Transport`] and [`GroupHost`].
 //!
 //! The module comments define the terms: [`session`] has *session*, *batch* and *reattach*,
 //! [`leader`] has *era*, and [`message`] has *sequence number* and *delivery number*.

@@ -381,6 +381,7 @@ impl Proposals {
     /// Records that a snapshot at `index` was installed, which covers this session's commands up to
     /// `last`. Those not applied here fail with an error, because their outcome is unknown.
     pub fn snapshot_installed(&self, index: u64, last: u64) {
+        leveret_host::reached("a snapshot replaces the metadata");
         let mut inner = self.inner.lock();
         for in_flight in &mut inner.in_flight {
             if in_flight.number <= last && in_flight.applied.is_none() {

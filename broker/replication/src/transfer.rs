@@ -296,6 +296,7 @@ pub fn restage(group: &ReplicatedGroup, records: &[leveret_storage::Location]) -
 
 /// Replaces the group's state with the snapshot that a [`sink`] has received.
 pub fn install(group: &ReplicatedGroup, received: Box<dyn Any + Send>) -> io::Result<()> {
+    leveret_host::reached("a snapshot replaces a replica");
     let received = match received.downcast::<io::Error>() {
         Ok(undecodable) => return Err(*undecodable),
         Err(received) => received,

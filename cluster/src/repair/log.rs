@@ -278,6 +278,7 @@ impl PiecedLog {
 
     /// Cuts the log before its first gap, or empties it if it has no checkpoint.
     pub(super) fn give_up(&mut self) {
+        leveret_host::reached("a salvage cuts a log");
         self.was_cut = true;
         if std::mem::take(&mut self.lacks_checkpoint) {
             self.limit = Some(log_id(0, 0));

@@ -19,6 +19,7 @@ impl ReplicatedGroup {
         claims: Vec<Claim>,
         now_ms: u64,
     ) {
+        leveret_host::reached("consumers reattach");
         let queues: FxHashSet<QueueId> = claims.iter().map(|claim| claim.attach.queue).collect();
         for Claim { attach, held } in claims {
             let key = attach.key;

@@ -93,6 +93,7 @@ impl ReplicatedGroup {
         entry: Bytes,
         moved: &[(QueueId, Seq)],
     ) -> Result<leveret_storage::Location, ReclaimError> {
+        leveret_host::reached("a replica rewrites messages");
         let (journal, kind) = (self.store.journal(), leveret_storage::RecordKind::Relocated);
         let at = journal.append(kind, 0, self.id, 0, 0, entry, false)?;
         let location = Location(at.to_u64());

@@ -40,6 +40,7 @@ impl Batch {
     /// Marks the batch's messages as possible duplicates, because their publisher may republish
     /// them on another node.
     pub(super) fn mark_possible_duplicates(&mut self) {
+        leveret_host::reached("unwritten deliveries are marked as redelivered");
         if std::mem::replace(&mut self.is_marked, true) || self.entry.is_empty() {
             return;
         }

@@ -92,6 +92,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
     /// # Errors
     /// The checkpoint could not be written, or the group has stopped.
     pub async fn compact_log(&self) -> Result<(), GroupError> {
+        leveret_host::reached("a paused replica compacts its log");
         self.checkpoint().await?;
         for _ in 0..PURGE_POLLS {
             let point = self.purge_keeping(0).await?;
@@ -110,6 +111,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
     /// # Errors
     /// As for [`Self::compact_log`].
     pub async fn purge_for_snapshot(&self, index: u64) -> Result<(), GroupError> {
+        leveret_host::reached("a leader purges its log to send a snapshot");
         let (figures, paused) = (self.figures(), self.paused());
         let lags = figures.lags.iter();
         let behind = lags.filter(|(_, lag)| figures.last_log_index.saturating_sub(*lag) < index);

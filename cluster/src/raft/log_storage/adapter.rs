@@ -269,6 +269,7 @@ impl<R: AsyncRuntime> RaftLogStorage<Types<R>> for LogStorage<R> {
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
+        leveret_host::reached("a log is truncated");
         let mut inner = self.log.inner.lock();
         let kept = last_log_id.map_or(0, |id| id.index);
         if kept < inner.applied {
@@ -300,6 +301,7 @@ impl<R: AsyncRuntime> RaftLogStorage<Types<R>> for LogStorage<R> {
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
+        leveret_host::reached("a log is purged");
         let mut inner = self.log.inner.lock();
         let (term, index) = (log_id.leader_id.term, log_id.index);
         let payload = bytes::Bytes::new();

@@ -41,6 +41,7 @@ impl Survey<'_> {
     /// # Errors
     /// A file cannot be written.
     pub fn resume(&self, segment_bytes: u32) -> Result<Location, JournalError> {
+        leveret_host::reached("a journal continues after damage");
         for &id in self.segments.range(self.end.segment()..) {
             let offset = match id == self.end.segment() {
                 true => self.end.offset(),
