@@ -1,14 +1,100 @@
-//! Method names of 0.1.0, kept for programs that were written against it.
+//! Items of 0.1.0 and 0.2.0, kept for programs that were written against them.
 
-use leveret_node::pending_reply::Answer;
+use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
+
+use leveret_node::auth::Principal;
+use leveret_node::outbox::{ChannelReport, Event, Outbox};
+use leveret_node::pending_reply::{Answer, PendingReply, Question};
+use leveret_node::session::{
+    ClientSession, Content, Delivery, Message, NewMessage, SessionChannel,
+};
 use leveret_node::traffic::channel::Flow;
-use leveret_queue::QueueId;
+use leveret_node::{InUse, Node};
+use leveret_topology::{OwnerId, QueueInfo};
 
 use crate::channel::Channel;
 use crate::connection::{Connection, Core, Fault};
 
+/// Keeps methods that moved to the field `$part`.
+macro_rules! forward {
+    ($part:ident, $this:ty; $(fn $name:ident($($arg:ident: $type:ty),*) $(-> $result:ty)?;)*) => {
+        $(pub fn $name(self: $this, $($arg: $type),*) $(-> $result)? {
+            self.$part.$name($($arg),*)
+        })*
+    };
+}
+
+/// Keeps the fields that moved to the session.
+impl Deref for Core {
+    type Target = ClientSession;
+
+    fn deref(&self) -> &ClientSession {
+        &self.client
+    }
+}
+
+impl DerefMut for Core {
+    fn deref_mut(&mut self) -> &mut ClientSession {
+        &mut self.client
+    }
+}
+
+#[doc(hidden)]
+pub fn put_return(core: &mut Core, channel: u16, content: Content<'_>) {
+    let (client, mut frames) = core.split();
+    client.return_message(channel, content, &mut frames);
+}
+
 #[doc(hidden)]
 impl Core {
+    forward! { client, &Self; fn has_events() -> bool; }
+    forward! { client, &mut Self;
+        fn await_metadata() -> Result<(), Fault>;
+        fn await_propagation(index: Option<u64>) -> Result<(), Fault>;
+        fn begin_poll();
+        fn enqueue(queues: &[Arc<QueueInfo>], message: &NewMessage<'_>, mark: Option<(u16, u64)>);
+        fn flush(generation_of: impl Fn(u16) -> u32);
+        fn forget_cancelled(of: u64);
+        fn in_use_elsewhere(user: &str, vhost: &str) -> Result<InUse, Fault>;
+        fn next_generation() -> u32;
+        fn refresh_tap();
+        fn return_credit(bytes: usize);
+        fn send_reply(home: u64, token: &str, reply: Message, confirm: (u16, u64), mandatory: bool);
+        fn take_events(events: &mut Vec<Event>, urgent: bool);
+        fn take_outbox();
+        fn take_urgent();
+    }
+
+    pub fn new(
+        node: Arc<Node>,
+        outbox: Arc<Outbox>,
+        id: OwnerId,
+        session: Principal,
+        frame_max: u32,
+    ) -> Core {
+        let client = ClientSession::with_principal(node.sessions(), outbox, id, session);
+        Core::of(node, client, frame_max)
+    }
+
+    pub fn ask(
+        &mut self,
+        question: Question,
+        start: impl FnOnce(&Node, &Arc<PendingReply>) -> Option<Answer>,
+    ) -> Result<Answer, Fault> {
+        self.client
+            .ask(question, |_, reply| start(&self.node, reply))
+    }
+
+    pub fn end_poll(&mut self) {
+        self.node.base().counters().add(&mut self.client.counts);
+    }
+
+    pub fn send_confirms(&mut self, generation_of: impl Fn(u16) -> u32) -> u64 {
+        let (client, mut frames) = self.split();
+        client.encode_confirms(generation_of, &mut frames)
+    }
+
     #[deprecated(note = "renamed to `begin_poll`")]
     pub fn begin_turn(&mut self) {
         self.begin_poll();
@@ -32,14 +118,6 @@ impl Core {
     #[deprecated(note = "renamed to `return_credit`")]
     pub fn left(&mut self, bytes: usize) {
         self.return_credit(bytes);
-    }
-}
-
-#[doc(hidden)]
-impl Fault {
-    #[deprecated(note = "renamed to `unexpected_answer`")]
-    pub fn mixed_up(answer: &Answer) -> Fault {
-        Self::unexpected_answer(answer)
     }
 }
 
@@ -83,6 +161,40 @@ impl Connection {
 
 #[doc(hidden)]
 impl Channel {
+    forward! { state, &mut Self; fn stats_mut() -> &mut Flow; }
+    forward! { state, &Self;
+        fn has_consumers_or_unacked() -> bool;
+        fn report(unconfirmed: u64) -> ChannelReport;
+        fn stats() -> &Flow;
+        fn timed_out_delivery(now_s: u32, of: impl FnOnce(u64) -> Option<u64>) -> Option<(u64, u64)>;
+    }
+
+    pub fn new(number: u16, generation: u32) -> Channel {
+        Channel::of(SessionChannel::new(number, generation))
+    }
+
+    pub fn split_handle(handle: u64) -> (u16, u16, u32) {
+        SessionChannel::split_handle(handle)
+    }
+
+    pub fn pause_consumers(&mut self, core: &mut Core) {
+        self.state.pause_consumers(&core.client);
+    }
+
+    pub fn deliver(&mut self, core: &mut Core, index: u32, delivery: &Delivery) {
+        let (client, mut frames) = core.split();
+        self.state.deliver(client, index, delivery, &mut frames);
+    }
+
+    pub fn deliver_any(&mut self, core: &mut Core, index: u32, delivery: &Delivery) {
+        self.deliver(core, index, delivery);
+    }
+
+    pub fn deliver_reply(&mut self, core: &mut Core, delivery: &Delivery) {
+        let (client, mut frames) = core.split();
+        self.state.deliver_reply(client, delivery, &mut frames);
+    }
+
     #[deprecated(note = "renamed to `stats`")]
     pub fn numbers(&self) -> &Flow {
         self.stats()
@@ -112,7 +224,7 @@ impl Channel {
     pub fn overdue(
         &self,
         now_s: u32,
-        timeout_of: impl FnOnce(QueueId) -> Option<u64>,
+        timeout_of: impl FnOnce(u64) -> Option<u64>,
     ) -> Option<(u64, u64)> {
         self.timed_out_delivery(now_s, timeout_of)
     }

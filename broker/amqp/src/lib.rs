@@ -2,9 +2,8 @@
 //!
 //! This crate opens no socket. The binary feeds a [`connection::Connection`] and writes its output.
 //!
-//! It publishes through the node's [`Publisher`](leveret_node::Publisher) and consumes through
-//! [`Subscription`](leveret_node::Subscription), and cannot tell a standalone node from a cluster
-//! member. `connection/publish.rs` has the path from publish to confirm.
+//! It only translates between frames and a [`ClientSession`](leveret_node::session::ClientSession),
+//! and cannot tell a standalone node from a cluster member.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]
@@ -12,4 +11,3 @@
 pub mod channel;
 mod compat;
 pub mod connection;
-mod events;

@@ -1,7 +1,7 @@
 //! A broker node: metadata, queues, resource limits and, in a cluster, membership and failover.
 //!
-//! A protocol crate publishes through a [`Publisher`], consumes through a [`Subscription`] and
-//! calls [`Node`] for everything else. These work the same on a standalone node and in a cluster.
+//! A protocol crate serves each client through a [`session::ClientSession`], which works the same
+//! on a standalone node and in a cluster.
 //! This crate contains no client protocol and no HTTP.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
@@ -50,7 +50,6 @@ mod node;
 pub mod outbox;
 pub mod panic_scope;
 mod peer_clocks;
-mod peers;
 pub mod pending_reply;
 pub mod placement;
 pub mod publisher;
@@ -65,6 +64,7 @@ mod restrictions;
 mod routing;
 mod rpc;
 mod serving_state;
+pub mod session;
 mod start_error;
 mod startup;
 mod stop;
@@ -98,7 +98,6 @@ pub use leveret_replication::blocking::run_blocking;
 pub use leveret_replication::session::Refused;
 pub use metadata::MetadataLog;
 pub use node::Node;
-pub use peers::OwnerStatus;
 pub use publisher::Publisher;
 pub use queues::Queues;
 pub use queues::delayed::Delayed;
@@ -113,14 +112,15 @@ pub use resources::allocator::{Allocator, release_thread_pages};
 pub use resources::incoming::Reservation;
 pub use resources::maintenance::Maintenance;
 pub use restrictions::{PasswordError, Rules, check_restrictions};
-pub use routing::Route;
 pub use serving_state::{Presence, STOPPED, ServingState};
+pub use session::peers::OwnerStatus;
 pub use start_error::{StartError, StartReport};
 pub(crate) use startup::default_name;
 pub use stop::Stop;
 pub use submission::{CommitPoint, Committed, Receipt, Submission};
 pub use subscription::Subscription;
 pub use topology::log::Metadata;
+pub use traffic::channel::Route;
 pub use traffic::counters::{Counters, Counts};
 pub use traffic::exchange::{ExchangeFlow, ExchangeFlows};
 pub use upgrade::{NEEDS_REVIEW, set_build};

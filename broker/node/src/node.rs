@@ -7,7 +7,7 @@
 //! never runs under a group's lock.
 
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
 use leveret_cluster::LogStore;
@@ -23,10 +23,9 @@ use crate::base::Base;
 use crate::cluster::ClusterNode;
 use crate::extensions::Extensions;
 use crate::leadership::assignment::{Assignment, serves_jobs};
-use crate::{
-    AdminLock, Alarms, Connections, Counters, ExchangeFlows, InFlightBudget, ReplyRoutes,
-    ServingState,
-};
+use crate::session::Sessions;
+use crate::session::peers::ClusterParts;
+use crate::{AdminLock, Alarms, Connections, Counters, ExchangeFlows, ServingState};
 use crate::{Backup, Definitions, EventExchange, MetadataLog, QueueReports, Queues, Rules};
 
 use leveret_replication::BodyStore;
@@ -41,8 +40,7 @@ pub struct Node {
     pub(crate) definitions: Arc<Definitions>,
     pub(crate) backup: Arc<Backup>,
     pub(crate) event_exchange: Arc<EventExchange>,
-    pub(crate) reply_routes: ReplyRoutes,
-    pub(crate) in_flight_budget: InFlightBudget,
+    pub(crate) sessions: Arc<Sessions>,
     pub(crate) incoming: Arc<crate::resources::incoming::IncomingBodies>,
     pub(crate) damage: crate::damage::Damage,
     /// The cluster runtime. Unset on a standalone node.
@@ -58,7 +56,6 @@ pub struct Node {
     /// Counts the requests to discard the samples from which rates are computed.
     pub(crate) sample_resets: AtomicU64,
     pub(crate) admin_lock: AdminLock,
-    pub(crate) next_id: AtomicU64,
 }
 
 impl std::fmt::Debug for Node {
@@ -207,19 +204,14 @@ impl Node {
         &self.base.exchange_flows
     }
 
-    /// The direct reply-to consumers on this node.
-    pub fn reply_routes(&self) -> &ReplyRoutes {
-        &self.reply_routes
+    /// The way in for client protocols.
+    pub fn sessions(&self) -> &Arc<Sessions> {
+        &self.sessions
     }
 
     /// The registry of open connections.
     pub fn connections(&self) -> &Connections {
         &self.base.connections
-    }
-
-    /// The node-wide budget for published bytes that are not yet durable or committed.
-    pub fn in_flight_budget(&self) -> &InFlightBudget {
-        &self.in_flight_budget
     }
 
     /// The node's resource alarms.
@@ -328,18 +320,12 @@ impl Node {
         cluster.attach(&self.base, &self.queues, &self.metadata);
         self.queues.set_cluster(Arc::clone(&cluster));
         self.metadata.set_cluster(Arc::clone(&cluster));
+        self.sessions.peers.set_cluster(ClusterParts {
+            groups: Arc::clone(cluster.raft_groups()),
+            rpc: Arc::clone(cluster.rpc()),
+            detector: Arc::clone(cluster.detector()),
+            leases: Arc::clone(cluster.leases()),
+        });
         let _ = self.cluster.set(cluster);
-    }
-
-    /// Allocates the id of a new connection.
-    pub fn new_owner(&self) -> leveret_topology::OwnerId {
-        let number = self.next_id.fetch_add(1, Ordering::Relaxed);
-        match self.cluster.get() {
-            Some(cluster) => {
-                let process = cluster.session_id();
-                leveret_topology::OwnerId::of_node(process.node, process.incarnation, number)
-            }
-            None => leveret_topology::OwnerId::of_node(0, self.now_ms(), number),
-        }
     }
 }

@@ -139,6 +139,12 @@ impl Channel {
 
     /// Checks the class id and the body size of a content header.
     pub fn check_header(core: &Core, header: &ContentHeaderRef<'_>) -> Result<(), Fault> {
+        Self::check_class(header)?;
+        core.client.check_body_size(header.body_size)
+    }
+
+    #[inline]
+    pub(crate) fn check_class(header: &ContentHeaderRef<'_>) -> Result<(), Fault> {
         if header.class_id != 60 {
             return Err(Fault::hard(
                 ReplyCode::UnexpectedFrame,
@@ -147,13 +153,6 @@ impl Channel {
                     header.class_id
                 ),
             ));
-        }
-        let max = core.node.message_bytes_max();
-        if header.body_size > max {
-            return Err(Fault::precondition(format!(
-                "message size {} is larger than configured max size {max}",
-                header.body_size
-            )));
         }
         Ok(())
     }

@@ -1,20 +1,19 @@
 //! Parses input into frames and dispatches them to the handshake, the connection or a channel.
 
-use std::sync::Arc;
-
+use leveret_node::session::generations;
 use leveret_protocol::content::ContentHeaderRef;
 use leveret_protocol::frame::{
     BODY, FRAME_HEAD, HEADER, METHOD, unexpected_frame_text, unknown_frame_text,
 };
 use leveret_protocol::method::{
     self, BasicAck, BasicNack, BasicPublish, BasicReject, ChannelClose, ChannelCloseOk,
-    ChannelOpenOk, ConnectionCloseOk, split_method,
+    ChannelOpenOk, ConnectionCloseOk, ConnectionUpdateSecretOk, split_method,
 };
 use leveret_protocol::{
     BasicPublishRef, FrameKind, FrameRef, Method, MethodError, ReplyCode, parse_frame,
 };
 
-use super::{Connection, FAN_OUT_MAX, Fault, OUTPUT_BYTES_MAX, Phase};
+use super::{Connection, Fault, OUTPUT_BYTES_MAX, Phase};
 use crate::channel::{Channel, Publish};
 
 /// A fault, with the class and method id that caused it.
@@ -52,8 +51,7 @@ impl Connection {
         if self.discards_input {
             return bytes.len();
         }
-        self.core.begin_poll();
-        self.core.places = 0;
+        self.core.client.begin_read();
         let mut used = 0;
         while let Some(rest) = bytes.get(used..) {
             if rest.is_empty() || self.phase == Phase::Closed {
@@ -61,7 +59,7 @@ impl Connection {
             }
             if self.is_held()
                 || self.core.output_bytes() >= OUTPUT_BYTES_MAX
-                || self.core.places >= FAN_OUT_MAX
+                || self.core.client.should_yield()
             {
                 self.input_deferred = true;
                 break;
@@ -75,7 +73,7 @@ impl Connection {
             }
             if self.blocked.is_some()
                 && self.phase == Phase::Running
-                && self.core.asked.is_empty()
+                && !self.core.client.has_open_request()
                 && is_publish(rest)
                 && !self.completes_reserved_body(rest)
             {
@@ -94,15 +92,11 @@ impl Connection {
                 n => used += n,
             }
         }
-        match self.core.spread {
-            // The next poll submits the first step.
-            Some(_) => self.core.publisher.wake_at_commit(&self.core.batch),
-            None => self.flush(),
-        }
+        self.core.client.end_read(&self.channels);
+        self.send_committed();
         self.notify_blocked();
-        self.confirmed_rpc =
-            std::mem::take(&mut self.core.has_rpc) && self.core.counts.messages_confirmed > 0;
-        self.end_poll();
+        self.confirmed_rpc = self.core.client.has_confirmed_rpc();
+        self.core.client.end_poll(&mut self.channels);
         used
     }
 
@@ -122,7 +116,7 @@ impl Connection {
                 return bytes.len();
             }
         };
-        self.core.asked.restart();
+        self.core.client.begin_request();
         let done = match self.frame(&frame, bytes.get(size..).unwrap_or_default()) {
             Ok(more) => size + more,
             Err(failed) if failed.fault.waits => {
@@ -135,9 +129,7 @@ impl Connection {
                 size
             }
         };
-        if !self.core.asked.is_empty() {
-            self.core.asked.clear();
-        }
+        self.core.client.end_request();
         done
     }
 
@@ -261,7 +253,7 @@ impl Connection {
         }
         match split_method(frame.payload) {
             Ok((ChannelCloseOk::ID, _)) => {
-                self.remove_channel(frame.channel);
+                self.core.client.remove_channel(frame.channel);
                 (0, false)
             }
             Ok((ChannelClose::ID, _)) => {
@@ -270,15 +262,6 @@ impl Connection {
             }
             _ => (0, true),
         }
-    }
-
-    fn remove_channel(&mut self, number: u16) {
-        self.count_channels(-1);
-        if let Some(info) = &self.info {
-            self.core.node.connections().remove_channel(info, number);
-            crate::events::channel_closed(&self.core.node, info, number);
-        }
-        self.core.counts.channels_closed += 1;
     }
 
     #[inline]
@@ -350,7 +333,7 @@ impl Connection {
             channel.begin_content(publish);
             return Ok(0);
         };
-        Channel::check_header(&self.core, &header).map_err(Failed::of(BasicPublish::ID))?;
+        Channel::check_class(&header).map_err(Failed::of(BasicPublish::ID))?;
         channel
             .publish(
                 &mut self.core,
@@ -403,11 +386,11 @@ impl Connection {
         let generation = channel.generation();
         let number = frame.channel;
         let channels = &self.channels;
-        self.core.flush(|n| {
+        self.core.client.flush(|n| {
             if n == number {
                 generation
             } else {
-                Self::generations(channels)(n)
+                generations(channels)(n)
             }
         });
         match method {
@@ -417,10 +400,10 @@ impl Connection {
             ))),
             Method::ChannelClose(_) => {
                 channel.release(&mut self.core);
-                self.core.flush(|_| 0);
+                self.core.client.flush(|_| 0);
                 self.core.send(number, ChannelCloseOk {});
                 channel.set_released();
-                self.remove_channel(number);
+                self.core.client.remove_channel(number);
                 Ok(())
             }
             method if !method.is_client_sent() || class_id == 10 => {
@@ -457,47 +440,16 @@ impl Connection {
     }
 
     fn open_channel(&mut self, number: u16) -> Result<(), Failed> {
-        if self.channel_max > 0 && self.open_channels >= usize::from(self.channel_max) {
-            return Err(Failed::plain(Fault::hard(
-                ReplyCode::NotAllowed,
-                format!(
-                    "number of channels opened ({}) has reached the negotiated channel_max ({})",
-                    self.open_channels, self.channel_max
-                ),
-            )));
-        }
-        let user = self.core.session.user.clone();
-        let node = self.core.node.clone();
-        node.check_node_channel_limit()
-            .map_err(|refusal| Failed::plain(refusal.into()))?;
-        let limited = node
-            .topology()
-            .user(&user)
-            .and_then(|user| user.limits.max_channels)
-            .is_some_and(|limit| limit >= 0);
-        if limited {
-            let vhost = self.core.session.vhost.clone();
-            let elsewhere = self.core.in_use_elsewhere(&user, &vhost);
-            let open = elsewhere.map_err(Failed::plain)? + node.connections().in_use(&user, &vhost);
-            let checked = node.topology().check_channel_limit(&user, open.channels);
-            checked.map_err(|refusal| Failed::plain(refusal.into()))?;
-        }
+        let state = self
+            .core
+            .client
+            .open_channel(number)
+            .map_err(Failed::plain)?;
         let at = usize::from(number);
         if at >= self.channels.len() {
             self.channels.resize_with(at + 1, || None);
         }
-        let generation = self.core.next_generation();
-        let channel = Channel::new(number, generation);
-        if let Some(info) = &self.info {
-            let totals = Arc::clone(channel.stats().totals());
-            info.flows.lock().insert(number, totals);
-            crate::events::channel_created(&self.core.node, info, number);
-        }
-        if let Some(entry) = self.channels.get_mut(at) {
-            *entry = Some(Box::new(channel));
-        }
-        self.count_channels(1);
-        self.core.counts.channels_opened += 1;
+        self.channels[at] = Some(Box::new(Channel::of(state)));
         self.core.send(number, ChannelOpenOk::default());
         Ok(())
     }
@@ -531,7 +483,10 @@ impl Connection {
             }
             Method::ConnectionUpdateSecret(m) => {
                 let id = method::ConnectionUpdateSecret::ID;
-                self.update_secret(&m.new_secret).map_err(Failed::of(id))
+                let refused = self.core.client.renew_token(&m.new_secret, &self.channels);
+                self.close_channels(refused.map_err(Failed::of(id))?);
+                self.core.send(0, ConnectionUpdateSecretOk {});
+                Ok(())
             }
             _ => {
                 let id = method::method_id(class_id, method_id);

@@ -1,53 +1,24 @@
-//! The memory of a connection: counts and frees its buffers, reserves memory for large bodies, and
-//! limits its unacknowledged deliveries.
+//! The memory of a connection: counts and frees its buffers, and reserves memory for large bodies.
 
 use leveret_protocol::content::ContentHeaderRef;
 use leveret_protocol::frame::BODY;
 use leveret_protocol::parse_frame;
-use leveret_queue::Delivery;
 
-use super::{Connection, RouteCache};
+use super::Connection;
 
 /// A body of this size or larger needs a reservation.
 const RESERVED_BYTES_MIN: u64 = 256 << 10;
-/// Unacknowledged deliveries without a prefetch limit at which a connection gets no more, while
-/// memory is critical.
-const UNACKED_MAX: usize = 16 * 1024;
 
 impl Connection {
-    /// Whether deliveries must wait for acknowledgements or free memory. Each unacknowledged
-    /// message takes memory that cannot move to disk, so one consumer could exhaust it.
-    #[inline]
-    pub(super) fn holds_too_many(&mut self) -> bool {
-        if !self.core.node.bodies().memory_budget().is_critical() {
-            return false;
-        }
-        let channels = self.channels.iter().flatten();
-        let unacked: usize = channels.map(|channel| channel.unlimited_unacked()).sum();
-        if unacked >= UNACKED_MAX && !std::mem::replace(&mut self.is_pause_logged, true) {
-            tracing::warn!(
-                connection = self.log_name(),
-                unacked,
-                "pausing deliveries to a connection with many unacknowledged messages, because \
-                 memory is low. Set a prefetch count for its consumers"
-            );
-        }
-        unacked >= UNACKED_MAX
-    }
-
     /// Updates the connection's part of the memory breakdown. The task calls this before it sleeps,
     /// with the capacity of its own `input_bytes`. A memory alarm wakes every connection, and each
     /// then frees its empty buffers.
     #[inline]
     pub fn account(&mut self, input_bytes: usize) {
-        let core = &mut self.core;
-        if core.node.alarms().memory() {
-            core.routes = RouteCache::default();
+        if self.core.client.alarms().memory() {
             self.free_buffers();
         }
-        let core = &self.core;
-        let deliveries = core.deliveries.capacity() * size_of::<Delivery>();
-        let buffers = input_bytes + core.out.capacity() + deliveries;
+        let buffers = input_bytes + self.core.out.capacity() + self.core.client.buffer_bytes();
         self.charge.set(size_of::<Connection>() + buffers);
     }
 
@@ -61,7 +32,7 @@ impl Connection {
             return true;
         };
         let size = ContentHeaderRef::parse(frame.payload).map_or(0, |header| header.body_size);
-        if size < RESERVED_BYTES_MIN || size > self.core.node.message_bytes_max() {
+        if size < RESERVED_BYTES_MIN || self.core.client.check_body_size(size).is_err() {
             return true;
         }
         self.awaited_body = Some((frame.channel, size));
@@ -75,7 +46,7 @@ impl Connection {
         if self.awaited_body.is_some() {
             self.reserve_awaited_body();
             if self.awaited_body.is_none() {
-                self.core.outbox.wake();
+                self.core.client.outbox().wake();
             }
         }
     }
@@ -91,8 +62,7 @@ impl Connection {
             && channel.expects_content()
             && channel.reservation().is_none()
         {
-            let waiter = may_wait.then_some(&self.core.outbox);
-            match self.core.node.reserve_body(size, waiter) {
+            match self.core.client.reserve_body(size, may_wait) {
                 Some(reservation) => channel.keep_reservation(reservation),
                 None => return,
             }
@@ -103,7 +73,7 @@ impl Connection {
     /// Whether `input` continues a body that may complete during the current alarm, because its
     /// memory is reserved and only its completion can free that memory.
     pub(super) fn completes_reserved_body(&self, input: &[u8]) -> bool {
-        let alarms = self.core.node.alarms();
+        let alarms = self.core.client.alarms();
         let channel = match *input {
             [BODY, high, low, ..] => self
                 .channels
@@ -122,9 +92,6 @@ impl Connection {
         if core.out.is_empty() {
             core.out = Vec::new();
         }
-        if core.deliveries.is_empty() {
-            core.deliveries = Vec::new();
-        }
-        core.outbox.free_buffers();
+        core.client.free_buffers();
     }
 }

@@ -7,9 +7,9 @@
 use std::collections::VecDeque;
 use std::io::IoSlice;
 
+use leveret_node::session::Message;
 use leveret_protocol::encode::{self, ContentMethod};
 use leveret_protocol::frame::FRAME_OVERHEAD;
-use leveret_queue::Message;
 
 use super::{Connection, Core};
 
@@ -48,6 +48,12 @@ pub(crate) struct Output {
 }
 
 impl Output {
+    /// The size of `frames` and the shared bodies.
+    #[inline]
+    pub(super) fn bytes(&self, frames: &[u8]) -> usize {
+        frames.len() + self.shared_bytes
+    }
+
     /// Appends a message to `frames`. `properties` replace those of the message.
     #[inline]
     pub(crate) fn put_content(
@@ -177,11 +183,22 @@ impl Core {
     /// The size of the output, with shared bodies. It may include a written prefix.
     #[inline]
     pub(crate) fn output_bytes(&self) -> usize {
-        self.out.len() + self.output.shared_bytes
+        self.output.bytes(&self.out)
     }
 }
 
 impl Connection {
+    /// Marks the unwritten deliveries as redelivered if this node has lost its hold on them. The flag
+    /// must be true as of the write, so the task calls this directly before it writes.
+    #[inline]
+    pub fn mark_lost_deliveries(&mut self) {
+        let core = &mut self.core;
+        let has_leased = core.output.has_first_deliveries();
+        if core.client.take_lost_deliveries(has_leased) {
+            core.output.mark_redelivered(&mut core.out);
+        }
+    }
+
     /// Whether any output waits to be written.
     #[inline]
     pub fn has_output(&self) -> bool {
@@ -245,7 +262,7 @@ mod tests {
 
     #[test]
     fn marking_gives_the_frames_of_redeliveries() {
-        use crate::connection::redelivery::{GET_OK_FLAG, deliver_flag};
+        use crate::connection::frames::{GET_OK_FLAG, deliver_flag};
 
         let message = message(100);
         let (_, _, properties, body) = message.content();

@@ -5,10 +5,10 @@ use leveret_stats::Logins;
 use leveret_topology::{Name, Topology};
 use parking_lot::RwLockReadGuard;
 
-use crate::Node;
+use crate::Base;
 
 /// The authenticated client of a connection, and the capabilities that it announced.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Principal {
     /// The user.
     pub user: Name,
@@ -26,16 +26,16 @@ pub struct Principal {
     pub client_id: Option<String>,
 }
 
-impl Host for Node {
+impl Host for Base {
     fn topology(&self) -> RwLockReadGuard<'_, Topology> {
-        Node::topology(self)
+        Base::topology(self)
     }
 
     fn logins(&self) -> &Logins {
-        Node::logins(self)
+        Base::logins(self)
     }
 
     fn now_ms(&self) -> u64 {
-        Node::now_ms(self)
+        Base::now_ms(self)
     }
 }

@@ -24,6 +24,7 @@ mod cluster_names;
 pub(crate) mod cluster_paths;
 mod cluster_private;
 mod queues;
+mod session;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -48,11 +49,11 @@ use crate::{
     Presence, QueueGroup, ServingState, StartError, Stop, Submitted, Subscription, Traffic,
 };
 
-/// Most of these are replaced by `Publisher` and `Subscription`.
+/// Most of these are replaced by `ClientSession`.
 #[doc(hidden)]
 impl Node {
     pub fn next_number(&self) -> u128 {
-        u128::from(self.next_id.fetch_add(1, Ordering::Relaxed))
+        u128::from(self.sessions.next_id.fetch_add(1, Ordering::Relaxed))
     }
 
     pub fn submit(

@@ -1,7 +1,7 @@
 //! What the confirms of a submitted batch wait for: a journal record, commits of replicated groups,
 //! or nothing.
 //!
-//! A protocol seals a batch after submitting its parts, creates a [`Pending`] for each channel in
+//! A session seals a batch after submitting its parts, creates a [`Pending`] for each channel in
 //! confirm mode, and asks for the pacing of whatever no confirm covers.
 
 use leveret_storage::Location;
@@ -44,7 +44,7 @@ impl Publisher {
     /// Whether all submitted parts of a batch that is not sealed are durable or committed.
     pub fn has_committed(&self, batch: &Batch) -> bool {
         let is_committed = |part: &InSession| self.committed(part.group) >= part.number;
-        batch.at.is_none_or(|at| at < self.node.durable())
+        batch.at.is_none_or(|at| at < self.base.durable())
             && batch.sessions.iter().all(is_committed)
     }
 
@@ -52,8 +52,8 @@ impl Publisher {
     pub fn wake_at_commit(&self, batch: &Batch) {
         // A replicated group wakes the connection by itself.
         if let Some(at) = batch.at {
-            self.node.store().journal().request_sync();
-            self.node.wait_durable(at, self.outbox.clone());
+            self.base.store().journal().request_sync();
+            self.base.wait_durable(at, self.outbox.clone());
         }
         if self.has_committed(batch) {
             self.outbox.wake();
@@ -72,7 +72,7 @@ impl Publisher {
             // A confirm also promises that the channel's earlier acknowledgements are durable, and
             // their record was appended without a sync.
             at = settled;
-            self.node.store().journal().request_sync();
+            self.base.store().journal().request_sync();
         }
         let sealed = SealedBatch {
             at,
@@ -99,7 +99,7 @@ impl Publisher {
             return;
         }
         if sealed.sessions.is_empty() {
-            let journal = self.node.store().journal();
+            let journal = self.base.store().journal();
             if sealed.at.is_none() || journal.pending_bytes() < PACE_BYTES {
                 return;
             }

@@ -1,11 +1,10 @@
-//! The interface through which a protocol publishes and settles messages.
+//! The interface through which a session publishes and settles messages.
 //!
 //! A connection collects one entry per queue group and submits it. The [`Receipt`] says what must
 //! be committed before the publishes are confirmed, for a local and a replicated group alike.
 //!
-//! The batching and the bookkeeping of confirms are independent of the protocol too: [`Batch`]
-//! collects one socket read, [`Publisher::seal`] takes its commit points, and [`Confirms`] holds
-//! them in order until they are reached. A protocol without channels uses one channel number.
+//! [`Batch`] collects one socket read, [`Publisher::seal`] takes its commit points, and [`Confirms`]
+//! holds them in order until they are reached.
 
 mod batch;
 mod commit;
@@ -16,8 +15,8 @@ use std::sync::Arc;
 use leveret_cluster::GroupId;
 use leveret_storage::AppendError;
 
-use crate::Node;
 use crate::outbox::Outbox;
+use crate::{Base, Queues};
 
 pub use crate::submission::{Receipt, Submission};
 pub use batch::{Batch, Confirmed, ENTRY_BYTES_MAX, GroupBatch, InSession, Mark};
@@ -27,15 +26,20 @@ pub use confirms::{Confirms, Pending, SentReply};
 /// One connection's handle for publishing.
 #[derive(Debug)]
 pub struct Publisher {
-    node: Arc<Node>,
+    base: Arc<Base>,
+    queues: Arc<Queues>,
     /// Woken when a replicated group commits a submission.
     outbox: Arc<Outbox>,
 }
 
 impl Publisher {
     /// Creates the publisher of the connection that owns `outbox`.
-    pub fn new(node: Arc<Node>, outbox: Arc<Outbox>) -> Publisher {
-        Publisher { node, outbox }
+    pub(crate) fn of(base: &Arc<Base>, queues: &Arc<Queues>, outbox: Arc<Outbox>) -> Publisher {
+        Publisher {
+            base: Arc::clone(base),
+            queues: Arc::clone(queues),
+            outbox,
+        }
     }
 
     /// Submits publishes and settlements to a group.
@@ -49,17 +53,12 @@ impl Publisher {
         submission: Submission<'_>,
         now_ms: u64,
     ) -> Result<Receipt, AppendError> {
-        let entry = submission.entry.as_ref();
-        self.node.block_if_alarmed(group, entry, &self.outbox);
-        match self.node.group_handle(group) {
-            Some(group) => group.submit(submission, &self.outbox, now_ms),
-            None => Ok(Receipt::default()),
-        }
+        self.queues.submit(group, submission, &self.outbox, now_ms)
     }
 
     /// The highest number of a [`crate::CommitPoint::Group`] that `group` has committed.
     #[inline]
     pub fn committed(&self, group: GroupId) -> u64 {
-        self.node.committed(group)
+        self.queues.committed(group)
     }
 }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::Node;
+use crate::Base;
 use crate::outbox::Outbox;
 
 /// The interval at which one waiting body is admitted beyond the limit. Without this, a publisher
@@ -87,16 +87,20 @@ impl IncomingBodies {
     }
 }
 
-impl Node {
+impl IncomingBodies {
     /// Reserves memory for a body of `bytes` bytes. All reservations together may have half of the
     /// memory budget. Returns `None` if `waiter` must wait; it is woken when it should try again.
     /// Without a `waiter` the reservation always succeeds.
-    pub fn reserve_body(&self, bytes: u64, waiter: Option<&Arc<Outbox>>) -> Option<Reservation> {
+    pub(crate) fn reserve_body(
+        self: &Arc<Self>,
+        base: &Base,
+        bytes: u64,
+        waiter: Option<&Arc<Outbox>>,
+    ) -> Option<Reservation> {
         /// The limit under a very small budget.
         const LIMIT_MIN: u64 = 8 << 20;
-        let limit = LIMIT_MIN.max(self.bodies().budget() / 2);
-        self.incoming
-            .reserve((bytes, limit), waiter, leveret_host::now())
+        let limit = LIMIT_MIN.max(base.bodies().budget() / 2);
+        self.reserve((bytes, limit), waiter, leveret_host::now())
     }
 }
 

@@ -23,9 +23,10 @@ use crate::clock::Clock;
 use crate::events::Events;
 use crate::queues::local::QueueGroup;
 use crate::recovery::Recovery;
+use crate::session::Sessions;
 use crate::topology::SharedTopology;
 use crate::topology::log::{Metadata, Replayed};
-use crate::{Alarms, Base, Node, ReplyRoutes, StartError, StartReport, Stop};
+use crate::{Alarms, Base, Node, StartError, StartReport, Stop};
 use crate::{Backup, Definitions, EventExchange, MetadataLog, QueueReports};
 use leveret_cluster::name::host_name;
 
@@ -224,13 +225,13 @@ impl Node {
         let (metadata, queues) = MetadataLog::new(&base, &rules, groups);
         let definitions = Arc::new(Definitions::new(&base, &rules, &queues, &metadata));
         definitions.set_validator(crate::compat::DEFAULT_VALIDATOR);
+        let incoming = Arc::default();
         let node = Node {
             queue_reports: Arc::new(QueueReports::new(&base, &queues)),
             backup: Arc::new(Backup::new(&base, &queues, &metadata)),
             event_exchange: Arc::new(EventExchange::new(&base, &queues, &metadata, &definitions)),
-            reply_routes: ReplyRoutes::default(),
-            in_flight_budget: Default::default(),
-            incoming: Arc::default(),
+            sessions: Arc::new(Sessions::new(&base, &rules, &queues, &metadata, &incoming)),
+            incoming,
             damage: crate::damage::Damage::open(disk, &base.config.node.data_dir),
             cluster: OnceLock::new(),
             listeners: Mutex::default(),
@@ -239,7 +240,6 @@ impl Node {
             admin: OnceLock::new(),
             sample_resets: AtomicU64::new(0),
             admin_lock: crate::AdminLock::default(),
-            next_id: AtomicU64::new(now_ms),
             base,
             rules,
             queues,

@@ -9,14 +9,14 @@ use crate::{Node, Taken};
 
 impl RequestHandler for Node {
     fn take_reply(&self, token: &str, message: Message) -> Taken {
-        Node::take_reply(self, token, message)
+        self.sessions.reply_routes.take_reply(token, message)
     }
 
     fn answer(&self, from: u64, kind: RequestKind, body: &Bytes) -> Option<Vec<u8>> {
         match kind {
             RequestKind::Reply => {
                 let token = std::str::from_utf8(body).ok();
-                let present = token.is_some_and(|t| self.reply_routes().find(t).is_some());
+                let present = token.is_some_and(|t| self.sessions.reply_routes.find(t).is_some());
                 Some(vec![u8::from(present)])
             }
             RequestKind::Alone => {

@@ -15,7 +15,10 @@ use leveret_topology::QueueInfo;
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 
-use crate::{ExchangeFlow, Node, Route};
+use crate::{ExchangeFlow, ExchangeFlows};
+
+/// The queues that a message is routed to.
+pub type Route = Arc<[Arc<QueueInfo>]>;
 
 /// Maximum number of exchanges, and of queues, with their own statistics per channel. Further ones
 /// count only in the totals.
@@ -229,27 +232,39 @@ impl Flow {
 
     /// Counts a publish with this route.
     #[inline]
-    pub fn published(&mut self, node: &Node, vhost: &str, exchange: &[u8], route: &Route) -> bool {
+    pub(crate) fn count_publish(
+        &mut self,
+        flows: &ExchangeFlows,
+        vhost: &str,
+        exchange: &[u8],
+        route: &Route,
+    ) -> bool {
         match &mut self.publishes {
             Some(last) if Arc::ptr_eq(&last.route, route) => last.run += 1,
-            _ => self.switch_route(node, vhost, exchange, route),
+            _ => self.switch_route(flows, vhost, exchange, route),
         }
         self.mark()
     }
 
-    fn switch_route(&mut self, node: &Node, vhost: &str, exchange: &[u8], route: &Route) {
+    fn switch_route(&mut self, flows: &ExchangeFlows, vhost: &str, exchange: &[u8], route: &Route) {
         match &mut self.publishes {
             Some(last) if last.exchange.name() == exchange && !last.exchange.is_gone() => {
                 last.end_run();
                 last.route = Arc::clone(route);
                 last.run = 1;
             }
-            _ => self.switch_exchange(node, vhost, exchange, route),
+            _ => self.switch_exchange(flows, vhost, exchange, route),
         }
     }
 
     #[cold]
-    fn switch_exchange(&mut self, node: &Node, vhost: &str, exchange: &[u8], route: &Route) {
+    fn switch_exchange(
+        &mut self,
+        flows: &ExchangeFlows,
+        vhost: &str,
+        exchange: &[u8],
+        route: &Route,
+    ) {
         self.end_publishes();
         let known = self.exchanges.get(exchange);
         let is_known = known.is_some();
@@ -257,7 +272,7 @@ impl Flow {
         let flow = match &tracked {
             Some(tracked) => Arc::clone(&tracked.exchange),
             // This is the first publish to the exchange, or it was deleted and redeclared.
-            None => node.exchange_flows().of(vhost, exchange),
+            None => flows.of(vhost, exchange),
         };
         if tracked.is_none() && (is_known || self.exchanges.len() < TRACKED_MAX) {
             let to = Arc::new(ToExchange {

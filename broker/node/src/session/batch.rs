@@ -1,51 +1,60 @@
 //! The path of a routed message from publish to confirm, in reading order.
 //!
-//! 1. [`Core::enqueue`] adds the message to the batch of the current read.
-//! 2. [`Core::flush`] submits the batch at the end of the read, one part for each queue group.
+//! 1. [`ClientSession::enqueue`] adds the message to the batch of the current read.
+//! 2. [`ClientSession::flush`] submits the batch at the end of the read, one part for each queue group.
 //! 3. `confirm_batch` queues each channel's confirm tags behind the batch's commit points.
-//! 4. [`Core::send_confirms`] encodes basic.ack and basic.nack for the batches that have committed.
+//! 4. [`ClientSession::send_confirms`] confirms or rejects the publishes of batches that have committed.
 //!
 //! The node's `Publisher` decides what a commit is and wakes the connection when one happens.
 //! Confirms leave in publish order. Only step 1 runs for every message. A large message for
 //! several groups takes a detour before step 2: see `spread.rs`.
 
+use std::borrow::BorrowMut;
 use std::sync::Arc;
 
-use leveret_node::publisher::{ENTRY_BYTES_MAX, Mark, Pending};
-use leveret_node::{DuplicateChecks, EntrySink, GroupId, Submission, enqueue_route};
-use leveret_protocol::encode;
 use leveret_queue::{EntryBuilder, NewMessage, QueueId, SettleRange};
+use leveret_storage::Location;
 use leveret_topology::QueueInfo;
 
-use super::{Connection, Core};
+use super::channels::find_mut;
+use super::{Channels, ClientSession, Encoder, SessionChannel, generations};
+use crate::publisher::{ENTRY_BYTES_MAX, Mark, Pending};
+use crate::{DuplicateChecks, EntrySink, GroupId, Submission, enqueue_route};
 
 /// The connection's batch, for one publish.
 struct BatchSink<'a> {
-    core: &'a mut Core,
+    client: &'a mut ClientSession,
     mark: Option<(u16, u64)>,
 }
 
 impl EntrySink for BatchSink<'_> {
     #[inline]
     fn entry_for(&mut self, group: GroupId, queues: &[QueueId]) -> &mut EntryBuilder {
-        let core = &mut *self.core;
+        let client = &mut *self.client;
         let is_full = |e: &EntryBuilder| e.len() >= ENTRY_BYTES_MAX || !e.has_slots(queues.len());
-        if core.batch.group(group).entry.as_ref().is_some_and(is_full) {
-            core.submit_full_entry(group);
+        if client
+            .batch
+            .group(group)
+            .entry
+            .as_ref()
+            .is_some_and(is_full)
+        {
+            client.submit_full_entry(group);
         }
-        let part = core.batch.group(group);
+        let part = client.batch.group(group);
         if let Some((channel, tag)) = self.mark {
             let op = part.entry.as_ref().map_or(0, EntryBuilder::ops);
             part.marks.push(Mark { op, channel, tag });
         }
-        part.entry(core.node.bodies().gauge())
+        part.entry(client.base.bodies().gauge())
     }
 }
 
-impl Core {
+impl ClientSession {
     /// Adds a routed message to the batch. `mark` is the channel and tag of a publish in confirm
     /// mode.
     #[inline]
+    #[doc(hidden)]
     pub fn enqueue(
         &mut self,
         queues: &[Arc<QueueInfo>],
@@ -55,7 +64,7 @@ impl Core {
         self.enqueue_checked(queues, None, message, mark);
     }
 
-    /// Like [`Core::enqueue`], with the route's checks for duplicates.
+    /// Like [`ClientSession::enqueue`], with the route's checks for duplicates.
     #[inline]
     pub(super) fn enqueue_checked(
         &mut self,
@@ -67,7 +76,12 @@ impl Core {
         if queues.len() > 1 || checks.is_some() {
             self.places += queues.len();
         }
-        enqueue_route(&mut BatchSink { core: self, mark }, queues, checks, message);
+        enqueue_route(
+            &mut BatchSink { client: self, mark },
+            queues,
+            checks,
+            message,
+        );
     }
 
     /// Submits a group's full entry ahead of the rest of the batch. Its confirms are queued with
@@ -76,6 +90,16 @@ impl Core {
         let part = self.batch.group(group);
         let (entry, marks) = (part.entry.take(), std::mem::take(&mut part.marks));
         self.submit(group, entry, &marks, &[]);
+    }
+
+    /// Submits the batch at the end of a read. A large message for several groups is left to
+    /// [`ClientSession::advance`].
+    #[inline]
+    pub fn end_read<C: BorrowMut<SessionChannel>>(&mut self, channels: &Channels<C>) {
+        match self.spread {
+            Some(_) => self.publisher.wake_at_commit(&self.batch),
+            None => self.flush(generations(channels)),
+        }
     }
 
     /// Submits the batch. Called at the end of a read, and before any method that must see its
@@ -160,13 +184,42 @@ impl Core {
         self.publisher.pace(sealed, &mut self.confirms);
     }
 
+    /// Continues a large message, and sends the confirms that are ready. Call this in each poll.
+    #[inline]
+    pub fn advance<C: BorrowMut<SessionChannel>>(
+        &mut self,
+        channels: &mut Channels<C>,
+        out: &mut impl Encoder,
+    ) {
+        if self.spread.is_some() && self.continue_spread() {
+            self.flush(generations(channels));
+        }
+        self.send_confirms(channels, out);
+    }
+
+    /// Sends the confirms that are ready, and counts them.
+    pub fn send_confirms<C: BorrowMut<SessionChannel>>(
+        &mut self,
+        channels: &mut Channels<C>,
+        out: &mut impl Encoder,
+    ) {
+        let confirmed = self.encode_confirms(generations(channels), out);
+        self.counts.messages_confirmed += confirmed;
+        self.update_channel_stats(channels);
+    }
+
     /// Encodes the confirms of all publishes that have become durable or committed, and returns how
     /// many were acked. `generation_of` returns the generation of an open channel.
-    pub fn send_confirms(&mut self, generation_of: impl Fn(u16) -> u32) -> u64 {
+    #[doc(hidden)]
+    pub fn encode_confirms(
+        &mut self,
+        generation_of: impl Fn(u16) -> u32,
+        out: &mut impl Encoder,
+    ) -> u64 {
         if self.confirms.is_empty() {
             return 0;
         }
-        let durable = self.node.durable();
+        let durable = self.base.durable();
         let mut confirmed = 0;
         // Consecutive batches of one channel share one ack: (channel, first tag, last tag).
         let mut unsent: Option<(u16, u64, u64)> = None;
@@ -180,13 +233,13 @@ impl Core {
             }
             pending.collect_rejections();
             if !pending.replies.is_empty() {
-                self.settle_replies(&mut pending);
+                self.settle_replies(&mut pending, out);
             }
             confirmed += self.count_confirms(&pending);
             let mut first = match unsent.take() {
                 Some((c, first, _)) if c == channel => first,
                 Some((c, first, last)) => {
-                    encode::put_ack(&mut self.out, c, last, last > first);
+                    out.confirm(c, first, last);
                     pending.first
                 }
                 None => pending.first,
@@ -194,21 +247,20 @@ impl Core {
             let mut nacks = pending.nacks.iter().copied().peekable();
             while let Some(tag) = nacks.next() {
                 if tag > first {
-                    encode::put_ack(&mut self.out, channel, tag - 1, tag - 1 > first);
+                    out.confirm(channel, first, tag - 1);
                 }
                 first = tag + 1;
-                if nacks.peek() != Some(&first) {
-                    // All earlier tags are settled. RabbitMQ then sets `multiple`, even for a
-                    // single tag.
-                    encode::put_nack(&mut self.out, channel, tag, true);
+                while nacks.next_if_eq(&first).is_some() {
+                    first += 1;
                 }
+                out.reject(channel, tag, first - 1);
             }
             if first <= pending.tag {
                 unsent = Some((channel, first, pending.tag));
             }
         }
         if let Some((channel, first, last)) = unsent {
-            encode::put_ack(&mut self.out, channel, last, last > first);
+            out.confirm(channel, first, last);
         }
         confirmed
     }
@@ -235,67 +287,45 @@ impl Core {
         }
         confirmed
     }
-}
-
-impl Connection {
-    /// Submits the batch and sends the confirms that are ready. Called at the end of a read.
-    pub(super) fn flush(&mut self) {
-        self.core.flush(Self::generations(&self.channels));
-        self.send_committed();
-    }
-
-    /// Sends the confirms and held replies that have become durable or committed.
-    pub(super) fn send_committed(&mut self) {
-        let confirmed = self.core.send_confirms(Self::generations(&self.channels));
-        self.core.counts.messages_confirmed += confirmed;
-        self.update_channel_stats();
-        let durable = self.core.node.durable();
-        if self
-            .core
-            .hold
-            .as_ref()
-            .is_some_and(|hold| hold.at < durable)
-            && let Some(hold) = self.core.hold.take()
-        {
-            self.core.out.extend_from_slice(&hold.reply);
-        }
-    }
 
     /// Adds the confirms and the unaccepted direct replies to their channels' statistics.
-    fn update_channel_stats(&mut self) {
-        for (number, count, ok) in self.core.answered.drain(..) {
-            if let Some(Some(channel)) = self.channels.get_mut(usize::from(number))
+    fn update_channel_stats<C: BorrowMut<SessionChannel>>(&mut self, channels: &mut Channels<C>) {
+        for (number, count, ok) in self.answered.drain(..) {
+            if let Some(channel) = find_mut(channels, number)
                 && channel.stats_mut().answered(count, ok)
             {
-                self.core.counted.push(number);
+                self.counted.push(number);
             }
         }
-        for (number, returned) in self.core.missed.drain(..) {
-            if let Some(Some(channel)) = self.channels.get_mut(usize::from(number))
+        for (number, returned) in self.missed.drain(..) {
+            if let Some(channel) = find_mut(channels, number)
                 && channel.stats_mut().unroutable(returned)
             {
-                self.core.counted.push(number);
+                self.counted.push(number);
             }
         }
     }
 
-    /// Registers a wakeup for the earliest journal record that a confirm or a held reply waits for.
-    pub(super) fn await_journal(&mut self) {
-        loop {
-            let hold = self.core.hold.as_ref().map(|hold| hold.at);
-            let at = match (self.core.confirms.waits_for(), hold) {
-                (Some(a), Some(b)) => a.min(b),
-                (Some(at), None) | (None, Some(at)) => at,
-                (None, None) => return,
-            };
-            if at != self.wakeup_at {
-                self.wakeup_at = at;
-                self.core.node.wait_durable(at, self.core.outbox.clone());
-            }
-            if at >= self.core.node.durable() {
-                return;
-            }
-            self.send_committed();
+    /// Whether the journal record at `at` is durable.
+    #[inline]
+    pub fn is_durable(&self, at: Location) -> bool {
+        at < self.base.durable()
+    }
+
+    /// Registers a wakeup for the earliest journal record that a confirm or the protocol's held
+    /// `reply` waits for. Returns `true` if that record is durable already: the caller then sends
+    /// what is ready and calls this again.
+    #[inline]
+    pub fn await_journal(&mut self, reply: Option<Location>) -> bool {
+        let at = match (self.confirms.waits_for(), reply) {
+            (Some(a), Some(b)) => a.min(b),
+            (Some(at), None) | (None, Some(at)) => at,
+            (None, None) => return false,
+        };
+        if at != self.wakeup_at {
+            self.wakeup_at = at;
+            self.base.wait_durable(at, self.outbox.clone());
         }
+        self.is_durable(at)
     }
 }

@@ -1,19 +1,48 @@
-//! Questions to the node whose answers may come later.
+//! Requests that wait for an answer from another node.
 //!
-//! A handler that has to wait returns a fault with [`Fault::waits`] set, and its frame stays in the
-//! input. The answer wakes the connection, and the handler runs again from its start and finds the
-//! answers to its earlier questions. Everything that a handler does before it asks must therefore
-//! be safe to repeat.
+//! Such a request returns a fault with [`Fault::waits`] set. The answer wakes the connection, the
+//! protocol repeats the request, and its handler finds the answers to its earlier questions.
+//! Everything that a handler does before it asks must therefore be safe to repeat.
 
 use std::sync::Arc;
 
-use leveret_node::pending_reply::{Answer, PendingReply, Question};
-use leveret_node::{InUse, Node};
 use leveret_protocol::ReplyCode;
 
-use super::{Core, Fault};
+use super::{ClientSession, Fault, Sessions};
+use crate::InUse;
+use crate::pending_reply::{Answer, PendingReply, Question};
 
-impl Core {
+impl ClientSession {
+    /// Starts a request, or the repetition of one that had to wait.
+    #[inline]
+    pub fn begin_request(&mut self) {
+        self.asked.restart();
+    }
+
+    /// Ends a request that has succeeded or failed, or that the protocol gives up.
+    #[inline]
+    pub fn end_request(&mut self) {
+        if !self.asked.is_empty() {
+            self.asked.clear();
+            self.declaring = None;
+            self.discarding = None;
+        }
+    }
+
+    /// Whether a request had to wait and has not ended. Deliveries must wait for it, because it can
+    /// change their target.
+    #[inline]
+    pub fn has_open_request(&self) -> bool {
+        !self.asked.is_empty()
+    }
+
+    /// Whether the session takes no request now, because an answer is missing or a large message is
+    /// still being submitted.
+    #[inline]
+    pub fn is_waiting(&self) -> bool {
+        self.asked.is_waiting() || self.spread.is_some()
+    }
+
     /// Asks the node a question whose answer may come later. `start` either returns the answer, or
     /// keeps the pending reply and completes it later. It is not called if an earlier run of the
     /// handler has asked the same question.
@@ -21,16 +50,17 @@ impl Core {
     /// # Errors
     /// A fault with [`Fault::waits`] set if the answer has not arrived: the handler must return,
     /// and runs again from its start. 541 INTERNAL_ERROR if no answer will come.
+    #[doc(hidden)]
     pub fn ask(
         &mut self,
         question: Question,
-        start: impl FnOnce(&Node, &Arc<PendingReply>) -> Option<Answer>,
+        start: impl FnOnce(&Sessions, &Arc<PendingReply>) -> Option<Answer>,
     ) -> Result<Answer, Fault> {
         let reply = match self.asked.next(question) {
             Some(reply) => reply,
             None => {
                 let reply = PendingReply::new(question, Arc::clone(&self.outbox));
-                if let Some(answer) = start(&self.node, &reply) {
+                if let Some(answer) = start(&self.parts, &reply) {
                     reply.set(answer);
                 }
                 self.asked.push(Arc::clone(&reply));
@@ -49,10 +79,11 @@ impl Core {
     /// the change was made.
     ///
     /// # Errors
-    /// As [`Core::ask`].
+    /// As [`ClientSession::ask`].
     #[inline]
+    #[doc(hidden)]
     pub fn await_metadata(&mut self) -> Result<(), Fault> {
-        if self.node.metadata_is_current(self.now_ms) {
+        if self.parts.metadata.metadata_is_current(self.now_ms) {
             return Ok(());
         }
         self.ask_for_metadata()
@@ -66,7 +97,9 @@ impl Core {
         }
         // An earlier answer may be stale by now.
         self.asked.clear();
-        self.ask(Question::Metadata, |node, reply| node.await_metadata(reply))?;
+        self.ask(Question::Metadata, |parts, reply| {
+            parts.metadata.await_metadata(reply)
+        })?;
         Ok(())
     }
 
@@ -78,12 +111,13 @@ impl Core {
     /// applied it would route the next publish without it.
     ///
     /// # Errors
-    /// As [`Core::ask`].
+    /// As [`ClientSession::ask`].
+    #[doc(hidden)]
     pub fn await_propagation(&mut self, index: Option<u64>) -> Result<(), Fault> {
-        let lagging = self.node.unpropagated_command(index);
+        let lagging = self.parts.metadata.unpropagated_command(index);
         if lagging.is_some() || self.asked.was_asked(Question::Everywhere) {
-            self.ask(Question::Everywhere, |node, reply| {
-                node.await_propagation(lagging.or(index), reply)
+            self.ask(Question::Everywhere, |parts, reply| {
+                parts.metadata.await_propagation(lagging.or(index), reply)
             })?;
         }
         Ok(())
@@ -93,10 +127,11 @@ impl Core {
     /// nodes. Call this only if a limit is set, because it may take a round trip.
     ///
     /// # Errors
-    /// As [`Core::ask`].
+    /// As [`ClientSession::ask`].
+    #[doc(hidden)]
     pub fn in_use_elsewhere(&mut self, user: &str, vhost: &str) -> Result<InUse, Fault> {
-        let answer = self.ask(Question::InUse, |node, reply| {
-            node.in_use_elsewhere_for(user, vhost, reply)
+        let answer = self.ask(Question::InUse, |parts, reply| {
+            parts.peers.in_use_elsewhere_for(user, vhost, reply)
         })?;
         match answer {
             Answer::InUse(in_use) => Ok(in_use),

@@ -1,25 +1,29 @@
 //! The headers by which a moved message keeps its route and passes deduplication windows.
 
-use leveret_node::Attributes;
 use leveret_protocol::PropertiesRef;
 use leveret_protocol::properties::PropertiesEdit;
 use leveret_topology::{Actor, DedupBy, Permission, QueueInfo, Resource};
 
 use super::consume::with_header;
-use crate::connection::{Core, Fault};
+use crate::Attributes;
+use crate::session::{ClientSession, Fault};
 
 const MOVES: &str = "x-leveret-moves";
 const ORIGIN: &str = "x-leveret-origin";
 
 /// Counts a move out of a queue with a deduplication window. The count is part of the message's
 /// key, so the queue takes the message again if it is moved back.
-pub(super) fn count_move(core: &Core, queue: &QueueInfo, properties: &[u8]) -> Option<Vec<u8>> {
+pub(super) fn count_move(
+    client: &ClientSession,
+    queue: &QueueInfo,
+    properties: &[u8],
+) -> Option<Vec<u8>> {
     let raw = PropertiesRef::new(properties);
     // The queue of an exchange link holds copies, which never return to it.
     raw.message_id()
         .filter(|_| !queue.name.starts_with("federation: "))?;
-    let rules = core
-        .node
+    let rules = client
+        .base
         .topology()
         .vhost(&queue.vhost)?
         .dedup_rules("", queue);
@@ -36,8 +40,11 @@ pub(super) fn count_move(core: &Core, queue: &QueueInfo, properties: &[u8]) -> O
 
 /// The exchange and routing key that a migrated message had, and its properties without that
 /// header. The user must be allowed to write that key to the exchange.
-pub(super) fn origin(core: &mut Core, properties: &[u8]) -> Result<Option<[Vec<u8>; 3]>, Fault> {
-    let Some(origin) = core
+pub(super) fn origin(
+    client: &mut ClientSession,
+    properties: &[u8],
+) -> Result<Option<[Vec<u8>; 3]>, Fault> {
+    let Some(origin) = client
         .is_migration
         .then(|| split_origin(properties))
         .flatten()
@@ -45,22 +52,22 @@ pub(super) fn origin(core: &mut Core, properties: &[u8]) -> Result<Option<[Vec<u
         return Ok(None);
     };
     let name = String::from_utf8_lossy(&origin[0]);
-    core.authorized(|core| {
-        let client_id = core
+    client.authorized(|client| {
+        let client_id = client
             .session
             .client_id
             .as_deref()
             .map(|id| ("client_id", id));
         let actor = Actor {
-            user: &core.session.user,
+            user: &client.session.user,
             connection: None,
             variables: client_id.as_slice(),
         };
-        let exchange = Resource::exchange(&core.session.vhost, &name);
-        let topology = core.node.topology();
+        let exchange = Resource::exchange(&client.session.vhost, &name);
+        let topology = client.base.topology();
         topology.check_permission(&actor, exchange, Permission::Write)?;
         topology
-            .exchange(&core.session.vhost, &name)
+            .exchange(&client.session.vhost, &name)
             .map_or(Ok(()), |info| {
                 topology.check_topic_permission(&actor, info, &origin[1], Permission::Write)
             })
@@ -70,9 +77,14 @@ pub(super) fn origin(core: &mut Core, properties: &[u8]) -> Result<Option<[Vec<u
 
 /// Whether a mover's message was unroutable because its exchange had no bindings, and not because
 /// they filtered it out.
-pub(super) fn is_unbound(core: &Core, exchange: &[u8], key: &[u8], properties: &[u8]) -> bool {
-    let (vhost, name) = (&core.session.vhost, String::from_utf8_lossy(exchange));
-    let topology = core.node.topology();
+pub(super) fn is_unbound(
+    client: &ClientSession,
+    exchange: &[u8],
+    key: &[u8],
+    properties: &[u8],
+) -> bool {
+    let (vhost, name) = (&client.session.vhost, String::from_utf8_lossy(exchange));
+    let topology = client.base.topology();
     let alternate = topology
         .exchange(vhost, &name)
         .and_then(|it| topology.exchange(vhost, it.alternate_exchange.as_ref()?));
@@ -84,9 +96,13 @@ pub(super) fn is_unbound(core: &Core, exchange: &[u8], key: &[u8], properties: &
     // The first binding may have been added since the message was routed.
     let properties = PropertiesRef::new(properties);
     let routes_now = || {
-        let queues = core
-            .node
-            .route_own(vhost, &name, &[key], &Attributes::new(&properties));
+        let (queues, _) = crate::queues::route_own_checked(
+            &client.base,
+            vhost,
+            &name,
+            &[key],
+            &Attributes::new(&properties),
+        );
         !queues.is_empty()
     };
     !has_rule || routes_now()

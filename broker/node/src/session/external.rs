@@ -3,22 +3,22 @@
 //! A method that needs a backend waits as it does for another node (see [`super::ask`]): the
 //! connection reads no further, and the handler runs again when the answer has arrived.
 
+use std::borrow::BorrowMut;
 use std::sync::Arc;
 
 use leveret_auth::{Auth, Denial, Identity, Login, Protocol, Rechecks, Revoked, Task};
-use leveret_node::outbox::Event;
-use leveret_node::pending_reply::{Answer, PendingReply, Question};
 use leveret_protocol::ReplyCode;
-use leveret_protocol::method::ConnectionUpdateSecretOk;
 use leveret_topology::{
     Actor, ExternalPermissions, Permission, Refusal, Resource, with_external_permissions,
 };
 use parking_lot::Mutex;
 
-use super::{Connection, Core, Fault, Peer};
-
-/// The frame size during the handshake if a token may be sent and none is configured.
-const TOKEN_FRAME_BYTES: u32 = 128 << 10;
+use super::channels::each;
+use super::{Channels, ClientSession, Fault, Peer, SessionChannel};
+use crate::Base;
+use crate::auth::Principal;
+use crate::outbox::Event;
+use crate::pending_reply::{Answer, PendingReply, Question};
 
 /// The state of a connection on a node with external backends.
 #[derive(Debug)]
@@ -58,19 +58,7 @@ impl External {
     }
 }
 
-impl Core {
-    /// Prepares a new connection for the node's external backends, if it has any.
-    pub(super) fn use_backends(&mut self, peer: &Peer) {
-        let Some(auth) = self.node.auth() else { return };
-        let mut given = self.node.config().given.iter();
-        // The HTTP API has already accepted the secret of an in-process connection.
-        if peer.within || auth.accepts_tokens() && !given.any(|(key, _)| key == "initial_frame_max")
-        {
-            self.frame_max = self.frame_max.max(TOKEN_FRAME_BYTES);
-        }
-        self.external = Some(External::new(auth, peer));
-    }
-
+impl ClientSession {
     fn identity(&self) -> Option<Arc<Identity>> {
         self.external.as_ref()?.identity.clone()
     }
@@ -107,7 +95,7 @@ impl Core {
             return Ok(outcome);
         }
         let login = Login {
-            host: self.node.clone(),
+            host: self.base.clone(),
             protocol: external.protocol,
             user: user.to_owned(),
             secret: secret.map(<[u8]>::to_vec),
@@ -150,21 +138,12 @@ impl Core {
     ///
     /// # Errors
     /// The refusal, or a fault that waits for a backend.
-    #[inline]
-    pub(crate) fn authorized<R>(
+    pub(super) fn authorized<R>(
         &mut self,
-        check: impl FnOnce(&Core) -> Result<R, Refusal>,
+        check: impl FnOnce(&ClientSession) -> Result<R, Refusal>,
     ) -> Result<R, Fault> {
-        Ok(self.try_authorized(check)??)
-    }
-
-    /// Like [`Core::authorized`], but keeps a refusal apart from a wait.
-    pub(super) fn try_authorized<R>(
-        &mut self,
-        check: impl FnOnce(&Core) -> Result<R, Refusal>,
-    ) -> Result<Result<R, Refusal>, Fault> {
         let Some(identity) = self.identity() else {
-            return Ok(check(self));
+            return Ok(check(self)?);
         };
         let result = identity.scope(|| check(self));
         if identity.has_unresolved() {
@@ -176,7 +155,7 @@ impl Core {
             // The backend may allow the client's next attempt.
             identity.forget_refusals();
         }
-        Ok(result)
+        Ok(result?)
     }
 
     /// Arranges for the connection to close when its token expires.
@@ -204,100 +183,109 @@ fn is_impersonator(identity: &Identity) -> bool {
     identity.tags().iter().any(|tag| tag == "impersonator")
 }
 
-impl Connection {
-    /// Handles connection.update-secret (RabbitMQ extension). Only a token is replaced. A password
-    /// is checked at login alone, so any secret is accepted, as in RabbitMQ.
-    pub(super) fn update_secret(&mut self, secret: &[u8]) -> Result<(), Fault> {
-        if let Some(current) = self.core.identity().filter(|it| it.has_token()) {
-            let renewed = self.core.obtain_identity(current.name(), Some(secret))?;
-            let identity = renewed.map_err(|denial| {
-                tracing::info!(
-                    connection = self.log_name(),
-                    "refused a new token: {denial}"
-                );
-                Fault::hard(
-                    ReplyCode::NotAllowed,
-                    "New secret was refused by one of the backends",
-                )
-            })?;
-            self.core.session.impersonator = is_impersonator(&identity);
-            self.core.routes.clear();
-            self.core.close_at_expiry();
-            // A token's decisions never wait.
-            self.core.authorized(|core| {
-                let session = &core.session;
-                core.node
-                    .topology()
-                    .check_vhost_access(&session.user, &session.vhost)
-            })?;
-            self.close_unauthorized_consumers(identity);
-        }
-        self.core.send(0, ConnectionUpdateSecretOk {});
-        Ok(())
+impl ClientSession {
+    /// Replaces the client's token. A password is checked at login alone, so any secret is accepted
+    /// for it, as in RabbitMQ. Returns the channels that the protocol must close, because they
+    /// consume from a queue which the new token may not read.
+    ///
+    /// # Errors
+    /// 530 if the token is refused or lacks the virtual host.
+    pub fn renew_token<C: BorrowMut<SessionChannel>>(
+        &mut self,
+        secret: &[u8],
+        channels: &Channels<C>,
+    ) -> Result<Vec<(u16, Fault)>, Fault> {
+        let Some(current) = self.identity().filter(|it| it.has_token()) else {
+            return Ok(Vec::new());
+        };
+        let renewed = self.obtain_identity(current.name(), Some(secret))?;
+        let identity = renewed.map_err(|denial| {
+            tracing::info!(
+                connection = self.log_name(),
+                "refused a new token: {denial}"
+            );
+            Fault::hard(
+                ReplyCode::NotAllowed,
+                "New secret was refused by one of the backends",
+            )
+        })?;
+        self.session.impersonator = is_impersonator(&identity);
+        self.routes.clear();
+        self.close_at_expiry();
+        // A token's decisions never wait.
+        self.authorized(|client| check_vhost(&client.base, &client.session))?;
+        Ok(self.unauthorized_channels(identity, channels))
     }
 
-    /// Advances the rechecks, and ends the uses of permissions that the backend has taken away.
-    pub(super) fn poll_rechecks(&mut self) {
-        let is_suspended = self.is_held() || !self.core.asked.is_empty();
-        let Some(external) = &mut self.core.external else {
-            return;
+    /// Whether each poll must call [`ClientSession::poll_rechecks`].
+    #[inline]
+    pub fn has_rechecks(&self) -> bool {
+        self.external.is_some() && self.is_open()
+    }
+
+    /// Advances the rechecks. Returns the channels that the protocol must close, because the backend
+    /// has taken a consumer's permission away. `holds_reply` postpones that.
+    ///
+    /// # Errors
+    /// The user has lost the virtual host, and the protocol must close the connection.
+    pub fn poll_rechecks<C: BorrowMut<SessionChannel>>(
+        &mut self,
+        channels: &Channels<C>,
+        holds_reply: bool,
+    ) -> Result<Vec<(u16, Fault)>, Fault> {
+        let is_suspended = holds_reply || self.is_waiting() || self.has_open_request();
+        let Some(external) = &mut self.external else {
+            return Ok(Vec::new());
         };
         let consumed = || {
-            let queues = self
-                .channels
-                .iter()
-                .flatten()
-                .flat_map(|it| it.consumed_queues());
+            let queues = each(channels).flat_map(SessionChannel::consumed_queues);
             queues.map(|queue| queue.name.to_string()).collect()
         };
         if let Some(revoked) = external.rechecks.as_mut().and_then(|it| it.poll(consumed)) {
             // A cached route skips the check, which also marks its permission as in use.
-            self.core.routes.clear();
+            self.routes.clear();
             if !revoked.is_empty() {
                 let revoked = Arc::clone(external.revoked.insert(Arc::new(revoked)));
-                let (node, session) = (&self.core.node, &self.core.session);
-                let check = || {
-                    node.topology()
-                        .check_vhost_access(&session.user, &session.vhost)
-                };
-                if let Err(refusal) = with_external_permissions(revoked, check) {
-                    return self.close(refusal.into(), 0, 0);
-                }
+                with_external_permissions(revoked, || check_vhost(&self.base, &self.session))?;
             }
         }
-        // A suspended method needs its channel to finish.
-        if let Some(revoked) = external.revoked.take_if(|_| !is_suspended) {
-            self.close_unauthorized_consumers(revoked);
-        }
+        // A suspended request needs its channel to finish.
+        Ok(match external.revoked.take_if(|_| !is_suspended) {
+            Some(revoked) => self.unauthorized_channels(revoked, channels),
+            None => Vec::new(),
+        })
     }
 
-    /// Closes each channel that consumes from a queue which the user may not read.
-    fn close_unauthorized_consumers(&mut self, permissions: Arc<dyn ExternalPermissions>) {
-        for number in 0..self.channels.len() {
-            let Some(Some(channel)) = self.channels.get(number) else {
-                continue;
-            };
-            let core = &self.core;
+    /// The channels that consume from a queue which the user may not read.
+    fn unauthorized_channels<C: BorrowMut<SessionChannel>>(
+        &self,
+        permissions: Arc<dyn ExternalPermissions>,
+        channels: &Channels<C>,
+    ) -> Vec<(u16, Fault)> {
+        let actor = Actor::new(&self.session.user, self.id);
+        let refused = |channel: &SessionChannel| {
             let checked = with_external_permissions(Arc::clone(&permissions), || {
-                let (topology, actor) = (
-                    core.node.topology(),
-                    Actor::new(&core.session.user, core.id),
-                );
+                let topology = self.base.topology();
                 channel.consumed_queues().try_for_each(|queue| {
-                    let resource = Resource::queue(&core.session.vhost, &queue.name);
+                    let resource = Resource::queue(&self.session.vhost, &queue.name);
                     topology.check_permission(&actor, resource, Permission::Read)
                 })
             });
-            if let Err(fault) = checked.map_err(Fault::from) {
-                tracing::warn!(
-                    connection = self.log_name(),
-                    channel = number,
-                    reason = ?fault.text,
-                    "closing a channel whose consumer has lost its permission; its unacknowledged \
-                     messages are requeued"
-                );
-                self.close_channel(number as u16, &fault, 0, 0);
-            }
-        }
+            let fault = Fault::from(checked.err()?);
+            tracing::warn!(
+                connection = self.log_name(),
+                channel = channel.number(),
+                reason = ?fault.text,
+                "closing a channel whose consumer has lost its permission; its unacknowledged \
+                 messages are requeued"
+            );
+            Some((channel.number(), fault))
+        };
+        each(channels).filter_map(refused).collect()
     }
+}
+
+fn check_vhost(base: &Base, principal: &Principal) -> Result<(), Refusal> {
+    base.topology()
+        .check_vhost_access(&principal.user, &principal.vhost)
 }

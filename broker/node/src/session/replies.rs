@@ -6,21 +6,21 @@
 
 use std::sync::Arc;
 
-use leveret_node::Taken;
-use leveret_node::pending_reply::{Answer, PendingReply, Question};
-use leveret_node::publisher::{Pending, SentReply};
 use leveret_queue::Message;
 
-use super::Core;
-use crate::channel::put_return;
+use super::{ClientSession, Encoder};
+use crate::Taken;
+use crate::pending_reply::{Answer, PendingReply, Question};
+use crate::publisher::{Pending, SentReply};
 
 /// Minimum bytes that a reply counts against the in-flight limit, so that a few connections cannot
 /// use up the requests that a node may have outstanding.
 const REPLY_BYTES_MIN: usize = 4 << 10;
 
-impl Core {
+impl ClientSession {
     /// Sends a reply to node `home`. The caller has recorded its confirm, which waits for that
     /// node's answer.
+    #[doc(hidden)]
     pub fn send_reply(
         &mut self,
         home: u64,
@@ -30,7 +30,11 @@ impl Core {
         mandatory: bool,
     ) {
         let ticket = PendingReply::new(Question::Reply, Arc::clone(&self.outbox));
-        if let Some(answer) = self.node.deliver_reply_for(home, token, &message, &ticket) {
+        if let Some(answer) = self
+            .parts
+            .peers
+            .deliver_reply_for(home, token, &message, &ticket)
+        {
             ticket.set(answer);
         }
         self.batch.bytes += message.encoded_len().max(REPLY_BYTES_MIN);
@@ -44,7 +48,7 @@ impl Core {
 
     /// Returns or nacks the replies of `pending` that were not accepted. All of them have been
     /// answered.
-    pub(super) fn settle_replies(&mut self, pending: &mut Pending) {
+    pub(super) fn settle_replies(&mut self, pending: &mut Pending, out: &mut dyn Encoder) {
         for reply in pending.replies.drain(..) {
             let taken = match reply.ticket.get() {
                 Some(Answer::Replied(taken)) => taken,
@@ -57,7 +61,7 @@ impl Core {
             self.counts.unroutable(returned);
             self.missed.push((reply.channel, returned));
             if let Some(message) = reply.mandatory {
-                put_return(self, reply.channel, message.content());
+                self.return_message(reply.channel, message.content(), out);
             } else if taken == Taken::No {
                 pending.nacks.push(reply.tag);
             }

@@ -1,12 +1,13 @@
-//! Channel and connection exceptions, as the error type of every method handler.
+//! The error of every request of a session.
 
-use leveret_node::pending_reply::Answer;
 use leveret_protocol::ReplyCode;
 use leveret_storage::AppendError;
 use leveret_topology::Refusal;
 
-/// An AMQP exception: the reason why a method failed. The reply code decides whether the channel or
-/// the whole connection is closed.
+use crate::pending_reply::Answer;
+
+/// The reason why a request failed, as an AMQP 0-9-1 exception that other protocols translate. The
+/// reply code decides whether the channel or the whole connection is closed.
 #[derive(Debug, Clone)]
 pub struct Fault {
     /// The reply code.

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use super::Channel;
-use leveret_node::outbox::{ChannelReport, ConsumerReport};
+use super::SessionChannel;
+use crate::outbox::{ChannelReport, ConsumerReport};
 
-impl Channel {
+impl SessionChannel {
     /// Returns a snapshot of the channel. The connection supplies the number of unconfirmed
     /// publishes.
     pub fn report(&self, unconfirmed: u64) -> ChannelReport {

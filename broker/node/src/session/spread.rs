@@ -8,12 +8,12 @@
 
 use std::sync::Arc;
 
-use leveret_node::publisher::ENTRY_BYTES_MAX;
-use leveret_node::{DuplicateChecks, GroupId, groups_of, run_blocking};
 use leveret_queue::{EntryBuilder, Message, NewMessage};
 use leveret_topology::QueueInfo;
 
-use super::{Connection, Core};
+use super::ClientSession;
+use crate::publisher::ENTRY_BYTES_MAX;
+use crate::{DuplicateChecks, GroupId, groups_of, run_blocking};
 
 /// The body bytes that one step submits. A larger body is a step by itself.
 const STEP_BYTES_MAX: usize = 4 << 20;
@@ -29,9 +29,9 @@ pub(super) struct Spread {
     mark: Option<(u16, u64)>,
 }
 
-impl Core {
-    /// Like [`Core::enqueue`], but a large message for several groups is left to
-    /// [`Connection::continue_spread`].
+impl ClientSession {
+    /// Like [`ClientSession::enqueue`], but a large message for several groups is left to
+    /// [`ClientSession::continue_spread`].
     #[inline]
     pub(crate) fn enqueue_or_spread(
         &mut self,
@@ -49,6 +49,19 @@ impl Core {
         } else {
             self.enqueue_checked(queues, checks.as_deref(), message, mark);
         }
+    }
+
+    /// Submits the next step of a large message if the previous one has committed. Returns whether
+    /// that was the last step.
+    pub(super) fn continue_spread(&mut self) -> bool {
+        if !self.publisher.has_committed(&self.batch) {
+            return false;
+        }
+        self.submit_copies(STEP_BYTES_MAX);
+        if self.spread.is_some() {
+            self.publisher.wake_at_commit(&self.batch);
+        }
+        self.spread.is_none()
     }
 
     /// Submits all remaining copies.
@@ -103,20 +116,5 @@ impl Spread {
             groups,
             mark,
         }))
-    }
-}
-
-impl Connection {
-    /// Submits the next step of a large message if the previous one has committed.
-    pub(super) fn continue_spread(&mut self) {
-        let core = &mut self.core;
-        if !core.publisher.has_committed(&core.batch) {
-            return;
-        }
-        core.submit_copies(STEP_BYTES_MAX);
-        match core.spread {
-            Some(_) => core.publisher.wake_at_commit(&core.batch),
-            None => self.flush(),
-        }
     }
 }

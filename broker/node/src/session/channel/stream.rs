@@ -1,14 +1,13 @@
-//! Streams over AMQP 0-9-1: a consumer's start position, message offsets, and the operations that
+//! Streams: a consumer's start position, message offsets, and the operations that
 //! streams refuse. Error texts are those of RabbitMQ 3.10.
 
-use leveret_protocol::method::BasicConsume;
 use leveret_protocol::{FieldTable, FieldValue, ReplyCode};
 use leveret_queue::{Seq, Start};
 use leveret_topology::{QueueInfo, QueueType, parse_max_age};
 
-use super::Channel;
 use super::settle::Unacked;
-use crate::connection::Fault;
+use super::{SessionChannel, Subscribe};
+use crate::session::Fault;
 
 /// The basic.consume argument with the start position, and the delivery header with the offset.
 pub(super) const OFFSET: &str = "x-stream-offset";
@@ -23,7 +22,7 @@ pub(super) fn offset(seq: Seq) -> i64 {
 }
 
 /// Refuses, with 540, a method that would remove messages from a stream.
-pub(super) fn refuse(method: &str, queue: &QueueInfo) -> Result<(), Fault> {
+pub(crate) fn refuse(method: &str, queue: &QueueInfo) -> Result<(), Fault> {
     match is_stream(queue) {
         true => Err(not_supported(method, queue)),
         false => Ok(()),
@@ -59,14 +58,14 @@ fn start(arguments: &FieldTable, now_ms: u64, at_wall: impl Fn(u64) -> u64) -> S
     }
 }
 
-impl Channel {
+impl SessionChannel {
     /// Validates a stream consumer and returns its start position; `None` if the queue is not a
     /// stream.
     pub(super) fn start(
         &self,
         queue: &QueueInfo,
-        m: &BasicConsume,
-        time: &leveret_node::QueueTime,
+        request: &Subscribe<'_>,
+        time: &crate::QueueTime,
     ) -> Result<Option<Start>, Fault> {
         if !is_stream(queue) {
             return Ok(None);
@@ -76,14 +75,14 @@ impl Channel {
             let text = format!("consumer prefetch count is not set for '{stream}'");
             return Err(Fault::precondition(text));
         }
-        if m.no_ack {
+        if request.no_ack {
             return Err(not_supported("automatic acknowledgement", queue));
         }
         if self.limiter.as_ref().is_some_and(|l| l.limit() > 0) {
             let text = format!("{stream} does not support global qos");
             return Err(Fault::new(ReplyCode::NotImplemented, text));
         }
-        Ok(Some(start(&m.arguments, time.now_ms(), |ms| {
+        Ok(Some(start(request.arguments, time.now_ms(), |ms| {
             time.at_wall(ms)
         })))
     }

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use leveret_node::{DuplicateChecks, Route};
 use rustc_hash::FxHashMap;
+
+use crate::{DuplicateChecks, Route};
 
 /// Maximum number of cached routes. A full cache evicts nothing, so a connection that cycles
 /// through more routes still gets some hits.

@@ -3,8 +3,7 @@
 use leveret_audit::{Action, Origin, Pending, Verdict, Via};
 use leveret_protocol::ReplyCode;
 
-use super::Channel;
-use crate::connection::{Core, Fault};
+use super::{ClientSession, Fault};
 
 /// A method that discards messages.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -14,17 +13,11 @@ pub(super) enum Discard {
     Delete,
 }
 
-impl Channel {
+impl ClientSession {
     /// Records the result of one run of a handler: the number of discarded messages, or its fault.
-    pub(super) fn audit(
-        &mut self,
-        core: &Core,
-        method: Discard,
-        queue: &str,
-        result: Result<u64, &Fault>,
-    ) {
+    pub(super) fn audit(&mut self, method: Discard, queue: &str, result: Result<u64, &Fault>) {
         let waiting = self.discarding.take();
-        let Some(mut pending) = waiting.or_else(|| begin(core, method, queue)) else {
+        let Some(mut pending) = waiting.or_else(|| begin(self, method, queue)) else {
             return;
         };
         match result {
@@ -43,8 +36,8 @@ impl Channel {
 }
 
 /// Returns `None` for the connection of an HTTP request, which has its own entry.
-fn begin(core: &Core, method: Discard, queue: &str) -> Option<Box<Pending>> {
-    let info = core.node.connections().get(core.id);
+fn begin(client: &ClientSession, method: Discard, queue: &str) -> Option<Box<Pending>> {
+    let info = client.base.connections().get(client.id);
     let info = info.filter(|info| !info.for_http)?;
     let method = match method {
         Discard::Purge => "queue.purge",
@@ -52,5 +45,5 @@ fn begin(core: &Core, method: Discard, queue: &str) -> Option<Box<Pending>> {
     };
     let origin = Origin::new(Via::Amqp, &info.user, info.peer);
     let action = Action::on_queue(method, &info.vhost, queue);
-    Some(Box::new(Pending::new(core.node.audit(), origin, action)))
+    Some(Box::new(Pending::new(client.base.audit(), origin, action)))
 }

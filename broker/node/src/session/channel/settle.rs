@@ -1,11 +1,11 @@
-//! Settlement of deliveries: basic.ack, basic.nack, basic.reject and basic.recover.
+//! Acknowledges, rejects and requeues deliveries.
 
-use leveret_node::GroupId;
-use leveret_node::traffic::channel::Flow;
 use leveret_queue::{ConsumerSlot, FAILED, QueueId, Settle, Store, UnackedRange};
 
-use super::{Channel, tap};
-use crate::connection::{Core, Fault};
+use super::{SessionChannel, tap};
+use crate::GroupId;
+use crate::session::{ClientSession, Fault};
+use crate::traffic::channel::Flow;
 
 /// A delivery that waits for acknowledgement.
 #[derive(Clone, Copy, Debug)]
@@ -22,12 +22,12 @@ pub(super) struct Unacked {
     pub at_s: u32,
 }
 
-impl Channel {
+impl SessionChannel {
     /// Settles one delivery, or with `multiple` all deliveries up to `tag`.
     #[inline]
-    pub(super) fn settle(
+    pub fn settle(
         &mut self,
-        core: &mut Core,
+        client: &mut ClientSession,
         tag: u64,
         multiple: bool,
         how: Settle,
@@ -42,72 +42,83 @@ impl Channel {
             let Some(unacked) = self.tags.take(tag) else {
                 return Err(unknown_tag(tag));
             };
-            add_to_batch(core, &mut self.flow, self.number, how, &unacked);
+            add_to_batch(client, &mut self.flow, self.number, how, &unacked);
             return Ok(());
         }
         // Tag 0 means all deliveries, even if there are none. As in RabbitMQ, any other tag must
         // itself be unacknowledged.
         let (number, flow) = (self.number, &mut self.flow);
         let known = self.tags.take_up_to(tag, |_, unacked| {
-            add_to_batch(core, flow, number, how, &unacked)
+            add_to_batch(client, flow, number, how, &unacked)
         });
         if known { Ok(()) } else { Err(unknown_tag(tag)) }
     }
 
-    /// Requeues a delivery for basic.reject. A queue with delayed retry learns that it failed.
-    pub(super) fn requeue_failed(&mut self, core: &mut Core, tag: u64) -> Result<(), Fault> {
+    /// Requeues a delivery that the client could not process. A queue with delayed retry learns
+    /// that it failed.
+    pub fn requeue_failed(&mut self, client: &mut ClientSession, tag: u64) -> Result<(), Fault> {
+        if !client.base.bodies().retries().was_used() {
+            return self.settle(client, tag, false, Settle::Requeue);
+        }
         self.refuse_stream_nack(tag, false)?;
         let mut unacked = self.tags.take(tag).ok_or_else(|| unknown_tag(tag))?;
-        if core.node.bodies().retry(unacked.queue).is_some() {
+        if client.base.bodies().retry(unacked.queue).is_some() {
             unacked.number |= FAILED;
         }
         match &mut self.tx {
             Some(tx) => tx.requeue(tag, unacked),
-            None => add_to_batch(core, &mut self.flow, self.number, Settle::Requeue, &unacked),
+            None => add_to_batch(
+                client,
+                &mut self.flow,
+                self.number,
+                Settle::Requeue,
+                &unacked,
+            ),
         }
         Ok(())
     }
 
-    /// Handles basic.recover: requeues all unacknowledged deliveries. Like RabbitMQ, supports only
-    /// requeue=true.
-    pub(super) fn recover(&mut self, core: &mut Core, requeue: bool) -> Result<(), Fault> {
-        if !requeue {
-            return Err(Fault::new(
-                leveret_protocol::ReplyCode::NotImplemented,
-                "requeue=false",
-            ));
-        }
+    /// Requeues all unacknowledged deliveries, at once even in a transaction.
+    pub fn recover(&mut self, client: &mut ClientSession) -> Result<(), Fault> {
         self.refuse_stream_nack(0, true)?;
         let (number, flow) = (self.number, &mut self.flow);
         self.tags.take_up_to(0, |_, unacked| {
-            add_to_batch(core, flow, number, Settle::Requeue, &unacked)
+            add_to_batch(client, flow, number, Settle::Requeue, &unacked)
         });
         Ok(())
     }
 }
 
 #[inline]
-fn add_to_batch(core: &mut Core, flow: &mut Flow, channel: u16, how: Settle, unacked: &Unacked) {
+fn add_to_batch(
+    client: &mut ClientSession,
+    flow: &mut Flow,
+    channel: u16,
+    how: Settle,
+    unacked: &Unacked,
+) {
     if how == Settle::Ack {
-        count_ack(core, flow, channel, unacked.queue);
+        count_ack(client, flow, channel, unacked.queue);
     }
-    if core.tap.is_some() {
-        tap::settled(core, channel, tap::settlement_name(how), unacked);
+    if client.tap.is_some() {
+        tap::settled(client, channel, tap::settlement_name(how), unacked);
     }
     let range = UnackedRange {
         slot: unacked.slot,
         first: unacked.number,
         count: 1,
     };
-    core.batch.settle(unacked.group, unacked.queue, how, range);
+    client
+        .batch
+        .settle(unacked.group, unacked.queue, how, range);
 }
 
 /// Counts an acknowledgement in the node's and the channel's statistics.
 #[inline]
-pub(super) fn count_ack(core: &mut Core, flow: &mut Flow, channel: u16, queue: QueueId) {
-    core.counts.messages_acknowledged += 1;
+pub(super) fn count_ack(client: &mut ClientSession, flow: &mut Flow, channel: u16, queue: QueueId) {
+    client.counts.messages_acknowledged += 1;
     if flow.acked(queue) {
-        core.counted.push(channel);
+        client.counted.push(channel);
     }
 }
 

@@ -1,21 +1,21 @@
 //! Reports a channel's publishes, deliveries and settlements to tracing: the firehose, and watches
 //! of single messages.
 //!
-//! Called only while [`Core::tap`] is set. Firehose messages join the connection's batch like its
+//! Called only while [`ClientSession::tap`] is set. Firehose messages join the connection's batch like its
 //! own publishes, without a confirm.
 
 use std::sync::Arc;
 
-use leveret_node::Attributes;
 use leveret_protocol::{BasicProperties, FieldTable, PropertiesRef};
 use leveret_queue::{ConsumerSlot, Message, NewMessage, Seq, Settle};
 use leveret_topology::QueueInfo;
 use leveret_trace::event::{Client, EventKind, Ids, QUEUES_MAX};
 use leveret_trace::firehose::{self, Content, EXCHANGE, Origin};
 
-use super::Channel;
+use super::SessionChannel;
 use super::settle::Unacked;
-use crate::connection::Core;
+use crate::Attributes;
+use crate::session::ClientSession;
 
 /// A message sent to a client by basic.deliver or basic.get-ok.
 #[derive(Debug)]
@@ -36,34 +36,34 @@ fn text(bytes: impl AsRef<[u8]>) -> String {
     String::from_utf8_lossy(bytes.as_ref()).into_owned()
 }
 
-fn client(core: &Core, channel: u16) -> Client {
+fn traced_client(client: &ClientSession, channel: u16) -> Client {
     Client {
-        connection: core
+        connection: client
             .tap
             .as_ref()
             .map(|tap| tap.connection.to_string())
             .unwrap_or_default(),
         channel,
-        user: core.session.user.to_string(),
-        vhost: core.session.vhost.to_string(),
+        user: client.session.user.to_string(),
+        vhost: client.session.vhost.to_string(),
     }
 }
 
 /// Publishes a firehose message with the headers that the callback builds.
 fn publish(
-    core: &mut Core,
+    client: &mut ClientSession,
     channel: u16,
     key: &[u8],
     body: &[&[u8]],
     build_headers: impl FnOnce(&Origin<'_>) -> FieldTable,
 ) {
-    let Some(tap) = &core.tap else { return };
+    let Some(tap) = &client.tap else { return };
     let headers = build_headers(&Origin {
-        node: core.node.name(),
-        vhost: core.session.vhost.as_str(),
+        node: client.base.name(),
+        vhost: client.session.vhost.as_str(),
         connection: &tap.connection,
         channel,
-        user: core.session.user.as_str(),
+        user: client.session.user.as_str(),
     });
     let properties = BasicProperties {
         headers: Some(headers),
@@ -72,8 +72,9 @@ fn publish(
     let properties = properties.to_bytes();
     let encoded = PropertiesRef::new(&properties);
     let attributes = Attributes::new(&encoded);
-    let vhost = core.session.vhost.as_str();
-    let queues = core.node.route_own(vhost, EXCHANGE, &[key], &attributes);
+    let vhost = client.session.vhost.as_str();
+    let (queues, _) =
+        crate::queues::route_own_checked(&client.base, vhost, EXCHANGE, &[key], &attributes);
     if queues.is_empty() {
         return;
     }
@@ -85,29 +86,29 @@ fn publish(
         persistent: false,
         expiration_ms: None,
         priority: 0,
-        time_ms: core.now_ms,
+        time_ms: client.now_ms,
     };
     // Without a mark, no confirm waits for the message and its rejection is not reported.
-    core.enqueue(&queues, &message, None);
+    client.enqueue(&queues, &message, None);
 }
 
-impl Channel {
+impl SessionChannel {
     /// Traces a publish that was routed to `queues`. `more_keys` are the keys from the CC and BCC
     /// headers.
     #[cold]
     pub(super) fn tap_publish(
         &self,
-        core: &mut Core,
+        client: &mut ClientSession,
         queues: &[Arc<QueueInfo>],
         message: &NewMessage<'_>,
         more_keys: &[&[u8]],
     ) {
-        let Some(tap) = &core.tap else { return };
+        let Some(tap) = &client.tap else { return };
         let is_routed_to = |name: &str| queues.iter().any(|q| q.name.as_str() == name);
-        let watched = tap.wants(core.now_ms, message.properties, is_routed_to);
+        let watched = tap.wants(client.now_ms, message.properties, is_routed_to);
         let firehose = tap.firehose && message.exchange != EXCHANGE.as_bytes();
         if watched {
-            self.record_publish(core, queues, message, more_keys);
+            self.record_publish(client, queues, message, more_keys);
         }
         if !firehose {
             return;
@@ -119,7 +120,7 @@ impl Channel {
             properties: message.properties,
         };
         let key = firehose::routing_key("publish", message.exchange);
-        publish(core, self.number, &key, message.body, |place| {
+        publish(client, self.number, &key, message.body, |place| {
             if message.exchange.is_empty() {
                 // As in RabbitMQ, the default exchange reports queue names whether or not the
                 // queues exist.
@@ -133,7 +134,7 @@ impl Channel {
 
     fn record_publish(
         &self,
-        core: &Core,
+        client: &ClientSession,
         queues: &[Arc<QueueInfo>],
         message: &NewMessage<'_>,
         more_keys: &[&[u8]],
@@ -144,7 +145,7 @@ impl Channel {
             .take(QUEUES_MAX)
             .map(|queue| queue.name.to_string());
         let what = EventKind::Published {
-            client: client(core, self.number),
+            client: traced_client(client, self.number),
             exchange: text(message.exchange),
             routing_keys: keys.take(QUEUES_MAX).map(text).collect(),
             queues: names.collect(),
@@ -153,7 +154,7 @@ impl Channel {
             transaction: self.tx.is_some(),
         };
         let ids = Ids::of(&PropertiesRef::new(message.properties));
-        core.node.tracing().record(core.now_ms, ids, what);
+        client.base.tracing().record(client.now_ms, ids, what);
     }
 }
 
@@ -170,13 +171,13 @@ fn default_route<'a>(routing_key: &'a [u8], more_keys: &[&'a [u8]]) -> Vec<&'a [
 
 /// Traces a message that was sent to a client.
 #[cold]
-pub(super) fn delivered(core: &mut Core, channel: u16, sent: &SentMessage<'_>) {
-    let Some(tap) = &core.tap else { return };
+pub(super) fn delivered(client: &mut ClientSession, channel: u16, sent: &SentMessage<'_>) {
+    let Some(tap) = &client.tap else { return };
     let (exchange, routing_key, _, body) = sent.message.content();
     let firehose = tap.firehose && exchange != EXCHANGE.as_bytes();
     let is_source = |name: &str| sent.queue.name.as_str() == name;
-    if tap.wants(core.now_ms, sent.properties, is_source) {
-        record_delivery(core, channel, sent);
+    if tap.wants(client.now_ms, sent.properties, is_source) {
+        record_delivery(client, channel, sent);
     }
     if !firehose {
         return;
@@ -190,23 +191,26 @@ pub(super) fn delivered(core: &mut Core, channel: u16, sent: &SentMessage<'_>) {
         properties: sent.properties,
     };
     let key = firehose::routing_key("deliver", sent.queue.name.as_bytes());
-    publish(core, channel, &key, &[body], |place| {
+    publish(client, channel, &key, &[body], |place| {
         firehose::delivered(&content, place, sent.redelivered)
     });
 }
 
-fn record_delivery(core: &mut Core, channel: u16, sent: &SentMessage<'_>) {
+fn record_delivery(client: &mut ClientSession, channel: u16, sent: &SentMessage<'_>) {
     let ids = Ids::of(&PropertiesRef::new(sent.properties));
     let what = EventKind::Delivered {
-        client: client(core, channel),
+        client: traced_client(client, channel),
         consumer_tag: sent.tag.map(text),
         queue: sent.queue.id.0,
         seq: sent.seq,
         redelivered: sent.redelivered,
         no_ack: sent.held.is_none(),
     };
-    core.node.tracing().record(core.now_ms, ids.clone(), what);
-    if let (Some((slot, number)), Some(tap)) = (sent.held, core.tap.as_mut()) {
+    client
+        .base
+        .tracing()
+        .record(client.now_ms, ids.clone(), what);
+    if let (Some((slot, number)), Some(tap)) = (sent.held, client.tap.as_mut()) {
         tap.hold((sent.queue.id.0, slot.key(), number), sent.seq, ids);
     }
 }
@@ -222,20 +226,20 @@ pub(super) fn settlement_name(how: Settle) -> &'static str {
 
 /// Traces the settlement of a watched delivery. `how` names the outcome.
 #[cold]
-pub(super) fn settled(core: &mut Core, channel: u16, how: &str, unacked: &Unacked) {
+pub(super) fn settled(client: &mut ClientSession, channel: u16, how: &str, unacked: &Unacked) {
     let key = (
         unacked.queue,
         unacked.slot.key(),
         unacked.number & !leveret_queue::FAILED,
     );
-    let Some((seq, ids)) = core.tap.as_mut().and_then(|tap| tap.take(key)) else {
+    let Some((seq, ids)) = client.tap.as_mut().and_then(|tap| tap.take(key)) else {
         return;
     };
     let what = EventKind::Settled {
-        client: client(core, channel),
+        client: traced_client(client, channel),
         how: how.to_owned(),
         queue: unacked.queue,
         seq,
     };
-    core.node.tracing().record(core.now_ms, ids, what);
+    client.base.tracing().record(client.now_ms, ids, what);
 }

@@ -1,20 +1,20 @@
-//! Class tx: publishes and settlements that take effect together (AMQP 0-9-1 section 1.9).
+//! Transactions: publishes and settlements that take effect together (AMQP 0-9-1 section 1.9).
 //!
 //! The channel collects them, routes each publish on arrival as RabbitMQ does, and passes them to
 //! the node in one piece at commit. The node decides how far the commit is atomic.
 
 use std::sync::Arc;
 
-use leveret_node::pending_reply::{Answer, Question};
-use leveret_node::{DuplicateChecks, Node, Transaction};
-use leveret_protocol::method::{TxCommitOk, TxRollbackOk, TxSelectOk};
 use leveret_queue::memory::{Area, Charge};
 use leveret_queue::{FAILED, NewMessage, Settle, Tags, UnackedRange};
 use leveret_topology::QueueInfo;
 
 use super::settle::{Unacked, count_ack, unknown_tag};
-use super::{Channel, put_return, tap};
-use crate::connection::{Core, Fault};
+use super::{SessionChannel, tap};
+use crate::pending_reply::{Answer, Question};
+use crate::queues::Queues;
+use crate::session::{ClientSession, Encoder, Fault, Location};
+use crate::{DuplicateChecks, Transaction};
 
 /// Bytes charged per message for names and headers, on top of its body and properties.
 const MESSAGE_OVERHEAD: usize = 640;
@@ -88,13 +88,13 @@ impl Tx {
     ///
     /// # Errors
     /// Together they exceed the node's limit.
-    pub fn account(&mut self, node: &Node) -> Result<(), Fault> {
+    pub fn account(&mut self, queues: &Queues) -> Result<(), Fault> {
         let bytes = self.transaction.bytes() as usize + self.return_bytes;
         let charge = self
             .charge
             .get_or_insert_with(|| Charge::new(Area::Transactions, 0));
         charge.set(bytes);
-        node.check_open_transactions(bytes).map_err(|limit| {
+        queues.check_open_transactions(bytes).map_err(|limit| {
             Fault::precondition(format!(
                 "the open transactions of this node are larger than {limit} bytes together; \
                  commit more often, or raise the memory watermark"
@@ -142,13 +142,13 @@ impl Tx {
     }
 }
 
-impl Channel {
-    pub(super) fn tx_select(&mut self, core: &mut Core) -> Result<(), Fault> {
+impl SessionChannel {
+    /// Makes all later publishes and settlements part of a transaction.
+    pub fn tx_select(&mut self) -> Result<(), Fault> {
         if self.confirm.is_some() {
             return Err(Fault::precondition("cannot switch from confirm to tx mode"));
         }
         self.tx.get_or_insert_default();
-        core.send(self.number, TxSelectOk {});
         Ok(())
     }
 
@@ -162,12 +162,17 @@ impl Channel {
         }
     }
 
-    pub(super) fn tx_commit(&mut self, core: &mut Core) -> Result<(), Fault> {
+    /// Commits the transaction, and starts the next.
+    pub fn tx_commit(
+        &mut self,
+        client: &mut ClientSession,
+        out: &mut dyn Encoder,
+    ) -> Result<Option<Location>, Fault> {
         let Some(tx) = &mut self.tx else {
             return Err(Fault::precondition("channel is not transactional"));
         };
-        let (node, now_ms) = (Arc::clone(&core.node), core.now_ms);
-        let committed = core.ask(Question::Commit, |_, reply| {
+        let now_ms = client.now_ms;
+        let committed = client.ask(Question::Commit, |parts, reply| {
             let mut transaction = std::mem::take(&mut tx.transaction);
             for (how, _, unacked) in &tx.settled {
                 let range = UnackedRange {
@@ -177,14 +182,14 @@ impl Channel {
                 };
                 transaction.settle(unacked.group, unacked.queue, *how, range);
             }
-            node.commit_for(transaction, now_ms, reply)
+            parts.queues.commit_for(transaction, now_ms, reply)
         })?;
         let Answer::Committed(committed) = committed else {
             return Err(Fault::unexpected_answer(&committed));
         };
         let tx = self.take_tx()?;
-        core.counts.messages_unroutable_dropped += tx.dropped;
-        core.counts.messages_unroutable_returned += tx.returns.len() as u64;
+        client.counts.messages_unroutable_dropped += tx.dropped;
+        client.counts.messages_unroutable_returned += tx.returns.len() as u64;
         for message in &tx.returns {
             let Unroutable {
                 exchange,
@@ -192,31 +197,29 @@ impl Channel {
                 properties,
                 body,
             } = message;
-            put_return(core, self.number, (exchange, routing_key, properties, body));
+            client.return_message(self.number, (exchange, routing_key, properties, body), out);
         }
         for (how, _, unacked) in &tx.settled {
             if *how == Settle::Ack {
-                count_ack(core, &mut self.flow, self.number, unacked.queue);
+                count_ack(client, &mut self.flow, self.number, unacked.queue);
             }
         }
-        if core.tap.is_some() {
+        if client.tap.is_some() {
             for (how, _, unacked) in &tx.settled {
-                tap::settled(core, self.number, tap::settlement_name(*how), unacked);
+                tap::settled(client, self.number, tap::settlement_name(*how), unacked);
             }
         }
         if committed.refused {
             // As in RabbitMQ, the publishes that were not rejected stay committed.
             return Err(Fault::precondition("partial tx completion"));
         }
-        core.send_durably(self.number, Some(TxCommitOk {}.into()), committed.at);
-        Ok(())
+        Ok(committed.at)
     }
 
-    /// Handles tx.rollback: discards the publishes and restores the settled deliveries.
-    pub(super) fn tx_rollback(&mut self, core: &mut Core) -> Result<(), Fault> {
+    /// Discards the publishes of the transaction, and restores its settled deliveries.
+    pub fn tx_rollback(&mut self) -> Result<(), Fault> {
         let tx = self.take_tx()?;
         tx.restore_settled(&mut self.tags);
-        core.send(self.number, TxRollbackOk {});
         Ok(())
     }
 }

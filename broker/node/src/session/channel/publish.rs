@@ -1,17 +1,16 @@
-//! basic.publish: validates a message, routes it, and adds it to the connection's batch.
+//! Validates a message, routes it, and adds it to the session's batch.
 
 use std::sync::Arc;
 
-use leveret_node::run_blocking;
-use leveret_node::{Attributes, Delayed, DuplicateChecks, Route};
-use leveret_protocol::encode::{self, Return};
 use leveret_protocol::properties::{PropertiesEdit, Property};
 use leveret_protocol::{FieldTable, FieldValue, PropertiesRef, ReplyCode};
 use leveret_queue::NewMessage;
 use leveret_topology::QueueInfo;
 
-use super::{Channel, reply_to};
-use crate::connection::{Core, Fault};
+use super::{SessionChannel, reply_to};
+use crate::run_blocking;
+use crate::session::{ClientSession, Content, Encoder, Fault};
+use crate::{Attributes, Delayed, DuplicateChecks, Route};
 
 /// A complete message, borrowed from the receive buffer.
 #[derive(Clone, Copy, Debug)]
@@ -24,7 +23,7 @@ pub struct Publish<'a> {
     pub mandatory: bool,
     /// The `immediate` flag, which is refused as in RabbitMQ.
     pub immediate: bool,
-    /// The encoded property flags and property list.
+    /// The property flags and property list, validly encoded as in AMQP 0-9-1.
     pub properties: &'a [u8],
     /// The body.
     pub body: &'a [u8],
@@ -54,13 +53,24 @@ struct Special {
 /// Largest `expiration` in milliseconds: ten years, as in RabbitMQ.
 const EXPIRATION_MS_MAX: u64 = 315_360_000_000;
 
-impl Channel {
-    /// Publishes a complete message.
+impl SessionChannel {
+    /// Publishes a complete message. `out` gets it back if it is mandatory and unroutable.
     ///
     /// # Errors
     /// A channel or connection exception.
     #[inline]
-    pub fn publish(&mut self, core: &mut Core, publish: &Publish<'_>) -> Result<(), Fault> {
+    pub fn publish(
+        &mut self,
+        client: &mut ClientSession,
+        publish: &Publish<'_>,
+        out: &mut dyn Encoder,
+    ) -> Result<(), Fault> {
+        client.check_body_size(publish.body.len() as u64)?;
+        if (publish.exchange.len() | publish.routing_key.len()) > usize::from(u8::MAX) {
+            return Err(Fault::precondition(
+                "exchange name or routing key is longer than 255 bytes",
+            ));
+        }
         if publish.immediate {
             return Err(Fault::new(ReplyCode::NotImplemented, "immediate=true"));
         }
@@ -74,43 +84,45 @@ impl Channel {
             persistent: false,
             expiration_ms: None,
             priority: 0,
-            time_ms: core.now_ms,
+            time_ms: client.now_ms,
         };
         if flags != 0 {
             message.persistent = properties.is_persistent();
             message.priority = properties.priority().unwrap_or(0);
-            core.has_rpc |= RPC.iter().any(|p| properties.has(*p));
+            client.has_rpc |= RPC.iter().any(|p| properties.has(*p));
             if SPECIAL.iter().any(|p| properties.has(*p)) {
-                return self.publish_special(core, publish, message);
+                return self.publish_special(client, publish, message, out);
             }
         }
         if let Some(token) = reply_to::token(publish.exchange, publish.routing_key) {
-            return self.publish_reply(core, token, publish, &message);
+            return self.publish_reply(client, token, publish, &message, out);
         }
-        let (route, checks) = self.route(core, publish, &[], &properties)?;
-        if core.tap.is_some() {
-            self.tap_publish(core, &route, &message, &[]);
+        let (route, checks) = self.route(client, publish, &[], &properties)?;
+        if client.tap.is_some() {
+            self.tap_publish(client, &route, &message, &[]);
         }
-        self.count_publish(core, publish, &route);
-        let enqueue = || self.enqueue_routed(core, &route, checks, &message, publish.mandatory);
+        self.count_publish(client, publish, &route);
+        let enqueue =
+            || self.enqueue_routed(client, &route, checks, &message, publish.mandatory, out);
         run_blocking(publish.body.len(), enqueue)?;
-        core.routes.give_back(route);
+        client.routes.give_back(route);
         Ok(())
     }
 
     /// Publishes a message that has one of the `SPECIAL` properties.
     fn publish_special<'a>(
         &mut self,
-        core: &mut Core,
+        client: &mut ClientSession,
         publish: &Publish<'a>,
         message: NewMessage<'a>,
+        out: &mut dyn Encoder,
     ) -> Result<(), Fault> {
         let properties = PropertiesRef::new(publish.properties);
-        let special = match self.special(core, &properties) {
+        let special = match self.special(client, &properties) {
             Ok(special) => special,
             Err(fault) => {
                 // An error about the exchange takes precedence over one about the message.
-                self.route(core, publish, &[], &properties)?;
+                self.route(client, publish, &[], &properties)?;
                 return Err(fault);
             }
         };
@@ -120,37 +132,42 @@ impl Channel {
             message.properties = edited;
         }
         if let Some(token) = reply_to::token(publish.exchange, publish.routing_key) {
-            return self.publish_reply(core, token, publish, &message);
+            return self.publish_reply(client, token, publish, &message, out);
         }
         let keys: Vec<&[u8]> = special.extra_keys.iter().map(Vec::as_slice).collect();
-        let origin = super::mover::origin(core, message.properties)?;
+        let origin = super::mover::origin(client, message.properties)?;
         if let Some([exchange, key, rest]) = &origin {
             message.exchange = exchange;
             message.routing_key = key;
             message.properties = rest;
         }
-        let (route, checks) = self.route(core, publish, &keys, &properties)?;
-        if core.tap.is_some() {
-            self.tap_publish(core, &route, &message, &keys);
+        let (route, checks) = self.route(client, publish, &keys, &properties)?;
+        if client.tap.is_some() {
+            self.tap_publish(client, &route, &message, &keys);
         }
-        self.count_publish(core, publish, &route);
+        self.count_publish(client, publish, &route);
         if std::mem::take(&mut self.may_delay)
             && let Some(delayed) = Delayed::split(&route, message.properties, &keys)
         {
-            let enqueue = || self.enqueue_delayed(core, &delayed, checks, &message);
+            let enqueue = || self.enqueue_delayed(client, &delayed, checks, &message, out);
             return run_blocking(publish.body.len(), enqueue);
         }
-        let enqueue = || self.enqueue_routed(core, &route, checks, &message, publish.mandatory);
+        let enqueue =
+            || self.enqueue_routed(client, &route, checks, &message, publish.mandatory, out);
         run_blocking(publish.body.len(), enqueue)?;
         // A route with extra keys does not come from the cache.
         if keys.is_empty() {
-            core.routes.give_back(route);
+            client.routes.give_back(route);
         }
         Ok(())
     }
 
     /// Validates and interprets the special properties, in the same order as RabbitMQ.
-    fn special(&self, core: &Core, properties: &PropertiesRef<'_>) -> Result<Special, Fault> {
+    fn special(
+        &self,
+        client: &ClientSession,
+        properties: &PropertiesRef<'_>,
+    ) -> Result<Special, Fault> {
         let mut special = Special::default();
         if properties.reply_to() == Some(reply_to::PSEUDO_QUEUE) {
             let name = self.reply_address()?;
@@ -158,7 +175,7 @@ impl Channel {
             special.edited = Some(edit.set(Property::ReplyTo, name).to_bytes());
         }
         if let Some(user_id) = properties.user_id() {
-            Self::check_user_id(core, user_id)?;
+            Self::check_user_id(client, user_id)?;
         }
         if let Some(expiration) = properties.expiration() {
             special.expiration_ms = Some(Self::expiration(expiration)?);
@@ -184,8 +201,8 @@ impl Channel {
         Ok(special)
     }
 
-    fn check_user_id(core: &Core, user_id: &[u8]) -> Result<(), Fault> {
-        let session = &core.session;
+    fn check_user_id(client: &ClientSession, user_id: &[u8]) -> Result<(), Fault> {
+        let session = &client.session;
         if user_id == session.user.as_bytes() || session.impersonator {
             return Ok(());
         }
@@ -235,15 +252,15 @@ impl Channel {
     #[inline]
     pub(super) fn route(
         &mut self,
-        core: &mut Core,
+        client: &mut ClientSession,
         publish: &Publish<'_>,
         extra_keys: &[&[u8]],
         properties: &PropertiesRef<'_>,
     ) -> Result<(Route, Option<Arc<DuplicateChecks>>), Fault> {
-        core.await_metadata()?;
-        let version = core.node.version();
+        client.await_metadata()?;
+        let version = client.base.version();
         if extra_keys.is_empty()
-            && let Some(route) = core
+            && let Some(route) = client
                 .routes
                 .get(version, publish.exchange, publish.routing_key)
         {
@@ -251,23 +268,29 @@ impl Channel {
         }
         if extra_keys.is_empty()
             && let Some((route, checks)) =
-                (core.routes).get_checked(publish.exchange, publish.routing_key)
+                (client.routes).get_checked(publish.exchange, publish.routing_key)
         {
             return Ok((route, Some(checks)));
         }
         let attributes = Attributes::new(properties);
-        let (route, checks, cacheable) = core.authorized(|core| {
+        let (route, checks, cacheable) = client.authorized(|client| {
             let (exchange, key) = (publish.exchange, publish.routing_key);
-            core.node
-                .route_checked(&core.session, exchange, key, extra_keys, &attributes)
+            crate::routing::route(
+                &client.base,
+                &client.session,
+                exchange,
+                key,
+                extra_keys,
+                &attributes,
+            )
         })?;
         // No route through a delayed exchange can be cached.
         self.may_delay = !cacheable;
         if cacheable && extra_keys.is_empty() {
             let (exchange, key, route) = (publish.exchange, publish.routing_key, route.clone());
             match checks.clone() {
-                None => core.routes.put(version, exchange, key, route),
-                Some(checks) => core.routes.put_checked(exchange, key, (route, checks)),
+                None => client.routes.put(version, exchange, key, route),
+                Some(checks) => client.routes.put_checked(exchange, key, (route, checks)),
             }
         }
         Ok((route, checks))
@@ -275,11 +298,18 @@ impl Channel {
 
     /// Counts a publish in the node's and the channel's statistics.
     #[inline]
-    pub(super) fn count_publish(&mut self, core: &mut Core, publish: &Publish<'_>, route: &Route) {
-        core.counts.sized(publish.body.len());
-        let (vhost, exchange) = (core.session.vhost.as_str(), publish.exchange);
-        let first = self.flow.published(&core.node, vhost, exchange, route);
-        self.schedule_stats(core, first);
+    pub(super) fn count_publish(
+        &mut self,
+        client: &mut ClientSession,
+        publish: &Publish<'_>,
+        route: &Route,
+    ) {
+        client.counts.sized(publish.body.len());
+        let (vhost, exchange) = (client.session.vhost.as_str(), publish.exchange);
+        let first = self
+            .flow
+            .count_publish(client.base.exchange_flows(), vhost, exchange, route);
+        self.schedule_stats(client, first);
     }
 
     /// Adds a routed message to the batch or the open transaction. Returns an unroutable one to the
@@ -287,53 +317,62 @@ impl Channel {
     #[inline]
     fn enqueue_routed(
         &mut self,
-        core: &mut Core,
+        client: &mut ClientSession,
         queues: &[Arc<QueueInfo>],
         checks: Option<Arc<DuplicateChecks>>,
         message: &NewMessage<'_>,
         mandatory: bool,
+        out: &mut dyn Encoder,
     ) -> Result<(), Fault> {
-        core.counts.received(self.confirm.is_some(), queues.len());
+        client.counts.received(self.confirm.is_some(), queues.len());
         if let Some(tx) = &mut self.tx {
-            let bytes_max = core.node.transaction_bytes_max();
+            let bytes_max = client.parts.queues.transaction_bytes_max();
             tx.publish(queues, checks.as_deref(), message, mandatory, bytes_max)?;
-            return tx.account(&core.node);
+            return tx.account(&client.parts.queues);
         }
         let mark = self.confirm.as_mut().map(|tag| {
             *tag += 1;
             (self.number, *tag)
         });
         if let Some((channel, tag)) = mark {
-            core.batch.confirm(channel, tag);
+            client.batch.confirm(channel, tag);
         }
         if queues.is_empty() {
-            core.counts.unroutable(mandatory);
+            client.counts.unroutable(mandatory);
             let first = self.flow.unroutable(mandatory);
-            self.schedule_stats(core, first);
+            self.schedule_stats(client, first);
             if mandatory {
-                self.return_unrouted(core, message);
+                self.return_unrouted(client, message, out);
             }
             return Ok(());
         }
-        core.enqueue_or_spread(queues, checks, message, mark);
+        client.enqueue_or_spread(queues, checks, message, mark);
         Ok(())
     }
 
-    /// Like [`Channel::enqueue_routed`], for a route that has delay queues.
+    /// Like [`SessionChannel::enqueue_routed`], for a route that has delay queues.
     fn enqueue_delayed(
         &mut self,
-        core: &mut Core,
+        client: &mut ClientSession,
         delayed: &Delayed<'_>,
         checks: Option<Arc<DuplicateChecks>>,
         message: &NewMessage<'_>,
+        out: &mut dyn Encoder,
     ) -> Result<(), Fault> {
-        let waiting = delayed.message(message, core.node.now_ms());
-        self.enqueue_routed(core, &delayed.queues, checks.clone(), &waiting, false)?;
+        let waiting = delayed.message(message, client.base.now_ms());
+        self.enqueue_routed(
+            client,
+            &delayed.queues,
+            checks.clone(),
+            &waiting,
+            false,
+            out,
+        )?;
         if delayed.others.is_empty() {
             return Ok(());
         }
         if let Some(tx) = &mut self.tx {
-            let bytes_max = core.node.transaction_bytes_max();
+            let bytes_max = client.parts.queues.transaction_bytes_max();
             tx.publish(
                 &delayed.others,
                 checks.as_deref(),
@@ -341,52 +380,43 @@ impl Channel {
                 false,
                 bytes_max,
             )?;
-            return tx.account(&core.node);
+            return tx.account(&client.parts.queues);
         }
         let mark = self.confirm.map(|tag| (self.number, tag));
-        core.enqueue_or_spread(&delayed.others, checks, message, mark);
+        client.enqueue_or_spread(&delayed.others, checks, message, mark);
         Ok(())
     }
 
-    pub(super) fn return_unrouted(&self, core: &mut Core, message: &NewMessage<'_>) {
+    pub(super) fn return_unrouted(
+        &self,
+        client: &mut ClientSession,
+        message: &NewMessage<'_>,
+        out: &mut dyn Encoder,
+    ) {
         let body: std::borrow::Cow<'_, [u8]> = match message.body {
             [one] => (*one).into(),
             parts => parts.concat().into(),
         };
         let (exchange, routing_key) = (message.exchange, message.routing_key);
         let content = (exchange, routing_key, message.properties, &*body);
-        put_return(core, self.number, content);
+        client.return_message(self.number, content, out);
     }
 }
 
-/// Encodes basic.return with 312 NO_ROUTE; the tuple is that of
-/// [`leveret_queue::Message::content`]. The return precedes the confirm, which is sent at the end
-/// of the batch.
-pub fn put_return(
-    core: &mut Core,
-    channel: u16,
-    (exchange, routing_key, properties, body): (&[u8], &[u8], &[u8], &[u8]),
-) {
-    let reply_text = match core.is_mover
-        && !exchange.is_empty()
-        && super::mover::is_unbound(core, exchange, routing_key, properties)
-    {
-        true => leveret_topology::NO_BINDINGS,
-        false => ReplyCode::NoRoute.name(),
-    };
-    encode::put_content(
-        &mut core.out,
-        channel,
-        &Return {
-            reply_code: ReplyCode::NoRoute.code(),
-            reply_text: reply_text.as_bytes(),
-            exchange,
-            routing_key,
-        },
-        properties,
-        body,
-        core.frame_max,
-    );
+impl ClientSession {
+    /// Returns an unroutable message ahead of its confirm, which is sent at the end of the batch.
+    #[doc(hidden)]
+    pub fn return_message(&self, channel: u16, content: Content<'_>, out: &mut dyn Encoder) {
+        let (exchange, routing_key, properties, _) = content;
+        let is_unbound = self.is_mover
+            && !exchange.is_empty()
+            && super::mover::is_unbound(self, exchange, routing_key, properties);
+        let reason = match is_unbound {
+            true => leveret_topology::NO_BINDINGS,
+            false => ReplyCode::NoRoute.name(),
+        };
+        out.unroutable(channel, reason, content);
+    }
 }
 
 /// Collects the routing keys of a CC or BCC header (RabbitMQ extension, sender-selected

@@ -1,0 +1,465 @@
+//! Subscribes, cancels and gets, and keeps the channel's consumer table.
+
+use std::sync::Arc;
+
+use leveret_protocol::properties::PropertiesEdit;
+use leveret_protocol::{FieldTable, FieldValue, PropertiesRef, ReplyCode};
+use leveret_queue::{ConsumerSlot, ConsumerSpec, Limiter, Link};
+use leveret_topology::{Name, QueueInfo, Refusal};
+use rustc_hash::FxHashMap;
+
+use super::settle::Unacked;
+use super::tap::{self, SentMessage};
+use super::{Getter, SessionChannel, stream};
+use crate::pending_reply::{Answer, Question};
+use crate::routing::queue_to_consume;
+use crate::session::{ClientSession, Encoder, Fault, Outgoing, Recipient};
+use crate::subscription::{self, Subscription};
+
+/// Number of getters at which a channel starts to drop those of deleted queues.
+const GETTERS_SWEEP_MIN: usize = 256;
+
+/// A request for a consumer.
+#[derive(Debug)]
+pub struct Subscribe<'a> {
+    /// The queue's name.
+    pub queue: Name,
+    /// The consumer's tag; if it is empty, the broker chooses one.
+    pub tag: &'a [u8],
+    /// Deliveries are settled when they are sent.
+    pub no_ack: bool,
+    /// The queue may have no other consumer.
+    pub exclusive: bool,
+    /// Arguments such as `x-priority` and `x-stream-offset`.
+    pub arguments: &'a FieldTable,
+}
+
+/// A consumer of this channel.
+#[derive(Debug)]
+pub struct Consumer {
+    /// The consumer tag.
+    pub tag: Box<[u8]>,
+    /// Its queue, and its slot there.
+    pub subscription: Subscription,
+    /// Deliveries are acknowledged automatically when they are sent.
+    pub no_ack: bool,
+    /// The queue is a stream.
+    pub is_stream: bool,
+}
+
+impl Consumer {
+    pub(super) fn emit_deleted(&self, client: &ClientSession, channel: u16) {
+        crate::session::events::consumer_deleted(
+            client,
+            channel,
+            &self.tag,
+            &self.subscription.queue,
+        );
+    }
+}
+
+/// The consumers of a channel, by index and by tag.
+#[derive(Debug, Default)]
+pub struct Consumers {
+    entries: Vec<Option<Consumer>>,
+    by_tag: FxHashMap<Box<[u8]>, u32>,
+    /// The number of stream consumers.
+    streams: usize,
+}
+
+impl Consumers {
+    fn reserve(&mut self) -> u32 {
+        // An index is reused only after its consumer has left the queue and no delivery to it is in
+        // flight.
+        match self.entries.iter().position(Option::is_none) {
+            Some(free) => free as u32,
+            None => {
+                self.entries.push(None);
+                (self.entries.len() - 1) as u32
+            }
+        }
+    }
+
+    fn put(&mut self, index: u32, consumer: Consumer) {
+        self.by_tag.insert(consumer.tag.clone(), index);
+        self.streams += usize::from(consumer.is_stream);
+        if let Some(entry) = self.entries.get_mut(index as usize) {
+            *entry = Some(consumer);
+        }
+    }
+
+    /// Returns the consumer with the index from a delivery's handle.
+    #[inline]
+    pub fn get(&self, index: u32) -> Option<&Consumer> {
+        self.entries.get(index as usize)?.as_ref()
+    }
+
+    pub(super) fn by_tag(&self, tag: &[u8]) -> Option<u32> {
+        self.by_tag.get(tag).copied()
+    }
+
+    /// Removes a consumer.
+    pub fn remove(&mut self, index: u32) -> Option<Consumer> {
+        let consumer = self.entries.get_mut(index as usize)?.take()?;
+        self.by_tag.remove(&consumer.tag);
+        self.streams -= usize::from(consumer.is_stream);
+        Some(consumer)
+    }
+
+    /// Removes all consumers.
+    pub fn drain(&mut self) -> Vec<Consumer> {
+        self.by_tag.clear();
+        self.streams = 0;
+        self.entries.drain(..).flatten().collect()
+    }
+
+    /// Whether any consumer reads a stream.
+    pub(super) fn has_streams(&self) -> bool {
+        self.streams > 0
+    }
+
+    /// Iterates over the consumers.
+    pub fn iter(&self) -> impl Iterator<Item = &Consumer> {
+        self.entries.iter().flatten()
+    }
+}
+
+impl SessionChannel {
+    /// The handle that identifies a consumer in its deliveries: channel number (16 bits),
+    /// generation (16 bits), index (32 bits).
+    pub(super) fn handle_of(&self, index: u32) -> u64 {
+        u64::from(self.number) << 48 | u64::from(self.generation as u16) << 32 | u64::from(index)
+    }
+
+    /// Splits a handle into channel number, generation and consumer index.
+    #[inline]
+    pub fn split_handle(handle: u64) -> (u16, u16, u32) {
+        ((handle >> 48) as u16, (handle >> 32) as u16, handle as u32)
+    }
+
+    /// Checks that the channel may have one more consumer, and returns the tag that it would get.
+    pub fn admit_consumer(
+        &self,
+        client: &mut ClientSession,
+        tag: &[u8],
+    ) -> Result<Box<[u8]>, Fault> {
+        client.await_metadata()?;
+        let open = self.consumers.by_tag.len() + usize::from(self.reply_to.is_some());
+        let limit = client.parts.rules.restrictions().counts.consumers;
+        if let Some(limit) = limit.filter(|limit| open as u64 >= *limit) {
+            let text = format!("reached maximum ({limit}) of consumers per channel");
+            return Err(Fault::new(ReplyCode::NotAllowed, text));
+        }
+        if self.consumers.by_tag(tag).is_some() || self.is_reply_consumer(tag) {
+            return Err(tag_in_use(tag));
+        }
+        Ok(match tag {
+            [] => crate::random::name("amq.ctag-").into_bytes().into(),
+            tag => tag.into(),
+        })
+    }
+
+    /// Starts a consumer with the channel's prefetch, and returns its tag.
+    pub fn subscribe(
+        &mut self,
+        client: &mut ClientSession,
+        request: &Subscribe<'_>,
+    ) -> Result<Box<[u8]>, Fault> {
+        let (tag, name) = (self.admit_consumer(client, request.tag)?, &request.queue);
+        // A rerun keeps the index and the queue of the first run, because the name may refer to
+        // another queue by now.
+        let (index, queue) = match self.attaching.take() {
+            Some(attaching) => attaching,
+            None => {
+                let queue = client.authorized(|client| {
+                    queue_to_consume(&client.base, &client.session, client.id, name)
+                })?;
+                (self.consumers.reserve(), queue)
+            }
+        };
+        leveret_topology::check_consume_arguments(&queue, request.arguments)?;
+        let priority = priority(request.arguments);
+        let failover = cancel_on_failover(request.arguments);
+        let start = self.start(&queue, request, client.base.queue_time())?;
+        let spec = ConsumerSpec {
+            link: client.outbox.clone() as Arc<dyn Link>,
+            handle: self.handle_of(index),
+            no_ack: request.no_ack,
+            // RabbitMQ ignores the exclusive flag for streams.
+            exclusive: request.exclusive && start.is_none(),
+            priority,
+            prefetch: self.prefetch,
+            limiter: self.limiter.clone().filter(|_| start.is_none()),
+            passive: false,
+            start,
+        };
+        let now_ms = client.now_ms;
+        let attached = client.ask(Question::Attach, |parts, reply| {
+            subscription::attach(&parts.queues, &queue, spec, failover, now_ms, reply)
+        });
+        if let Err(fault) = &attached
+            && fault.waits
+        {
+            self.attaching = Some((index, queue));
+            return Err(fault.clone());
+        }
+        if let Ok(Answer::Ended) = attached {
+            // The queue is gone and may have been redeclared. Start over; this repeats until the
+            // local metadata shows the deletion.
+            client.asked.clear();
+            return self.subscribe(client, request);
+        }
+        let Some(slot) = slot_of(attached?)? else {
+            // Report 404 instead if the queue was deleted in the meantime.
+            client.authorized(|client| {
+                queue_to_consume(&client.base, &client.session, client.id, name)
+            })?;
+            return Err(Fault::from(Refusal::access(format!(
+                "{} in exclusive use",
+                queue.resource()
+            ))));
+        };
+        crate::session::events::consumer_created(
+            client,
+            self.number,
+            &tag,
+            &queue,
+            request,
+            self.prefetch,
+        );
+        let subscription = Subscription { queue, slot };
+        self.consumers.put(
+            index,
+            Consumer {
+                tag: tag.clone(),
+                subscription: subscription.clone(),
+                no_ack: request.no_ack,
+                is_stream: start.is_some(),
+            },
+        );
+        subscription::start(&client.parts.queues, &subscription, now_ms);
+        Ok(tag)
+    }
+
+    /// Cancels a consumer if it exists. `out` first gets its deliveries in flight.
+    pub fn cancel(
+        &mut self,
+        client: &mut ClientSession,
+        tag: &[u8],
+        out: &mut impl Encoder,
+    ) -> Result<(), Fault> {
+        if let Some(index) = self.consumers.by_tag(tag)
+            && let Some(consumer) = self.consumers.get(index)
+        {
+            let now_ms = client.now_ms;
+            client.ask(Question::Cancel, |parts, reply| {
+                subscription::cancel(&parts.queues, &consumer.subscription, now_ms, reply)
+            })?;
+            // Deliveries in flight to the consumer precede cancel-ok.
+            self.drain_deliveries(client, out);
+            client.forget_cancelled(self.handle_of(index));
+            if let Some(consumer) = self.consumers.remove(index) {
+                consumer.emit_deleted(client, self.number);
+            }
+        } else if self.is_reply_consumer(tag)
+            && let Some(reply_to) = self.reply_to.take()
+        {
+            client.parts.reply_routes.remove(reply_to.token());
+        }
+        Ok(())
+    }
+
+    /// Removes a consumer that the broker has cancelled, and returns its tag.
+    pub fn cancel_by_broker(&mut self, client: &ClientSession, index: u32) -> Option<Box<[u8]>> {
+        let consumer = self.consumers.remove(index)?;
+        consumer.emit_deleted(client, self.number);
+        self.flow.forget_queue(consumer.subscription.queue.id.0);
+        Some(consumer.tag)
+    }
+
+    /// Sends one message of a queue to `out`. Returns `false` if the queue is empty.
+    pub fn get(
+        &mut self,
+        client: &mut ClientSession,
+        name: &Name,
+        no_ack: bool,
+        out: &mut dyn Encoder,
+    ) -> Result<bool, Fault> {
+        client.await_metadata()?;
+        // A rerun keeps the queue of the first run, because the name may refer to another queue by
+        // now.
+        let queue = match &self.fetching {
+            Some(queue) => Arc::clone(queue),
+            None => client.authorized(|client| {
+                queue_to_consume(&client.base, &client.session, client.id, name)
+            })?,
+        };
+        stream::refuse("basic.get", &queue)?;
+        self.fetching = Some(Arc::clone(&queue));
+        let now_ms = client.now_ms;
+        let holder = match subscription::get_needs_holder(&client.parts.queues, no_ack) {
+            true => self.getter(client, &queue, no_ack)?,
+            false => None,
+        };
+        let got = match client.ask(Question::Get, |parts, reply| {
+            subscription::get(&parts.queues, &queue, holder, now_ms, reply)
+        })? {
+            Answer::Got(got) => got,
+            Answer::Ended => {
+                // The queue is gone and may have been redeclared. Start over, as for basic.consume.
+                self.fetching = None;
+                client.asked.clear();
+                return self.get(client, name, no_ack, out);
+            }
+            other => return Err(Fault::unexpected_answer(&other)),
+        };
+        self.fetching = None;
+        let Some(got) = got else {
+            client.counts.get_empty();
+            let first = self.flow.got_nothing(&queue);
+            self.schedule_stats(client, first);
+            return Ok(false);
+        };
+        client.counts.got(no_ack, got.redelivered);
+        let first = self.flow.got(&queue, no_ack, got.redelivered);
+        self.schedule_stats(client, first);
+        let holder = holder.filter(|_| !no_ack);
+        let delivery_tag = match holder {
+            None => self.tags.skip(),
+            Some(slot) => self.tags.add(Unacked {
+                queue: queue.id.0,
+                slot,
+                number: got.number,
+                group: queue.group,
+                at_s: client.base.uptime_s(),
+            }),
+        };
+        let (exchange, routing_key, properties, body) = got.message.content();
+        let counted = got
+            .delivery_count
+            .map(|n| with_header(properties, DELIVERY_COUNT, n.into()));
+        let properties = counted.as_deref().unwrap_or(properties);
+        out.deliver(&Outgoing {
+            channel: self.number,
+            recipient: Recipient::Get(got.remaining),
+            delivery_tag,
+            redelivered: got.redelivered,
+            is_leased: !got.redelivered,
+            content: (exchange, routing_key, properties, body),
+            message: &got.message,
+        });
+        if client.tap.is_some() {
+            let sent = SentMessage {
+                queue: &queue,
+                tag: None,
+                held: holder.map(|slot| (slot, got.number)),
+                seq: got.seq,
+                redelivered: got.redelivered,
+                message: &got.message,
+                properties,
+            };
+            tap::delivered(client, self.number, &sent);
+        }
+        Ok(true)
+    }
+
+    /// Returns the slot that holds this channel's basic.get deliveries from a queue, and attaches
+    /// it on first use. `None` if the queue is gone.
+    fn getter(
+        &mut self,
+        client: &mut ClientSession,
+        queue: &QueueInfo,
+        no_ack: bool,
+    ) -> Result<Option<ConsumerSlot>, Fault> {
+        if let Some(getter) = self.getters.get(&(queue.id.0, no_ack)) {
+            return Ok(Some(getter.slot));
+        }
+        let spec = ConsumerSpec {
+            no_ack,
+            passive: true,
+            ..ConsumerSpec::new(client.outbox.clone(), self.handle_of(u32::MAX))
+        };
+        let now_ms = client.now_ms;
+        let attached = client.ask(Question::Attach, |parts, reply| {
+            subscription::attach(&parts.queues, queue, spec, false, now_ms, reply)
+        })?;
+        let Some(slot) = slot_of(attached)? else {
+            return Ok(None);
+        };
+        if self.getters.len() >= GETTERS_SWEEP_MIN && self.getters.len().is_power_of_two() {
+            // Getters of deleted queues hold nothing.
+            let topology = client.base.topology();
+            self.getters.retain(|(id, _), _| {
+                let exists = topology
+                    .queue_by_id(leveret_topology::QueueId(*id))
+                    .is_some();
+                if !exists {
+                    self.flow.forget_queue(*id);
+                }
+                exists
+            });
+        }
+        self.getters.insert(
+            (queue.id.0, no_ack),
+            Getter {
+                group: queue.group,
+                slot,
+            },
+        );
+        Ok(Some(slot))
+    }
+
+    /// Puts the existing consumers under the window of basic.qos with global=true.
+    pub(super) fn set_shared_limiter(&mut self, client: &mut ClientSession, limiter: Arc<Limiter>) {
+        for consumer in self.consumers.iter().filter(|c| !c.is_stream) {
+            subscription::set_limiter(&client.parts.queues, &consumer.subscription, &limiter);
+        }
+        self.limiter = Some(limiter);
+    }
+}
+
+fn slot_of(answer: Answer) -> Result<Option<ConsumerSlot>, Fault> {
+    match answer {
+        Answer::Attached(slot) => Ok(slot),
+        Answer::Ended => Ok(None),
+        other => Err(Fault::unexpected_answer(&other)),
+    }
+}
+
+/// The header that counts how often a message was returned to its queue.
+pub(super) const DELIVERY_COUNT: &str = "x-delivery-count";
+
+/// Returns `properties` with an integer header added.
+pub(super) fn with_header(properties: &[u8], name: &str, number: i64) -> Vec<u8> {
+    let raw = PropertiesRef::new(properties);
+    let mut headers = raw.decode_headers().unwrap_or_else(|_| FieldTable::new());
+    headers.insert(name, FieldValue::Long(number));
+    PropertiesEdit::new(properties).headers(&headers).to_bytes()
+}
+
+/// 530 NOT_ALLOWED for a consumer tag that is already in use on the channel.
+#[cold]
+fn tag_in_use(tag: &[u8]) -> Fault {
+    Fault::new(
+        ReplyCode::NotAllowed,
+        format!(
+            "attempt to reuse consumer tag '{}'",
+            String::from_utf8_lossy(tag)
+        ),
+    )
+}
+
+/// Reads `x-cancel-on-ha-failover` (RabbitMQ extension): on a leader change the consumer gets
+/// basic.cancel instead of moving to the new leader.
+fn cancel_on_failover(arguments: &FieldTable) -> bool {
+    arguments.get("x-cancel-on-ha-failover") == Some(&FieldValue::Bool(true))
+}
+
+/// Reads `x-priority` (RabbitMQ extension); the default is 0.
+fn priority(arguments: &FieldTable) -> i32 {
+    let asked = arguments
+        .get("x-priority")
+        .and_then(FieldValue::as_integer)
+        .unwrap_or(0);
+    asked.clamp(i64::from(i32::MIN), i64::from(i32::MAX)) as i32
+}

@@ -1,0 +1,246 @@
+//! A session's channel: the scope of consumers, delivery tags, prefetch, confirms and a transaction.
+
+mod consume;
+mod deliver;
+mod mover;
+mod publish;
+mod reply_to;
+mod report;
+mod settle;
+pub(super) mod stream;
+mod tap;
+mod tx;
+
+use std::sync::Arc;
+
+use leveret_queue::{ConsumerSlot, Limiter, QueueId, Tags};
+use leveret_topology::QueueInfo;
+use rustc_hash::FxHashMap;
+
+use crate::session::{ClientSession, Fault};
+use crate::traffic::channel::Flow;
+use consume::Consumers;
+use settle::Unacked;
+
+pub use consume::Subscribe;
+pub use publish::Publish;
+pub use reply_to::PSEUDO_QUEUE;
+
+/// The passive consumer that holds a channel's basic.get deliveries from one queue.
+#[derive(Clone, Copy, Debug)]
+struct Getter {
+    group: u32,
+    slot: ConsumerSlot,
+}
+
+/// One channel of a connection: its consumers, unacknowledged deliveries, and confirm or
+/// transaction state.
+#[derive(Debug)]
+pub struct SessionChannel {
+    number: u16,
+    generation: u32,
+    /// The channel gets no more deliveries or confirms.
+    closing: bool,
+    /// The tag of the last publish; `None` unless the channel is in confirm mode.
+    confirm: Option<u64>,
+    tx: Option<Box<tx::Tx>>,
+    consumers: Consumers,
+    tags: Tags<Unacked>,
+    /// Keyed by queue and the `no_ack` flag.
+    getters: FxHashMap<(QueueId, bool), Getter>,
+    /// The prefetch count for consumers created from now on.
+    prefetch: u32,
+    /// The prefetch window that all consumers share (basic.qos with global=true).
+    limiter: Option<Arc<Limiter>>,
+    reply_to: Option<reply_to::ReplyTo>,
+    /// The reserved index and the queue of a basic.consume that waits for an answer.
+    attaching: Option<(u32, Arc<QueueInfo>)>,
+    /// The queue of a basic.get that waits for an answer.
+    fetching: Option<Arc<QueueInfo>>,
+    /// The route that was computed last may have delay queues.
+    may_delay: bool,
+    flow: Flow,
+}
+
+impl SessionChannel {
+    #[doc(hidden)]
+    pub fn new(number: u16, generation: u32) -> SessionChannel {
+        SessionChannel {
+            number,
+            generation,
+            closing: false,
+            confirm: None,
+            tx: None,
+            consumers: Consumers::default(),
+            tags: Tags::default(),
+            getters: FxHashMap::default(),
+            prefetch: 0,
+            limiter: None,
+            reply_to: None,
+            attaching: None,
+            fetching: None,
+            may_delay: false,
+            flow: Flow::default(),
+        }
+    }
+
+    /// The channel's message statistics.
+    pub fn stats(&self) -> &Flow {
+        &self.flow
+    }
+
+    /// The channel's message statistics, for updating.
+    #[inline]
+    pub fn stats_mut(&mut self) -> &mut Flow {
+        &mut self.flow
+    }
+
+    /// Schedules the channel's statistics for the end of the poll, if this is their `first` change
+    /// in it.
+    #[inline]
+    fn schedule_stats(&self, client: &mut ClientSession, first: bool) {
+        if first {
+            client.counted.push(self.number);
+        }
+    }
+
+    /// The channel's number.
+    #[inline]
+    pub fn number(&self) -> u16 {
+        self.number
+    }
+
+    /// Distinguishes this channel from earlier and later channels with the same number.
+    #[inline]
+    pub fn generation(&self) -> u32 {
+        self.generation
+    }
+
+    /// Whether the channel gets no more deliveries or confirms.
+    #[inline]
+    pub fn is_closing(&self) -> bool {
+        self.closing
+    }
+
+    /// Whether the channel has a consumer or an unacknowledged delivery that other clients may be
+    /// waiting for.
+    pub fn has_consumers_or_unacked(&self) -> bool {
+        self.consumers.iter().next().is_some() || self.tags.oldest().is_some()
+    }
+
+    /// The queue of each consumer.
+    pub(crate) fn consumed_queues(&self) -> impl Iterator<Item = &QueueInfo> {
+        self.consumers
+            .iter()
+            .map(|consumer| &*consumer.subscription.queue)
+    }
+
+    /// The number of unacknowledged deliveries, or 0 if a prefetch limit bounds them.
+    pub(crate) fn unlimited_unacked(&self) -> usize {
+        let is_limited = self.prefetch > 0 || self.limiter.as_ref().is_some_and(|l| l.limit() > 0);
+        if is_limited { 0 } else { self.tags.len() }
+    }
+
+    /// Marks the channel as closed by the broker.
+    pub fn set_closing(&mut self) {
+        self.closing = true;
+    }
+
+    /// Has all later publishes confirmed. A second call changes nothing.
+    pub fn select_confirms(&mut self) -> Result<(), Fault> {
+        if self.tx.is_some() {
+            return Err(Fault::precondition("cannot switch from tx to confirm mode"));
+        }
+        if self.confirm.is_none() {
+            self.confirm = Some(0);
+            self.flow.select_confirms();
+        }
+        Ok(())
+    }
+
+    /// Limits unacknowledged deliveries; 0 means no limit. As in RabbitMQ, `global` sets the window
+    /// that the channel's consumers share. Without it, this sets the prefetch of each new consumer
+    /// and lifts the shared window.
+    pub fn set_prefetch(&mut self, client: &mut ClientSession, count: u32, global: bool) {
+        let mut shared = count;
+        if !global {
+            self.prefetch = std::mem::take(&mut shared);
+        }
+        match &self.limiter {
+            Some(limiter) => {
+                limiter.set_limit(shared);
+                let waiters = limiter.take_waiters();
+                client.parts.queues.resume(waiters, client.now_ms);
+            }
+            None if shared > 0 => {
+                let limiter = Arc::new(Limiter::new(shared));
+                self.set_shared_limiter(client, limiter);
+            }
+            None => {}
+        }
+    }
+
+    /// Stops deliveries to all consumers: the first step of [`SessionChannel::release`]. They keep their
+    /// unacknowledged messages, so that those do not pass from one closing consumer to the next.
+    pub fn pause_consumers(&self, client: &ClientSession) {
+        for consumer in self.consumers.iter() {
+            crate::subscription::pause(&client.parts.queues, &consumer.subscription, client.now_ms);
+        }
+    }
+
+    /// Ends the channel: removes its consumers and requeues all unacknowledged deliveries.
+    pub fn release(&mut self, client: &mut ClientSession) {
+        self.closing = true;
+        if let Some(tx) = self.tx.take() {
+            // Uncommitted acknowledgements have no effect.
+            tx.restore_settled(&mut self.tags);
+        }
+        self.flow.flush();
+        if let Some(reply_to) = self.reply_to.take() {
+            client.parts.reply_routes.remove(reply_to.token());
+        }
+        self.pause_consumers(client);
+        let now_ms = client.now_ms;
+        for consumer in self.consumers.drain() {
+            consumer.emit_deleted(client, self.number);
+            crate::subscription::release(&client.parts.queues, &consumer.subscription, now_ms);
+        }
+        for ((queue, _), getter) in self.getters.drain() {
+            client
+                .parts
+                .queues
+                .release(getter.group, queue, getter.slot, now_ms);
+        }
+        if client.tap.is_some() {
+            for (_, unacked) in self.tags.iter() {
+                tap::settled(client, self.number, "returned", unacked);
+            }
+        }
+        // Cancelled consumers still hold their unacknowledged deliveries.
+        let mut holders: Vec<_> = self
+            .tags
+            .iter()
+            .map(|(_, u)| (u.group, u.queue, u.slot))
+            .collect();
+        holders.sort_unstable_by_key(|(g, q, s)| (*g, *q, s.key()));
+        holders.dedup();
+        for (group, queue, slot) in holders {
+            client.parts.queues.release(group, queue, slot, now_ms);
+        }
+        self.tags = Tags::default();
+    }
+
+    /// Returns the tag of the oldest unacknowledged delivery and the timeout, if it has exceeded
+    /// `timeout_of` its queue (in milliseconds). Times are truncated to seconds, so their
+    /// difference can be up to one second too large.
+    pub fn timed_out_delivery(
+        &self,
+        now_s: u32,
+        timeout_of: impl FnOnce(QueueId) -> Option<u64>,
+    ) -> Option<(u64, u64)> {
+        let (tag, oldest) = self.tags.oldest()?;
+        let timeout_ms = timeout_of(oldest.queue)?;
+        let waited_s = u64::from(now_s.saturating_sub(oldest.at_s));
+        (waited_s > timeout_ms.div_ceil(1000)).then_some((tag, timeout_ms))
+    }
+}

@@ -1,0 +1,459 @@
+//! Declares, deletes, binds and purges exchanges and queues for a client, with its permissions.
+//!
+//! Each request first waits for the metadata lease.
+
+use std::sync::Arc;
+
+use leveret_protocol::{FieldTable, ReplyCode};
+use leveret_storage::Location;
+use leveret_topology::{
+    Actor, Arguments, ChangeBinding, Command, DeclareExchange, DeclareQueue, DeleteExchange,
+    DeleteQueue, Destination, Key, Name, Outcome, Permission, Placement, QueueInfo, Refusal,
+    Resource, in_use, not_empty,
+};
+
+use super::audit::Discard;
+use super::peers::OwnerStatus;
+use super::{ClientSession, Fault};
+use crate::pending_reply::{Answer, Question};
+
+/// An exchange to declare.
+#[derive(Clone, Debug, Default)]
+pub struct ExchangeSpec {
+    /// The name.
+    pub name: Name,
+    /// The type, such as `topic`.
+    pub kind: Name,
+    /// The exchange survives a restart.
+    pub durable: bool,
+    /// The exchange is deleted with its last binding.
+    pub auto_delete: bool,
+    /// Clients may not publish to the exchange.
+    pub internal: bool,
+    /// The optional arguments.
+    pub arguments: FieldTable,
+}
+
+/// A queue to declare.
+#[derive(Clone, Debug, Default)]
+pub struct QueueSpec {
+    /// The name; `None` lets the broker choose one.
+    pub name: Option<Name>,
+    /// The queue survives a restart, unless it is exclusive.
+    pub durable: bool,
+    /// The queue belongs to this session, and ends with it.
+    pub exclusive: bool,
+    /// The queue is deleted with its last consumer.
+    pub auto_delete: bool,
+    /// The optional arguments.
+    pub arguments: FieldTable,
+}
+
+/// A binding to add or remove.
+#[derive(Clone, Debug)]
+pub struct BindingSpec {
+    /// The source exchange.
+    pub source: Name,
+    /// The queue or exchange that gets the messages.
+    pub destination: Destination,
+    /// The binding key.
+    pub key: Key,
+    /// The optional arguments.
+    pub arguments: FieldTable,
+}
+
+/// A queue that was declared or found.
+#[derive(Debug)]
+pub struct DeclaredQueue {
+    /// The name.
+    pub name: Name,
+    /// The number of ready messages.
+    pub messages: u64,
+    /// The number of consumers.
+    pub consumers: u32,
+    /// The journal record that must be durable before the reply is sent.
+    pub at: Option<Location>,
+}
+
+impl ClientSession {
+    /// Checks that an exchange exists.
+    pub fn find_exchange(&mut self, name: &str) -> Result<(), Fault> {
+        self.await_metadata()?;
+        leveret_topology::check_not_default(name)?;
+        self.base
+            .topology()
+            .expect_exchange(&self.session.vhost, name)?;
+        self.await_propagation(None)
+    }
+
+    /// Declares an exchange, or checks that the existing one is equivalent.
+    pub fn declare_exchange(&mut self, spec: ExchangeSpec) -> Result<Option<Location>, Fault> {
+        self.await_metadata()?;
+        let declare = DeclareExchange {
+            durable: spec.durable,
+            auto_delete: spec.auto_delete,
+            internal: spec.internal,
+            arguments: Arguments::from(spec.arguments),
+            user: Some(self.session.user.clone()),
+            ..DeclareExchange::new(&self.session.vhost, &spec.name, &spec.kind)
+        };
+        let is_new = self.has_proposed()
+            || self.check(|topology, actor| {
+                let found = topology.check_declare_exchange(&declare, Some(actor))?;
+                Ok(found.is_none())
+            })?;
+        self.propose_if(is_new, Command::DeclareExchange(declare))
+    }
+
+    /// Deletes an exchange if it exists.
+    pub fn delete_exchange(
+        &mut self,
+        name: Name,
+        if_unused: bool,
+    ) -> Result<Option<Location>, Fault> {
+        self.await_metadata()?;
+        let delete = DeleteExchange {
+            vhost: self.session.vhost.clone(),
+            name,
+            if_unused,
+        };
+        if !self.has_proposed() {
+            self.check(|topology, actor| topology.check_delete_exchange(&delete, Some(actor)))?;
+        }
+        self.propose_if(true, Command::DeleteExchange(delete))
+    }
+
+    /// Adds a binding unless it exists.
+    pub fn bind(&mut self, spec: BindingSpec) -> Result<Option<Location>, Fault> {
+        self.await_metadata()?;
+        let change = self.binding(spec);
+        let is_new = self.has_proposed()
+            || !self.check(|topology, actor| topology.check_bind(&change, Some(actor)))?;
+        self.propose_if(is_new, Command::Bind(change))
+    }
+
+    /// Removes a binding if it exists.
+    pub fn unbind(&mut self, spec: BindingSpec) -> Result<Option<Location>, Fault> {
+        self.await_metadata()?;
+        let change = self.binding(spec);
+        let exists = self.has_proposed()
+            || self.check(|topology, actor| topology.check_unbind(&change, Some(actor)))?;
+        self.propose_if(exists, Command::Unbind(change))
+    }
+
+    fn binding(&self, spec: BindingSpec) -> ChangeBinding {
+        ChangeBinding {
+            vhost: self.session.vhost.clone(),
+            source: spec.source,
+            destination: spec.destination,
+            routing_key: spec.key,
+            arguments: Arguments::from(spec.arguments),
+            connection: Some(self.id),
+        }
+    }
+
+    /// Looks a queue up, and restarts its `x-expires` timer.
+    pub fn find_queue(&mut self, name: &Name) -> Result<DeclaredQueue, Fault> {
+        self.await_metadata()?;
+        if let Some(address) = self.find_reply_address(name)? {
+            return Ok(address);
+        }
+        let topology = self.base.topology();
+        let queue = Arc::clone(topology.expect_queue(&self.session.vhost, name)?);
+        leveret_topology::check_exclusive_access(&queue, Some(self.id))?;
+        self.parts.queues.touch(&queue, self.now_ms);
+        drop(topology);
+        self.await_propagation(Some(queue.id.0))?;
+        self.describe(&queue, None)
+    }
+
+    /// Declares a queue, or checks that the existing one is equivalent.
+    pub fn declare_queue(&mut self, mut spec: QueueSpec) -> Result<DeclaredQueue, Fault> {
+        self.await_metadata()?;
+        let server_named = spec.name.is_none();
+        let name = spec.name.clone().or_else(|| self.declaring.take());
+        let name = name.unwrap_or_else(|| crate::random::name("amq.gen-").into());
+        if let Some(address) = self.find_reply_address(&name)? {
+            return Ok(address);
+        }
+        let (queues, vhost) = (&self.parts.queues, &self.session.vhost);
+        let durable = spec.durable && !spec.exclusive;
+        let is_for_replies =
+            !durable && (spec.exclusive || spec.arguments.get("x-expires").is_some());
+        let group = is_for_replies.then(|| queues.reply_queue_group(&name));
+        let group = group
+            .flatten()
+            .unwrap_or_else(|| queues.choose_group(vhost, &name, durable, true));
+        let mut declare = DeclareQueue {
+            server_named,
+            durable,
+            auto_delete: spec.auto_delete,
+            exclusive_owner: spec.exclusive.then_some(self.id),
+            arguments: Arguments::from(spec.arguments),
+            placement: Placement {
+                local: group,
+                mirrored: group,
+            },
+            user: Some(self.session.user.clone()),
+            ..DeclareQueue::new(vhost, &name)
+        };
+        queues.prefer_local_group(&mut declare, is_for_replies);
+        let result = self.find_or_declare(&declare);
+        if server_named && result.as_ref().is_err_and(|fault| fault.waits) {
+            self.declaring = Some(name);
+        }
+        // The metadata leader may know of the queue before this node does.
+        if let Err(fault) = &result
+            && fault.code == ReplyCode::ResourceLocked
+            && self.owner_has_left(&declare.name)?
+        {
+            self.asked.clear();
+            spec.arguments = declare.arguments.as_table().clone();
+            return self.declare_queue(spec);
+        }
+        let (Some(queue), at) = result? else {
+            return Err(Fault::new(ReplyCode::InternalError, "no queue"));
+        };
+        let declared = self.describe(&queue, at)?;
+        self.counts.queues_declared += 1;
+        Ok(declared)
+    }
+
+    /// Returns the existing or newly declared queue, and the journal record that must be durable
+    /// before the reply is sent.
+    fn find_or_declare(
+        &mut self,
+        declare: &DeclareQueue,
+    ) -> Result<(Option<Arc<QueueInfo>>, Option<Location>), Fault> {
+        if !self.has_proposed() {
+            let found = self.authorized(|client| {
+                let (topology, variables) = (client.base.topology(), client.variables());
+                let actor = client.actor(&variables);
+                let found = topology.check_declare_queue(declare, Some(&actor))?;
+                if let Some(found) = found {
+                    leveret_topology::check_exclusive_access(found, actor.connection)?;
+                    client.parts.queues.touch(found, client.now_ms);
+                }
+                Ok(found.cloned())
+            })?;
+            if let Some(found) = found {
+                self.await_propagation(Some(found.id.0))?;
+                return Ok((Some(found), None));
+            }
+        }
+        let (outcome, at) = self.propose_for_outcome(|| Command::DeclareQueue(declare.clone()))?;
+        Ok((outcome.queue, at))
+    }
+
+    fn describe(
+        &mut self,
+        queue: &QueueInfo,
+        at: Option<Location>,
+    ) -> Result<DeclaredQueue, Fault> {
+        let (messages, consumers) = self.counts_of(Some(queue), true)?;
+        Ok(DeclaredQueue {
+            name: queue.name.clone(),
+            messages,
+            consumers,
+            at,
+        })
+    }
+
+    /// Deletes a queue if it exists, and returns the number of deleted messages.
+    pub fn delete_queue(
+        &mut self,
+        name: &Name,
+        if_empty: bool,
+        if_unused: bool,
+    ) -> Result<(u64, Option<Location>), Fault> {
+        self.await_metadata()?;
+        let deleted = self.delete(name.clone(), if_empty, if_unused);
+        self.audit(Discard::Delete, name, deleted.as_ref().map(|it| it.0));
+        deleted
+    }
+
+    /// Purges a queue, and returns the number of removed messages.
+    pub fn purge_queue(&mut self, name: &str) -> Result<u64, Fault> {
+        self.await_metadata()?;
+        let purged = self.purge(name);
+        self.audit(Discard::Purge, name, purged.as_ref().copied());
+        purged
+    }
+
+    /// The client's identity for permission checks.
+    fn actor<'a>(&'a self, variables: &'a [(&'a str, &'a str)]) -> Actor<'a> {
+        Actor {
+            user: &self.session.user,
+            connection: Some(self.id),
+            variables,
+        }
+    }
+
+    fn variables(&self) -> Vec<(&str, &str)> {
+        self.session
+            .client_id
+            .iter()
+            .map(|id| ("client_id", id.as_str()))
+            .collect()
+    }
+
+    /// Runs a check against the metadata with the user's permissions.
+    fn check<R>(
+        &mut self,
+        check: impl FnOnce(&leveret_topology::Topology, &Actor<'_>) -> Result<R, Refusal>,
+    ) -> Result<R, Fault> {
+        self.authorized(|client| check(&client.base.topology(), &client.actor(&client.variables())))
+    }
+
+    /// Proposes a command if it `is_needed`, and else waits until every node has the present state.
+    fn propose_if(&mut self, is_needed: bool, command: Command) -> Result<Option<Location>, Fault> {
+        match is_needed {
+            true => Ok(self.propose_for_outcome(|| command)?.1),
+            false => self.await_propagation(None).map(|()| None),
+        }
+    }
+
+    /// Proposes a metadata command. Returns its outcome and the journal record that must be durable
+    /// before the reply is sent.
+    fn propose_for_outcome(
+        &mut self,
+        command: impl FnOnce() -> Command,
+    ) -> Result<(Outcome, Option<Location>), Fault> {
+        let user = self.session.user.clone();
+        match self.ask(Question::Proposal, |parts, reply| {
+            parts
+                .base
+                .events()
+                .on_behalf_of(&user, || parts.metadata.propose_for(&command(), reply))
+        })? {
+            Answer::Proposed(proposed) => Ok(proposed?),
+            other => Err(Fault::unexpected_answer(&other)),
+        }
+    }
+
+    /// Returns a queue's ready messages and consumers. `queue` may be `None` only if an earlier run
+    /// has asked. `touch` restarts `x-expires`, as a declare does.
+    fn counts_of(&mut self, queue: Option<&QueueInfo>, touch: bool) -> Result<(u64, u32), Fault> {
+        let now_ms = self.now_ms;
+        match self.ask(Question::Counts, |parts, reply| {
+            parts.queues.counts_for(queue?, touch, now_ms, reply)
+        })? {
+            Answer::Counts(ready, consumers) => Ok((ready, consumers)),
+            other => Err(Fault::unexpected_answer(&other)),
+        }
+    }
+
+    /// Whether an exclusive queue that was refused as locked is gone or about to go, because its
+    /// owner has disconnected. The same client may have reconnected and be redeclaring it. Asking
+    /// takes a moment, so the caller can retry at once.
+    fn owner_has_left(&mut self, queue: &str) -> Result<bool, Fault> {
+        // Do not wait on a connection whose own client has disconnected: that client may want the
+        // queue on its next connection.
+        if !self.base.connections().is_open(self.id) {
+            return Ok(false);
+        }
+        let owner = match self
+            .parts
+            .peers
+            .exclusive_owner_status(&self.session.vhost, queue)
+        {
+            OwnerStatus::Connected => return Ok(false),
+            OwnerStatus::Gone => return Ok(true),
+            OwnerStatus::Unknown(owner) => owner,
+        };
+        let answer = self.ask(Question::Owner, |parts, reply| {
+            parts.peers.find_owner_for(owner, reply)
+        })?;
+        match answer {
+            Answer::Found(open) => Ok(!open),
+            other => Err(Fault::unexpected_answer(&other)),
+        }
+    }
+
+    /// Whether an earlier run of the handler has passed its checks and made its proposal, directly
+    /// or through a queue's leader.
+    fn has_proposed(&self) -> bool {
+        self.asked.was_asked(Question::Proposal) || self.asked.was_asked(Question::Delete)
+    }
+
+    /// Purges a queue without an audit entry.
+    fn purge(&mut self, queue: &str) -> Result<u64, Fault> {
+        let vhost = self.session.vhost.clone();
+        let queue = self.check(|topology, actor| {
+            topology.check_permission(actor, Resource::queue(&vhost, queue), Permission::Read)?;
+            let queue = topology.expect_queue(&vhost, queue)?;
+            leveret_topology::check_exclusive_access(queue, actor.connection)?;
+            Ok(queue.clone())
+        })?;
+        super::channel::stream::refuse("queue.purge", &queue)?;
+        let now_ms = self.now_ms;
+        match self.ask(Question::Purge, |parts, reply| {
+            parts.queues.purge_for(&queue, now_ms, reply)
+        })? {
+            Answer::Purged(purged) => Ok(purged),
+            other => Err(Fault::unexpected_answer(&other)),
+        }
+    }
+
+    /// Deletes a queue without an audit entry.
+    fn delete(
+        &mut self,
+        queue: Name,
+        if_empty: bool,
+        if_unused: bool,
+    ) -> Result<(u64, Option<Location>), Fault> {
+        let vhost = self.session.vhost.clone();
+        let mut found = None;
+        // A rerun skips the checks, because its own proposal may have deleted the queue.
+        if !self.has_proposed() {
+            found = self.check(|topology, actor| {
+                Ok(topology.check_delete_queue(&vhost, &queue, actor)?.cloned())
+            })?;
+            if found.is_none() {
+                self.await_propagation(None)?;
+                return Ok((0, None));
+            }
+        }
+        let resource = Resource::queue(&vhost, &queue);
+        let check_conditions = |messages: u64, consumers: u32| {
+            if if_empty && messages > 0 {
+                return Err(not_empty(resource));
+            }
+            if if_unused && consumers > 0 {
+                return Err(in_use(resource));
+            }
+            Ok(())
+        };
+        let delete = || {
+            self.parts
+                .metadata
+                .try_delete_if(found.as_ref()?, check_conditions)
+        };
+        if let Some(deleted) = self.base.events().on_behalf_of(&self.session.user, delete) {
+            return Ok(deleted?);
+        }
+        if if_empty || if_unused {
+            // The queue's leader checks the conditions and deletes, so that no publish or consumer
+            // comes in between.
+            let decided = self.ask(Question::Delete, |parts, reply| {
+                parts
+                    .queues
+                    .delete_for(found.as_deref()?, if_empty, if_unused, reply)
+            })?;
+            return match decided {
+                Answer::Purged(messages) => Ok((messages, None)),
+                Answer::Counts(messages, consumers) => {
+                    check_conditions(messages, consumers)?;
+                    let text = "the queue could not be deleted";
+                    Err(Fault::new(ReplyCode::InternalError, text))
+                }
+                other => Err(Fault::unexpected_answer(&other)),
+            };
+        }
+        let (messages, _) = self.counts_of(found.as_deref(), false)?;
+        let (name, id) = (queue, found.map(|found| found.id));
+        let (_, at) =
+            self.propose_for_outcome(|| Command::DeleteQueue(DeleteQueue { vhost, name, id }))?;
+        Ok((messages, at))
+    }
+}

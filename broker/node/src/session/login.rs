@@ -1,0 +1,292 @@
+//! The start of a session: the login, and the opening of a virtual host.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use leveret_protocol::ReplyCode;
+use leveret_topology::{INTERNAL_USER, Name, Topology};
+
+use super::{ClientSession, Fault, events};
+use crate::{ConnectionInfo, InUse};
+
+/// What the transport knows about the client.
+#[derive(Debug, Clone)]
+pub struct Peer {
+    /// The client's address, or the address in the PROXY header if there was one.
+    pub peer: SocketAddr,
+    /// The broker's address.
+    pub local: SocketAddr,
+    /// The connection uses TLS.
+    pub tls: bool,
+    /// The name in the client's certificate, for SASL EXTERNAL.
+    pub certificate_name: Option<String>,
+    /// The client is one of this broker's shovels and needs no password.
+    pub trusted: bool,
+    /// The connection is in-process and has no socket. It is not counted as a login, and is offered
+    /// PLAIN whatever the configuration says.
+    pub within: bool,
+    /// The connection serves an HTTP API request. As in RabbitMQ, alarms do not block its
+    /// publishes, and a drained node accepts it.
+    pub for_http: bool,
+}
+
+impl Peer {
+    /// The connection's name, in RabbitMQ's format.
+    pub fn name(&self) -> String {
+        format!("{} -> {}", self.peer, self.local)
+    }
+}
+
+/// The proof of a client's identity. It has no `Debug`, because it holds a secret.
+pub enum Credentials {
+    /// A user's name, and a password or token.
+    Secret(String, Vec<u8>),
+    /// The name in the client's certificate.
+    Certificate,
+    /// The protocol could not read the credentials. This counts as a failed login.
+    Malformed,
+}
+
+/// The results of a protocol's handshake, which listings and events show.
+#[derive(Debug, Default)]
+pub struct Negotiated<'a> {
+    /// The name that the client gave its connection.
+    pub client_name: Option<&'a str>,
+    /// The client's properties, as a JSON object.
+    pub client_properties: Option<&'a str>,
+    /// The value of `{client_id}` in topic permissions.
+    pub client_id: Option<&'a str>,
+    /// The channel limit; 0 means none.
+    pub channel_max: u16,
+    /// The maximum frame size in bytes; 0 means none.
+    pub frame_max: u32,
+    /// The heartbeat interval in seconds; 0 means none.
+    pub heartbeat_s: u16,
+    /// The client accepts a notice of a consumer that the broker cancels.
+    pub cancel_notify: bool,
+    /// The client accepts a notice of an alarm.
+    pub blocked_notify: bool,
+}
+
+/// The state of a session that is not open yet.
+#[derive(Debug)]
+pub(super) struct Opening {
+    pub peer: Peer,
+    pub protocol: &'static str,
+    /// The user that has logged in, and the mechanism.
+    pub login: Option<(Name, &'static str)>,
+}
+
+impl ClientSession {
+    /// The client's transport details, until the session is open.
+    pub fn peer(&self) -> Option<&Peer> {
+        Some(&self.opening.as_ref()?.peer)
+    }
+
+    /// Whether the login may carry a token, which is much longer than a password.
+    pub fn accepts_tokens(&self) -> bool {
+        // The HTTP API has already accepted the secret of an in-process connection.
+        let is_in_process = self.peer().is_some_and(|peer| peer.within);
+        self.parts
+            .rules
+            .auth()
+            .is_some_and(|auth| is_in_process || auth.accepts_tokens())
+    }
+
+    /// Authenticates the client. `mechanism` is a name for logs and listings.
+    ///
+    /// # Errors
+    /// 403, whose reason is only in the log.
+    pub fn log_in(
+        &mut self,
+        mechanism: &'static str,
+        credentials: Credentials,
+    ) -> Result<(), Fault> {
+        let opening = self.opening.as_deref().filter(|it| it.login.is_none());
+        let Some((peer, protocol)) = opening.map(|it| (it.peer.clone(), it.protocol)) else {
+            return Err(Fault::hard(ReplyCode::NotAllowed, "second login"));
+        };
+        let (user, outcome) = match (credentials, &peer.certificate_name) {
+            (Credentials::Secret(user, secret), _) => self.identify(&peer, &user, Some(&secret))?,
+            (Credentials::Certificate, Some(user)) => self.identify(&peer, user, None)?,
+            (Credentials::Certificate, None) => (
+                String::new(),
+                Err("no user name in a client certificate".into()),
+            ),
+            (Credentials::Malformed, _) => (String::new(), Err("malformed SASL response".into())),
+        };
+        let error = outcome.as_ref().err().map(String::as_str);
+        events::login(&self.base, &peer, (protocol, mechanism), &user, error);
+        if !peer.within {
+            self.base
+                .logins()
+                .amqp
+                .tried(peer.peer.ip(), &user, error.is_none());
+        }
+        self.session.impersonator = outcome.map_err(|why| {
+            tracing::warn!(connection = peer.name(), mechanism, "login refused: {why}");
+            let text = format!(
+                "Login was refused using authentication mechanism {mechanism}. For details see \
+                 the broker logfile."
+            );
+            Fault::hard(ReplyCode::AccessRefused, text)
+        })?;
+        if let Some(opening) = &mut self.opening {
+            opening.login = Some((Name::from(user), mechanism));
+        }
+        Ok(())
+    }
+
+    /// Returns the user's name, and either whether it is an impersonator or why it is refused.
+    fn identify(
+        &mut self,
+        peer: &Peer,
+        user: &str,
+        secret: Option<&[u8]>,
+    ) -> Result<(String, Result<bool, String>), Fault> {
+        let known = if user == INTERNAL_USER && peer.trusted {
+            // A shovel forwards messages that other users published.
+            Ok((user.to_owned(), true))
+        } else if self.external.is_some() {
+            self.log_in_externally(user, secret)?
+        } else {
+            self.log_in_stored_user(user, secret)
+        };
+        let loopback_users = &self.base.config().access.loopback_users;
+        Ok(match known {
+            Ok((user, _)) if loopback_users.contains(&user) && !peer.peer.ip().is_loopback() => {
+                let why = format!("user '{user}' can only connect via localhost");
+                (user, Err(why))
+            }
+            Ok((user, impersonator)) => (user, Ok(impersonator)),
+            Err(why) => (leveret_auth::printable_name(user).to_owned(), Err(why)),
+        })
+    }
+
+    /// Returns the user's name, and whether it is an impersonator.
+    fn log_in_stored_user(
+        &self,
+        user: &str,
+        password: Option<&[u8]>,
+    ) -> Result<(String, bool), String> {
+        let topology = self.base.topology();
+        if let Some(password) = password {
+            self.authenticate(&topology, user, password)?;
+        }
+        match topology.user(user) {
+            Some(found) if user != INTERNAL_USER => {
+                Ok((user.to_owned(), found.has_tag("impersonator")))
+            }
+            _ => Err(format!("user '{user}' - invalid credentials")),
+        }
+    }
+
+    /// Verifies a password. For a socket connection, fails without checking if its address has
+    /// tried too many passwords.
+    fn authenticate(&self, topology: &Topology, user: &str, password: &[u8]) -> Result<(), String> {
+        let verify = || topology.authenticate(user, password).map(|_| ());
+        let Some(peer) = self.peer().filter(|peer| !peer.within) else {
+            return verify();
+        };
+        let (base, from) = (&self.base, peer.peer.ip());
+        let guesses = &base.logins().guesses;
+        let verified = guesses.verify((from, user, password), base.now_ms(), verify);
+        verified.unwrap_or_else(|| {
+            Err(format!(
+                "user '{user}' - too many different passwords were tried from this address, wait"
+            ))
+        })
+    }
+
+    /// Opens a virtual host after the login, and registers the connection. The protocol must
+    /// [release](ClientSession::release) an open session.
+    ///
+    /// # Errors
+    /// 530 without access or beyond a connection limit; 320 if the node is stopping.
+    pub fn open(&mut self, vhost: Name, negotiated: &Negotiated<'_>) -> Result<(), Fault> {
+        let Some(Opening {
+            peer,
+            protocol,
+            login: Some(login),
+        }) = self.opening.as_deref()
+        else {
+            return Err(Fault::hard(ReplyCode::NotAllowed, "expected a login"));
+        };
+        let (protocol, (user, auth_mechanism)) = (*protocol, login.clone());
+        let info = Arc::new(ConnectionInfo {
+            opened_ms: self.base.now_ms(),
+            id: self.id,
+            user: user.clone(),
+            vhost: vhost.clone(),
+            name: peer.name(),
+            peer: peer.peer,
+            local: peer.local,
+            tls: peer.tls,
+            for_http: peer.for_http,
+            client_name: negotiated.client_name.map(Box::from),
+            client_properties: negotiated.client_properties.unwrap_or("{}").into(),
+            auth_mechanism,
+            channel_max: negotiated.channel_max,
+            frame_max: negotiated.frame_max,
+            heartbeat_s: negotiated.heartbeat_s,
+            channels: Default::default(),
+            hung_up: Default::default(),
+            traffic: Default::default(),
+            flows: Default::default(),
+            outbox: Arc::clone(&self.outbox),
+        });
+        self.admit(&info)?;
+        let client = negotiated.client_name.unwrap_or_default();
+        if crate::accounts::is_mover(client) {
+            self.outbox.set_mover();
+            self.is_mover = true;
+            self.is_migration = client == "leveret migrate";
+        }
+        tracing::info!(connection = %info.name, %user, %vhost, client, "connection opened");
+        events::connection_created(&self.base, protocol, &info);
+        self.session.user = user;
+        self.session.vhost = vhost;
+        self.session.client_id = negotiated.client_id.map(String::from);
+        self.session.cancel_notify = negotiated.cancel_notify;
+        self.session.blocked_notify = negotiated.blocked_notify;
+        self.session.ignores_alarms = info.for_http;
+        self.opening = None;
+        self.info = Some(info);
+        self.counts.connections_opened += 1;
+        self.close_at_expiry();
+        self.start_rechecks();
+        if self.base.tracing().epoch() > 0 {
+            self.refresh_tap();
+        }
+        Ok(())
+    }
+
+    /// Registers a connection if its user has access and no limit is reached.
+    fn admit(&mut self, info: &Arc<ConnectionInfo>) -> Result<(), Fault> {
+        let (user, vhost) = (&info.user, &info.vhost);
+        let limited = self.base.topology().limits_connections(user, vhost);
+        let elsewhere = match limited {
+            true => self.in_use_elsewhere(user, vhost)?,
+            false => InUse::default(),
+        };
+        if self.external.is_some() {
+            self.authorized(|client| client.base.topology().check_vhost_access(user, vhost))?;
+        }
+        // Use one read guard for both checks. A second guard could deadlock behind a writer that
+        // waits for the first.
+        let (topology, connections) = (self.base.topology(), self.base.connections());
+        // The virtual host or a stored user may have been deleted since a backend's decision.
+        self.with_known_decisions(|| topology.check_vhost_access(user, vhost))?;
+        crate::backup::check_not_held(&topology, vhost)?;
+        connections.insert(Arc::clone(info), |here| {
+            let open = here + elsewhere;
+            topology.check_connection_limits(user, vhost, open.in_vhost, open.of_user)
+        })?;
+        drop(topology);
+        if connections.is_closing() {
+            connections.remove(info.id);
+            return Err(Fault::hard(ReplyCode::ConnectionForced, crate::STOPPED));
+        }
+        Ok(())
+    }
+}

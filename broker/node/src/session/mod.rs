@@ -1,0 +1,380 @@
+//! The one way in for a client protocol.
+//!
+//! A protocol turns bytes into requests to a [`ClientSession`] and its [`SessionChannel`]s, and
+//! implements [`Encoder`] for what they send. Permissions, limits, routing, leases, delays,
+//! duplicate checks, batching, statistics and tracing are behind them. They behave alike on a
+//! standalone node and in a cluster, and do no I/O. `broker/tests/session.rs` is a small protocol.
+//!
+//! | when | the protocol calls |
+//! |---|---|
+//! | a client connects | `new`; the requests `log_in`, `open` and `open_channel` |
+//! | bytes arrive | `begin_read`, the requests, `end_read`, `end_poll`; then it polls |
+//! | the outbox wakes it | `begin_poll`, `advance`, `poll_rechecks`, `deliver`, `take_events`, `await_journal`, `end_poll` |
+//! | before a write | `take_lost_deliveries` |
+//! | each second | `timed_out_channels` |
+//! | the client leaves | `flush`, then `release` or `close` |
+//!
+//! A request is a method that can return a [`Fault`]. It runs between `begin_request` and
+//! `end_request`. If the fault [waits](Fault::waits), the protocol leaves out `end_request`, and
+//! repeats the request with the same arguments once `is_waiting` is false. Publishes and settlements
+//! collect in a batch, so `flush` must precede any other request. A reply to a request that returns
+//! a [`Location`] must wait until that `is_durable`.
+//!
+//! The protocol applies backpressure: it stops reading while `is_waiting` or `is_in_flight_full`
+//! holds, and at the first publish during an alarm.
+
+mod ask;
+mod audit;
+mod batch;
+mod channel;
+mod channels;
+mod declare;
+mod deliveries;
+mod encoder;
+mod events;
+mod external;
+mod fault;
+mod login;
+mod parts;
+pub(crate) mod peers;
+mod replies;
+mod routes;
+mod spread;
+
+use std::borrow::BorrowMut;
+use std::sync::Arc;
+
+use leveret_config::Config;
+use leveret_topology::{Name, OwnerId};
+use leveret_trace::Tap;
+
+use crate::auth::Principal;
+use crate::outbox::{Event, Outbox};
+use crate::pending_reply::Asked;
+use crate::publisher::{Batch, Confirms};
+use crate::{Alarms, Base, ConnectionInfo, Counts, Publisher, Reservation};
+
+pub use channel::{PSEUDO_QUEUE, Publish, SessionChannel, Subscribe};
+pub use channels::{Channels, generations};
+pub use declare::{BindingSpec, DeclaredQueue, ExchangeSpec, QueueSpec};
+pub use encoder::{Content, Encoder, Outgoing, Recipient};
+pub use fault::Fault;
+pub use leveret_queue::memory::{Area, Charge};
+pub use leveret_queue::{Delivery, Message, NewMessage, Settle};
+pub use leveret_storage::Location;
+pub use login::{Credentials, Negotiated, Peer};
+pub use parts::Sessions;
+#[doc(hidden)]
+pub use routes::RouteCache;
+
+/// Fan-out of one read at which the remaining input waits for the next poll: a few milliseconds of
+/// work. A read can hold 2,000 small messages, and a fanout exchange can have 10,000 queues.
+const FAN_OUT_MAX: usize = 16 * 1024;
+
+/// One client's connection to the node, in any protocol. See the [module](self) for its use.
+///
+/// The public fields and the hidden methods keep the Rust interface of 0.2.0. A protocol does not
+/// use them.
+#[derive(Debug)]
+pub struct ClientSession {
+    base: Arc<Base>,
+    parts: Arc<Sessions>,
+    /// Receives deliveries and events for this connection from other threads.
+    pub outbox: Arc<Outbox>,
+    /// The connection's id, which identifies it as the owner of exclusive queues.
+    pub id: OwnerId,
+    /// The authenticated client.
+    pub session: Principal,
+    /// Publishes and settlements that were parsed but not yet submitted.
+    pub batch: Batch,
+    /// Submitted publishes that are not yet durable or committed.
+    pub confirms: Confirms,
+    /// Recent routing results.
+    pub routes: RouteCache,
+    /// The questions that the current method has asked the node.
+    pub asked: Asked,
+    /// The time of the current poll, in milliseconds since the Unix epoch.
+    pub now_ms: u64,
+    /// The connection published faster than consumers receive, and should be throttled.
+    pub crowded: bool,
+    /// Fan-out of the current read: the sum of the destination queues of its messages. Messages
+    /// with a single destination are not counted.
+    pub places: usize,
+    /// The node's uptime at the current poll, in seconds.
+    pub uptime_s: u32,
+    /// Counter increments, added to the node's counters at the end of the poll.
+    pub counts: Counts,
+    /// Deliveries taken from the outbox but not yet encoded.
+    pub deliveries: Vec<Delivery>,
+    /// Numbers of the channels whose statistics changed in this poll.
+    pub counted: Vec<u16>,
+    /// Confirms that were sent but are not yet in their channel's statistics, as (channel, count,
+    /// true for ack or false for nack).
+    pub answered: Vec<(u16, u64, bool)>,
+    /// Direct replies that another node did not accept and that are not yet in their channel's
+    /// statistics, as (channel, whether the reply was returned).
+    pub missed: Vec<(u16, bool)>,
+    /// The tracing state, if the firehose or a message watch applies to this connection.
+    pub tap: Option<Box<Tap>>,
+    /// The large message that is being submitted in steps.
+    spread: Option<Box<spread::Spread>>,
+    /// The login state, if the node has external authentication backends.
+    external: Option<Box<external::External>>,
+    /// The current read published a request or a reply.
+    has_rpc: bool,
+    /// The client is a shovel, a federation link or a migration.
+    is_mover: bool,
+    /// The client is `leveret migrate`.
+    is_migration: bool,
+    /// Submits the batch to the node.
+    publisher: Publisher,
+    /// The node's tracing epoch when `tap` was built.
+    tap_epoch: u64,
+    /// Events taken from the outbox but not yet handled.
+    events: Vec<Event>,
+    /// The generation of the channel that was opened last.
+    generation: u32,
+    opening: Option<Box<login::Opening>>,
+    /// The connection's entry in the registry, while the session is open.
+    info: Option<Arc<ConnectionInfo>>,
+    /// The generated name of a queue whose declare waits for an answer.
+    declaring: Option<Name>,
+    /// The audit entry of a purge or delete that waits for an answer.
+    discarding: Option<Box<leveret_audit::Pending>>,
+    /// The journal record for which a wakeup was last registered.
+    wakeup_at: Location,
+    /// The node's uptime, in seconds, at the last check of the consumer timeout.
+    checked_s: u32,
+    /// A pause of the deliveries for lack of memory has been logged.
+    is_pause_logged: bool,
+}
+
+impl ClientSession {
+    /// Creates the session of a client that has just connected. Events name its `protocol`.
+    pub fn new(parts: &Arc<Sessions>, protocol: &'static str, peer: Peer) -> ClientSession {
+        let budget = Arc::clone(parts.base.bodies().memory_budget());
+        let outbox = Arc::new(Outbox::within_budget(budget));
+        ClientSession {
+            external: parts
+                .rules
+                .auth()
+                .map(|auth| external::External::new(auth, &peer)),
+            opening: Some(Box::new(login::Opening {
+                peer,
+                protocol,
+                login: None,
+            })),
+            ..Self::with_principal(parts, outbox, parts.new_owner(), Principal::default())
+        }
+    }
+
+    #[doc(hidden)]
+    pub fn with_principal(
+        parts: &Arc<Sessions>,
+        outbox: Arc<Outbox>,
+        id: OwnerId,
+        session: Principal,
+    ) -> ClientSession {
+        let now_ms = parts.base.now_ms();
+        let confirms = Confirms::new(parts.in_flight_budget.clone());
+        ClientSession {
+            base: Arc::clone(&parts.base),
+            parts: Arc::clone(parts),
+            spread: None,
+            external: None,
+            publisher: Publisher::of(&parts.base, &parts.queues, Arc::clone(&outbox)),
+            outbox,
+            id,
+            session,
+            batch: Batch::default(),
+            confirms,
+            routes: RouteCache::default(),
+            asked: Asked::default(),
+            now_ms,
+            crowded: false,
+            places: 0,
+            uptime_s: 0,
+            counts: Counts::default(),
+            deliveries: Vec::new(),
+            counted: Vec::new(),
+            answered: Vec::new(),
+            missed: Vec::new(),
+            tap: None,
+            has_rpc: false,
+            is_mover: false,
+            is_migration: false,
+            tap_epoch: 0,
+            events: Vec::new(),
+            generation: 0,
+            opening: None,
+            info: None,
+            declaring: None,
+            discarding: None,
+            wakeup_at: Location::ZERO,
+            checked_s: 0,
+            is_pause_logged: false,
+        }
+    }
+
+    /// Starts a poll: reads the node's clock and picks up changes to tracing.
+    pub fn begin_poll(&mut self) {
+        self.now_ms = self.base.now_ms();
+        self.uptime_s = self.base.uptime_s_at(self.now_ms);
+        if self.base.tracing().epoch() != self.tap_epoch {
+            self.refresh_tap();
+        }
+    }
+
+    /// Rebuilds `tap` from the node's tracing settings. Also called when the handshake completes,
+    /// because the connection has no name before that.
+    #[cold]
+    #[doc(hidden)]
+    pub fn refresh_tap(&mut self) {
+        let tracing = self.base.tracing();
+        self.tap_epoch = tracing.epoch();
+        if let Some(name) = self.base.connections().name_of(self.id) {
+            self.tap = tracing.tap(self.session.vhost.as_str(), &name, self.tap.take());
+        }
+    }
+
+    /// Ends a poll: publishes the statistics of the channels and the connection.
+    #[inline]
+    pub fn end_poll<C: BorrowMut<SessionChannel>>(&mut self, channels: &mut Channels<C>) {
+        for number in self.counted.drain(..) {
+            if let Some(channel) = channels::find_mut(channels, number) {
+                channel.stats_mut().flush();
+            }
+        }
+        if self.counts != Counts::default() {
+            self.base.counters().add(&mut self.counts);
+        }
+    }
+
+    /// Starts a poll that handles input.
+    #[inline]
+    pub fn begin_read(&mut self) {
+        self.begin_poll();
+        self.places = 0;
+        self.has_rpc = false;
+    }
+
+    /// Whether this read has done so much work that its remaining input should wait for the next.
+    #[inline]
+    pub fn should_yield(&self) -> bool {
+        self.places >= FAN_OUT_MAX
+    }
+
+    /// Whether this read has published a request or a reply, and sent a confirm.
+    #[inline]
+    pub fn has_confirmed_rpc(&self) -> bool {
+        self.has_rpc && self.counts.messages_confirmed > 0
+    }
+
+    /// Whether any publish is not durable or committed yet.
+    #[inline]
+    pub fn has_in_flight(&self) -> bool {
+        !self.confirms.is_empty()
+    }
+
+    /// Whether the session has used its share of the node's bytes in flight.
+    #[inline]
+    pub fn is_in_flight_full(&self) -> bool {
+        self.confirms.is_full()
+    }
+
+    /// Whether the client publishes faster than consumers receive. Clears the flag.
+    #[inline]
+    pub fn take_congested(&mut self) -> bool {
+        std::mem::take(&mut self.crowded)
+    }
+
+    /// Wakes the protocol's task for deliveries, events, commits and answers.
+    #[inline]
+    pub fn outbox(&self) -> &Arc<Outbox> {
+        &self.outbox
+    }
+
+    /// The authenticated client. Its names are empty until the session is open.
+    #[inline]
+    pub fn principal(&self) -> &Principal {
+        &self.session
+    }
+
+    /// The connection's entry in the registry, while the session is open.
+    #[inline]
+    pub fn info(&self) -> Option<&ConnectionInfo> {
+        self.info.as_deref()
+    }
+
+    /// Whether a virtual host is open.
+    #[inline]
+    pub fn is_open(&self) -> bool {
+        self.info.is_some()
+    }
+
+    /// Whether the client is a shovel, a federation link or a migration.
+    #[inline]
+    pub fn is_mover(&self) -> bool {
+        self.is_mover
+    }
+
+    /// The time of the current poll, in milliseconds since the Unix epoch.
+    #[inline]
+    pub fn polled_ms(&self) -> u64 {
+        self.now_ms
+    }
+
+    /// The node's resource alarms. Changes arrive as [`Event::Blocked`].
+    #[inline]
+    pub fn alarms(&self) -> &Alarms {
+        self.base.alarms()
+    }
+
+    /// Checks the size of a body. A protocol calls this before it collects a large one.
+    #[inline]
+    pub fn check_body_size(&self, bytes: u64) -> Result<(), Fault> {
+        let max = self.parts.queues.message_bytes_max();
+        if bytes > max {
+            return Err(too_large(bytes, max));
+        }
+        Ok(())
+    }
+
+    /// Reserves memory for a large body that is arriving. Returns `None`, only if `may_wait`, while
+    /// the reservations are used up; the outbox then wakes the protocol to try again.
+    pub fn reserve_body(&self, bytes: u64, may_wait: bool) -> Option<Reservation> {
+        self.parts
+            .incoming
+            .reserve_body(&self.base, bytes, may_wait.then_some(&self.outbox))
+    }
+
+    /// The node's configuration.
+    pub fn config(&self) -> &Config {
+        self.base.config()
+    }
+
+    /// The cluster's name.
+    pub fn cluster_name(&self) -> String {
+        self.base.cluster_name()
+    }
+
+    /// Whether the node is connected to a majority of its cluster, or is standalone.
+    pub fn has_quorum(&self) -> bool {
+        self.parts.peers.has_quorum()
+    }
+
+    /// The connection's name in log lines.
+    pub fn log_name(&self) -> String {
+        match &self.info {
+            Some(info) => info.name.clone(),
+            None => self.peer().map(Peer::name).unwrap_or_default(),
+        }
+    }
+}
+
+#[cold]
+fn too_large(bytes: u64, max: u64) -> Fault {
+    Fault::precondition(format!(
+        "message size {bytes} is larger than configured max size {max}"
+    ))
+}

@@ -1,0 +1,57 @@
+//! The parts of a node that its sessions use, and the state that the sessions share.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use leveret_topology::OwnerId;
+
+use super::peers::Peers;
+use crate::resources::incoming::IncomingBodies;
+use crate::{Base, InFlightBudget, MetadataLog, Queues, ReplyRoutes, Rules};
+
+/// All that a protocol needs of a node to create a [`ClientSession`](super::ClientSession).
+pub struct Sessions {
+    pub(super) base: Arc<Base>,
+    pub(super) rules: Arc<Rules>,
+    pub(super) queues: Arc<Queues>,
+    pub(super) metadata: Arc<MetadataLog>,
+    pub(super) incoming: Arc<IncomingBodies>,
+    pub(crate) peers: Peers,
+    pub(crate) reply_routes: Arc<ReplyRoutes>,
+    pub(crate) in_flight_budget: InFlightBudget,
+    pub(crate) next_id: AtomicU64,
+}
+
+impl std::fmt::Debug for Sessions {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Sessions({})", self.base.name())
+    }
+}
+
+impl Sessions {
+    pub(crate) fn new(
+        base: &Arc<Base>,
+        rules: &Arc<Rules>,
+        queues: &Arc<Queues>,
+        metadata: &Arc<MetadataLog>,
+        incoming: &Arc<IncomingBodies>,
+    ) -> Sessions {
+        Sessions {
+            base: Arc::clone(base),
+            rules: Arc::clone(rules),
+            queues: Arc::clone(queues),
+            metadata: Arc::clone(metadata),
+            incoming: Arc::clone(incoming),
+            peers: Peers::new(base),
+            reply_routes: Arc::default(),
+            in_flight_budget: InFlightBudget::default(),
+            next_id: AtomicU64::new(base.now_ms()),
+        }
+    }
+
+    /// Allocates the id of a new connection.
+    pub(crate) fn new_owner(&self) -> OwnerId {
+        self.peers
+            .owner_id(self.next_id.fetch_add(1, Ordering::Relaxed))
+    }
+}

@@ -1,0 +1,207 @@
+//! Questions that a connection asks about the other nodes. A standalone node answers them at once.
+
+use std::sync::{Arc, OnceLock};
+
+use leveret_queue::Message;
+use leveret_topology::OwnerId;
+
+use crate::failure_detector::FailureDetector;
+use crate::groups::Groups;
+use crate::lease::Leases;
+use crate::pending_reply::{Answer, PendingReply};
+use crate::rpc::{PeerRpc, RequestKind};
+use crate::{Base, InUse, Taken};
+
+/// What this node knows about the connection that owns an exclusive queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OwnerStatus {
+    /// The queue stays: its owner is connected, or it has none.
+    Connected,
+    /// The queue has been deleted.
+    Gone,
+    /// The owner may have disconnected. Its node knows.
+    Unknown(OwnerId),
+}
+
+/// The parts of a cluster member that sessions use.
+pub(crate) struct ClusterParts {
+    pub groups: Arc<Groups>,
+    pub rpc: Arc<PeerRpc>,
+    pub detector: Arc<FailureDetector>,
+    pub leases: Arc<Leases>,
+}
+
+/// The other nodes, as sessions see them.
+pub(crate) struct Peers {
+    base: Arc<Base>,
+    cluster: OnceLock<ClusterParts>,
+}
+
+impl Peers {
+    pub(super) fn new(base: &Arc<Base>) -> Peers {
+        Peers {
+            base: Arc::clone(base),
+            cluster: OnceLock::new(),
+        }
+    }
+
+    /// Called once on a cluster member, before any client is served.
+    pub fn set_cluster(&self, cluster: ClusterParts) {
+        let _ = self.cluster.set(cluster);
+    }
+
+    /// Makes a connection's number on this node unique among all nodes and their restarts.
+    pub(super) fn owner_id(&self, number: u64) -> OwnerId {
+        match self.cluster.get().map(|it| it.groups.session_id()) {
+            Some(process) => OwnerId::of_node(process.node, process.incarnation, number),
+            None => OwnerId::of_node(0, self.base.now_ms(), number),
+        }
+    }
+
+    /// Whether the delivery lease has expired. Reads the clock only in a cluster.
+    #[inline]
+    pub(super) fn has_lost_deliveries(&self) -> bool {
+        self.cluster
+            .get()
+            .is_some_and(|it| it.leases.has_lost_deliveries())
+    }
+
+    /// Whether this node is connected to a majority of its cluster, or is standalone.
+    pub fn has_quorum(&self) -> bool {
+        self.cluster
+            .get()
+            .is_none_or(|cluster| !cluster.detector.is_cut_off())
+    }
+
+    /// Asks the other nodes for their connection and channel counts. The answer is `InUse`.
+    pub fn in_use_elsewhere_for(
+        &self,
+        user: &str,
+        vhost: &str,
+        reply: &Arc<PendingReply>,
+    ) -> Option<Answer> {
+        let Some(cluster) = self.cluster.get() else {
+            return Some(Answer::InUse(InUse::default()));
+        };
+        let reply = Arc::clone(reply);
+        let on_done = move |in_use| reply.answer(Answer::InUse(in_use));
+        cluster.rpc.in_use_elsewhere(user, vhost, on_done);
+        None
+    }
+
+    /// The status of the owner of a queue that was refused to a client as exclusive.
+    ///
+    /// In a cluster the delete of an exclusive queue lags behind the close of its connection, and
+    /// the same client may already have reconnected.
+    pub fn exclusive_owner_status(&self, vhost: &str, queue: &str) -> OwnerStatus {
+        if self.cluster.get().is_none() {
+            return OwnerStatus::Connected;
+        }
+        match self.base.topology().queue(vhost, queue) {
+            Some(queue) => queue
+                .exclusive_owner
+                .map_or(OwnerStatus::Connected, OwnerStatus::Unknown),
+            None => OwnerStatus::Gone,
+        }
+    }
+
+    /// Asks whether a connection, on any node, is still open. The answer is `Found`.
+    pub fn find_owner_for(&self, owner: OwnerId, reply: &Arc<PendingReply>) -> Option<Answer> {
+        let Some(cluster) = self.cluster.get() else {
+            return Some(Answer::Found(true));
+        };
+        let reply = Arc::clone(reply);
+        cluster
+            .rpc
+            .find_owner(owner, move |is_open| reply.answer(Answer::Found(is_open)));
+        None
+    }
+
+    /// Generates the token for a new reply consumer. In a cluster it contains the node's id.
+    pub fn new_reply_token(&self) -> String {
+        match self.cluster.get() {
+            Some(cluster) => crate::random::name(&format!("g{}.", cluster.rpc.id())),
+            None => crate::random::name("g1"),
+        }
+    }
+
+    /// The peer that hosts a token's consumer, or `None` if the token is local or names no node.
+    pub fn reply_home(&self, token: &str) -> Option<u64> {
+        let cluster = self.cluster.get()?;
+        home_of(token).filter(|home| *home != cluster.rpc.id())
+    }
+
+    /// Asks the peer `home` whether a reply consumer exists.
+    pub fn find_reply_for(
+        &self,
+        home: u64,
+        token: &str,
+        reply: &Arc<PendingReply>,
+    ) -> Option<Answer> {
+        let Some(cluster) = self.cluster.get() else {
+            return Some(Answer::Found(false));
+        };
+        let reply = Arc::clone(reply);
+        let on_done = move |answer: Option<bytes::Bytes>| {
+            let exists = answer.is_some_and(|bytes| bytes[..] == [1]);
+            reply.answer(Answer::Found(exists));
+        };
+        cluster.rpc.request(
+            home,
+            RequestKind::Reply,
+            token.as_bytes(),
+            Box::new(on_done),
+        );
+        None
+    }
+
+    /// Sends a reply to its consumer on the peer `home`, which answers with the outcome.
+    pub fn deliver_reply_for(
+        &self,
+        home: u64,
+        token: &str,
+        message: &Message,
+        reply: &Arc<PendingReply>,
+    ) -> Option<Answer> {
+        let Some(cluster) = self
+            .cluster
+            .get()
+            .filter(|cluster| !cluster.detector.has_exited(home))
+        else {
+            return Some(Answer::Replied(Taken::Gone));
+        };
+        let reply = Arc::clone(reply);
+        let on_done = move |answer: Option<bytes::Bytes>| {
+            reply.answer(Answer::Replied(Taken::of(answer.as_deref())));
+        };
+        cluster
+            .rpc
+            .deliver_reply(home, token, message, Box::new(on_done));
+        None
+    }
+
+    /// Sends a reply to its consumer on the peer `home` without asking for the outcome.
+    pub fn send_reply(&self, home: u64, token: &str, message: &Message) {
+        if let Some(cluster) = self.cluster.get() {
+            cluster.rpc.send_reply(home, token, message);
+        }
+    }
+}
+
+/// The id of the node that issued a token of the form `g<node id>.<random>`.
+fn home_of(token: &str) -> Option<u64> {
+    token.strip_prefix('g')?.split_once('.')?.0.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reply_token_names_its_home_node() {
+        assert_eq!(home_of("g12.abc"), Some(12));
+        for other in ["", "spec", "g1abc", "g.abc", "gx.abc", "12.abc"] {
+            assert_eq!(home_of(other), None, "{other}");
+        }
+    }
+}
