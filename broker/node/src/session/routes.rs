@@ -32,6 +32,7 @@ pub struct RouteCache {
 }
 
 impl RouteCache {
+    #[inline]
     fn put_key(key: &mut Vec<u8>, exchange: &[u8], routing_key: &[u8]) {
         key.clear();
         key.push(exchange.len() as u8);
@@ -39,6 +40,7 @@ impl RouteCache {
         key.extend_from_slice(routing_key);
     }
 
+    #[inline]
     fn is_last(&self, exchange: &[u8], routing_key: &[u8]) -> bool {
         let Some((&len, rest)) = self.last_key.split_first() else {
             return false;

@@ -3,4 +3,3 @@
 pub mod channel;
 pub(crate) mod counters;
 pub(crate) mod exchange;
-pub(crate) mod vhost;

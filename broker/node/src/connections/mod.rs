@@ -1,5 +1,7 @@
 //! The registry of this node's open connections, and their traffic counters.
 
+mod vhost;
+
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64, AtomicUsize, Ordering};
@@ -14,7 +16,7 @@ use rustc_hash::FxHashMap;
 use super::in_use::{InUse, Tally};
 use crate::outbox::{ChannelReport, Event, Outbox};
 use crate::traffic::channel::FlowTotals;
-use crate::traffic::vhost::{VhostFlows, of_channel, of_connection};
+use vhost::{VhostFlows, of_channel, of_connection};
 
 /// How long a connection is reported as in `flow` after it was throttled. RabbitMQ uses the same
 /// time.
