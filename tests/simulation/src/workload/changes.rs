@@ -11,7 +11,7 @@ use crate::checks::Gap;
 
 pub(super) async fn run(cx: Context) {
     while !cx.world.has_faults_ended() {
-        cx.world.sleep(cx.between(100, 800)).await;
+        cx.world.sleep(cx.between(1, cx.longest_pause_ms())).await;
         let id = cx.between(0, cx.topology().queues.len() as u64 - 1) as usize;
         let result = change(&cx, id).await;
         cx.recover(cx.topology().locate(id).0, result).await;

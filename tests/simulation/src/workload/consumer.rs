@@ -18,7 +18,7 @@ use crate::checks::{Delivery, Gap, Settlement, Subscription, Verdict};
 
 const TAG: &str = "consumer";
 /// How often an idle consumer checks whether it should end.
-const POLL_MS: u64 = 250;
+const POLL_MS: u64 = 500;
 
 #[derive(Debug, Default)]
 struct Habits {
@@ -55,7 +55,7 @@ impl Habits {
                 || (is_plain && !auto_ack && cx.uses(Feature::Transactions, 5)),
             cancels_on_failover: is_plain && cx.uses(Feature::ConsumerArguments, 8),
             prefetch: cx.skewed(1, 60) as u16,
-            hold_ms: cx.skewed(10, 3000),
+            hold_ms: cx.skewed(20, 3000),
         }
     }
 }

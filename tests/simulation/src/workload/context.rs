@@ -59,6 +59,13 @@ impl Context {
         uses
     }
 
+    /// Draws the longest pause between a client's actions. Many light runs find more than a few
+    /// heavy ones, so a client acts about as often in a long run as in a short one.
+    pub(super) fn longest_pause_ms(&self) -> u64 {
+        let actions = self.skewed(6, 24) * self.workload.intensity;
+        (2 * self.world.plan().fault_ms / actions).clamp(20, 2500)
+    }
+
     /// A member, whether it runs or not.
     pub(super) fn any_node(&self) -> NodeId {
         let members = self.world.members();

@@ -11,7 +11,7 @@ use crate::random::Random;
 
 const CHAIN_LENGTH_MAX: usize = 4;
 /// No further route is added to a topology with this many queues.
-const QUEUES_ENOUGH: usize = 9;
+const QUEUES_ENOUGH: usize = 5;
 const EXCHANGE_TYPES: [&str; 7] = [
     "direct",
     "fanout",
@@ -40,7 +40,7 @@ pub(super) fn topology(random: &mut Random, features: &Features) -> (Topology, V
     if draw.uses(Feature::DefaultReplicas, 2) {
         draw.topology.default_replicas = Some(draw.pick(&[1, 3, 3, 3]));
     }
-    for _ in 0..draw.random.between(2, 4) {
+    for _ in 0..draw.random.between(2, 3) {
         if draw.topology.queues.len() < QUEUES_ENOUGH {
             draw.route();
         }

@@ -103,7 +103,7 @@ pub(super) struct Metadata {
 
 impl Metadata {
     pub(super) async fn run(self: Rc<Self>, cx: Context) {
-        let (pause_ms, mut tasks) = (cx.skewed(200, 1000), Vec::new());
+        let (pause_ms, mut tasks) = (cx.longest_pause_ms(), Vec::new());
         while !cx.world.has_faults_ended() {
             let idle = self.idle_pairs.borrow_mut().pop();
             let pair = idle.unwrap_or(Pair {

@@ -47,6 +47,8 @@ pub(crate) struct Workload {
     features: Features,
     topology: Topology,
     topology_features: Vec<Feature>,
+    /// A factor on the rate of all clients.
+    intensity: u64,
     random: RefCell<Random>,
     history: RefCell<History>,
     metadata: Rc<Metadata>,
@@ -73,6 +75,7 @@ impl Workload {
             features,
             topology,
             topology_features,
+            intensity: random.choose([1, 1, 1, 1, 1, 2, 2, 6]),
             random: RefCell::new(random.fork()),
             history: RefCell::default(),
             metadata: Rc::default(),

@@ -39,7 +39,7 @@ pub(super) struct Publisher {
 
 impl Publisher {
     pub(super) fn new(cx: Context, route: usize) -> Publisher {
-        let pause_ms = cx.skewed(80, 800);
+        let pause_ms = cx.longest_pause_ms();
         Publisher {
             cx,
             route,

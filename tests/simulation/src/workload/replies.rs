@@ -65,7 +65,9 @@ async fn call(cx: &Context, kind: ReplyKind) -> Result<()> {
     let address = listen(cx, &mut caller, kind, &name, stored).await?;
     let (until_ms, mut responder) = (cx.now() + cx.skewed(500, 20_000), None);
     while cx.now() < until_ms && !cx.world.has_faults_ended() {
-        cx.world.sleep(cx.between(20, 600)).await;
+        cx.world
+            .sleep(cx.between(1, 2 * cx.longest_pause_ms()))
+            .await;
         let Ok(Some(is_routed)) = respond(cx, &mut responder, &address).await else {
             // The reply may still arrive, which can only hide the loss of a later one.
             continue;
