@@ -12,23 +12,27 @@ use std::sync::{Arc, OnceLock};
 
 use leveret_cluster::LogStore;
 use leveret_config::Config;
+use leveret_replication::BodyStore;
 use leveret_stats::Logins;
 use leveret_topology::Topology;
 use leveret_trace::Tracing;
 use parking_lot::{Mutex, RwLockReadGuard};
 
-use crate::Stop;
 use crate::admin::AdminHandler;
 use crate::base::Base;
 use crate::cluster::ClusterNode;
+use crate::damage::{Damage, Scrubber};
 use crate::extensions::Extensions;
+use crate::formation::Formation;
 use crate::leadership::assignment::{Assignment, serves_jobs};
+use crate::placement::ReplicaCommands;
 use crate::session::Sessions;
 use crate::session::peers::ClusterParts;
-use crate::{AdminLock, Alarms, Connections, Counters, ExchangeFlows, ServingState};
-use crate::{Backup, Definitions, EventExchange, MetadataLog, QueueReports, Queues, Rules};
-
-use leveret_replication::BodyStore;
+use crate::{
+    AdminLock, Alarms, Backup, Connections, Counters, Definitions, EventExchange, ExchangeFlows,
+    Maintenance, MetadataLog, QueueReports, Queues, ResourceMonitor, Rules, ServingState, Stop,
+    Storage, Upgrade,
+};
 
 /// One broker node, standalone or a member of a cluster. All connections share it.
 pub struct Node {
@@ -42,7 +46,13 @@ pub struct Node {
     pub(crate) event_exchange: Arc<EventExchange>,
     pub(crate) sessions: Arc<Sessions>,
     pub(crate) incoming: Arc<crate::resources::incoming::IncomingBodies>,
-    pub(crate) damage: crate::damage::Damage,
+    pub(crate) damage: Arc<Damage>,
+    pub(crate) monitor: Arc<ResourceMonitor>,
+    pub(crate) storage: Arc<Storage>,
+    pub(crate) scrubber: Arc<Scrubber>,
+    pub(crate) upgrade: Arc<Upgrade>,
+    pub(crate) replica_commands: Arc<ReplicaCommands>,
+    pub(crate) formation: Arc<Formation>,
     /// The cluster runtime. Unset on a standalone node.
     pub(crate) cluster: OnceLock<Arc<ClusterNode>>,
     /// AMQP listener addresses, each with a flag for TLS.
@@ -55,7 +65,7 @@ pub struct Node {
     pub(crate) admin: OnceLock<Arc<dyn AdminHandler>>,
     /// Counts the requests to discard the samples from which rates are computed.
     pub(crate) sample_resets: AtomicU64,
-    pub(crate) admin_lock: AdminLock,
+    pub(crate) admin_lock: Arc<AdminLock>,
 }
 
 impl std::fmt::Debug for Node {
@@ -121,6 +131,55 @@ impl Node {
         &self.event_exchange
     }
 
+    /// The limits on memory and disk space.
+    pub fn monitor(&self) -> &Arc<ResourceMonitor> {
+        &self.monitor
+    }
+
+    /// Checkpoints and the shutdown of the store.
+    pub fn storage(&self) -> &Arc<Storage> {
+        &self.storage
+    }
+
+    /// The search for damage, and its handling.
+    pub fn scrubber(&self) -> &Arc<Scrubber> {
+        &self.scrubber
+    }
+
+    /// The cluster version.
+    pub fn upgrade(&self) -> &Arc<Upgrade> {
+        &self.upgrade
+    }
+
+    /// The operator's commands on replicas.
+    pub fn replica_commands(&self) -> &Arc<ReplicaCommands> {
+        &self.replica_commands
+    }
+
+    /// The ways into a cluster.
+    pub fn formation(&self) -> &Arc<Formation> {
+        &self.formation
+    }
+
+    /// The node's record of damage.
+    pub fn damage(&self) -> &Damage {
+        &self.damage
+    }
+
+    /// Checks the alarms, and starts the background threads.
+    ///
+    /// # Errors
+    /// A thread cannot be spawned.
+    pub fn start_maintenance(&self) -> std::io::Result<Maintenance> {
+        Maintenance::start_threads(
+            &self.storage,
+            &self.monitor,
+            &self.incoming,
+            &self.scrubber,
+            &self.damage,
+        )
+    }
+
     /// The node's configuration.
     pub fn config(&self) -> &Config {
         &self.base.config
@@ -157,36 +216,6 @@ impl Node {
     /// The log store.
     pub fn store(&self) -> &Arc<LogStore> {
         &self.base.store
-    }
-
-    /// Closes the store and, in a cluster, records the clean shutdown: logs that are written
-    /// without fsync are then known to be complete, even after a reboot of the host. Blocks.
-    pub fn close_store(&self) {
-        self.base.audit.wait_written();
-        self.base.store.close();
-        let journal = self.base.store.journal();
-        if let Some(cluster) = self.cluster()
-            && journal.durable() >= journal.end()
-        {
-            cluster.generations.mark_clean_shutdown();
-        }
-    }
-
-    /// Closes the store cleanly. A standalone node first writes a checkpoint, so that the next
-    /// start knows which messages were delivered. Blocks.
-    pub fn checkpoint_and_close_store(&self) {
-        if self.cluster().is_none()
-            && let Err(error) = self.checkpoint()
-        {
-            tracing::warn!(
-                %error,
-                "cannot write a checkpoint at shutdown; no message is lost, but the next start \
-                 is slower and marks messages as redelivered. Check the disk"
-            );
-            // Without the clean mark, the next start treats every message as possibly delivered.
-            self.store().journal().close_unmarked();
-        }
-        self.close_store();
     }
 
     /// The store of message bodies, in memory and in the pager.
@@ -317,7 +346,20 @@ impl Node {
     /// Makes this node a cluster member.
     pub fn set_cluster(&self, cluster: Arc<ClusterNode>) {
         // Called once, before any client is served.
-        cluster.attach(&self.base, &self.queues, &self.metadata);
+        cluster.attach(
+            &self.base,
+            &self.queues,
+            &self.metadata,
+            &self.damage,
+            &self.upgrade,
+        );
+        let (groups, rpc) = (cluster.raft_groups(), cluster.rpc());
+        self.storage
+            .join(groups, cluster.checkpoints(), cluster.detector());
+        self.scrubber.join(groups, rpc, cluster.repair().clone());
+        self.upgrade.join(groups, rpc);
+        self.replica_commands.join(cluster.placement());
+        self.formation.set_membership(cluster.membership());
         self.queues.set_cluster(Arc::clone(&cluster));
         self.metadata.set_cluster(Arc::clone(&cluster));
         self.sessions.peers.set_cluster(ClusterParts {

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use leveret_cluster::name::NodeAddress;
 use leveret_config::Config;
+use leveret_node::admin::external_commands;
 use leveret_node::cluster::start::Member;
-use leveret_node::membership::grow::listed;
 use leveret_node::{Node, Presence, StartReport};
 use leveret_shovel::registry::check_import;
 
@@ -39,7 +39,7 @@ pub(super) async fn start(
     mut signals: Signals,
     frontend: &dyn Frontend,
 ) -> Result<Begun, String> {
-    if let Some(node) = listed::open(&config, memory_bytes)? {
+    if let Some(node) = Node::open_listed(&config, memory_bytes)? {
         return convert(Arc::new(node), presence, signals, frontend).await;
     }
     let opened = Member::open_or_repair(config, memory_bytes, join_targets, presence, check_import);
@@ -109,8 +109,11 @@ async fn convert(
 ) -> Result<Begun, String> {
     crate::admin::register(&node);
     let ctl = frontend.control(&node)?;
+    let empty = node
+        .formation()
+        .wait_for_empty_peers(external_commands(&node));
     let waited = tokio::select! {
-        waited = listed::wait_for_empty_peers(&node) => waited.map(|()| true),
+        waited = empty => waited.map(|()| true).map_err(String::from),
         () = ctl.stop_requested() => Ok(false),
         () = node.stop().rejoin_requested() => Ok(false),
         signal = &mut signals => signal.map(|_| false),
@@ -121,11 +124,11 @@ async fn convert(
     let closing = Arc::clone(&node);
     let mut closed = leveret_host::spawn_blocking(move || {
         if waited != Ok(true) {
-            closing.checkpoint_and_close_store();
+            closing.storage().checkpoint_and_close_store();
             return waited.map(drop);
         }
         closing.stop().request_restart(presence);
-        listed::convert(&closing)
+        Ok(closing.formation().convert()?)
     });
     let closed = tokio::select! {
         closed = &mut closed => closed,

@@ -6,7 +6,7 @@
 
 use leveret_config::{Config, PeerDiscovery};
 use leveret_node::cluster::config::port_between_nodes;
-use leveret_node::membership::join;
+use leveret_node::data_dir::is_member_dir;
 
 const SIZE_KEY: &str = "cluster_formation.target_cluster_size_hint";
 const FIRST_KEY: &str = "cluster_formation.k8s.ordinal_start";
@@ -37,7 +37,7 @@ pub(crate) fn resolve(config: &mut Config, has_joined: bool) -> Result<(), Strin
     };
     // A single pod runs standalone until the set grows. As the only name in a list, it would form
     // a second cluster whenever it lost its volume.
-    if members == [name.as_str()] && !join::is_member_dir(&config.node.data_dir)? {
+    if members == [name.as_str()] && !is_member_dir(&config.node.data_dir)? {
         return Ok(());
     }
     tracing::info!(

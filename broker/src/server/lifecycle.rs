@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use leveret_config::Config;
 use leveret_host::{Age, block_on};
-use leveret_node::membership::{grow, join, rejoin, replaced, reset};
+use leveret_node::data_dir::{is_member_dir, join_file, replaced_file, reset};
+use leveret_node::formation;
+use leveret_node::members::rejoin;
 use leveret_node::{Node, Presence, StartReport, Stop, machine_memory_bytes};
 use leveret_shovel::registry::check_import;
 use leveret_storage::disk::HostDisk;
@@ -79,25 +81,25 @@ pub fn run_node(
         .total_memory_bytes
         .unwrap_or_else(machine_memory_bytes);
     reset::apply(&config.node.data_dir)?;
-    grow::finish(&config)?;
+    formation::finish_conversion(&config)?;
     rejoin::set_aside(&config.node.data_dir)?;
-    let mut join_via = join::apply(&config)?;
+    let mut join_via = join_file::apply(&config)?;
     discovery::resolve(&mut config, !join_via.is_empty())?;
     let is_listed = !config.cluster.nodes.is_empty() || !join_via.is_empty();
-    if !is_listed && join::is_member_dir(&config.node.data_dir)? {
+    if !is_listed && is_member_dir(&config.node.data_dir)? {
         return Err(MEMBER_NEEDS_NODE_LIST.to_owned());
     }
-    if join_via.is_empty() && replaced::may_be_member(&config)? {
+    if join_via.is_empty() && replaced_file::may_be_member(&config)? {
         let probed = block_on(runtime, async {
             tokio::select! {
-                probed = replaced::wait_before_first_start(&config) => probed.map(|()| true),
+                probed = formation::wait_before_first_start(&config) => probed.map(|()| true).map_err(String::from),
                 signal = &mut signals => signal.map(|_| false),
             }
         });
         if !probed? {
             return Ok(Exit::Stopped);
         }
-        join_via = join::apply(&config)?;
+        join_via = join_file::apply(&config)?;
     }
     let (node, report, ctl, signals) = if config.cluster.nodes.is_empty() && join_via.is_empty() {
         let (node, report) =
@@ -107,13 +109,13 @@ pub fn run_node(
         node.serving_state().set(presence);
         let node = Arc::new(node);
         if !report.fresh {
-            block_on(runtime, replaced::wait_before_serving(&node))?;
+            block_on(runtime, node.formation().wait_before_serving())?;
         }
         if let Some(presence) = node.stop().restart_state() {
             node.checkpoint_and_close_store();
             return Ok(Exit::Restart(presence));
         }
-        if let Some(why) = replaced::refusal(&node)? {
+        if let Some(why) = node.formation().refusal()? {
             block_on(runtime, serve_control_only(&node, why, signals, frontend))?;
             return Ok(Exit::after(node.stop()));
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_net::Listeners;
-use leveret_node::membership::{grow, replaced};
+use leveret_node::admin::external_commands;
 use leveret_node::{Maintenance, Node, Presence, STOPPED};
 
 use super::listeners::{follow_serving_state, serve_listeners};
@@ -43,7 +43,8 @@ fn start_services(
     node.set_listeners(addresses.collect());
     let services = Services {
         management: frontend.http(node)?,
-        maintenance: Maintenance::start(Arc::clone(node))
+        maintenance: node
+            .start_maintenance()
             .map_err(|e| format!("cannot start the maintenance thread: {e}"))?,
         shovels: crate::shovels::start(node, &tokio::runtime::Handle::current())?,
         ctl: ctl.map_or_else(|| frontend.control(node), Ok)?,
@@ -88,7 +89,11 @@ pub(super) async fn serve(
     let is_replaced = async {
         match node.cluster() {
             Some(_) => std::future::pending().await,
-            None => replaced::wait_for_notice(&node).await,
+            None => {
+                node.formation()
+                    .wait_for_notice(external_commands(&node))
+                    .await
+            }
         }
     };
     let failure = tokio::select! {
@@ -116,11 +121,11 @@ pub(super) async fn serve(
                 "restarting without clients because a cluster has a member of this name with \
                  another disk. Run `leveret ctl status` for the options"
             );
-            let noted = replaced::mark(&node, &notice);
+            let noted = node.formation().mark_replaced(&notice);
             if noted.is_ok() {
                 node.stop().request_restart(node.serving_state().presence());
             }
-            noted.err()
+            noted.err().map(String::from)
         }
     };
     if signalled {
@@ -167,7 +172,7 @@ pub(super) async fn serve(
     let closed = leveret_host::spawn_blocking(move || {
         maintenance.stop();
         if failure.is_none() {
-            grow::close_store(&stopping);
+            stopping.formation().close_store();
         }
         failure
     });

@@ -3,7 +3,6 @@
 
 mod frames;
 mod parts;
-mod repair;
 mod requests;
 pub mod start;
 #[cfg(test)]
@@ -22,7 +21,6 @@ use crate::Node;
 use crate::cluster::parts::Parts;
 use crate::groups::directory::Directory;
 use crate::groups::generations::Generations;
-use crate::membership::{fork, roster};
 use crate::rpc::kind;
 use crate::transport::ClusterTransport;
 
@@ -45,12 +43,6 @@ pub use frames::SessionService;
 /// and their accessors panic before that.
 pub struct ClusterNode {
     pub(crate) node: OnceLock<Weak<Node>>,
-    /// The work in flight on this node's replicas of placed groups.
-    pub(crate) replicas: crate::placement::LocalReplicas,
-    /// State of membership changes.
-    pub(crate) membership: crate::membership::Changes,
-    /// State for repairs from peers. A runtime without it restricts nothing.
-    repair: OnceLock<repair::Repair>,
     /// Log epochs and group generations of the transient groups.
     pub generations: Generations,
     groups: Arc<Groups>,
@@ -82,9 +74,6 @@ impl ClusterNode {
         let groups = Groups::new(session, groups_per_class, bodies, transport.clone());
         Arc::new(ClusterNode {
             node: OnceLock::new(),
-            replicas: Default::default(),
-            membership: Default::default(),
-            repair: OnceLock::new(),
             generations: groups.generations().clone(),
             groups,
             directory: Arc::default(),
@@ -121,22 +110,19 @@ impl ClusterNode {
         leveret_host::spawn(Arc::clone(&parts.roles).follow_metadata_role());
         leveret_host::spawn(Arc::clone(&parts.failover).follow_peers());
         leveret_host::spawn(tick::run(Arc::clone(self)));
-        leveret_host::spawn(Arc::clone(self).follow_versions());
+        leveret_host::spawn(Arc::clone(&parts.upgrade).follow_versions());
         leveret_host::spawn(Arc::clone(&parts.health).watch_health());
-        leveret_host::spawn(Arc::clone(self).drive_membership());
-        leveret_host::spawn(Arc::clone(self).notify_replaced_nodes());
-        leveret_host::spawn(roster::exchange_with_absent(Arc::clone(self)));
-        leveret_host::spawn(fork::leave_forked_majority(Arc::clone(self)));
-        leveret_host::spawn(Arc::clone(self).exchange_statuses());
-        leveret_host::spawn(Arc::clone(self).fetch_entries());
+        parts.membership.spawn_tasks();
+        leveret_host::spawn(Arc::clone(&parts.repair).exchange_statuses());
+        leveret_host::spawn(Arc::clone(&parts.repair).fetch_entries());
     }
 
     /// Records that the local metadata has caught up with the cluster. Only then may this node lead
     /// queue groups.
     pub fn set_ready(&self) {
         self.groups.set_ready();
-        if let Some(repair) = self.repair.get() {
-            repair.review();
+        if let Some(parts) = self.attached() {
+            parts.repair.review();
         }
         self.directory.changed();
     }

@@ -6,6 +6,7 @@ use leveret_replication::message::ReceivedBodies;
 
 use crate::checkpoints::Checkpoints;
 use crate::cluster::ClusterNode;
+use crate::damage::Damage;
 use crate::drain::Drainer;
 use crate::failover::Failover;
 use crate::failure_detector::FailureDetector;
@@ -15,11 +16,14 @@ use crate::health::Health;
 use crate::leadership::{Leadership, Roles};
 use crate::lease::Leases;
 use crate::majorities::Majorities;
+use crate::members::Membership;
 use crate::mirror_check::MirrorCheck;
 use crate::peer_clocks::PeerClocks;
+use crate::placement::{Placement, Replicas};
+use crate::repair::Repair;
 use crate::rpc::{PeerRpc, RequestHandler};
 use crate::transport::Endpoints;
-use crate::{Base, MetadataLog, Queues};
+use crate::{Base, MetadataLog, Queues, Upgrade};
 
 /// The parts that need the node's own.
 pub(crate) struct Parts {
@@ -38,6 +42,11 @@ pub(crate) struct Parts {
     pub(crate) checkpoints: Arc<Checkpoints>,
     pub(crate) mirror_check: Arc<MirrorCheck>,
     pub(crate) drainer: Arc<Drainer>,
+    pub(crate) repair: Arc<Repair>,
+    pub(crate) replicas: Arc<Replicas>,
+    pub(crate) placement: Arc<Placement>,
+    pub(crate) membership: Arc<Membership>,
+    pub(super) upgrade: Arc<Upgrade>,
     pub(super) endpoints: Arc<Endpoints>,
     /// Large messages that leaders on other nodes have delivered to this one.
     pub(super) received_bodies: ReceivedBodies,
@@ -62,6 +71,8 @@ impl ClusterNode {
         base: &Arc<Base>,
         queues: &Arc<Queues>,
         metadata: &Arc<MetadataLog>,
+        damage: &Arc<Damage>,
+        upgrade: &Arc<Upgrade>,
     ) {
         let (groups, directory) = (&self.groups, &self.directory);
         let holders = build!(Holders: base, groups, directory);
@@ -79,6 +90,12 @@ impl ClusterNode {
         let mirror_check = build!(MirrorCheck: base, groups, rpc, detector, majorities);
         let drainer =
             build!(Drainer: base, groups, holders, detector, majorities, leadership, metadata);
+        let repair = build!(Repair: base, groups, holders, directory, rpc, damage);
+        let replicas =
+            build!(Replicas: base, groups, holders, directory, rpc, roles, repair, damage);
+        let placement = build!(Placement: base, groups, holders, rpc, detector, leases, repair);
+        let membership = build!(Membership: base, metadata, groups, holders, directory, rpc,
+            detector, leases, leadership, failover, replicas, placement);
         let endpoints = Arc::new(Endpoints {
             base: Arc::clone(base),
             groups: Arc::clone(groups),
@@ -104,6 +121,11 @@ impl ClusterNode {
             checkpoints,
             mirror_check,
             drainer,
+            repair,
+            replicas,
+            placement,
+            membership,
+            upgrade: Arc::clone(upgrade),
             endpoints,
             received_bodies: ReceivedBodies::default(),
             handler: OnceLock::new(),
@@ -185,6 +207,26 @@ impl ClusterNode {
     /// The comparison of replicas.
     pub fn mirror_check(&self) -> &Arc<MirrorCheck> {
         &self.parts().mirror_check
+    }
+
+    /// Repairs from peers.
+    pub(crate) fn repair(&self) -> &Arc<Repair> {
+        &self.parts().repair
+    }
+
+    /// This node's replicas.
+    pub(crate) fn replicas(&self) -> &Arc<Replicas> {
+        &self.parts().replicas
+    }
+
+    /// The changes of the group table.
+    pub fn placement(&self) -> &Arc<Placement> {
+        &self.parts().placement
+    }
+
+    /// The changes of the members.
+    pub fn membership(&self) -> &Arc<Membership> {
+        &self.parts().membership
     }
 
     /// Drains and revives this node.

@@ -60,9 +60,7 @@ pub(super) async fn run(cluster: Arc<ClusterNode>) {
             checked_at = leveret_host::now();
             parts.roles.ask_for_leaders();
             parts.majorities.report_lagging(&mut lagging);
-            cluster.report_transient_logs(|group, generation, report| {
-                parts.rpc.broadcast_log_report(group, generation, report);
-            });
+            parts.replicas.report_transient_logs();
             parts.endpoints.queues.watch_dead_letters();
             parts.health.watch_disk(&mut watchdog);
             parts.leadership.transfer_unreadable_groups().await;

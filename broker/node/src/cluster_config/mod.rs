@@ -2,7 +2,8 @@
 
 pub(crate) mod listener;
 
-use leveret_cluster::name::{NodeAddress, NodeName};
+use leveret_cluster::name::{BadName, NodeAddress, NodeName};
+use leveret_cluster::peers::{Me, PeersConfig};
 use leveret_cluster::raft::group::GroupConfig;
 use leveret_cluster::silence::Silence;
 use leveret_cluster::wire::hello::Cookie;
@@ -18,8 +19,7 @@ pub(crate) const PORT_DEFAULT: u16 = 25672;
 /// # Errors
 /// Returns an error if an entry is not a valid node address.
 pub fn founders(config: &Config) -> Result<Vec<NodeAddress>, String> {
-    let parse = |text: &String| NodeAddress::parse(text, PORT_DEFAULT).map_err(|e| e.to_string());
-    config.cluster.nodes.iter().map(parse).collect()
+    listed_nodes(config).map_err(|error| error.to_string())
 }
 
 /// The inter-node port of the named node according to the configuration.
@@ -70,4 +70,35 @@ pub(crate) fn own_address(
         port: listen.map_or(PORT_DEFAULT, |address| address.port),
         name: name.clone(),
     })
+}
+
+/// Why this node cannot reach other nodes with its configuration.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum SetupError {
+    /// An entry in the list of nodes is invalid.
+    #[error(transparent)]
+    Name(#[from] BadName),
+    /// The cookie or a certificate cannot be loaded.
+    #[error("{0}")]
+    Credentials(String),
+    /// The inter-node port cannot be opened.
+    #[error("{0}")]
+    Listen(String),
+    /// The system supplies no random numbers.
+    #[error(transparent)]
+    Random(#[from] std::io::Error),
+}
+
+/// The addresses in the configured list of nodes.
+pub(crate) fn listed_nodes(config: &Config) -> Result<Vec<NodeAddress>, BadName> {
+    let parse = |text: &String| NodeAddress::parse(text, PORT_DEFAULT);
+    config.cluster.nodes.iter().map(parse).collect()
+}
+
+/// The settings for connections to other nodes, with the configured cookie and TLS.
+pub(crate) fn peers_config(config: &Config, me: Me) -> Result<PeersConfig, SetupError> {
+    let mut peers = PeersConfig::new(me, load_cookie(config).map_err(SetupError::Credentials)?);
+    peers.tls = listener::inter_node_tls(config).map_err(SetupError::Credentials)?;
+    Ok(peers)
 }

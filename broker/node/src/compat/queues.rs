@@ -205,14 +205,7 @@ impl Node {
     }
 
     pub async fn run_timers(self: Arc<Self>) {
-        self.queues.set_read_repair(Arc::<Node>::downgrade(&self));
         Arc::clone(&self.queues).run_timers().await;
-    }
-}
-
-impl crate::queues::ReadRepair for Node {
-    fn resolves_failed_read(&self, failures: u64) -> bool {
-        Node::resolves_failed_read(self, failures)
     }
 }
 

@@ -8,14 +8,18 @@ use leveret_queue::{Effects, EntryBuilder, Location, Machine, Message, QueueId, 
 use leveret_replication::damage::Unseen;
 use leveret_replication::leader::ReplicatedGroup;
 
-use crate::Node;
+use crate::damage::Scrubber;
 
 /// Size at which an entry of rewritten messages is journaled.
 const ENTRY_BYTES: usize = 256 << 10;
 
-impl Node {
+impl Scrubber {
     fn replicas(&self) -> impl Iterator<Item = &ReplicatedGroup> {
-        let members = self.cluster().into_iter().flat_map(|c| c.all_groups());
+        let members = self
+            .member
+            .get()
+            .into_iter()
+            .flat_map(|m| m.groups.all_groups());
         members.map(|member| &*member.group)
     }
 
@@ -62,12 +66,12 @@ impl Node {
         id: GroupId,
         f: impl FnOnce(&mut Machine, &mut Effects) -> R,
     ) -> Option<R> {
-        let Some(group) = self.group(id) else {
+        let Some(group) = self.queues.group(id) else {
             let group = self.replicas().find(|group| group.id() == id)?;
-            return group.with_leading_machine(self.now_ms(), f);
+            return group.with_leading_machine(self.base.now_ms(), f);
         };
         let (result, follow_up) = group.with(|machine, _, effects| f(machine, effects));
-        self.run_follow_up(follow_up, self.now_ms());
+        self.queues.run_follow_up(follow_up, self.base.now_ms());
         Some(result)
     }
 
@@ -87,9 +91,9 @@ impl Node {
             let paged = self.with_machine(group, |machine, _| {
                 let messages = copies(machine);
                 let page = |(seq, message): (Seq, Message)| {
-                    let to = self.bodies.page_out(queue, seq, &message).ok()?;
+                    let to = self.base.bodies.page_out(queue, seq, &message).ok()?;
                     machine.relocated(&[(queue, seq)], to);
-                    self.bodies.release(start, 1);
+                    self.base.bodies.release(start, 1);
                     Some(())
                 };
                 messages.into_iter().filter_map(page).count() as u64
@@ -118,13 +122,13 @@ impl Node {
     /// Journals copies of messages. Returns `false` if the disk is full or the journal has failed.
     fn store_copies(&self, id: GroupId, entry: EntryBuilder, places: &[(QueueId, Seq)]) -> bool {
         let entry = entry.finish(None).to_bytes();
-        if !self.store.journal().has_room(entry.len() as u64) {
+        if !self.base.store.journal().has_room(entry.len() as u64) {
             return false;
         }
         // Without the pin, a checkpoint round could remove the new record before it is live.
-        let _pin = self.bodies.pins().pin_all();
+        let _pin = self.base.bodies.pins().pin_all();
         let replica = self.replicas().find(|group| group.id() == id);
-        match (self.group(id), replica) {
+        match (self.queues.group(id), replica) {
             (Some(group), _) => group.store_copies(entry, places).is_ok(),
             (None, Some(group)) => group.store_copies(entry, places).is_ok(),
             (None, None) => false,

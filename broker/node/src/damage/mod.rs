@@ -9,51 +9,49 @@
 //! | `scrub` | the thread, and the periodic read of all stored data |
 //! | `resolve` | decides what happens to the messages of a damaged segment |
 //! | `groups` | the operations that `resolve` needs from a queue group |
-//! | `replicas` | fetches good copies from other nodes |
+//! | `reports` | collects and acknowledges the reports of all nodes |
 //! | `ledger` | the file of losses that no operator has acknowledged |
 //! | [`offline`] | `leveret check` |
 
 mod groups;
 mod ledger;
 pub mod offline;
-pub(crate) mod replicas;
+mod reports;
 mod resolve;
 mod scrub;
 
-use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
+use leveret_cluster::GroupId;
 use leveret_host::sync::WaitMutex;
+use leveret_replication::damage::Unreadable;
 use leveret_stats::DamageReport;
+use leveret_storage::checkpoint::CheckpointError;
 use leveret_storage::disk::Disk;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 
 use self::ledger::Ledger;
-pub(crate) use self::scrub::run;
-use crate::Node;
-use crate::rpc::RequestKind;
+use crate::groups::Groups;
+use crate::rpc::PeerRpc;
+use crate::{Base, Queues};
 
 /// The number of findings and repairs that a report lists.
 const RECENT_MAX: usize = 20;
 
 /// A node's record of damage.
 pub struct Damage {
+    base: Arc<Base>,
     disk: Arc<dyn Disk>,
     /// The counters and recent events. The other fields of the report are unused.
     totals: Mutex<DamageReport>,
     ledger: Ledger,
-    /// Held while damage is resolved.
-    resolver: WaitMutex<resolve::Resolver>,
-    /// Held during a scrub.
-    scrubbing: WaitMutex<()>,
     needs_checkpoint: AtomicBool,
 }
 
 impl Damage {
-    pub(crate) fn open(disk: Arc<dyn Disk>, data_dir: &Path) -> Damage {
-        let ledger = Ledger::open(Arc::clone(&disk), data_dir);
+    pub(crate) fn open(base: &Arc<Base>, disk: Arc<dyn Disk>) -> Damage {
+        let ledger = Ledger::open(Arc::clone(&disk), &base.config.node.data_dir);
         if let losses @ 1.. = ledger.losses().len() {
             tracing::warn!(
                 losses,
@@ -62,11 +60,10 @@ impl Damage {
             );
         }
         Damage {
+            base: Arc::clone(base),
             disk,
             totals: Mutex::default(),
             ledger,
-            resolver: WaitMutex::default(),
-            scrubbing: WaitMutex::default(),
             needs_checkpoint: AtomicBool::new(false),
         }
     }
@@ -97,34 +94,9 @@ impl Damage {
         self.note(format!("Repaired {what}."), count);
     }
 
-    /// Makes the maintenance thread run a checkpoint round soon, so that the next start does not
-    /// need the damaged data.
-    pub fn request_checkpoint(&self) {
-        self.needs_checkpoint.store(true, Ordering::Release);
-    }
-
-    /// Whether a checkpoint round was requested since the last call.
-    pub(crate) fn take_checkpoint_request(&self) -> bool {
-        self.needs_checkpoint.swap(false, Ordering::AcqRel)
-    }
-}
-
-/// Travels as a `Report` query, which a node of release 0.1.0 answers with nothing. The names are
-/// part of the wire format.
-#[derive(Serialize, Deserialize)]
-enum Request {
-    Damage { acknowledge: bool },
-}
-
-impl Node {
-    /// The node's record of damage.
-    pub fn damage(&self) -> &Damage {
-        &self.damage
-    }
-
     /// Records that the only replica of a placed group is missing from this node's disk. Blocks.
     pub(crate) fn note_lost_group(&self, group: u32) -> std::io::Result<()> {
-        let queues = self.topology().queues_in(group);
+        let queues = self.base.topology().queues_in(group);
         tracing::error!(
             group,
             queues,
@@ -139,65 +111,111 @@ impl Node {
     /// Durably records a loss whose messages are unknown. Blocks.
     pub(crate) fn note_loss(&self, cause: String) -> std::io::Result<()> {
         let losses = [ledger::general_loss(cause)];
-        self.damage.ledger.add(&losses, self.now_ms())
+        self.ledger.add(&losses, self.base.now_ms())
     }
 
     /// What this node has found, repaired and lost. Does not wait for the disk.
     pub fn damage_report(&self) -> DamageReport {
-        let mut report = self.damage.totals.lock().clone();
-        report.node.clone_from(&self.name);
-        report.last_scrub_ms = self.damage.ledger.last_scrub_ms();
-        report.losses = self.damage.ledger.losses();
+        let mut report = self.totals.lock().clone();
+        report.node.clone_from(&self.base.name);
+        report.last_scrub_ms = self.ledger.last_scrub_ms();
+        report.losses = self.ledger.losses();
         report
-    }
-
-    /// The reports of this node and of the peers that answer. Blocks.
-    pub fn damage_reports(&self) -> Vec<DamageReport> {
-        self.ask_about_damage(false)
-    }
-
-    /// Acknowledges the losses of this node and of the peers that answer, and returns their reports
-    /// from before that. Blocks.
-    ///
-    /// # Errors
-    /// Names a node that cannot store the acknowledgement.
-    pub fn acknowledge_damage(&self) -> Result<Vec<DamageReport>, String> {
-        let before = self.ask_about_damage(true);
-        let is_left = |now: &DamageReport| {
-            let mut earlier = before.iter().flat_map(|report| &report.losses);
-            earlier.any(|loss| now.losses.contains(loss))
-        };
-        match self.damage_reports().into_iter().find(is_left) {
-            Some(DamageReport { node, .. }) => Err(format!(
-                "node {node} cannot store the acknowledgement. Check its log and its disk"
-            )),
-            None => Ok(before),
-        }
-    }
-
-    /// Answers a peer's request in JSON. Returns `None` if it is not about damage.
-    pub fn answer_damage_request(&self, request: &[u8]) -> Option<Vec<u8>> {
-        let Request::Damage { acknowledge } = serde_json::from_slice(request).ok()?;
-        serde_json::to_vec(&self.report_damage(acknowledge)).ok()
     }
 
     fn report_damage(&self, acknowledge: bool) -> DamageReport {
         let report = self.damage_report();
         if acknowledge && !report.losses.is_empty() {
-            self.damage.ledger.acknowledge(&report.losses);
+            self.ledger.acknowledge(&report.losses);
         }
         report
     }
 
-    fn ask_about_damage(&self, acknowledge: bool) -> Vec<DamageReport> {
-        let mut reports = vec![self.report_damage(acknowledge)];
-        let request = serde_json::to_vec(&Request::Damage { acknowledge });
-        if let (Some(cluster), Ok(request)) = (self.cluster(), request) {
-            let answers = cluster.request_all(RequestKind::Report, &request);
-            let decoded = answers.iter().map(|(_, json)| serde_json::from_slice(json));
-            reports.extend(decoded.filter_map(Result::<DamageReport, _>::ok));
-        }
-        reports.sort_by(|a, b| a.node.cmp(&b.node));
-        reports
+    /// Makes the maintenance thread run a checkpoint round soon, so that the next start does not
+    /// need the damaged data.
+    pub fn request_checkpoint(&self) {
+        self.needs_checkpoint.store(true, Ordering::Release);
+    }
+
+    /// Whether a checkpoint round was requested since the last call.
+    pub(crate) fn take_checkpoint_request(&self) -> bool {
+        self.needs_checkpoint.swap(false, Ordering::AcqRel)
+    }
+}
+
+/// Why a scrub or an acknowledgement failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum DamageError {
+    #[error("node {0} cannot store the acknowledgement. Check its log and its disk")]
+    NotAcknowledged(String),
+    #[error("the node is stopping")]
+    Stopping,
+    #[error(transparent)]
+    Checkpoint(#[from] CheckpointError),
+    #[error(transparent)]
+    Read(#[from] leveret_storage::ReadError),
+}
+
+/// The result of one attempt at a repair.
+#[derive(Debug, Default)]
+pub(crate) struct Outcome {
+    /// The number of messages that have a good copy on this node again.
+    pub repaired: u64,
+    /// The messages that no replica can read, sorted by queue and number.
+    pub lost: Vec<Unreadable>,
+}
+
+/// Supplies good copies of messages from other nodes.
+pub(crate) trait CopySource: Send + Sync {
+    /// Tries to replace unreadable messages. The caller repeats this for those that remain. Blocks.
+    fn restore(self: Arc<Self>, group: GroupId, unreadable: &[Unreadable]) -> Outcome;
+}
+
+struct Member {
+    groups: Arc<Groups>,
+    rpc: Arc<PeerRpc>,
+    copies: Arc<dyn CopySource>,
+}
+
+/// Finds damage in the stored data, and repairs or sets aside the affected messages.
+pub struct Scrubber {
+    base: Arc<Base>,
+    queues: Arc<Queues>,
+    damage: Arc<Damage>,
+    /// Unset on a standalone node.
+    member: OnceLock<Member>,
+    /// Held while damage is resolved.
+    resolver: WaitMutex<resolve::Resolver>,
+    /// Held during a scrub.
+    scrubbing: WaitMutex<()>,
+}
+
+impl Scrubber {
+    pub(crate) fn new(base: Arc<Base>, queues: Arc<Queues>, damage: Arc<Damage>) -> Arc<Scrubber> {
+        Arc::new(Scrubber {
+            member: Default::default(),
+            resolver: Default::default(),
+            scrubbing: Default::default(),
+            base,
+            queues,
+            damage,
+        })
+    }
+
+    /// Extends the work to the replicated groups, once the node is in a cluster.
+    pub(crate) fn join(
+        &self,
+        groups: &Arc<Groups>,
+        rpc: &Arc<PeerRpc>,
+        copies: Arc<dyn CopySource>,
+    ) {
+        let (groups, rpc) = (Arc::clone(groups), Arc::clone(rpc));
+        self.member.get_or_init(|| Member {
+            groups,
+            rpc,
+            copies,
+        });
     }
 }

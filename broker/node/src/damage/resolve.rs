@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use leveret_cluster::GroupId;
@@ -12,8 +13,8 @@ use leveret_replication::damage::{Unreadable, Unseen};
 use leveret_storage::{DamagedRange, Journal};
 
 use super::ledger::queue_loss;
-use super::replicas;
-use crate::Node;
+use crate::damage::Scrubber;
+use crate::queues::ReadRepair;
 
 /// The bit that marks the number of a pager segment, as in [`Location::segment`].
 pub(super) const PAGED: u32 = (Location::PAGED >> 32) as u32;
@@ -67,12 +68,12 @@ pub(super) fn cause(ranges: &[DamagedRange]) -> String {
     }
 }
 
-impl Node {
+impl Scrubber {
     /// The journal or the pager, and the segment's number in it.
     pub(super) fn journal_of(&self, segment: u32) -> (&Journal, u32) {
         match segment & PAGED {
-            0 => (&**self.store.journal(), segment),
-            _ => (&**self.store.pager(), segment & !PAGED),
+            0 => (&**self.base.store.journal(), segment),
+            _ => (&**self.base.store.pager(), segment & !PAGED),
         }
     }
 
@@ -81,21 +82,13 @@ impl Node {
         self.resolve(None);
     }
 
-    /// Handles the damage if a read has failed since there were `failures` of them. Returns whether
-    /// to read again, so that `basic.get` does not take a queue with a damaged message for empty.
-    pub(crate) fn resolves_failed_read(&self, failures: u64) -> bool {
-        self.bodies.read_failures().count() != failures
-            && run_blocking(LONG_BYTES, || {
-                self.resolve_damage();
-                self.damage.resolver.lock().retry_at.is_none()
-            })
-    }
-
-    /// Like [`Node::resolve_damage`]. `suspect` is a segment to examine now in any case.
+    /// Like [`Self::resolve_damage`]. `suspect` is a segment to examine now in any case.
     pub(super) fn resolve(&self, suspect: Option<u32>) {
-        let resolver = &mut *self.damage.resolver.lock();
+        let resolver = &mut *self.resolver.lock();
         let is_early = resolver.retry_at.is_some_and(|at| leveret_host::now() < at);
-        resolver.stalled.extend(self.bodies.read_failures().take());
+        resolver
+            .stalled
+            .extend(self.base.bodies.read_failures().take());
         let mut due: BTreeSet<u32> = suspect.into_iter().collect();
         let mut known = BTreeSet::new();
         for mark in [0, PAGED] {
@@ -135,7 +128,7 @@ impl Node {
         if resolver.unexplained % 60 == UNEXPLAINED_ATTEMPTS {
             tracing::error!(
                 groups = ?resolver.stalled,
-                error = self.bodies.read_failures().last_error(),
+                error = self.base.bodies.read_failures().last_error(),
                 "cannot read a message; its queue waits and retries every second. Check the \
                  open-file limit and the permissions of the data directory"
             );
@@ -143,7 +136,7 @@ impl Node {
         let is_stuck = !resolver.pending.is_empty() || resolver.unexplained > 1;
         resolver.retry_at = is_stuck.then(|| leveret_host::now() + RETRY_INTERVAL);
         for group in std::mem::take(&mut resolver.stalled) {
-            self.with_machine(group, |machine, _| machine.resume_all(self.now_ms()));
+            self.with_machine(group, |machine, _| machine.resume_all(self.base.now_ms()));
         }
     }
 
@@ -184,7 +177,7 @@ impl Node {
         self.announce(resolver, segment, &ranges);
         let file_bytes = journal.segments().into_iter().find(|s| s.id == id);
         let file_bytes = file_bytes.map_or(0, |s| s.file_bytes);
-        let file_bytes = file_bytes.max(self.config.journal.segment_size_bytes) as u32;
+        let file_bytes = file_bytes.max(self.base.config.journal.segment_size_bytes) as u32;
         let lengths = ranges.iter();
         let lengths = lengths.map(|r| r.end.min(file_bytes).saturating_sub(r.start.offset()));
         let bytes_max = lengths.reduce(u32::saturating_add).unwrap_or(file_bytes);
@@ -201,12 +194,16 @@ impl Node {
                 let what = format!("{repaired} messages of group {group} from memory");
                 self.damage.note_repaired(&what, repaired);
             }
-            let lost = match self.cluster().filter(|_| self.group(group).is_none()) {
+            let lost = match self
+                .member
+                .get()
+                .filter(|_| self.queues.group(group).is_none())
+            {
                 None => unreadable,
                 // The next attempt fetches the rest.
                 Some(_) if repaired > 0 => Vec::new(),
-                Some(cluster) => {
-                    let outcome = replicas::repair(self, cluster, group, &unreadable);
+                Some(member) => {
+                    let outcome = Arc::clone(&member.copies).restore(group, &unreadable);
                     repaired = outcome.repaired;
                     if repaired > 0 {
                         let what = format!("{repaired} messages of group {group} from a replica");
@@ -221,7 +218,7 @@ impl Node {
             }
         }
         if attempt.resolved > 0 {
-            self.bodies.read_failures().note_progress();
+            self.base.bodies.read_failures().note_progress();
             self.damage.request_checkpoint();
         }
         attempt
@@ -257,23 +254,23 @@ impl Node {
         for (queue, seqs) in by_queue(lost) {
             let seqs = self.with_machine(group, |m, _| m.only_in(queue, segment, &seqs));
             let id = leveret_topology::QueueId(queue);
-            let info = self.topology().queue_by_id(id).cloned();
+            let info = self.base.topology().queue_by_id(id).cloned();
             if let Some((seqs, info)) = seqs.filter(|seqs| !seqs.is_empty()).zip(info) {
                 losses.push(queue_loss(&info.vhost, &info.name, &seqs, &cause(ranges)));
                 queues.push((queue, seqs));
             }
         }
         let ledger = &self.damage.ledger;
-        if losses.is_empty() || ledger.add(&losses, self.now_ms()).is_err() {
+        if losses.is_empty() || ledger.add(&losses, self.base.now_ms()).is_err() {
             return 0;
         }
         for range in ranges {
             ledger.keep_copy(range);
         }
-        let (bytes_max, store) = (lost[0].bytes_max, &*self.bodies);
+        let (bytes_max, store) = (lost[0].bytes_max, &*self.base.bodies);
         for ((queue, seqs), loss) in queues.iter().zip(&losses) {
             self.with_machine(group, |machine, effects| {
-                let now_ms = self.now_ms();
+                let now_ms = self.base.now_ms();
                 machine.set_aside(*queue, segment, seqs, bytes_max, now_ms, store, effects);
             });
             tracing::error!(
@@ -290,5 +287,17 @@ impl Node {
         let add = |totals: &mut leveret_stats::DamageReport| totals.set_aside_messages += messages;
         self.damage.note(event, add);
         messages
+    }
+}
+
+impl ReadRepair for Scrubber {
+    /// Handles the damage if a read has failed since there were `failures` of them. Returns whether
+    /// to read again, so that `basic.get` does not take a queue with a damaged message for empty.
+    fn resolves_failed_read(&self, failures: u64) -> bool {
+        self.base.bodies.read_failures().count() != failures
+            && run_blocking(LONG_BYTES, || {
+                self.resolve_damage();
+                self.resolver.lock().retry_at.is_none()
+            })
     }
 }

@@ -7,7 +7,7 @@ use leveret_storage::checkpoint::{self, CheckpointError};
 use leveret_storage::{Location, record};
 
 use super::resolve::PAGED;
-use crate::Node;
+use crate::damage::{DamageError, Scrubber};
 
 /// How often the thread checks for reported damage.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -22,35 +22,6 @@ const LISTED_MAX: usize = 100;
 
 /// Sleeps, and returns `false` once the caller must stop.
 type Sleep<'a> = &'a dyn Fn(Duration) -> bool;
-
-/// The thread `scrub`: resolves reported damage, and scrubs when that is due.
-pub(crate) fn run(node: &Node, sleep: Sleep<'_>) {
-    let settings = node.config.scrub();
-    let (started_ms, mut retry_ms) = (node.now_ms(), 0);
-    let sleep = |time| {
-        node.resolve_damage();
-        sleep(time)
-    };
-    while sleep(POLL_INTERVAL) {
-        node.damage.ledger.save_deferred();
-        let (now_ms, last_ms) = (node.now_ms(), node.damage.ledger.last_scrub_ms());
-        let due_ms = due_ms(settings.interval_ms, started_ms, last_ms, now_ms).max(retry_ms);
-        if now_ms < due_ms || node.not_ready_reason().is_some() {
-            continue;
-        }
-        if let Some(_scrubbing) = node.damage.scrubbing.try_lock()
-            && let Err(error) = node.scrub_all(settings.bytes_per_second, &sleep)
-            && sleep(Duration::ZERO)
-        {
-            tracing::warn!(
-                error,
-                "the scrub did not finish and starts again in a minute. Check the open-file \
-                 limit and the permissions of the data directory"
-            );
-            retry_ms = node.now_ms() + RETRY_MS;
-        }
-    }
-}
 
 /// When the next periodic scrub starts. `last_ms` is 0 if there has been none.
 fn due_ms(interval_ms: u64, started_ms: u64, last_ms: u64, now_ms: u64) -> u64 {
@@ -74,7 +45,7 @@ struct Pace<'a> {
 
 impl Pace<'_> {
     /// Counts bytes that were read, and sleeps for as long as they should have taken.
-    fn take(&mut self, bytes: u64) -> Result<(), String> {
+    fn take(&mut self, bytes: u64) -> Result<(), DamageError> {
         (self.bytes, self.step_bytes) = (self.bytes + bytes, self.step_bytes + bytes);
         if self.step_bytes < STEP_BYTES {
             return Ok(());
@@ -84,7 +55,7 @@ impl Pace<'_> {
         loop {
             let left = until.saturating_duration_since(leveret_host::now());
             if !(self.sleep)(left.min(POLL_INTERVAL)) {
-                return Err("the node is stopping".to_owned());
+                return Err(DamageError::Stopping);
             }
             if left <= POLL_INTERVAL {
                 (self.step_bytes, self.step_started) = (0, leveret_host::now());
@@ -94,25 +65,29 @@ impl Pace<'_> {
     }
 }
 
-impl Node {
+impl Scrubber {
     /// Verifies all stored data now, and handles the damage. Blocks. `full_speed` lifts the rate
     /// limit. A scrub that is in progress is waited for.
     ///
     /// # Errors
     /// The node stops, or a file cannot be opened.
-    pub fn scrub(&self, full_speed: bool) -> Result<ScrubReport, String> {
-        let _scrubbing = self.damage.scrubbing.lock();
+    pub fn scrub(&self, full_speed: bool) -> Result<ScrubReport, DamageError> {
+        let _scrubbing = self.scrubbing.lock();
         let rate = match full_speed {
             true => u64::MAX,
-            false => self.config.scrub().bytes_per_second,
+            false => self.base.config.scrub().bytes_per_second,
         };
         self.scrub_all(rate, &|time| {
             leveret_host::thread::sleep(time);
-            !self.stop.is_requested()
+            !self.base.stop.is_requested()
         })
     }
 
-    fn scrub_all(&self, bytes_per_second: u64, sleep: Sleep<'_>) -> Result<ScrubReport, String> {
+    fn scrub_all(
+        &self,
+        bytes_per_second: u64,
+        sleep: Sleep<'_>,
+    ) -> Result<ScrubReport, DamageError> {
         let before = self.damage.totals.lock().clone();
         let mut pace = Pace {
             bytes_per_second,
@@ -139,7 +114,7 @@ impl Node {
         let bytes = pace.bytes;
         report.damage.extend(self.scrub_checkpoints(&mut pace)?);
         report.damage.truncate(LISTED_MAX);
-        self.damage.ledger.set_last_scrub(self.now_ms());
+        self.damage.ledger.set_last_scrub(self.base.now_ms());
         let mut totals = self.damage.totals.lock();
         totals.scrubbed_bytes += pace.bytes - bytes;
         report.bytes = pace.bytes;
@@ -152,13 +127,13 @@ impl Node {
     }
 
     /// Verifies one segment, and returns the descriptions of its damage.
-    fn scrub_segment(&self, segment: u32, pace: &mut Pace<'_>) -> Result<Vec<String>, String> {
+    fn scrub_segment(&self, segment: u32, pace: &mut Pace<'_>) -> Result<Vec<String>, DamageError> {
         let (journal, id) = self.journal_of(segment);
         // The page cache would hide damage on the disk.
         journal.release(id);
         let mut walk = journal.walk_segment(Location::new(id, 0)).skipping_damage();
         for record in walk.by_ref() {
-            let len = record.map_err(|error| error.to_string())?.payload.len();
+            let len = record?.payload.len();
             pace.take(record::stored_bytes(len) as u64)?;
         }
         let mut ranges: Vec<_> = journal.check_header(id).into_iter().collect();
@@ -178,11 +153,11 @@ impl Node {
     }
 
     /// Verifies the checkpoints. The node has their state in memory, so it writes damaged ones again.
-    fn scrub_checkpoints(&self, pace: &mut Pace<'_>) -> Result<Vec<String>, String> {
-        let (disk, data_dir) = (&*self.damage.disk, &self.config.node.data_dir);
+    fn scrub_checkpoints(&self, pace: &mut Pace<'_>) -> Result<Vec<String>, DamageError> {
+        let (disk, data_dir) = (&*self.damage.disk, &self.base.config.node.data_dir);
         let dir = data_dir.join("checkpoints");
         let mut found = Vec::new();
-        for name in checkpoint::list(disk, &dir).map_err(|error| error.to_string())? {
+        for name in checkpoint::list(disk, &dir)? {
             let read = match name == super::offline::VERSION_CHECKPOINT {
                 true => leveret_cluster::version::read(disk, data_dir).map(|_| None),
                 false => checkpoint::read(disk, &dir, &name),
@@ -192,7 +167,7 @@ impl Node {
                 Err(error @ CheckpointError::Io { action: "open", .. })
                     if name != super::offline::VERSION_CHECKPOINT =>
                 {
-                    return Err(error.to_string());
+                    return Err(error.into());
                 }
                 Err(error) => {
                     self.damage.note_found(&error.to_string());
@@ -207,10 +182,39 @@ impl Node {
     fn rewrite_checkpoint(&self, name: &str) {
         if name == super::offline::VERSION_CHECKPOINT || name == "round" {
             // The next scrub tries again if this fails.
-            let _ = self.store.rewrite_markers();
+            let _ = self.base.store.rewrite_markers();
         }
-        self.bodies.index().rewrite(name);
+        self.base.bodies.index().rewrite(name);
         self.damage.request_checkpoint();
+    }
+
+    /// The thread `scrub`: resolves reported damage, and scrubs when that is due.
+    pub(crate) fn run(&self, sleep: Sleep<'_>) {
+        let settings = self.base.config.scrub();
+        let (started_ms, mut retry_ms) = (self.base.now_ms(), 0);
+        let sleep = |time| {
+            self.resolve_damage();
+            sleep(time)
+        };
+        while sleep(POLL_INTERVAL) {
+            self.damage.ledger.save_deferred();
+            let (now_ms, last_ms) = (self.base.now_ms(), self.damage.ledger.last_scrub_ms());
+            let due_ms = due_ms(settings.interval_ms, started_ms, last_ms, now_ms).max(retry_ms);
+            if now_ms < due_ms || self.base.readiness.not_ready_reason().is_some() {
+                continue;
+            }
+            if let Some(_scrubbing) = self.scrubbing.try_lock()
+                && let Err(error) = self.scrub_all(settings.bytes_per_second, &sleep)
+                && sleep(Duration::ZERO)
+            {
+                tracing::warn!(
+                    error = error.to_string(),
+                    "the scrub did not finish and starts again in a minute. Check the open-file \
+                 limit and the permissions of the data directory"
+                );
+                retry_ms = self.base.now_ms() + RETRY_MS;
+            }
+        }
     }
 }
 
@@ -244,7 +248,7 @@ mod tests {
             step_bytes: 0,
             step_started: Instant::now(),
         };
-        assert_eq!((pace.take(STEP_BYTES - 1), sleeps.get()), (Ok(()), 0));
+        assert_eq!((pace.take(STEP_BYTES - 1).is_ok(), sleeps.get()), (true, 0));
         assert!(pace.take(1).is_err());
         assert_eq!(sleeps.get(), 3);
     }

@@ -83,8 +83,8 @@ impl Generations {
     }
 
     /// The network and the service of groups that start after the node has.
-    pub(crate) fn network(&self) -> Result<&(Network, Arc<RaftService>), &'static str> {
-        self.0.network.get().ok_or("this node is still starting")
+    pub(crate) fn network(&self) -> Option<&(Network, Arc<RaftService>)> {
+        self.0.network.get()
     }
 
     /// Keeps all journal segments while the result lives, for a replica that starts or stops.

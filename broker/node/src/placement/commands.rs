@@ -5,6 +5,7 @@
 //! runtime thread.
 
 use std::collections::BTreeSet;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use leveret_cluster::GroupId;
@@ -14,7 +15,8 @@ use leveret_topology::{
 };
 
 use super::planner::next_move;
-use crate::Node;
+use crate::Base;
+use crate::placement::Placement;
 
 /// Poll interval while a command waits for the mover.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -95,19 +97,37 @@ fn without_majority(
     Some(format!("{stuck} cannot change without {names}"))
 }
 
-impl Node {
+/// The operator's commands on replicas, on a standalone node and in a cluster.
+pub struct ReplicaCommands {
+    base: Arc<Base>,
+    /// Unset on a standalone node.
+    placement: OnceLock<Arc<Placement>>,
+}
+
+impl ReplicaCommands {
+    pub(crate) fn new(base: Arc<Base>) -> Arc<ReplicaCommands> {
+        Arc::new(ReplicaCommands {
+            placement: Default::default(),
+            base,
+        })
+    }
+
+    pub(crate) fn join(&self, placement: &Arc<Placement>) {
+        self.placement.get_or_init(|| Arc::clone(placement));
+    }
+
     /// The id of a member of the cluster; 0 for a standalone node's own name.
     fn member_id(&self, name: &str) -> Option<u64> {
-        match self.cluster() {
-            Some(cluster) => cluster.node_named(name).map(|info| info.id),
-            None => (self.name() == name).then_some(0),
+        match self.placement.get() {
+            Some(placement) => placement.rpc.node_named(name).map(|info| info.id),
+            None => (self.base.name() == name).then_some(0),
         }
     }
 
     /// Like [`Self::member_id`], for a node that may be given replicas.
     fn receiver_id(&self, name: &str) -> Result<u64, ReplicaError> {
         let stays = |id: &u64| {
-            let state = self.topology().node(*id).map(|node| node.state);
+            let state = self.base.topology().node(*id).map(|node| node.state);
             state != Some(NodeState::Leaving)
         };
         let id = self.member_id(name).filter(stays);
@@ -115,9 +135,9 @@ impl Node {
     }
 
     fn change_placement(&self, change: PlacementChange) -> Result<(), ReplicaError> {
-        let cluster = self.cluster();
-        let cluster = cluster.ok_or_else(|| refused("this node is not in a cluster"))?;
-        let changed = cluster.change_placement(change);
+        let placement = self.placement.get();
+        let placement = placement.ok_or_else(|| refused("this node is not in a cluster"))?;
+        let changed = placement.change_placement(change);
         changed.map_err(|refusal| ReplicaError::Refused(refusal.text))
     }
 
@@ -130,14 +150,14 @@ impl Node {
     ) -> Result<(), ReplicaError> {
         let begun = leveret_host::now();
         loop {
-            let topology = self.topology();
+            let topology = self.base.topology();
             let mut open = groups.clone();
             open.retain(|group| !topology.placed_group(*group).is_none_or(&is_done));
             if open.is_empty() {
                 return Ok(());
             }
             let stuck = without_majority(&topology, &open, |_| true);
-            if stuck.is_some() || begun.age() >= timeout || self.stop().is_exiting() {
+            if stuck.is_some() || begun.age() >= timeout || self.base.stop().is_exiting() {
                 let moving = || format!("waiting for {}", describe(&topology, &open));
                 return Err(ReplicaError::Unfinished(format!(
                     "{}. The change is recorded and continues in the background; a node must be \
@@ -153,10 +173,10 @@ impl Node {
     /// Gives a node a replica of each of `groups`, and ends the effect of an earlier `shrink`.
     fn add_replicas(&self, mut groups: BTreeSet<GroupId>, name: &str, timeout: Duration) -> Reply {
         let node = self.receiver_id(name)?;
-        let is_vacated = self.topology().node_placement(node).vacated;
+        let is_vacated = self.base.topology().node_placement(node).vacated;
         let votes = |placed: &PlacedGroup| placed.voters().any(|voter| voter == node);
         let keeps = |placed: &PlacedGroup| votes(placed) && !placed.rules.excluded.contains(&node);
-        let topology = self.topology();
+        let topology = self.base.topology();
         groups.retain(|group| !topology.placed_group(*group).is_some_and(keeps));
         let text = match (groups.is_empty(), is_vacated) {
             (true, false) => format!("Nothing to do: node {name} needs no further replica"),
@@ -193,7 +213,7 @@ impl Node {
             pattern.as_ref().is_none_or(|p| p.is_match(text))
         };
         // The patterns are the operator's, so they run without the lock.
-        let queues: Vec<_> = self.topology().queues().cloned().collect();
+        let queues: Vec<_> = self.base.topology().queues().cloned().collect();
         let mut groups = BTreeSet::new();
         for queue in queues {
             if !groups.contains(&queue.group)
@@ -208,7 +228,7 @@ impl Node {
             let replicas = placed.targets().count().min(placed.replicas_wanted());
             !which.only_even || replicas.is_multiple_of(2)
         };
-        let topology = self.topology();
+        let topology = self.base.topology();
         groups.retain(|group| topology.placed_group(*group).is_some_and(is_selected));
         drop(topology);
         self.add_replicas(groups, name, timeout)
@@ -219,7 +239,7 @@ impl Node {
     /// # Errors
     /// As for [`Self::grow_replicas`].
     pub fn add_replica(&self, queue: &QueueInfo, name: &str, timeout: Duration) -> Reply {
-        if self.topology().placed_group(queue.group).is_some() {
+        if self.base.topology().placed_group(queue.group).is_some() {
             return self.add_replicas([queue.group].into(), name, timeout);
         }
         self.receiver_id(name)?;
@@ -237,15 +257,15 @@ impl Node {
         let Some(node) = self.member_id(name) else {
             return Ok(format!("Node {name} has no queues of this cluster"));
         };
-        if self.topology().placed_groups().next().is_none() {
+        if self.base.topology().placed_groups().next().is_none() {
             return Err(on_every_node(name));
         }
-        let mut groups = groups_on(&self.topology(), node);
+        let mut groups = groups_on(&self.base.topology(), node);
         let vacated = true;
         self.change_placement(PlacementChange::Vacate { node, vacated })?;
-        groups.extend(groups_on(&self.topology(), node));
+        groups.extend(groups_on(&self.base.topology(), node));
         self.await_groups(&groups, timeout, |placed| placed.replica(node).is_none())?;
-        let topology = self.topology();
+        let topology = self.base.topology();
         let queues = topology.queues();
         let kept = queues.filter(|queue| !leveret_cluster::is_placed(queue.group));
         Ok(format!(
@@ -263,7 +283,7 @@ impl Node {
     /// it after `timeout`.
     pub fn delete_replica(&self, queue: &QueueInfo, name: &str, timeout: Duration) -> Reply {
         let (group, id) = (queue.group, self.member_id(name));
-        let topology = self.topology();
+        let topology = self.base.topology();
         let Some(placed) = topology.placed_group(group) else {
             return Err(on_every_node(name));
         };
@@ -300,9 +320,9 @@ impl Node {
 
     /// Whether replicas are moving, or are about to.
     pub fn are_replicas_moving(&self) -> bool {
-        self.cluster().is_some_and(|cluster| {
-            let conditions = cluster.placement_conditions(self);
-            let topology = self.topology();
+        self.placement.get().is_some_and(|placement| {
+            let conditions = placement.placement_conditions();
+            let topology = self.base.topology();
             let is_settled = topology
                 .placed_groups()
                 .all(|(_, group)| group.is_settled());

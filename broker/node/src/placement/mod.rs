@@ -7,53 +7,93 @@
 //! - `survivor` continues a group whose majority the operator has forgotten.
 //! - `planner` decides which replica moves next. It is pure.
 //! - `mover` proposes the planner's changes, and `commands` the operator's.
-//! - `voters` chooses the voters of the metadata group.
+//! - `target` derives the members of each group, and `voters` chooses the voters of the metadata group.
 //! - `prefer` names a group that this node leads in its clients' declares.
 
 mod commands;
-mod lifecycle;
 mod mover;
 mod planner;
-mod recreate;
 mod replicas;
 mod steps;
 mod survivor;
+mod target;
 mod voters;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_cluster::version::V4;
 use leveret_topology::{PlacementChange, Refusal};
+use parking_lot::Mutex;
 
-use crate::cluster::ClusterNode;
+use self::mover::Mover;
+use crate::Base;
+use crate::failure_detector::FailureDetector;
+use crate::groups::{Groups, Holders};
+use crate::lease::Leases;
+use crate::repair::Repair;
+use crate::rpc::PeerRpc;
 
 pub(crate) use self::commands::removal_obstacle;
-pub use self::commands::{GrowSelection, ReplicaError};
-pub(crate) use self::mover::Mover;
+pub use self::commands::{GrowSelection, ReplicaCommands, ReplicaError};
 pub use self::planner::{Conditions, Move, Reason, next_move};
-pub(crate) use self::replicas::LocalReplicas;
-pub(crate) use self::steps::placed_target;
+pub(crate) use self::replicas::{LifecycleError, Replicas};
 pub use self::steps::{ReplicaStep, Running, recreation, replica_step, settlement};
+pub use self::target::target_members;
 pub use self::voters::{MetadataTarget, metadata_target};
 pub use crate::groups::member_ids::METADATA_VOTERS_MAX;
 
 /// How long an operator's change may take to commit.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
-impl ClusterNode {
+/// Changes the group table: for the planner, for an operator, and after the loss of a majority.
+pub struct Placement {
+    base: Arc<Base>,
+    groups: Arc<Groups>,
+    holders: Arc<Holders>,
+    rpc: Arc<PeerRpc>,
+    detector: Arc<FailureDetector>,
+    leases: Arc<Leases>,
+    repair: Arc<Repair>,
+    mover: Mutex<Mover>,
+}
+
+impl Placement {
+    pub(crate) fn new(
+        base: Arc<Base>,
+        groups: Arc<Groups>,
+        holders: Arc<Holders>,
+        rpc: Arc<PeerRpc>,
+        detector: Arc<FailureDetector>,
+        leases: Arc<Leases>,
+        repair: Arc<Repair>,
+    ) -> Arc<Placement> {
+        Arc::new(Placement {
+            mover: Mutex::new(Mover::new(base.config.placement())),
+            base,
+            groups,
+            holders,
+            rpc,
+            detector,
+            leases,
+            repair,
+        })
+    }
+
     /// Commits an operator's change of the group table. Blocks: do not call on a runtime thread.
     ///
     /// # Errors
     /// The cluster version is too low, the table refuses the change, or no majority commits it.
     pub fn change_placement(&self, change: PlacementChange) -> Result<(), Refusal> {
-        let (Some(node), Some(runtime)) = (self.node(), self.runtime()) else {
+        let Some(runtime) = self.rpc.runtime() else {
             return Err(Refusal::precondition("this node is not running"));
         };
-        node.require_version(V4, "placing replicas")?;
-        if let Some(reason) = self.missing_majority() {
+        self.base.require_version(V4, "placing replicas")?;
+        if let Some(reason) = self.detector.missing_majority() {
             return Err(Refusal::precondition(reason));
         }
-        let outcome = leveret_host::block_on(runtime, self.propose(&change.into(), CHANGE_TIMEOUT));
+        let outcome =
+            leveret_host::block_on(runtime, self.groups.propose(&change.into(), CHANGE_TIMEOUT));
         outcome.map(drop)
     }
 }

@@ -7,8 +7,7 @@ use leveret_config::PlacementSettings;
 use leveret_topology::{PlacementChange, Topology};
 
 use super::planner::{Conditions, Move, Reason, next_move};
-use crate::Node;
-use crate::cluster::ClusterNode;
+use crate::placement::Placement;
 
 /// How long a node gets no replica after an alarm ended a copy to it. The copy may have caused the
 /// alarm, and would cause it again.
@@ -16,8 +15,8 @@ const FULL_BACKOFF: Duration = Duration::from_secs(300);
 /// How long a starting node delays its first clients until its settings are in the metadata.
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The mover's state between two calls of [`ClusterNode::move_replicas`].
-pub(crate) struct Mover {
+/// The mover's state between two calls of [`Placement::move_replicas`].
+pub(super) struct Mover {
     settings: PlacementSettings,
     /// Since when this process has seen each node marked down.
     down_since: BTreeMap<u64, Instant>,
@@ -34,7 +33,7 @@ pub(crate) struct Mover {
 }
 
 impl Mover {
-    pub(crate) fn new(settings: PlacementSettings) -> Mover {
+    pub(super) fn new(settings: PlacementSettings) -> Mover {
         Mover {
             settings,
             down_since: BTreeMap::new(),
@@ -99,70 +98,81 @@ fn description(topology: &Topology, node: u64, own: &PlacementSettings) -> Optio
     })
 }
 
-impl ClusterNode {
+impl Placement {
     /// Records this node's settings, so that they apply to its clients' first queues.
-    pub(crate) async fn describe_self(&self, node: &Node) {
-        let change = description(&node.topology(), self.id(), &node.config().placement());
+    pub(crate) async fn describe_self(&self) {
+        let change = description(
+            &self.base.topology(),
+            self.groups.id(),
+            &self.base.config().placement(),
+        );
         if let Some(change) = change {
             // `move_replicas` retries after a failure.
-            let _ = self.propose(&change.into(), DESCRIBE_TIMEOUT).await;
+            let _ = self.groups.propose(&change.into(), DESCRIBE_TIMEOUT).await;
         }
     }
 
     /// The planner's conditions as this node sees them.
-    pub(crate) fn placement_conditions(&self, node: &Node) -> Conditions {
-        let alarms = node.alarms();
-        let own = (self.id(), alarms.memory(), alarms.disk());
+    pub(crate) fn placement_conditions(&self) -> Conditions {
+        let alarms = self.base.alarms();
+        let own = (self.groups.id(), alarms.memory(), alarms.disk());
         let all = alarms.others().into_iter().chain([own]);
         let full = all.filter_map(|(id, memory, disk)| (memory || disk).then_some(id));
         Conditions {
-            reachable: self.up_nodes(),
+            reachable: self.detector.up_nodes(),
             full: full.collect(),
         }
     }
 
     /// Keeps this node's settings in the table and, on the metadata leader, proposes the next move.
-    pub(crate) fn move_replicas(&self, node: &Node, mover: &mut Mover) {
-        if !self.raft_groups().is_ready() || !node.topology().has_placement() {
+    pub(crate) fn move_replicas(&self) {
+        if !self.groups.is_ready() || !self.base.topology().has_placement() {
             return;
         }
         let now = leveret_host::now();
+        let mover = &mut *self.mover.lock();
         let (own, overdue) = {
-            let topology = node.topology();
-            let own = description(&topology, self.id(), &mover.settings);
+            let topology = self.base.topology();
+            let own = description(&topology, self.groups.id(), &mover.settings);
             (own, mover.overdue_node(&topology, now))
         };
         if let Some(own) = own {
-            self.report_placement(own);
+            self.holders.report_placement(own);
         }
-        if self.metadata_leader().is_none() || !self.has_metadata_lease(self.now_ms()) {
+        if self.groups.metadata_leader().is_none()
+            || !self.leases.has_metadata_lease(self.base.now_ms())
+        {
             mover.optional_since = None;
             return;
         }
         if let Some(id) = overdue {
-            self.report_placement(PlacementChange::MarkAbsent { node: id });
+            self.holders
+                .report_placement(PlacementChange::MarkAbsent { node: id });
         }
         if let Some(id) = overdue.filter(|_| overdue != mover.logged_absent) {
             tracing::warn!(
-                peer = %self.name_of(id),
+                peer = %self.rpc.name_of(id),
                 "node has been down for cluster.replace_after; its replicas are rebuilt on other \
                  nodes. Start it again, or remove it with forget_cluster_node"
             );
         }
         mover.logged_absent = overdue;
-        if node.topology().placed_groups().next().is_none() {
+        if self.base.topology().placed_groups().next().is_none() {
             return;
         }
         // The index is read first, so the metadata are at least as new.
-        let inputs = (node.latest_command(), self.placement_conditions(node));
-        let Some(due) = mover.due_move(&node.topology(), inputs, now) else {
+        let inputs = (
+            self.base.topology.latest_command(),
+            self.placement_conditions(),
+        );
+        let Some(due) = mover.due_move(&self.base.topology(), inputs, now) else {
             return;
         };
-        self.report_placement(due.change());
+        self.holders.report_placement(due.change());
         if mover.logged.as_ref() != Some(&due) {
             tracing::info!(
                 group = due.group,
-                peer = %self.name_of(due.node),
+                peer = %self.rpc.name_of(due.node),
                 reason = ?due.reason,
                 "moving a replica"
             );

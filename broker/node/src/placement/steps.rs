@@ -179,8 +179,8 @@ mod tests {
     use super::*;
     use crate::groups::log_reports::has_lost_majority;
     use crate::groups::node_up as up;
-    use crate::membership::force_standalone::claim_placed_group;
-    use crate::membership::target_members;
+    use crate::members::force_standalone::claim_placed_group;
+    use crate::placement::target_members;
 
     const GROUP: GroupId = PLACED_DURABLE.start;
 

@@ -4,7 +4,6 @@
 //! began. Nothing does so automatically, because a node that is down may merely be restarting.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use leveret_cluster::raft::types::{LogId, MemberId, Membership, node_of};
 use leveret_cluster::repair::message::{Fetch, Report};
@@ -12,9 +11,8 @@ use leveret_cluster::{GroupId, is_durable};
 use leveret_topology::{NodeInfo, NodeState, PlacementChange, Topology};
 
 use super::planner::{Conditions, new_members};
-use crate::Node;
-use crate::cluster::ClusterNode;
 use crate::groups::member_ids::generation;
+use crate::placement::Placement;
 
 /// The last entry of a holder's log, and the latest members in it.
 pub(super) type LogEnd = (Option<LogId>, Membership);
@@ -79,14 +77,14 @@ pub(super) fn rescue(
     })
 }
 
-impl ClusterNode {
+impl Placement {
     /// Asks the reachable holders of a group where their logs end. Blocks.
-    fn log_ends(self: &Arc<Self>, node: &Node, group: GroupId) -> BTreeMap<u64, LogEnd> {
+    fn log_ends(&self, group: GroupId) -> BTreeMap<u64, LogEnd> {
         let request = Fetch::Report { group }.encode();
-        let own = self.answer_fetch(&request).ok();
-        let (mut answers, _) = self.ask_members_blocking(group, request);
-        answers.extend(own.map(|own| (self.id(), own.into())));
-        let current = generation(&node.topology(), group);
+        let own = self.repair.answer_fetch(&request).ok();
+        let (mut answers, _) = self.repair.ask_members_blocking(group, request);
+        answers.extend(own.map(|own| (self.groups.id(), own.into())));
+        let current = generation(&self.base.topology(), group);
         let ends = answers.into_iter().filter_map(|(holder, answer)| {
             let report = Report::decode(&answer).ok()?;
             Some((holder, report.into_log_end(current)?))
@@ -96,10 +94,10 @@ impl ClusterNode {
 
     /// Continues the groups that have lost their majority with the forgotten node `id`, and adds a
     /// sentence for each to `losses`. Blocks: do not call on a runtime thread.
-    pub(crate) fn rescue_groups(self: &Arc<Self>, node: &Node, id: u64, losses: &mut Vec<String>) {
-        let conditions = self.placement_conditions(node);
+    pub(crate) fn rescue_groups(&self, id: u64, losses: &mut Vec<String>) {
+        let conditions = self.placement_conditions();
         let groups: Vec<(GroupId, u64)> = {
-            let topology = node.topology();
+            let topology = self.base.topology();
             let has_lost = |group| lost_holders(&topology, &conditions, group);
             let groups = topology.placed_groups();
             let groups =
@@ -107,8 +105,8 @@ impl ClusterNode {
             groups.map(|(id, placed)| (id, placed.revision)).collect()
         };
         for (group, revision) in groups {
-            let logs = self.log_ends(node, group);
-            let topology = node.topology();
+            let logs = self.log_ends(group);
+            let topology = self.base.topology();
             let is_current = topology.placed_group(group).map(|g| g.revision) == Some(revision);
             let change = rescue(&topology, &conditions, group, &logs).filter(|_| is_current);
             let queues = topology.queues_in(group);
@@ -118,7 +116,7 @@ impl ClusterNode {
                 continue;
             };
             let outcome = if let PlacementChange::Inherit { node: heir, .. } = change {
-                let heir = self.name_of(heir);
+                let heir = self.rpc.name_of(heir);
                 tracing::warn!(
                     group,
                     queues,

@@ -7,8 +7,8 @@ use leveret_cluster::raft::reconcile::Wanted;
 use leveret_cluster::raft::types::{MemberId, Membership, node_of};
 use leveret_topology::{NodeInfo, NodeState, Topology};
 
+use super::target_members;
 use crate::groups::member_ids::METADATA_VOTERS_MAX;
-use crate::membership::target_members;
 
 /// The target membership of the metadata group.
 #[derive(Clone, Debug, PartialEq, Eq)]

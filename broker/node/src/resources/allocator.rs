@@ -19,12 +19,12 @@ thread_local! {
 }
 
 /// Returns the memory that has been free for longer than the allocator's delay.
-pub(super) fn release_expired() {
+pub(crate) fn release_expired() {
     mimalloc::collect(false);
 }
 
 /// Returns all free memory now, and asks the other threads to return their pages.
-pub(super) fn release_all() {
+pub(crate) fn release_all() {
     RELEASES.fetch_add(1, Ordering::Relaxed);
     mimalloc::collect(true);
 }

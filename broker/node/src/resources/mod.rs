@@ -1,12 +1,5 @@
-//! Background work that bounds memory and disk use: alarms, checkpoints, reclaim and timers.
+//! Measures and limits the node's use of memory and disk.
 
 pub(crate) mod allocator;
-mod breakdown;
-mod budget;
-mod idle;
 pub(crate) mod incoming;
-mod locators;
-pub(crate) mod maintenance;
-mod monitor;
-mod reclaim;
-mod space;
+pub(crate) mod monitor;

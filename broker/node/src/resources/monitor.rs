@@ -1,52 +1,65 @@
 //! Raises and clears the node's alarms by its use of memory and disk.
 
+use std::sync::Arc;
+
 use leveret_config::Limit;
+use leveret_host::machine::anonymous_bytes;
+use leveret_stats::JournalSpace;
 
 use super::allocator;
-use crate::{Limits, Node};
-use leveret_host::machine::anonymous_bytes;
+use crate::{Base, Limits};
 
-impl Node {
+/// Compares the node's use of memory and disk with its limits.
+pub struct ResourceMonitor {
+    base: Arc<Base>,
+}
+
+impl ResourceMonitor {
+    pub(crate) fn new(base: Arc<Base>) -> Arc<ResourceMonitor> {
+        Arc::new(ResourceMonitor { base })
+    }
+
     /// The current alarm thresholds.
     pub fn limits(&self) -> Limits {
-        *self.alarms.limits()
+        *self.base.alarms.limits()
     }
 
     /// Changes the memory alarm threshold until the node stops. As in RabbitMQ, 0 blocks all
     /// publishers.
     pub fn set_memory_high_watermark(&self, limit: Limit) {
-        self.alarms.limits().memory = limit;
-        let resources = &self.config.resources;
+        self.base.alarms.limits().memory = limit;
+        let resources = &self.base.config.resources;
         if resources.memory_budget_bytes.is_none() {
             let bytes =
                 Limit::Relative(resources.memory_paging_ratio).bytes(self.limits().memory_bytes());
-            self.bodies.set_budget(bytes);
+            self.base.bodies.set_budget(bytes);
         }
         self.check_memory();
     }
 
     /// Changes the disk alarm threshold until the node stops.
     pub fn set_disk_free_limit(&self, limit: Limit) {
-        self.alarms.limits().disk = limit;
+        self.base.alarms.limits().disk = limit;
         self.check_disk();
     }
 
     /// Raises or clears the memory alarm according to current use.
-    pub(super) fn check_memory(&self) {
+    pub(crate) fn check_memory(&self) {
         let mut used = anonymous_bytes();
         if used > self.limits().memory_bytes() {
             // Memory that is free already must not raise the alarm, or keep it raised.
             allocator::release_all();
             used = anonymous_bytes();
         }
-        self.blocker
-            .set_alarms(|limits| (used > limits.memory_bytes(), self.alarms.disk()));
+        self.base
+            .blocker
+            .set_alarms(|limits| (used > limits.memory_bytes(), self.base.alarms.disk()));
     }
 
     /// Raises or clears the disk alarm according to current free space. Blocks on a stalled disk.
     pub(crate) fn check_disk(&self) {
-        let _guard = self.alarms.lock_disk_check();
-        self.store.journal().reserve_if_space_is_low();
+        let _guard = self.base.alarms.lock_disk_check();
+        self.base.store.journal().reserve_if_space_is_low();
         let limit_bytes = self.limits().disk_bytes();
         let disk = self.is_disk_low(limit_bytes) && {
             // Spare segments that are kept for reuse can be freed first.
@@ -54,14 +67,16 @@ impl Node {
             self.is_disk_low(limit_bytes)
         };
         let disk = disk && {
-            self.bodies.remove_locators();
+            self.base.bodies.remove_locators();
             self.is_disk_low(limit_bytes)
         };
-        self.blocker.set_alarms(|_| (self.alarms.memory(), disk));
+        self.base
+            .blocker
+            .set_alarms(|_| (self.base.alarms.memory(), disk));
     }
 
     fn is_disk_low(&self, limit_bytes: u64) -> bool {
-        let journal = self.store.journal();
+        let journal = self.base.store.journal();
         match journal.space() {
             // A limit of 0 disables the alarm. With any other limit, space for less than one
             // segment raises it too.
@@ -69,7 +84,34 @@ impl Node {
                 let starved = limit_bytes > 0 && journal.is_starved();
                 starved || space.available_bytes < limit_bytes
             }
-            Err(_) => self.alarms.disk(),
+            Err(_) => self.base.alarms.disk(),
+        }
+    }
+}
+
+impl ResourceMonitor {
+    /// The journal's size, and how much of it is live.
+    pub fn journal_space(&self) -> JournalSpace {
+        let segments = self.base.store.journal().segments();
+        let compactor = self.base.bodies.compactor();
+        JournalSpace {
+            disk_bytes: segments.iter().map(|segment| segment.file_bytes).sum(),
+            live_bytes: compactor.live_bytes(),
+            relocated_bytes: compactor.relocated_bytes(),
+            surveyed_bytes: compactor.surveyed_bytes(),
+        }
+    }
+
+    /// Removes the files that the journal and the pager keep for reuse.
+    pub(crate) fn remove_spares(&self) {
+        for journal in [self.base.store.journal(), self.base.store.pager()] {
+            if let Err(error) = journal.remove_spares() {
+                tracing::warn!(
+                    %error,
+                    "cannot remove spare journal segments; their disk space stays in use. Check \
+                     the file system"
+                );
+            }
         }
     }
 }

@@ -1,12 +1,14 @@
 //! Node startup: opens the store, restores the metadata and the queues, and drops everything
 //! transient.
 
+mod listed;
 mod overflowed;
 mod peer_requests;
 
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
+use leveret_cluster::name::host_name;
 use leveret_cluster::{
     GroupId, LogStore, LogStoreConfig, METADATA_GROUP, Mode, OpenError, Recovered,
 };
@@ -20,15 +22,19 @@ use tokio::sync::Notify;
 
 use crate::alarms::Blocker;
 use crate::clock::Clock;
+use crate::damage::{Damage, Scrubber};
 use crate::events::Events;
+use crate::formation::Formation;
+use crate::placement::ReplicaCommands;
 use crate::queues::local::QueueGroup;
 use crate::recovery::Recovery;
 use crate::session::Sessions;
 use crate::topology::SharedTopology;
 use crate::topology::log::{Metadata, Replayed};
-use crate::{Alarms, Base, Node, StartError, StartReport, Stop};
-use crate::{Backup, Definitions, EventExchange, MetadataLog, QueueReports};
-use leveret_cluster::name::host_name;
+use crate::{
+    AdminLock, Alarms, Backup, Base, Definitions, EventExchange, MetadataLog, Node, QueueReports,
+    ResourceMonitor, StartError, StartReport, Stop, Storage, Upgrade,
+};
 
 /// The minimum number of local queue groups. A host with more cores gets one per core.
 const GROUPS_MIN: usize = 4;
@@ -226,20 +232,37 @@ impl Node {
         let definitions = Arc::new(Definitions::new(&base, &rules, &queues, &metadata));
         definitions.set_validator(crate::compat::DEFAULT_VALIDATOR);
         let incoming = Arc::default();
+        let damage = Arc::new(Damage::open(&base, disk));
+        let scrubber = Scrubber::new(base.clone(), queues.clone(), damage.clone());
+        queues.set_read_repair(Arc::<Scrubber>::downgrade(&scrubber));
+        let storage = Storage::new(base.clone(), queues.clone(), metadata.clone());
+        let admin_lock = Arc::new(AdminLock::default());
         let node = Node {
             queue_reports: Arc::new(QueueReports::new(&base, &queues)),
             backup: Arc::new(Backup::new(&base, &queues, &metadata)),
             event_exchange: Arc::new(EventExchange::new(&base, &queues, &metadata, &definitions)),
             sessions: Arc::new(Sessions::new(&base, &rules, &queues, &metadata, &incoming)),
             incoming,
-            damage: crate::damage::Damage::open(disk, &base.config.node.data_dir),
+            monitor: ResourceMonitor::new(base.clone()),
+            upgrade: Upgrade::new(base.clone(), metadata.clone()),
+            replica_commands: ReplicaCommands::new(base.clone()),
+            formation: Formation::new(
+                base.clone(),
+                queues.clone(),
+                definitions.clone(),
+                storage.clone(),
+                admin_lock.clone(),
+            ),
+            damage,
+            scrubber,
+            storage,
             cluster: OnceLock::new(),
             listeners: Mutex::default(),
             http_listeners: Mutex::default(),
             extensions: Default::default(),
             admin: OnceLock::new(),
             sample_resets: AtomicU64::new(0),
-            admin_lock: crate::AdminLock::default(),
+            admin_lock,
             base,
             rules,
             queues,

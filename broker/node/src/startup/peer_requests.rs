@@ -20,11 +20,8 @@ impl RequestHandler for Node {
                 Some(vec![u8::from(present)])
             }
             RequestKind::Alone => {
-                let cluster = self.cluster()?;
-                let mut alone = cluster.membership.forced_standalone.lock();
-                let too = alone.contains(&cluster.id());
-                alone.insert(from);
-                Some(vec![u8::from(too)])
+                let is_forced = self.cluster()?.membership().answer_forced_standalone(from);
+                Some(vec![u8::from(is_forced)])
             }
             RequestKind::Verb | RequestKind::Report => read_only(|| self.handle_admin(kind, body)),
             RequestKind::Command => self.handle_admin(kind, body),

@@ -15,8 +15,8 @@ use leveret_stats::NodeVersion;
 use leveret_topology::Command;
 
 use super::{POLL_INTERVAL, build, range};
-use crate::Node;
-use crate::cluster::ClusterNode;
+use crate::groups::Groups;
+use crate::{Upgrade, UpgradeError};
 
 /// Timeout for committing the cluster version.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -25,17 +25,17 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// How long an initial member delays its first clients for the new cluster's version.
 const INITIAL_VERSION_TIMEOUT: Duration = Duration::from_secs(5);
 
-impl Node {
+impl Upgrade {
     fn own_range(&self) -> VersionRange {
         VersionRange {
-            min: self.store.data_version(),
+            min: self.base.store.data_version(),
             max: NEWEST,
         }
     }
 
     /// The data version that this node must have, given the ranges of other members.
     fn required_data_version(&self, members: &[Option<VersionRange>]) -> Version {
-        required_data_version(self.own_range(), self.cluster_version(), members)
+        required_data_version(self.own_range(), self.base.cluster_version(), members)
     }
 
     /// Stores a data version, then announces it to the peers.
@@ -43,62 +43,26 @@ impl Node {
         self: &Arc<Self>,
         peers: &Peers,
         version: Version,
-    ) -> Result<(), String> {
-        if version > self.store.data_version() {
-            let node = Arc::clone(self);
-            let raised = leveret_host::spawn_blocking(move || node.raise_data_version(version));
-            raised.await.map_err(|error| error.to_string())??;
+    ) -> Result<(), UpgradeError> {
+        if version > self.base.store.data_version() {
+            let this = Arc::clone(self);
+            let raised = leveret_host::spawn_blocking(move || this.raise_data_version(version));
+            raised.await??;
         }
-        peers.set_data_version(self.store.data_version());
+        peers.set_data_version(self.base.store.data_version());
         Ok(())
     }
-}
 
-/// Settles this node's data version after bootstrap, before it receives any log entry.
-///
-/// The node that creates a cluster (`is_creator`) takes the newest version that all `seeds`
-/// support. A node that has just been admitted takes the version of the members of `cluster` that
-/// it contacted. Other seeds do not count: a standalone node's version would finalize the cluster.
-pub(crate) async fn adopt_version(
-    node: &Arc<Node>,
-    peers: &Peers,
-    seeds: &[NodeAddress],
-    cluster: ClusterId,
-    is_creator: bool,
-) -> Result<(), String> {
-    let range_of = |seed: &NodeAddress| match seed.name.as_str() == node.name() {
-        true => Some(node.own_range()),
-        false if is_creator => peers.versions_of(&seed.name),
-        false => peers.versions_of_member(&seed.name, cluster),
-    };
-    let ranges: Vec<_> = seeds.iter().map(range_of).collect();
-    let version = match is_creator {
-        true => supported_by_all(&ranges).min(leveret_cluster::version::initial()),
-        false => node.required_data_version(&ranges),
-    };
-    peers.set_build(build());
-    node.store_and_announce(peers, version).await
-}
-
-/// Waits until a new cluster has committed the version that its creator chose. Gives up after a few
-/// seconds, because an initial member may have failed.
-pub(crate) async fn await_initial_version(node: &Node, cluster: &ClusterNode) {
-    let deadline = tokio::time::Instant::now() + INITIAL_VERSION_TIMEOUT;
-    while node.required_data_version(&cluster.member_ranges(node)) > node.cluster_version()
-        && tokio::time::Instant::now() < deadline
-    {
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-}
-
-impl ClusterNode {
     /// The builds and versions of the nodes in the metadata, including those that join or leave.
-    pub(super) fn node_versions(&self, node: &Node) -> Vec<NodeVersion> {
-        let members: Vec<_> = node.topology().nodes().cloned().collect();
+    pub(super) fn node_versions(&self) -> Vec<NodeVersion> {
+        let Some((groups, rpc)) = self.member.get() else {
+            return Vec::new();
+        };
+        let members: Vec<_> = self.base.topology().nodes().cloned().collect();
         let version_of = |id: u64, name: &str| {
             let mut version = NodeVersion::default();
             version.name = name.to_owned();
-            if let Some(peers) = self.peers()
+            if let Some(peers) = rpc.peers()
                 && let Some(release) = peers.release(id)
             {
                 let (state, process) = peers.state(id);
@@ -110,51 +74,91 @@ impl ClusterNode {
             }
             version
         };
-        let versions = members.iter().map(|member| match member.id == self.id() {
-            true => node.own_version(),
+        let versions = members.iter().map(|member| match member.id == groups.id() {
+            true => self.own_version(),
             false => version_of(member.id, &member.name),
         });
         versions.collect()
     }
 
-    fn member_ranges(&self, node: &Node) -> Vec<Option<VersionRange>> {
-        self.node_versions(node).iter().map(range).collect()
+    fn member_ranges(&self) -> Vec<Option<VersionRange>> {
+        self.node_versions().iter().map(range).collect()
     }
 
     /// Carries a finalize through, whichever node began it. Ends at the newest version.
     pub(crate) async fn follow_versions(self: Arc<Self>) {
-        loop {
+        let Some((groups, rpc)) = self.member.get() else {
+            return;
+        };
+        let Some(peers) = rpc.peers() else { return };
+        while !groups.is_stopping() {
             tokio::time::sleep_until(next_line()).await;
-            let (Some(node), Some(peers)) = (self.node(), self.peers()) else {
-                return;
-            };
-            let is_last_step = node.cluster_version() == NEWEST;
-            match self.advance_version(&node, peers).await {
+            let is_last_step = self.base.cluster_version() == NEWEST;
+            match self.advance_version(groups, peers).await {
                 Ok(()) if is_last_step => return,
                 Ok(()) => {}
                 Err(error) => {
                     tracing::warn!(%error, "cannot finalize the upgrade; retrying. Check the disk and the other nodes");
-                    drop(node);
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
             }
         }
     }
 
-    async fn advance_version(&self, node: &Arc<Node>, peers: &Peers) -> Result<(), String> {
-        let required = node.required_data_version(&self.member_ranges(node));
-        node.store_and_announce(peers, required).await?;
-        // Only the leader is sure to know all members.
-        if self.metadata_leader().is_none() {
+    async fn advance_version(
+        self: &Arc<Self>,
+        groups: &Groups,
+        peers: &Peers,
+    ) -> Result<(), UpgradeError> {
+        let required = self.required_data_version(&self.member_ranges());
+        self.store_and_announce(peers, required).await?;
+        // Only the leader is certain to know all members.
+        if groups.metadata_leader().is_none() {
             return Ok(());
         }
-        let version = stored_by_all(&self.member_ranges(node));
-        if version > node.cluster_version() {
+        let version = stored_by_all(&self.member_ranges());
+        if version > self.base.cluster_version() {
             let raise = Command::set_cluster_version(version);
-            let committed = self.propose(&raise, COMMIT_TIMEOUT).await;
-            committed.map_err(|refusal| refusal.text)?;
+            groups.propose(&raise, COMMIT_TIMEOUT).await?;
             tracing::info!(version, "committed the cluster version");
         }
         Ok(())
+    }
+
+    /// Settles this node's data version after bootstrap, before it receives any log entry.
+    ///
+    /// The node that creates a cluster (`is_creator`) takes the newest version that all `seeds`
+    /// support. A node that has just been admitted takes the version of the members of `cluster` that
+    /// it contacted. Other seeds do not count: a standalone node's version would finalize the cluster.
+    pub(crate) async fn adopt_version(
+        self: &Arc<Self>,
+        peers: &Peers,
+        seeds: &[NodeAddress],
+        cluster: ClusterId,
+        is_creator: bool,
+    ) -> Result<(), UpgradeError> {
+        let range_of = |seed: &NodeAddress| match seed.name.as_str() == self.base.name() {
+            true => Some(self.own_range()),
+            false if is_creator => peers.versions_of(&seed.name),
+            false => peers.versions_of_member(&seed.name, cluster),
+        };
+        let ranges: Vec<_> = seeds.iter().map(range_of).collect();
+        let version = match is_creator {
+            true => supported_by_all(&ranges).min(leveret_cluster::version::initial()),
+            false => self.required_data_version(&ranges),
+        };
+        peers.set_build(build());
+        self.store_and_announce(peers, version).await
+    }
+
+    /// Waits until a new cluster has committed the version that its creator chose. Gives up after a few
+    /// seconds, because an initial member may have failed.
+    pub(crate) async fn await_initial_version(&self) {
+        let deadline = tokio::time::Instant::now() + INITIAL_VERSION_TIMEOUT;
+        while self.required_data_version(&self.member_ranges()) > self.base.cluster_version()
+            && tokio::time::Instant::now() < deadline
+        {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
     }
 }

@@ -6,16 +6,18 @@
 mod member;
 mod upstreams;
 
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use leveret_cluster::version::{NEWEST, V5, V6, Version, VersionRange, supported_by_all};
 use leveret_stats::{NodeVersion, VersionReport};
-use leveret_topology::{Command, SetParameter};
+use leveret_storage::checkpoint::CheckpointError;
+use leveret_topology::{Command, Refusal, SetParameter};
 
-use crate::{Node, link_tls};
+use crate::groups::Groups;
+use crate::rpc::PeerRpc;
+use crate::{Base, MetadataLog, link_tls};
 
-pub(crate) use member::{adopt_version, await_initial_version};
 pub use upstreams::NEEDS_REVIEW;
 
 /// How long a finalize waits for all members to store the new version.
@@ -86,20 +88,63 @@ fn report(cluster_version: Version, nodes: Vec<NodeVersion>) -> VersionReport {
     report
 }
 
-impl Node {
+/// Why the cluster version was not raised.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum UpgradeError {
+    #[error("{0}")]
+    NotDue(String),
+    #[error("{0}")]
+    Unfinished(String),
+    #[error("{}", .0.text)]
+    Refused(#[from] Refusal),
+    #[error(transparent)]
+    Journal(#[from] leveret_storage::AppendError),
+    #[error(transparent)]
+    Store(#[from] CheckpointError),
+    #[error(transparent)]
+    NoMajority(#[from] crate::NoMajority),
+    #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
+}
+
+/// Reports and raises the cluster version.
+pub struct Upgrade {
+    base: Arc<Base>,
+    metadata: Arc<MetadataLog>,
+    /// Unset on a standalone node.
+    member: OnceLock<(Arc<Groups>, Arc<PeerRpc>)>,
+}
+
+impl Upgrade {
+    pub(crate) fn new(base: Arc<Base>, metadata: Arc<MetadataLog>) -> Arc<Upgrade> {
+        Arc::new(Upgrade {
+            member: Default::default(),
+            base,
+            metadata,
+        })
+    }
+
+    pub(crate) fn join(&self, groups: &Arc<Groups>, rpc: &Arc<PeerRpc>) {
+        self.member
+            .get_or_init(|| (Arc::clone(groups), Arc::clone(rpc)));
+    }
+
     /// The cluster version and each node's build. Sends no request.
     pub fn version_report(&self) -> VersionReport {
-        let was_ready = self.not_ready_reason().is_none();
-        let members = self.cluster().map(|cluster| cluster.node_versions(self));
-        let members = members.filter(|members| !members.is_empty());
-        let nodes = members.unwrap_or_else(|| vec![self.own_version()]);
-        let mut report = report(self.cluster_version(), nodes);
+        let was_ready = self.base.readiness.not_ready_reason().is_none();
+        let mut nodes = self.node_versions();
+        if nodes.is_empty() {
+            nodes.push(self.own_version());
+        }
+        let mut report = report(self.base.cluster_version(), nodes);
         // Until a member has caught up, its metadata may lack the nodes that run an older build.
         if report.finalize_due && !was_ready {
             report.finalize_due = false;
             report.upgrade_status = format!(
                 "The upgrade cannot be finalized yet: {} has not finished starting",
-                self.name()
+                self.base.name()
             );
         }
         report
@@ -112,65 +157,65 @@ impl Node {
     /// This node is starting, or a node is down or runs an older build, in which case nothing has
     /// changed. Or a node has not stored the version in time, in which case the cluster finishes
     /// when it has.
-    pub fn finalize_upgrade(&self) -> Result<Version, String> {
+    pub fn finalize_upgrade(&self) -> Result<Version, UpgradeError> {
         let report = self.version_report();
         if report.cluster_version >= NEWEST {
             return Ok(report.cluster_version);
         }
         if !report.finalize_due {
-            return Err(report.upgrade_status);
+            return Err(UpgradeError::NotDue(report.upgrade_status));
         }
         let target = finalize_target(&report.nodes);
         if report.cluster_version < V5 && target >= V5 {
             self.mark_unchecked_upstreams()?;
         }
-        if !link_tls::verifies_bare_uris(self) && target >= V6 {
-            self.await_current_metadata()?;
-            let links = link_tls::exempted(&self.topology());
+        if !link_tls::verifies_bare_uris(&self.base) && target >= V6 {
+            self.metadata.await_current_metadata()?;
+            let links = link_tls::exempted(&self.base.topology());
             links
                 .into_iter()
                 .try_for_each(|set| self.set_durably(set))?;
         }
         self.raise_data_version(target)?;
         let deadline = leveret_host::now() + FINALIZE_TIMEOUT;
-        while self.cluster_version() < target {
+        while self.base.cluster_version() < target {
             if leveret_host::now() >= deadline {
-                return Err(self.version_report().upgrade_status);
+                return Err(UpgradeError::Unfinished(
+                    self.version_report().upgrade_status,
+                ));
             }
             leveret_host::thread::sleep(POLL_INTERVAL);
         }
         // Return once the other nodes allow the new features too.
-        while self.unpropagated_command(None).is_some() && leveret_host::now() < deadline {
+        while self.metadata.unpropagated_command(None).is_some() && leveret_host::now() < deadline {
             leveret_host::thread::sleep(POLL_INTERVAL);
         }
         Ok(target)
     }
 
     /// Sets a parameter and waits until that is durable. Blocks.
-    fn set_durably(&self, set: SetParameter) -> Result<(), String> {
-        let proposed = self.propose_and_wait(&Command::SetParameter(set));
-        if let (_, Some(location)) = proposed.map_err(|refusal| refusal.text)? {
-            let synced = self.store.journal().wait_durable(location);
-            synced.map_err(|error| error.to_string())?;
+    fn set_durably(&self, set: SetParameter) -> Result<(), UpgradeError> {
+        let proposed = self.metadata.propose_and_wait(&Command::SetParameter(set));
+        if let (_, Some(location)) = proposed? {
+            self.base.store.journal().wait_durable(location)?;
         }
         Ok(())
     }
 
     fn own_version(&self) -> NodeVersion {
         let mut own = NodeVersion::default();
-        own.name = self.name().to_owned();
+        own.name = self.base.name().to_owned();
         own.running = true;
         own.build = Some(build().to_owned());
-        own.data_version = Some(self.store.data_version());
+        own.data_version = Some(self.base.store.data_version());
         own.newest_version = Some(NEWEST);
         own
     }
 
     /// Stores a higher data version. Blocks.
-    fn raise_data_version(&self, version: Version) -> Result<(), String> {
-        if version > self.store.data_version() {
-            let raised = self.store.raise_data_version(version);
-            raised.map_err(|error| error.to_string())?;
+    fn raise_data_version(&self, version: Version) -> Result<(), UpgradeError> {
+        if version > self.base.store.data_version() {
+            self.base.store.raise_data_version(version)?;
             tracing::info!(
                 version,
                 "raised the data version; older builds refuse this data directory"

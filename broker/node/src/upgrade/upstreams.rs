@@ -8,7 +8,7 @@ use leveret_client::amqp::uri::Uri;
 use leveret_topology::{SetParameter, Topology};
 use serde_json::Value;
 
-use crate::Node;
+use crate::{Upgrade, UpgradeError};
 
 /// The field that keeps an upstream's links from running. It is part of the value, so backups and
 /// exports keep it. Validation refuses it, so it goes only when a user sets the upstream again.
@@ -48,12 +48,12 @@ fn marked(topology: &Topology) -> Vec<SetParameter> {
     all
 }
 
-impl Node {
+impl Upgrade {
     /// Adds [`NEEDS_REVIEW`] to the upstreams that read another virtual host without a password,
     /// and waits until that is durable. Blocks.
-    pub(super) fn mark_unchecked_upstreams(&self) -> Result<(), String> {
-        self.await_current_metadata()?;
-        let upstreams = marked(&self.topology());
+    pub(super) fn mark_unchecked_upstreams(&self) -> Result<(), UpgradeError> {
+        self.metadata.await_current_metadata()?;
+        let upstreams = marked(&self.base.topology());
         for set in upstreams {
             let (vhost, name) = (set.vhost.clone(), set.name.clone());
             self.set_durably(set)?;

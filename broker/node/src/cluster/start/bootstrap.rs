@@ -3,8 +3,8 @@
 
 use std::sync::{Arc, OnceLock};
 
+use leveret_cluster::founding::Founders;
 use leveret_cluster::founding::driver::{Founded, Founding};
-use leveret_cluster::founding::{Founders, Waiting};
 use leveret_cluster::identity::Identity;
 use leveret_cluster::name::NodeAddress;
 use leveret_cluster::peers::{Handlers, Me, Peers, PeersConfig};
@@ -12,13 +12,13 @@ use leveret_cluster::wire::hello::Cookie;
 use leveret_cluster::{METADATA_GROUP, Recovered};
 use leveret_config::Config;
 
+use super::host::ClusterHost;
 use crate::Node;
 use crate::cluster::ClusterNode;
 use crate::cluster::start::Services;
 use crate::cluster::start::files::ClusterFiles;
 use crate::cluster_config::listener::{inter_node_tls, listen_for_nodes};
 use crate::cluster_config::silence;
-use crate::membership::ClusterHost;
 
 /// The bootstrap protocol of one process, and the handlers of its peer connections.
 pub(super) struct Bootstrap {
@@ -113,7 +113,9 @@ impl Bootstrap {
     ) -> Result<Identity, String> {
         let founded = self
             .founding
-            .found(peers, own, seeds, |why| report_waiting(node, why))
+            .found(peers, own, seeds, |why| {
+                crate::formation::report_waiting(node.base().readiness(), why)
+            })
             .await
             .map_err(|e| e.to_string())?;
         let (Founded::TakePart(identity) | Founded::Initialise(identity, _)) = founded;
@@ -142,17 +144,5 @@ impl Bootstrap {
     /// Records in the identity file that this node has completed its first start as a member.
     pub(super) async fn mark_member(&self) -> Result<(), String> {
         self.founding.mark_member().await.map_err(|e| e.to_string())
-    }
-}
-
-/// Logs why the node is not in a cluster yet, and makes it the answer to operators' commands.
-pub(crate) fn report_waiting(node: &Node, why: &Waiting) {
-    match why.ends_by_itself() {
-        true => tracing::info!("waiting for the cluster: {why}"),
-        false => tracing::warn!("waiting for the cluster: {why}"),
-    }
-    match why {
-        Waiting::Unreachable(_) => node.set_awaits_initial_members(why.to_string()),
-        _ => node.set_not_ready_reason(Some(why.to_string())),
     }
 }

@@ -79,8 +79,8 @@ pub async fn announce_and_catch_up(
             }
             None => {}
         }
-        if cluster.was_forgotten() {
-            return Err(crate::membership::FORGOTTEN.to_owned());
+        if cluster.membership().was_forgotten() {
+            return Err(crate::members::FORGOTTEN.to_owned());
         }
         waited_ms += POLL_INTERVAL.as_millis() as u64;
         if waited_ms.is_multiple_of(5000) {

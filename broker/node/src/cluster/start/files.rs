@@ -18,7 +18,7 @@ use leveret_storage::disk::{Disk, RealDisk};
 use crate::Node;
 use crate::cluster::ClusterNode;
 use crate::cluster::start::standalone_data_error;
-use crate::membership::force_standalone;
+use crate::members::force_standalone;
 
 /// The `cluster` folder of the data directory.
 pub(super) struct ClusterFiles {

@@ -13,7 +13,6 @@ use crate::Node;
 use crate::cluster::{ClusterNode, SessionService};
 use crate::cluster_config::group_config;
 use crate::machines::MetadataMachine;
-use crate::membership::generations;
 
 /// The cluster's members at startup.
 #[derive(Debug, Clone)]
@@ -61,7 +60,7 @@ pub async fn start_groups(
     )
     .await
     .map_err(|e| e.to_string())?;
-    cluster.guard(&metadata);
+    cluster.repair().guard(&metadata);
     services.raft.add(metadata.clone());
     cluster.set_metadata(Arc::clone(&metadata));
     let first = ClusterNode::members(&members.nodes);
@@ -74,17 +73,20 @@ pub async fn start_groups(
         let found = recovered.take_raft(id);
         // The local metadata may be older than the group's log.
         let begun = found.index.member().map_or(0, generation_of);
-        let known = generations::generation(&node.topology(), id);
+        let known = crate::groups::member_ids::generation(&node.topology(), id);
         let me = cluster.own_member(id, begun.max(known));
-        starts.push(cluster.run_group(node, mirrored, me, found, &network, &services.raft));
+        starts.push(cluster.replicas().run_group(mirrored, me, found));
     }
     // A new group waits for two syncs, and a slow disk would add them up over all groups.
     try_join_all(starts).await?;
-    cluster.resume_placed_groups(node, &mut recovered).await?;
-    let answering = Arc::downgrade(&cluster);
+    cluster
+        .replicas()
+        .resume_placed_groups(&mut recovered)
+        .await?;
+    let answering = Arc::downgrade(cluster.repair());
     services.raft.on_status(Box::new(move |peer, request| {
-        let cluster = answering.upgrade().ok_or("this node has stopped")?;
-        cluster.answer_status(peer, request)
+        let repair = answering.upgrade().ok_or("this node has stopped")?;
+        Ok(repair.answer_status(peer, request)?)
     }));
     if members.new {
         // A group that already has a log refuses, which only means that this is not its first

@@ -4,6 +4,7 @@ mod bootstrap;
 mod catch_up;
 mod files;
 mod groups;
+pub(crate) mod host;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -19,13 +20,13 @@ use leveret_config::Config;
 use leveret_storage::JournalError;
 use leveret_storage::disk::RealDisk;
 
-use crate::cluster::repair::{Repaired, repair_store};
 use crate::cluster_config::{founders, own_address};
 use crate::damage::offline::member::withdraw_permit;
-use crate::membership::{AddressSources, force_standalone, rejoin, roster};
-use crate::{Node, Presence, StartError, StartReport, upgrade};
+use crate::groups::directory::AddressSources;
+use crate::members::rejoin;
+use crate::repair::{Repaired, repair_store};
+use crate::{Node, Presence, StartError, StartReport};
 
-pub(crate) use bootstrap::report_waiting;
 pub use catch_up::announce_and_catch_up;
 pub use groups::{Members, Services, start_groups};
 
@@ -135,7 +136,7 @@ impl Member {
         node.serving_state().set(presence);
         node.set_not_ready_reason(Some("it looks for its cluster".to_owned()));
         // Peers must learn of a full disk before they send what this node has missed.
-        node.check_disk();
+        node.monitor().check_disk();
         let member = Member {
             node,
             fresh: report.fresh,
@@ -175,7 +176,9 @@ impl Member {
         let own = own_address(node.config(), &name, &configured);
         let files = ClusterFiles::create(&node.config().node.data_dir)?;
         let rejoin = rejoin::Order::read(&node.config().node.data_dir)?;
-        rejoin.iter().try_for_each(|order| order.adopt(&node))?;
+        rejoin
+            .iter()
+            .try_for_each(|order| order.adopt(node.base()))?;
         let (identity, is_forced) = files.open_identity(&node, &name, fresh, &mut recovered)?;
 
         let bootstrap = Bootstrap::new(&node, &files, &identity, &seeds, &recovered)?;
@@ -195,7 +198,9 @@ impl Member {
             new: identity.node == 1 && identity.phase == Phase::Planned,
         };
         let is_creator = members.new && fresh && !recovered.has_raft(METADATA_GROUP);
-        upgrade::adopt_version(&node, &peers, &seeds, identity.cluster, is_creator).await?;
+        node.upgrade()
+            .adopt_version(&peers, &seeds, identity.cluster, is_creator)
+            .await?;
         // From here on, only a clean shutdown shows that nothing was lost. So this comes after the
         // earlier steps that can fail.
         let power = files.open_power(&recovered)?;
@@ -210,8 +215,10 @@ impl Member {
         cluster.directory.begin(sources, identity.clone());
         cluster.generations.begin(power);
         let standing = files.open_standing(&cluster, &identity, &recovered);
-        rejoin.map_or(Ok(()), |order| order.finish(&node, &standing))?;
-        cluster.begin_repairs(standing, repaired, is_forced);
+        rejoin.map_or(Ok(()), |order| {
+            order.finish(node.base(), node.damage(), &standing)
+        })?;
+        cluster.repair().begin(standing, repaired, is_forced);
         start_groups(
             &node,
             peers.clone(),
@@ -220,8 +227,8 @@ impl Member {
             &members,
         )
         .await?;
-        if !fresh && !is_forced && roster::is_only_voter(&cluster) {
-            roster::listen_at_start(&cluster, &node).await;
+        if !fresh && !is_forced && cluster.membership().is_only_voter() {
+            cluster.membership().listen_at_start().await;
         }
         cluster.directory.connect(&peers, &known);
         cluster.spawn_tasks();
@@ -233,14 +240,17 @@ impl Member {
         announce_and_catch_up(&node, &identity, &own, &known).await?;
         restart_if_epoch_is_stale(&node, &cluster)?;
         if is_forced {
-            force_standalone::forget_others(&cluster, &*files.disk, &files.dir).await?;
+            cluster
+                .membership()
+                .forget_others(&*files.disk, &files.dir)
+                .await?;
         }
         cluster.set_ready();
         wait_for_leaders(&cluster).await;
         if identity.phase == Phase::Planned {
-            upgrade::await_initial_version(&node, &cluster).await;
+            node.upgrade().await_initial_version().await;
         }
-        cluster.describe_self(&node).await;
+        cluster.placement().describe_self().await;
         ensure_defaults(&node, &identity, members.new).await?;
         bootstrap.mark_member().await
     }

@@ -1,0 +1,122 @@
+//! Passes the bootstrap requests of other nodes to this node's parts.
+
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock, Weak};
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use leveret_cluster::address_book;
+use leveret_cluster::founding::Member;
+use leveret_cluster::founding::driver::Host;
+use leveret_cluster::founding::message::{Joined, Joiner};
+use leveret_cluster::name::NodeName;
+use leveret_storage::disk::Disk;
+
+use crate::admin::handle_external;
+use crate::cluster::ClusterNode;
+use crate::members::peers_of;
+use crate::{Node, Presence};
+
+/// Answers bootstrap and join requests from other nodes, before and after this node is a member
+/// itself.
+pub struct ClusterHost {
+    /// Whether this node has a log of the metadata group.
+    pub initialised: bool,
+    /// The disk that holds the address book.
+    pub disk: Arc<dyn Disk>,
+    /// The `cluster` folder of the data directory.
+    pub dir: PathBuf,
+    /// The cluster runtime, set once this node has its id.
+    pub mirror: OnceLock<Arc<ClusterNode>>,
+    /// This node.
+    pub node: Weak<Node>,
+}
+
+impl Host for ClusterHost {
+    fn members(&self) -> Vec<Member> {
+        let Some(node) = self.mirror.get().and(self.node.upgrade()) else {
+            return Vec::new();
+        };
+        let topology = node.topology();
+        let named = topology.nodes().filter_map(|node| {
+            Some(Member {
+                node: node.id,
+                name: NodeName::parse(&node.name).ok()?,
+                incarnation: node.disk,
+            })
+        });
+        named.collect()
+    }
+
+    fn initialised(&self) -> bool {
+        self.initialised
+    }
+
+    fn may_join(&self) -> bool {
+        let node = self.node.upgrade();
+        node.is_some_and(|node| node.serving_state().presence() != Presence::Stopped)
+    }
+
+    fn admits(&self) -> Result<(), String> {
+        // Refuse only when cut off: a node that has just started will reach its peers shortly.
+        let detector = self.mirror.get().map(|cluster| cluster.detector());
+        let cut_off = detector.filter(|detector| detector.is_cut_off());
+        match cut_off.and_then(|detector| detector.missing_majority()) {
+            Some(reason) => Err(reason),
+            None => Ok(()),
+        }
+    }
+
+    fn admit(&self, joiner: Joiner) -> BoxFuture<'static, Result<Joined, String>> {
+        let cluster = self.mirror.get().cloned();
+        Box::pin(async move {
+            match cluster {
+                Some(cluster) => Ok(cluster.membership().admit(joiner).await?),
+                None => Err("the member is still starting".to_owned()),
+            }
+        })
+    }
+
+    fn joined(&self, joined: &Joined) -> Result<(), String> {
+        let peers = peers_of(joined);
+        address_book::write(&*self.disk, &self.dir, &peers).map_err(|e| e.to_string())
+    }
+
+    fn command(&self, command: Bytes) -> BoxFuture<'static, Result<Vec<u8>, String>> {
+        Box::pin(handle_external(self.node.clone(), command))
+    }
+
+    fn fetch(&self, request: Bytes) -> BoxFuture<'static, Result<Vec<u8>, String>> {
+        let cluster = self.mirror.get().cloned();
+        Box::pin(async move {
+            let cluster = cluster.ok_or("the member is still starting")?;
+            let answer =
+                leveret_host::spawn_blocking(move || cluster.repair().answer_fetch(&request));
+            Ok(answer.await.map_err(|error| error.to_string())??)
+        })
+    }
+
+    fn roster(
+        &self,
+        sender: NodeName,
+        request: Bytes,
+    ) -> BoxFuture<'static, Result<Vec<u8>, String>> {
+        let cluster = self.mirror.get().cloned();
+        Box::pin(async move {
+            let cluster = cluster.ok_or("the member is still starting")?;
+            Ok(cluster
+                .membership()
+                .answer_roster(&sender, &request)
+                .await?)
+        })
+    }
+
+    fn forgotten(&self, node: u64, incarnation: u64) -> bool {
+        let Some(node_here) = self.mirror.get().and(self.node.upgrade()) else {
+            return false;
+        };
+        let topology = node_here.topology();
+        let known = topology.forgotten_node(node);
+        known.is_some_and(|n| n.disk == 0 || n.disk == incarnation)
+    }
+}

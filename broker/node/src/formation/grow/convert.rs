@@ -1,0 +1,239 @@
+//! Builds the state of a one-node cluster from a standalone node's metadata and queues.
+//!
+//! Queues keep their ids and messages keep their numbers, so journaled messages are not copied: the
+//! new checkpoints refer to the same records.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use leveret_cluster::name::NodeName;
+use leveret_cluster::version::V1;
+use leveret_cluster::{GroupId, METADATA_GROUP};
+use leveret_queue::{Location, Machine, Replica, SessionId, StoreError};
+use leveret_replication::proposals::Applied;
+use leveret_storage::disk::Disk;
+use leveret_storage::{Journal, RecordKind};
+use leveret_topology::{CloseConnection, Command, QueueId, Topology};
+
+use super::files;
+use crate::Base;
+use crate::base::CLUSTER_MESSAGE_BYTES_MAX;
+use crate::formation::{ConversionError, Formation};
+use crate::groups::Groups;
+use crate::topology::settings;
+use crate::transport::ClusterTransport;
+
+/// The lowest index at which a group's log begins. A learner with an empty log must look too far
+/// behind to vote, or the group would wait for its snapshot before it commits anything.
+const FIRST_INDEX_MIN: u64 = 1024;
+/// Limit on copied bytes that wait in memory for the journal's writer.
+const UNSYNCED_BYTES_MAX: u64 = 16 << 20;
+/// Free space that is needed for the checkpoints, besides that for copied messages.
+const CHECKPOINT_SPACE_BYTES: u64 = 1 << 20;
+
+impl Formation {
+    /// Converts the node's data and closes its store.
+    pub(super) fn convert_on(&self, disk: &dyn Disk) -> Result<(), ConversionError> {
+        let name = match self.stage(disk) {
+            Ok(name) => name,
+            Err(error) => {
+                self.storage.checkpoint_and_close_store();
+                return Err(error);
+            }
+        };
+        files::commit(&self.base, disk, name)
+    }
+
+    /// Stages the new checkpoints and, on success, closes the store.
+    fn stage(&self, disk: &dyn Disk) -> Result<NodeName, ConversionError> {
+        let name = NodeName::parse(self.base.name())?;
+        // This is the state that a start finds until the conversion is committed.
+        self.storage.checkpoint()?;
+        // Hold all locks until the journal is closed. A request that outlived the shutdown could
+        // otherwise be confirmed and be missing from the new checkpoints.
+        let metadata = self.base.topology.lock_metadata();
+        let mut topology = Topology::restore(&self.base.topology().snapshot())?;
+        let machines: Vec<_> = self
+            .queues
+            .groups()
+            .iter()
+            .map(|g| g.lock_machine())
+            .collect();
+        for machine in &machines {
+            check_sizes(&self.base, machine).map_err(|error| error.describe(&topology))?;
+        }
+        check_space(
+            &self.base,
+            machines.iter().map(|m| m.unjournaled_bytes()).sum(),
+        )?;
+        let index = metadata.next_index.max(FIRST_INDEX_MIN);
+        delete_exclusive_queues(&mut topology, index)?;
+        // The features that the node uses must work from the cluster's first moment.
+        if self.base.cluster_version() > V1 {
+            let keep_version = Command::set_cluster_version(self.base.cluster_version());
+            topology.apply(index, &keep_version)?;
+        }
+        let machines_by_id: Vec<&Machine> = machines.iter().map(|machine| &**machine).collect();
+        let mut states = queue_states(&self.base, &mut topology, index, &machines_by_id)?;
+        let mut state = index.to_le_bytes().to_vec();
+        Applied::default().encode(&mut state);
+        state.extend_from_slice(&topology.snapshot());
+        states.push((METADATA_GROUP, state));
+        files::stage(&self.base, disk, index, &states)?;
+        self.storage.close_store();
+        Ok(name)
+    }
+}
+
+/// Deletes the exclusive queues of connections that did not close in time.
+fn delete_exclusive_queues(topology: &mut Topology, index: u64) -> Result<(), ConversionError> {
+    let owners: Vec<_> = topology
+        .queues()
+        .filter_map(|queue| queue.exclusive_owner)
+        .collect();
+    for connection in owners {
+        let close = Command::CloseConnection(CloseConnection { connection });
+        topology.apply(index, &close)?;
+    }
+    Ok(())
+}
+
+/// Spreads the queues over the groups of their replica classes, in `topology` too, and returns each
+/// group's encoded state. `machines` are those of the local groups, from group 1 on.
+fn queue_states(
+    base: &Base,
+    topology: &mut Topology,
+    index: u64,
+    machines: &[&Machine],
+) -> Result<Vec<(GroupId, Vec<u8>)>, ConversionError> {
+    // These groups are never started. They define the ids and the checkpoint format.
+    let groups_per_class = base.config().cluster.queue_groups.into();
+    let session = SessionId {
+        node: files::NODE,
+        incarnation: 0,
+    };
+    let transport = Arc::new(ClusterTransport::default());
+    let cluster = Groups::new(session, groups_per_class, base.bodies(), transport);
+    let default_replicas = base.config().placement().default_replicas;
+    let placed = topology.place_standalone_queues(index, files::NODE, default_replicas);
+    let placed = BTreeMap::from_iter(placed);
+    let mut in_base_groups = [0; 2];
+    // The queues that move from one group to another, with their highest priority levels.
+    let mut moves: BTreeMap<(GroupId, GroupId), BTreeMap<u64, u8>> = BTreeMap::new();
+    topology.regroup(|queue| {
+        let group = placed.get(&queue.id.0).copied().unwrap_or_else(|| {
+            let count = &mut in_base_groups[usize::from(queue.durable)];
+            *count += 1;
+            cluster.choose_group(*count - 1, queue.durable, false)
+        });
+        let moved = moves.entry((queue.group, group)).or_default();
+        moved.insert(queue.id.0, settings(queue).max_priority);
+        group
+    });
+    let mut replicas: BTreeMap<GroupId, Replica> = BTreeMap::new();
+    let mut unsynced = 0;
+    for ((from, group), queues) in moves {
+        let failed = |cause: &str| ConversionError::Group(from, cause.to_string());
+        let machine = (from as usize)
+            .checked_sub(1)
+            .and_then(|at| machines.get(at));
+        let machine = machine.ok_or_else(|| failed("the group does not exist"))?;
+        let mut append = |entry| append(base.store().journal(), group, entry, &mut unsynced);
+        let ids: Vec<u64> = queues.keys().copied().collect();
+        let states = machine.export_together(&ids, &**base.bodies(), &mut append);
+        let states = states.map_err(|error| failed(&error.0))?;
+        let (replica, keys) = (replicas.entry(group).or_default(), machine.seen_keys());
+        for ((id, state), max_priority) in states.into_iter().zip(queues.into_values()) {
+            replica.adopt(id, max_priority, state);
+            replica.adopt_keys(id, &keys);
+        }
+    }
+    let base = cluster
+        .base_groups()
+        .iter()
+        .map(|mirrored| mirrored.group.id());
+    let ids = base.chain(topology.placed_groups().map(|(id, _)| id));
+    let states = ids.map(|id| {
+        let group = &cluster
+            .mirrored(id)
+            .ok_or(ConversionError::NoSuchGroup(id))?
+            .group;
+        group.replace(replicas.remove(&id).unwrap_or_default());
+        Ok((id, group.checkpoint()))
+    });
+    states.collect()
+}
+
+/// Appends copied messages as a record that a standalone node's recovery ignores.
+fn append(
+    journal: &Journal,
+    group: GroupId,
+    entry: Bytes,
+    unsynced: &mut u64,
+) -> Result<Location, StoreError> {
+    let failed = |error: leveret_storage::AppendError| StoreError(error.to_string());
+    if *unsynced >= UNSYNCED_BYTES_MAX {
+        journal.wait_durable(journal.end()).map_err(failed)?;
+        *unsynced = 0;
+    }
+    let bytes = entry.len() as u64;
+    if !journal.has_room(bytes) {
+        return Err(StoreError("the disk is full".to_owned()));
+    }
+    *unsynced += bytes;
+    let at = journal.append(RecordKind::Relocated, 0, group, 0, 0, entry, false);
+    Ok(Location(at.map_err(failed)?.to_u64()))
+}
+
+/// Checks that the disk can take `copied` bytes of transient messages and the checkpoints.
+pub(super) fn check_space(base: &Base, copied: u64) -> Result<(), ConversionError> {
+    let journal = base.store().journal();
+    let space = journal.space()?;
+    // The journal takes space in whole segments, and keeps one ready.
+    let needed = copied + base.config().journal.segment_size_bytes + CHECKPOINT_SPACE_BYTES;
+    if space.available_bytes >= needed && !journal.is_starved() {
+        return Ok(());
+    }
+    Err(ConversionError::NoSpace(
+        needed.div_ceil(1 << 20),
+        space.available_bytes >> 20,
+    ))
+}
+
+/// Why a group's messages cannot be replicated.
+pub(super) enum Unreplicable {
+    TooLarge(QueueId),
+    Unreadable(StoreError),
+}
+
+impl Unreplicable {
+    pub(super) fn describe(self, topology: &Topology) -> ConversionError {
+        match self {
+            Unreplicable::TooLarge(id) => {
+                let queue = topology.queue_by_id(id);
+                ConversionError::MessageTooLarge(
+                    queue.map_or_else(|| "a queue".to_owned(), |q| q.resource().to_string()),
+                    CLUSTER_MESSAGE_BYTES_MAX >> 20,
+                )
+            }
+            Unreplicable::Unreadable(error) => ConversionError::Unreadable(error.0),
+        }
+    }
+}
+
+/// Checks that no message is too large to be sent to another node, which could never catch up.
+pub(super) fn check_sizes(base: &Base, machine: &Machine) -> Result<(), Unreplicable> {
+    let segments = base.store().journal().segments();
+    // A record does not cross segments, so only the start of each segment has to be read.
+    let may_hold = |at: Location| {
+        let found = segments.binary_search_by_key(&at.segment(), |segment| segment.id);
+        let sealed = found.ok().map(|at| &segments[at]).filter(|s| s.sealed);
+        sealed.is_none_or(|s| u64::from(at.offset()) + CLUSTER_MESSAGE_BYTES_MAX <= s.bytes_used)
+    };
+    match machine.find_body_over(CLUSTER_MESSAGE_BYTES_MAX, &**base.bodies(), &may_hold) {
+        Ok(None) => Ok(()),
+        Ok(Some(queue)) => Err(Unreplicable::TooLarge(QueueId(queue))),
+        Err(error) => Err(Unreplicable::Unreadable(error)),
+    }
+}

@@ -1,0 +1,70 @@
+//! The changes between a standalone node and a cluster member. Each ends in a restart.
+//!
+//! - `join` and `join_target` make an empty node a member of another node's cluster.
+//! - `grow` makes a node with data the first member of a new cluster.
+//! - `listener` answers other nodes while this one is standalone.
+
+mod error;
+mod grow;
+mod join;
+mod join_target;
+mod listener;
+
+use std::sync::{Arc, OnceLock};
+
+use crate::data_dir::replaced_file;
+use crate::members::Membership;
+use crate::{AdminLock, Base, Definitions, Queues, Storage};
+
+pub use error::{ConversionError, JoinError};
+pub use grow::finish_conversion;
+pub(crate) use grow::listed::report_waiting;
+pub use join::Prepared;
+pub use listener::wait_before_first_start;
+
+/// Takes this node into a cluster, or makes it a cluster of its own.
+pub struct Formation {
+    base: Arc<Base>,
+    queues: Arc<Queues>,
+    definitions: Arc<Definitions>,
+    storage: Arc<Storage>,
+    admin_lock: Arc<AdminLock>,
+    /// Unset on a standalone node.
+    membership: OnceLock<Arc<Membership>>,
+}
+
+impl Formation {
+    pub(crate) fn new(
+        base: Arc<Base>,
+        queues: Arc<Queues>,
+        definitions: Arc<Definitions>,
+        storage: Arc<Storage>,
+        admin_lock: Arc<AdminLock>,
+    ) -> Arc<Formation> {
+        Arc::new(Formation {
+            membership: Default::default(),
+            base,
+            queues,
+            definitions,
+            storage,
+            admin_lock,
+        })
+    }
+
+    pub(crate) fn set_membership(&self, membership: &Arc<Membership>) {
+        self.membership.get_or_init(|| Arc::clone(membership));
+    }
+
+    /// `force_standalone_boot`: records that this node is to serve its data without the other
+    /// members after a restart. Blocks: do not call on a runtime thread.
+    ///
+    /// # Errors
+    /// Returns the reason why that is unsafe or could not be recorded.
+    pub fn force_standalone(&self) -> Result<(), JoinError> {
+        match self.membership.get() {
+            Some(membership) => Ok(membership.force_standalone()?),
+            None if replaced_file::unmark(&self.base.config.node.data_dir)? => Ok(()),
+            None => Err(JoinError::NotInCluster),
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! The memory budget: one limit on the measured memory of the whole process.
+//!
+//! [`Sampler`] measures the memory and passes it to the body store, whose `memory_tight` the
+//! queues, the index and the outboxes consult. [`Evictor`] moves messages that are already in
+//! memory to disk. Each has its own thread, because eviction waits for group locks and the disk,
+//! and the memory alarm must not.
+
+use std::time::{Duration, Instant};
+
+use leveret_host::Age;
+use leveret_host::machine::anonymous_bytes;
+use leveret_queue::{Shed, Store};
+
+use crate::resources::allocator;
+use crate::resources::incoming::IncomingBodies;
+use crate::{Base, ResourceMonitor, Storage};
+
+/// The sampling interval while memory use is steady, and while it grows.
+const STEADY_INTERVAL: Duration = Duration::from_millis(200);
+const GROWING_INTERVAL: Duration = Duration::from_millis(20);
+/// Growth between two samples that selects the short interval.
+const GROWTH_BYTES: u64 = 256 << 10;
+/// The intervals at which all free memory is returned: over the budget, and within it.
+const RELEASE_TIGHT_INTERVAL: Duration = Duration::from_millis(500);
+const RELEASE_INTERVAL: Duration = Duration::from_secs(5);
+/// The upper bound on the interval between checks of a raised alarm.
+const RAISED_INTERVAL_MAX: Duration = Duration::from_millis(500);
+/// The interval at which queues free unused capacity.
+const SHRINK_INTERVAL: Duration = Duration::from_secs(5);
+/// The pause after an eviction pass that evicted messages, and after one that found none.
+const EVICT_INTERVAL: Duration = Duration::from_millis(50);
+const FRUITLESS_INTERVAL: Duration = Duration::from_secs(1);
+/// Unwritten bytes of the pager at which eviction waits for the disk.
+const PAGER_PENDING_MAX: u64 = 8 << 20;
+
+/// The state of the memory thread.
+pub(super) struct Sampler {
+    alarm_interval: Duration,
+    checked: Option<Instant>,
+    released: Instant,
+    used: u64,
+}
+
+impl Sampler {
+    pub(super) fn new(alarm_interval: Duration) -> Sampler {
+        Sampler {
+            alarm_interval,
+            checked: None,
+            released: leveret_host::now(),
+            used: 0,
+        }
+    }
+
+    /// Takes one sample, and checks the alarm if that is due. Returns the time until the next one.
+    pub(super) fn run(
+        &mut self,
+        base: &Base,
+        monitor: &ResourceMonitor,
+        incoming: &IncomingBodies,
+    ) -> Duration {
+        let release_interval = match base.bodies().memory_tight() {
+            true => RELEASE_TIGHT_INTERVAL,
+            false => RELEASE_INTERVAL,
+        };
+        if self.released.age() >= release_interval {
+            allocator::release_all();
+            self.released = leveret_host::now();
+        } else {
+            allocator::release_expired();
+        }
+        let before = std::mem::replace(&mut self.used, anonymous_bytes());
+        base.bodies().set_process_bytes(self.used);
+        let watermark = monitor.limits().memory_bytes();
+        if base.bodies().memory_budget().compare(self.used, watermark) {
+            for connection in base.connections().list() {
+                connection.outbox.wake();
+            }
+        }
+        incoming.wake_waiters();
+        let is_raised = base.alarms().memory();
+        let interval = match is_raised {
+            true => self.alarm_interval.min(RAISED_INTERVAL_MAX),
+            false => self.alarm_interval,
+        };
+        // Far above the watermark, the process may be killed before the next regular check.
+        let is_urgent = !is_raised && self.used / 5 * 4 > watermark;
+        if is_urgent || self.checked.is_none_or(|at| at.age() >= interval) {
+            monitor.check_memory();
+            self.checked = Some(leveret_host::now());
+        }
+        match self.used > before + GROWTH_BYTES {
+            true => interval.min(GROWING_INTERVAL),
+            false => interval.min(STEADY_INTERVAL),
+        }
+    }
+}
+
+/// The state of the eviction thread.
+pub(super) struct Evictor {
+    shrunk: Instant,
+}
+
+impl Evictor {
+    pub(super) fn new() -> Evictor {
+        Evictor {
+            shrunk: leveret_host::now(),
+        }
+    }
+
+    /// Makes one pass over the queues if one is needed. Returns the time until the next call.
+    pub(super) fn run(&mut self, storage: &Storage, is_stopped: &dyn Fn() -> bool) -> Duration {
+        if storage.base.bodies().memory_tight() {
+            return match shed(storage, Shed::Messages, is_stopped) {
+                0 => FRUITLESS_INTERVAL,
+                _ => EVICT_INTERVAL,
+            };
+        }
+        if self.shrunk.age() >= SHRINK_INTERVAL {
+            shed(storage, Shed::Capacity, is_stopped);
+            self.shrunk = leveret_host::now();
+        }
+        STEADY_INTERVAL
+    }
+}
+
+/// Frees memory in all queues that this node serves. Returns how many messages were evicted.
+fn shed(storage: &Storage, how: Shed, is_stopped: &dyn Fn() -> bool) -> usize {
+    let (store, pager) = (&*storage.base.bodies, storage.base.store.pager());
+    let mut evicted = 0;
+    for group in storage.queues.group_handles() {
+        let queues = group.with_machine(|machine| machine.begin_shed());
+        let mut queues = queues.unwrap_or_default();
+        while !queues.is_empty() && !is_stopped() {
+            if how != Shed::Capacity && pager.pending_bytes() > PAGER_PENDING_MAX {
+                pager.write_soon();
+                leveret_host::thread::sleep(Duration::from_millis(2));
+                continue;
+            }
+            match group.with_machine(|machine| machine.shed(&mut queues, how, store)) {
+                Some(count) => evicted += count,
+                None => break,
+            }
+            // Lets a connection that waits for the group's lock take it.
+            leveret_host::thread::yield_now();
+        }
+    }
+    evicted
+}

@@ -1,0 +1,103 @@
+//! Admits joining nodes.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use leveret_cluster::founding::Member;
+use leveret_cluster::founding::message::{Joined, Joiner};
+use leveret_cluster::peers::Peer;
+use leveret_topology::{AdmitNode, Command, NodeState, Topology};
+
+use crate::members::{Membership, MembershipError};
+
+/// Timeout for committing a joining node's admission.
+const ADMIT_TIMEOUT: Duration = Duration::from_secs(20);
+/// The highest node id. A connection id has 16 bits for its node.
+const NODE_MAX: u64 = u16::MAX as u64;
+
+impl Membership {
+    /// Admits a joining node. On success the node is in the metadata.
+    pub async fn admit(&self, joiner: Joiner) -> Result<Joined, MembershipError> {
+        if !self.groups.is_ready() {
+            return Err(MembershipError::MemberStarting);
+        }
+        if let Some(reason) = self.detector.missing_majority() {
+            return Err(MembershipError::NoMajority(reason));
+        }
+        // If this is the last member, it is about to delete the cluster, and the joining node would
+        // be left alone in it.
+        if self.is_leaving.load(Ordering::SeqCst) {
+            return Err(MembershipError::MemberLeaving);
+        }
+        let name = joiner.address.name.as_str();
+        loop {
+            let id = {
+                let topology = self.base.topology();
+                let known = topology.nodes().find(|n| n.name == name);
+                if let Some(known) = known
+                    && known.disk == joiner.incarnation
+                    && known.state != NodeState::Leaving
+                {
+                    return self.join_response(&topology, known.id);
+                }
+                topology.last_node() + 1
+            };
+            if id > NODE_MAX {
+                return Err(MembershipError::NoFreeId);
+            }
+            let admit = Command::AdmitNode(AdmitNode {
+                node: id,
+                name: name.into(),
+                address: joiner.address.to_string().as_str().into(),
+                disk: joiner.incarnation,
+            });
+            match self.groups.propose(&admit, ADMIT_TIMEOUT).await {
+                Ok(_) => tracing::info!(node = id, name, "admitted a node to the cluster"),
+                // Another node was admitted under this id meanwhile.
+                Err(_) if self.base.topology().last_node() >= id => {}
+                Err(refusal) => return Err(refusal.into()),
+            }
+        }
+    }
+
+    pub(super) fn join_response(
+        &self,
+        topology: &Topology,
+        node: u64,
+    ) -> Result<Joined, MembershipError> {
+        let cluster = self
+            .rpc
+            .peers()
+            .ok_or(MembershipError::Starting)?
+            .me()
+            .cluster;
+        let mut joined = Joined {
+            cluster,
+            queue_groups: self.groups.queue_groups(),
+            node,
+            members: Vec::new(),
+            places: Vec::new(),
+        };
+        for peer in self.directory.peers(topology) {
+            joined.members.push(Member {
+                node: peer.node,
+                name: peer.address.name,
+                incarnation: peer.incarnation.unwrap_or(0),
+            });
+            joined.places.push((peer.address.host, peer.address.port));
+        }
+        Ok(joined)
+    }
+}
+
+/// The members in a join response or a roster.
+pub(crate) fn peers_of(joined: &Joined) -> Vec<Peer> {
+    joined
+        .addresses()
+        .map(|(member, address)| Peer {
+            node: member.node,
+            incarnation: Some(member.incarnation).filter(|i| *i > 0),
+            address,
+        })
+        .collect()
+}

@@ -1,0 +1,132 @@
+//! Removes nodes from the cluster (`forget_cluster_node`), and detects this node's own removal.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use leveret_cluster::founding::driver::is_forgotten;
+use leveret_cluster::name::NodeAddress;
+use leveret_cluster::{METADATA_GROUP, MIRRORED_DURABLE};
+use leveret_topology::{ChangeNode, Command, NodeState};
+
+use crate::groups::member_ids::current_change;
+use crate::members::driver::RECONCILE_INTERVAL;
+use crate::members::{Membership, MembershipError};
+use crate::placement::removal_obstacle;
+
+/// The error with which a node stops when it learns that it was removed.
+pub const FORGOTTEN: &str = "this node was removed from the cluster (forget_cluster_node): it may join again with an empty data folder";
+
+impl Membership {
+    /// Removes a node for good and waits until no group has it. Blocks: do not call on a runtime
+    /// thread. Adds a sentence to `losses` for each group that loses messages.
+    ///
+    /// # Errors
+    /// Returns the reason for a refusal, or what the removal still waits for at the timeout.
+    pub fn forget_reporting(
+        &self,
+        name: &str,
+        timeout: Duration,
+        losses: &mut Vec<String>,
+    ) -> Result<(), MembershipError> {
+        let known = self.rpc.node_named(name);
+        let known = known.ok_or_else(|| MembershipError::NotAMember(name.to_string()))?;
+        if known.id == self.groups.id() {
+            return Err(MembershipError::RemovesItself(name.to_string()));
+        }
+        self.check_removable(known.id, name)?;
+        // A node that fails while its replicas move may return, so nothing is given up for it.
+        let is_given_up = !self.detector.reachable_nodes().contains(&known.id);
+        let forget = Command::ForgetNode(ChangeNode { node: known.id });
+        self.metadata.propose_and_wait(&forget)?;
+        let until = leveret_host::now() + timeout;
+        while self.base.topology().node(known.id).is_some() {
+            if is_given_up {
+                self.placement.rescue_groups(known.id, losses);
+            }
+            if let Some(obstacle) = removal_obstacle(&self.base.topology(), known.id, is_given_up) {
+                return Err(MembershipError::RemovalBlocked(name.to_string(), obstacle));
+            }
+            if leveret_host::now() >= until {
+                let current =
+                    current_change(&self.base.topology()).map(|n| (n.name.clone(), n.state));
+                return Err(match current {
+                    Some((other, NodeState::Joining)) => {
+                        MembershipError::RemovalAwaitsJoin(name.to_string(), other.to_string())
+                    }
+                    _ => MembershipError::RemovalUnfinished(name.to_string()),
+                });
+            }
+            leveret_host::thread::sleep(RECONCILE_INTERVAL / 5);
+        }
+        Ok(())
+    }
+
+    /// Checks that the remaining voters have a reachable majority without node `id`.
+    ///
+    /// # Errors
+    /// Returns an error that names the missing nodes.
+    pub(crate) fn check_removable(&self, id: u64, name: &str) -> Result<(), MembershipError> {
+        if let Some(reason) = self.detector.missing_majority() {
+            return Err(MembershipError::NoMajority(reason));
+        }
+        // The base groups have more voters than the metadata group in a cluster of over five nodes.
+        self.check_majority_without(METADATA_GROUP, id, name)?;
+        self.check_majority_without(MIRRORED_DURABLE, id, name)
+    }
+
+    fn check_majority_without(
+        &self,
+        group: u32,
+        id: u64,
+        name: &str,
+    ) -> Result<(), MembershipError> {
+        let (up, mut stay) = (self.detector.up_nodes(), self.holders.voters_of(group));
+        stay.remove(&id);
+        if stay.intersection(&up).count() * 2 <= stay.len() {
+            let missing = stay.difference(&up).map(|id| self.rpc.name_of(*id));
+            let missing: Vec<String> = missing.collect();
+            return Err(MembershipError::NeededForMajority(
+                name.to_string(),
+                stay.len(),
+                missing.join(", "),
+            ));
+        }
+        Ok(())
+    }
+
+    /// Asks the known members whether this node was removed, which would explain why none is
+    /// reachable.
+    pub(crate) async fn ask_whether_forgotten(&self) {
+        let (Some(peers), Some(identity), Some(sources)) = (
+            self.rpc.peers(),
+            self.directory.identity(),
+            self.directory.sources(),
+        ) else {
+            return;
+        };
+        let known = self.directory.known(&self.base.topology());
+        let mut addresses: Vec<NodeAddress> = known.into_iter().map(|p| p.address).collect();
+        addresses.extend(sources.configured.iter().cloned());
+        if is_forgotten(peers, identity, &addresses).await {
+            self.mark_forgotten();
+        }
+    }
+
+    pub(super) fn mark_forgotten(&self) {
+        // `SeqCst` pairs with `leave`, which accesses the two flags in the opposite order.
+        if !self.forgotten.swap(true, Ordering::SeqCst) && !self.is_leaving.load(Ordering::SeqCst) {
+            self.stop_as_forgotten();
+        }
+    }
+
+    /// Stops this node because it was removed from its cluster.
+    pub fn stop_as_forgotten(&self) {
+        tracing::error!("{FORGOTTEN}");
+        self.base.stop().request(FORGOTTEN);
+    }
+
+    /// Whether this node was removed from its cluster.
+    pub fn was_forgotten(&self) -> bool {
+        self.forgotten.load(Ordering::SeqCst)
+    }
+}

@@ -1,0 +1,118 @@
+//! Cluster membership: how nodes are admitted, leave and recover.
+//!
+//! The metadata holds the desired state: a node is joining, a member, or leaving. One change runs
+//! at a time, joins before removals.
+//!
+//! - `plan` says when a change is complete, and `driver` carries it out.
+//! - `addresses` keeps the peer list and the address book.
+//! - `admit` and `forget` add and remove other nodes, and `leave` removes this one.
+//! - `replaced` and `force_standalone` recover from a lost disk and a lost majority.
+//! - `roster` finds members that this node has missed, and [`rejoin`] sets aside an older copy that
+//!   could commit without them. `fork` protects a node from a majority of older copies.
+
+mod addresses;
+mod admit;
+mod driver;
+mod error;
+pub(crate) mod force_standalone;
+mod forget;
+mod fork;
+mod leave;
+mod plan;
+pub mod rejoin;
+mod replaced;
+pub(crate) mod roster;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use leveret_cluster::GroupId;
+use parking_lot::Mutex;
+
+use self::driver::Proposed;
+use crate::failover::Failover;
+use crate::failure_detector::FailureDetector;
+use crate::groups::directory::Directory;
+use crate::groups::{Groups, Holders};
+use crate::leadership::Leadership;
+use crate::lease::Leases;
+use crate::placement::{Placement, Replicas};
+use crate::rpc::PeerRpc;
+use crate::{Base, MetadataLog};
+
+pub use crate::groups::member_ids::{current_change, generation, member};
+pub(crate) use admit::peers_of;
+pub use error::MembershipError;
+pub use forget::FORGOTTEN;
+pub use plan::completion;
+
+/// Admits and removes nodes, and keeps the members of each group in line with the metadata.
+pub struct Membership {
+    base: Arc<Base>,
+    metadata: Arc<MetadataLog>,
+    groups: Arc<Groups>,
+    holders: Arc<Holders>,
+    directory: Arc<Directory>,
+    rpc: Arc<PeerRpc>,
+    detector: Arc<FailureDetector>,
+    leases: Arc<Leases>,
+    leadership: Arc<Leadership>,
+    failover: Arc<Failover>,
+    replicas: Arc<Replicas>,
+    placement: Arc<Placement>,
+    /// Groups with a reconciliation step in flight.
+    busy: Mutex<BTreeSet<GroupId>>,
+    proposed: Proposed,
+    forgotten: AtomicBool,
+    /// This node is leaving at its own request, so it does not stop as soon as it is forgotten.
+    is_leaving: AtomicBool,
+    /// The nodes, possibly including this one, that are known to have been forced standalone.
+    forced_standalone: Mutex<BTreeSet<u64>>,
+}
+
+impl Membership {
+    #[expect(clippy::too_many_arguments, reason = "one for each lower part")]
+    pub(crate) fn new(
+        base: Arc<Base>,
+        metadata: Arc<MetadataLog>,
+        groups: Arc<Groups>,
+        holders: Arc<Holders>,
+        directory: Arc<Directory>,
+        rpc: Arc<PeerRpc>,
+        detector: Arc<FailureDetector>,
+        leases: Arc<Leases>,
+        leadership: Arc<Leadership>,
+        failover: Arc<Failover>,
+        replicas: Arc<Replicas>,
+        placement: Arc<Placement>,
+    ) -> Arc<Membership> {
+        Arc::new(Membership {
+            busy: Default::default(),
+            proposed: Default::default(),
+            forgotten: Default::default(),
+            is_leaving: Default::default(),
+            forced_standalone: Default::default(),
+            base,
+            metadata,
+            groups,
+            holders,
+            directory,
+            rpc,
+            detector,
+            leases,
+            leadership,
+            failover,
+            replicas,
+            placement,
+        })
+    }
+
+    /// Spawns the driver and the tasks that look for absent members.
+    pub(crate) fn spawn_tasks(self: &Arc<Self>) {
+        leveret_host::spawn(Arc::clone(self).drive());
+        leveret_host::spawn(Arc::clone(self).notify_replaced_nodes());
+        leveret_host::spawn(Arc::clone(self).exchange_with_absent());
+        leveret_host::spawn(Arc::clone(self).leave_forked_majority());
+    }
+}

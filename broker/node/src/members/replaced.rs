@@ -1,0 +1,79 @@
+//! Finds and notifies a member that lost its disk and, having no configured peers, started
+//! standalone under the member's name.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use leveret_cluster::founding::alone::{self, Replaced};
+use leveret_cluster::peers::{Peer, PeerState, Peers};
+use leveret_replication::proposals::no_op;
+use leveret_topology::NodeState;
+
+use crate::members::Membership;
+
+/// Interval at which members probe for absent peers that run standalone.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// Timeout for the no-op command that confirms a majority.
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Membership {
+    /// Periodically probes the unreachable members, and notifies those that run standalone.
+    pub(crate) async fn notify_replaced_nodes(self: Arc<Self>) {
+        let Some(connections) = self.rpc.peers() else {
+            return;
+        };
+        while !self.groups.is_stopping() {
+            tokio::time::sleep(PROBE_INTERVAL).await;
+            let members = self.directory.peers(&self.base.topology());
+            let absent = members.iter().filter(|peer| {
+                peer.node != self.groups.id() && connections.state(peer.node).0 != PeerState::Up
+            });
+            join_all(absent.map(|peer| self.notify_if_standalone(connections, peer, &members)))
+                .await;
+        }
+    }
+
+    async fn notify_if_standalone(&self, connections: &Peers, peer: &Peer, members: &[Peer]) {
+        let name = &peer.address.name;
+        let Some(incarnation) = alone::who_is_alone(connections, &peer.address).await else {
+            return;
+        };
+        if self.exchange_rosters(&peer.address).await.is_some() {
+            // The node is an older copy of the member, and rejoins by itself.
+            return;
+        }
+        // Commit a no-op first: the member may have been removed before it got that disk, and the
+        // local metadata may be stale.
+        let has_majority = self.detector.missing_majority().is_none()
+            && self.groups.propose(&no_op(), PROPOSE_TIMEOUT).await.is_ok();
+        let state = self.base.topology().node(peer.node).map(|info| info.state);
+        let stays = match state {
+            Some(state) => state != NodeState::Leaving,
+            // A node that started without a majority has only its address book.
+            None => !has_majority,
+        };
+        let leaves = self.is_leaving.load(Ordering::SeqCst) || self.was_forgotten();
+        if !stays || leaves || (!has_majority && !self.detector.is_cut_off()) {
+            return;
+        }
+        let others = members.iter().filter(|other| other.node != peer.node);
+        let notice = Replaced {
+            incarnation,
+            sure: has_majority,
+            members: others.map(|other| other.address.clone()).collect(),
+        };
+        match alone::tell(connections, &peer.address, &notice).await {
+            Ok(()) if has_majority => tracing::warn!(
+                %name,
+                "a member lost its disk and started standalone; it serves no clients now. Run `leveret ctl forget_cluster_node {name}` to let it join as a new node"
+            ),
+            Ok(()) => {}
+            // The next probe retries.
+            Err(error) => {
+                tracing::debug!(%name, %error, "cannot notify a member that started standalone")
+            }
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! A roster's bytes, and what it proves about its receiver.
+//!
+//! ```text
+//! term u64 | index u64 | receiver's boot number u64 | can restore u8 | a join response   little-endian
+//! ```
+
+use bytes::{Buf, BufMut};
+use leveret_cluster::founding::Member;
+use leveret_cluster::founding::message::{Joined, decode_joined, encode_joined};
+use leveret_cluster::raft::types::{LogId, log_id};
+
+use crate::members::MembershipError;
+
+const HEAD_BYTES: usize = 25;
+
+/// The members of a cluster as one of them knows them, addressed to one node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Roster {
+    /// The last membership in the sender's log of the metadata group.
+    pub(super) membership: LogId,
+    /// The receiver's last boot number in the sender's metadata. It is `u64::MAX` unless the sender
+    /// has applied `membership`.
+    pub(super) boot: u64,
+    /// The sender votes in all durable base groups, and the receiver cannot commit metadata alone.
+    pub(super) can_restore: bool,
+    /// The cluster and its members. The node id is the sender's.
+    pub(crate) cluster: Joined,
+}
+
+/// The state of the metadata group on the member that receives a roster.
+#[derive(Clone, Copy)]
+pub(super) struct Receiver {
+    /// The last membership in its log.
+    pub(super) membership: LogId,
+    /// The last entry in its log.
+    pub(super) last: Option<LogId>,
+    /// Its own boot number in the metadata that it has applied.
+    pub(super) boot: u64,
+    pub(super) is_only_voter: bool,
+    /// It reaches a majority of the voters that it knows.
+    pub(super) has_majority: bool,
+}
+
+/// What a roster says about the member that receives it.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Finding {
+    Nothing,
+    /// The member has missed changes, and can catch up.
+    Behind,
+    /// The member can have committed entries that the cluster does not have.
+    Forked,
+}
+
+impl Roster {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        out.put_u64_le(self.membership.leader_id.term);
+        out.put_u64_le(self.membership.index);
+        out.put_u64_le(self.boot);
+        out.put_u8(self.can_restore.into());
+        out.extend(encode_joined(&self.cluster));
+        out
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Roster, MembershipError> {
+        let parts = bytes.split_at_checked(HEAD_BYTES);
+        let (mut head, cluster) = parts.ok_or(MembershipError::ShortRoster)?;
+        Ok(Roster {
+            membership: log_id(head.get_u64_le(), head.get_u64_le()),
+            boot: head.get_u64_le(),
+            can_restore: head.get_u8() != 0,
+            cluster: decode_joined(cluster)?,
+        })
+    }
+
+    /// The member with this name. A sender that lags may also list an earlier node of that name.
+    pub(crate) fn member(&self, name: &str) -> Option<&Member> {
+        let members = self.cluster.members.iter();
+        members
+            .filter(|m| m.name.as_str() == name)
+            .max_by_key(|m| m.node)
+    }
+
+    pub(super) fn judge(&self, own: Receiver) -> Finding {
+        if self.membership <= own.membership || self.membership.index <= own.membership.index {
+            return Finding::Nothing;
+        }
+        // If the receiver merely lagged, the sender would have applied its boot number too.
+        if own.is_only_voter || own.boot > self.boot {
+            return match self.can_restore {
+                true => Finding::Forked,
+                false => Finding::Nothing,
+            };
+        }
+        // A receiver that may have forked must not meet the new members, whose logs it could replace.
+        // A later roster decides, when both sides have applied their logs.
+        match own.last >= Some(self.membership) || own.has_majority && self.boot == u64::MAX {
+            true => Finding::Nothing,
+            false => Finding::Behind,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use leveret_cluster::name::NodeName;
+
+    use super::*;
+
+    fn roster() -> Roster {
+        let name = NodeName::parse("b@host").expect("a name");
+        Roster {
+            membership: log_id(3, 20),
+            boot: 100,
+            can_restore: true,
+            cluster: Joined {
+                cluster: [7; 16],
+                queue_groups: 1,
+                node: 2,
+                members: vec![Member {
+                    node: 2,
+                    name,
+                    incarnation: 9,
+                }],
+                places: vec![("host".into(), 25672)],
+            },
+        }
+    }
+
+    #[test]
+    fn roster_is_decoded_only_if_it_is_whole() {
+        let bytes = roster().encode();
+        assert_eq!(Roster::decode(&bytes).ok(), Some(roster()));
+        assert!((0..bytes.len()).all(|len| Roster::decode(&bytes[..len]).is_err()));
+    }
+
+    #[test]
+    fn only_a_later_membership_is_believed() {
+        let mut roster = roster();
+        let lagging = Receiver {
+            membership: log_id(3, 10),
+            last: Some(log_id(3, 15)),
+            boot: 100,
+            is_only_voter: false,
+            has_majority: true,
+        };
+        let lone = Receiver {
+            is_only_voter: true,
+            ..lagging
+        };
+        assert_eq!(roster.judge(lagging), Finding::Behind);
+        assert_eq!(roster.judge(lone), Finding::Forked);
+        for membership in [log_id(3, 20), log_id(4, 19), log_id(2, 21)] {
+            assert_eq!(
+                roster.judge(Receiver { membership, ..lone }),
+                Finding::Nothing
+            );
+        }
+        let (boot, last) = (101, Some(log_id(4, 16)));
+        assert_eq!(roster.judge(Receiver { boot, ..lagging }), Finding::Forked);
+        assert_eq!(roster.judge(Receiver { last, ..lagging }), Finding::Nothing);
+        (roster.boot, roster.can_restore) = (u64::MAX, false);
+        assert_eq!(roster.judge(lagging), Finding::Nothing);
+        assert_eq!(roster.judge(lone), Finding::Nothing);
+    }
+}

@@ -1,0 +1,219 @@
+//! Exchanges *rosters*, the members that a node knows, between nodes that are not connected.
+//!
+//! A node refuses peers that it does not know. A roster with a later membership of the same cluster
+//! introduces them, or shows that the node must [`rejoin`]. Members send rosters from data version
+//! 6. Any node takes them, because it may be a copy from before the upgrade.
+
+mod message;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use leveret_cluster::founding::message::kind;
+use leveret_cluster::is_durable;
+use leveret_cluster::name::{NodeAddress, NodeName};
+use leveret_cluster::peers::PeerState;
+use leveret_cluster::raft::types::{Membership as Members, node_of};
+use leveret_cluster::version::V6;
+
+use self::message::{Finding, Receiver};
+use super::admit::peers_of;
+use super::rejoin;
+use crate::Base;
+use crate::groups::member_ids::lacks_log;
+use crate::members::{Membership, MembershipError};
+
+pub(super) use self::message::Roster;
+
+/// How long a node that can commit alone listens for a roster before it serves clients.
+pub(crate) const LISTEN_PERIOD: Duration = Duration::from_millis(500);
+/// Interval between rosters to an absent node.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// That interval for the oldest member, the only one that can ever have been alone.
+const SHORT_INTERVAL: Duration = Duration::from_millis(100);
+/// Timeout for one exchange.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Whether `node` is the only voter, at least in one half of a joint membership.
+fn votes_alone(membership: &Members, node: u64) -> bool {
+    let mut configs = membership.get_joint_config().iter();
+    configs.any(|voters| voters.iter().all(|id| node_of(*id) == node))
+}
+
+impl Membership {
+    /// This node's roster for `receiver`; `None` while it has no metadata log.
+    async fn compose_roster(&self, receiver: &NodeName) -> Option<Roster> {
+        let metadata = self.groups.rafts().next()?;
+        let (membership, voters, is_committed) = metadata.last_membership().await?;
+        let is_applied = is_committed && metadata.figures().applied_index >= membership.index;
+        let mut durable = self
+            .groups
+            .base_groups()
+            .iter()
+            .filter(|m| is_durable(m.group.id()));
+        let topology = self.base.topology();
+        let mut roster = Roster {
+            membership,
+            boot: u64::MAX,
+            can_restore: durable.all(|m| m.raft.get().is_some_and(|raft| !lacks_log(&raft))),
+            cluster: self.join_response(&topology, self.groups.id()).ok()?,
+        };
+        if let Some(id) = roster.member(receiver.as_str()).map(|member| member.node) {
+            let known = topology.node(id).filter(|_| is_applied);
+            roster.boot = known.map_or(u64::MAX, |known| known.incarnation);
+            roster.can_restore &= !votes_alone(&voters, id);
+        }
+        Some(roster)
+    }
+
+    /// Acts on a roster of this node's cluster. Returns `None` if the node is starting or stopping.
+    async fn take_roster(&self, roster: Roster) -> Option<()> {
+        let identity = self.directory.identity()?;
+        let (own, metadata) = (identity.node, self.groups.rafts().next()?);
+        // The boot number is read first. If the node catches up meanwhile, the membership shows it.
+        let boot = self
+            .base
+            .topology()
+            .node(own)
+            .map_or(0, |own| own.incarnation);
+        let finding = match metadata.last_membership().await {
+            Some((membership, voters, _)) => roster.judge(Receiver {
+                membership,
+                last: metadata.log().with_index(|log| log.last()),
+                boot,
+                is_only_voter: voters.voter_ids().map(node_of).eq([own]),
+                has_majority: self.detector.missing_majority().is_none(),
+            }),
+            None => Finding::Behind,
+        };
+        let is_listed = roster.member(self.base.name()).is_some_and(|listed| {
+            listed.node == own && [0, identity.incarnation].contains(&listed.incarnation)
+        });
+        match finding {
+            Finding::Nothing => {}
+            _ if !is_listed => self.ask_whether_forgotten().await,
+            Finding::Behind => self.directory.learn(peers_of(&roster.cluster)),
+            Finding::Forked => rejoin::order(Arc::clone(&self.base), roster).await,
+        }
+        Some(())
+    }
+
+    /// Takes the roster of a node of the same cluster, and returns this node's.
+    pub(crate) async fn answer_roster(
+        &self,
+        sender: &NodeName,
+        request: &[u8],
+    ) -> Result<Vec<u8>, MembershipError> {
+        self.take_roster(Roster::decode(request)?).await;
+        let own = self.compose_roster(sender).await;
+        Ok(own.ok_or(MembershipError::MemberStarting)?.encode())
+    }
+
+    /// Exchanges rosters with a node. Returns `None` unless that node has data of this cluster.
+    pub(super) async fn exchange_rosters(&self, address: &NodeAddress) -> Option<()> {
+        if self.base.store().data_version() < V6 {
+            return None;
+        }
+        let (peers, own) = (self.rpc.peers()?, self.compose_roster(&address.name).await?);
+        let asked = peers.ask(address, kind::ROSTER, own.encode(), REQUEST_TIMEOUT);
+        // A standalone node answers without a roster.
+        if let Ok(theirs) = Roster::decode(&asked.await.ok()?.1) {
+            self.take_roster(theirs).await;
+        }
+        Some(())
+    }
+
+    /// The nodes to send a roster to, each with the interval. These are the absent members and, unless a
+    /// majority with another node vouches for the members, the other nodes in the configuration.
+    fn absent_nodes(&self) -> Option<Vec<(NodeAddress, Duration)>> {
+        let connections = self.rpc.peers()?;
+        let members = self.directory.peers(&self.base.topology());
+        let mut absent = Vec::new();
+        let is_alone = self.is_only_voter();
+        for (at, peer) in members.iter().enumerate() {
+            // A connected learner may know that this node is not the only voter any more.
+            if is_alone || connections.state(peer.node).0 != PeerState::Up {
+                let interval = if at == 0 { SHORT_INTERVAL } else { INTERVAL };
+                absent.push((peer.address.clone(), interval));
+            }
+        }
+        if is_alone || self.detector.missing_majority().is_some() {
+            let listed = self.directory.sources()?.configured.iter();
+            let unknown = listed.filter(|a| members.iter().all(|peer| peer.address.name != a.name));
+            absent.extend(unknown.map(|address| (address.clone(), INTERVAL)));
+        }
+        absent.retain(|(address, _)| address.name.as_str() != self.base.name());
+        Some(absent)
+    }
+
+    /// Whether this node can commit metadata without any peer.
+    pub(crate) fn is_only_voter(&self) -> bool {
+        self.groups.voters().into_iter().eq([self.groups.id()])
+    }
+
+    /// Gives a cluster that has grown from this node the time to say so, before the node connects to
+    /// peers or serves clients. Never returns if one does, because the process then restarts.
+    pub(crate) async fn listen_at_start(&self) {
+        let others = self.absent_nodes().unwrap_or_default();
+        let asked = join_all(
+            others
+                .iter()
+                .map(|(address, _)| self.exchange_rosters(address)),
+        );
+        tokio::join!(asked, tokio::time::sleep(LISTEN_PERIOD));
+        if self.base.stop().is_rejoining() {
+            std::future::pending::<()>().await;
+        }
+    }
+
+    /// The task that sends rosters to absent nodes. A node that hangs delays no other.
+    pub(crate) async fn exchange_with_absent(self: Arc<Self>) {
+        let Some(mut changes) = self.rpc.peers().map(|peers| peers.subscribe()) else {
+            return;
+        };
+        let mut asking: BTreeMap<NodeName, tokio::task::JoinHandle<()>> = BTreeMap::new();
+        while !self.groups.is_stopping() {
+            asking.retain(|_, task| !task.is_finished());
+            for (address, _) in self.absent_nodes().unwrap_or_default() {
+                let task = asking.entry(address.name.clone());
+                task.or_insert_with(|| {
+                    leveret_host::spawn(Arc::clone(&self).repeat_roster(address.name))
+                });
+            }
+            let _ = tokio::time::timeout(INTERVAL, changes.next()).await;
+        }
+    }
+
+    /// Sends rosters to one node for as long as it is absent.
+    async fn repeat_roster(self: Arc<Self>, name: NodeName) {
+        let find = || {
+            self.absent_nodes()?
+                .into_iter()
+                .find(|(a, _)| a.name == name)
+        };
+        while let Some((address, interval)) = find().filter(|_| !self.groups.is_stopping()) {
+            self.exchange_rosters(&address).await;
+            tokio::time::sleep(interval).await;
+        }
+    }
+}
+
+/// Takes a roster on a standalone node. Succeeds if the cluster grew from these very data, which are
+/// therefore an older copy.
+pub(crate) async fn answer_standalone(
+    base: Arc<Base>,
+    own_disk: u64,
+    request: &[u8],
+) -> Result<Vec<u8>, MembershipError> {
+    let roster = Roster::decode(request)?;
+    let disk = roster.member(base.name()).map(|listed| listed.incarnation);
+    if disk != Some(own_disk) {
+        return Err(MembershipError::OtherDisk);
+    }
+    if roster.can_restore {
+        rejoin::order(base, roster).await;
+    }
+    Ok(Vec::new())
+}

@@ -1,0 +1,91 @@
+//! This node's replicas of queue groups.
+//!
+//! `placed` follows the group table, and `recreate` the generations of transient groups. Both start
+//! and stop Raft instances through `lifecycle`.
+
+mod lifecycle;
+mod placed;
+mod recreate;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Instant;
+
+use leveret_cluster::GroupId;
+use leveret_storage::checkpoint::CheckpointError;
+use parking_lot::Mutex;
+
+use crate::Base;
+use crate::damage::Damage;
+use crate::groups::directory::Directory;
+use crate::groups::{Groups, Holders};
+use crate::leadership::Roles;
+use crate::repair::Repair;
+use crate::rpc::PeerRpc;
+
+/// Why this node's replica of a group did not start or stop.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LifecycleError {
+    #[error("no such group")]
+    NoSuchGroup,
+    #[error("cannot continue from this replica: {0}")]
+    Inherit(std::io::Error),
+    #[error("cannot delete the replica's checkpoint: {0}")]
+    Delete(CheckpointError),
+    #[error("this node is still starting")]
+    Starting,
+    #[error("the tasks of its replica did not stop. Restart this node")]
+    StillRunning,
+    #[error(transparent)]
+    Raft(#[from] leveret_cluster::raft::group::StartError),
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
+}
+
+/// Starts, stops and recreates this node's replicas.
+pub(crate) struct Replicas {
+    base: Arc<Base>,
+    groups: Arc<Groups>,
+    holders: Arc<Holders>,
+    directory: Arc<Directory>,
+    rpc: Arc<PeerRpc>,
+    roles: Arc<Roles>,
+    repair: Arc<Repair>,
+    damage: Arc<Damage>,
+    /// Placed groups with a step in flight.
+    busy: Mutex<BTreeSet<GroupId>>,
+    /// When this node last proposed to recreate each group.
+    proposed: Mutex<BTreeMap<GroupId, Instant>>,
+    /// Base groups that are switching to their next generation.
+    switching: Mutex<BTreeSet<GroupId>>,
+}
+
+impl Replicas {
+    #[expect(clippy::too_many_arguments, reason = "one for each lower part")]
+    pub(crate) fn new(
+        base: Arc<Base>,
+        groups: Arc<Groups>,
+        holders: Arc<Holders>,
+        directory: Arc<Directory>,
+        rpc: Arc<PeerRpc>,
+        roles: Arc<Roles>,
+        repair: Arc<Repair>,
+        damage: Arc<Damage>,
+    ) -> Arc<Replicas> {
+        Arc::new(Replicas {
+            busy: Default::default(),
+            proposed: Default::default(),
+            switching: Default::default(),
+            base,
+            groups,
+            holders,
+            directory,
+            rpc,
+            roles,
+            repair,
+            damage,
+        })
+    }
+}

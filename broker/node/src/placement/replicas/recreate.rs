@@ -1,0 +1,193 @@
+//! Recreates the transient groups whose log a majority has lost. `cluster::generations` has the
+//! protocol.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use leveret_cluster::raft::group::Role;
+use leveret_cluster::raft::node::NodeGroup;
+use leveret_cluster::raft::types::{MemberId, generation_of, node_of};
+use leveret_cluster::{GroupId, RecoveredGroup, is_durable, is_placed};
+use leveret_host::Age;
+
+use crate::cluster::Mirrored;
+use crate::groups::log_reports::LogReport;
+use crate::groups::member_ids::{generation, lacks_log};
+use crate::placement::{LifecycleError, Replicas};
+
+/// Retry interval for proposing a generation.
+const RETRY_INTERVAL: Duration = Duration::from_secs(3);
+
+impl Replicas {
+    /// Reports the transient groups whose log this node lacks and those that it leads. On the
+    /// metadata leader, also recreates the groups that a majority has lost.
+    pub(crate) fn report_transient_logs(&self) {
+        if !self.groups.is_ready() {
+            // The local metadata may be stale.
+            return;
+        }
+        for mirrored in self.transient() {
+            let group = mirrored.group.id();
+            let Some(raft) = mirrored.raft.get() else {
+                if is_placed(group) {
+                    self.recreate_if_due(group);
+                }
+                continue;
+            };
+            let leads = matches!(raft.role(), Role::Leading { .. } | Role::Elected { .. });
+            let report = match lacks_log(&raft) {
+                true => Some(LogReport::Nothing),
+                // Report leadership only if some node lacks the log.
+                false => {
+                    let is_lacked = self
+                        .groups
+                        .generations()
+                        .reports()
+                        .any_lost(group, leveret_host::now());
+                    (leads && is_lacked && self.groups.has_leader_lease(mirrored))
+                        .then_some(LogReport::Led)
+                }
+            };
+            if let Some(report) = report {
+                let generation = generation_of(raft.member());
+                self.groups.generations().record_report(
+                    group,
+                    self.groups.id(),
+                    generation,
+                    report,
+                );
+                self.rpc.broadcast_log_report(group, generation, report);
+            }
+            self.recreate_if_due(group);
+        }
+    }
+
+    fn recreate_if_due(&self, group: GroupId) {
+        let leads = self.groups.metadata_leader().is_some();
+        let mut losses = self.groups.generations().reports();
+        let silence = crate::cluster_config::silence(self.base.config());
+        let topology = self.base.topology();
+        let command = losses.recreation_due(&topology, group, leads, silence, leveret_host::now());
+        drop(losses);
+        let Some(command) = command else { return };
+        let generation = command.generation;
+        let form = crate::placement::recreation(&topology, command);
+        drop(topology);
+        let mut proposed = self.proposed.lock();
+        if proposed
+            .get(&group)
+            .is_some_and(|at| at.age() < RETRY_INTERVAL)
+        {
+            return;
+        }
+        proposed.insert(group, leveret_host::now());
+        drop(proposed);
+        tracing::warn!(
+            group,
+            generation,
+            "a majority of the nodes lost the log of a group in a power cut; recreating the group, whose non-durable queues have lost their messages"
+        );
+        // Never resend it: a late command would empty a group that has recovered.
+        self.groups
+            .proposals()
+            .propose_once(&form, Box::new(|_| ()));
+    }
+
+    /// Starts the new generation of each group that the metadata has recreated.
+    pub(crate) fn follow_generations(self: &Arc<Self>) {
+        for (at, mirrored) in self.groups.base_groups().iter().enumerate() {
+            let group = mirrored.group.id();
+            let formed = self.base.topology().formed(group).cloned();
+            let (Some(formed), Some(raft)) = (formed, mirrored.raft.get()) else {
+                continue;
+            };
+            let now = generation_of(raft.member());
+            let begins = formed.members.contains(&raft.member())
+                && raft.log().with_index(|index| index.is_empty());
+            if (formed.generation > now || (formed.generation == now && begins))
+                && self.switching.lock().insert(group)
+            {
+                let this = Arc::clone(self);
+                leveret_host::spawn(async move {
+                    if formed.generation > now {
+                        let _no_reclaim = this.groups.generations().hold_reclaim();
+                        let switched = this.switch_generation(at, formed.generation).await;
+                        if let Err(reason) = switched {
+                            this.base
+                                .stop()
+                                .request(&format!("group {group}: {reason}"));
+                        }
+                    }
+                    this.initialise(at, formed.members.into_iter().collect())
+                        .await;
+                    this.switching.lock().remove(&group);
+                });
+            }
+        }
+    }
+
+    /// Initialises a recreated group. All named members do so with the same set, and Raft refuses
+    /// if the member already has a log.
+    async fn initialise(&self, at: usize, members: BTreeSet<MemberId>) {
+        let raft = self.groups.base_groups().get(at).and_then(|m| m.raft.get());
+        if let Some(raft) = raft.filter(|raft| members.contains(&raft.member())) {
+            let _ = raft.initialize(members).await;
+        }
+    }
+
+    /// Stops the group's current generation on this node and starts a later one.
+    async fn switch_generation(&self, at: usize, generation: u32) -> Result<(), LifecycleError> {
+        let mirrored = self
+            .groups
+            .base_groups()
+            .get(at)
+            .ok_or(LifecycleError::NoSuchGroup)?;
+        let group = mirrored.group.id();
+        tracing::warn!(
+            group,
+            generation,
+            "the group is recreated empty; the messages in its non-durable queues are lost. The queues stay declared, and durable queues are not affected"
+        );
+        mirrored.session.set_leader(None);
+        let Some(old) = self.stop_group(mirrored).await? else {
+            return Ok(());
+        };
+        self.count_lost_messages(mirrored, &old);
+        // Drop the log only now: nothing may be applied or appended after the drop.
+        old.log().drop_log()?;
+        drop(old);
+        mirrored.group.recreate(generation);
+        let me = self.groups.own_member(group, generation);
+        self.run_group(mirrored, me, RecoveredGroup::default())
+            .await
+    }
+
+    /// Counts the messages of the stopped replica `old` as damaged if its group was recreated after
+    /// a power cut. Of the running voters that still have the log, only the first one counts.
+    pub(super) fn count_lost_messages(&self, mirrored: &Mirrored, old: &NodeGroup) {
+        let group = old.group();
+        let ended = generation_of(old.member());
+        let losses = self.groups.generations().reports();
+        let lost_by = losses.lost_by(group, ended, leveret_host::now());
+        drop(losses);
+        let voters = Vec::from_iter(old.membership().voter_ids().map(node_of));
+        let topology = self.base.topology();
+        let has_log = |id: u64| !lost_by.contains(&id) && topology.node(id).is_some_and(|n| n.up);
+        let counts = !lost_by.is_empty()
+            && !lacks_log(old)
+            && generation(&topology, group) > ended
+            && !voters
+                .into_iter()
+                .any(|id| id < self.groups.id() && has_log(id));
+        drop(topology);
+        if counts {
+            mirrored.group.count_lost();
+        }
+    }
+
+    fn transient(&self) -> impl Iterator<Item = &Mirrored> {
+        let groups = self.groups.all_groups();
+        groups.filter(|mirrored| !is_durable(mirrored.group.id()))
+    }
+}

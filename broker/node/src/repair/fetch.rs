@@ -1,0 +1,223 @@
+//! Fetches log entries and messages that this node cannot read, and serves those of its peers.
+//!
+//! Each request has a connection of its own, so a large answer delays no other traffic.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use leveret_cluster::GroupId;
+use leveret_cluster::founding::message::kind;
+use leveret_cluster::name::NodeAddress;
+use leveret_cluster::peers::{PeerState, Peers};
+use leveret_cluster::raft::group::Role;
+use leveret_cluster::raft::node::NodeGroup;
+use leveret_cluster::repair::message::{Fetch, Report};
+use leveret_cluster::repair::{Supplied, Unread, answer_as_outsider, answer_entries};
+use leveret_cluster::version::V3;
+use leveret_queue::{QueueId, Seq};
+use leveret_replication::leader::Copies;
+
+use crate::repair::{AnswerError, Repair};
+
+/// Timeout for one request. An answer may hold the largest message.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+/// Pause after a round in which no peer supplied an entry.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Sends a request to all of `nodes`, and returns their answers in the same order.
+pub(super) async fn ask_all(
+    peers: &Peers,
+    nodes: &[NodeAddress],
+    request: &[u8],
+) -> Vec<Option<Bytes>> {
+    let ask = |address| peers.ask(address, kind::FETCH, request.to_vec(), REQUEST_TIMEOUT);
+    let answers = join_all(nodes.iter().map(ask)).await.into_iter();
+    answers.map(|answer| Some(answer.ok()?.1)).collect()
+}
+
+/// The outcome of fetching one range of messages.
+#[derive(Debug, Default)]
+pub(crate) struct Restored {
+    /// The number of messages that have a good copy on this node again.
+    pub(crate) messages: u64,
+    /// The messages that no member can read.
+    pub(crate) lost: Vec<Range<Seq>>,
+}
+
+impl Repair {
+    /// Answers a peer's request for entries or messages. Blocks.
+    pub(crate) fn answer_fetch(&self, request: &[u8]) -> Result<Vec<u8>, AnswerError> {
+        let running = |group| {
+            let raft = self.groups.rafts().find(|raft| raft.group() == group);
+            raft.ok_or(AnswerError::GroupNotRunning(group))
+        };
+        match Fetch::decode(request)? {
+            Fetch::Entries(wanted) if self.holders.is_outside(wanted.group) => {
+                Ok(answer_as_outsider())
+            }
+            Fetch::Entries(wanted) => {
+                let repaired = self.state.get().and_then(|r| r.repaired.as_ref());
+                let salvage = repaired.map(|(salvage, _)| &**salvage);
+                Ok(answer_entries(&*running(wanted.group)?, salvage, &wanted))
+            }
+            Fetch::Messages { group, queue, seqs } => {
+                let figures = running(group)?.figures();
+                let mirrored = self.groups.mirrored(group).ok_or(AnswerError::NoQueues)?;
+                // An entry that is not applied yet may hold a good copy.
+                let is_applied = figures.applied_index >= figures.last_log_index;
+                let received = mirrored.group.received(queue);
+                let mut copies = mirrored.group.copies(queue, seqs.clone())?;
+                if is_applied {
+                    copies.add_missing(seqs.start.max(received));
+                }
+                Ok(copies.encode())
+            }
+            Fetch::Report { group } => {
+                let raft = running(group)?;
+                match self.groups.is_listed(&self.base.topology(), &raft) {
+                    true => Ok(Report::of(&raft).encode()),
+                    false => Err(AnswerError::BeingReplaced(group)),
+                }
+            }
+        }
+    }
+
+    /// Sends a request to a group's other holders that are reachable. Returns the answers with their
+    /// senders, and whether every other member has answered.
+    async fn ask_members(&self, group: GroupId, request: &[u8]) -> (Vec<(u64, Bytes)>, bool) {
+        let mut others = self.directory.peers(&self.base.topology());
+        if let Some(placed) = self.base.topology().placed_group(group) {
+            others.retain(|peer| placed.replica(peer.node).is_some());
+        }
+        others.retain(|peer| peer.node != self.groups.id());
+        let members = others.len();
+        let may_ask = self.base.store().data_version() >= V3;
+        let Some(peers) = self.rpc.peers().filter(|_| may_ask) else {
+            return (Vec::new(), members == 0);
+        };
+        others.retain(|peer| peers.state(peer.node).0 == PeerState::Up);
+        let addresses: Vec<_> = others.iter().map(|peer| peer.address.clone()).collect();
+        let answers = others.iter().zip(ask_all(peers, &addresses, request).await);
+        let answers = answers.filter_map(|(peer, answer)| Some((peer.node, answer?)));
+        let answers: Vec<_> = answers.collect();
+        let is_everyone = answers.len() == members;
+        (answers, is_everyone)
+    }
+
+    /// Like [`Self::ask_members`]. Blocks: do not call on a runtime thread.
+    pub(crate) fn ask_members_blocking(
+        self: &Arc<Self>,
+        group: GroupId,
+        request: Vec<u8>,
+    ) -> (Vec<(u64, Bytes)>, bool) {
+        let (sender, answers) = std::sync::mpsc::channel();
+        if let Some(runtime) = self.rpc.runtime() {
+            let this = Arc::clone(self);
+            leveret_host::spawn_on(runtime, async move {
+                sender.send(this.ask_members(group, &request).await)
+            });
+            return leveret_host::sync::recv_timeout(&answers, Duration::MAX).unwrap_or_default();
+        }
+        Default::default()
+    }
+
+    /// Replaces this node's unreadable copies of the messages `seqs` of a queue with its peers'.
+    /// Blocks.
+    pub(crate) fn restore_messages(
+        self: &Arc<Self>,
+        (group, queue): (GroupId, QueueId),
+        mut seqs: Range<Seq>,
+    ) -> Restored {
+        let mut restored = Restored::default();
+        let Some(mirrored) = self.groups.mirrored(group) else {
+            return restored;
+        };
+        while !seqs.is_empty() {
+            // The local read settles what is still missing, and bounds the size of one step.
+            let Ok(own) = mirrored.group.copies(queue, seqs.clone()) else {
+                break;
+            };
+            let Some(first) = own.unreadable.first().map(|range| range.start) else {
+                seqs.start = own.end;
+                continue;
+            };
+            let request = Fetch::Messages {
+                group,
+                queue,
+                seqs: first..own.end,
+            };
+            let (answers, is_everyone) = self.ask_members_blocking(group, request.encode());
+            let count = answers.len();
+            let answers = answers.iter().filter_map(|(_, a)| Copies::decode(a).ok());
+            let mut answers: Vec<Copies> = answers.filter(|answer| answer.end > first).collect();
+            if answers.is_empty() && !is_everyone {
+                break;
+            }
+            let end = answers.iter().fold(own.end, |end, a| end.min(a.end));
+            let stored = match mirrored.group.restore_copies(queue, &own, &answers) {
+                Ok(messages) => messages,
+                Err(error) => {
+                    tracing::debug!(group, %error, "cannot store fetched messages; retrying");
+                    break;
+                }
+            };
+            restored.messages += stored;
+            // An answer may list a message as missing that arrived while it was read.
+            if is_everyone && answers.len() == count && stored == 0 {
+                answers.push(own);
+                restored.lost.extend(Copies::unreadable_in_all(&answers));
+            }
+            seqs.start = end;
+        }
+        restored
+    }
+
+    /// The task that fetches the log entries that readers wait for.
+    pub(crate) async fn fetch_entries(self: Arc<Self>) {
+        let Some(state) = self.state.get() else {
+            return;
+        };
+        if let Some((_, salvaged)) = &state.repaired {
+            self.report_repair(salvaged);
+        }
+        loop {
+            state.wanted.notified().await;
+            let fetched = join_all(self.groups.rafts().map(|raft| self.fetch_unread(raft))).await;
+            if !fetched.contains(&true) {
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+        }
+    }
+
+    /// Returns whether any entry was fetched.
+    async fn fetch_unread(&self, raft: Arc<NodeGroup>) -> bool {
+        let Some(unread) = Unread::take(&raft) else {
+            return false;
+        };
+        let group = raft.group();
+        let (answers, _) = self.ask_members(group, &unread.request()).await;
+        match unread.supply(&raft, &answers) {
+            Supplied::Entries(entries) => {
+                let what = format!("{entries} log entries of group {group} from a replica");
+                self.damage.note_repaired(&what, 0);
+                return true;
+            }
+            Supplied::PurgedBy(voter) if matches!(raft.role(), Role::Leading { .. }) => {
+                let _ = raft.transfer_leader(voter).await;
+            }
+            Supplied::Applied(index) => {
+                if let Err(error) = raft.purge_for_snapshot(index).await {
+                    tracing::debug!(group, %error, "the unreadable log entries stay");
+                }
+            }
+            Supplied::PurgedBy(_) | Supplied::Nothing => {}
+            Supplied::NeedsRestart => self.base.stop().request(&format!(
+                "a log entry of group {group} is damaged, and the other nodes have purged it. The next start repairs the group from a snapshot"
+            )),
+        }
+        false
+    }
+}

@@ -1,0 +1,51 @@
+//! Repairs damage from the other replicas.
+
+use std::sync::Arc;
+
+use leveret_cluster::GroupId;
+use leveret_cluster::version::V3;
+use leveret_replication::damage::Unreadable;
+
+use crate::damage::{CopySource, Outcome};
+use crate::repair::Repair;
+
+/// Whether `next` is in the queue of `range` and starts soon after it.
+fn is_near(range: &Unreadable, next: &Unreadable) -> bool {
+    /// Limit on the intact messages between the two, which are read in vain.
+    const GAP_MAX: u64 = 256;
+    let gap = next.seqs.start.checked_sub(range.seqs.end);
+    range.queue == next.queue && gap.is_some_and(|gap| gap <= GAP_MAX)
+}
+
+impl CopySource for Repair {
+    fn restore(self: Arc<Self>, group: GroupId, unreadable: &[Unreadable]) -> Outcome {
+        let mut outcome = Outcome::default();
+        // Acknowledgements and priorities split a queue's messages into many ranges. Fetch near ones
+        // together.
+        for ranges in unreadable.chunk_by(is_near) {
+            let (first, last) = (&ranges[0], &ranges[ranges.len() - 1]);
+            let span = first.seqs.start..last.seqs.end;
+            let restored = self.restore_messages((group, first.queue), span);
+            outcome.repaired += restored.messages;
+            for lost in restored.lost {
+                let parts = ranges.iter().map(|range| Unreadable {
+                    seqs: range.seqs.start.max(lost.start)..range.seqs.end.min(lost.end),
+                    ..range.clone()
+                });
+                outcome
+                    .lost
+                    .extend(parts.filter(|part| !part.seqs.is_empty()));
+            }
+        }
+        // Before an upgrade is finalized no peer supplies copies, but one can serve the queue itself.
+        if self.base.store().data_version() < V3
+            && outcome.lost.is_empty()
+            && let Some(member) = self.groups.mirrored(group)
+            && member.group.leader_term() > 0
+        {
+            let why = "a message is damaged, and its repair needs `leveret ctl finalize_upgrade`";
+            member.group.mark_unreadable(why);
+        }
+        outcome
+    }
+}

@@ -1,0 +1,163 @@
+//! Carries the requests of [`leveret_cluster::repair`] between the members of a cluster.
+//!
+//! - `start` repairs a store that does not open.
+//! - `status` exchanges the nodes' statuses, and lets a recovering node vote again.
+//! - `voters` checks the voters in the logs against the current metadata.
+//! - `fetch` gets log entries and messages from peers, and serves theirs.
+//! - `messages` uses that to replace the messages that the scrubber cannot read.
+
+mod fetch;
+mod messages;
+mod start;
+mod status;
+mod voters;
+
+use std::sync::{Arc, OnceLock};
+
+use leveret_cluster::GroupId;
+use leveret_cluster::raft::codec::Malformed;
+use leveret_cluster::raft::node::NodeGroup;
+use leveret_cluster::repair::{Hold, Salvage, Salvaged, Standing};
+use tokio::sync::Notify;
+
+use crate::Base;
+use crate::damage::Damage;
+use crate::groups::directory::Directory;
+use crate::groups::{Groups, Holders};
+use crate::rpc::PeerRpc;
+
+pub(crate) use start::{RepairError, repair_store};
+
+/// The repair of this node's store at its start, and what it did.
+pub(crate) type Repaired = (Arc<Salvage>, Salvaged);
+
+/// The state that startup supplies.
+struct State {
+    standing: Arc<Standing>,
+    repaired: Option<Repaired>,
+    /// `force_standalone_boot` has made this node the only voter, whatever the metadata say.
+    is_forced: bool,
+    /// Wakes the task that exchanges statuses.
+    review_due: Notify,
+    /// Wakes the task that fetches log entries.
+    wanted: Arc<Notify>,
+}
+
+/// Repairs this member's logs and messages from its peers, and keeps it from voting meanwhile.
+pub(crate) struct Repair {
+    base: Arc<Base>,
+    groups: Arc<Groups>,
+    holders: Arc<Holders>,
+    directory: Arc<Directory>,
+    rpc: Arc<PeerRpc>,
+    damage: Arc<Damage>,
+    /// While this is unset, no group is restricted.
+    state: OnceLock<State>,
+}
+
+impl Repair {
+    pub(crate) fn new(
+        base: Arc<Base>,
+        groups: Arc<Groups>,
+        holders: Arc<Holders>,
+        directory: Arc<Directory>,
+        rpc: Arc<PeerRpc>,
+        damage: Arc<Damage>,
+    ) -> Arc<Repair> {
+        Arc::new(Repair {
+            state: Default::default(),
+            base,
+            groups,
+            holders,
+            directory,
+            rpc,
+            damage,
+        })
+    }
+
+    /// Sets the state for repairs. Called once, before the groups start.
+    pub(crate) fn begin(
+        &self,
+        standing: Arc<Standing>,
+        repaired: Option<Repaired>,
+        is_forced: bool,
+    ) {
+        let _ = self.state.set(State {
+            standing,
+            repaired,
+            is_forced,
+            review_due: Notify::new(),
+            wanted: Arc::default(),
+        });
+    }
+
+    /// Makes this node recovering. Returns whether that is on disk.
+    pub(crate) fn require_recovery(&self) -> bool {
+        self.state.get().is_none_or(|state| {
+            state.review_due.notify_one();
+            state.standing.require_recovery()
+        })
+    }
+
+    /// Whether [`Self::guard`] decides when a group may start elections.
+    pub(crate) fn guards_elections(&self) -> bool {
+        self.state.get().is_some()
+    }
+
+    /// Subjects a group that has just started to this node's standing.
+    pub(crate) fn guard(&self, raft: &NodeGroup) {
+        if let Some(state) = self.state.get() {
+            if !state.is_forced && self.needs_check(raft) {
+                let key = (raft.group(), raft.member());
+                state.standing.set_hold(key, Some(Hold::Votes));
+            }
+            let wanted = Arc::clone(&state.wanted);
+            raft.guard(&state.standing, move || wanted.notify_one());
+            state.review_due.notify_one();
+        }
+    }
+
+    /// Reports what the repair at the start did, and has the live messages in the damaged records
+    /// fetched. Call once the groups run.
+    fn report_repair(&self, salvaged: &Salvaged) {
+        let mut what = format!(
+            "the store at the start, with {} log entries from replicas",
+            salvaged.entries
+        );
+        if !salvaged.cut.is_empty() {
+            what += &format!("; the leaders of groups {:?} send the rest", salvaged.cut);
+        }
+        if salvaged.damage.is_empty() {
+            self.damage
+                .note_found("damage in a checkpoint, or at the end of the journal");
+        }
+        self.damage.note_repaired(&what, 0);
+        for range in &salvaged.damage {
+            self.base.store().journal().damage().report(range.clone());
+        }
+    }
+
+    /// Has the groups' restrictions reviewed at once.
+    pub(crate) fn review(&self) {
+        if let Some(state) = self.state.get() {
+            state.review_due.notify_one();
+        }
+    }
+}
+
+/// Why this node cannot answer a peer's request.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum AnswerError {
+    #[error("group {0} is not running")]
+    GroupNotRunning(GroupId),
+    #[error("the group has no queues")]
+    NoQueues,
+    #[error("the replica of group {0} is being replaced")]
+    BeingReplaced(GroupId),
+    #[error("this node is not running")]
+    NotRunning,
+    #[error(transparent)]
+    Malformed(#[from] Malformed),
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+}

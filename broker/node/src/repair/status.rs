@@ -1,0 +1,159 @@
+//! Exchanges statuses with the peers, saves what they say, and reviews the groups' restrictions.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use leveret_cluster::peers::Link;
+use leveret_cluster::raft::rpc::kind;
+use leveret_cluster::repair::message::Report;
+use leveret_cluster::version::V3;
+use leveret_cluster::wire::hello::Purpose;
+use leveret_cluster::wire::sender::Lane;
+use leveret_host::Age;
+use tokio::task::JoinHandle;
+
+use super::voters::VoterCheck;
+use super::{Repair, State};
+use crate::repair::AnswerError;
+
+/// Interval at which a node sends its status and saves its peers', while they change.
+const STATUS_INTERVAL: Duration = Duration::from_secs(1);
+/// That interval while the node is recovering, has just started, or has something to save.
+const SHORT_INTERVAL: Duration = Duration::from_millis(200);
+/// Poll interval for the first connection to a peer, whose requests are refused until it answers.
+const CONNECT_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Time after the start during which the shorter intervals apply. A peer that starts later asks first.
+const CONNECT_PERIOD: Duration = Duration::from_secs(5);
+/// Timeout for a status request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A task that runs at most once at a time.
+#[derive(Default)]
+struct Paced(Option<(Instant, JoinHandle<()>)>);
+
+impl Paced {
+    /// Whether the last run has ended, and began about `interval` ago or earlier.
+    fn is_due(&self, interval: Duration) -> bool {
+        let is_over =
+            |(at, task): &(Instant, JoinHandle<()>)| task.is_finished() && at.age() >= interval / 2;
+        self.0.as_ref().is_none_or(is_over)
+    }
+
+    fn run(&mut self, task: JoinHandle<()>) {
+        self.0 = Some((leveret_host::now(), task));
+    }
+}
+
+impl Repair {
+    /// Answers a peer's status request.
+    pub(crate) fn answer_status(&self, peer: u64, request: &[u8]) -> Result<Vec<u8>, AnswerError> {
+        let state = self.state.get().ok_or(AnswerError::NotRunning)?;
+        let (standing, journal) = (&state.standing, self.base.store().journal());
+        let reports = || self.groups.rafts().map(|raft| Report::of(&raft)).collect();
+        let answer = standing.answer(peer, request, journal, reports);
+        // A peer asks only if it has news, which must be saved before this node may be killed.
+        state.review_due.notify_one();
+        answer.map_err(Into::into)
+    }
+
+    async fn ask_status(self: Arc<Self>, link: Link, request: Vec<u8>) {
+        let asked = link.request(Lane::Urgent, kind::STATUS, 0, request, REQUEST_TIMEOUT);
+        let (Ok(answer), Some(state)) = (asked.await, self.state.get()) else {
+            return;
+        };
+        let (standing, peer) = (&state.standing, link.peer().node);
+        let is_new = !standing.has_heard(peer);
+        let taken = standing.answered(peer, &answer.body, self.base.store().journal());
+        if taken.is_ok() && (is_new || standing.is_recovering()) {
+            state.review_due.notify_one();
+        }
+    }
+
+    /// The task that keeps this node's standing up to date.
+    pub(crate) async fn exchange_statuses(self: Arc<Self>) {
+        let (Some(state), Some(peers)) = (self.state.get(), self.rpc.peers()) else {
+            return;
+        };
+        let standing = &state.standing;
+        let mut asking: BTreeMap<u64, Paced> = BTreeMap::new();
+        let (mut saving, mut was_recovering) = (Paced::default(), false);
+        let started = leveret_host::now();
+        let mut voters = VoterCheck::default();
+        while !self.groups.is_stopping() {
+            let mut others = peers.nodes();
+            others.retain(|peer| *peer != self.groups.id());
+            self.check_voters(&mut voters, standing).await;
+            self.review_groups(state, &others, &mut was_recovering)
+                .await;
+            let interval_for = |peer: u64| match standing.has_heard(peer) {
+                false if started.age() < CONNECT_PERIOD => CONNECT_POLL_INTERVAL,
+                _ if standing.is_recovering() || started.age() < CONNECT_PERIOD => SHORT_INTERVAL,
+                _ => STATUS_INTERVAL,
+            };
+            let mut interval = match standing.held().is_empty() {
+                true => STATUS_INTERVAL,
+                false => SHORT_INTERVAL,
+            };
+            // From this data version on, every peer knows the request.
+            if self.base.store().data_version() >= V3 {
+                asking.retain(|peer, _| others.contains(peer));
+                for &peer in &others {
+                    interval = interval.min(interval_for(peer));
+                    let asked = asking.entry(peer).or_default();
+                    if asked.is_due(interval_for(peer))
+                        && let Some(link) = peers.link(peer, Purpose::Raft)
+                        && let Some(request) = standing.request(peer, self.base.store().journal())
+                    {
+                        asked.run(leveret_host::spawn(
+                            Arc::clone(&self).ask_status(link, request),
+                        ));
+                    }
+                }
+                let unsaved = standing.unsaved();
+                if unsaved.is_some() {
+                    interval = interval.min(SHORT_INTERVAL);
+                }
+                if let Some(unsaved) = unsaved.filter(|_| saving.is_due(STATUS_INTERVAL)) {
+                    saving.run(leveret_host::spawn_blocking(move || {
+                        if let Err(error) = unsaved.save() {
+                            tracing::debug!(%error, "cannot save the peers' progress; retrying");
+                        }
+                    }));
+                }
+            }
+            let _ = tokio::time::timeout(interval, state.review_due.notified()).await;
+        }
+    }
+
+    async fn review_groups(&self, state: &State, others: &[u64], was_recovering: &mut bool) {
+        let standing = &state.standing;
+        if standing.is_recovering() && !std::mem::replace(was_recovering, true) {
+            tracing::warn!(
+                "this node may lack data that it acknowledged, because its data directory is damaged or is an older copy; it does not vote until it has caught up. Keep all other nodes running"
+            );
+        }
+        // A group that is being recreated or restored has no member for a moment.
+        let has_all = self.holders.runs_all_replicas();
+        let rafts: Vec<_> = self.groups.rafts().collect();
+        let holders = |group| {
+            let (topology, mut others) = (self.base.topology(), others.to_vec());
+            let placed = topology.placed_group(group);
+            others.retain(|peer| placed.is_none_or(|placed| placed.replica(*peer).is_some()));
+            others
+        };
+        let peers: Vec<Vec<u64>> = rafts.iter().map(|raft| holders(raft.group())).collect();
+        let mut reviews = Vec::new();
+        for (raft, peers) in rafts.iter().zip(&peers) {
+            reviews.push(standing.review(raft, peers));
+        }
+        join_all(reviews).await;
+        let members: Vec<_> = rafts.iter().map(|r| (r.group(), r.member())).collect();
+        let has_all = has_all && members.len() > self.groups.base_groups().len();
+        if has_all && standing.finish_recovery(&members, self.base.store().journal()) {
+            *was_recovering = false;
+            tracing::info!("this node has caught up in all groups, and votes again");
+        }
+    }
+}

@@ -1,0 +1,281 @@
+//! Checks the voters in a queue group's log against the current metadata, before this node votes or
+//! leads there. The log may be an older copy, whose voters are no majority of the group any more.
+//!
+//! Each member is checked once after its start, and has a [`Hold`] until it passes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use leveret_cluster::raft::node::NodeGroup;
+use leveret_cluster::raft::types::{MemberId, node_of};
+use leveret_cluster::repair::message::Report;
+use leveret_cluster::repair::{Hold, Standing};
+use leveret_cluster::{GroupId, METADATA_GROUP, is_placed};
+use leveret_topology::{NodeInfo, NodeState, PlacementChange, Topology};
+
+use crate::repair::Repair;
+
+type Nodes = BTreeSet<u64>;
+
+fn logged_voters(raft: &NodeGroup) -> Nodes {
+    raft.membership().voter_ids().map(node_of).collect()
+}
+
+/// What is known of a member that the metadata list.
+#[derive(Clone, Default)]
+struct Facts {
+    own: u64,
+    /// The voters according to this node's log.
+    logged: Nodes,
+    /// The nodes that vote and stay according to the metadata. Every electable log has them.
+    voters: Nodes,
+    /// The other holders, except those that were forgotten and are down.
+    others: Nodes,
+    /// The group is placed, and no other node holds it.
+    is_only_replica: bool,
+    is_older_copy: bool,
+    /// While this node is recovering: the voters according to each peer that has reported.
+    reported: Option<BTreeMap<u64, Nodes>>,
+    /// The peer with the most recent log, if that is more recent than this node's.
+    ahead: Option<u64>,
+    /// The holders of a placed group that have started their replicas. Empty for a base group.
+    started: Nodes,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Verdict {
+    Passed,
+    Held(Hold),
+    /// The group has grown through this node's log, which does not show it.
+    Outdated,
+    /// The group's only voter lacks committed entries. The group continues from the log of `heir`.
+    WentBack {
+        heir: u64,
+    },
+}
+
+impl Facts {
+    fn gather(own: u64, raft: &NodeGroup, topology: &Topology, standing: &Standing) -> Facts {
+        let group = raft.group();
+        let members = topology.nodes().filter(|n| n.state == NodeState::Member);
+        let is_lost = |node: &NodeInfo| node.state == NodeState::Leaving && !node.up;
+        let mut others = topology.holders_of(group);
+        let replica = |id: u64| topology.placed_group(group)?.replica(id);
+        let mut started = others.clone();
+        started.retain(|id| replica(*id).is_some_and(|replica| replica.started));
+        others.remove(&own);
+        let is_only_replica = is_placed(group) && others.is_empty();
+        others.retain(|id| !topology.node(*id).is_none_or(is_lost));
+        Facts {
+            own,
+            logged: logged_voters(raft),
+            voters: match topology.placed_group(group) {
+                Some(placed) => placed.voters().collect(),
+                None => members.map(|node| node.id).collect(),
+            },
+            others,
+            is_only_replica,
+            is_older_copy: standing.is_older_copy(),
+            reported: standing
+                .is_recovering()
+                .then(|| standing.reported_voters(group)),
+            // Read after the voters, so that it covers every peer that has reported those.
+            ahead: standing.peer_ahead_of(&Report::of(raft)),
+            started,
+        }
+    }
+
+    fn verdict(&self) -> Verdict {
+        let is_alone = |voters: &Nodes| voters.iter().eq([&self.own]);
+        if self.is_only_replica && (self.is_older_copy || !is_alone(&self.logged)) {
+            return Verdict::WentBack { heir: self.own };
+        }
+        if let Some(reported) = &self.reported {
+            // Recovery asks the voters of the latest log that it knows, so that log must be current.
+            let is_current = |voters: &Nodes| voters.is_superset(&self.voters) && !is_alone(voters);
+            let has_all = self.others.iter().all(|id| reported.contains_key(id));
+            if !has_all && !reported.values().chain([&self.logged]).any(is_current) {
+                return Verdict::Held(Hold::Votes);
+            }
+            // If the other holders are learners, no leader can return what this node has lost.
+            let latest = self
+                .ahead
+                .map_or(Some(&self.logged), |peer| reported.get(&peer));
+            let is_only_voter = has_all && is_alone(&self.voters) && latest.is_some_and(is_alone);
+            let has_lost = self.is_older_copy || self.ahead.is_some();
+            if is_only_voter && has_lost && self.started.contains(&self.own) {
+                let heir = self.ahead.unwrap_or(self.own);
+                return match self.started.contains(&heir) {
+                    true => Verdict::WentBack { heir },
+                    false => Verdict::Held(Hold::Votes),
+                };
+            }
+        }
+        if self.logged.is_superset(&self.voters) {
+            Verdict::Passed
+        } else if is_alone(&self.logged) && self.reported.is_none() {
+            Verdict::Outdated
+        } else {
+            // A follower that has missed a change must vote, but could not win.
+            Verdict::Held(Hold::Elections)
+        }
+    }
+}
+
+/// The check of this node's held members.
+#[derive(Default)]
+pub(super) struct VoterCheck {
+    /// The members whose loss is on record.
+    noted: BTreeSet<(GroupId, MemberId)>,
+}
+
+impl Repair {
+    /// Whether a member that has just started has its voters from stored state that may be outdated.
+    pub(super) fn needs_check(&self, raft: &NodeGroup) -> bool {
+        let (group, own, logged) = (raft.group(), self.groups.id(), logged_voters(raft));
+        let is_resumed = !self.groups.is_ready();
+        if !is_placed(group) {
+            // Other voters would return their marks before an election, as in the metadata group.
+            let is_alone = logged.iter().eq([&own]) && logged != self.groups.voters();
+            return group != METADATA_GROUP && is_resumed && is_alone;
+        }
+        let has_run_before = {
+            let topology = self.base.topology();
+            let replica = topology.placed_group(group).and_then(|g| g.replica(own));
+            replica.is_some_and(|replica| replica.started)
+        };
+        !logged.is_empty() && (is_resumed || has_run_before)
+    }
+}
+
+impl Repair {
+    /// Judges each held member, once the metadata have caught up.
+    pub(super) async fn check_voters(&self, check: &mut VoterCheck, standing: &Standing) {
+        if !self.groups.is_ready() {
+            return;
+        }
+        for key @ (group, member) in standing.held() {
+            let raft = match self.groups.mirrored(group).and_then(|m| m.raft.get()) {
+                Some(raft) if raft.member() == member => raft,
+                // The member may be starting.
+                None if !self.holders.is_outside(group) => continue,
+                _ => {
+                    standing.set_hold(key, None);
+                    continue;
+                }
+            };
+            let (verdict, revision) = {
+                let topology = self.base.topology();
+                let is_holder = topology.holders_of(group).contains(&self.groups.id());
+                if !is_holder || !self.groups.is_listed(&topology, &raft) {
+                    // The node is about to stop this member.
+                    continue;
+                }
+                let facts = Facts::gather(self.groups.id(), &raft, &topology, standing);
+                let revision = topology.placed_group(group).map_or(0, |g| g.revision);
+                (facts.verdict(), revision)
+            };
+            match verdict {
+                Verdict::Passed => standing.set_hold(key, None),
+                Verdict::Held(hold) => standing.set_hold(key, Some(hold)),
+                Verdict::Outdated => {
+                    standing.require_recovery();
+                }
+                // Sessions have seen terms and sequence numbers that this replica would use again.
+                // The next generation has higher ones.
+                Verdict::WentBack { heir } if self.note_older_copy(check, key).await => {
+                    self.holders.report_placement(PlacementChange::Inherit {
+                        group,
+                        revision,
+                        node: heir,
+                    });
+                }
+                Verdict::WentBack { .. } => {}
+            }
+        }
+    }
+
+    /// Records once that a member went back. Returns whether that is on disk.
+    async fn note_older_copy(&self, check: &mut VoterCheck, key: (GroupId, MemberId)) -> bool {
+        let (group, damage) = (key.0, Arc::clone(&self.damage));
+        let queues = self.base.topology().queues_in(group);
+        if queues == 0 || check.noted.contains(&key) {
+            return true;
+        }
+        let cause =
+            format!("any later messages of group {group}: its only replica is an older copy");
+        let noted = leveret_host::spawn_blocking(move || damage.note_loss(cause)).await;
+        if !matches!(noted, Ok(Ok(()))) {
+            return false;
+        }
+        tracing::error!(
+            group,
+            queues,
+            "the only replica of a group is an older copy; its queues continue from that copy or \
+             from a replica that was being added, and later messages are lost. \
+             Run `leveret ctl check_damage`"
+        );
+        check.noted.insert(key)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn facts(logged: &[u64], voters: &[u64]) -> Facts {
+        Facts {
+            own: 1,
+            logged: logged.iter().copied().collect(),
+            voters: voters.iter().copied().collect(),
+            others: voters.iter().copied().filter(|id| *id != 1).collect(),
+            is_only_replica: voters == [1],
+            ..Facts::default()
+        }
+    }
+
+    #[test]
+    fn only_a_log_with_all_current_voters_starts_elections() {
+        assert_eq!(facts(&[1], &[1]).verdict(), Verdict::Passed);
+        assert_eq!(facts(&[1, 2, 3, 4], &[1, 2, 3]).verdict(), Verdict::Passed);
+        assert_eq!(facts(&[1], &[1, 2, 3]).verdict(), Verdict::Outdated);
+        let lagging = facts(&[1, 2, 3], &[1, 2, 4]);
+        assert_eq!(lagging.verdict(), Verdict::Held(Hold::Elections));
+        assert_eq!(
+            facts(&[1, 2, 3], &[1]).verdict(),
+            Verdict::WentBack { heir: 1 }
+        );
+    }
+
+    #[test]
+    fn only_voter_that_went_back_leaves_the_group_to_the_most_recent_log() {
+        let mut copy = facts(&[1], &[1, 2]);
+        (copy.voters, copy.started) = ([1].into(), [1].into());
+        (copy.is_older_copy, copy.reported) = (true, Some([(2, [1].into())].into()));
+        assert_eq!(copy.verdict(), Verdict::WentBack { heir: 1 });
+        copy.ahead = Some(2);
+        assert_eq!(copy.verdict(), Verdict::Held(Hold::Votes));
+        copy.started.insert(2);
+        assert_eq!(copy.verdict(), Verdict::WentBack { heir: 2 });
+        // A learner that was promoted can be elected.
+        copy.reported = Some([(2, [1, 2].into())].into());
+        assert_eq!(copy.verdict(), Verdict::Passed);
+    }
+
+    #[test]
+    fn recovering_member_waits_for_a_current_log_or_for_all_holders() {
+        let mut grown = facts(&[1], &[1, 2, 3]);
+        grown.reported = Some([(2, [1, 2].into())].into());
+        assert_eq!(grown.verdict(), Verdict::Held(Hold::Votes));
+        grown.reported = Some([(2, [1, 2, 3].into())].into());
+        assert_eq!(grown.verdict(), Verdict::Held(Hold::Elections));
+
+        // Node 2 is being added, and may vote already.
+        let mut growing = facts(&[1], &[1, 2]);
+        growing.voters = [1].into();
+        growing.reported = Some(BTreeMap::new());
+        assert_eq!(growing.verdict(), Verdict::Held(Hold::Votes));
+        growing.reported = Some([(2, [1].into())].into());
+        assert_eq!(growing.verdict(), Verdict::Passed);
+    }
+}
