@@ -152,7 +152,8 @@ impl Scrubber {
         Ok(ranges.iter().map(|r| r.damage.to_string()).collect())
     }
 
-    /// Verifies the checkpoints. The node has their state in memory, so it writes damaged ones again.
+    /// Verifies the checkpoints. The node has their state in memory, so it writes damaged ones
+    /// again.
     fn scrub_checkpoints(&self, pace: &mut Pace<'_>) -> Result<Vec<String>, DamageError> {
         let (disk, data_dir) = (&*self.damage.disk, &self.base.config.node.data_dir);
         let dir = data_dir.join("checkpoints");

@@ -1,6 +1,7 @@
 //! The file `cluster/join`: the members that a node without a list of nodes contacts, one per line.
 //!
-//! A node that lost its disk gets all members. A first member that was standalone has its own address.
+//! A node that lost its disk gets all members. A first member that was standalone has its own
+//! address.
 
 use std::io;
 use std::path::Path;

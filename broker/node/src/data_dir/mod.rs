@@ -1,4 +1,5 @@
-//! The files in a data directory that decide how a node starts. They are read before its store opens.
+//! The files in a data directory that decide how a node starts. They are read before its store
+//! opens.
 
 pub(crate) mod forced_file;
 pub mod join_file;

@@ -68,8 +68,8 @@ impl Formation {
         Ok(Prepared::Member(address))
     }
 
-    /// Records that this node is to join a member's cluster; the process must then restart. Call after
-    /// the clients are disconnected, so that the node stays empty.
+    /// Records that this node is to join a member's cluster; the process must then restart. Call
+    /// after the clients are disconnected, so that the node stays empty.
     ///
     /// # Errors
     /// Returns an error if the node is not empty or the file cannot be written.
@@ -87,8 +87,8 @@ impl Formation {
         )?)
     }
 
-    /// Fails if the node has queues, or more than one user or virtual host. A node with a list of nodes
-    /// keeps its store across the restart, so it must have nothing at all.
+    /// Fails if the node has queues, or more than one user or virtual host. A node with a list of
+    /// nodes keeps its store across the restart, so it must have nothing at all.
     fn check_empty(&self) -> Result<(), JoinError> {
         let keeps_data = !self.base.config().cluster.nodes.is_empty()
             && !self.definitions.has_only_default_content();

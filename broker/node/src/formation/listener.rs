@@ -108,9 +108,9 @@ impl Formation {
         })
     }
 
-    /// On a standalone node, waits until a member with a majority reports that this node has replaced a
-    /// member. Never returns if the node cannot have been one. Meanwhile the listener accepts commands
-    /// from remote operators, and nodes that join, if they have the cookie.
+    /// On a standalone node, waits until a member with a majority reports that this node has
+    /// replaced a member. Never returns if the node cannot have been one. Meanwhile the listener
+    /// accepts commands from remote operators, and nodes that join, if they have the cookie.
     pub async fn wait_for_notice(self: &Arc<Self>, commands: Commands) -> Replaced {
         let handler = |disk_id| {
             Alone::new(disk_id, Some(commands))
@@ -128,9 +128,9 @@ impl Formation {
         }
     }
 
-    /// Before a standalone node with a cookie serves its stored data, waits briefly for a cluster that
-    /// has grown from them or has a member of its name. Afterwards the node may have a refusal, or
-    /// must restart.
+    /// Before a standalone node with a cookie serves its stored data, waits briefly for a cluster
+    /// that has grown from them or has a member of its name. Afterwards the node may have a
+    /// refusal, or must restart.
     ///
     /// # Errors
     /// Returns an error if a marker file cannot be written.
@@ -150,10 +150,12 @@ impl Formation {
             }
         };
         let outcome = tokio::select! {
-                () = timeout => Ok(()),
-                () = self.base.stop().rejoin_requested() => Ok(()),
-                notice = listening.alone.replaced(true) => self.mark_replaced(&notice).map_err(Into::into),
-                reason = self.base.stop().wait() => Err(JoinError::Stopped(reason)),
+            () = timeout => Ok(()),
+            () = self.base.stop().rejoin_requested() => Ok(()),
+            notice = listening.alone.replaced(true) => {
+                self.mark_replaced(&notice).map_err(Into::into)
+            }
+            reason = self.base.stop().wait() => Err(JoinError::Stopped(reason)),
         };
         // Free the address for the next listener.
         listening.peers.stop().await;

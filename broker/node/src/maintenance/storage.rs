@@ -64,7 +64,8 @@ impl Storage {
             .is_none_or(|m| m.detector.are_all_connected())
     }
 
-    /// Runs one checkpoint round. A member keeps up to `log_keep_bytes` for followers that are behind.
+    /// Runs one checkpoint round. A member keeps up to `log_keep_bytes` for followers that are
+    /// behind.
     pub(super) fn run_round(
         &self,
         relocate_bytes_max: u64,

@@ -65,8 +65,8 @@ impl Membership {
             let _ = waited.await;
             let (peers, forgotten) = {
                 let topology = self.base.topology();
-                let gone: BTreeSet<u64> = topology.forgotten_nodes().map(|n| n.id).collect();
-                (self.directory.known(&topology), gone)
+                let forgotten: BTreeSet<u64> = topology.forgotten_nodes().map(|n| n.id).collect();
+                (self.directory.known(&topology), forgotten)
             };
             if forgotten.contains(&self.groups.id()) {
                 self.mark_forgotten();
@@ -135,12 +135,8 @@ impl Membership {
                 self.demote_one(&raft, &wanted.voters, &demote, &up);
             }
             if let (Step::Remove(member), METADATA_GROUP) = (step, group) {
-                let queues = self
-                    .groups
-                    .base_groups()
-                    .iter()
-                    .filter_map(|m| m.raft.get());
-                let queues = queues.map(|queues| queues.membership());
+                let queues = self.groups.base_groups().iter();
+                let queues = queues.filter_map(|m| Some(m.raft.get()?.membership()));
                 let node = node_of(member);
                 if up.contains(&node) && keeps_metadata(&topology, node, queues) {
                     step = Step::Wait;
@@ -193,8 +189,8 @@ impl Membership {
         self.groups.is_listed(topology, raft) && self.leases.has_metadata_lease(self.base.now_ms())
     }
 
-    /// Turns one of the voters in `demote` into a learner, if a majority of those that `stay` is up.
-    /// This node goes last, and hands its leadership over instead.
+    /// Turns one of the voters in `demote` into a learner, if a majority of those that `stay` is
+    /// up. This node goes last, and hands its leadership over instead.
     fn demote_one(
         self: &Arc<Self>,
         raft: &Arc<NodeGroup>,
@@ -233,9 +229,7 @@ impl Membership {
     /// On the metadata leader, the command that ends the current change once all groups have
     /// completed it.
     fn completion_command(&self, topology: &Topology) -> Option<Command> {
-        if self.groups.metadata_leader().is_none() {
-            return None;
-        }
+        self.groups.metadata_leader()?;
         let groups = self.groups.rafts();
         completion(
             topology,

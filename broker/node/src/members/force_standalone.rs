@@ -38,7 +38,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Makes this node the only member of its groups if that was requested and is not done yet. Returns
-/// whether the caller must then call [`Membership::forget_others`]. Call before any peer is connected.
+/// whether the caller must then call [`Membership::forget_others`]. Call before any peer is
+/// connected.
 ///
 /// # Errors
 /// Returns an error if a file cannot be read or written, or if the node is not a cluster member.
@@ -116,8 +117,8 @@ impl Membership {
         {
             return Err(MembershipError::IncompleteData);
         }
-        // Some groups may have moved on without a leaving node. A node that started without its peers
-        // may not know that it is leaving, because its metadata is not applied.
+        // Some groups may have moved on without a leaving node. A node that started without its
+        // peers may not know that it is leaving, because its metadata is not applied.
         if self.is_listed_as_leaving() && self.detector.up_nodes().len() > 1 {
             return Err(MembershipError::WasLeaving);
         }
@@ -139,8 +140,8 @@ impl Membership {
     }
 
     /// Tells the peers that this node is being forced standalone, since they cannot ask it while it
-    /// restarts. Returns the name of a peer that got the same command, in which case this node backs
-    /// off. Of two simultaneous attempts, at least one sees the other.
+    /// restarts. Returns the name of a peer that got the same command, in which case this node
+    /// backs off. Of two simultaneous attempts, at least one sees the other.
     fn announce_to_peers(&self) -> Option<String> {
         let own = self.groups.id();
         self.forced_standalone.lock().insert(own);
@@ -161,8 +162,8 @@ impl Membership {
         other.map(|node| self.rpc.name_of(node))
     }
 
-    /// The name of a member that has already formed a new cluster, if one says so. Clients must not be
-    /// served by two clusters.
+    /// The name of a member that has already formed a new cluster, if one says so. Clients must not
+    /// be served by two clusters.
     fn already_standalone(&self) -> Option<String> {
         let (runtime, connections) = (self.rpc.runtime()?, self.rpc.peers()?);
         let own = connections.me().cluster;
@@ -223,7 +224,8 @@ impl Membership {
             let topology = self.base.topology();
             let stays =
                 |info: &&NodeInfo| info.id != self.groups.id() && info.state != NodeState::Leaving;
-            // Remove joining nodes first: changes run one at a time, and their join would never finish.
+            // Remove joining nodes first: changes run one at a time, and their join would never
+            // finish.
             let first = topology
                 .nodes()
                 .filter(stays)
@@ -233,8 +235,8 @@ impl Membership {
         let until = leveret_host::now() + COMMAND_TIMEOUT;
         while let Some(other) = next() {
             let forget = Command::ForgetNode(ChangeNode { node: other });
-            // Retry: if this node was still joining, it becomes a member shortly, now that all groups
-            // have it.
+            // Retry: if this node was still joining, it becomes a member shortly, now that all
+            // groups have it.
             if let Err(refusal) = self.groups.propose(&forget, COMMAND_TIMEOUT).await {
                 if leveret_host::now() >= until {
                     return Err(refusal.into());

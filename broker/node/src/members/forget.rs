@@ -65,7 +65,7 @@ impl Membership {
     ///
     /// # Errors
     /// Returns an error that names the missing nodes.
-    pub(crate) fn check_removable(&self, id: u64, name: &str) -> Result<(), MembershipError> {
+    pub(super) fn check_removable(&self, id: u64, name: &str) -> Result<(), MembershipError> {
         if let Some(reason) = self.detector.missing_majority() {
             return Err(MembershipError::NoMajority(reason));
         }
@@ -96,7 +96,7 @@ impl Membership {
 
     /// Asks the known members whether this node was removed, which would explain why none is
     /// reachable.
-    pub(crate) async fn ask_whether_forgotten(&self) {
+    pub(super) async fn ask_whether_forgotten(&self) {
         let (Some(peers), Some(identity), Some(sources)) = (
             self.rpc.peers(),
             self.directory.identity(),

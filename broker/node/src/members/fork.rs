@@ -16,7 +16,7 @@ const INTERVAL: Duration = Duration::from_secs(5);
 
 impl Membership {
     /// The task that ends the peer connections once only a refused leader commits metadata.
-    pub(crate) async fn leave_forked_majority(self: Arc<Self>) {
+    pub(super) async fn leave_forked_majority(self: Arc<Self>) {
         let (Some(metadata), Some(peers)) = (self.groups.rafts().next(), self.rpc.peers()) else {
             return;
         };

@@ -1,6 +1,5 @@
 //! Pure functions that derive the membership plan from the metadata: which change is in progress,
-//! which members each group should have, and when the change is complete. The driver and the
-//! simulation both use them.
+//! which members each group should have, and when the change is complete.
 
 use leveret_cluster::raft::types::{MemberId, Membership as Members, node_of};
 use leveret_cluster::{GroupId, METADATA_GROUP, is_placed};

@@ -1,7 +1,8 @@
 //! Makes an older copy a member again, after it could commit without its cluster.
 //!
 //! Its logs may have the cluster's terms and indexes with other content, so none of them can stay.
-//! They may also hold confirmed messages, so none is deleted. Each step can be repeated after a crash:
+//! They may also hold confirmed messages, so none is deleted. Each step can be repeated after a
+//! crash:
 //!
 //! 1. `order` writes the file `cluster/rejoin`, and the process restarts.
 //! 2. [`set_aside`] moves the store to `set-aside/TIME`, a data directory that starts by itself.

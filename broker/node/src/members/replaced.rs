@@ -20,7 +20,7 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Membership {
     /// Periodically probes the unreachable members, and notifies those that run standalone.
-    pub(crate) async fn notify_replaced_nodes(self: Arc<Self>) {
+    pub(super) async fn notify_replaced_nodes(self: Arc<Self>) {
         let Some(connections) = self.rpc.peers() else {
             return;
         };

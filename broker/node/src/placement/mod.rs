@@ -7,8 +7,7 @@
 //! - `survivor` continues a group whose majority the operator has forgotten.
 //! - `planner` decides which replica moves next. It is pure.
 //! - `mover` proposes the planner's changes, and `commands` the operator's.
-//! - `target` derives the members of each group, and `voters` chooses the voters of the metadata group.
-//! - `prefer` names a group that this node leads in its clients' declares.
+//! - `target` derives the members of each group, and `voters` the voters of the metadata group.
 
 mod commands;
 mod mover;

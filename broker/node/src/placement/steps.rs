@@ -1,5 +1,5 @@
 //! Pure functions that derive from the group table what a placed group's holders and its leader do
-//! next. The node and the simulation both use them.
+//! next.
 
 use std::collections::BTreeSet;
 

@@ -85,8 +85,8 @@ impl Repair {
         }
     }
 
-    /// Sends a request to a group's other holders that are reachable. Returns the answers with their
-    /// senders, and whether every other member has answered.
+    /// Sends a request to a group's other holders that are reachable. Returns the answers with
+    /// their senders, and whether every other member has answered.
     async fn ask_members(&self, group: GroupId, request: &[u8]) -> (Vec<(u64, Bytes)>, bool) {
         let mut others = self.directory.peers(&self.base.topology());
         if let Some(placed) = self.base.topology().placed_group(group) {

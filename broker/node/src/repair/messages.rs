@@ -20,8 +20,8 @@ fn is_near(range: &Unreadable, next: &Unreadable) -> bool {
 impl CopySource for Repair {
     fn restore(self: Arc<Self>, group: GroupId, unreadable: &[Unreadable]) -> Outcome {
         let mut outcome = Outcome::default();
-        // Acknowledgements and priorities split a queue's messages into many ranges. Fetch near ones
-        // together.
+        // Acknowledgements and priorities split a queue's messages into many ranges. Fetch near
+        // ones together.
         for ranges in unreadable.chunk_by(is_near) {
             let (first, last) = (&ranges[0], &ranges[ranges.len() - 1]);
             let span = first.seqs.start..last.seqs.end;
@@ -37,7 +37,8 @@ impl CopySource for Repair {
                     .extend(parts.filter(|part| !part.seqs.is_empty()));
             }
         }
-        // Before an upgrade is finalized no peer supplies copies, but one can serve the queue itself.
+        // Before an upgrade is finalized no peer supplies copies, but one can serve the queue
+        // itself.
         if self.base.store().data_version() < V3
             && outcome.lost.is_empty()
             && let Some(member) = self.groups.mirrored(group)

@@ -24,7 +24,8 @@ const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 const SHORT_INTERVAL: Duration = Duration::from_millis(200);
 /// Poll interval for the first connection to a peer, whose requests are refused until it answers.
 const CONNECT_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Time after the start during which the shorter intervals apply. A peer that starts later asks first.
+/// Time after the start during which the shorter intervals apply. A peer that starts later asks
+/// first.
 const CONNECT_PERIOD: Duration = Duration::from_secs(5);
 /// Timeout for a status request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);

@@ -91,7 +91,8 @@ impl Facts {
             return Verdict::WentBack { heir: self.own };
         }
         if let Some(reported) = &self.reported {
-            // Recovery asks the voters of the latest log that it knows, so that log must be current.
+            // Recovery asks the voters of the latest log that it knows, so that log must be
+            // current.
             let is_current = |voters: &Nodes| voters.is_superset(&self.voters) && !is_alone(voters);
             let has_all = self.others.iter().all(|id| reported.contains_key(id));
             if !has_all && !reported.values().chain([&self.logged]).any(is_current) {
@@ -130,7 +131,8 @@ pub(super) struct VoterCheck {
 }
 
 impl Repair {
-    /// Whether a member that has just started has its voters from stored state that may be outdated.
+    /// Whether a member that has just started has its voters from stored state that may be
+    /// outdated.
     pub(super) fn needs_check(&self, raft: &NodeGroup) -> bool {
         let (group, own, logged) = (raft.group(), self.groups.id(), logged_voters(raft));
         let is_resumed = !self.groups.is_ready();

@@ -128,8 +128,9 @@ impl Upgrade {
     /// Settles this node's data version after bootstrap, before it receives any log entry.
     ///
     /// The node that creates a cluster (`is_creator`) takes the newest version that all `seeds`
-    /// support. A node that has just been admitted takes the version of the members of `cluster` that
-    /// it contacted. Other seeds do not count: a standalone node's version would finalize the cluster.
+    /// support. A node that has just been admitted takes the version of the members of `cluster`
+    /// that it contacted. Other seeds do not count: a standalone node's version would finalize the
+    /// cluster.
     pub(crate) async fn adopt_version(
         self: &Arc<Self>,
         peers: &Peers,
@@ -151,8 +152,8 @@ impl Upgrade {
         self.store_and_announce(peers, version).await
     }
 
-    /// Waits until a new cluster has committed the version that its creator chose. Gives up after a few
-    /// seconds, because an initial member may have failed.
+    /// Waits until a new cluster has committed the version that its creator chose. Gives up after a
+    /// few seconds, because an initial member may have failed.
     pub(crate) async fn await_initial_version(&self) {
         let deadline = tokio::time::Instant::now() + INITIAL_VERSION_TIMEOUT;
         while self.required_data_version(&self.member_ranges()) > self.base.cluster_version()

@@ -175,7 +175,8 @@ impl Replay {
     }
 }
 
-/// Replays the journal from `from`. Records that cannot be applied are added to the survey's damage.
+/// Replays the journal from `from`. Records that cannot be applied are added to the survey's
+/// damage.
 pub(super) fn run(
     data_dir: &Path,
     checkpoints: &Checkpoints,

@@ -1,4 +1,5 @@
-//! Switches a data directory from standalone to cluster mode, so that a crash leaves one of the two.
+//! Switches a data directory from standalone to cluster mode, so that a crash leaves one of the
+//! two.
 //!
 //! 1. [`stage`] writes the new checkpoints as `next-NAME`, which recovery ignores.
 //! 2. [`commit`] writes the identity of a member. This is the commit point.

@@ -77,7 +77,8 @@ impl Formation {
         if self.base.serving_state().presence() != Presence::Here || self.base.stop().is_exiting() {
             return Err(ConversionError::NotServing);
         }
-        // A node that has just learned that it has a cluster member's name must not form another one.
+        // A node that has just learned that it has a cluster member's name must not form another
+        // one.
         if self.base.stop().restart_state().is_some() {
             return Err(ConversionError::Restarting);
         }
@@ -108,9 +109,9 @@ impl Formation {
         Ok(())
     }
 
-    /// Closes the store of a node that has shut down in order, and first converts its data if another
-    /// node is joining it. Call after the clients are disconnected and the maintenance thread has
-    /// stopped. Blocks.
+    /// Closes the store of a node that has shut down in order, and first converts its data if
+    /// another node is joining it. Call after the clients are disconnected and the maintenance
+    /// thread has stopped. Blocks.
     pub fn close_store(&self) {
         if !self.base.stop().is_converting() {
             return self.storage.checkpoint_and_close_store();

@@ -92,8 +92,8 @@ impl Roster {
                 false => Finding::Nothing,
             };
         }
-        // A receiver that may have forked must not meet the new members, whose logs it could replace.
-        // A later roster decides, when both sides have applied their logs.
+        // A receiver that may have forked must not meet the new members, whose logs it could
+        // replace. A later roster decides, when both sides have applied their logs.
         match own.last >= Some(self.membership) || own.has_majority && self.boot == u64::MAX {
             true => Finding::Nothing,
             false => Finding::Behind,

@@ -125,8 +125,9 @@ impl Membership {
         Some(())
     }
 
-    /// The nodes to send a roster to, each with the interval. These are the absent members and, unless a
-    /// majority with another node vouches for the members, the other nodes in the configuration.
+    /// The nodes to send a roster to, each with the interval. These are the absent members and,
+    /// unless a majority with another node vouches for the members, the other nodes in the
+    /// configuration.
     fn absent_nodes(&self) -> Option<Vec<(NodeAddress, Duration)>> {
         let connections = self.rpc.peers()?;
         let members = self.directory.peers(&self.base.topology());
@@ -153,8 +154,8 @@ impl Membership {
         self.groups.voters().into_iter().eq([self.groups.id()])
     }
 
-    /// Gives a cluster that has grown from this node the time to say so, before the node connects to
-    /// peers or serves clients. Never returns if one does, because the process then restarts.
+    /// Gives a cluster that has grown from this node the time to say so, before the node connects
+    /// to peers or serves clients. Never returns if one does, because the process then restarts.
     pub(crate) async fn listen_at_start(&self) {
         let others = self.absent_nodes().unwrap_or_default();
         let asked = join_all(
@@ -169,7 +170,7 @@ impl Membership {
     }
 
     /// The task that sends rosters to absent nodes. A node that hangs delays no other.
-    pub(crate) async fn exchange_with_absent(self: Arc<Self>) {
+    pub(super) async fn exchange_with_absent(self: Arc<Self>) {
         let Some(mut changes) = self.rpc.peers().map(|peers| peers.subscribe()) else {
             return;
         };
@@ -200,8 +201,8 @@ impl Membership {
     }
 }
 
-/// Takes a roster on a standalone node. Succeeds if the cluster grew from these very data, which are
-/// therefore an older copy.
+/// Takes a roster on a standalone node. Succeeds if the cluster grew from these very data, which
+/// are therefore an older copy.
 pub(crate) async fn answer_standalone(
     base: Arc<Base>,
     own_disk: u64,

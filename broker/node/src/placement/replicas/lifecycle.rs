@@ -7,7 +7,7 @@ use leveret_cluster::RecoveredGroup;
 use leveret_cluster::raft::node::{NodeGroup, start_group_electing};
 use leveret_cluster::raft::types::{MemberId, generation_of};
 
-use crate::cluster::Mirrored;
+use crate::groups::Mirrored;
 use crate::machines::QueueMachine;
 use crate::placement::{LifecycleError, Replicas};
 

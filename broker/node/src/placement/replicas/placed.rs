@@ -10,7 +10,7 @@ use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{MemberId, admission_of, generation_of, with_admission};
 use leveret_cluster::{GroupId, Recovered, RecoveredGroup};
 
-use crate::cluster::Mirrored;
+use crate::groups::Mirrored;
 use crate::machines::QueueMachine;
 use crate::placement::steps::{ReplicaStep, Running, replica_step};
 use crate::placement::{LifecycleError, Replicas};

@@ -11,7 +11,7 @@ use leveret_cluster::raft::types::{MemberId, generation_of, node_of};
 use leveret_cluster::{GroupId, RecoveredGroup, is_durable, is_placed};
 use leveret_host::Age;
 
-use crate::cluster::Mirrored;
+use crate::groups::Mirrored;
 use crate::groups::log_reports::LogReport;
 use crate::groups::member_ids::{generation, lacks_log};
 use crate::placement::{LifecycleError, Replicas};
