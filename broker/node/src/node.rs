@@ -360,8 +360,6 @@ impl Node {
         self.upgrade.join(groups, rpc);
         self.replica_commands.join(cluster.placement());
         self.formation.set_membership(cluster.membership());
-        self.queues.set_cluster(Arc::clone(&cluster));
-        self.metadata.set_cluster(Arc::clone(&cluster));
         self.sessions.peers.set_cluster(ClusterParts {
             groups: Arc::clone(cluster.raft_groups()),
             rpc: Arc::clone(cluster.rpc()),

@@ -22,7 +22,8 @@ use parking_lot::Mutex;
 use super::BackupError;
 use super::{Capture, await_cluster};
 use crate::Backup;
-use crate::cluster::{ClusterNode, Mirrored};
+use crate::groups::Mirrored;
+use crate::queues::Replication;
 
 /// The groups that are being captured on this node. A replica has one capture at a time.
 #[derive(Clone, Default)]
@@ -72,7 +73,7 @@ impl Backup {
         for group in groups {
             let node = match has_placement {
                 true => self.choose_holder(cluster, group, &plan)?,
-                false => cluster.id(),
+                false => cluster.groups.id(),
             };
             plan.entry(node).or_default().push(group);
         }
@@ -83,27 +84,27 @@ impl Backup {
     /// that the backup depends on few nodes.
     fn choose_holder(
         &self,
-        cluster: &ClusterNode,
+        cluster: &Replication,
         group: GroupId,
         plan: &BTreeMap<u64, Vec<GroupId>>,
     ) -> Result<u64, BackupError> {
-        if let Some(missing) = cluster.missing_voters(group) {
+        if let Some(missing) = cluster.majorities.missing_voters(group) {
             return Err(BackupError::GroupInMinority(
                 group,
-                cluster.names_of(missing),
+                cluster.rpc.names_of(missing),
             ));
         }
         let mut alarmed = self.base.alarms().pausable_peers();
         alarmed.extend(
-            (self.base.alarms().memory() || self.base.alarms().disk()).then(|| cluster.id()),
+            (self.base.alarms().memory() || self.base.alarms().disk()).then(|| cluster.groups.id()),
         );
         let staying = self.base.topology().placed_group(group).cloned();
         let stays = |id: u64| staying.as_ref().is_none_or(|g| g.voters().any(|v| v == id));
         let rank = |id: &u64| {
             let is_unfit = alarmed.contains(id) || !stays(*id);
-            (is_unfit, *id != cluster.id(), !plan.contains_key(id))
+            (is_unfit, *id != cluster.groups.id(), !plan.contains_key(id))
         };
-        let reachable = &cluster.voters_of(group) & &cluster.up_nodes();
+        let reachable = &cluster.holders.voters_of(group) & &cluster.detector.up_nodes();
         let best = reachable.into_iter().min_by_key(rank);
         best.ok_or(BackupError::Unreachable(group))
     }
@@ -168,7 +169,7 @@ impl Backup {
     /// Waits until the claimed replicas have applied everything that is committed now.
     ///
     /// It sends a message for no queue through each group, which leaders of every release accept.
-    fn catch_up(&self, cluster: &ClusterNode, claim: &Claim) -> Result<(), BackupError> {
+    fn catch_up(&self, cluster: &Replication, claim: &Claim) -> Result<(), BackupError> {
         let message = NewMessage {
             exchange: &[],
             routing_key: &[],
@@ -188,7 +189,9 @@ impl Backup {
         }
         let mut deleted = None;
         await_cluster(|| {
-            pending.retain(|(group, number)| group.last_applied(cluster.session_id()) < *number);
+            pending.retain(|(group, number)| {
+                group.last_applied(cluster.groups.session_id()) < *number
+            });
             deleted = pending
                 .iter()
                 .find_map(|(g, _)| self.held(cluster, g.id()).err());
@@ -200,14 +203,14 @@ impl Backup {
     /// A group of which this node has a replica, or is about to start one.
     fn held<'a>(
         &self,
-        cluster: &'a ClusterNode,
+        cluster: &'a Replication,
         group: GroupId,
     ) -> Result<&'a Mirrored, BackupError> {
-        let mirrored = cluster.mirrored(group);
+        let mirrored = cluster.groups.mirrored(group);
         let topology = self.base.topology();
         // A group that the local metadata lack is newer than they are.
         let placed = topology.placed_group(group);
-        let is_holder = placed.is_none_or(|placed| placed.replica(cluster.id()).is_some());
+        let is_holder = placed.is_none_or(|placed| placed.replica(cluster.groups.id()).is_some());
         mirrored
             .filter(|_| is_holder)
             .ok_or(BackupError::Moved(group))

@@ -9,10 +9,8 @@ pub mod start;
 mod tests;
 mod tick;
 
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock, Weak};
 
-use leveret_cluster::METADATA_GROUP;
 use leveret_cluster::peers::Peers;
 use leveret_queue::SessionId;
 use leveret_replication::BodyStore;
@@ -21,7 +19,6 @@ use crate::Node;
 use crate::cluster::parts::Parts;
 use crate::groups::directory::Directory;
 use crate::groups::generations::Generations;
-use crate::rpc::kind;
 use crate::transport::ClusterTransport;
 
 pub use crate::checkpoints::{CheckpointError, Checkpoints};
@@ -125,25 +122,6 @@ impl ClusterNode {
             parts.repair.review();
         }
         self.directory.changed();
-    }
-
-    /// Records that the metadata is applied up to `index`, and notifies the lease, the queue groups
-    /// and the peers.
-    pub fn metadata_applied(&self, index: u64) {
-        let Some(parts) = self.attached() else {
-            self.groups
-                .applied_cell()
-                .fetch_max(index, Ordering::AcqRel);
-            return;
-        };
-        parts.leases.metadata_applied(index);
-        let now_ms = parts.base.now_ms();
-        for mirrored in self.groups.all_groups() {
-            mirrored.group.metadata_applied(index, now_ms);
-        }
-        parts
-            .rpc
-            .broadcast(kind::APPLIED, METADATA_GROUP, &index.to_le_bytes());
     }
 
     /// Transfers this node's leaderships, then shuts down the groups and the peer connections.

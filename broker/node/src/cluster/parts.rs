@@ -17,9 +17,11 @@ use crate::leadership::{Leadership, Roles};
 use crate::lease::Leases;
 use crate::majorities::Majorities;
 use crate::members::Membership;
+use crate::metadata::ReplicatedLog;
 use crate::mirror_check::MirrorCheck;
 use crate::peer_clocks::PeerClocks;
 use crate::placement::{Placement, Replicas};
+use crate::queues::Replication;
 use crate::repair::Repair;
 use crate::rpc::{PeerRpc, RequestHandler};
 use crate::transport::Endpoints;
@@ -102,6 +104,25 @@ impl ClusterNode {
             rpc: Arc::clone(&rpc),
             clocks: Arc::clone(&clocks),
             queues: Arc::clone(queues),
+        });
+        queues.set_cluster(Replication {
+            groups: Arc::clone(groups),
+            holders: Arc::clone(&holders),
+            directory: Arc::clone(directory),
+            rpc: Arc::clone(&rpc),
+            detector: Arc::clone(&detector),
+            majorities: Arc::clone(&majorities),
+            leases: Arc::clone(&leases),
+        });
+        metadata.set_cluster(ReplicatedLog {
+            base: Arc::clone(base),
+            groups: Arc::clone(groups),
+            holders: Arc::clone(&holders),
+            detector: Arc::clone(&detector),
+            leases: Arc::clone(&leases),
+            failover: Arc::clone(&failover),
+            mirror_check: Arc::clone(&mirror_check),
+            is_started: false.into(),
         });
         self.transport.connect(&endpoints);
         base.blocker.set_peers(Arc::<PeerRpc>::downgrade(&rpc));

@@ -9,7 +9,6 @@ use leveret_storage::Location;
 use leveret_topology::Refusal;
 
 use crate::Node;
-use crate::alarms::Quorum;
 use crate::outbox::Outbox;
 use crate::topology::GroupMetadata;
 
@@ -23,7 +22,6 @@ forward! {
     Node => .base.blocker;
     pub fn set_minority(minority: bool);
     pub fn set_peer_alarms(node: u64, memory: bool, disk: bool);
-    pub(crate) fn set_quorum(quorum: Quorum);
     pub fn is_group_blocked(group: GroupId) -> bool;
     pub(crate) fn block_if_alarmed(group: GroupId, entry: Option<&EntryBuilder>, outbox: &Outbox);
 }

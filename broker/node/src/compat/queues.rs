@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use leveret_auth::Auth;
 use leveret_cluster::GroupId;
@@ -239,4 +240,19 @@ by_metadata_log! {
     fn node_begun(life: SessionId);
     fn nodes_changed();
     fn checked(id: CheckId, look: &dyn Fn() -> ReplicaDigest);
+}
+
+#[doc(hidden)]
+impl ClusterNode {
+    pub fn metadata_applied(&self, index: u64) {
+        match self.attached() {
+            Some(parts) => parts.leases.metadata_applied(index),
+            None => {
+                _ = self
+                    .raft_groups()
+                    .applied_cell()
+                    .fetch_max(index, Ordering::AcqRel)
+            }
+        }
+    }
 }

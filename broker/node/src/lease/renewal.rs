@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use leveret_cluster::METADATA_GROUP;
 use leveret_cluster::peers::PeerState;
 use leveret_cluster::silence::SURE;
 use leveret_queue::Link;
@@ -17,7 +18,7 @@ use crate::lease::delivery::Peers;
 use crate::lease::{ClusterView, MetadataLease, PollResponse, PollRound};
 use crate::peer_clocks::PeerClocks;
 use crate::pending_reply::{Answer, PendingReply};
-use crate::rpc::{PeerRpc, RequestKind};
+use crate::rpc::{PeerRpc, RequestKind, kind};
 
 /// The leases of this node.
 pub struct Leases {
@@ -58,12 +59,19 @@ impl Leases {
         self.delivery_lease.has_expired(self.base.now_ms())
     }
 
-    /// Records that the metadata is applied up to `index`.
+    /// Records that the metadata is applied up to `index`, and notifies the lease, the queue groups
+    /// and the peers.
     pub(crate) fn metadata_applied(&self, index: u64) {
         self.groups
             .applied_cell()
             .fetch_max(index, Ordering::AcqRel);
         self.lease.applied(index);
+        let now_ms = self.base.now_ms();
+        for mirrored in self.groups.all_groups() {
+            mirrored.group.metadata_applied(index, now_ms);
+        }
+        self.rpc
+            .broadcast(kind::APPLIED, METADATA_GROUP, &index.to_le_bytes());
     }
 
     /// Whether the metadata lease is valid, so that messages may be routed by the local metadata.

@@ -19,10 +19,9 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use leveret_topology::{CloseConnection, Command, Outcome, OwnerId, Refusal, SetGlobalParameter};
 
-use self::proposer::Proposer;
+pub(crate) use self::proposer::ReplicatedLog;
 use crate::base::KEPT_CLUSTER_NAME;
 use crate::blocking_wait::{NoMajority, await_cluster};
-use crate::cluster::ClusterNode;
 pub use crate::lease;
 use crate::pending_reply::{Answer, PendingReply, Proposed, Question};
 use crate::topology::log::internal;
@@ -37,7 +36,7 @@ pub struct MetadataLog {
     rules: Arc<Rules>,
     queues: Arc<Queues>,
     /// Unset on a standalone node, and until a member has found its cluster.
-    proposer: OnceLock<Proposer>,
+    cluster: OnceLock<ReplicatedLog>,
 }
 
 impl MetadataLog {
@@ -51,7 +50,7 @@ impl MetadataLog {
             base: Arc::clone(base),
             rules: Arc::clone(rules),
             queues: Arc::new(Queues::new(base, groups, log.clone())),
-            proposer: OnceLock::new(),
+            cluster: OnceLock::new(),
         });
         log.load_retries(&base.topology());
         let queues = Arc::clone(&log.queues);
@@ -59,24 +58,20 @@ impl MetadataLog {
     }
 
     /// Switches to the replicated log. Called once, before any client is served.
-    pub(crate) fn set_cluster(&self, cluster: Arc<ClusterNode>) {
-        self.proposer.get_or_init(|| Proposer {
-            base: Arc::clone(&self.base),
-            cluster,
-            is_started: false.into(),
-        });
+    pub(crate) fn set_cluster(&self, cluster: ReplicatedLog) {
+        self.cluster.get_or_init(|| cluster);
     }
 
     /// Makes blocking proposals fail at once without a majority, instead of waiting for one.
     pub(crate) fn set_started(&self) {
-        if let Some(proposer) = self.proposer.get() {
-            proposer.is_started.store(true, Ordering::Release);
+        if let Some(cluster) = self.cluster() {
+            cluster.is_started.store(true, Ordering::Release);
         }
     }
 
     #[inline]
-    fn cluster(&self) -> Option<&Arc<ClusterNode>> {
-        self.proposer.get().map(|proposer| &proposer.cluster)
+    fn cluster(&self) -> Option<&ReplicatedLog> {
+        self.cluster.get()
     }
 
     /// Proposes a client's command. The answer is `Proposed`, at once or later through `reply`.
@@ -88,10 +83,10 @@ impl MetadataLog {
             return Some(Answer::Proposed(Err(refusal)));
         }
         let command = self.completed(command);
-        let Some(proposer) = self.proposer.get() else {
+        let Some(cluster) = self.cluster() else {
             return Some(Answer::Proposed(self.propose_if_space(&command)));
         };
-        proposer.propose(&command, reply);
+        cluster.propose(&command, reply);
         None
     }
 
@@ -103,7 +98,10 @@ impl MetadataLog {
             }
         };
         match self.cluster() {
-            Some(cluster) => cluster.proposals().propose(command, Box::new(on_done)),
+            Some(cluster) => cluster
+                .groups
+                .proposals()
+                .propose(command, Box::new(on_done)),
             None => on_done(self.propose(command).map(|(outcome, _)| outcome)),
         }
     }
@@ -131,8 +129,8 @@ impl MetadataLog {
     pub(crate) fn propose_chain(&self, commands: &[&Command]) -> Vec<Proposed> {
         let completed: Vec<_> = commands.iter().map(|it| self.completed(it)).collect();
         let commands: Vec<&Command> = completed.iter().map(|it| &**it).collect();
-        if let Some(proposer) = self.proposer.get() {
-            return proposer.propose_chain(&commands);
+        if let Some(cluster) = self.cluster() {
+            return cluster.propose_chain(&commands);
         }
         let mut results: Vec<Proposed> = Vec::with_capacity(commands.len());
         for command in commands {
@@ -146,9 +144,8 @@ impl MetadataLog {
 
     /// Blocks until every node that may serve clients has applied what this node has.
     pub(crate) fn wait_for_propagation(&self) -> Result<(), Refusal> {
-        self.proposer
-            .get()
-            .map_or(Ok(()), Proposer::wait_for_propagation)
+        self.cluster()
+            .map_or(Ok(()), ReplicatedLog::wait_for_propagation)
     }
 
     /// Whether this node may serve a client from its own copy of the metadata. That is false while
@@ -156,19 +153,20 @@ impl MetadataLog {
     #[inline]
     pub fn metadata_is_current(&self, now_ms: u64) -> bool {
         self.cluster()
-            .is_none_or(|cluster| cluster.has_metadata_lease(now_ms))
+            .is_none_or(|cluster| cluster.leases.has_metadata_lease(now_ms))
     }
 
     /// Answers `Ended` once [`Self::metadata_is_current`] holds again.
     pub fn await_metadata(&self, reply: &Arc<PendingReply>) -> Option<Answer> {
-        self.cluster()
-            .map_or(Some(Answer::Ended), |cluster| cluster.await_metadata(reply))
+        self.cluster().map_or(Some(Answer::Ended), |cluster| {
+            cluster.leases.await_metadata(reply)
+        })
     }
 
     /// Returns the index of a command if some node may still serve clients without it. An `index`
     /// of `None` stands for the last command applied here.
     pub fn unpropagated_command(&self, index: Option<u64>) -> Option<u64> {
-        let proposals = self.cluster()?.proposals();
+        let proposals = self.cluster()?.groups.proposals();
         let index = index.unwrap_or_else(|| self.base.topology.latest_command());
         (!proposals.is_propagated(index)).then_some(index)
     }
@@ -185,7 +183,7 @@ impl MetadataLog {
         let index = index.unwrap_or_else(|| self.base.topology.latest_command());
         let reply = Arc::clone(reply);
         let on_done = move || reply.answer(Answer::Ended);
-        cluster.proposals().await_propagation(index, on_done);
+        cluster.groups.proposals().await_propagation(index, on_done);
         None
     }
 

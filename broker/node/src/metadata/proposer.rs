@@ -11,7 +11,12 @@ use leveret_topology::{Command, Outcome, Refusal};
 
 use super::internal;
 use crate::Base;
-use crate::cluster::ClusterNode;
+use crate::failover::Failover;
+use crate::failure_detector::FailureDetector;
+use crate::groups::Groups;
+use crate::groups::Holders;
+use crate::lease::Leases;
+use crate::mirror_check::MirrorCheck;
 use crate::pending_reply::{Answer, PendingReply, Proposed};
 
 /// Timeout for the outcome of a blocking proposal.
@@ -20,15 +25,20 @@ const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A cluster member's access to the replicated metadata log.
-pub(super) struct Proposer {
-    pub(super) base: Arc<Base>,
-    pub(super) cluster: Arc<ClusterNode>,
+pub(crate) struct ReplicatedLog {
+    pub(crate) base: Arc<Base>,
+    pub(crate) groups: Arc<Groups>,
+    pub(crate) holders: Arc<Holders>,
+    pub(crate) detector: Arc<FailureDetector>,
+    pub(crate) leases: Arc<Leases>,
+    pub(crate) failover: Arc<Failover>,
+    pub(crate) mirror_check: Arc<MirrorCheck>,
     /// The node's start is complete. From then on a blocking change fails at once without a
     /// majority, instead of waiting for one.
-    pub(super) is_started: AtomicBool,
+    pub(crate) is_started: AtomicBool,
 }
 
-impl Proposer {
+impl ReplicatedLog {
     /// Proposes a client's command and answers `reply` with its outcome.
     pub(super) fn propose(&self, command: &Command, reply: &Arc<PendingReply>) {
         // A disconnected client's command is not proposed again: the client may by now use, through
@@ -45,7 +55,7 @@ impl Proposer {
         // `on_done` holds one reference; any other is the connection's.
         let wanted = move || is_close || client.strong_count() > 1;
         self.base.events.proposing(command);
-        let proposals = self.cluster.proposals();
+        let proposals = self.groups.proposals();
         proposals.propose_while(command, Box::new(wanted), Box::new(on_done));
     }
 
@@ -64,7 +74,7 @@ impl Proposer {
         // tries another node, as a client does.
         let caller = Arc::new(());
         let mut proposed = 0;
-        let count = self.cluster.proposals().propose_chain(commands, || {
+        let count = self.groups.proposals().propose_chain(commands, || {
             let (sender, waiting) = (sender.clone(), Arc::downgrade(&caller));
             let position = proposed;
             proposed += 1;
@@ -89,7 +99,7 @@ impl Proposer {
             let _ = sender.send(());
         };
         let index = self.base.topology.latest_command();
-        self.cluster.proposals().await_propagation(index, on_done);
+        self.groups.proposals().await_propagation(index, on_done);
         self.receive(&receiver)
     }
 
@@ -109,7 +119,7 @@ impl Proposer {
     }
 
     fn is_in_minority(&self) -> bool {
-        self.is_started.load(Ordering::Acquire) && self.cluster.is_cut_off()
+        self.is_started.load(Ordering::Acquire) && self.detector.is_cut_off()
     }
 }
 

@@ -12,7 +12,7 @@ pub use crate::machines::{MetadataHost, MetadataMachine, NowMs, QueueMachine};
 
 impl MetadataHost for MetadataLog {
     fn life(&self) -> Option<SessionId> {
-        self.cluster().map(|cluster| cluster.session_id())
+        self.cluster().map(|cluster| cluster.groups.session_id())
     }
 
     fn encoded(&self) -> Vec<u8> {
@@ -30,7 +30,10 @@ impl MetadataHost for MetadataLog {
     fn refuse_command(&self, index: u64, session: SessionId, number: u64, error: String) {
         if let Some(cluster) = self.cluster() {
             let refused = Err(Refusal::precondition(error));
-            cluster.proposals().applied(index, session, number, refused);
+            cluster
+                .groups
+                .proposals()
+                .applied(index, session, number, refused);
         }
     }
 
@@ -40,7 +43,7 @@ impl MetadataHost for MetadataLog {
 
     fn come_to(&self, index: u64) {
         if let Some(cluster) = self.cluster() {
-            cluster.metadata_applied(index);
+            cluster.leases.metadata_applied(index);
         }
     }
 
@@ -50,35 +53,35 @@ impl MetadataHost for MetadataLog {
         if let Some(cluster) = self.cluster() {
             // This must precede waking the requests that wait for a queue: a snapshot creates no
             // queues in the groups, so the current leader would not find them.
-            cluster.failover().metadata_replaced();
-            cluster.metadata_applied(index);
-            cluster.nodes_changed();
-            let last = sessions.last(cluster.session_id());
-            cluster.proposals().snapshot_installed(index, last);
+            cluster.failover.metadata_replaced();
+            cluster.leases.metadata_applied(index);
+            cluster.holders.nodes_changed();
+            let last = sessions.last(cluster.groups.session_id());
+            cluster.groups.proposals().snapshot_installed(index, last);
         }
     }
 
     fn told_down(&self) {
         if let Some(cluster) = self.cluster() {
-            cluster.handle_marked_down();
+            cluster.failover.handle_marked_down();
         }
     }
 
     fn node_begun(&self, life: SessionId) {
         if let Some(cluster) = self.cluster() {
-            cluster.node_up(life);
+            cluster.holders.node_up(life);
         }
     }
 
     fn nodes_changed(&self) {
         if let Some(cluster) = self.cluster() {
-            cluster.nodes_changed();
+            cluster.holders.nodes_changed();
         }
     }
 
     fn checked(&self, id: CheckId, look: &dyn Fn() -> ReplicaDigest) {
         if let Some(cluster) = self.cluster() {
-            cluster.mirror_check().record_metadata_digest(id, look);
+            cluster.mirror_check.record_metadata_digest(id, look);
         }
     }
 }
@@ -92,7 +95,7 @@ impl MetadataLog {
         let mut topology = self.base.topology.write();
         let is_own = self
             .cluster()
-            .is_some_and(|it| it.session_id() == numbered.session);
+            .is_some_and(|it| it.groups.session_id() == numbered.session);
         let before = is_own.then(|| self.base.events.before(&numbered.command, &topology));
         let result = topology.apply(index, &numbered.command);
         metadata.next_index = index + 1;
@@ -118,6 +121,7 @@ impl MetadataLog {
         let is_accepted = result.is_ok();
         if let Some(cluster) = self.cluster() {
             cluster
+                .groups
                 .proposals()
                 .applied(index, numbered.session, numbered.number, result);
         }
@@ -128,7 +132,7 @@ impl MetadataLog {
     fn allow_batches_if_finalized(&self) {
         let version = self.base.topology().cluster_version();
         if let Some(cluster) = self.cluster().filter(|_| version >= V3) {
-            cluster.proposals().allow_batches();
+            cluster.groups.proposals().allow_batches();
         }
     }
 

@@ -112,7 +112,7 @@ impl DeadLetters {
         let mut attempt = Attempt::new(groups, Arc::clone(&source), dead);
         let is_ready = match groups.cluster() {
             // Without the lease, a binding may be missing here.
-            Some(cluster) => cluster.has_metadata_lease(now_ms),
+            Some(cluster) => cluster.leases.has_metadata_lease(now_ms),
             None => {
                 !dead.message.is_persistent()
                     || self

@@ -34,13 +34,17 @@ impl Queues {
         };
         let mut led: BTreeMap<u64, Vec<(u64, u32)>> = BTreeMap::new();
         for (group, queues) in groups {
-            if let Some(leader) = cluster.session(group).and_then(|session| session.leader()) {
+            if let Some(leader) = cluster
+                .groups
+                .session(group)
+                .and_then(|session| session.leader())
+            {
                 led.entry(leader.node).or_default().push((queues, group));
             }
         }
         // A node that has just started leads few groups, and all queues of its clients would stay
         // in those few.
-        let own = led.remove(&cluster.id()).unwrap_or_default();
+        let own = led.remove(&cluster.groups.id()).unwrap_or_default();
         let has_share = led.values().all(|other| other.len() <= own.len() + 1);
         if let Some((_, group)) = own.into_iter().min().filter(|_| has_share) {
             declare.placement.mirrored = group;
@@ -58,7 +62,7 @@ impl Queues {
         let locator = self.base.config.queues.leader_locator;
         let client_local = by_client && locator == LeaderLocator::ClientLocal;
         match self.cluster() {
-            Some(cluster) => cluster.choose_group(hash, durable, client_local),
+            Some(cluster) => cluster.groups.choose_group(hash, durable, client_local),
             None => 1 + (hash % self.groups.len().max(1) as u64) as GroupId,
         }
     }
@@ -70,8 +74,10 @@ impl Queues {
     /// a hop. More groups than workers would add entries and no parallelism.
     pub fn reply_queue_group(&self, name: &str) -> Option<GroupId> {
         let cluster = self.cluster().filter(|_| self.leads_reply_queues())?;
-        let workers = cluster.runtime()?.metrics().num_workers();
-        cluster.choose_own_group(FxBuildHasher.hash_one(name) >> 32, false, workers)
+        let workers = cluster.rpc.runtime()?.metrics().num_workers();
+        cluster
+            .groups
+            .choose_own_group(FxBuildHasher.hash_one(name) >> 32, false, workers)
     }
 
     /// Whether reply queues prefer this node as their leader: no other locator is configured.

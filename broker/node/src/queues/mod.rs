@@ -32,9 +32,9 @@ pub(crate) use self::handle::GroupHandle;
 pub(crate) use self::key_sweep::KeySweeper;
 use self::local::QueueGroup;
 use self::replicated::GroupMember;
+pub(crate) use self::replicated::Replication;
 pub(crate) use self::route_entries::route_own_checked;
 use crate::base::{Base, CLUSTER_MESSAGE_BYTES_MAX};
-use crate::cluster::ClusterNode;
 use crate::outbox::Outbox;
 use crate::{CommitPoint, Receipt, Submission};
 
@@ -55,7 +55,7 @@ pub struct Queues {
     base: Arc<Base>,
     groups: Vec<Arc<QueueGroup>>,
     /// Unset on a standalone node, and until a member has found its cluster.
-    cluster: OnceLock<Arc<ClusterNode>>,
+    cluster: OnceLock<Replication>,
     dead_letters: DeadLetters,
     unused: Weak<dyn UnusedQueues>,
     read_repair: OnceLock<Weak<dyn ReadRepair>>,
@@ -84,7 +84,7 @@ impl Queues {
     }
 
     /// Switches to the replicated groups. Called once, before any client is served.
-    pub(crate) fn set_cluster(&self, cluster: Arc<ClusterNode>) {
+    pub(crate) fn set_cluster(&self, cluster: Replication) {
         self.cluster.get_or_init(|| cluster);
     }
 
@@ -93,7 +93,7 @@ impl Queues {
     }
 
     #[inline]
-    pub(crate) fn cluster(&self) -> Option<&Arc<ClusterNode>> {
+    pub(crate) fn cluster(&self) -> Option<&Replication> {
         self.cluster.get()
     }
 
@@ -123,7 +123,7 @@ impl Queues {
             .iter()
             .map(|group| GroupHandle::Local(self, group));
         let replicated = self.cluster().into_iter().flat_map(|cluster| {
-            let members = cluster.all_groups();
+            let members = cluster.groups.all_groups();
             members.map(|member| GroupHandle::Replicated(GroupMember { cluster, member }))
         });
         local.chain(replicated)

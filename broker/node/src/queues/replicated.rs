@@ -14,18 +14,36 @@ use leveret_replication::session::{Refused, Session};
 use leveret_topology::{Outcome, QueueId, Refusal};
 
 use super::settle_slices;
-use crate::cluster::{ClusterNode, Mirrored};
+use crate::failure_detector::FailureDetector;
+use crate::groups::Groups;
+use crate::groups::Holders;
+use crate::groups::Mirrored;
+use crate::groups::directory::Directory;
+use crate::lease::Leases;
+use crate::majorities::Majorities;
 use crate::outbox::Outbox;
 use crate::pending_reply::PendingReply;
+use crate::rpc::PeerRpc;
 use crate::{CommitPoint, Queues, Receipt, Submission};
 
 /// Delay before the delete of a queue that still has to go is proposed again.
 const DELETE_RETRY_DELAY: Duration = Duration::from_millis(100);
 
+/// The parts of a cluster member that its queues, their reports and their backups use.
+pub(crate) struct Replication {
+    pub(crate) groups: Arc<Groups>,
+    pub(crate) holders: Arc<Holders>,
+    pub(crate) directory: Arc<Directory>,
+    pub(crate) rpc: Arc<PeerRpc>,
+    pub(crate) detector: Arc<FailureDetector>,
+    pub(crate) majorities: Arc<Majorities>,
+    pub(crate) leases: Arc<Leases>,
+}
+
 /// A replicated queue group, as seen from this node.
 #[derive(Clone, Copy)]
 pub(crate) struct GroupMember<'a> {
-    pub(crate) cluster: &'a ClusterNode,
+    pub(crate) cluster: &'a Replication,
     pub(super) member: &'a Mirrored,
 }
 
@@ -57,7 +75,8 @@ impl<'a> GroupMember<'a> {
 
     /// Whether this node lacks the majority of the metadata group or of this group.
     pub(super) fn is_cut_off(self) -> bool {
-        self.cluster.is_cut_off() || self.cluster.is_waiting(self.replica().id())
+        self.cluster.detector.is_cut_off()
+            || self.cluster.majorities.is_waiting(self.replica().id())
     }
 
     /// Hands a submission to the session, which wakes `outbox` when it is committed.
@@ -109,7 +128,7 @@ impl<'a> GroupMember<'a> {
         cancel_on_failover: bool,
         reply: &Arc<PendingReply>,
     ) {
-        reply.track_orphan(self.replica().id(), self.cluster.orphans());
+        reply.track_orphan(self.replica().id(), self.cluster.groups.orphans());
         self.session()
             .attach(queue, spec, cancel_on_failover, reply);
     }
@@ -120,14 +139,14 @@ impl Queues {
     #[inline]
     pub(crate) fn replicated_group(&self, id: GroupId) -> Option<GroupMember<'_>> {
         let cluster = self.cluster()?;
-        let member = cluster.mirrored(id)?;
+        let member = cluster.groups.mirrored(id)?;
         Some(GroupMember { cluster, member })
     }
 
     /// This node's session with a replicated group. `None` for a local group.
     #[inline]
     pub fn session(&self, group: GroupId) -> Option<&Arc<Session>> {
-        self.cluster()?.session(group)
+        self.cluster()?.groups.session(group)
     }
 
     /// Proposes the delete of a replicated queue that this node leads, because it is unused or a
@@ -160,6 +179,7 @@ impl Queues {
         // Never proposed again: if this node is cut off first, a new leader may have put the queue
         // back in use.
         cluster
+            .groups
             .proposals()
             .propose_once(&command, Box::new(on_done));
     }
@@ -168,7 +188,7 @@ impl Queues {
     /// for one.
     fn finish_delete(&self, group: Arc<ReplicatedGroup>, id: u64) {
         if !group.delete_finished(id, self.base.now_ms())
-            && let Some(runtime) = self.cluster().and_then(|cluster| cluster.runtime())
+            && let Some(runtime) = self.cluster().and_then(|cluster| cluster.rpc.runtime())
         {
             leveret_host::spawn_on(runtime, async move {
                 tokio::time::sleep(DELETE_RETRY_DELAY).await;

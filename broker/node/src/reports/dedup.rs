@@ -74,7 +74,7 @@ impl QueueReports {
         let vhost = vhost.to_owned();
         let request = serde_json::to_vec(&Request::Deduplication { vhost });
         if let (Some(cluster), Ok(request)) = (self.queues.cluster(), request) {
-            for (_, json) in cluster.request_all(RequestKind::Report, &request) {
+            for (_, json) in cluster.rpc.request_all(RequestKind::Report, &request) {
                 let answer = serde_json::from_slice::<Vec<DedupReport>>(&json);
                 reports.extend(answer.unwrap_or_default());
             }

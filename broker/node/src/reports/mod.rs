@@ -51,7 +51,7 @@ impl QueueReports {
     pub fn views_everywhere(&self) -> Vec<QueueView> {
         let mut views = self.views();
         if let Some(cluster) = self.queues.cluster() {
-            for (_, bytes) in cluster.request_all(RequestKind::Views, &[]) {
+            for (_, bytes) in cluster.rpc.request_all(RequestKind::Views, &[]) {
                 views.extend(decode_views(&bytes));
             }
         }
@@ -67,12 +67,15 @@ impl QueueReports {
             GroupHandle::Replicated(group) => group,
         };
         let (cluster, leader) = (group.cluster, group.leader()?);
-        if leader == cluster.id() {
+        if leader == cluster.groups.id() {
             return group.replica().view(id);
         }
         let mut request = id.to_le_bytes().to_vec();
         request.extend_from_slice(&queue.group.to_le_bytes());
-        let answer = cluster.request_blocking(leader, RequestKind::View, &request, VIEW_TIMEOUT)?;
+        let answer =
+            cluster
+                .rpc
+                .request_blocking(leader, RequestKind::View, &request, VIEW_TIMEOUT)?;
         decode_views(&answer).pop()
     }
 
@@ -123,7 +126,7 @@ impl QueueReports {
     /// The names of the nodes that hold a replica of a queue, and of those among them that are up.
     pub fn members_of(&self, queue: &QueueInfo) -> (Vec<String>, Vec<String>) {
         let topology = self.base.topology();
-        if self.queues.cluster().is_none() {
+        if !self.queues.is_replicated() {
             return (
                 vec![self.base.name().to_owned()],
                 vec![self.base.name().to_owned()],
@@ -171,7 +174,7 @@ impl QueueReports {
             .cluster()
             .filter(|_| self.base.cluster_version() >= V6 && is_used())
         {
-            for (_, bytes) in cluster.request_all(RequestKind::Views, STUCK_REQUEST) {
+            for (_, bytes) in cluster.rpc.request_all(RequestKind::Views, STUCK_REQUEST) {
                 reports.append(&mut serde_json::from_slice(&bytes).unwrap_or_default());
             }
         }

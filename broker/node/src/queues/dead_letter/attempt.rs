@@ -151,7 +151,7 @@ impl Attempt {
             let is_done = self.done.binary_search(&queue.id.0).is_ok();
             !is_done && self.lacking.matches(&queue.name)
         });
-        if groups.cluster().is_some() {
+        if groups.is_replicated() {
             self.postpone_unavailable(groups, &mut route);
         }
         // A refusal names only the entry, so each queue that may refuse gets its own.
