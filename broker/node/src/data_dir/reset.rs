@@ -81,7 +81,7 @@ pub fn check(dir: &Path) -> Result<(), DataDirError> {
         let path = dir.join(part.folder);
         match RealDisk.kind(&path) {
             Ok(Some(EntryKind::Link)) => {
-                return Err(DataDirError::Symlink(path.into()));
+                return Err(DataDirError::Symlink(path));
             }
             Err(error) => return Err(DataDirError::io(&path, error)),
             _ => {}
@@ -130,7 +130,7 @@ pub fn apply(dir: &Path) -> Result<bool, DataDirError> {
 pub(crate) fn erase(dir: &Path) -> Result<(), DataDirError> {
     let _lock = lock(dir)?;
     check(dir)?;
-    order(dir).map_err(|e| DataDirError::io(&dir, e))?;
+    order(dir).map_err(|e| DataDirError::io(dir, e))?;
     delete_ordered(dir)
 }
 

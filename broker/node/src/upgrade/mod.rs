@@ -267,7 +267,7 @@ mod tests {
         let start = || {
             let mut config = Config::default();
             config.node.data_dir = dir.path().to_owned();
-            Node::start(config, 1 << 30).unwrap().0
+            crate::Node::start(config, 1 << 30).unwrap().0
         };
         assert_eq!(start().cluster_version(), NEWEST);
         // Without this file the directory is as release 0.1.0 writes it.

@@ -185,7 +185,7 @@ impl Replicas {
         let mut machine = QueueMachine::new(replica, Box::new(move || now_ms), generation);
         let inherit = move || store.inherit_group(old.log(), &mut machine, member);
         let inherited = leveret_host::spawn_blocking(inherit).await?;
-        let inherited = inherited.map_err(|e| LifecycleError::Inherit(e))?;
+        let inherited = inherited.map_err(LifecycleError::Inherit)?;
         self.run_replica(group, member, inherited).await
     }
 
@@ -236,7 +236,7 @@ impl Replicas {
         let store = Arc::clone(self.base.store());
         let removed =
             leveret_host::spawn_blocking(move || store.remove_placed_group(group)).await?;
-        removed.map_err(|error| LifecycleError::Delete(error))?;
+        removed.map_err(LifecycleError::Delete)?;
         self.base.bodies().index().forget(group);
         Ok(())
     }
