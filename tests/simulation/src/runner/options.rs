@@ -70,7 +70,7 @@ impl Options {
         let program = std::env::current_exe().unwrap_or_default();
         let folder = program.parent().and_then(|dir| dir.file_name()?.to_str());
         let profile = match folder {
-            Some(profile @ ("gate" | "quick" | "profiling")) => profile,
+            Some(profile @ ("gate" | "simulation" | "quick" | "profiling")) => profile,
             _ if cfg!(debug_assertions) => "dev",
             _ => "release",
         };

@@ -121,12 +121,19 @@ impl World {
             .any(|it| it.until_ms >= since_ms)
     }
 
-    /// Whether a clock stepped and a host rebooted, so that nodes may misjudge the downtime.
+    /// Whether a clock stepped and half of the nodes were down. No node may then have measured the
+    /// downtime of a host that rebooted.
     pub(crate) fn may_have_wrong_time(&self) -> bool {
-        let history = self.0.history.borrow();
-        let has = |test: fn(Event) -> bool| history.iter().any(|it| test(it.event));
-        has(|event| matches!(event, Event::ClockStepped(_)))
-            && has(|event| matches!(event, Event::PowerCut(_) | Event::RolledBack))
+        let (mut has_stepped, mut has_rebooted, mut ended) = (false, false, BTreeSet::new());
+        for recorded in self.0.history.borrow().iter() {
+            match recorded.event {
+                Event::ClockStepped(_) => has_stepped = true,
+                Event::PowerCut(_) => has_rebooted = true,
+                Event::Ended(node) => drop(ended.insert(node)),
+                _ => {}
+            }
+        }
+        has_stepped && has_rebooted && ended.len() * 2 >= self.0.fewest_members.get()
     }
 
     pub(crate) fn disturbances(&self) -> Vec<Disturbance> {
