@@ -104,7 +104,7 @@ impl Link {
 
     /// The bindings of an exchange link, once this node has every confirmed change.
     pub async fn current_bindings(&self, node: &Node) -> Vec<Arc<Binding>> {
-        while !node.metadata_is_current(node.now_ms()) {
+        while !node.metadata().metadata_is_current(node.now_ms()) {
             tokio::time::sleep(LEASE_POLL_INTERVAL).await;
         }
         self.refresh_bindings(&node.topology());

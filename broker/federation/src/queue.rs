@@ -79,7 +79,7 @@ pub(crate) async fn run(
         }
         transfer.watch().moved_since_check = 0;
         interval = (interval * 2).min(POLL_INTERVAL_MAX);
-        if node.has_demand(queue) != is_consuming {
+        if node.queue_reports().has_demand(queue) != is_consuming {
             (is_consuming, interval) = (!is_consuming, POLL_INTERVAL_MIN);
             match is_consuming {
                 true => transfer.source().put(consume.clone()),

@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering;
 
 use leveret_cluster::version::{V5, V6};
 use leveret_node::Node;
-use leveret_node::cluster::rpc::RequestKind;
 use leveret_stats::{LinkReport, LinkState};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -38,13 +37,11 @@ pub fn answer_request(node: &Node, request: &[u8]) -> Option<Vec<u8>> {
 }
 
 fn ask_peers<T: DeserializeOwned>(node: &Node, request: &Request) -> Vec<T> {
-    let cluster = node.cluster().filter(|_| node.cluster_version() >= V5);
-    let (Some(cluster), Ok(request)) = (cluster, serde_json::to_vec(request)) else {
+    if node.base().cluster_version() < V5 {
         return Vec::new();
-    };
-    let answers = cluster.request_all(RequestKind::Report, &request);
-    let decoded = answers.iter().map(|(_, json)| serde_json::from_slice(json));
-    decoded.filter_map(Result::ok).collect()
+    }
+    let answers = node.admin().peers().ask_all(request);
+    answers.into_values().collect()
 }
 
 /// The links that run on this node.
@@ -62,7 +59,7 @@ pub fn all_links(node: &Node) -> Vec<LinkReport> {
     let mut links = local_links(node);
     let others: Vec<Vec<LinkReport>> = ask_peers(node, &Request::FederationLinks);
     links.extend(others.into_iter().flatten());
-    if let Err(refusal) = node.require_version(V5, "federation") {
+    if let Err(refusal) = node.base().require_version(V5, "federation") {
         let planned = plan(&node.topology());
         links.extend(planned.values().map(|spec| LinkReport {
             state: LinkState::Error,
@@ -90,7 +87,7 @@ fn local_drops(node: &Node) -> BTreeMap<String, u64> {
 /// The number of unroutable messages that each link has dropped, by its id. Blocks.
 pub fn all_drops(node: &Node) -> BTreeMap<String, u64> {
     let mut drops = local_drops(node);
-    if node.cluster_version() >= V6 {
+    if node.base().cluster_version() >= V6 {
         let others: Vec<BTreeMap<String, u64>> = ask_peers(node, &Request::FederationDrops);
         drops.extend(others.into_iter().flatten());
     }

@@ -50,7 +50,7 @@ pub async fn supervise(node: Arc<Node>, host: Arc<dyn Host>) {
         has_kept_name: false,
     };
     loop {
-        if supervisor.node.cluster_version() >= V5 {
+        if supervisor.node.base().cluster_version() >= V5 {
             supervisor.tick();
         }
         let interval = match supervisor.plan.is_empty() {
@@ -99,8 +99,8 @@ struct Supervisor {
 impl Supervisor {
     fn tick(&mut self) {
         let node = Arc::clone(&self.node);
-        let is_current = node.metadata_is_current(node.now_ms());
-        let index = Some(node.metadata_index());
+        let is_current = node.metadata().metadata_is_current(node.now_ms());
+        let index = Some(node.base().metadata_index());
         let is_replanned = is_current && std::mem::replace(&mut self.planned_at, index) != index;
         if is_replanned {
             self.plan = plan(&node.topology());
@@ -112,7 +112,7 @@ impl Supervisor {
             // The cluster's name is part of the name of an exchange link's queue.
             if !self.has_kept_name && self.plan.values().any(|spec| group(spec).is_none()) {
                 self.has_kept_name = true;
-                node.keep_cluster_name();
+                node.metadata().keep_cluster_name();
             }
         }
         let groups = self.groups.iter().copied();

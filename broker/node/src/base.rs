@@ -97,6 +97,11 @@ impl Base {
         self.topology.version()
     }
 
+    /// The index of the last applied metadata entry.
+    pub fn metadata_index(&self) -> u64 {
+        self.topology.metadata_index()
+    }
+
     /// The log store.
     pub fn store(&self) -> &Arc<LogStore> {
         &self.store

@@ -3,8 +3,6 @@
 use std::any::Any;
 use std::sync::OnceLock;
 
-use crate::Node;
-
 /// The number of different types that can be attached to one node.
 const EXTENSIONS_MAX: usize = 16;
 
@@ -12,13 +10,9 @@ const EXTENSIONS_MAX: usize = 16;
 #[derive(Default)]
 pub(crate) struct Extensions([OnceLock<Box<dyn Any + Send + Sync>>; EXTENSIONS_MAX]);
 
-impl Node {
-    /// Returns this node's value of type `T`, which the first call creates.
-    ///
-    /// # Panics
-    /// Panics if the program attaches more than 16 types.
-    pub fn extension<T: Any + Default + Send + Sync>(&self) -> &T {
-        let mut slots = self.extensions.0.iter();
+impl Extensions {
+    pub(crate) fn get<T: Any + Default + Send + Sync>(&self) -> &T {
+        let mut slots = self.0.iter();
         slots
             .find_map(|slot| slot.get_or_init(|| Box::new(T::default())).downcast_ref())
             .expect("at most EXTENSIONS_MAX types are attached to a node")

@@ -7,12 +7,10 @@
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]
 
-pub mod accounts;
 pub mod admin;
 mod admin_lock;
 mod alarms;
 mod attributes;
-pub mod audit;
 pub mod auth;
 pub mod backup;
 mod base;
@@ -21,7 +19,6 @@ mod checkpoints;
 mod clock;
 pub mod cluster;
 mod cluster_config;
-mod cluster_id;
 mod compat;
 mod config_check;
 mod connections;
@@ -107,6 +104,7 @@ pub use maintenance::Maintenance;
 pub use maintenance::storage::Storage;
 pub use metadata::MetadataLog;
 pub use node::Node;
+pub use node::admin_handler::{AdminHandler, external_commands};
 pub use publisher::Publisher;
 pub use queues::Queues;
 pub use queues::delayed::Delayed;

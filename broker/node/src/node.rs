@@ -6,8 +6,9 @@
 //! several, in ascending order), then an outbox. Follow-up work that a group returns (`FollowUp`)
 //! never runs under a group's lock.
 
-use std::net::SocketAddr;
-use std::sync::atomic::AtomicU64;
+pub(crate) mod admin_handler;
+
+use std::any::Any;
 use std::sync::{Arc, OnceLock};
 
 use leveret_cluster::LogStore;
@@ -16,9 +17,10 @@ use leveret_replication::BodyStore;
 use leveret_stats::Logins;
 use leveret_topology::Topology;
 use leveret_trace::Tracing;
-use parking_lot::{Mutex, RwLockReadGuard};
+use parking_lot::RwLockReadGuard;
 
-use crate::admin::AdminHandler;
+use self::admin_handler::AdminHandler;
+use crate::admin::{Admin, Controlled, Observed};
 use crate::base::Base;
 use crate::cluster::ClusterNode;
 use crate::damage::{Damage, Scrubber};
@@ -29,9 +31,9 @@ use crate::placement::ReplicaCommands;
 use crate::session::Sessions;
 use crate::session::peers::ClusterParts;
 use crate::{
-    AdminLock, Alarms, Backup, Connections, Counters, Definitions, EventExchange, ExchangeFlows,
-    Maintenance, MetadataLog, QueueReports, Queues, ResourceMonitor, Rules, ServingState, Stop,
-    Storage, Upgrade,
+    Alarms, Backup, Connections, Counters, Definitions, EventExchange, ExchangeFlows, Maintenance,
+    MetadataLog, QueueReports, Queues, ResourceMonitor, Rules, ServingState, Stop, Storage,
+    Upgrade,
 };
 
 /// One broker node, standalone or a member of a cluster. All connections share it.
@@ -55,17 +57,11 @@ pub struct Node {
     pub(crate) formation: Arc<Formation>,
     /// The cluster runtime. Unset on a standalone node.
     pub(crate) cluster: OnceLock<Arc<ClusterNode>>,
-    /// AMQP listener addresses, each with a flag for TLS.
-    pub(crate) listeners: Mutex<Vec<(SocketAddr, bool)>>,
-    /// HTTP listener addresses, each with its protocol name.
-    pub(crate) http_listeners: Mutex<Vec<(SocketAddr, String)>>,
+    pub(crate) admin: Admin,
     /// State that higher layers keep for this node.
     pub(crate) extensions: Extensions,
     /// Answers the admin requests that arrive from other nodes.
-    pub(crate) admin: OnceLock<Arc<dyn AdminHandler>>,
-    /// Counts the requests to discard the samples from which rates are computed.
-    pub(crate) sample_resets: AtomicU64,
-    pub(crate) admin_lock: Arc<AdminLock>,
+    pub(crate) admin_handler: OnceLock<Arc<dyn AdminHandler>>,
 }
 
 impl std::fmt::Debug for Node {
@@ -248,26 +244,6 @@ impl Node {
         &self.base.alarms
     }
 
-    /// AMQP listener addresses, each with a flag for TLS.
-    pub fn listeners(&self) -> Vec<(SocketAddr, bool)> {
-        self.listeners.lock().clone()
-    }
-
-    /// Records the server's AMQP listener addresses, each with a flag for TLS.
-    pub fn set_listeners(&self, listeners: Vec<(SocketAddr, bool)>) {
-        *self.listeners.lock() = listeners;
-    }
-
-    /// HTTP listener addresses, each with RabbitMQ's name for its protocol.
-    pub fn http_listeners(&self) -> Vec<(SocketAddr, String)> {
-        self.http_listeners.lock().clone()
-    }
-
-    /// Records the server's HTTP listener addresses.
-    pub fn set_http_listeners(&self, listeners: Vec<(SocketAddr, String)>) {
-        *self.http_listeners.lock() = listeners;
-    }
-
     /// This node's audit trail.
     pub fn audit(&self) -> &leveret_audit::Trail {
         &self.base.audit
@@ -284,19 +260,27 @@ impl Node {
         &self.base.logins
     }
 
-    /// Counts the requests to discard the samples from which the API computes rates.
-    pub fn sample_resets(&self) -> &AtomicU64 {
-        &self.sample_resets
-    }
-
     /// Whether the operator wants this node to serve clients.
     pub fn serving_state(&self) -> &ServingState {
         &self.base.serving_state
     }
 
-    /// The lock that keeps conflicting admin commands apart.
-    pub fn admin_lock(&self) -> &AdminLock {
-        &self.admin_lock
+    /// The operator's interface.
+    pub fn admin(&self) -> &Admin {
+        &self.admin
+    }
+
+    /// Registers the handler of admin requests. Only the first call has an effect.
+    pub fn set_admin_handler(&self, handler: Arc<dyn AdminHandler>) {
+        self.admin_handler.get_or_init(|| handler);
+    }
+
+    /// Returns this node's value of type `T`, which the first call creates.
+    ///
+    /// # Panics
+    /// Panics if the program attaches more than 16 types.
+    pub fn extension<T: Any + Default + Send + Sync>(&self) -> &T {
+        self.extensions.get()
     }
 
     /// The message tracing state of this node.
@@ -332,17 +316,6 @@ impl Node {
             && cluster.is_none_or(|it| it.majorities().leader_id(group) == Some(it.id()))
     }
 
-    /// How alarms and slowness affect this node and each of its peers. Sends no request.
-    pub fn conditions(&self) -> Vec<leveret_stats::NodeCondition> {
-        crate::health::conditions(&self.base, self.cluster().map(|it| &**it.health()))
-    }
-
-    /// All Raft groups of the cluster, by id. Empty on a standalone node. Sends no request.
-    pub fn group_conditions(&self) -> Vec<leveret_stats::GroupCondition> {
-        self.cluster()
-            .map_or_else(Vec::new, |it| it.majorities().group_conditions())
-    }
-
     /// Makes this node a cluster member.
     pub fn set_cluster(&self, cluster: Arc<ClusterNode>) {
         // Called once, before any client is served.
@@ -360,6 +333,24 @@ impl Node {
         self.upgrade.join(groups, rpc);
         self.replica_commands.join(cluster.placement());
         self.formation.set_membership(cluster.membership());
+        self.admin.set_cluster(
+            Observed {
+                groups: groups.clone(),
+                rpc: rpc.clone(),
+                holders: cluster.holders().clone(),
+                directory: cluster.directory().clone(),
+                detector: cluster.detector().clone(),
+                majorities: cluster.majorities().clone(),
+                leadership: cluster.leadership().clone(),
+                health: cluster.health().clone(),
+            },
+            Controlled {
+                drainer: cluster.drainer().clone(),
+                leadership: cluster.leadership().clone(),
+                membership: cluster.membership().clone(),
+                mirror_check: cluster.mirror_check().clone(),
+            },
+        );
         self.sessions.peers.set_cluster(ClusterParts {
             groups: Arc::clone(cluster.raft_groups()),
             rpc: Arc::clone(cluster.rpc()),

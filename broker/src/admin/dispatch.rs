@@ -5,10 +5,9 @@ use leveret_ctl::commands::{Property, describe};
 use leveret_ctl::protocol::{Answer, FOUNDERS_MISSING, Failure, Reply, Request, VERSION, exit};
 use leveret_node::Node;
 use leveret_node::panic_scope::read_only;
-use std::time::Duration;
 
 use super::forward::forward_if_remote;
-use super::handlers::{Handled, cluster_wide, handle_local};
+use super::handlers::{Handled, cluster_wide, failure, handle_local};
 
 /// Runs or forwards a command. Returns the name of the node that ran it, and the result.
 pub(super) fn run(node: &Node, request: &Request) -> Result<(String, Handled), Failure> {
@@ -23,10 +22,8 @@ pub(super) fn run(node: &Node, request: &Request) -> Result<(String, Handled), F
 pub(super) fn run_here(node: &Node, request: &Request) -> Result<Handled, Failure> {
     let command = describe(&request.verb);
     check_readiness(node, request)?;
-    let guard = node
-        .admin_lock()
-        .try_acquire(&request.verb)
-        .map_err(|why| Failure::new(exit::UNAVAILABLE, why))?;
+    let admin = node.admin();
+    let guard = admin.begin(&request.verb).map_err(failure)?;
     let handle = || match command.is(Property::ClusterWide) {
         true => cluster_wide::run(node, request),
         false => handle_local(node, request),
@@ -38,13 +35,14 @@ pub(super) fn run_here(node: &Node, request: &Request) -> Result<Handled, Failur
     if let Some(guard) = guard.filter(|_| handled.stop) {
         guard.hold_until_exit();
     }
-    when_durable(node, handled)
+    admin.await_durable(handled.durable).map_err(failure)?;
+    Ok(handled)
 }
 
 fn check_readiness(node: &Node, request: &Request) -> Result<(), Failure> {
     let (command, readiness) = (describe(&request.verb), node.base().readiness());
     let is_allowed = command.is(Property::WhileStarting)
-        || command.is(Property::WhileWaitingForPeers) && node.cluster().is_some();
+        || command.is(Property::WhileWaitingForPeers) && node.admin().peers().own_id().is_some();
     let Some(why) = readiness.not_ready_reason().filter(|_| !is_allowed) else {
         return Ok(());
     };
@@ -82,19 +80,4 @@ pub(super) fn reply(node: &Node, result: Result<(String, Handled), Failure>) -> 
         node: name,
         result: output.map_or_else(Answer::Error, |handled| Answer::Ok(handled.output)),
     }
-}
-
-/// Returns `handled` once its change is durable.
-fn when_durable(node: &Node, handled: Handled) -> Result<Handled, Failure> {
-    const POLL_INTERVAL: Duration = Duration::from_millis(5);
-    const DURABLE_TIMEOUT: Duration = Duration::from_secs(120);
-    let until = leveret_host::now() + DURABLE_TIMEOUT;
-    while handled.durable.is_some_and(|at| node.durable() <= at) {
-        if leveret_host::now() >= until {
-            let text = "the change was made but is not on disk yet";
-            return Err(Failure::new(exit::TEMPORARY, text));
-        }
-        leveret_host::thread::sleep(POLL_INTERVAL);
-    }
-    Ok(handled)
 }

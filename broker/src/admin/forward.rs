@@ -6,7 +6,7 @@ use leveret_cluster::version::V6;
 use leveret_ctl::commands::{Property, describe};
 use leveret_ctl::protocol::{Answer, Failure, Request, exit};
 use leveret_node::Node;
-use leveret_node::cluster::rpc::RequestKind;
+use leveret_node::admin::RequestKind;
 
 use super::audit;
 use super::handlers::Handled;
@@ -35,18 +35,15 @@ pub fn forward_if_remote(
     if name_matches(node.name(), wanted) {
         return Ok(None);
     }
-    let found = node.cluster().and_then(|mirror| {
-        let topology = node.topology();
-        let found = topology.nodes().find(|n| name_matches(&n.name, wanted))?;
-        Some((mirror, found.id, found.name.to_string()))
-    });
-    let Some((mirror, id, name)) = found else {
+    let peers = node.admin().peers();
+    let Some(id) = peers.find(|name| name_matches(name, wanted)) else {
         return Err(unreachable(
             wanted,
             node.name(),
             "it is not a member of this cluster",
         ));
     };
+    let name = peers.name_of(id);
     if describe(&request.verb).is(Property::SocketOnly) {
         let text = format!("'{}' must be run on the host of node {name}", request.verb);
         return Err(Failure::new(exit::UNAVAILABLE, text));
@@ -55,7 +52,9 @@ pub fn forward_if_remote(
     request.options.remove("node");
     // A client must not name the sender itself.
     request.options.remove(ORIGIN);
-    if let Some(origin) = leveret_audit::current_origin().filter(|_| node.cluster_version() >= V6) {
+    if let Some(origin) =
+        leveret_audit::current_origin().filter(|_| node.base().cluster_version() >= V6)
+    {
         let json = serde_json::to_string(&origin).unwrap_or_default();
         request.options.insert(ORIGIN.to_owned(), json);
     }
@@ -64,7 +63,7 @@ pub fn forward_if_remote(
     let timeout = seconds
         .filter(|s| *s > 0)
         .map_or(FORWARD_TIMEOUT, Duration::from_secs);
-    let mut answer = mirror.request_blocking(id, RequestKind::Command, &body, timeout);
+    let mut answer = peers.request(id, RequestKind::Command, &body, timeout);
     if answer.is_some() && request.flag(ORIGIN) && audit::is_audited(&request) {
         leveret_audit::recorded_elsewhere();
     }

@@ -6,9 +6,9 @@ use leveret_audit::{Origin, Via};
 use leveret_cluster::version::V6;
 use leveret_ctl::commands::{Property, describe};
 use leveret_ctl::protocol::{Answer, Request};
+use leveret_node::AdminHandler;
 use leveret_node::Node;
-use leveret_node::admin::AdminHandler;
-use leveret_node::cluster::rpc::RequestKind;
+use leveret_node::admin::RequestKind;
 
 use super::forward::{OK_START, ORIGIN};
 use super::{audit, dispatch, encode_remote, handlers};
@@ -58,7 +58,7 @@ pub fn answer_command(node: &Node, request: &[u8]) -> Option<Vec<u8>> {
     let origin = || {
         let json = request
             .option(ORIGIN)
-            .filter(|_| node.cluster_version() >= V6);
+            .filter(|_| node.base().cluster_version() >= V6);
         let named = json.and_then(|json| serde_json::from_str(json).ok());
         named.unwrap_or_else(|| Origin::new(Via::Cookie, "", "another node"))
     };
@@ -78,10 +78,10 @@ pub fn answer_command(node: &Node, request: &[u8]) -> Option<Vec<u8>> {
 /// must not run on a thread that serves connections.
 pub fn answer_report(node: &Node, body: &[u8]) -> Option<Vec<u8>> {
     crate::status::queries::answer(node, body)
-        .or_else(|| node.answer_damage_request(body))
-        .or_else(|| node.answer_dedup_request(body))
-        .or_else(|| leveret_node::accounts::answer_request(node, body))
+        .or_else(|| node.scrubber().answer_damage_request(body))
+        .or_else(|| node.queue_reports().answer_dedup_request(body))
+        .or_else(|| node.admin().accounts().answer_request(body))
         .or_else(|| leveret_federation::answer_request(node, body))
-        .or_else(|| leveret_node::audit::answer_request(node, body))
+        .or_else(|| node.admin().audit().answer_request(body))
         .or_else(|| crate::doctor::answer_probe(node, body))
 }

@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use leveret_config::{Config, Loaded};
 use leveret_net::tls::TlsState;
-use leveret_node::membership::join;
+use leveret_node::data_dir::join_file;
 
 use crate::server::discovery;
 
@@ -63,7 +63,7 @@ pub(crate) fn main(matches: &ArgMatches) -> Result<ExitCode, String> {
     let mut out = std::io::stdout();
     let _ = out.write_all(loaded.report(overrides).as_bytes());
     let mut config = loaded.config;
-    let has_joined = join::has_joined(&config.node.data_dir);
+    let has_joined = join_file::has_joined(&config.node.data_dir);
     discovery::resolve(&mut config, has_joined)?;
     if !config.cluster.nodes.is_empty() {
         let nodes = config.cluster.nodes.iter();

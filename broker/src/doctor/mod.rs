@@ -13,7 +13,7 @@ use leveret_doctor::facts::{self, ClockOffset, Guest, Level, Presence, Sample};
 use leveret_doctor::{Diagnosis, Facts, Scope};
 use leveret_management::{ApiSlot, MessageStats, NodeReport, Past, entries_behind};
 use leveret_node::Node;
-use leveret_node::cluster::rpc::RequestKind;
+use leveret_node::admin::RequestKind;
 use leveret_topology::{Overflow, QueueInfo, QueueType};
 pub(crate) use probe::{answer_probe, sample_disk};
 
@@ -31,12 +31,19 @@ pub(crate) fn diagnose(node: &Node, scope: &Scope, window_s: u64) -> Diagnosis {
     let tls = tls(node, &probes);
     let mut facts = Facts {
         window_s,
-        not_started: node.not_ready_reason(),
-        finalize_due: node.version_report().finalize_due,
+        not_started: node.base().readiness().not_ready_reason(),
+        finalize_due: node.upgrade().version_report().finalize_due,
         guest: guest(node),
         nodes: nodes(node, &start, probes),
-        damage: node.damage_reports().into_iter().map(damage).collect(),
+        damage: node
+            .scrubber()
+            .damage_reports()
+            .into_iter()
+            .map(damage)
+            .collect(),
         groups: node
+            .admin()
+            .overview()
             .group_conditions()
             .into_iter()
             .filter_map(group)
@@ -128,7 +135,7 @@ fn nodes(
 ) -> Vec<facts::Node> {
     let reports = queries::nodes(node);
     let level = |now, limit, alarm| Level { now, limit, alarm };
-    let conditions = node.conditions();
+    let conditions = node.admin().overview().conditions();
     let condition = |report: &NodeReport| conditions.iter().find(|c| c.name == report.name);
     let one = |report: &NodeReport| facts::Node {
         name: report.name.clone(),
@@ -157,10 +164,10 @@ fn nodes(
 
 /// Measures the clock of a peer's host against that of this host.
 fn clock_offset(node: &Node, peer: &str) -> Option<ClockOffset> {
-    let cluster = node.cluster()?;
-    let id = node.topology().nodes().find(|n| *n.name == *peer)?.id;
+    let peers = node.admin().peers();
+    let id = peers.find(|name| name == peer)?;
     let asked_ms = node.now_ms();
-    let answer = cluster.request_blocking(id, RequestKind::Clock, &[], CLOCK_TIMEOUT)?;
+    let answer = peers.request(id, RequestKind::Clock, &[], CLOCK_TIMEOUT)?;
     let error_ms = node.now_ms().saturating_sub(asked_ms) / 2;
     // The third word is the wall time. Releases up to 0.2.0 send only their steady time.
     let (words, _) = answer.as_chunks();
@@ -187,7 +194,7 @@ fn queues(node: &Node, scope: &Scope, past: [&Past; 2]) -> Vec<facts::Queue> {
         let visible = topology.queues().filter(|queue| scope.has(&queue.vhost));
         visible.cloned().collect()
     };
-    let reports = report::queues(&node.views_everywhere());
+    let reports = report::queues(&node.queue_reports().views_everywhere());
     let mut has_leader: HashMap<u32, bool> = HashMap::new();
     let one = |info: &Arc<QueueInfo>| {
         let (id, settings) = (info.id.0, &info.settings);
@@ -218,7 +225,7 @@ fn queues(node: &Node, scope: &Scope, past: [&Past; 2]) -> Vec<facts::Queue> {
             operator_policy: info.operator_policy.as_deref().map(str::to_owned),
             has_leader: *has_leader
                 .entry(info.group)
-                .or_insert_with(|| report::place(node, info).leader.is_some()),
+                .or_insert_with(|| node.admin().overview().place(info.group).leader.is_some()),
             now: report.map(|now| sample(now.ready, now.unacked, &now.stats)),
             past: start.zip(middle).map(<[Sample; 2]>::from),
             ready_bytes: report.map_or(0, |now| now.ready_bytes),

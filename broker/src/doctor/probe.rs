@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use leveret_doctor::facts::Probe;
 use leveret_management::{ListenerReport, Series};
 use leveret_node::Node;
-use leveret_node::cluster::rpc::RequestKind;
 use leveret_storage::Location;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -79,7 +78,11 @@ fn own(node: &Node, window_s: u64) -> Answer {
     let is_confined = config.access.loopback_users.iter().any(|u| u == "guest");
     let open = listeners(node).into_iter();
     let open = open.filter(|listener| !is_confined && takes_remote_logins(listener));
-    let backends = node.auth().into_iter().flat_map(|auth| auth.status());
+    let backends = node
+        .rules()
+        .auth()
+        .into_iter()
+        .flat_map(|auth| auth.status());
     let failing = backends.filter_map(|it| Some((it.backend.to_owned(), it.failure?)));
     let probe = Probe {
         syncs: syncs.saturating_sub(syncs_before),
@@ -104,12 +107,9 @@ pub(crate) fn answer_probe(node: &Node, request: &[u8]) -> Option<Vec<u8>> {
 /// The probes of this node and of the peers that answer, by node name.
 pub(super) fn ask_all(node: &Node, window_s: u64) -> BTreeMap<String, Answer> {
     let mut probes = BTreeMap::from([(node.name().to_owned(), own(node, window_s))]);
-    let request = serde_json::to_vec(&Request::Probe { window_s });
-    if let (Some(cluster), Ok(request)) = (node.cluster(), request) {
-        let answers = cluster.request_all(RequestKind::Report, &request);
-        probes.extend(answers.into_iter().filter_map(|(id, answer)| {
-            Some((cluster.name_of(id), serde_json::from_slice(&answer).ok()?))
-        }));
+    let peers = node.admin().peers();
+    for (id, answer) in peers.ask_all(&Request::Probe { window_s }) {
+        probes.insert(peers.name_of(id), answer);
     }
     probes
 }

@@ -4,8 +4,6 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::mpsc::{SyncSender, sync_channel};
-use std::time::Duration;
 
 use leveret_config::Restrictions;
 use leveret_ctl::salt;
@@ -15,7 +13,6 @@ use leveret_management::{
     TraceQuestion, VhostReport, Window,
 };
 use leveret_node::Node;
-use leveret_node::accounts;
 use leveret_protocol::ReplyCode;
 use leveret_storage::Location;
 use leveret_topology::{Command, HashingAlgorithm, OwnerId, QueueInfo, Refusal, Topology};
@@ -27,19 +24,6 @@ use tokio::runtime::Handle;
 use crate::admin::FEATURE_FLAGS;
 use crate::status::queries::{self, Ask};
 use crate::status::{certificates, report};
-
-/// How long a change may take to become durable.
-const DURABLE_TIMEOUT: Duration = Duration::from_secs(120);
-
-/// Wakes a blocked thread when the awaited journal record is durable.
-struct DurableWakeup(SyncSender<()>);
-
-impl leveret_cluster::Notify for DurableWakeup {
-    fn notify(&self) {
-        // A full channel already holds a wakeup.
-        let _ = self.0.try_send(());
-    }
-}
 
 /// Gives the HTTP API access to a node.
 pub struct NodeBroker {
@@ -63,20 +47,8 @@ impl NodeBroker {
 
     /// Waits until a change is durable.
     fn wait(&self, at: Option<Location>) -> Result<(), Refusal> {
-        let Some(at) = at else { return Ok(()) };
-        let (sender, receiver) = sync_channel(1);
-        self.node.wait_durable(at, Arc::new(DurableWakeup(sender)));
-        if self.node.durable() <= at {
-            // The durable position is checked below, whether or not this times out.
-            let _ = leveret_host::sync::recv_timeout(&receiver, DURABLE_TIMEOUT);
-        }
-        match self.node.durable() > at {
-            true => Ok(()),
-            false => {
-                let text = "the change was made but is not on disk";
-                Err(Refusal::new(ReplyCode::InternalError, text))
-            }
-        }
+        let durable = self.node.admin().await_durable(at);
+        durable.map_err(|error| Refusal::new(ReplyCode::InternalError, error.to_string()))
     }
 }
 
@@ -86,12 +58,11 @@ impl Broker for NodeBroker {
     }
 
     fn cluster_name(&self) -> String {
-        self.node.cluster_name()
+        self.node.base().cluster_name()
     }
 
     fn is_heard(&self, node: u64) -> bool {
-        let mirror = self.node.cluster();
-        mirror.is_none_or(|mirror| mirror.up_nodes().contains(&node))
+        self.node.admin().overview().is_reachable(node)
     }
 
     fn member_names(&self) -> Vec<String> {
@@ -116,12 +87,12 @@ impl Broker for NodeBroker {
     }
 
     fn propose(&self, command: Command) -> Result<(), Refusal> {
-        let (_, durable) = self.node.propose_and_wait(&command)?;
+        let (_, durable) = self.node.metadata().propose_and_wait(&command)?;
         self.wait(durable)
     }
 
     fn import(&self, file: &[u8], vhost: Option<&str>, user: &str) -> Result<(), String> {
-        let imported = self.node.import(file, vhost, Some(user))?;
+        let imported = self.node.definitions().import(file, vhost, Some(user))?;
         self.wait(imported.durable).map_err(|refusal| refusal.text)
     }
 
@@ -144,7 +115,7 @@ impl Broker for NodeBroker {
     }
 
     fn memory_breakdown(&self) -> Vec<(&'static str, u64)> {
-        self.node.memory_breakdown()
+        self.node.storage().memory_breakdown()
     }
 
     fn audit(&self) -> Option<&leveret_audit::Trail> {
@@ -152,7 +123,7 @@ impl Broker for NodeBroker {
     }
 
     fn audit_entries(&self, query: &leveret_audit::Query) -> Vec<leveret_audit::Entry> {
-        leveret_node::audit::list(&self.node, query)
+        self.node.admin().audit().list(query)
     }
 
     fn salt(&self) -> [u8; 4] {
@@ -168,11 +139,11 @@ impl Broker for NodeBroker {
     }
 
     fn conditions(&self) -> Vec<leveret_stats::NodeCondition> {
-        self.node.conditions()
+        self.node.admin().overview().conditions()
     }
 
     fn groups(&self) -> Vec<leveret_stats::GroupCondition> {
-        self.node.group_conditions()
+        self.node.admin().overview().group_conditions()
     }
 
     fn forget_logins(&self, node: &str) -> bool {
@@ -185,11 +156,11 @@ impl Broker for NodeBroker {
     }
 
     fn restrictions(&self) -> &Restrictions {
-        self.node.restrictions()
+        self.node.rules().restrictions()
     }
 
     fn auth(&self) -> Option<&Arc<leveret_auth::Auth>> {
-        self.node.auth()
+        self.node.rules().auth()
     }
 
     fn enabled_plugins(&self) -> Vec<&'static str> {
@@ -197,11 +168,14 @@ impl Broker for NodeBroker {
     }
 
     fn check_password(&self, password: &str) -> Result<(), String> {
-        self.node.check_password(password)
+        self.node
+            .rules()
+            .check_password(password)
+            .map_err(|e| e.to_string())
     }
 
     fn password_hashing(&self) -> HashingAlgorithm {
-        self.node.password_hashing()
+        self.node.rules().password_hashing()
     }
 
     fn loopback_users(&self) -> &[String] {
@@ -225,7 +199,7 @@ impl Broker for NodeBroker {
     }
 
     fn samples_forgotten(&self) -> u64 {
-        self.node.sample_resets().load(Ordering::Relaxed)
+        self.node.admin().sample_resets().load(Ordering::Relaxed)
     }
 
     fn node(&self) -> NodeReport {
@@ -238,21 +212,21 @@ impl Broker for NodeBroker {
 
     fn queues(&self, reach: Reach) -> FxHashMap<u64, QueueReport> {
         let views = match reach {
-            Reach::Here => self.node.views(),
-            Reach::Everywhere => self.node.views_everywhere(),
+            Reach::Here => self.node.queue_reports().views(),
+            Reach::Everywhere => self.node.queue_reports().views_everywhere(),
         };
         report::queues(&views)
     }
 
     fn queue(&self, queue: &QueueInfo) -> Option<QueueReport> {
-        let view = self.node.view_everywhere(queue)?;
+        let view = self.node.queue_reports().view_everywhere(queue)?;
         Some(report::queue(&view))
     }
 
     fn retry_reports(&self, reach: Reach) -> FxHashMap<u64, leveret_stats::RetryReport> {
         match reach {
-            Reach::Here => self.node.retry_reports(),
-            Reach::Everywhere => self.node.retry_reports_everywhere(),
+            Reach::Here => self.node.queue_reports().retry_reports(),
+            Reach::Everywhere => self.node.queue_reports().retry_reports_everywhere(),
         }
     }
 
@@ -264,7 +238,7 @@ impl Broker for NodeBroker {
     }
 
     fn place(&self, queue: &QueueInfo) -> Place {
-        report::place(&self.node, queue)
+        self.node.admin().overview().place(queue.group)
     }
 
     fn sample(&self) {
@@ -330,33 +304,33 @@ impl Broker for NodeBroker {
 
     fn account(&self, queue: Option<&QueueInfo>) -> Option<leveret_stats::AccountReport> {
         match queue {
-            Some(queue) => accounts::cluster_queue(&self.node, queue),
-            None => accounts::cluster_total(&self.node),
+            Some(queue) => self.node.admin().accounts().cluster_queue(queue),
+            None => self.node.admin().accounts().cluster_total(),
         }
     }
 
     fn own_account(&self) -> leveret_stats::AccountReport {
-        accounts::node_total(&self.node)
+        self.node.admin().accounts().node_total()
     }
 
     fn own_queue_accounts(&self) -> FxHashMap<u64, leveret_stats::AccountReport> {
-        accounts::node_queues(&self.node)
+        self.node.admin().accounts().node_queues()
     }
 
     fn dedup_reports(&self, vhost: &str) -> Vec<leveret_stats::DedupReport> {
-        self.node.dedup_reports(vhost)
+        self.node.queue_reports().dedup_reports(vhost)
     }
 
     fn dedup_totals(&self) -> leveret_stats::DedupTotals {
-        self.node.dedup_totals()
+        self.node.queue_reports().dedup_totals()
     }
 
     fn dead_letter_cycles(&self) -> u64 {
-        self.node.dead_letter_cycles()
+        self.node.queue_reports().dead_letter_cycles()
     }
 
     fn cluster_id(&self) -> Option<String> {
-        Some(self.node.cluster_id())
+        Some(self.node.admin().overview().cluster_id())
     }
 
     fn target_cluster_size(&self) -> Option<usize> {
@@ -397,11 +371,11 @@ impl Broker for NodeBroker {
     }
 
     fn journal_space(&self) -> leveret_stats::JournalSpace {
-        self.node.journal_space()
+        self.node.monitor().journal_space()
     }
 
     fn versions(&self) -> leveret_stats::VersionReport {
-        self.node.version_report()
+        self.node.upgrade().version_report()
     }
 
     fn long_slices(&self) -> Vec<(&'static str, u64)> {
@@ -410,13 +384,13 @@ impl Broker for NodeBroker {
 
     fn damage(&self, reach: Reach) -> Vec<leveret_stats::DamageReport> {
         match reach {
-            Reach::Here => vec![self.node.damage_report()],
-            Reach::Everywhere => self.node.damage_reports(),
+            Reach::Here => vec![self.node.damage().damage_report()],
+            Reach::Everywhere => self.node.scrubber().damage_reports(),
         }
     }
 
     fn finalize_upgrade(&self) -> Result<(), String> {
-        self.node.finalize_upgrade().map(drop)
+        Ok(self.node.upgrade().finalize_upgrade().map(drop)?)
     }
 
     fn certificate_ends(&self) -> Vec<(u16, String, Option<u64>)> {

@@ -98,13 +98,13 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
     let both = [
         (
             &config.management,
-            &node.restrictions().management,
+            &node.rules().restrictions().management,
             Http::api(&api, &config.management.path),
             "http",
         ),
         (
             &config.prometheus,
-            &node.restrictions().prometheus,
+            &node.rules().restrictions().prometheus,
             Http::metrics(&api, &config.prometheus.path, config.prometheus.per_object),
             "http/prometheus",
         ),
@@ -159,10 +159,10 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
         }
         management.serving.push(open);
     }
-    node.set_http_listeners(addresses);
+    node.admin().addresses().set_http_listeners(addresses);
     // `doctor` and the other nodes need the samples even if this node has no HTTP listener.
     handle.spawn(api.sample());
-    handle.spawn(leveret_node::audit::copy_to_peers(Arc::clone(node)));
+    handle.spawn(Arc::clone(node.admin().audit()).copy_to_peers());
     handle.spawn(Arc::clone(node.event_exchange()).enable_when_possible());
     Ok(management)
 }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use leveret_cluster::name::NodeAddress;
 use leveret_config::Config;
-use leveret_node::admin::external_commands;
 use leveret_node::cluster::start::Member;
+use leveret_node::external_commands;
 use leveret_node::{Node, Presence, StartReport};
 use leveret_shovel::registry::check_import;
 
@@ -146,10 +146,10 @@ async fn convert(
 
 /// Shuts down a partly started node cleanly, since the machine may be switched off next.
 async fn close(node: &Arc<Node>) -> Result<(), String> {
-    if let Some(mirror) = node.cluster() {
-        mirror.stop().await;
+    if let Some(cluster) = node.cluster() {
+        cluster.stop().await;
     }
     let node = Arc::clone(node);
-    let closed = leveret_host::spawn_blocking(move || node.close_store());
+    let closed = leveret_host::spawn_blocking(move || node.storage().close_store());
     closed.await.map_err(|e| e.to_string())
 }

@@ -112,7 +112,7 @@ pub fn run_node(
             block_on(runtime, node.formation().wait_before_serving())?;
         }
         if let Some(presence) = node.stop().restart_state() {
-            node.checkpoint_and_close_store();
+            node.storage().checkpoint_and_close_store();
             return Ok(Exit::Restart(presence));
         }
         if let Some(why) = node.formation().refusal()? {

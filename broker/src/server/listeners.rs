@@ -44,14 +44,15 @@ pub(super) async fn follow_serving_state(node: &Arc<Node>, serving: &mut Option<
             // On a standalone node only an operator changes the state.
             None => node.serving_state().changed().await,
         }
-        let mirror = node.cluster();
-        let cut_off =
-            mirror.is_some_and(|mirror| !ignores_partitions && mirror.without_majority() >= grace);
+        let cluster = node.cluster();
+        let cut_off = cluster.is_some_and(|cluster| {
+            !ignores_partitions && cluster.detector().without_majority() >= grace
+        });
         let reason = match node.serving_state().presence() {
             _ if cut_off => Some(MINORITY_REASON),
             Presence::Stopped => Some(STOPPED),
             Presence::Drained => Some(DRAINED_REASON),
-            Presence::Here if mirror.is_some_and(|mirror| mirror.is_drained()) => {
+            Presence::Here if cluster.is_some_and(|cluster| cluster.leadership().is_drained()) => {
                 Some(DRAINED_REASON)
             }
             Presence::Here => None,
@@ -88,15 +89,16 @@ pub(super) async fn follow_serving_state(node: &Arc<Node>, serving: &mut Option<
                 let may_stay = |c: &ConnectionInfo| c.for_http && reason == DRAINED_REASON;
                 let must_close = |c: &ConnectionInfo| c.opened_ms >= since_ms && !may_stay(c);
                 node.connections().close_where(must_close, reason);
-                if let Some(mirror) = mirror.filter(|_| cut_off) {
-                    mirror.clients_left();
+                if let Some(cluster) = cluster.filter(|_| cut_off) {
+                    cluster.raft_groups().clients_left();
                 }
             }
             (None, None)
                 if !suspended
-                    && mirror.is_none_or(|m| {
+                    && cluster.is_none_or(|m| {
                         ignores_partitions
-                            || m.knows_base_leaders() && m.has_metadata_lease(node.now_ms())
+                            || m.majorities().knows_base_leaders()
+                                && m.leases().has_metadata_lease(node.now_ms())
                     }) =>
             {
                 let listeners = match &stopped {

@@ -25,7 +25,7 @@ use std::time::Duration;
 use leveret_config::{Config, Loaded};
 use leveret_net::worker;
 use leveret_node::Node;
-use leveret_node::membership::reset;
+use leveret_node::data_dir::reset;
 use parking_lot::Mutex;
 
 use crate::admin::CtlServer;

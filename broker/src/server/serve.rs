@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_net::Listeners;
-use leveret_node::admin::external_commands;
+use leveret_node::external_commands;
 use leveret_node::{Maintenance, Node, Presence, STOPPED};
 
 use super::listeners::{follow_serving_state, serve_listeners};
@@ -40,7 +40,7 @@ fn start_services(
         tracing::info!(address = %local.address, tls = local.tls, "listening for AMQP");
     }
     let addresses = local.iter().map(|local| (local.address, local.tls));
-    node.set_listeners(addresses.collect());
+    node.admin().addresses().set_listeners(addresses.collect());
     let services = Services {
         management: frontend.http(node)?,
         maintenance: node
@@ -75,14 +75,14 @@ pub(super) async fn serve(
         shovels,
         ctl,
     } = services;
-    let timers = leveret_host::spawn(Arc::clone(&node).run_timers());
+    let timers = leveret_host::spawn(Arc::clone(node.queues()).run_timers());
     let events = leveret_host::spawn(Arc::clone(node.event_exchange()).publish());
     // Accept clients last, so that they find all services running. A node that was reset waits for
     // `start_app`.
     let accepts_clients = node.serving_state().presence() != Presence::Stopped;
     let mut serving = accepts_clients.then(|| serve_listeners(listeners, &node));
     node.serving_state().set_listening(accepts_clients);
-    node.set_not_ready_reason(None);
+    node.base().readiness().set_not_ready_reason(None);
     super::announce::started(&node, accepts_clients);
     frontend.ready();
     let mut signalled = false;
@@ -146,7 +146,7 @@ pub(super) async fn serve(
     frontend.stopping(node.stop().restart_state().is_some());
     // Let a command that was removing this node from its cluster roll back.
     let until = tokio::time::Instant::now() + ADMIN_ROLLBACK_TIMEOUT;
-    while node.admin_lock().is_busy() && tokio::time::Instant::now() < until {
+    while node.admin().lock().is_busy() && tokio::time::Instant::now() < until {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     drop((ctl, management, shovels));
@@ -164,8 +164,8 @@ pub(super) async fn serve(
     timers.abort();
     // Wait, so that a dead letter that has reached its target is settled before the journal closes.
     let _ = timers.await;
-    if let Some(mirror) = node.cluster() {
-        mirror.stop().await;
+    if let Some(cluster) = node.cluster() {
+        cluster.stop().await;
     }
     let stopping = Arc::clone(&node);
     let failed = failure.clone();
@@ -203,7 +203,7 @@ pub(super) async fn serve_control_only(
     frontend: &dyn Frontend,
 ) -> Result<(), String> {
     tracing::error!("clients are not served: {why}");
-    node.set_not_ready_reason(Some(why));
+    node.base().readiness().set_not_ready_reason(Some(why));
     let ctl = frontend.control(node)?;
     tokio::select! {
         signal = &mut signals => {
@@ -219,10 +219,10 @@ pub(super) async fn serve_control_only(
 
 /// Gracefully shuts down a node that serves no clients.
 async fn shut_down(node: &Arc<Node>) -> Result<(), String> {
-    if let Some(mirror) = node.cluster() {
-        mirror.stop().await;
+    if let Some(cluster) = node.cluster() {
+        cluster.stop().await;
     }
     let node = Arc::clone(node);
-    let ended = leveret_host::spawn_blocking(move || node.checkpoint_and_close_store());
+    let ended = leveret_host::spawn_blocking(move || node.storage().checkpoint_and_close_store());
     ended.await.map_err(|e| e.to_string())
 }

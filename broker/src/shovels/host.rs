@@ -35,13 +35,14 @@ impl Host for InProcess {
             .topology()
             .global_parameter(&position_name(vhost, name))
             .cloned();
-        (self.node.cluster_version() >= leveret_cluster::version::V6)
+        (self.node.base().cluster_version() >= leveret_cluster::version::V6)
             .then(|| stored.unwrap_or_default())
     }
 
     fn store_position(&self, vhost: &str, name: &str, value: Value) -> bool {
         let name = position_name(vhost, name).as_str().into();
         self.node
+            .metadata()
             .propose_and_wait(&Command::SetGlobalParameter(SetGlobalParameter {
                 name,
                 value,
@@ -64,7 +65,7 @@ impl Host for InProcess {
     }
 
     fn cluster_name(&self) -> String {
-        self.node.cluster_name()
+        self.node.base().cluster_name()
     }
 
     fn now_ms(&self) -> u64 {

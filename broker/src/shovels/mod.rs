@@ -135,7 +135,7 @@ async fn supervise(node: Arc<Node>, host: Arc<InProcess>) {
     let mut seen = None;
     let mut mine: BTreeMap<Key, Value> = BTreeMap::new();
     loop {
-        let now = (node.assignment(), node.metadata_index());
+        let now = (node.assignment(), node.base().metadata_index());
         if seen.as_ref() != Some(&now) {
             let mut wanted = all(&node);
             for (key, old) in mine {
@@ -170,7 +170,7 @@ async fn clean_up(node: Arc<Node>, host: Arc<InProcess>, (vhost, name): Key, old
         let clear = Command::ClearGlobalParameter(leveret_topology::ClearGlobalParameter {
             name: position.as_str().into(),
         });
-        leveret_host::spawn_blocking(move || node.propose_and_wait(&clear).is_ok());
+        leveret_host::spawn_blocking(move || node.metadata().propose_and_wait(&clear).is_ok());
     }
     let parse = |value: Value| {
         let definition = Definition::parse(&vhost, &name, &value).ok()?;
@@ -266,7 +266,7 @@ async fn clear(node: Arc<Node>, vhost: Name, name: Name, value: Value) {
                 component: Name::from(COMPONENT),
                 name,
             });
-            node.propose_and_wait(&clear).map(|_| ())
+            node.metadata().propose_and_wait(&clear).map(|_| ())
         });
         match cleared.await {
             Ok(Err(refusal)) => {

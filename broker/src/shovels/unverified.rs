@@ -13,7 +13,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 pub(super) async fn warn(node: Arc<Node>) {
     let (mut warned, mut seen) = (BTreeSet::new(), None);
     loop {
-        let index = node.metadata_index();
+        let index = node.base().metadata_index();
         if seen.replace(index) != Some(index) {
             let links = link_tls::unverified(&node);
             for link in links.difference(&warned) {

@@ -30,7 +30,12 @@ pub fn tls_files(node: &Node) -> Vec<TlsFiles> {
             authorities: tls.ca_file.clone(),
         })
     };
-    let amqp = node.listeners().into_iter().filter(|(_, tls)| *tls);
+    let amqp = node
+        .admin()
+        .addresses()
+        .listeners()
+        .into_iter()
+        .filter(|(_, tls)| *tls);
     let mut all: Vec<_> = amqp
         .filter_map(|(address, _)| of(address.port(), &config.tls))
         .collect();

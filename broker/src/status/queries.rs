@@ -11,7 +11,7 @@ use leveret_management::{
     Window,
 };
 use leveret_node::Node;
-use leveret_node::cluster::rpc::{REQUEST_TIMEOUT, RequestKind};
+use leveret_node::admin::RequestKind;
 use leveret_node::outbox::Event;
 use leveret_node::trace::TracePoll;
 use leveret_protocol::{BasicProperties, FieldValue};
@@ -98,7 +98,7 @@ pub(crate) fn answer(node: &Node, body: &[u8]) -> Option<Vec<u8>> {
             question,
         )),
         Ask::ForgetSamples => {
-            node.sample_resets().fetch_add(1, Ordering::Relaxed);
+            node.admin().sample_resets().fetch_add(1, Ordering::Relaxed);
             serde_json::to_vec(&())
         }
         Ask::ForgetLogins => {
@@ -111,10 +111,8 @@ pub(crate) fn answer(node: &Node, body: &[u8]) -> Option<Vec<u8>> {
 
 /// Sends a query to all peers and returns their answers by node id.
 pub fn ask_all<T: DeserializeOwned>(node: &Node, ask: &Ask) -> BTreeMap<u64, T> {
-    let (Some(mirror), Ok(body)) = (node.cluster(), serde_json::to_vec(ask)) else {
-        return BTreeMap::new();
-    };
-    let answers = mirror.request_all(RequestKind::Report, &body).into_iter();
+    let peers = node.admin().peers();
+    let answers = peers.request_all(RequestKind::Report, ask).into_iter();
     let read = |(id, bytes): (u64, bytes::Bytes)| match serde_json::from_slice(&bytes) {
         Ok(answer) => Some((id, answer)),
         Err(error) => {
@@ -124,7 +122,7 @@ pub fn ask_all<T: DeserializeOwned>(node: &Node, ask: &Ask) -> BTreeMap<u64, T> 
             if now_ms.saturating_sub(last_ms) >= WARNING_INTERVAL_MS {
                 LAST_WARNING_MS.store(now_ms, Ordering::Relaxed);
                 tracing::warn!(
-                    peer = %mirror.peer_name(id),
+                    peer = %peers.name_of(id),
                     %error,
                     "cannot decode a peer's statistics; the HTTP API and the CLI omit them. \
                      Check that all nodes run the same version"
@@ -138,11 +136,7 @@ pub fn ask_all<T: DeserializeOwned>(node: &Node, ask: &Ask) -> BTreeMap<u64, T> 
 
 /// Sends a query to the named peer. Returns `None` if the peer is unknown or does not answer.
 fn ask_one<T: DeserializeOwned>(node: &Node, name: &str, ask: &Ask) -> Option<T> {
-    let mirror = node.cluster()?;
-    let found = node.topology().nodes().find(|n| *n.name == *name)?.id;
-    let body = serde_json::to_vec(ask).ok()?;
-    let answer = mirror.request_blocking(found, RequestKind::Report, &body, REQUEST_TIMEOUT)?;
-    serde_json::from_slice(&answer).ok()
+    node.admin().peers().ask(name, ask)
 }
 
 /// Appends the peers' answers to this node's own list.
@@ -161,16 +155,16 @@ pub fn nodes(node: &Node) -> Vec<NodeReport> {
         group.drop_unknown_lags();
     }
     let own = report::own(node);
-    let Some(mirror) = node.cluster() else {
-        return vec![own];
-    };
-    let topology = node.topology();
-    let rest = topology.nodes().filter(|info| info.id != mirror.id());
+    let (view, own_id) = (node.admin().overview(), node.admin().peers().own_id());
+    let rest = view
+        .nodes()
+        .into_iter()
+        .filter(|info| own_id.is_some_and(|own| own != info.id));
     let rest = rest.map(|info| {
         let answered = others.remove(&info.id);
         answered.unwrap_or_else(|| NodeReport {
-            name: info.name.to_string(),
-            silent: mirror.may_be_running(info.id),
+            name: info.name,
+            silent: view.may_be_running(info.id),
             maintenance: info.maintenance,
             ..NodeReport::default()
         })
@@ -210,7 +204,10 @@ pub fn restart_shovel(node: &Node, vhost: &str, name: &str) -> bool {
 
 /// Peeks at the ready messages of a queue that this node leads.
 fn peek_local(node: &Node, group: u32, queue: u64, peek: &Peek) -> Option<Vec<serde_json::Value>> {
-    let found = match node.peek(group, queue, peek.skip, peek.count)? {
+    let found = match node
+        .queue_reports()
+        .peek(group, queue, peek.skip, peek.count)?
+    {
         Ok(found) => found,
         Err(error) => {
             let id = leveret_topology::QueueId(queue);
@@ -255,7 +252,7 @@ fn peek_local(node: &Node, group: u32, queue: u64, peek: &Peek) -> Option<Vec<se
 
 /// Returns ready messages without consuming them, or `None` if no leader answers or the read fails.
 pub fn peek(node: &Node, queue: &QueueInfo, peek: &Peek) -> Option<Vec<serde_json::Value>> {
-    let leader = node.leader_of(queue)?;
+    let leader = node.queue_reports().leader_of(queue)?;
     match leader == node.name() {
         true => peek_local(node, queue.group, queue.id.0, peek),
         false => ask_one(node, &leader, &Ask::Peek(queue.group, queue.id.0, *peek))?,
@@ -292,7 +289,7 @@ pub fn forget_logins(node: &Node, name: &str) -> bool {
 pub fn forget_samples(node: &Node, name: Option<&str>) {
     let other = name.filter(|name| *name != node.name());
     if other.is_none() {
-        node.sample_resets().fetch_add(1, Ordering::Relaxed);
+        node.admin().sample_resets().fetch_add(1, Ordering::Relaxed);
     }
     // Failures are ignored: a node that is down has no samples.
     match (name, other) {

@@ -1,21 +1,15 @@
 //! Builds the reports of this node's local state, for its own HTTP API and for those of its peers.
 
-use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use leveret_cluster::raft::figures::Figures;
-use leveret_cluster::raft::types::node_of;
 use leveret_management::{
-    AlarmReport, ChannelReport, Channels, Churn, ConnectionReport, ConsumerReport, Flow,
-    GroupReport, Histogram, ListenerReport, MessageStats, NodeReport, Place, QueueReport, Samples,
-    Window,
+    AlarmReport, ChannelReport, Channels, Churn, ConnectionReport, ConsumerReport, Flow, Histogram,
+    ListenerReport, MessageStats, NodeReport, QueueReport, Samples, Window,
 };
-use leveret_node::cluster::ClusterNode;
 use leveret_node::outbox::ChannelReport as ChannelState;
-use leveret_node::{ConnectionInfo, Node, Presence, process_memory};
-use leveret_queue::{ConsumerView, QueueId, QueueView};
-use leveret_topology::QueueInfo;
+use leveret_node::{ConnectionInfo, Node, process_memory};
+use leveret_queue::QueueView;
 use rustc_hash::FxHashMap;
 
 /// Converts a queue's stats snapshot to a report.
@@ -52,35 +46,6 @@ pub fn queue(view: &QueueView) -> QueueReport {
 pub fn queues(views: &[QueueView]) -> FxHashMap<u64, QueueReport> {
     let one = |view: &QueueView| (view.id, queue(view));
     views.iter().map(one).collect()
-}
-
-/// The ids of the reachable nodes. Empty on a standalone node.
-fn up(node: &Node) -> BTreeSet<u64> {
-    node.cluster()
-        .map_or_else(BTreeSet::new, |mirror| mirror.up_nodes())
-}
-
-/// A queue's leader and replicas. An unreachable leader is reported as no leader.
-pub fn place(node: &Node, queue: &QueueInfo) -> Place {
-    let own = || node.name().to_owned();
-    let (Some(mirror), Some(_)) = (node.cluster(), node.session(queue.group)) else {
-        return Place {
-            leader: Some(own()),
-            members: vec![own()],
-            online: vec![own()],
-        };
-    };
-    let up = up(node);
-    let leader = node.leader_id(queue.group);
-    let voters = mirror.voters_of(queue.group);
-    let names = |ids: &mut dyn Iterator<Item = &u64>| ids.map(|id| mirror.name_of(*id)).collect();
-    Place {
-        leader: leader
-            .filter(|id| up.contains(id))
-            .map(|id| mirror.name_of(id)),
-        members: names(&mut voters.iter()),
-        online: names(&mut voters.intersection(&up)),
-    }
 }
 
 /// This node's connections, with time series for those that `samples` names.
@@ -125,12 +90,7 @@ pub fn channels(node: &Node, which: &Channels, window: Option<Window>) -> Vec<Ch
         Channels::ToExchange(vhost, _) => *c.vhost == **vhost,
         Channels::All | Channels::FromQueue(_) => true,
     });
-    // Consumer state comes from the queues on a standalone node, and from the group sessions in a
-    // cluster.
-    let views = node.groups().iter().flat_map(|group| group.consumers());
-    let views: HashMap<(QueueId, u64), ConsumerView> = views
-        .map(|(queue, view)| ((queue, view.slot.key()), view))
-        .collect();
+    let view_of = node.admin().overview().consumer_views();
     let exchanges = |channel: &ChannelState| {
         let mut all = channel.flow.exchanges();
         all.retain(|to| match which {
@@ -169,11 +129,7 @@ pub fn channels(node: &Node, which: &Channels, window: Option<Window>) -> Vec<Ch
         all.extend(channels.iter().filter(is_wanted).map(|channel| {
             // Skip a consumer that is missing from its queue: it has just been cancelled.
             let consumers = channel.consumers.iter().filter_map(|consumer| {
-                let key = (consumer.queue.id.0, consumer.slot.key());
-                let view = match node.session(consumer.queue.group) {
-                    Some(session) => session.consumer_view(consumer.slot)?,
-                    None => *views.get(&key)?,
-                };
+                let view = view_of(consumer)?;
                 Some(ConsumerReport {
                     tag: String::from_utf8_lossy(&consumer.tag).into_owned(),
                     queue_id: consumer.queue.id.0,
@@ -248,72 +204,23 @@ fn histogram(from: &leveret_storage::Histogram, unit: f64) -> Histogram {
     }
 }
 
-fn group(mirror: &ClusterNode, up: &BTreeSet<u64>, number: u32, figures: &Figures) -> GroupReport {
-    let voters = figures.voters.len();
-    let raft = mirror.mirrored(number).and_then(|group| group.raft.get());
-    let paused = raft.map(|raft| raft.paused()).unwrap_or_default();
-    let live = figures
-        .voters
-        .iter()
-        .filter(|m| up.contains(&node_of(**m)) && !paused.contains(*m));
-    let leader = figures
-        .leader
-        .map(node_of)
-        .filter(|id| up.contains(id) && !mirror.is_cut_off() && !mirror.is_waiting(number));
-    let lags = figures.lags.iter();
-    let mut report = GroupReport {
-        group: number,
-        leader: leader.map(|id| mirror.name_of(id)),
-        leads: leader == Some(mirror.id()),
-        term: figures.term,
-        last_log_index: figures.last_log_index,
-        commit_index: figures.committed_index,
-        applied_index: figures.applied_index,
-        snapshot_index: figures.snapshot_index,
-        commit_recent_us: figures.commit_recent_us,
-        lags: lags
-            .map(|(member, lag)| (mirror.name_of(node_of(*member)), *lag))
-            .collect(),
-        own_lag: figures.own_lag,
-        spare: live.count().saturating_sub(voters / 2 + 1),
-    };
-    report.drop_unknown_lags();
-    report
-}
-
-/// A report for each Raft group, and their combined commit latency histogram.
-fn groups(node: &Node) -> (Vec<GroupReport>, leveret_storage::Histogram) {
-    let mut commit_us = leveret_storage::Histogram::default();
-    let Some(mirror) = node.cluster() else {
-        return (Vec::new(), commit_us);
-    };
-    let (up, all) = (up(node), mirror.raft_stats());
-    let one = |(number, figures): &(u32, Figures)| {
-        commit_us.add(&figures.commit_us);
-        group(mirror, &up, *number, figures)
-    };
-    (all.iter().map(one).collect(), commit_us)
-}
-
 /// This node's listeners, including AMQP listeners that are currently closed.
 pub fn listeners(node: &Node) -> Vec<ListenerReport> {
-    let amqp = node.listeners().into_iter().map(|(address, tls)| {
-        let protocol = if tls { "amqp/ssl" } else { "amqp" };
-        (address, protocol.to_owned())
-    });
+    let amqp = node
+        .admin()
+        .addresses()
+        .listeners()
+        .into_iter()
+        .map(|(address, tls)| {
+            let protocol = if tls { "amqp/ssl" } else { "amqp" };
+            (address, protocol.to_owned())
+        });
     let mut listeners: Vec<ListenerReport> = amqp
-        .chain(node.http_listeners())
+        .chain(node.admin().addresses().http_listeners())
         .map(|(address, protocol)| ListenerReport { address, protocol })
         .collect();
     listeners.sort_unstable_by_key(|l| (l.protocol.clone(), l.address));
     listeners
-}
-
-/// The reason why stopping this node would cost a quorum. Always `None` without other nodes.
-fn critical(node: &Node) -> Option<String> {
-    let mirror = node.cluster()?;
-    let others = node.topology().nodes().count() > 1;
-    others.then(|| mirror.quorum_risk()).flatten()
 }
 
 /// The number of a connection's channels that have published.
@@ -326,7 +233,7 @@ fn publishers(connection: &ConnectionInfo) -> u64 {
 /// This node's status report.
 pub fn own(node: &Node) -> NodeReport {
     let counts = node.counters().read();
-    let limits = node.limits();
+    let limits = node.monitor().limits();
     let journal = node.store().journal();
     let space = journal.space();
     let stats = journal.stats();
@@ -339,9 +246,9 @@ pub fn own(node: &Node) -> NodeReport {
     // A node that is drained, stopped, suspended or in a minority has no AMQP listeners.
     let takes_clients = node.serving_state().is_listening();
     listeners.retain(|l| takes_clients || !l.protocol.starts_with("amqp"));
-    let (groups, commit_us) = groups(node);
-    let changes = node.cluster().map(|mirror| mirror.leader_changes());
-    let (failovers, pauses_ms) = changes.unwrap_or_default();
+    let view = node.admin().overview();
+    let (groups, commit_us) = view.group_reports();
+    let (failovers, pauses_ms) = view.leader_changes();
     let (got, got_no_ack) = (counts.messages_got_manual_ack, counts.messages_got_auto_ack);
     let delivered = counts.messages_delivered_manual_ack;
     let delivered_no_ack = counts.messages_delivered_auto_ack;
@@ -349,10 +256,9 @@ pub fn own(node: &Node) -> NodeReport {
         name: node.name().to_owned(),
         running: true,
         silent: false,
-        maintenance: node.serving_state().presence() != Presence::Here
-            || node.cluster().is_some_and(|mirror| mirror.is_drained()),
-        critical: critical(node),
-        uptime_ms: u64::from(node.uptime_s()) * 1000,
+        maintenance: view.is_under_maintenance(),
+        critical: view.quorum_risk(),
+        uptime_ms: u64::from(node.base().uptime_s()) * 1000,
         os_pid: std::process::id(),
         mem_used: process_memory().anonymous_bytes,
         mem_limit: limits.memory_bytes(),

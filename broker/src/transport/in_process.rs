@@ -27,8 +27,18 @@ pub fn dial(
     // The address pair is the connection's name, so it must be unique among open connections.
     let peer = caller.unwrap_or_else(|| node.connections().in_process_address());
     let local = match caller {
-        Some(_) => node.http_listeners().first().map(|(address, _)| *address),
-        None => node.listeners().first().map(|(address, _)| *address),
+        Some(_) => node
+            .admin()
+            .addresses()
+            .http_listeners()
+            .first()
+            .map(|(address, _)| *address),
+        None => node
+            .admin()
+            .addresses()
+            .listeners()
+            .first()
+            .map(|(address, _)| *address),
     };
     let peer = Peer {
         peer,

@@ -73,7 +73,8 @@ pub(super) fn entries(
                 add(entry).then_some(())?;
             }
             for (queue, _) in &positions {
-                node.add_restored_keys(entry, by_id.get(queue)?, &message);
+                node.backup()
+                    .add_restored_keys(entry, by_id.get(queue)?, &message);
             }
         }
     }

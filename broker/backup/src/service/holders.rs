@@ -6,8 +6,7 @@ use std::time::{Duration, Instant};
 
 use leveret_ctl::protocol::{Answer, Failure};
 use leveret_host::Age;
-use leveret_node::cluster::ClusterNode;
-use leveret_node::cluster::rpc::RequestKind;
+use leveret_node::admin::{Peers, RequestKind};
 use leveret_node::{GroupId, Node};
 
 use super::part::{Part, is_saved};
@@ -30,7 +29,7 @@ pub(super) enum Holder {
 
 /// A part on another node. Dropping it releases the part there.
 pub(super) struct RemotePart {
-    cluster: Arc<ClusterNode>,
+    peers: Arc<Peers>,
     node: u64,
     token: String,
     renewed_at: Instant,
@@ -41,9 +40,9 @@ fn encode(step: &Step) -> Result<Vec<u8>, Failure> {
 }
 
 /// Runs a step on another node.
-fn call(cluster: &ClusterNode, node: u64, step: &Step) -> Result<Done, Failure> {
-    let answer = cluster.request_blocking(node, RequestKind::Command, &encode(step)?, STEP_TIMEOUT);
-    let name = cluster.name_of(node);
+fn call(peers: &Peers, node: u64, step: &Step) -> Result<Done, Failure> {
+    let answer = peers.request(node, RequestKind::Command, &encode(step)?, STEP_TIMEOUT);
+    let name = peers.name_of(node);
     let silent = || temporary(format!("{name} holds some queues and does not answer"));
     match serde_json::from_slice(&answer.ok_or_else(silent)?).map_err(malformed)? {
         Answer::Ok(output) => Done::decode(output),
@@ -64,7 +63,7 @@ impl RemotePart {
     fn notify(&self, step: PartStep) {
         if let Ok(request) = encode(&self.step(step)) {
             let (node, kind) = (self.node, RequestKind::Command);
-            self.cluster.request(node, kind, &request, Box::new(drop));
+            self.peers.send(node, kind, &request);
         }
     }
 }
@@ -82,38 +81,41 @@ impl Holder {
         vhost: Option<&str>,
         lease: Duration,
     ) -> Result<Vec<Holder>, Failure> {
-        let Some(cluster) = node.cluster() else {
+        let peers = node.admin().peers();
+        let Some(own) = peers.own_id() else {
             return Ok(vec![Holder::Local(Part::Standalone)]);
         };
         let (mut holders, mut captured) = (Vec::new(), BTreeSet::new());
         // A message may move to a queue in another group while the first captures start. Nodes come
         // in ascending order, so that two backups do not wait for each other.
         loop {
-            let plan = node.plan_capture(|queue| is_saved(queue, vhost), &captured);
+            let plan = node
+                .backup()
+                .plan_capture(|queue| is_saved(queue, vhost), &captured);
             let plan = plan.map_err(temporary)?;
             if plan.is_empty() {
                 return Ok(holders);
             }
             for (holder, groups) in plan {
                 captured.extend(groups.iter().copied());
-                holders.push(match holder == cluster.id() {
+                holders.push(match holder == own {
                     true => Holder::Local(Part::start(node, &groups)?),
-                    false => Holder::start_on(cluster, holder, groups, lease)?,
+                    false => Holder::start_on(peers, holder, groups, lease)?,
                 });
             }
         }
     }
 
     fn start_on(
-        cluster: &Arc<ClusterNode>,
+        peers: &Arc<Peers>,
         node: u64,
         groups: Vec<GroupId>,
         lease: Duration,
     ) -> Result<Holder, Failure> {
         let lease_s = (lease + LEASE_MARGIN).as_secs();
-        let opened = call(cluster, node, &Step::OpenPart { groups, lease_s })?;
+        let opened = call(peers, node, &Step::OpenPart { groups, lease_s })?;
         Ok(Holder::Remote(RemotePart {
-            cluster: Arc::clone(cluster),
+            peers: Arc::clone(peers),
             node,
             token: opened.token.ok_or_else(|| malformed(()))?,
             renewed_at: leveret_host::now(),
@@ -123,7 +125,7 @@ impl Holder {
     pub(super) fn run(&mut self, node: &Node, step: PartStep) -> Result<Done, Failure> {
         match self {
             Holder::Local(part) => part.run(node, step),
-            Holder::Remote(part) => call(&part.cluster, part.node, &part.step(step)),
+            Holder::Remote(part) => call(&part.peers, part.node, &part.step(step)),
         }
     }
 

@@ -82,11 +82,11 @@ fn note_step(step: &str, vhost: Option<&str>) {
 }
 
 /// A failure that needs the operator.
-fn refused(text: impl AsRef<str>) -> Failure {
-    Failure::new(exit::UNAVAILABLE, text)
+fn refused(text: impl ToString) -> Failure {
+    Failure::new(exit::UNAVAILABLE, text.to_string())
 }
 
 /// A failure that a retry may resolve.
-fn temporary(text: impl AsRef<str>) -> Failure {
-    Failure::new(exit::TEMPORARY, text)
+fn temporary(text: impl ToString) -> Failure {
+    Failure::new(exit::TEMPORARY, text.to_string())
 }

@@ -53,7 +53,7 @@ pub(super) enum Part {
 
 impl Part {
     pub(super) fn start(node: &Node, groups: &[GroupId]) -> Result<Part, Failure> {
-        let started = node.start_capture(groups).map_err(temporary)?;
+        let started = node.backup().start_capture(groups).map_err(temporary)?;
         Ok(Part::Capturing(started))
     }
 
@@ -64,8 +64,8 @@ impl Part {
             (part, PartStep::Finish { vhost }) => {
                 let wanted = |queue: &QueueInfo| is_saved(queue, vhost.as_deref());
                 let capture = match part {
-                    Part::Standalone => node.capture(wanted),
-                    Part::Capturing(started) => node.finish_capture(started, wanted),
+                    Part::Standalone => node.backup().capture(wanted),
+                    Part::Capturing(started) => node.backup().finish_capture(started, wanted),
                     _ => return Err(malformed(())),
                 };
                 let capture = capture.map_err(temporary)?;
@@ -184,7 +184,7 @@ impl Messages {
             let next = reader.next(&**node.bodies(), &mut positions);
             let next = next.map_err(|StoreError(reason)| {
                 // The next backup then finds the damaged messages repaired or set aside.
-                node.resolve_damage();
+                node.scrubber().resolve_damage();
                 refused(format!("{UNREADABLE}: {reason}"))
             })?;
             match next {

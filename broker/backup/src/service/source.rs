@@ -46,18 +46,18 @@ impl Source {
             let queues = holder.run(node, PartStep::Finish { vhost })?.queues;
             captured.push((holder, queues));
         }
-        if node.cluster().is_some() {
-            node.await_current_metadata().map_err(temporary)?;
-        }
+        node.metadata()
+            .await_current_metadata()
+            .map_err(temporary)?;
         let captured_ms = node.queue_time().now_ms();
         let start = Start {
             id: node.new_name(""),
             created_ms: node.queue_time().to_wall(captured_ms),
-            cluster: node.cluster_name(),
+            cluster: node.base().cluster_name(),
             product_version: env!("CARGO_PKG_VERSION").to_owned(),
             vhost: vhost.clone(),
         };
-        let with_given = node.cluster_version() >= V6;
+        let with_given = node.base().cluster_version() >= V6;
         let topology = node.topology();
         if let Some(name) = &vhost {
             topology.expect_vhost(name).map_err(|r| refused(r.text))?;

@@ -56,9 +56,11 @@ pub(super) fn run(
     step: RestoreStep,
     data: Vec<u8>,
 ) -> Result<Done, Failure> {
-    node.await_current_metadata().map_err(temporary)?;
+    node.metadata()
+        .await_current_metadata()
+        .map_err(temporary)?;
     // A node of version 1 would ignore the hold and the positions of restored messages.
-    let allowed = node.require_version(V2, "restoring a backup");
+    let allowed = node.base().require_version(V2, "restoring a backup");
     allowed.map_err(|refusal| refused(refusal.text))?;
     let ours = marker(&node.topology()).filter(|marker| marker.restore == *id);
     let is_filled = ours.map(|marker| marker.is_filled);
@@ -75,7 +77,7 @@ pub(super) fn run(
         }
         (RestoreStep::Define(commands), _) => define(node, commands)?,
         (RestoreStep::Count(names), _) => {
-            let counts = node.count_ready(&held_queues(node, &names)?);
+            let counts = node.backup().count_ready(&held_queues(node, &names)?);
             done.counts = counts.map_err(temporary)?;
         }
         (RestoreStep::Stage { token }, _) => done.token = Some(stage(node, token, &data)?),
@@ -90,7 +92,7 @@ pub(super) fn run(
 }
 
 fn apply(node: &Node, command: &Command) -> Result<(), Failure> {
-    match node.propose_and_wait(command) {
+    match node.metadata().propose_and_wait(command) {
         Ok(_) => Ok(()),
         Err(refusal) if may_skip(command, &refusal) => Ok(()),
         Err(refusal) => {
@@ -124,7 +126,7 @@ fn begin(
     is_filled: Option<bool>,
     body_bytes_max: u64,
 ) -> Result<bool, Failure> {
-    let limit = node.message_bytes_max();
+    let limit = node.queues().message_bytes_max();
     if body_bytes_max > limit {
         return Err(refused(format!(
             "the backup has a message of {body_bytes_max} bytes, and the target takes at most \
@@ -161,7 +163,7 @@ fn begin(
 fn define(node: &Node, commands: Vec<Command>) -> Result<(), Failure> {
     for mut command in commands {
         // An earlier release would store the argument.
-        if node.cluster_version() < V6
+        if node.base().cluster_version() < V6
             && let Some((_, arguments)) = created_queue(&mut command)
         {
             Given::remove_from(arguments);
@@ -206,7 +208,9 @@ fn restore_policy(vhost: Name, name: &str) -> Command {
 
 /// Chooses a queue's group, and keeps the target's default queue type from changing its type.
 fn adapt(node: &Node, declare: &mut DeclareQueue) {
-    let group = node.choose_group(&declare.vhost, &declare.name, declare.durable, false);
+    let group = node
+        .queues()
+        .choose_group(&declare.vhost, &declare.name, declare.durable, false);
     (declare.placement.local, declare.placement.mirrored) = (group, group);
     let topology = node.topology();
     let vhost = topology.vhost(&declare.vhost);
@@ -267,7 +271,7 @@ fn write(
     while node.alarms().any()
         || queues
             .iter()
-            .any(|queue| node.is_group_blocked(queue.group))
+            .any(|queue| node.backup().is_group_blocked(queue.group))
     {
         if leveret_host::now() >= deadline {
             return Err(temporary(
@@ -279,7 +283,7 @@ fn write(
     let entries = batch::entries(&data, &queues, node);
     drop(data);
     let entries = entries.ok_or_else(|| refused("the batch of messages is malformed"))?;
-    match node.fill(entries).map_err(temporary)? {
+    match node.backup().fill(entries).map_err(temporary)? {
         true => Ok(()),
         false => Err(temporary(
             "a queue refused messages: the disk is full, or the queue has changed since its \
@@ -305,9 +309,11 @@ fn set_offset(node: &Node, name: QueueName, next_offset: u64) -> Result<(), Fail
         let mut entry = EntryBuilder::default();
         if entry.restore(&[(stream.id.0, next_offset)], &placeholder, false) {
             // The stream refuses the placeholder if an earlier attempt has enqueued it.
-            node.fill(vec![(stream.group, entry)]).map_err(temporary)?;
+            node.backup()
+                .fill(vec![(stream.group, entry)])
+                .map_err(temporary)?;
         }
-        let purged = node.purge_and_wait(&stream);
+        let purged = node.queues().purge_and_wait(&stream);
         purged.ok_or_else(|| temporary("a stream has no leader"))?;
     }
     Ok(())

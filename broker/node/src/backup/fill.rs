@@ -39,6 +39,11 @@ pub fn check_not_held(topology: &Topology, vhost: &str) -> Result<(), Refusal> {
 }
 
 impl Backup {
+    /// Whether an alarm blocks publishes to a group. A restore waits meanwhile.
+    pub fn is_group_blocked(&self, group: GroupId) -> bool {
+        self.base.blocker.is_group_blocked(group)
+    }
+
     /// Submits entries of [`EntryBuilder::restore`] in order, and waits until they are durable or
     /// committed. Returns `false` if a queue refused messages. Each queue always has a prefix of
     /// its messages.

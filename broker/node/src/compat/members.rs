@@ -16,10 +16,10 @@ use leveret_stats::{DamageReport, JournalSpace, ScrubReport, VersionReport};
 use leveret_storage::disk::Disk;
 use leveret_topology::{PlacementChange, QueueInfo, Refusal};
 
-use crate::admin::external_commands;
 use crate::cluster::ClusterNode;
 use crate::damage::DamageError;
 use crate::data_dir::DataDirError;
+use crate::external_commands;
 use crate::formation::{ConversionError, JoinError};
 use crate::members::{Membership, MembershipError};
 use crate::placement::{GrowSelection, LifecycleError, ReplicaError};

@@ -18,6 +18,7 @@ macro_rules! forward {
     (@part $this:ident [$($steps:tt)*]) => { $this $($steps)* };
 }
 
+pub(crate) mod admin;
 mod base;
 mod cluster;
 mod cluster_names;
@@ -482,7 +483,7 @@ mod upper_layers {
 
 /// The import check of a node whose caller has set none.
 #[cfg(feature = "compat")]
-pub(crate) const DEFAULT_VALIDATOR: crate::admin::ParameterValidator =
+pub(crate) const DEFAULT_VALIDATOR: crate::definitions::ParameterValidator =
     leveret_shovel::registry::check_import;
 #[cfg(not(feature = "compat"))]
-pub(crate) const DEFAULT_VALIDATOR: crate::admin::ParameterValidator = |_| Ok(());
+pub(crate) const DEFAULT_VALIDATOR: crate::definitions::ParameterValidator = |_| Ok(());

@@ -237,7 +237,7 @@ impl ClientSession {
         });
         self.admit(&info)?;
         let client = negotiated.client_name.unwrap_or_default();
-        if crate::accounts::is_mover(client) {
+        if is_mover(client) {
             self.outbox.set_mover();
             self.is_mover = true;
             self.is_migration = client == "leveret migrate";
@@ -289,4 +289,11 @@ impl ClientSession {
         }
         Ok(())
     }
+}
+
+/// Whether a `connection_name` is that of a shovel, a federation link or a migration. The name is
+/// the one sign that the movers of other brokers give too.
+fn is_mover(connection_name: &str) -> bool {
+    const PREFIXES: [&str; 3] = ["Shovel ", "Federation link ", "leveret migrate"];
+    PREFIXES.iter().any(|it| connection_name.starts_with(it))
 }

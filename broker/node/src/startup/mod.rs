@@ -5,7 +5,6 @@ mod listed;
 mod overflowed;
 mod peer_requests;
 
-use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
 use leveret_cluster::name::host_name;
@@ -17,9 +16,9 @@ use leveret_queue::entry::MemoryGauge;
 use leveret_queue::{Effects, Machine};
 use leveret_replication::BodyStore;
 use leveret_storage::disk::{Disk, RealDisk};
-use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use crate::admin::Admin;
 use crate::alarms::Blocker;
 use crate::clock::Clock;
 use crate::damage::{Damage, Scrubber};
@@ -88,10 +87,10 @@ impl Node {
         config: Config,
         memory_bytes: u64,
         disk: Arc<dyn Disk>,
-        validator: crate::admin::ParameterValidator,
+        validator: crate::definitions::ParameterValidator,
     ) -> Result<(Node, StartReport), StartError> {
-        let (mut node, report, _) = Self::open_on(config, memory_bytes, disk, false)?;
-        node.set_parameter_validator(validator);
+        let (node, report, _) = Self::open_on(config, memory_bytes, disk, false)?;
+        node.definitions().set_validator(validator);
         if let Err(error) = node.finish_standalone_start() {
             // Close cleanly, or the next start would treat this as a crash.
             node.checkpoint_and_close_store();
@@ -206,7 +205,7 @@ impl Node {
         ));
         let (connections, readiness) = (Arc::default(), Arc::default());
         let base = Arc::new(Base {
-            audit: crate::audit::open(&name, &config, &store),
+            audit: crate::admin::audit::open(&name, &config, &store),
             blocker: Blocker::new(&name, &alarms, &connections, &events, &readiness),
             topology: SharedTopology::new(metadata, topology),
             counters: Default::default(),
@@ -237,6 +236,13 @@ impl Node {
         queues.set_read_repair(Arc::<Scrubber>::downgrade(&scrubber));
         let storage = Storage::new(base.clone(), queues.clone(), metadata.clone());
         let admin_lock = Arc::new(AdminLock::default());
+        let formation = Formation::new(
+            base.clone(),
+            queues.clone(),
+            definitions.clone(),
+            storage.clone(),
+            admin_lock.clone(),
+        );
         let node = Node {
             queue_reports: Arc::new(QueueReports::new(&base, &queues)),
             backup: Arc::new(Backup::new(&base, &queues, &metadata)),
@@ -246,23 +252,20 @@ impl Node {
             monitor: ResourceMonitor::new(base.clone()),
             upgrade: Upgrade::new(base.clone(), metadata.clone()),
             replica_commands: ReplicaCommands::new(base.clone()),
-            formation: Formation::new(
+            admin: Admin::new(
                 base.clone(),
                 queues.clone(),
-                definitions.clone(),
-                storage.clone(),
-                admin_lock.clone(),
+                metadata.clone(),
+                formation.clone(),
+                admin_lock,
             ),
+            formation,
             damage,
             scrubber,
             storage,
             cluster: OnceLock::new(),
-            listeners: Mutex::default(),
-            http_listeners: Mutex::default(),
             extensions: Default::default(),
-            admin: OnceLock::new(),
-            sample_resets: AtomicU64::new(0),
-            admin_lock,
+            admin_handler: OnceLock::new(),
             base,
             rules,
             queues,

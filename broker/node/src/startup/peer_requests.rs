@@ -23,8 +23,10 @@ impl RequestHandler for Node {
                 let is_forced = self.cluster()?.membership().answer_forced_standalone(from);
                 Some(vec![u8::from(is_forced)])
             }
-            RequestKind::Verb | RequestKind::Report => read_only(|| self.handle_admin(kind, body)),
-            RequestKind::Command => self.handle_admin(kind, body),
+            RequestKind::Verb | RequestKind::Report => {
+                read_only(|| self.admin_handler.get()?.handle(self, kind, body))
+            }
+            RequestKind::Command => self.admin_handler.get()?.handle(self, kind, body),
             RequestKind::Views => Some(read_only(|| self.queue_reports().answer_views(body))),
             RequestKind::View => read_only(|| self.queue_reports().encode_view(body)),
             _ => None,

@@ -1,7 +1,7 @@
 //! `check_message_accounts`.
 
 use leveret_ctl::protocol::Output;
-use leveret_node::{Node, accounts};
+use leveret_node::Node;
 use leveret_stats::AccountReport;
 use leveret_topology::QueueId;
 use serde_json::json;
@@ -12,8 +12,8 @@ use super::{Result, checks};
 const LISTED_MAX: usize = 100;
 
 pub fn check(node: &Node) -> Result {
-    let (name, total) = (node.name(), accounts::node_total(node));
-    let unbalanced = accounts::unbalanced(node);
+    let (name, total) = (node.name(), node.admin().accounts().node_total());
+    let unbalanced = node.admin().accounts().unbalanced();
     if unbalanced.is_empty() {
         let text = format!(
             "Node {name} accounts for every message: {}\n",

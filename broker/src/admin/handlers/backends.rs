@@ -7,7 +7,12 @@ use serde_json::json;
 pub fn list(node: &Node) -> super::Result {
     let columns = ["name", "allowed", "refused", "failed", "failure"].map(str::to_owned);
     let (columns, mut rows) = (columns.into(), Vec::new());
-    for it in node.auth().into_iter().flat_map(|auth| auth.status()) {
+    for it in node
+        .rules()
+        .auth()
+        .into_iter()
+        .flat_map(|auth| auth.status())
+    {
         let failure = it.failure.unwrap_or_default();
         let row = json!([it.backend, it.allowed, it.refused, it.failed, failure]);
         rows.extend(row.as_array().cloned());
@@ -16,12 +21,16 @@ pub fn list(node: &Node) -> super::Result {
 }
 
 pub fn clear_cache(node: &Node) -> super::Result {
-    node.auth().inspect(|auth| auth.clear_cache());
+    node.rules().auth().inspect(|auth| auth.clear_cache());
     Ok(Output::Done.into())
 }
 
 /// Whether `plugin` is that of a backend which the configuration enables.
 pub fn is_in_use(node: &Node, plugin: &str) -> bool {
-    let mut all = node.auth().into_iter().flat_map(|auth| auth.status());
+    let mut all = node
+        .rules()
+        .auth()
+        .into_iter()
+        .flat_map(|auth| auth.status());
     all.any(|it| plugin.strip_prefix("rabbitmq_auth_backend_") == Some(it.backend))
 }

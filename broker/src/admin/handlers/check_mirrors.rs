@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
-use leveret_node::cluster::ClusterNode;
-use leveret_node::cluster::compare::{GroupCheck, ReplicaCheck, Verdict};
+use leveret_node::admin::{GroupCheck, Peers, ReplicaCheck, Verdict};
 use serde_json::{Value, json};
 
 use super::cluster::kind_of;
@@ -20,26 +19,26 @@ const DIGEST_DIGITS: usize = 16;
 
 /// `check_mirrors`.
 pub fn check(node: &Node, request: &Request) -> Result {
-    let Some(mirror) = node.cluster() else {
+    let timeout = reply_timeout(request)
+        .unwrap_or(CATCH_UP_TIMEOUT)
+        .min(CATCH_UP_TIMEOUT_MAX);
+    let Some(groups) = node.admin().compare_replicas(timeout) else {
         let message = "Target node seems to be the only one in a single node cluster, the check does not apply";
         let value = json!({"result": "ok", "message": message, "groups": []});
         let text = format!("{message}\n");
         return Ok(Output::Report { text, value }.into());
     };
-    let timeout = reply_timeout(request)
-        .unwrap_or(CATCH_UP_TIMEOUT)
-        .min(CATCH_UP_TIMEOUT_MAX);
-    answer(mirror, &mirror.compare(timeout))
+    answer(node.admin().peers(), &groups)
 }
 
-fn answer(mirror: &ClusterNode, groups: &[GroupCheck]) -> Result {
+fn answer(peers: &Peers, groups: &[GroupCheck]) -> Result {
     let of = |verdict: Verdict| groups.iter().filter(move |g| g.verdict() == verdict);
     let value = |result: &str| {
-        let groups: Vec<Value> = groups.iter().map(|g| value_of(mirror, g)).collect();
+        let groups: Vec<Value> = groups.iter().map(|g| value_of(peers, g)).collect();
         json!({"result": result, "groups": groups})
     };
     let lines = |verdict: Verdict| {
-        let lines: Vec<String> = of(verdict).map(|g| line_of(mirror, g)).collect();
+        let lines: Vec<String> = of(verdict).map(|g| line_of(peers, g)).collect();
         lines.join("\n")
     };
     if of(Verdict::Different).next().is_some() {
@@ -58,9 +57,9 @@ fn answer(mirror: &ClusterNode, groups: &[GroupCheck]) -> Result {
     Ok(Output::Report { text, value }.into())
 }
 
-fn line_of(mirror: &ClusterNode, check: &GroupCheck) -> String {
+fn line_of(peers: &Peers, check: &GroupCheck) -> String {
     let member = |(node, member): (&u64, &ReplicaCheck)| {
-        let name = mirror.name_of(*node);
+        let name = peers.name_of(*node);
         match member {
             ReplicaCheck::Seen(seen) => {
                 let digits = seen.digest.get(..DIGEST_DIGITS).unwrap_or(&seen.digest);
@@ -79,9 +78,9 @@ fn line_of(mirror: &ClusterNode, check: &GroupCheck) -> String {
     )
 }
 
-fn value_of(mirror: &ClusterNode, check: &GroupCheck) -> Value {
+fn value_of(peers: &Peers, check: &GroupCheck) -> Value {
     let member = |(node, member): (&u64, &ReplicaCheck)| {
-        let name = mirror.name_of(*node);
+        let name = peers.name_of(*node);
         match member {
             ReplicaCheck::Seen(seen) => json!({
                 "node": name, "state": "seen", "index": seen.index, "digest": seen.digest,

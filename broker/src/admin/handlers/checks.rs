@@ -7,6 +7,7 @@ use std::time::Duration;
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_management::{ListenerReport, checks};
 use leveret_node::Node;
+use leveret_node::admin::StopRisk;
 use serde_json::{Value, json};
 
 use super::{Result, arg, node as this_node};
@@ -21,6 +22,15 @@ pub(super) fn passed(text: String) -> Result {
     Ok(Output::Report { text, value }.into())
 }
 
+const ONLY_NODE: &str = "Target node seems to be the only one in a single node cluster";
+
+/// The result of a check that needs other nodes, on a node without any.
+fn not_applicable(text: String) -> Result {
+    let message = format!("{ONLY_NODE}, the check does not apply");
+    let value = json!({"result": "ok", "message": message});
+    Ok(Output::Report { text, value }.into())
+}
+
 /// A failed check: `text`, or `value` in JSON.
 pub(super) fn failed(text: impl AsRef<str>, value: Value) -> Failure {
     Failure::new(exit::UNAVAILABLE, text).with_value(value)
@@ -30,23 +40,15 @@ pub(super) fn failed(text: impl AsRef<str>, value: Value) -> Failure {
 /// same check, because all queues are replicated in the same way.
 pub fn critical(node: &Node) -> Result {
     let name = node.name();
-    let standalone = |text: String| {
-        let message = "Target node seems to be the only one in a single node cluster, the check does not apply";
-        let value = json!({"result": "ok", "message": message});
-        Ok(Output::Report { text, value }.into())
-    };
-    let Some(mirror) = node.cluster().filter(|mirror| mirror.voters().len() > 1) else {
-        return standalone(format!(
+    match node.admin().overview().stop_risk() {
+        StopRisk::OnlyNode => not_applicable(format!(
             "Node {name} seems to be the only one in a single node cluster, the check does not apply\n"
-        ));
-    };
-    match mirror.settled_quorum_risk() {
-        None => passed(format!(
+        )),
+        StopRisk::Safe => passed(format!(
             "Node {name} reported no quorum queues with minimum quorum"
         )),
-        Some(reason) => {
+        StopRisk::LosesQuorum { reason, groups } => {
             let message = format!("Node {name} reported local queues with minimum online quorum");
-            let groups = mirror.critical_groups();
             let queues: Vec<Value> = {
                 let topology = node.topology();
                 let one = |queue: &std::sync::Arc<leveret_topology::QueueInfo>| {
@@ -79,16 +81,10 @@ const LISTED_QUEUES_MAX: usize = 100;
 /// `await_online_quorum_plus_one`: succeeds if the node can stop without costing a quorum. The
 /// client polls.
 pub fn await_quorum_plus_one(node: &Node) -> Result {
-    let Some(mirror) = node.cluster().filter(|mirror| mirror.voters().len() > 1) else {
-        let text = "Target node seems to be the only one in a single node cluster, the command does not apply\n";
-        let message = "Target node seems to be the only one in a single node cluster, the check does not apply";
-        let value = json!({"result": "ok", "message": message});
-        let text = text.to_owned();
-        return Ok(Output::Report { text, value }.into());
-    };
-    match mirror.settled_quorum_risk() {
-        None => Ok(Output::Done.into()),
-        Some(reason) => Err(Failure::new(exit::TEMPORARY, reason)),
+    match node.admin().overview().stop_risk() {
+        StopRisk::OnlyNode => not_applicable(format!("{ONLY_NODE}, the command does not apply\n")),
+        StopRisk::Safe => Ok(Output::Done.into()),
+        StopRisk::LosesQuorum { reason, .. } => Err(Failure::new(exit::TEMPORARY, reason)),
     }
 }
 

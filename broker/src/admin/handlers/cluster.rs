@@ -3,35 +3,18 @@
 //! Names and fields follow rabbitmqctl. A standalone node reports a cluster of one.
 
 use std::fmt::Write;
-use std::time::Duration;
 
-use leveret_cluster::raft::group::Role;
-use leveret_cluster::raft::node::NodeGroup;
-use leveret_cluster::raft::types::{epoch_of, generation_of, node_of, raft_term};
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
-use leveret_node::cluster::ClusterNode;
-use leveret_node::membership::force_standalone;
-use leveret_node::membership::generations::{generation, member};
-use leveret_node::membership::join::{self, Prepared};
-use leveret_node::{Node, Presence};
-use leveret_topology::{NodeState, PlacedGroup, RABBITMQ_VERSION, ReplicaState};
+use leveret_node::Node;
+use leveret_node::admin::NodeStatus;
+use leveret_topology::{NodeState, RABBITMQ_VERSION};
 use serde_json::{Map, Value, json};
 
-use super::{Handled, Result, arg, node as this_node, serving, upgrade};
-
-/// Timeout for removing a node from all groups. The client's timeout is longer.
-const FORGET_TIMEOUT: Duration = Duration::from_secs(120);
+use super::{Handled, Result, arg, failure, node as this_node, upgrade};
 
 fn refused(reason: impl AsRef<str>) -> Failure {
     Failure::new(exit::UNAVAILABLE, reason)
-}
-
-fn mirror(node: &Node) -> Result<&ClusterNode> {
-    let standalone = || refused("this node is standalone, not a member of a cluster");
-    node.cluster()
-        .map(|mirror| &**mirror)
-        .ok_or_else(standalone)
 }
 
 /// `forget_cluster_node NODE`.
@@ -43,44 +26,34 @@ pub fn forget(node: &Node, request: &Request) -> Result {
         ));
     }
     let mut lines = Vec::new();
-    match mirror(node)?.forget_reporting(name, FORGET_TIMEOUT, &mut lines) {
+    match node.admin().forget(name, &mut lines) {
         Ok(()) if lines.is_empty() => Ok(Output::Done.into()),
         Ok(()) => Ok(Output::Message(lines.join("\n")).into()),
-        Err(reason) => Err(refused([lines, vec![reason]].concat().join("\n"))),
+        Err(reason) => Err(refused(
+            [lines, vec![reason.to_string()]].concat().join("\n"),
+        )),
     }
 }
 
 /// `join_cluster NODE`: restarts the process as a member of that node's cluster.
 pub fn join(node: &Node, request: &Request) -> Result {
     let port = super::dist_port::of(request);
-    let member = match join::prepare_with_port(node, arg(request, 0)?, port).map_err(refused)? {
-        Prepared::Member(member) => member,
-        Prepared::AlreadyMember => {
-            let text = "The node is already a member of this cluster".to_owned();
-            return Ok(Output::Message(text).into());
-        }
-    };
-    let before = node.serving_state().presence();
-    let stopped = serving::stop(node).and_then(|_| join::begin(node, member).map_err(refused));
-    if stopped.is_err() {
-        node.serving_state().set(before);
+    if node.admin().join(arg(request, 0)?, port).map_err(failure)? {
+        return Ok(Handled::stopping());
     }
-    stopped?;
-    node.stop().request_restart(Presence::Here);
-    Ok(Handled {
-        stop: true,
-        ..Output::Done.into()
-    })
+    Ok(Output::Message("The node is already a member of this cluster".to_owned()).into())
 }
 
 /// `force_standalone_boot`: restarts the process as a cluster of one.
 pub fn force_standalone(node: &Node) -> Result {
-    force_standalone::prepare(node).map_err(refused)?;
-    node.stop().request_restart(Presence::Here);
-    Ok(Handled {
-        stop: true,
-        ..Output::Done.into()
-    })
+    node.admin().force_standalone().map_err(failure)?;
+    Ok(Handled::stopping())
+}
+
+/// `reset` if `leave_cluster`, otherwise `force_reset`: deletes all data and restarts the process.
+pub fn reset(node: &Node, leave_cluster: bool) -> Result {
+    node.admin().reset(leave_cluster).map_err(failure)?;
+    Ok(Handled::stopping())
 }
 
 /// `await_online_nodes N`: succeeds if at least N nodes are online. The client polls.
@@ -92,7 +65,8 @@ pub fn await_online_nodes(node: &Node, request: &Request) -> Result {
             return Err(Failure::new(exit::DATA_ERROR, text));
         }
     };
-    let online = nodes(node).iter().filter(|n| n.running).count();
+    let nodes = node.admin().overview().nodes();
+    let online = nodes.iter().filter(|n| n.running).count();
     match online >= wanted {
         true => Ok(Output::Done.into()),
         false => Err(Failure::new(
@@ -102,60 +76,6 @@ pub fn await_online_nodes(node: &Node, request: &Request) -> Result {
     }
 }
 
-struct NodeStatus {
-    id: u64,
-    name: String,
-    running: bool,
-    state: NodeState,
-    maintenance: bool,
-}
-
-/// All nodes, including this one.
-fn nodes(node: &Node) -> Vec<NodeStatus> {
-    let Some(mirror) = node.cluster() else {
-        return vec![NodeStatus {
-            id: 0,
-            name: node.name().to_owned(),
-            running: true,
-            state: NodeState::Member,
-            maintenance: node.serving_state().presence() != Presence::Here,
-        }];
-    };
-    let up = mirror.up_nodes();
-    let topology = node.topology();
-    let one = |info: &leveret_topology::NodeInfo| NodeStatus {
-        id: info.id,
-        name: info.name.to_string(),
-        // A node is running if this node can reach it and the metadata marks it as up.
-        running: up.contains(&info.id) && info.up,
-        state: info.state,
-        maintenance: info.maintenance,
-    };
-    topology.nodes().map(one).collect()
-}
-
-/// This node's view of a Raft group.
-struct GroupStatus {
-    number: u32,
-    kind: &'static str,
-    leader: Option<u64>,
-    term: u64,
-    generation: u32,
-    /// The range of entry indexes in the local log, which is empty outside the group.
-    log: std::ops::Range<u64>,
-    members: Vec<MemberStatus>,
-    /// The group is in joint consensus: it needs a majority of both the old and the new voters.
-    changes: bool,
-}
-
-struct MemberStatus {
-    node: u64,
-    epoch: u16,
-    votes: bool,
-    /// Entries behind the leader. Known only on the leader.
-    lag: Option<u64>,
-}
-
 /// The class of a group: metadata, durable or transient.
 pub fn kind_of(group: GroupId) -> &'static str {
     match group {
@@ -163,71 +83,6 @@ pub fn kind_of(group: GroupId) -> &'static str {
         _ if leveret_cluster::is_durable(group) => "durable",
         _ => "transient",
     }
-}
-
-fn group(mirror: &ClusterNode, raft: &NodeGroup) -> GroupStatus {
-    let (leader, term) = match raft.role() {
-        Role::Leading { term, .. } | Role::Elected { term } => (Some(mirror.id()), term),
-        Role::Following { term, leader } => (Some(node_of(leader)), term),
-        Role::NoLeader { term } => (None, term),
-        Role::Stopped => (None, 0),
-    };
-    let leads = leader == Some(mirror.id());
-    let membership = raft.membership();
-    let voters: Vec<u64> = membership.voter_ids().collect();
-    let members = membership.nodes().map(|(member, ())| MemberStatus {
-        node: node_of(*member),
-        epoch: epoch_of(*member),
-        votes: voters.contains(member),
-        lag: raft.lag(*member).filter(|_| leads),
-    });
-    let number = raft.group();
-    GroupStatus {
-        number,
-        kind: kind_of(number),
-        leader: leader.filter(|_| !mirror.is_cut_off() && !mirror.is_waiting(number)),
-        term,
-        generation: generation_of(raft.member()),
-        log: raft
-            .log()
-            .with_index(|index| index.first_index()..index.next_index()),
-        members: members.collect(),
-        changes: membership.get_joint_config().len() > 1,
-    }
-}
-
-/// The placed groups that this node has no replica of, by the group table.
-fn groups_elsewhere(node: &Node, held: &[GroupStatus]) -> Vec<GroupStatus> {
-    let topology = node.topology();
-    let status = |(number, placed): (GroupId, &PlacedGroup)| {
-        let one = |id| MemberStatus {
-            node: id,
-            epoch: topology
-                .node(id)
-                .map_or(0, |info| epoch_of(member(&topology, number, info))),
-            votes: placed
-                .replica(id)
-                .is_some_and(|r| r.state != ReplicaState::Adding),
-            lag: None,
-        };
-        let last = node.session(number).and_then(|s| s.last_leader());
-        GroupStatus {
-            number,
-            kind: kind_of(number),
-            leader: node.leader_id(number),
-            term: last.map_or(0, |leader| raft_term(leader.term)),
-            generation: generation(&topology, number),
-            log: 0..0,
-            members: placed.holders().map(one).collect(),
-            changes: !placed.is_settled(),
-        }
-    };
-    let is_elsewhere = |(id, _): &(GroupId, _)| held.iter().all(|group| group.number != *id);
-    topology
-        .placed_groups()
-        .filter(is_elsewhere)
-        .map(status)
-        .collect()
 }
 
 fn section(out: &mut String, title: &str, lines: impl Iterator<Item = String>) {
@@ -257,40 +112,24 @@ fn state(state: NodeState) -> &'static str {
 
 /// `cluster_status`.
 pub fn status(node: &Node) -> Result {
-    let (own, cluster) = (node.name(), node.cluster_name());
-    let versions = node.version_report();
+    let (own, cluster) = (node.name(), node.base().cluster_name());
+    let versions = node.upgrade().version_report();
     let version_of = |name: &str| versions.nodes.iter().find(|n| n.name == name);
     let build_of = |name: &str| {
         let build = version_of(name).and_then(|n| n.build.as_deref());
         build.unwrap_or("unknown")
     };
-    let nodes = nodes(node);
+    let view = node.admin().overview();
+    let nodes = view.nodes();
     let name_of = |id: u64| {
         let known = nodes.iter().find(|n| n.id == id);
         known.map_or_else(|| format!("node {id}"), |n| n.name.clone())
     };
-    let mut groups: Vec<GroupStatus> = match node.cluster() {
-        Some(mirror) => mirror.rafts().map(|raft| group(mirror, &raft)).collect(),
-        None => Vec::new(),
-    };
-    groups.extend(groups_elsewhere(node, &groups));
-    groups.sort_by_key(|group| group.number);
-    let mut waiting = node.group_conditions();
+    let groups = view.groups();
+    let mut waiting = view.group_conditions();
     waiting.retain(|group| !group.has_majority && group.queues > 0);
-    // Nodes that the metadata marks as up but that this node cannot reach.
-    let lost: Vec<String> = match node.cluster() {
-        Some(mirror) => {
-            let up = mirror.up_nodes();
-            let silent = |n: &&NodeStatus| n.running_in_metadata(node) && !up.contains(&n.id);
-            nodes
-                .iter()
-                .filter(silent)
-                .map(|n| n.name.clone())
-                .collect()
-        }
-        None => Vec::new(),
-    };
-    let minority = node.cluster().and_then(|mirror| mirror.missing_majority());
+    let lost = Vec::from_iter(nodes.iter().filter(|n| n.partitioned).map(|n| &n.name));
+    let minority = view.missing_majority();
     // A node that does not answer has an empty report.
     let reports = crate::status::queries::nodes(node);
 
@@ -348,7 +187,7 @@ pub fn status(node: &Node) -> Result {
         format!(
             "Group: {} ({}), leader: {leader}, members: {}",
             g.number,
-            g.kind,
+            kind_of(g.number),
             members.join("; ")
         )
     });
@@ -392,8 +231,8 @@ pub fn status(node: &Node) -> Result {
             json!({"node": name_of(m.node), "id": m.node, "epoch": m.epoch, "voter": m.votes,
                    "lag": m.lag})
         });
-        json!({"group": g.number, "kind": g.kind, "leader": g.leader.map(&name_of),
-               "term": g.term, "generation": g.generation, "log_first": g.log.start, "log_next": g.log.end, "members": members.collect::<Vec<_>>(), "changing": g.changes})
+        json!({"group": g.number, "kind": kind_of(g.number), "leader": g.leader.map(&name_of),
+               "term": g.term, "generation": g.generation, "log_first": g.log.start, "log_next": g.log.end, "members": members.collect::<Vec<_>>(), "changing": g.is_changing})
     });
     let listeners = reports.iter().filter(|report| report.running);
     let listeners = listeners.map(|report| {
@@ -420,11 +259,4 @@ pub fn status(node: &Node) -> Result {
         "feature_flags": flags,
     });
     Ok(Output::Report { text, value }.into())
-}
-
-impl NodeStatus {
-    /// Whether the node announced itself as up and has not been marked down since.
-    fn running_in_metadata(&self, node: &Node) -> bool {
-        node.topology().node(self.id).is_some_and(|info| info.up)
-    }
 }

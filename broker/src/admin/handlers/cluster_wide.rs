@@ -6,7 +6,7 @@ use std::io::Write;
 use leveret_ctl::long_output::write_joined_rows;
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
-use leveret_node::cluster::rpc::RequestKind;
+use leveret_node::admin::RequestKind;
 
 use super::{Handled, Result, handle_local, replicas};
 
@@ -17,17 +17,17 @@ const CLOSED: (&str, &str) = ("Closed ", " connections");
 /// omitted.
 pub fn run(node: &Node, request: &Request) -> Result {
     let own = handle_local(node, request)?;
-    let Some(mirror) = node.cluster() else {
-        return Ok(own);
-    };
+    let peers = node.admin().peers();
     if own.stream.is_some() {
-        let asked = serde_json::to_vec(request).unwrap_or_default();
+        let others = peers.request_all(RequestKind::Verb, request);
+        if others.is_empty() {
+            return Ok(own);
+        }
         let mut json = Vec::new();
         let written = own.write(node, &mut json);
         written.map_err(|error| Failure::new(exit::SOFTWARE, error.to_string()))?;
-        let others = mirror.request_all(RequestKind::Verb, &asked).into_iter();
         let mut tables = vec![bytes::Bytes::from(json)];
-        tables.extend(others.map(|(_, table)| table));
+        tables.extend(others.into_iter().map(|(_, table)| table));
         let write = move |_: &Node, out: &mut dyn Write| write_joined_rows(out, &tables);
         return Ok(Handled::streamed(write));
     }
@@ -42,8 +42,7 @@ pub fn run(node: &Node, request: &Request) -> Result {
             left => *limit = left.to_string(),
         }
     }
-    let asked = serde_json::to_vec(&request).unwrap_or_default();
-    for (_, bytes) in mirror.request_all(RequestKind::Verb, &asked) {
+    for (_, bytes) in peers.request_all(RequestKind::Verb, &request) {
         if let Ok(other) = serde_json::from_slice::<Output>(&bytes) {
             output = merge(output, other);
         }

@@ -1,13 +1,12 @@
 //! Connections, channels and consumers.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use leveret_ctl::protocol::{Failure, Output, Request, cell, exit};
 use leveret_node::outbox::{ConsumerReport, Event};
 use leveret_node::{ConnectionInfo, Node};
-use leveret_queue::{ConsumerView, QueueId};
+use leveret_queue::ConsumerView;
 use leveret_topology::OwnerId;
 use serde_json::{Value, json};
 
@@ -91,10 +90,7 @@ struct Row {
 
 pub fn list_consumers(node: &Node, request: &Request) -> Result {
     let reports = node.connections().channels();
-    let views = node.groups().iter().flat_map(|group| group.consumers());
-    let views: HashMap<(QueueId, u64), ConsumerView> = views
-        .map(|(queue, view)| ((queue, view.slot.key()), view))
-        .collect();
+    let view_of = node.admin().overview().consumer_views();
     let mut rows = Vec::new();
     for (connection, channels) in reports {
         if *connection.vhost != *request.vhost() {
@@ -103,16 +99,12 @@ pub fn list_consumers(node: &Node, request: &Request) -> Result {
         for channel in channels {
             // Skip a consumer that is missing from its queue: it has just been cancelled.
             rows.extend(channel.consumers.into_iter().filter_map(|consumer| {
-                let key = (consumer.queue.id.0, consumer.slot.key());
-                let view = match node.session(consumer.queue.group) {
-                    Some(session) => session.consumer_view(consumer.slot),
-                    None => views.get(&key).copied(),
-                };
+                let view = view_of(&consumer)?;
                 Some(Row {
                     connection: connection.id,
                     channel: channel.number,
                     consumer,
-                    view: view?,
+                    view,
                 })
             }));
         }

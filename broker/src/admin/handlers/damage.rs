@@ -8,14 +8,14 @@ use serde_json::json;
 use super::{Result, checks};
 
 pub fn scrub(node: &Node, request: &Request) -> Result {
-    let report = node.scrub(request.flag("full-speed"));
-    let report = report.map_err(|why| Failure::new(exit::TEMPORARY, why))?;
+    let report = node.scrubber().scrub(request.flag("full-speed"));
+    let report = report.map_err(|why| Failure::new(exit::TEMPORARY, why.to_string()))?;
     let (text, value) = (report.to_string(), json!(report));
     Ok(Output::Report { text, value }.into())
 }
 
 pub fn check(node: &Node) -> Result {
-    let reports = node.damage_reports();
+    let reports = node.scrubber().damage_reports();
     let problems = Vec::from_iter(reports.iter().flat_map(DamageReport::problems));
     if problems.is_empty() {
         return checks::passed("No node reports lost or unreadable data".to_owned());
@@ -25,8 +25,8 @@ pub fn check(node: &Node) -> Result {
 }
 
 pub fn acknowledge(node: &Node) -> Result {
-    let reports = node.acknowledge_damage();
-    let reports = reports.map_err(|why| Failure::new(exit::UNAVAILABLE, why))?;
+    let reports = node.scrubber().acknowledge_damage();
+    let reports = reports.map_err(|why| Failure::new(exit::UNAVAILABLE, why.to_string()))?;
     let losses = reports.iter().flat_map(|report| &report.losses);
     let text = String::from_iter(losses.map(|loss| format!("Acknowledged: {loss}\n")));
     let value = json!({"result": "ok", "nodes": reports});

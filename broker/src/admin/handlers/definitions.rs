@@ -21,8 +21,9 @@ pub fn export(node: &Node, request: &Request) -> Result {
 pub fn import(node: &Node, request: &Request) -> Result {
     let definitions = request.option("definitions").unwrap_or_default();
     let (imported, warnings) = node
+        .definitions()
         .import_with_warnings(definitions.as_bytes(), None, None)
-        .map_err(|why| Failure::new(exit::DATA_ERROR, why))?;
+        .map_err(|why| Failure::new(exit::DATA_ERROR, why.to_string()))?;
     let mut text = "Successfully imported definitions.".to_owned();
     for warning in warnings {
         text.push_str("\nWarning: ");

@@ -32,7 +32,7 @@ pub fn memory(node: &Node, request: &Request) -> Result {
             return Err(Failure::new(exit::DATA_ERROR, text));
         }
     };
-    let mut parts = node.memory_breakdown();
+    let mut parts = node.storage().memory_breakdown();
     parts.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
     let total = parts.iter().map(|(_, bytes)| *bytes).sum::<u64>().max(1);
     let share = |bytes: u64| (bytes as f64 * 1e4 / total as f64).round() / 1e2;

@@ -26,6 +26,6 @@ pub(super) fn list(node: &Node, request: &Request) -> Result {
         let fields = leveret_management::audit_json(entry);
         columns.iter().map(|name| fields[name].clone()).collect()
     };
-    let entries = leveret_node::audit::list(node, &query);
+    let entries = node.admin().audit().list(&query);
     rows(&columns, entries.iter().map(row).collect())
 }

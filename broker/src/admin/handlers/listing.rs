@@ -69,18 +69,19 @@ pub fn queues(node: &Node, request: &Request) -> Result {
     let [local, online, offline] = ["local", "online", "offline"].map(|name| request.flag(name));
     if local || online != offline {
         // A queue counts as local to its leader's node.
-        queues.retain(|queue| match node.leader_of(queue) {
+        queues.retain(|queue| match node.queue_reports().leader_of(queue) {
             Some(leader) => online || local && leader == node.name(),
             None => offline,
         });
     }
     // Fetch one stats snapshot per group instead of one per queue.
     let views: HashMap<QueueId, QueueView> = node
+        .queue_reports()
         .views_everywhere()
         .into_iter()
         .map(|view| (view.id, view))
         .collect();
-    let retrying = node.retry_reports_everywhere();
+    let retrying = node.queue_reports().retry_reports_everywhere();
     let stuck = node.queue_reports().stuck_reports_everywhere();
     stream(request, queues, move |node, queue, column| {
         let view = views.get(&queue.id.0);
@@ -142,7 +143,7 @@ fn queue_cell(node: &Node, queue: &QueueInfo, view: Option<&QueueView>, column: 
             cell(definition.to_string(), definition)
         }
         "pid" => {
-            let leader = node.leader_of(queue).unwrap_or_default();
+            let leader = node.queue_reports().leader_of(queue).unwrap_or_default();
             json!(format!("<{leader}.0.{}.0>", queue.id.0))
         }
         "owner_pid" => match queue.exclusive_owner {
@@ -161,14 +162,14 @@ fn queue_cell(node: &Node, queue: &QueueInfo, view: Option<&QueueView>, column: 
         "message_bytes_unacknowledged" => json!(depth.unacked_bytes),
         "message_bytes_ram" | "memory" => json!(hot_bytes),
         "consumers" => json!(depth.consumers),
-        "leader" => json!(node.leader_of(queue).unwrap_or_default()),
-        "members" => json!(node.members_of(queue).0),
-        "online" => json!(node.members_of(queue).1),
+        "leader" => json!(node.queue_reports().leader_of(queue).unwrap_or_default()),
+        "members" => json!(node.queue_reports().members_of(queue).0),
+        "online" => json!(node.queue_reports().members_of(queue).1),
         "requested_replicas" => queue
             .requested_replicas()
             .map_or(json!(""), |r| r.to_json()),
         // Use the leader, not the stats: a queue that is being created briefly has no stats either.
-        "state" => json!(match node.leader_of(queue) {
+        "state" => json!(match node.queue_reports().leader_of(queue) {
             Some(_) => "running",
             None => "down",
         }),
@@ -183,7 +184,7 @@ pub fn unresponsive(node: &Node, request: &Request) -> Result {
         .vhost(request.vhost())
         .map(VHost::queues)
         .unwrap_or_default();
-    queues.retain(|queue| node.leader_of(queue).is_none());
+    queues.retain(|queue| node.queue_reports().leader_of(queue).is_none());
     stream(request, queues, |node, queue, column| {
         queue_cell(node, queue, None, column)
     })
@@ -199,7 +200,7 @@ pub fn exchanges(node: &Node, request: &Request) -> Result {
             let name = exchange.delay_queue();
             let queue =
                 name.and_then(|name| node.topology().queue(&exchange.vhost, &name).cloned());
-            let view = queue.and_then(|queue| node.view_everywhere(&queue));
+            let view = queue.and_then(|queue| node.queue_reports().view_everywhere(&queue));
             view.map_or(json!(""), |view| json!(view.depth.ready))
         }
         "name" => json!(exchange.name),

@@ -29,7 +29,6 @@ pub(super) mod plugins;
 mod policies;
 mod queues;
 mod replicas;
-mod reset;
 mod serving;
 mod shovels;
 mod tls;
@@ -44,6 +43,7 @@ use std::time::Duration;
 use leveret_ctl::offline::arg;
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
+use leveret_node::admin::AdminError;
 use leveret_node::panic_scope::read_only;
 use leveret_protocol::ReplyCode;
 use leveret_storage::Location;
@@ -142,11 +142,32 @@ fn propose(node: &Node, command: Command) -> Result {
 
 /// Like [`propose`], with a custom conversion of refusals.
 fn propose_or(node: &Node, command: Command, refused: impl FnOnce(Refusal) -> Failure) -> Result {
-    let (_, durable) = node.propose_and_wait(&command).map_err(refused)?;
+    let (_, durable) = node
+        .metadata()
+        .propose_and_wait(&command)
+        .map_err(refused)?;
     Ok(Handled {
         durable,
         ..Output::Done.into()
     })
+}
+
+/// Converts the result of a procedure that has no output.
+fn done(result: std::result::Result<(), AdminError>) -> Result {
+    result.map(|()| Output::Done.into()).map_err(failure)
+}
+
+/// Chooses rabbitmqctl's exit code for an error.
+pub(super) fn failure(error: AdminError) -> Failure {
+    let code = match error {
+        AdminError::Refused(refusal) => return refused(refusal),
+        AdminError::NotStopped => return Failure::plain(exit::USAGE, format!("Error: {error}")),
+        AdminError::QueueKept(_) => exit::USAGE,
+        AdminError::NoLeader | AdminError::NotYetDurable => exit::TEMPORARY,
+        AdminError::DeleteFailed | AdminError::DiskFailed => exit::SOFTWARE,
+        _ => exit::UNAVAILABLE,
+    };
+    Failure::new(code, error.to_string())
 }
 
 /// Converts a metadata refusal to rabbitmqctl's usual error form.

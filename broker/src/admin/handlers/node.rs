@@ -6,7 +6,7 @@ use leveret_config::{Limit, LogLevel};
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_ctl::thresholds::{self, Threshold};
 use leveret_management::ListenerReport;
-use leveret_node::{Node, Presence};
+use leveret_node::Node;
 use leveret_topology::RABBITMQ_VERSION;
 use serde_json::{Value, json};
 
@@ -75,8 +75,8 @@ pub const FEATURE_FLAGS: &[(&str, &str)] = &[
 /// Sets an alarm threshold. It applies at once and is not persisted across a restart.
 pub fn set_limit(node: &Node, request: &Request) -> Result {
     match thresholds::read(request) {
-        Some(Ok(Threshold::Memory(limit))) => node.set_memory_high_watermark(limit),
-        Some(Ok(Threshold::Disk(limit))) => node.set_disk_free_limit(limit),
+        Some(Ok(Threshold::Memory(limit))) => node.monitor().set_memory_high_watermark(limit),
+        Some(Ok(Threshold::Disk(limit))) => node.monitor().set_disk_free_limit(limit),
         Some(Err(failure)) => return Err(failure),
         None => {}
     }
@@ -207,7 +207,7 @@ pub fn restart_vhost(node: &Node, request: &Request) -> Result {
 }
 
 pub fn status(node: &Node) -> Result {
-    let limits = node.limits();
+    let limits = node.monitor().limits();
     let memory = leveret_node::process_memory();
     let space = node.store().journal().space();
     let free = space.map_or(0, |space| space.available_bytes);
@@ -219,8 +219,7 @@ pub fn status(node: &Node) -> Result {
     let connections = node.connections().len();
     let version = env!("CARGO_PKG_VERSION");
     let pid = std::process::id();
-    let maintenance = node.serving_state().presence() != Presence::Here
-        || node.cluster().is_some_and(|mirror| mirror.is_drained());
+    let maintenance = node.admin().overview().is_under_maintenance();
     let (active, logs) = (
         super::plugins::enabled(node),
         super::diagnostics::log_destinations(node),
@@ -232,7 +231,7 @@ pub fn status(node: &Node) -> Result {
     let runtime = format!(
         "OS PID: {pid}\nOS: Linux\nUptime (seconds): {}\nIs under maintenance?: {maintenance}\n\
          RabbitMQ version: {RABBITMQ_VERSION}\nLeveret version: {version}\nNode name: {}\n",
-        node.uptime_s(),
+        node.base().uptime_s(),
         node.name()
     );
     section(&mut text, "Runtime", &runtime);
@@ -278,7 +277,7 @@ pub fn status(node: &Node) -> Result {
     let value = json!({
         "pid": pid,
         "os": "Linux",
-        "uptime": node.uptime_s(),
+        "uptime": node.base().uptime_s(),
         "is_under_maintenance": maintenance,
         "product_name": "Leveret",
         "product_version": version,

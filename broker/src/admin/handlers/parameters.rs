@@ -96,7 +96,7 @@ pub fn clear_global(node: &Node, request: &Request) -> Result {
 
 pub fn list_global(node: &Node, request: &Request) -> Result {
     let topology = node.topology();
-    let id = json!(node.cluster_id());
+    let id = json!(node.admin().overview().cluster_id());
     let mut all = std::collections::BTreeMap::from([("internal_cluster_id", &id)]);
     all.extend(topology.global_parameters());
     let all = all.into_iter();

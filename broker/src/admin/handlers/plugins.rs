@@ -96,7 +96,7 @@ pub fn enabled(node: &Node) -> Vec<&'static str> {
 /// Whether a built-in plugin is enabled. An HTTP plugin is enabled if it has a listener.
 fn plugin_is_enabled(node: &Node, name: &str) -> bool {
     let serves = |plain: &str| {
-        let listeners = node.http_listeners();
+        let listeners = node.admin().addresses().http_listeners();
         listeners.iter().any(|(_, protocol)| {
             protocol == plain || protocol.strip_prefix("https") == plain.strip_prefix("http")
         })
@@ -105,7 +105,7 @@ fn plugin_is_enabled(node: &Node, name: &str) -> bool {
         _ if name.ends_with("_management") => serves("http"),
         events::PLUGIN => node.events().is_on(),
         "rabbitmq_prometheus" => serves("http/prometheus"),
-        "rabbitmq_web_dispatch" => !node.http_listeners().is_empty(),
+        "rabbitmq_web_dispatch" => !node.admin().addresses().http_listeners().is_empty(),
         _ if name.starts_with("rabbitmq_auth_backend_") => {
             is_in_use(node, name) || explicit(node).is_ok_and(|names| names.contains(name))
         }

@@ -7,11 +7,12 @@ use std::time::Duration;
 use leveret_ctl::format::{Format, Style, render};
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
+use leveret_node::admin::ReplicaRole;
 use leveret_node::placement::{GrowSelection, ReplicaError};
 use leveret_topology::{Pattern, QueueInfo, QueueType};
 use serde_json::{Value, json};
 
-use super::{Result, arg, rows};
+use super::{Result, arg, failure, rows};
 
 fn refused(reason: impl AsRef<str>) -> Failure {
     Failure::new(exit::UNAVAILABLE, reason)
@@ -44,53 +45,39 @@ const COLUMNS: [&str; 6] = [
 /// nodes, and [`complete`] adds the members that did not answer.
 pub fn status(node: &Node, request: &Request) -> Result {
     let group = queue_of(node, request)?.group;
-    let raft = node
-        .cluster()
-        .and_then(|mirror| mirror.mirrored(group))
-        .and_then(|mirrored| mirrored.raft.get());
-    let Some(raft) = raft else {
-        if node.cluster().is_some() {
-            return rows(&COLUMNS, Vec::new());
-        }
-        // The queues of a standalone node belong to no Raft group.
-        let row = vec![
-            json!(node.name()),
-            json!("leader"),
-            Value::Null,
-            Value::Null,
-            Value::Null,
-            Value::Null,
-        ];
-        return rows(&COLUMNS, vec![row]);
+    let Some((role, figures)) = node.admin().overview().own_replica(group) else {
+        return rows(&COLUMNS, Vec::new());
     };
-    let figures = raft.figures();
-    let state = match figures.leader {
-        Some(leader) if leader == raft.member() => "leader",
-        Some(_) if figures.voters.contains(&raft.member()) => "follower",
-        Some(_) => "non_voter",
-        None => "candidate",
+    let state = match role {
+        ReplicaRole::Leader => "leader",
+        ReplicaRole::Follower => "follower",
+        ReplicaRole::Learner => "non_voter",
+        ReplicaRole::Candidate => "candidate",
     };
-    let row = vec![
-        json!(node.name()),
-        json!(state),
-        json!(figures.last_log_index),
-        json!(figures.committed_index),
-        json!(figures.snapshot_index),
-        json!(figures.term),
-    ];
+    let mut row = vec![json!(node.name()), json!(state)];
+    if let Some(it) = figures {
+        row.extend(
+            [
+                it.last_log_index,
+                it.committed_index,
+                it.snapshot_index,
+                it.term,
+            ]
+            .map(Value::from),
+        );
+    }
+    row.resize(COLUMNS.len(), Value::Null);
     rows(&COLUMNS, vec![row])
 }
 
 /// Adds a `noproc` row for each member that did not answer `quorum_status`.
 pub fn complete(node: &Node, request: &Request, output: Output) -> Output {
-    let (Output::Rows { columns, mut rows }, Ok(queue), Some(mirror)) =
-        (output, queue_of(node, request), node.cluster())
-    else {
+    let (Output::Rows { columns, mut rows }, Ok(queue)) = (output, queue_of(node, request)) else {
         return Output::Done;
     };
     let holders = node.topology().holders_of(queue.group);
     for holder in holders {
-        let name = mirror.name_of(holder);
+        let name = node.admin().peers().name_of(holder);
         if !rows.iter().any(|row| row.first() == Some(&json!(name))) {
             let mut row = vec![json!(name), json!("noproc")];
             row.resize(columns.len(), Value::Null);
@@ -125,9 +112,6 @@ pub fn stream_status(node: &Node, request: &Request) -> Result {
     rows(&columns, members.into_iter().map(of_member).collect())
 }
 
-/// How long `rebalance` waits for leadership transfers. Balancing continues in the background.
-const REBALANCE_TIMEOUT: Duration = Duration::from_secs(10);
-
 /// `rebalance KIND`: balances all groups, because a group holds queues of every type.
 pub fn rebalance(node: &Node, request: &Request) -> Result {
     let kind = arg(request, 0)?;
@@ -136,13 +120,7 @@ pub fn rebalance(node: &Node, request: &Request) -> Result {
             "type {kind} is not supported. Try one of all, classic, quorum."
         )));
     }
-    let spread = node
-        .cluster()
-        .map(|mirror| mirror.rebalance_leaders(REBALANCE_TIMEOUT));
-    // Without a majority, balancing cannot continue in the background.
-    if let Some(reason) = node.cluster().and_then(|mirror| mirror.missing_majority()) {
-        return Err(refused(reason));
-    }
+    let unfinished = node.admin().rebalance().map_err(failure)?;
     let leader_counts = leader_counts(node);
     let rows = leader_counts
         .iter()
@@ -162,12 +140,12 @@ pub fn rebalance(node: &Node, request: &Request) -> Result {
         node: node.name(),
     };
     let mut text = render(&table, style);
-    if let Some(Err(reason)) = spread {
+    if let Some(reason) = unfinished {
         text.push_str(&format!(
             "Leaders are not balanced yet, and balancing continues in the background: {reason}\n"
         ));
     }
-    if node.are_replicas_moving() {
+    if node.replica_commands().are_replicas_moving() {
         text.push_str("Replicas are still moving; their leaders are balanced afterwards\n");
     }
     Ok(Output::Report { text, value }.into())
@@ -182,21 +160,12 @@ const REBALANCE_COLUMNS: [&str; 3] = [
 
 /// The number of quorum queues and of other queues that each node leads.
 fn leader_counts(node: &Node) -> BTreeMap<String, [usize; 2]> {
-    let topology = node.topology();
-    let names = topology.nodes().map(|info| (info.id, &*info.name));
-    let names: BTreeMap<u64, &str> = names.collect();
-    let mut leader_counts: BTreeMap<String, [usize; 2]> = match names.is_empty() {
-        true => [(node.name().to_owned(), [0; 2])].into(),
-        false => names.values().map(|n| ((*n).to_owned(), [0; 2])).collect(),
-    };
-    for queue in topology.queues() {
-        let name = match node.session(queue.group) {
-            Some(_) => node
-                .leader_id(queue.group)
-                .and_then(|id| names.get(&id).copied()),
-            None => Some(node.name()),
-        };
-        if let Some(counts) = name.and_then(|name| leader_counts.get_mut(name)) {
+    let nodes = node.admin().overview().nodes().into_iter();
+    let mut leader_counts = BTreeMap::from_iter(nodes.map(|it| (it.name, [0; 2])));
+    let queues = Vec::from_iter(node.topology().queues().cloned());
+    for queue in queues {
+        let leader = node.queue_reports().leader_of(&queue);
+        if let Some(counts) = leader.and_then(|name| leader_counts.get_mut(&name)) {
             counts[usize::from(queue.kind != QueueType::Quorum)] += 1;
         }
     }
@@ -234,22 +203,34 @@ pub fn grow(node: &Node, request: &Request) -> Result {
         vhosts: pattern("vhost-pattern")?,
         queues: pattern("queue-pattern")?,
     };
-    moved(node.grow_replicas(arg(request, 0)?, &which, move_timeout(request)))
+    moved(
+        node.replica_commands()
+            .grow_replicas(arg(request, 0)?, &which, move_timeout(request)),
+    )
 }
 
 /// `add_member QUEUE NODE`.
 pub fn add_member(node: &Node, request: &Request) -> Result {
     let queue = queue_of(node, request)?;
-    moved(node.add_replica(&queue, arg(request, 1)?, move_timeout(request)))
+    moved(
+        node.replica_commands()
+            .add_replica(&queue, arg(request, 1)?, move_timeout(request)),
+    )
 }
 
 /// `shrink NODE`.
 pub fn shrink(node: &Node, request: &Request) -> Result {
-    moved(node.shrink_replicas(arg(request, 0)?, move_timeout(request)))
+    moved(
+        node.replica_commands()
+            .shrink_replicas(arg(request, 0)?, move_timeout(request)),
+    )
 }
 
 /// `delete_member QUEUE NODE`.
 pub fn delete_member(node: &Node, request: &Request) -> Result {
     let queue = queue_of(node, request)?;
-    moved(node.delete_replica(&queue, arg(request, 1)?, move_timeout(request)))
+    moved(
+        node.replica_commands()
+            .delete_replica(&queue, arg(request, 1)?, move_timeout(request)),
+    )
 }

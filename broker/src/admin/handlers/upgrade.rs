@@ -12,8 +12,9 @@ use super::{Result, arg};
 /// `finalize_upgrade`.
 pub fn finalize(node: &Node) -> Result {
     let version = node
+        .upgrade()
         .finalize_upgrade()
-        .map_err(|why| Failure::new(exit::UNAVAILABLE, why))?;
+        .map_err(|why| Failure::new(exit::UNAVAILABLE, why.to_string()))?;
     Ok(Output::Message(format!("The cluster is at version {version}")).into())
 }
 
@@ -36,16 +37,18 @@ pub fn flags(versions: &VersionReport) -> Vec<Value> {
 
 /// `list_feature_flags`.
 pub fn list_feature_flags(node: &Node, request: &Request) -> Result {
-    pick(request, flags(&node.version_report()), |flag, column| {
-        flag.get(column).cloned().unwrap_or_else(|| json!(""))
-    })
+    pick(
+        request,
+        flags(&node.upgrade().version_report()),
+        |flag, column| flag.get(column).cloned().unwrap_or_else(|| json!("")),
+    )
 }
 
 /// `enable_feature_flag NAME`. Deployment tools call it with `all` at any point of an upgrade, so
 /// that form succeeds without finalizing while a node is down or runs an older build.
 pub fn enable_feature_flag(node: &Node, request: &Request) -> Result {
     let name = arg(request, 0)?;
-    let versions = node.version_report();
+    let versions = node.upgrade().version_report();
     let is_all = name == "all";
     if is_all && !versions.finalize_due && versions.cluster_version < versions.newest_version {
         return Ok(Output::Message(versions.upgrade_status).into());

@@ -12,12 +12,12 @@ use super::{Result, arg, json_object, propose, propose_or, refused, rows};
 
 /// Checks a new password against the configured rules, and hashes it.
 fn hash(node: &Node, password: &str) -> Result<PasswordHash> {
-    let refused = |reason: String| Failure::new(exit::SOFTWARE, reason);
-    node.check_password(password).map_err(refused)?;
+    let checked = node.rules().check_password(password);
+    checked.map_err(|why| Failure::new(exit::SOFTWARE, why.to_string()))?;
     Ok(PasswordHash::new(
         password,
         try_salt()?,
-        node.password_hashing(),
+        node.rules().password_hashing(),
     ))
 }
 
@@ -97,7 +97,7 @@ pub fn clear_password(node: &Node, request: &Request) -> Result {
 pub fn authenticate(node: &Node, request: &Request) -> Result {
     let (name, password) = (arg(request, 0)?, arg(request, 1)?);
     let api = node.extension::<leveret_management::ApiSlot>().get();
-    let checked = match node.auth().zip(api) {
+    let checked = match node.rules().auth().zip(api) {
         Some((auth, api)) => api.check_login(auth, name, password),
         None => node
             .topology()

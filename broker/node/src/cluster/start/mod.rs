@@ -86,7 +86,7 @@ impl Member {
         memory_bytes: u64,
         join_targets: Vec<NodeAddress>,
         presence: Presence,
-        validator: crate::admin::ParameterValidator,
+        validator: crate::definitions::ParameterValidator,
     ) -> Result<(Member, StartReport), String> {
         check_settings(&config)?;
         let opened = Node::start_member(config.clone(), memory_bytes);
@@ -103,7 +103,7 @@ impl Member {
         memory_bytes: u64,
         join_targets: Vec<NodeAddress>,
         presence: Presence,
-        validator: crate::admin::ParameterValidator,
+        validator: crate::definitions::ParameterValidator,
     ) -> Result<(Member, StartReport), String> {
         check_settings(&config)?;
         let mut opened = Node::start_member(config.clone(), memory_bytes);
@@ -125,13 +125,13 @@ impl Member {
         opened: Result<(Node, StartReport, Recovered), StartError>,
         join_targets: Vec<NodeAddress>,
         presence: Presence,
-        validator: crate::admin::ParameterValidator,
+        validator: crate::definitions::ParameterValidator,
     ) -> Result<(Member, StartReport), String> {
         let configured = founders(config)?;
         let cookie = crate::cluster_config::load_cookie(config)?;
-        let (mut node, report, recovered) =
+        let (node, report, recovered) =
             opened.map_err(|e| explain_open_error(&config.node.data_dir, &e))?;
-        node.set_parameter_validator(validator);
+        node.definitions().set_validator(validator);
         let node = Arc::new(node);
         node.serving_state().set(presence);
         node.set_not_ready_reason(Some("it looks for its cluster".to_owned()));

@@ -10,7 +10,6 @@ use bytes::Bytes;
 use leveret_audit::{Origin, Via};
 
 use crate::Node;
-pub use crate::definitions::ParameterValidator;
 use crate::rpc::RequestKind;
 
 /// Executes admin requests. Both methods may block, and run on a blocking thread.
@@ -26,23 +25,6 @@ pub trait AdminHandler: Send + Sync {
     fn handle_external(&self, node: &Node, request: &[u8]) -> Result<Vec<u8>, String>;
 }
 
-impl Node {
-    /// Registers the handler of admin requests. Only the first call has an effect.
-    pub fn set_admin_handler(&self, handler: Arc<dyn AdminHandler>) {
-        self.admin.get_or_init(|| handler);
-    }
-
-    /// Sets the check for later definitions imports.
-    pub fn set_parameter_validator(&mut self, validator: ParameterValidator) {
-        self.definitions().set_validator(validator);
-    }
-
-    /// Passes another member's request to the [`AdminHandler`].
-    pub(crate) fn handle_admin(&self, kind: RequestKind, request: &[u8]) -> Option<Vec<u8>> {
-        self.admin.get()?.handle(self, kind, request)
-    }
-}
-
 /// Passes the request of a CLI on another machine to the node's [`AdminHandler`].
 ///
 /// # Errors
@@ -53,7 +35,7 @@ pub async fn handle_external(node: Weak<Node>, request: Bytes) -> Result<Vec<u8>
     let answer = leveret_host::spawn_blocking(move || {
         let node = node.upgrade().ok_or("the node is stopping")?;
         let handler = node
-            .admin
+            .admin_handler
             .get()
             .ok_or("the node does not accept commands yet")?;
         leveret_audit::act_as(origin, || handler.handle_external(&node, &request))

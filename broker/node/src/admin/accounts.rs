@@ -1,0 +1,157 @@
+//! Adds up the [message accounts](leveret_queue::account) of a node's groups, and of all nodes.
+//!
+//! Each group is read under its lock, so every sum balances while messages flow. The functions that
+//! ask other nodes block, and runtime threads must not call them.
+
+use std::sync::Arc;
+
+use leveret_cluster::GroupId;
+use leveret_cluster::version::V6;
+use leveret_queue::QueueId;
+use leveret_queue::account::{Account, Reason, Tally};
+use leveret_stats::{AccountReport, Departures};
+use leveret_topology::QueueInfo;
+use rustc_hash::FxHashMap;
+use serde::{Deserialize, Serialize};
+
+use super::Peers;
+use crate::queues::GroupHandle;
+use crate::{Base, Queues};
+
+/// A request between nodes, in JSON.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+enum Request {
+    TotalAccount,
+    QueueAccount(GroupId, QueueId),
+}
+
+/// The message accounts of this node and of its cluster.
+pub struct Accounts {
+    base: Arc<Base>,
+    queues: Arc<Queues>,
+    peers: Arc<Peers>,
+}
+
+impl Accounts {
+    pub(super) fn new(base: Arc<Base>, queues: Arc<Queues>, peers: Arc<Peers>) -> Accounts {
+        Accounts {
+            base,
+            queues,
+            peers,
+        }
+    }
+
+    fn unroutable(&self) -> Account {
+        let (letters, counts) = (
+            self.queues.dead_letters().unroutable(),
+            self.base.counters().read(),
+        );
+        let publishes = counts.messages_unroutable_dropped + counts.messages_unroutable_returned;
+        let mut tally = Tally::default();
+        tally.refuse(Reason::Unroutable, publishes + letters);
+        tally.account()
+    }
+
+    /// Passes all parts of this node's accounts to `visit`. `None` stands for no existing queue.
+    fn visit_all(&self, visit: &mut dyn FnMut(Option<QueueId>, Account)) {
+        visit(None, self.unroutable());
+        for group in self.queues.group_handles() {
+            match group {
+                GroupHandle::Local(_, group) => group.with_machine(|it| it.visit_accounts(visit)),
+                GroupHandle::Replicated(group) => group.replica().visit_accounts(visit),
+            }
+        }
+    }
+
+    /// This node's total, including deleted queues and unroutable messages.
+    pub fn node_total(&self) -> AccountReport {
+        let mut total = Account::default();
+        self.visit_all(&mut |_, account| total.add(&account));
+        report(&total)
+    }
+
+    /// This node's account of each queue for which it has counted a message.
+    pub fn node_queues(&self) -> FxHashMap<QueueId, AccountReport> {
+        let mut queues = FxHashMap::<QueueId, AccountReport>::default();
+        self.visit_all(&mut |id, account| {
+            if let Some(id) = id.filter(|_| account != Account::default()) {
+                queues.entry(id).or_default().add(&report(&account));
+            }
+        });
+        queues
+    }
+
+    /// This node's accounts that do not balance. `None` stands for the deleted queues of a group.
+    pub fn unbalanced(&self) -> Vec<(Option<QueueId>, AccountReport)> {
+        let mut found = Vec::new();
+        self.visit_all(&mut |id, account| {
+            found.extend((!account.is_balanced()).then(|| (id, report(&account))));
+        });
+        found
+    }
+
+    /// The total of the nodes that answer. `None` until a cluster's upgrade is finalized.
+    pub fn cluster_total(&self) -> Option<AccountReport> {
+        self.gather(Request::TotalAccount)
+    }
+
+    /// A queue's account on the nodes that answer. `None` until a cluster's upgrade is finalized.
+    pub fn cluster_queue(&self, queue: &QueueInfo) -> Option<AccountReport> {
+        self.gather(Request::QueueAccount(queue.group, queue.id.0))
+    }
+
+    fn gather(&self, request: Request) -> Option<AccountReport> {
+        // Older builds count nothing, and do not know the request.
+        if self.peers.own_id().is_some() && self.base.cluster_version() < V6 {
+            return None;
+        }
+        let mut sum = self.answer(request);
+        for account in self.peers.ask_all(&request).values() {
+            sum.add(account);
+        }
+        Some(sum)
+    }
+
+    fn answer(&self, request: Request) -> AccountReport {
+        let Request::QueueAccount(group, id) = request else {
+            return self.node_total();
+        };
+        let account = self
+            .queues
+            .group_handle(group)
+            .and_then(|group| match group {
+                GroupHandle::Local(_, group) => {
+                    group.with_machine(|it| Some(it.queue(id)?.account()))
+                }
+                GroupHandle::Replicated(group) => Some(group.replica().account(id)),
+            });
+        report(&account.unwrap_or_default())
+    }
+
+    /// Answers a peer's request for an account. Returns `None` for any other request.
+    pub fn answer_request(&self, request: &[u8]) -> Option<Vec<u8>> {
+        serde_json::to_vec(&self.answer(serde_json::from_slice(request).ok()?)).ok()
+    }
+}
+
+fn report(account: &Account) -> AccountReport {
+    AccountReport {
+        received: account.received,
+        inherited: account.inherited,
+        waiting: account.waiting,
+        handed_over: account.handed_over,
+        left: Departures {
+            acknowledged: account.left(Reason::Acknowledged),
+            expired: account.left(Reason::Expired),
+            maxlen: account.left(Reason::MaxLen),
+            delivery_limit: account.left(Reason::DeliveryLimit),
+            rejected: account.left(Reason::Rejected),
+            duplicate: account.left(Reason::Duplicate),
+            unroutable: account.left(Reason::Unroutable),
+            purged: account.left(Reason::Purged),
+            deleted: account.left(Reason::Deleted),
+            moved: account.left(Reason::Moved),
+            damaged: account.left(Reason::Damaged),
+        },
+    }
+}

@@ -1,0 +1,85 @@
+//! The procedures that change which cluster a node belongs to.
+
+use std::time::Duration;
+
+use super::{Admin, AdminError};
+use crate::Presence;
+use crate::data_dir::{DataDirError, is_member_dir, reset};
+use crate::formation::Prepared;
+
+/// Timeout for removing a node from all groups. The client's timeout is longer.
+const FORGET_TIMEOUT: Duration = Duration::from_secs(120);
+/// Timeout for the cluster to remove this node.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(60);
+
+impl Admin {
+    /// Requests a restart as a member of the cluster of `target`, whose name may omit `port`.
+    /// Returns false, and changes nothing, if this node is already a member of it.
+    ///
+    /// # Errors
+    /// This node has data, or the target does not admit it.
+    pub fn join(&self, target: &str, port: Option<u16>) -> Result<bool, AdminError> {
+        let Prepared::Member(member) = self.formation.prepare_join(target, port)? else {
+            return Ok(false);
+        };
+        let state = self.base.serving_state();
+        let before = state.presence();
+        self.stop_serving()
+            .and_then(|()| Ok(self.formation.begin_join(member)?))
+            .inspect_err(|_| state.set(before))?;
+        self.base.stop().request_restart(Presence::Here);
+        Ok(true)
+    }
+
+    /// Removes another node from the cluster. Adds a line to `losses` for the data that is lost with
+    /// it, even if a later step fails.
+    ///
+    /// # Errors
+    /// The node is unknown, or the cluster cannot remove it in time.
+    pub fn forget(&self, name: &str, losses: &mut Vec<String>) -> Result<(), AdminError> {
+        let membership = &self.cluster.get().ok_or(AdminError::Standalone)?.membership;
+        Ok(membership.forget_reporting(name, FORGET_TIMEOUT, losses)?)
+    }
+
+    /// Requests a restart as a cluster of one.
+    ///
+    /// # Errors
+    /// That is unsafe, or cannot be recorded.
+    pub fn force_standalone(&self) -> Result<(), AdminError> {
+        self.formation.force_standalone()?;
+        self.base.stop().request_restart(Presence::Here);
+        Ok(())
+    }
+
+    /// Requests a restart that deletes all data. With `leave_cluster`, the cluster must remove this
+    /// node first.
+    ///
+    /// # Errors
+    /// The node still serves, the cluster cannot remove it, or its directory cannot be changed.
+    pub fn reset(&self, leave_cluster: bool) -> Result<(), AdminError> {
+        let starting = self.base.readiness().not_ready_reason();
+        if starting.is_none() && self.base.serving_state().presence() != Presence::Stopped {
+            return Err(AdminError::NotStopped);
+        }
+        let dir = &self.base.config().node.data_dir;
+        reset::check(dir)?;
+        let membership = self.cluster.get().map(|it| &it.membership);
+        match (leave_cluster, starting, membership) {
+            (true, None, Some(membership)) => membership.leave(LEAVE_TIMEOUT)?,
+            (true, Some(why), _) if is_member_dir(dir)? => {
+                return Err(AdminError::CannotLeave(why));
+            }
+            (false, ..) if self.base.stop().is_exiting() => return Err(AdminError::Exiting),
+            // A node that has never joined a cluster has nothing to leave.
+            _ => {}
+        }
+        if let Err(error) = reset::order(dir) {
+            if let Some(membership) = membership.filter(|it| it.was_forgotten()) {
+                membership.stop_as_forgotten();
+            }
+            return Err(DataDirError::io(dir, error).into());
+        }
+        self.base.stop().request_restart(Presence::Stopped);
+        Ok(())
+    }
+}

@@ -1,0 +1,176 @@
+//! The operator's interface to a node. It answers alike for a standalone node and for a cluster
+//! member, so the CLI and the HTTP API need not tell them apart.
+//!
+//! [`Admin`] runs the procedures that span several parts. [`Overview`] reads this node's view of the
+//! cluster, and [`Peers`] asks the other nodes. A method that changes something or asks a peer
+//! blocks, and must not run on a runtime thread.
+
+mod accounts;
+pub(crate) mod audit;
+mod error;
+mod groups;
+mod listeners;
+mod membership;
+mod overview;
+mod peers;
+mod queues;
+mod serving;
+
+use std::sync::atomic::AtomicU64;
+use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use leveret_storage::Location;
+
+use crate::drain::Drainer;
+use crate::formation::Formation;
+use crate::leadership::Leadership;
+use crate::members::Membership;
+use crate::mirror_check::MirrorCheck;
+use crate::{AdminGuard, AdminLock, Base, MetadataLog, Queues};
+
+#[doc(hidden)]
+pub use crate::compat::admin::{AdminHandler, ParameterValidator, handle_external};
+pub use crate::mirror_check::{GroupCheck, ReplicaCheck, Verdict};
+pub use crate::rpc::RequestKind;
+pub use accounts::Accounts;
+pub use audit::ClusterAudit;
+pub use error::AdminError;
+pub use groups::{GroupStatus, ReplicaRole, ReplicaStatus};
+pub use listeners::ListenerAddresses;
+pub(crate) use overview::Observed;
+pub use overview::{NodeStatus, Overview, StopRisk};
+pub use peers::Peers;
+
+/// How long a change may take to become durable.
+const DURABLE_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The parts of a cluster member that [`Admin`] gives orders to.
+pub(crate) struct Controlled {
+    pub drainer: Arc<Drainer>,
+    pub leadership: Arc<Leadership>,
+    pub membership: Arc<Membership>,
+    pub mirror_check: Arc<MirrorCheck>,
+}
+
+/// Runs an operator's procedures on a node.
+pub struct Admin {
+    base: Arc<Base>,
+    queues: Arc<Queues>,
+    metadata: Arc<MetadataLog>,
+    formation: Arc<Formation>,
+    lock: Arc<AdminLock>,
+    /// Unset on a standalone node.
+    cluster: OnceLock<Controlled>,
+    overview: Overview,
+    peers: Arc<Peers>,
+    accounts: Accounts,
+    audit: Arc<ClusterAudit>,
+    addresses: ListenerAddresses,
+    sample_resets: AtomicU64,
+}
+
+impl Admin {
+    pub(crate) fn new(
+        base: Arc<Base>,
+        queues: Arc<Queues>,
+        metadata: Arc<MetadataLog>,
+        formation: Arc<Formation>,
+        lock: Arc<AdminLock>,
+    ) -> Admin {
+        let peers = Arc::new(Peers::new(base.clone()));
+        Admin {
+            overview: Overview::new(base.clone(), queues.clone()),
+            accounts: Accounts::new(base.clone(), queues.clone(), peers.clone()),
+            audit: Arc::new(ClusterAudit::new(base.clone(), peers.clone())),
+            cluster: OnceLock::new(),
+            addresses: ListenerAddresses::default(),
+            sample_resets: AtomicU64::new(0),
+            base,
+            queues,
+            metadata,
+            formation,
+            lock,
+            peers,
+        }
+    }
+
+    /// Adds the parts of a cluster member.
+    pub(crate) fn set_cluster(&self, observed: Observed, controlled: Controlled) {
+        self.peers.connect(&observed.rpc);
+        self.overview.cluster.get_or_init(|| observed);
+        self.cluster.get_or_init(|| controlled);
+    }
+
+    /// This node's view of the cluster.
+    pub fn overview(&self) -> &Overview {
+        &self.overview
+    }
+
+    /// Requests to the other nodes.
+    pub fn peers(&self) -> &Arc<Peers> {
+        &self.peers
+    }
+
+    /// The message accounts.
+    pub fn accounts(&self) -> &Accounts {
+        &self.accounts
+    }
+
+    /// The audit trail of all nodes.
+    pub fn audit(&self) -> &Arc<ClusterAudit> {
+        &self.audit
+    }
+
+    /// The addresses of the server's listeners.
+    pub fn addresses(&self) -> &ListenerAddresses {
+        &self.addresses
+    }
+
+    /// Counts the requests to discard the samples from which the API computes rates.
+    pub fn sample_resets(&self) -> &AtomicU64 {
+        &self.sample_resets
+    }
+
+    /// The lock that keeps conflicting commands apart.
+    pub fn lock(&self) -> &AdminLock {
+        &self.lock
+    }
+
+    /// Registers a command as running. Returns `None` for a command that conflicts with no other.
+    ///
+    /// # Errors
+    /// A conflicting command is running.
+    pub fn begin(&self, command: &str) -> Result<Option<AdminGuard<'_>>, AdminError> {
+        self.lock.try_acquire(command).map_err(AdminError::Conflict)
+    }
+
+    /// Waits until the journal record of a change, if it has one, is durable.
+    ///
+    /// # Errors
+    /// The disk has stalled or failed.
+    pub fn await_durable(&self, record: Option<Location>) -> Result<(), AdminError> {
+        let Some(at) = record else { return Ok(()) };
+        let (sender, wakeups) = sync_channel(1);
+        self.base.wait_durable(at, Arc::new(Wakeup(sender)));
+        let is_durable = || self.base.durable() > at;
+        let is_woken =
+            is_durable() || leveret_host::sync::recv_timeout(&wakeups, DURABLE_TIMEOUT).is_ok();
+        match (is_durable(), is_woken) {
+            (true, _) => Ok(()),
+            (false, true) => Err(AdminError::DiskFailed),
+            (false, false) => Err(AdminError::NotYetDurable),
+        }
+    }
+}
+
+/// Wakes a blocked thread when a journal record is durable, or the journal has failed.
+struct Wakeup(SyncSender<()>);
+
+impl leveret_cluster::Notify for Wakeup {
+    fn notify(&self) {
+        // A full channel already holds a wakeup.
+        let _ = self.0.try_send(());
+    }
+}

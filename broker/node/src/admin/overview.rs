@@ -1,0 +1,191 @@
+//! This node's view of the cluster. A standalone node is a cluster of one that always has a
+//! majority. No method sends a request.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::{Arc, OnceLock};
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use leveret_cluster::GroupId;
+use leveret_queue::ConsumerView;
+use leveret_stats::NodeCondition;
+use leveret_topology::{NodeInfo, NodeState};
+use sha2::{Digest, Sha256};
+
+use crate::failure_detector::FailureDetector;
+use crate::groups::directory::Directory;
+use crate::groups::{Groups, Holders};
+use crate::health::{self, Health};
+use crate::leadership::Leadership;
+use crate::majorities::Majorities;
+use crate::outbox::ConsumerReport;
+use crate::rpc::PeerRpc;
+use crate::{Base, Presence, Queues};
+
+/// The parts of a cluster member that [`Overview`] reads.
+pub(crate) struct Observed {
+    pub groups: Arc<Groups>,
+    pub holders: Arc<Holders>,
+    pub directory: Arc<Directory>,
+    pub rpc: Arc<PeerRpc>,
+    pub detector: Arc<FailureDetector>,
+    pub majorities: Arc<Majorities>,
+    pub leadership: Arc<Leadership>,
+    pub health: Arc<Health>,
+}
+
+/// A node, as this one sees it.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct NodeStatus {
+    /// The node's id; 0 for a standalone node.
+    pub id: u64,
+    /// The node's name.
+    pub name: String,
+    /// The metadata mark the node as up, and this node reaches it.
+    pub running: bool,
+    /// The metadata mark the node as up, but this node does not reach it.
+    pub partitioned: bool,
+    /// Whether the node is joining or leaving.
+    pub state: NodeState,
+    /// The node is drained or stopped.
+    pub maintenance: bool,
+}
+
+/// The consequence of stopping this node now.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum StopRisk {
+    /// No other node votes, so the question does not apply.
+    OnlyNode,
+    /// Every group keeps a majority.
+    Safe,
+    /// Groups lose their majority.
+    LosesQuorum {
+        /// The explanation for the operator.
+        reason: String,
+        /// The groups at risk. `None` stands for all.
+        groups: Option<BTreeSet<GroupId>>,
+    },
+}
+
+/// Reads the state of the nodes and of the Raft groups.
+pub struct Overview {
+    pub(super) base: Arc<Base>,
+    pub(super) queues: Arc<Queues>,
+    /// Unset on a standalone node.
+    pub(super) cluster: OnceLock<Observed>,
+}
+
+impl Overview {
+    pub(super) fn new(base: Arc<Base>, queues: Arc<Queues>) -> Overview {
+        Overview {
+            base,
+            queues,
+            cluster: OnceLock::new(),
+        }
+    }
+
+    /// The cluster's id in RabbitMQ's format. It derives from the cluster's uuid, or from the
+    /// journal's on a standalone node, so all members agree without storing it.
+    pub fn cluster_id(&self) -> String {
+        let of_cluster = self.cluster.get().and_then(|c| c.directory.cluster_uuid());
+        let uuid = of_cluster.unwrap_or_else(|| self.base.store().journal().uuid());
+        let digest = Sha256::digest(uuid);
+        let id = URL_SAFE_NO_PAD.encode(digest.get(..uuid.len()).unwrap_or_default());
+        format!("rabbitmq-cluster-id-{id}")
+    }
+
+    /// All nodes, including this one.
+    pub fn nodes(&self) -> Vec<NodeStatus> {
+        let Some(cluster) = self.cluster.get() else {
+            return vec![NodeStatus {
+                id: 0,
+                name: self.base.name().to_owned(),
+                running: true,
+                partitioned: false,
+                state: NodeState::Member,
+                maintenance: self.is_under_maintenance(),
+            }];
+        };
+        let up = cluster.detector.up_nodes();
+        let status = |info: &NodeInfo| NodeStatus {
+            id: info.id,
+            name: info.name.to_string(),
+            running: info.up && up.contains(&info.id),
+            partitioned: info.up && !up.contains(&info.id),
+            state: info.state,
+            maintenance: info.maintenance,
+        };
+        self.base.topology().nodes().map(status).collect()
+    }
+
+    /// Whether this node is connected to `node`, or is that node.
+    pub fn is_reachable(&self, node: u64) -> bool {
+        self.cluster
+            .get()
+            .is_none_or(|it| it.detector.up_nodes().contains(&node))
+    }
+
+    /// Whether the process of a peer that does not answer may still run.
+    pub fn may_be_running(&self, node: u64) -> bool {
+        self.cluster
+            .get()
+            .is_some_and(|it| it.detector.may_be_running(node))
+    }
+
+    /// The alarms and latencies of all nodes.
+    pub fn conditions(&self) -> Vec<NodeCondition> {
+        health::conditions(&self.base, self.cluster.get().map(|it| &*it.health))
+    }
+
+    /// Whether an operator has drained or stopped this node.
+    pub fn is_under_maintenance(&self) -> bool {
+        self.base.serving_state().presence() != Presence::Here
+            || self
+                .cluster
+                .get()
+                .is_some_and(|it| it.leadership.is_drained())
+    }
+
+    /// The explanation for an operator if this node reaches no majority.
+    pub fn missing_majority(&self) -> Option<String> {
+        self.cluster.get()?.detector.missing_majority()
+    }
+
+    /// The reason why stopping this node would cost a quorum. Always `None` without other nodes.
+    pub fn quorum_risk(&self) -> Option<String> {
+        let has_peers = self.base.topology().nodes().count() > 1;
+        self.cluster
+            .get()
+            .filter(|_| has_peers)?
+            .majorities
+            .quorum_risk()
+    }
+
+    /// Like [`Self::quorum_risk`], but first waits for reports of lagging members. Blocks.
+    pub fn stop_risk(&self) -> StopRisk {
+        let Some(cluster) = self.cluster.get().filter(|it| it.groups.voters().len() > 1) else {
+            return StopRisk::OnlyNode;
+        };
+        match cluster.majorities.settled_quorum_risk() {
+            None => StopRisk::Safe,
+            Some(reason) => StopRisk::LosesQuorum {
+                reason,
+                groups: cluster.majorities.critical_groups(),
+            },
+        }
+    }
+
+    /// Returns a lookup of the state that the queues have of this node's consumers. It yields
+    /// `None` for a consumer that has just been cancelled.
+    pub fn consumer_views(&self) -> impl Fn(&ConsumerReport) -> Option<ConsumerView> {
+        let local = self.queues.groups().iter().flat_map(|it| it.consumers());
+        let local: HashMap<_, _> = local
+            .map(|(queue, view)| ((queue, view.slot.key()), view))
+            .collect();
+        move |it| match self.queues.session(it.queue.group) {
+            Some(session) => session.consumer_view(it.slot),
+            None => local.get(&(it.queue.id.0, it.slot.key())).copied(),
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! An operator's requests to the other nodes. A standalone node has no peers, so none answers.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::Base;
+use crate::rpc::{PeerRpc, REQUEST_TIMEOUT, RequestKind};
+
+/// Sends requests to the peers, and waits for their answers.
+pub struct Peers {
+    base: Arc<Base>,
+    /// Unset on a standalone node.
+    rpc: OnceLock<Arc<PeerRpc>>,
+}
+
+impl Peers {
+    pub(super) fn new(base: Arc<Base>) -> Peers {
+        let rpc = OnceLock::new();
+        Peers { base, rpc }
+    }
+
+    pub(super) fn connect(&self, rpc: &Arc<PeerRpc>) {
+        self.rpc.get_or_init(|| Arc::clone(rpc));
+    }
+
+    /// This node's id among its peers. `None` on a standalone node.
+    pub fn own_id(&self) -> Option<u64> {
+        self.rpc.get().map(|rpc| rpc.id())
+    }
+
+    /// The id of the first member whose name `matches` accepts.
+    pub fn find(&self, matches: impl Fn(&str) -> bool) -> Option<u64> {
+        self.rpc.get()?;
+        Some(
+            self.base
+                .topology()
+                .nodes()
+                .find(|node| matches(&node.name))?
+                .id,
+        )
+    }
+
+    /// A node's name, or `node <id>` if it is unknown.
+    pub fn name_of(&self, id: u64) -> String {
+        self.rpc
+            .get()
+            .map_or_else(|| self.base.name().to_owned(), |rpc| rpc.name_of(id))
+    }
+
+    /// Sends a request and does not wait for its answer.
+    pub fn send(&self, node: u64, kind: RequestKind, body: &[u8]) {
+        if let Some(rpc) = self.rpc.get() {
+            rpc.request(node, kind, body, Box::new(drop));
+        }
+    }
+
+    /// One peer's answer, or `None` if it gives none within `timeout`.
+    pub fn request(
+        &self,
+        node: u64,
+        kind: RequestKind,
+        body: &[u8],
+        timeout: Duration,
+    ) -> Option<Bytes> {
+        self.rpc.get()?.request_blocking(node, kind, body, timeout)
+    }
+
+    /// Sends a request in JSON to all reachable peers. Returns the answers that arrive in time.
+    pub fn request_all(&self, kind: RequestKind, request: &impl Serialize) -> Vec<(u64, Bytes)> {
+        match (self.rpc.get(), serde_json::to_vec(request)) {
+            (Some(rpc), Ok(body)) => rpc.request_all(kind, &body),
+            _ => Vec::new(),
+        }
+    }
+
+    /// Asks the named peer for a report in JSON. Returns `None` without a decodable answer.
+    pub fn ask<T: DeserializeOwned>(&self, name: &str, query: &impl Serialize) -> Option<T> {
+        let (node, body) = (self.find(|it| it == name)?, serde_json::to_vec(query).ok()?);
+        let answer = self.request(node, RequestKind::Report, &body, REQUEST_TIMEOUT)?;
+        serde_json::from_slice(&answer).ok()
+    }
+
+    /// Asks all reachable peers for a report in JSON. Returns the decodable answers by node id.
+    pub fn ask_all<T: DeserializeOwned>(&self, query: &impl Serialize) -> BTreeMap<u64, T> {
+        let decode = |(id, json): (u64, Bytes)| Some((id, serde_json::from_slice(&json).ok()?));
+        let answers = self.request_all(RequestKind::Report, query);
+        answers.into_iter().filter_map(decode).collect()
+    }
+}

@@ -1,0 +1,74 @@
+//! The procedures on queues and on their replicas.
+
+use std::time::Duration;
+
+use leveret_topology::{Command, DeleteQueue, QueueInfo, Refusal};
+
+use super::{Admin, AdminError, GroupCheck};
+use crate::pending_reply::Answer;
+
+/// How long `rebalance` waits for leadership transfers. Balancing continues in the background.
+const REBALANCE_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl Admin {
+    /// Deletes a queue durably, and returns the number of its ready messages.
+    ///
+    /// # Errors
+    /// A condition does not hold, or the queue's leader does not answer.
+    pub fn delete_queue(
+        &self,
+        queue: &QueueInfo,
+        if_empty: bool,
+        if_unused: bool,
+    ) -> Result<u64, AdminError> {
+        let check = |ready: u64, consumers: u32| match (ready, consumers) {
+            (_, 1..) if if_unused => Err(Refusal::precondition("Queue is in use")),
+            (1.., _) if if_empty => Err(Refusal::precondition("Queue is not empty")),
+            _ => Ok(()),
+        };
+        let (messages, record) = if let Some(deleted) = self.metadata.try_delete_if(queue, check) {
+            deleted.map_err(AdminError::QueueKept)?
+        } else if if_empty || if_unused {
+            // The queue's leader checks the condition and deletes in one step, to avoid a race.
+            match self.queues.delete_and_wait(queue, if_empty, if_unused) {
+                Some(Answer::Purged(messages)) => (messages, None),
+                Some(Answer::Counts(ready, consumers)) => {
+                    check(ready, consumers).map_err(AdminError::QueueKept)?;
+                    return Err(AdminError::DeleteFailed);
+                }
+                _ => return Err(AdminError::NoLeader),
+            }
+        } else {
+            let counts = self.queues.counts_and_wait(queue);
+            let (ready, _) = counts.ok_or(AdminError::NoLeader)?;
+            let delete = Command::DeleteQueue(DeleteQueue {
+                vhost: queue.vhost.clone(),
+                name: queue.name.clone(),
+                id: Some(queue.id),
+            });
+            (ready, self.metadata.propose_and_wait(&delete)?.1)
+        };
+        self.await_durable(record)?;
+        Ok(messages)
+    }
+
+    /// Spreads the leaders over the nodes. Returns a reason if that continues in the background.
+    ///
+    /// # Errors
+    /// The node reaches no majority, so the balancing cannot continue.
+    pub fn rebalance(&self) -> Result<Option<String>, AdminError> {
+        let cluster = self.cluster.get();
+        let unfinished =
+            cluster.and_then(|it| it.leadership.rebalance_leaders(REBALANCE_TIMEOUT).err());
+        match self.overview.missing_majority() {
+            Some(reason) => Err(AdminError::NoMajority(reason)),
+            None => Ok(unfinished.map(|reason| reason.to_string())),
+        }
+    }
+
+    /// Compares the replicas of every group, and waits up to `timeout` for those that lag. Returns
+    /// `None` if nothing is replicated.
+    pub fn compare_replicas(&self, timeout: Duration) -> Option<Vec<GroupCheck>> {
+        Some(self.cluster.get()?.mirror_check.compare(timeout))
+    }
+}
