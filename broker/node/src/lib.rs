@@ -123,6 +123,7 @@ pub use serving_state::{Presence, STOPPED, ServingState};
 pub use session::peers::OwnerStatus;
 pub use start_error::{StartError, StartReport};
 pub(crate) use startup::default_name;
+pub use startup::member::Member;
 pub use stop::Stop;
 pub use submission::{CommitPoint, Committed, Receipt, Submission};
 pub use subscription::Subscription;

@@ -4,9 +4,7 @@ use std::sync::Arc;
 
 use leveret_cluster::name::NodeAddress;
 use leveret_config::Config;
-use leveret_node::cluster::start::Member;
-use leveret_node::external_commands;
-use leveret_node::{Node, Presence, StartReport};
+use leveret_node::{Member, Node, Presence, StartReport, external_commands};
 use leveret_shovel::registry::check_import;
 
 use super::{Frontend, Process, Signals};

@@ -125,8 +125,8 @@ pub(super) fn dispatch(
         }
         kind::REPLY => {
             let (token, message) = decode_reply(body)?;
-            if let Some(handler) = parts.handler()
-                && handler.take_reply(token, message) != Taken::Yes
+            if let Some(upper) = parts.responders.get()
+                && upper.sessions.reply_routes.take_reply(token, message) != Taken::Yes
             {
                 let mut counts = Counts::default();
                 counts.unroutable(false);

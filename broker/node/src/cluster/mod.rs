@@ -4,25 +4,23 @@
 mod frames;
 mod parts;
 mod requests;
-pub mod start;
 #[cfg(test)]
 mod tests;
 mod tick;
 
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
 
 use leveret_cluster::peers::Peers;
 use leveret_queue::SessionId;
 use leveret_replication::BodyStore;
 
-use crate::Node;
 use crate::cluster::parts::Parts;
 use crate::groups::directory::Directory;
 use crate::groups::generations::Generations;
 use crate::transport::ClusterTransport;
 
 pub use crate::checkpoints::{CheckpointError, Checkpoints};
-pub use crate::compat::cluster_paths::{compare, config, delivery_lease, health, rpc};
+pub use crate::compat::cluster_paths::{compare, config, delivery_lease, health, rpc, start};
 pub use crate::drain::{DrainError, Drainer};
 pub use crate::failure_detector::FailureDetector;
 pub use crate::groups::{Groups, Holders, Mirrored};
@@ -33,17 +31,17 @@ pub use crate::majorities::Majorities;
 pub use crate::mirror_check::MirrorCheck;
 pub use crate::rpc::PeerRpc;
 pub use frames::SessionService;
+pub(crate) use requests::Responders;
 
 /// The cluster runtime: the parts that a cluster member has and a standalone node lacks.
 ///
 /// A new runtime has only its groups and its directory. `Node::set_cluster` builds the other parts,
 /// and their accessors panic before that.
 pub struct ClusterNode {
-    pub(crate) node: OnceLock<Weak<Node>>,
     /// Log epochs and group generations of the transient groups.
     pub generations: Generations,
     groups: Arc<Groups>,
-    pub(crate) directory: Arc<Directory>,
+    directory: Arc<Directory>,
     transport: Arc<ClusterTransport>,
     parts: OnceLock<Parts>,
 }
@@ -70,7 +68,6 @@ impl ClusterNode {
         };
         let groups = Groups::new(session, groups_per_class, bodies, transport.clone());
         Arc::new(ClusterNode {
-            node: OnceLock::new(),
             generations: groups.generations().clone(),
             groups,
             directory: Arc::default(),
@@ -84,16 +81,11 @@ impl ClusterNode {
         self.groups.id()
     }
 
-    /// Attaches the node and its peer connections.
-    pub fn begin(&self, node: &Arc<Node>, peers: Peers) {
-        self.node.get_or_init(|| Arc::downgrade(node));
+    /// Starts to use the peer connections, and to answer the requests that arrive on them.
+    pub(crate) fn connect(&self, peers: Peers, responders: Responders) {
         let parts = self.parts();
-        parts.handler.get_or_init(|| Arc::<Node>::downgrade(node));
+        parts.responders.get_or_init(|| Arc::new(responders));
         parts.rpc.connect(peers);
-    }
-
-    pub(crate) fn node(&self) -> Option<Arc<Node>> {
-        self.node.get()?.upgrade()
     }
 
     /// Spawns the background tasks that track leaders, peers and membership. Call once all groups

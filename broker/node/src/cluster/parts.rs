@@ -1,11 +1,11 @@
 //! Builds the parts of a cluster member, each from the parts below it, and hands them out.
 
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
 
 use leveret_replication::message::ReceivedBodies;
 
 use crate::checkpoints::Checkpoints;
-use crate::cluster::ClusterNode;
+use crate::cluster::{ClusterNode, Responders};
 use crate::damage::Damage;
 use crate::drain::Drainer;
 use crate::failover::Failover;
@@ -23,7 +23,7 @@ use crate::peer_clocks::PeerClocks;
 use crate::placement::{Placement, Replicas};
 use crate::queues::Replication;
 use crate::repair::Repair;
-use crate::rpc::{PeerRpc, RequestHandler};
+use crate::rpc::PeerRpc;
 use crate::transport::Endpoints;
 use crate::{Base, MetadataLog, Queues, Upgrade};
 
@@ -52,13 +52,7 @@ pub(crate) struct Parts {
     pub(super) endpoints: Arc<Endpoints>,
     /// Large messages that leaders on other nodes have delivered to this one.
     pub(super) received_bodies: ReceivedBodies,
-    pub(super) handler: OnceLock<Weak<dyn RequestHandler>>,
-}
-
-impl Parts {
-    pub(super) fn handler(&self) -> Option<Arc<dyn RequestHandler>> {
-        self.handler.get()?.upgrade()
-    }
+    pub(super) responders: OnceLock<Arc<Responders>>,
 }
 
 /// Calls the constructor of a part with a clone of each argument.
@@ -67,7 +61,7 @@ macro_rules! build {
 }
 
 impl ClusterNode {
-    /// Builds the parts on top of those of a node.
+    /// Builds the parts on top of those of a node. Only the first call has an effect.
     pub(crate) fn attach(
         &self,
         base: &Arc<Base>,
@@ -76,6 +70,9 @@ impl ClusterNode {
         damage: &Arc<Damage>,
         upgrade: &Arc<Upgrade>,
     ) {
+        if self.attached().is_some() {
+            return;
+        }
         let (groups, directory) = (&self.groups, &self.directory);
         let holders = build!(Holders: base, groups, directory);
         let rpc = build!(PeerRpc: base, groups.id());
@@ -149,7 +146,7 @@ impl ClusterNode {
             upgrade: Arc::clone(upgrade),
             endpoints,
             received_bodies: ReceivedBodies::default(),
-            handler: OnceLock::new(),
+            responders: OnceLock::new(),
         });
     }
 

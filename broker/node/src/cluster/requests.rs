@@ -5,15 +5,29 @@ use std::sync::Arc;
 use bytes::Bytes;
 use leveret_topology::OwnerId;
 
+use crate::QueueReports;
 use crate::cluster::parts::Parts;
+use crate::panic_scope::read_only;
 use crate::rpc::{RequestKind, decode_reply};
+use crate::session::Sessions;
+
+/// Executes a request of the kind `Verb`, `Report` or `Command`. It may block.
+type AdminCallback = Box<dyn Fn(RequestKind, &[u8]) -> Option<Vec<u8>> + Send + Sync>;
+
+/// The parts of the node that answer peers and that a standalone node has too.
+pub(crate) struct Responders {
+    pub(crate) sessions: Arc<Sessions>,
+    pub(crate) reports: Arc<QueueReports>,
+    pub(crate) admin: AdminCallback,
+}
 
 /// Answers the request `id` of the peer `from`. Slow ones run on the blocking thread pool.
 pub(super) fn handle(parts: &Parts, from: u64, id: u64, kind: Option<RequestKind>, body: Bytes) {
     let (rpc, connections) = (&parts.rpc, parts.base.connections());
-    let (Some(handler), Some(runtime)) = (parts.handler(), rpc.runtime()) else {
+    let (Some(upper), Some(runtime)) = (parts.responders.get().cloned(), rpc.runtime()) else {
         return;
     };
+    let replies = &upper.sessions.reply_routes;
     let respond = |answer| rpc.respond(from, id, answer);
     let urgently = |answer: Vec<u8>| rpc.respond_urgently(from, id, &answer);
     let blocking = |answer: Box<dyn FnOnce() -> Option<Vec<u8>> + Send>| {
@@ -39,9 +53,17 @@ pub(super) fn handle(parts: &Parts, from: u64, id: u64, kind: Option<RequestKind
         RequestKind::Deliver => {
             // Deliver inline, so that replies keep their order.
             let reply = decode_reply(&body).ok();
-            respond(reply.map(|(token, message)| vec![handler.take_reply(token, message) as u8]));
+            respond(reply.map(|(token, message)| vec![replies.take_reply(token, message) as u8]));
         }
-        RequestKind::Reply | RequestKind::Alone => respond(handler.answer(from, kind, &body)),
+        RequestKind::Reply => {
+            let token = std::str::from_utf8(&body);
+            let present = token.is_ok_and(|token| replies.find(token).is_some());
+            respond(Some(vec![u8::from(present)]));
+        }
+        RequestKind::Alone => {
+            let is_forced = parts.membership.answer_forced_standalone(from);
+            respond(Some(vec![u8::from(is_forced)]));
+        }
         RequestKind::Check => {
             let check = Arc::clone(&parts.mirror_check);
             blocking(Box::new(move || check.handle_check_request(&body)));
@@ -50,10 +72,15 @@ pub(super) fn handle(parts: &Parts, from: u64, id: u64, kind: Option<RequestKind
             let leadership = Arc::clone(&parts.leadership);
             blocking(Box::new(move || leadership.handle_balance_request()));
         }
-        RequestKind::Verb
-        | RequestKind::Report
-        | RequestKind::Command
-        | RequestKind::Views
-        | RequestKind::View => blocking(Box::new(move || handler.answer(from, kind, &body))),
+        RequestKind::Verb | RequestKind::Report => {
+            blocking(Box::new(move || read_only(|| (upper.admin)(kind, &body))));
+        }
+        RequestKind::Command => blocking(Box::new(move || (upper.admin)(kind, &body))),
+        RequestKind::Views => blocking(Box::new(move || {
+            Some(read_only(|| upper.reports.answer_views(&body)))
+        })),
+        RequestKind::View => blocking(Box::new(move || {
+            read_only(|| upper.reports.encode_view(&body))
+        })),
     }
 }

@@ -24,3 +24,10 @@ pub mod health {
 pub mod rpc {
     pub use crate::rpc::{OnResponse, PendingRequests, REQUEST_TIMEOUT, RequestKind};
 }
+
+/// The start of a cluster member.
+pub mod start {
+    pub use crate::startup::member::{
+        Member, Members, Services, announce_and_catch_up, start_groups,
+    };
+}

@@ -138,11 +138,11 @@ impl ClusterNode {
 
 #[allow(missing_docs)]
 pub mod membership {
-    pub use crate::cluster::start::host::ClusterHost;
     pub use crate::groups::directory::{AddressSources, Directory as Membership};
     pub use crate::groups::member_ids::{current_change, must_not_lead};
     pub use crate::members::{FORGOTTEN, completion};
     pub use crate::placement::target_members;
+    pub use crate::startup::member::host::ClusterHost;
 
     pub mod generations {
         pub use crate::groups::generations::Generations;

@@ -23,7 +23,6 @@ mod base;
 mod cluster;
 mod cluster_names;
 pub(crate) mod cluster_paths;
-mod cluster_private;
 pub(crate) mod members;
 mod queues;
 mod session;

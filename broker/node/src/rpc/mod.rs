@@ -15,29 +15,19 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use bytes::Bytes;
 use leveret_cluster::peers::{Link, PeerState, Peers};
 use leveret_cluster::wire::hello::Purpose;
-use leveret_queue::Message;
 use leveret_topology::NodeInfo;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
+use crate::Base;
 use crate::alarms::AlarmPeers;
-use crate::{Base, Taken};
 
 pub(crate) use direct_reply::decode_reply;
 pub(crate) use frames::encode_epoch;
 pub use request_kind::RequestKind;
 pub use requests::{OnResponse, PendingRequests, REQUEST_TIMEOUT};
-
-/// Answers the requests that concern the parts above the Raft groups.
-pub(crate) trait RequestHandler: Send + Sync {
-    /// Gives a direct reply to its consumer on this node.
-    fn take_reply(&self, token: &str, message: Message) -> Taken;
-    /// The response to a request of the peer `from`. It may block if an operator waits for it.
-    fn answer(&self, from: u64, kind: RequestKind, body: &Bytes) -> Option<Vec<u8>>;
-}
 
 /// Sends frames and requests to the other nodes, and knows their names.
 pub struct PeerRpc {

@@ -6,8 +6,8 @@ use leveret_config::Config;
 use leveret_storage::disk::RealDisk;
 
 use crate::Node;
-use crate::cluster::start::is_undecodable;
 use crate::data_dir::{is_member_dir, reset};
+use crate::startup::member::is_undecodable;
 
 impl Node {
     /// Opens the node as a standalone one if it has a list of nodes and standalone data to keep.

@@ -2,8 +2,8 @@
 //! transient.
 
 mod listed;
+pub(crate) mod member;
 mod overflowed;
-mod peer_requests;
 
 use std::sync::{Arc, OnceLock};
 

@@ -17,8 +17,8 @@ use leveret_storage::disk::{Disk, RealDisk};
 
 use crate::Node;
 use crate::cluster::ClusterNode;
-use crate::cluster::start::standalone_data_error;
 use crate::members::force_standalone;
+use crate::startup::member::standalone_data_error;
 
 /// The `cluster` folder of the data directory.
 pub(super) struct ClusterFiles {
@@ -99,21 +99,22 @@ impl ClusterFiles {
     /// Opens the record of how far this node's journal and its peers' have come.
     pub(super) fn open_standing(
         &self,
-        cluster: &Arc<ClusterNode>,
+        cluster: &ClusterNode,
         identity: &Identity,
         recovered: &Recovered,
     ) -> Arc<Standing> {
-        let queues = cluster.groups().iter().map(|mirrored| mirrored.group.id());
+        let queues = cluster.raft_groups().base_groups().iter();
+        let queues = queues.map(|mirrored| mirrored.group.id());
         let mut groups = queues.chain([METADATA_GROUP]);
         let has_all_groups = groups.all(|group| recovered.has_raft(group));
-        let boot = cluster.session_id().incarnation;
+        let boot = cluster.raft_groups().session_id().incarnation;
         let process = (identity.node, identity.incarnation, boot);
         let (disk, end) = (Arc::clone(&self.disk), recovered.report.end);
         let standing = Standing::open(disk, &self.dir, process, end, has_all_groups);
         if recovered.has_raft(METADATA_GROUP) {
-            let cluster = Arc::downgrade(cluster);
+            let rpc = Arc::downgrade(cluster.rpc());
             standing.await_finalized(move |peer| {
-                let release = cluster.upgrade().and_then(|c| c.peers()?.release(peer));
+                let release = rpc.upgrade().and_then(|rpc| rpc.peers()?.release(peer));
                 release.is_some_and(|release| release.versions.min >= V3)
             });
         }

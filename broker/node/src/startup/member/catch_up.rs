@@ -13,7 +13,7 @@ use leveret_topology::{Command, NodeUp};
 
 use super::files::ClusterFiles;
 use crate::Node;
-use crate::cluster::ClusterNode;
+use crate::groups::{Groups, Mirrored};
 
 /// Poll interval during startup.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -32,25 +32,26 @@ pub async fn announce_and_catch_up(
     own: &NodeAddress,
     known: &[Peer],
 ) -> Result<(), String> {
-    let Some(cluster) = node.cluster().cloned() else {
+    let Some(cluster) = node.cluster() else {
         return Ok(());
     };
+    let groups = cluster.raft_groups();
     // Any initial member may be the first to come up, so each one sends the full list.
     let founders = known.iter().filter(|_| identity.phase == Phase::Planned);
     let founders = founders.map(|peer| (peer.node, peer.address.name.as_str().into()));
     let up = Command::NodeUp(NodeUp {
-        node: cluster.id(),
+        node: groups.id(),
         name: node.name().into(),
-        incarnation: cluster.session_id().incarnation,
+        incarnation: groups.session_id().incarnation,
         disk: identity.incarnation,
         address: own.to_string().as_str().into(),
-        epoch: cluster.generations.epoch(),
+        epoch: groups.generations().epoch(),
         founders: founders.collect(),
     });
     let refused = Arc::new(parking_lot::Mutex::new(None));
     // Once this command is applied here, so is everything that was committed before it.
     let propose = || {
-        let (proposals, refusal_slot) = (cluster.proposals(), Arc::clone(&refused));
+        let (proposals, refusal_slot) = (groups.proposals(), Arc::clone(&refused));
         proposals.propose(
             &up,
             Box::new(move |result| *refusal_slot.lock() = result.err()),
@@ -61,13 +62,13 @@ pub async fn announce_and_catch_up(
     loop {
         let is_applied = {
             let topology = node.topology();
-            let known = topology.node(cluster.id());
-            known.is_some_and(|n| n.up && n.incarnation == cluster.session_id().incarnation)
+            let known = topology.node(groups.id());
+            known.is_some_and(|n| n.up && n.incarnation == groups.session_id().incarnation)
         };
         if is_applied {
             break;
         }
-        restart_if_boot_is_stale(node, &cluster)?;
+        restart_if_boot_is_stale(node, groups)?;
         let refusal = refused.lock().take();
         match refusal {
             // A snapshot replaced the metadata, and the command's outcome is unknown. Propose it
@@ -93,9 +94,9 @@ pub async fn announce_and_catch_up(
 
 /// Fails, and asks for a restart, if the cluster knows a later boot of this node, and so ignores
 /// this one. The data directory is then an older copy, and the clock is behind.
-fn restart_if_boot_is_stale(node: &Node, cluster: &ClusterNode) -> Result<(), String> {
-    let known = node.topology().node(cluster.id()).map(|n| n.incarnation);
-    let Some(known) = known.filter(|known| *known > cluster.session_id().incarnation) else {
+fn restart_if_boot_is_stale(node: &Node, groups: &Groups) -> Result<(), String> {
+    let known = node.topology().node(groups.id()).map(|n| n.incarnation);
+    let Some(known) = known.filter(|known| *known > groups.session_id().incarnation) else {
         return Ok(());
     };
     ClusterFiles::create(&node.config().node.data_dir)?.next_boot(known)?;
@@ -107,9 +108,9 @@ fn restart_if_boot_is_stale(node: &Node, cluster: &ClusterNode) -> Result<(), St
 
 /// Fails, and asks for a restart, if the cluster knows a later log epoch of this node. Its data
 /// directory is then a copy from before a power cut.
-pub(super) fn restart_if_epoch_is_stale(node: &Node, cluster: &ClusterNode) -> Result<(), String> {
-    let known = node.topology().node(cluster.id()).map_or(0, |n| n.epoch);
-    match cluster.generations.skip_stale_epoch(known) {
+pub(super) fn restart_if_epoch_is_stale(node: &Node, groups: &Groups) -> Result<(), String> {
+    let known = node.topology().node(groups.id()).map_or(0, |n| n.epoch);
+    match groups.generations().skip_stale_epoch(known) {
         Ok(false) => Ok(()),
         Ok(true) => {
             let reason = "the data directory is an older copy; restarting to discard the logs of non-durable queues";
@@ -123,15 +124,15 @@ pub(super) fn restart_if_epoch_is_stale(node: &Node, cluster: &ClusterNode) -> R
 
 /// Waits up to 5 s for all groups to have a leader, so that the first clients need not wait for an
 /// election.
-pub(super) async fn wait_for_leaders(cluster: &ClusterNode) {
+pub(super) async fn wait_for_leaders(groups: &Groups) {
     let deadline = tokio::time::Instant::now() + Duration::from_secs(5);
     while tokio::time::Instant::now() < deadline {
-        let led = |m: &crate::groups::Mirrored| {
+        let led = |m: &Mirrored| {
             let role = m.raft.get().map(|r| r.role());
             matches!(role, Some(Role::Leading { .. } | Role::Following { .. }))
                 && m.session.leader().is_some()
         };
-        if cluster.groups().iter().all(led) {
+        if groups.base_groups().iter().all(led) {
             break;
         }
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -15,10 +15,10 @@ use leveret_config::Config;
 use super::host::ClusterHost;
 use crate::Node;
 use crate::cluster::ClusterNode;
-use crate::cluster::start::Services;
-use crate::cluster::start::files::ClusterFiles;
 use crate::cluster_config::listener::{inter_node_tls, listen_for_nodes};
 use crate::cluster_config::silence;
+use crate::startup::member::Services;
+use crate::startup::member::files::ClusterFiles;
 
 /// The bootstrap protocol of one process, and the handlers of its peer connections.
 pub(super) struct Bootstrap {

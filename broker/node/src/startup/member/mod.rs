@@ -28,6 +28,7 @@ use crate::repair::{Repaired, repair_store};
 use crate::{Node, Presence, StartError, StartReport};
 
 pub use catch_up::announce_and_catch_up;
+pub(crate) use groups::responders;
 pub use groups::{Members, Services, start_groups};
 
 fn standalone_data_error(data_dir: &Path) -> String {
@@ -212,7 +213,7 @@ impl Member {
             configured,
             known: known.clone(),
         };
-        cluster.directory.begin(sources, identity.clone());
+        cluster.directory().begin(sources, identity.clone());
         cluster.generations.begin(power);
         let standing = files.open_standing(&cluster, &identity, &recovered);
         rejoin.map_or(Ok(()), |order| {
@@ -230,7 +231,7 @@ impl Member {
         if !fresh && !is_forced && cluster.membership().is_only_voter() {
             cluster.membership().listen_at_start().await;
         }
-        cluster.directory.connect(&peers, &known);
+        cluster.directory().connect(&peers, &known);
         cluster.spawn_tasks();
         tracing::info!(
             node = identity.node,
@@ -238,7 +239,7 @@ impl Member {
         );
 
         announce_and_catch_up(&node, &identity, &own, &known).await?;
-        restart_if_epoch_is_stale(&node, &cluster)?;
+        restart_if_epoch_is_stale(&node, cluster.raft_groups())?;
         if is_forced {
             cluster
                 .membership()
@@ -246,7 +247,7 @@ impl Member {
                 .await?;
         }
         cluster.set_ready();
-        wait_for_leaders(&cluster).await;
+        wait_for_leaders(cluster.raft_groups()).await;
         if identity.phase == Phase::Planned {
             node.upgrade().await_initial_version().await;
         }

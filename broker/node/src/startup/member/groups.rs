@@ -10,8 +10,9 @@ use leveret_cluster::raft::types::generation_of;
 use leveret_cluster::{METADATA_GROUP, Recovered, is_placed};
 
 use crate::Node;
-use crate::cluster::{ClusterNode, SessionService};
+use crate::cluster::{Responders, SessionService};
 use crate::cluster_config::group_config;
+use crate::groups::Groups;
 use crate::machines::MetadataMachine;
 
 /// The cluster's members at startup.
@@ -32,6 +33,19 @@ pub struct Services {
     pub session: Arc<SessionService>,
 }
 
+/// The parts of `node` that answer the requests of peers.
+pub(crate) fn responders(node: &Arc<Node>) -> Responders {
+    let weak = Arc::downgrade(node);
+    Responders {
+        sessions: Arc::clone(node.sessions()),
+        reports: Arc::clone(node.queue_reports()),
+        admin: Box::new(move |kind, request| {
+            let node = weak.upgrade()?;
+            node.admin_handler.get()?.handle(&node, kind, request)
+        }),
+    }
+}
+
 /// Starts the metadata group and the queue groups, and initialises them in a new cluster.
 ///
 /// # Errors
@@ -44,8 +58,9 @@ pub async fn start_groups(
     members: &Members,
 ) -> Result<(), String> {
     let cluster = Arc::clone(node.cluster().ok_or("this node is standalone")?);
-    cluster.begin(node, peers.clone());
-    let me = cluster.own_member(METADATA_GROUP, 0);
+    cluster.connect(peers.clone(), responders(node));
+    let groups = cluster.raft_groups();
+    let me = groups.own_member(METADATA_GROUP, 0);
     let rate = NetworkConfig {
         snapshot_bytes_per_second: node.config().cluster.catch_up_bytes_per_second,
         ..NetworkConfig::default()
@@ -62,19 +77,19 @@ pub async fn start_groups(
     .map_err(|e| e.to_string())?;
     cluster.repair().guard(&metadata);
     services.raft.add(metadata.clone());
-    cluster.set_metadata(Arc::clone(&metadata));
-    let first = ClusterNode::members(&members.nodes);
+    groups.set_metadata(Arc::clone(&metadata));
+    let first = Groups::members(&members.nodes);
     cluster
         .generations
         .connect(network.clone(), Arc::clone(&services.raft));
     let mut starts = Vec::new();
-    for mirrored in cluster.groups() {
+    for mirrored in groups.base_groups() {
         let id = mirrored.group.id();
         let found = recovered.take_raft(id);
         // The local metadata may be older than the group's log.
         let begun = found.index.member().map_or(0, generation_of);
         let known = crate::groups::member_ids::generation(&node.topology(), id);
-        let me = cluster.own_member(id, begun.max(known));
+        let me = groups.own_member(id, begun.max(known));
         starts.push(cluster.replicas().run_group(mirrored, me, found));
     }
     // A new group waits for two syncs, and a slow disk would add them up over all groups.
@@ -92,7 +107,7 @@ pub async fn start_groups(
         // A group that already has a log refuses, which only means that this is not its first
         // start.
         let is_base = |raft: &Arc<NodeGroup>| !is_placed(raft.group());
-        let rafts: Vec<_> = cluster.rafts().filter(is_base).collect();
+        let rafts: Vec<_> = groups.rafts().filter(is_base).collect();
         // The groups share their syncs.
         join_all(rafts.iter().map(|raft| raft.initialize(first.clone()))).await;
     }
