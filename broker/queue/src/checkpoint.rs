@@ -21,7 +21,9 @@ use std::collections::BTreeMap;
 
 pub use self::compact::{BlockAddress, Load, Locate};
 pub use self::sections::{Sections, append_keys};
-use crate::entry::{EntryError, u32_at, u64_at};
+use leveret_bytes::ByteReader;
+
+use crate::entry::EntryError;
 use crate::{Location, QueueId, QueueState, Run, RunSet, TtlHistory};
 
 const PLAIN_VERSION: u32 = 1;
@@ -87,7 +89,7 @@ impl<'a> StateReader<'a> {
     }
 
     /// Decodes the state of one queue.
-    pub fn read(&mut self, c: &mut Cursor<'_>) -> Result<QueueState, EntryError> {
+    pub fn read(&mut self, c: &mut ByteReader<'_>) -> Result<QueueState, EntryError> {
         let state = match self.is_compact {
             true => compact::decode_state(c, self.load)?,
             false => decode_plain_state(c)?,
@@ -145,74 +147,13 @@ fn encode_plain_state(state: &QueueState, out: &mut Vec<u8>) {
     }
 }
 
-/// A bounds-checked reader of checkpoint bytes.
-pub(crate) struct Cursor<'a> {
-    bytes: &'a [u8],
-    at: usize,
-}
-
-impl<'a> Cursor<'a> {
-    pub fn new(bytes: &'a [u8]) -> Self {
-        Cursor { bytes, at: 0 }
-    }
-
-    pub fn u32(&mut self) -> Result<u32, EntryError> {
-        let value = u32_at(self.bytes, self.at).ok_or(EntryError::Malformed(self.at))?;
-        self.at += 4;
-        Ok(value)
-    }
-
-    pub fn u64(&mut self) -> Result<u64, EntryError> {
-        let value = u64_at(self.bytes, self.at).ok_or(EntryError::Malformed(self.at))?;
-        self.at += 8;
-        Ok(value)
-    }
-
-    /// A variable-length integer that fits into `T`.
-    fn varint<T: TryFrom<u64>>(&mut self) -> Result<T, EntryError> {
-        let value = crate::varint::take(self.bytes, &mut self.at);
-        let value = value.and_then(|value| T::try_from(value).ok());
-        value.ok_or(EntryError::Malformed(self.at))
-    }
-
-    fn bytes(&mut self, len: usize) -> Result<&'a [u8], EntryError> {
-        let bytes = self.bytes.get(self.at..).and_then(|rest| rest.get(..len));
-        let bytes = bytes.ok_or(EntryError::Malformed(self.at))?;
-        self.at += len;
-        Ok(bytes)
-    }
-
-    fn run(&mut self) -> Result<Run, EntryError> {
-        Ok(Run {
-            first: self.u64()?,
-            location: Location(self.u64()?),
-            count: self.u32()?,
-            span: self.u32()?,
-        })
-    }
-
-    /// Reads an item count, and checks that at least `size` bytes remain for each item.
-    pub fn count(&mut self, size: usize) -> Result<usize, EntryError> {
-        let at = self.at;
-        let n = self.u32()? as usize;
-        if n.saturating_mul(size) > self.bytes.len() - self.at {
-            return Err(EntryError::Malformed(at));
-        }
-        Ok(n)
-    }
-
-    /// Returns a `Malformed` error at the current offset.
-    pub fn malformed<T>(&self) -> Result<T, EntryError> {
-        Err(EntryError::Malformed(self.at))
-    }
-
-    /// Fails if any bytes are left.
-    pub fn end(&self) -> Result<(), EntryError> {
-        match self.at == self.bytes.len() {
-            true => Ok(()),
-            false => self.malformed(),
-        }
-    }
+fn decode_run(c: &mut ByteReader<'_>) -> Result<Run, EntryError> {
+    Ok(Run {
+        first: c.u64()?,
+        location: Location(c.u64()?),
+        count: c.u32()?,
+        span: c.u32()?,
+    })
 }
 
 /// The least bytes of a state in version 1.
@@ -242,7 +183,7 @@ pub fn decode_whole(
     bytes: &[u8],
     load: Load<'_>,
 ) -> Result<(Vec<(QueueId, QueueState)>, Sections), EntryError> {
-    let mut c = Cursor::new(bytes);
+    let mut c = ByteReader::new(bytes);
     let mut states = StateReader::new(c.u32()?, load)?;
     let queues = c.count(8 + states.bytes_min())?;
     let mut all = Vec::with_capacity(queues);
@@ -253,7 +194,7 @@ pub fn decode_whole(
     Ok((all, Sections::read(&mut c)?))
 }
 
-fn decode_plain_state(c: &mut Cursor<'_>) -> Result<QueueState, EntryError> {
+fn decode_plain_state(c: &mut ByteReader<'_>) -> Result<QueueState, EntryError> {
     let (next_seq, delivered_end, bytes) = (c.u64()?, c.u64()?, c.u64()?);
     let counts = c.u32()?;
     let (levels, ttls) = (counts & 0xffff, counts >> 16);
@@ -272,7 +213,7 @@ fn decode_plain_state(c: &mut Cursor<'_>) -> Result<QueueState, EntryError> {
         let mut set = RunSet::default();
         let mut next = 0;
         for _ in 0..runs {
-            let run = c.run()?;
+            let run = decode_run(c)?;
             let end = run.first.checked_add(u64::from(run.count));
             next = match end.filter(|_| run.count > 0 && run.first >= next) {
                 Some(end) => end,

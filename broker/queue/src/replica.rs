@@ -10,9 +10,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use leveret_bytes::ByteReader;
 use rustc_hash::FxHashMap;
 
-use crate::checkpoint::{Cursor, Format, Load, Sections, StateReader};
+use crate::checkpoint::{Format, Load, Sections, StateReader};
 use crate::dedup::SeenKeys;
 use crate::entry::batch::{self, Part, SessionId};
 use crate::entry::{EntryBuf, EntryError, EntryReader};
@@ -446,7 +447,7 @@ impl Replica {
     /// # Errors
     /// An unknown version, lengths that do not add up, or a missing block.
     pub fn decode_with(bytes: &[u8], load: Load<'_>) -> Result<Self, EntryError> {
-        let mut c = Cursor::new(bytes);
+        let mut c = ByteReader::new(bytes);
         if c.u32()? != MAGIC {
             return Err(EntryError::Malformed(0));
         }

@@ -19,6 +19,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use leveret_bytes::ByteReader;
 use leveret_protocol::ReplyCode;
 use leveret_queue::SessionId;
 use leveret_topology::{ChangeNode, Command, Outcome, Refusal};
@@ -512,19 +513,13 @@ impl Applied {
 
     /// Decodes the output of [`Applied::encode`], and also returns the remaining bytes.
     pub fn decode(bytes: &[u8]) -> Option<(Applied, &[u8])> {
-        let (count, mut rest) = bytes.split_first_chunk::<4>()?;
+        let mut input = ByteReader::new(bytes);
         let mut sessions = BTreeMap::new();
-        for _ in 0..u32::from_le_bytes(*count) {
-            let mut words = [0; 3];
-            for word in &mut words {
-                let (bytes, tail) = rest.split_first_chunk::<8>()?;
-                *word = u64::from_le_bytes(*bytes);
-                rest = tail;
-            }
-            let [node, incarnation, number] = words;
-            sessions.insert(SessionId { node, incarnation }, number);
+        for _ in 0..input.u32().ok()? {
+            let (node, incarnation) = (input.u64().ok()?, input.u64().ok()?);
+            sessions.insert(SessionId { node, incarnation }, input.u64().ok()?);
         }
-        Some((Applied { sessions }, rest))
+        Some((Applied { sessions }, input.rest()))
     }
 }
 

@@ -20,6 +20,7 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use leveret_bytes::{ByteReader, Invalid};
 use leveret_cluster::reclaim::Live;
 use leveret_host::Age;
 use leveret_queue::{Location, QueueId, Replica, Run, RunSet, Seq};
@@ -220,24 +221,15 @@ impl Staging {
 /// # Errors
 /// Returns an error if the list is truncated.
 pub(crate) fn decode_records(bytes: &[u8]) -> io::Result<(Vec<leveret_storage::Location>, &[u8])> {
-    let short = || io::Error::other("a checkpoint is truncated in its staged records");
-    let Some((mark, rest)) = bytes.split_first_chunk::<8>() else {
-        return Ok((Vec::new(), bytes));
-    };
-    if u64::from_le_bytes(*mark) != MARK {
+    let short = |_| io::Error::other("a checkpoint is truncated in its staged records");
+    let mut input = ByteReader::new(bytes);
+    if input.u64() != Ok(MARK) {
         return Ok((Vec::new(), bytes));
     }
-    let (count, rest) = rest.split_first_chunk::<8>().ok_or_else(short)?;
-    let bytes = usize::try_from(u64::from_le_bytes(*count))
-        .ok()
-        .and_then(|count| count.checked_mul(8))
-        .ok_or_else(short)?;
-    let (places, rest) = rest.split_at_checked(bytes).ok_or_else(short)?;
-    let records = places.chunks_exact(8).filter_map(|place| {
-        let place = u64::from_le_bytes(place.try_into().ok()?);
-        Some(leveret_storage::Location::from_u64(place))
-    });
-    Ok((records.collect(), rest))
+    let count = input.u64().map_err(short)?;
+    let records = (0..count).map(|_| input.u64().map(leveret_storage::Location::from_u64));
+    let records = records.collect::<Result<_, _>>().map_err(short)?;
+    Ok((records, input.rest()))
 }
 
 fn encode(queues: BTreeMap<QueueId, Ranges>) -> Bytes {
@@ -265,23 +257,18 @@ fn encode(queues: BTreeMap<QueueId, Ranges>) -> Bytes {
 /// # Errors
 /// Returns an error if the inventory is truncated or a range overflows.
 pub(crate) fn decode(have: &[u8]) -> io::Result<FxHashMap<QueueId, Ranges>> {
-    let short = || io::Error::other("malformed list of a follower's messages");
+    let short = |_| io::Error::other("malformed list of a follower's messages");
     let mut queues = FxHashMap::default();
-    let mut rest = have;
-    while !rest.is_empty() {
-        let (queue, tail) = rest.split_first_chunk::<8>().ok_or_else(short)?;
-        let (count, tail) = tail.split_first_chunk::<4>().ok_or_else(short)?;
-        rest = tail;
-        let mut ranges = Ranges::new();
-        for _ in 0..u32::from_le_bytes(*count) {
-            let (first, tail) = rest.split_first_chunk::<8>().ok_or_else(short)?;
-            let (length, tail) = tail.split_first_chunk::<4>().ok_or_else(short)?;
-            rest = tail;
-            let first = u64::from_le_bytes(*first);
-            let end = first.checked_add(u64::from(u32::from_le_bytes(*length)));
-            ranges.push(first..end.ok_or_else(short)?);
-        }
-        queues.insert(u64::from_le_bytes(*queue), merged(ranges));
+    let mut input = ByteReader::new(have);
+    while !input.is_empty() {
+        let queue = input.u64().map_err(short)?;
+        let ranges = (0..input.u32().map_err(short)?).map(|_| {
+            let first = input.u64()?;
+            let end = first.checked_add(input.u32()?.into());
+            Ok(first..end.ok_or(Invalid(input.offset()))?)
+        });
+        let ranges = ranges.collect::<Result<_, _>>().map_err(short)?;
+        queues.insert(queue, merged(ranges));
     }
     Ok(queues)
 }

@@ -28,6 +28,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use leveret_bytes::ByteReader;
 
 use super::types::{
     Body, LeaderId, LogId, MemberId, Membership, Payload, StoredMembership, Vote, body_kind, log_id,
@@ -45,14 +46,14 @@ pub const MEMBERS_MAX: usize = 256;
 #[error("malformed {0}")]
 pub struct Malformed(pub &'static str);
 
-/// A cursor that decodes values from a byte slice.
+/// A [`ByteReader`] whose errors name the field.
 #[derive(Clone, Debug)]
-pub struct Reader<'a>(&'a [u8]);
+pub struct Reader<'a>(ByteReader<'a>);
 
 impl<'a> Reader<'a> {
     /// Reads `bytes` from their start.
     pub fn new(bytes: &'a [u8]) -> Self {
-        Reader(bytes)
+        Reader(ByteReader::new(bytes))
     }
 
     /// The next `N` bytes.
@@ -60,9 +61,7 @@ impl<'a> Reader<'a> {
     /// # Errors
     /// The input is too short. The error names `what`.
     pub fn take<const N: usize>(&mut self, what: &'static str) -> Result<[u8; N], Malformed> {
-        let (first, rest) = self.0.split_first_chunk().ok_or(Malformed(what))?;
-        self.0 = rest;
-        Ok(*first)
+        self.0.array().map_err(|_| Malformed(what))
     }
 
     /// The next byte.
@@ -94,14 +93,12 @@ impl<'a> Reader<'a> {
     /// # Errors
     /// The input is too short.
     pub fn bytes(&mut self, count: usize, what: &'static str) -> Result<&'a [u8], Malformed> {
-        let (first, rest) = self.0.split_at_checked(count).ok_or(Malformed(what))?;
-        self.0 = rest;
-        Ok(first)
+        self.0.bytes(count).map_err(|_| Malformed(what))
     }
 
     /// The unread bytes.
     pub fn rest(self) -> &'a [u8] {
-        self.0
+        self.0.rest()
     }
 
     /// Checks that all input was consumed.

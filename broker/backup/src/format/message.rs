@@ -1,5 +1,7 @@
 //! The payload of a message record.
 
+use leveret_bytes::ByteReader;
+
 const PLACE_BYTES: usize = 21;
 const REDELIVERED: u8 = 1;
 const NO_TTL: u64 = u64::MAX;
@@ -30,13 +32,6 @@ pub(crate) struct MessageRecord<'a> {
     pub(crate) body: &'a [u8],
 }
 
-/// Removes the first `N` bytes from `bytes`.
-fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
-    let (first, rest) = bytes.split_first_chunk()?;
-    *bytes = rest;
-    Some(*first)
-}
-
 impl<'a> MessageRecord<'a> {
     /// Appends the payload up to the body, which is its last part.
     pub(crate) fn encode_head(&self, out: &mut Vec<u8>) {
@@ -56,32 +51,27 @@ impl<'a> MessageRecord<'a> {
     }
 
     /// Decodes a payload. Returns `None` if its lengths do not add up or a flag is unknown.
-    pub(crate) fn decode(mut payload: &'a [u8]) -> Option<MessageRecord<'a>> {
-        let time_ms = u64::from_le_bytes(take(&mut payload)?);
-        let places = usize::from(u16::from_le_bytes(take(&mut payload)?));
-        let [exchange, routing_key] = take(&mut payload)?;
-        let properties = u32::from_le_bytes(take(&mut payload)?) as usize;
-        let (places, rest) = payload.split_at_checked(places * PLACE_BYTES)?;
-        let (exchange, rest) = rest.split_at_checked(exchange.into())?;
-        let (routing_key, rest) = rest.split_at_checked(routing_key.into())?;
-        let (properties, body) = rest.split_at_checked(properties)?;
-        let places = places.chunks(PLACE_BYTES).map(decode_place);
+    pub(crate) fn decode(payload: &'a [u8]) -> Option<MessageRecord<'a>> {
+        let mut input = ByteReader::new(payload);
+        let (time_ms, places) = (input.u64().ok()?, usize::from(input.u16().ok()?));
+        let [exchange, routing_key] = input.array().ok()?;
+        let properties = input.u32().ok()? as usize;
+        let places = input.bytes(places * PLACE_BYTES).ok()?.chunks(PLACE_BYTES);
         Some(MessageRecord {
             time_ms,
-            places: places.collect::<Option<_>>()?,
-            exchange,
-            routing_key,
-            properties,
-            body,
+            places: places.map(decode_place).collect::<Option<_>>()?,
+            exchange: input.bytes(exchange.into()).ok()?,
+            routing_key: input.bytes(routing_key.into()).ok()?,
+            properties: input.bytes(properties).ok()?,
+            body: input.rest(),
         })
     }
 }
 
-fn decode_place(mut bytes: &[u8]) -> Option<Place> {
-    let queue = u32::from_le_bytes(take(&mut bytes)?);
-    let [flags] = take(&mut bytes)?;
-    let position = u64::from_le_bytes(take(&mut bytes)?);
-    let ttl_ms = u64::from_le_bytes(take(&mut bytes)?);
+fn decode_place(bytes: &[u8]) -> Option<Place> {
+    let mut input = ByteReader::new(bytes);
+    let (queue, flags) = (input.u32().ok()?, input.u8().ok()?);
+    let (position, ttl_ms) = (input.u64().ok()?, input.u64().ok()?);
     (flags & !REDELIVERED == 0).then_some(Place {
         queue,
         redelivered: flags == REDELIVERED,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use leveret_bytes::ByteReader;
 use leveret_node::{GroupId, Node};
 use leveret_protocol::PropertiesRef;
 use leveret_queue::{EntryBuilder, NewMessage, QueueId};
@@ -25,7 +26,7 @@ struct Sharing {
 
 /// Builds the entries, which are in order within each group. Returns `None` for a malformed batch.
 pub(super) fn entries(
-    mut batch: &[u8],
+    batch: &[u8],
     queues: &[Arc<QueueInfo>],
     node: &Node,
 ) -> Option<Vec<(GroupId, EntryBuilder)>> {
@@ -35,10 +36,9 @@ pub(super) fn entries(
     let by_id: BTreeMap<QueueId, &QueueInfo> = queues.iter().map(|q| (q.id.0, &**q)).collect();
     let mut full = Vec::new();
     let mut open: BTreeMap<GroupId, EntryBuilder> = BTreeMap::new();
+    let mut batch = ByteReader::new(batch);
     while !batch.is_empty() {
-        let (length, rest) = batch.split_first_chunk()?;
-        let (payload, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
-        batch = rest;
+        let payload = batch.count(1).and_then(|len| batch.bytes(len)).ok()?;
         let mut record = MessageRecord::decode(payload)?;
         record.time_ms = record.time_ms.saturating_add_signed(from_wall_ms);
         for (sharing, positions) in copies(&record, queues, now_ms)? {

@@ -3,6 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use futures_util::future::BoxFuture;
+use leveret_bytes::ByteReader;
 use leveret_cluster::peers::{Handler, Inbound, Link, PeerId};
 use leveret_cluster::wire::frame::Frame;
 use leveret_cluster::{GroupId, METADATA_GROUP};
@@ -28,16 +29,13 @@ pub(super) fn dispatch(
     let (base, groups, rpc) = (&parts.base, &parts.groups, &parts.rpc);
     let (from, body) = (session.node, &frame.body);
     let group = GroupId::from(frame.header.group);
-    let u64_at = |at: usize| {
-        let bytes = body.get(at..).and_then(<[u8]>::first_chunk);
-        bytes.copied().map(u64::from_le_bytes).ok_or(SHORT)
-    };
+    let mut input = ByteReader::new(body);
     match frame.header.kind {
         kind::TO_LEADER => {
             let leader = Leader {
                 node: groups.id(),
-                term: u64_at(0)?,
-                era: u64_at(8)?,
+                term: input.u64().or(Err(SHORT))?,
+                era: input.u64().or(Err(SHORT))?,
             };
             let up = ToLeader::decode(&body.slice(16..)).map_err(|_| "malformed up")?;
             let mirrored = groups.mirrored(group).ok_or("unknown group")?;
@@ -45,7 +43,11 @@ pub(super) fn dispatch(
             mirrored.group.receive(session, leader, up, base.now_ms());
         }
         kind::FROM_LEADER => {
-            let (term, era, to) = (u64_at(0)?, u64_at(8)?, u64_at(16)?);
+            let (term, era, to) = (
+                input.u64().or(Err(SHORT))?,
+                input.u64().or(Err(SHORT))?,
+                input.u64().or(Err(SHORT))?,
+            );
             if to != groups.session_id().incarnation {
                 // Addressed to an earlier process of this node.
                 return Ok(());
@@ -60,13 +62,15 @@ pub(super) fn dispatch(
             };
             mirrored.receive(leader, connection, down);
         }
-        kind::PROPOSE => groups.propose_metadata(u64_at(0)?, body.slice(8..)),
-        kind::APPLIED => groups.proposals().peer_applied(from, u64_at(0)?),
+        kind::PROPOSE => groups.propose_metadata(input.u64().or(Err(SHORT))?, body.slice(8..)),
+        kind::APPLIED => groups
+            .proposals()
+            .peer_applied(from, input.u64().or(Err(SHORT))?),
         kind::LEADS => {
             let leader = Leader {
                 node: from,
-                term: u64_at(0)?,
-                era: u64_at(8)?,
+                term: input.u64().or(Err(SHORT))?,
+                era: input.u64().or(Err(SHORT))?,
             };
             parts.roles.handle_announcement(group, leader, connection);
         }
@@ -83,7 +87,7 @@ pub(super) fn dispatch(
             }
         }
         kind::LACKS_LOG | kind::LEADS_MAJORITY => {
-            let generation = u32::try_from(u64_at(0)?).unwrap_or(u32::MAX);
+            let generation = u32::try_from(input.u64().or(Err(SHORT))?).unwrap_or(u32::MAX);
             let report = match frame.header.kind {
                 kind::LACKS_LOG => LogReport::Nothing,
                 _ => LogReport::Led,
@@ -94,7 +98,9 @@ pub(super) fn dispatch(
                     .record_report(group, from, generation, report);
             }
         }
-        kind::IS_LAGGING => parts.majorities.record_lagging(group, u64_at(0)?),
+        kind::IS_LAGGING => parts
+            .majorities
+            .record_lagging(group, input.u64().or(Err(SHORT))?),
         kind::LATENCY => {
             let received = parts.health.latencies.receive(from, &frame.body);
             received.ok_or(SHORT)?;
@@ -105,15 +111,14 @@ pub(super) fn dispatch(
             received.ok_or(SHORT)?;
         }
         kind::REQUEST => {
-            let (id, rest) = body.split_first_chunk::<8>().ok_or(SHORT)?;
-            let request_kind = RequestKind::of(*rest.first().ok_or(SHORT)?);
-            let id = u64::from_le_bytes(*id);
+            let id = input.u64().or(Err(SHORT))?;
+            let request_kind = RequestKind::of(input.u8().or(Err(SHORT))?);
             requests::handle(parts, from, id, request_kind, body.slice(9..));
         }
         kind::RESPONSE => {
-            let (id, rest) = body.split_first_chunk::<8>().ok_or(SHORT)?;
-            let present = *rest.first().ok_or(SHORT)?;
-            if let Some(on_done) = rpc.requests().take(from, u64::from_le_bytes(*id)) {
+            let id = input.u64().or(Err(SHORT))?;
+            let present = input.u8().or(Err(SHORT))?;
+            if let Some(on_done) = rpc.requests().take(from, id) {
                 on_done((present == 1).then(|| body.slice(9..)));
             }
         }

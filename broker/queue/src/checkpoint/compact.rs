@@ -3,7 +3,8 @@
 
 use std::sync::Arc;
 
-use super::Cursor;
+use leveret_bytes::ByteReader;
+
 use crate::entry::EntryError;
 use crate::{Block, QueueState, RunSet, varint};
 
@@ -83,7 +84,10 @@ fn encode_level(level: &RunSet, locate: Locate<'_>, out: &mut Vec<u8>) {
     varint::put(out, END);
 }
 
-pub(super) fn decode_state(c: &mut Cursor<'_>, load: Load<'_>) -> Result<QueueState, EntryError> {
+pub(super) fn decode_state(
+    c: &mut ByteReader<'_>,
+    load: Load<'_>,
+) -> Result<QueueState, EntryError> {
     let mut state = QueueState {
         next_seq: c.varint()?,
         delivered_end: c.varint()?,
@@ -110,7 +114,11 @@ pub(super) fn decode_state(c: &mut Cursor<'_>, load: Load<'_>) -> Result<QueueSt
     Ok(state)
 }
 
-fn decode_level(c: &mut Cursor<'_>, next_seq: u64, load: Load<'_>) -> Result<RunSet, EntryError> {
+fn decode_level(
+    c: &mut ByteReader<'_>,
+    next_seq: u64,
+    load: Load<'_>,
+) -> Result<RunSet, EntryError> {
     let (mut level, mut end) = (RunSet::default(), 0);
     // A block must exist, follow the previous one, and have only numbers that were given out.
     let mut check = |block: Option<Arc<Block>>| {

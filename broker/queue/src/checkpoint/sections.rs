@@ -5,7 +5,8 @@
 //! tag 1: deduplication keys
 //! ```
 
-use super::Cursor;
+use leveret_bytes::ByteReader;
+
 use crate::dedup::SeenKeys;
 use crate::entry::EntryError;
 
@@ -23,9 +24,9 @@ pub struct Sections {
 
 impl Sections {
     /// Decodes the rest of the cursor's bytes.
-    pub(crate) fn read(c: &mut Cursor<'_>) -> Result<Sections, EntryError> {
+    pub(crate) fn read(c: &mut ByteReader<'_>) -> Result<Sections, EntryError> {
         let (mut sections, mut last) = (Sections::default(), 0);
-        while c.end().is_err() {
+        while !c.is_empty() {
             let (tag, length) = (c.u32()?, c.u64()?);
             if tag <= last || length == 0 {
                 return c.malformed();
@@ -33,7 +34,7 @@ impl Sections {
             last = tag;
             let bytes = c.bytes(usize::try_from(length).unwrap_or(usize::MAX))?;
             match tag {
-                KEYS => sections.keys = SeenKeys::decode(&mut Cursor::new(bytes))?,
+                KEYS => sections.keys = SeenKeys::decode(&mut ByteReader::new(bytes))?,
                 _ => return c.malformed(),
             }
         }

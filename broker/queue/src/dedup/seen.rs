@@ -6,9 +6,10 @@
 use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
 
+use leveret_bytes::ByteReader;
+
 use super::log::{KeyLog, Seen};
 use super::{Key, Scope};
-use crate::checkpoint::Cursor;
 use crate::entry::keys::{KeyAction, KeyRecord};
 use crate::entry::{EntryError, EntryReader, Op};
 use crate::{QueueId, QueueState, RunSet, Seq};
@@ -179,9 +180,9 @@ impl SeenKeys {
     }
 
     /// Decodes all bytes of the cursor.
-    pub(crate) fn decode(c: &mut Cursor<'_>) -> Result<SeenKeys, EntryError> {
+    pub(crate) fn decode(c: &mut ByteReader<'_>) -> Result<SeenKeys, EntryError> {
         let mut keys = SeenKeys::default();
-        while c.end().is_err() {
+        while !c.is_empty() {
             let id = (c.u64()?, Scope(c.u64()?));
             let mut log = KeyLog::default();
             for _ in 0..c.count(KEY_BYTES)? {

@@ -133,6 +133,12 @@ impl std::fmt::Display for EntryError {
 
 impl std::error::Error for EntryError {}
 
+impl From<leveret_bytes::Invalid> for EntryError {
+    fn from(invalid: leveret_bytes::Invalid) -> Self {
+        EntryError::Malformed(invalid.0)
+    }
+}
+
 pub(crate) fn pad8(n: usize) -> usize {
     (n + 7) & !7
 }

@@ -1,8 +1,10 @@
 //! Little-endian writer and bounds-checked reader for the fields of session messages.
 
+use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use leveret_bytes::{ByteReader, Invalid};
 use leveret_queue::{DeadReason, EntryBuf, Message, Settle, Standing, Start};
 
 use super::{Attach, Item, Malformed, SettleSeqs};
@@ -85,67 +87,57 @@ impl Writer<'_> {
     }
 }
 
-pub(super) struct Reader<'a> {
-    pub(super) bytes: &'a Bytes,
-    pub(super) at: usize,
-    /// `bytes` as the shared buffer that decoded messages point into. Created on first use.
-    pub(super) entry: Option<Arc<EntryBuf>>,
+impl From<Invalid> for Malformed {
+    fn from(invalid: Invalid) -> Self {
+        Malformed(invalid.0)
+    }
 }
 
-impl Reader<'_> {
-    pub(super) fn array<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
-        let found = self.bytes.get(self.at..self.at.saturating_add(N));
-        let array = found.and_then(|f| f.try_into().ok());
-        self.at += N;
-        array.ok_or(Malformed(self.at - N))
-    }
+/// A [`ByteReader`] that also decodes the compound fields.
+pub(super) struct Reader<'a> {
+    input: ByteReader<'a>,
+    bytes: &'a Bytes,
+    /// `bytes` as the shared buffer that decoded messages point into. Created on first use.
+    entry: Option<Arc<EntryBuf>>,
+}
 
-    pub(super) fn u8(&mut self) -> Result<u8, Malformed> {
-        Ok(self.array::<1>()?[0])
-    }
+impl<'a> Deref for Reader<'a> {
+    type Target = ByteReader<'a>;
 
-    pub(super) fn flag(&mut self) -> Result<bool, Malformed> {
-        match self.u8()? {
-            0 => Ok(false),
-            1 => Ok(true),
-            _ => Err(Malformed(self.at - 1)),
-        }
+    fn deref(&self) -> &Self::Target {
+        &self.input
     }
+}
 
-    pub(super) fn u32(&mut self) -> Result<u32, Malformed> {
-        Ok(u32::from_le_bytes(self.array()?))
+impl DerefMut for Reader<'_> {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.input
     }
+}
 
-    pub(super) fn u64(&mut self) -> Result<u64, Malformed> {
-        Ok(u64::from_le_bytes(self.array()?))
-    }
-
-    /// Reads an element count, and checks that the input has at least `size` bytes left per
-    /// element.
-    pub(super) fn count(&mut self, size: usize) -> Result<usize, Malformed> {
-        let at = self.at;
-        let n = self.u32()? as usize;
-        match n.checked_mul(size) {
-            Some(bytes) if bytes <= self.bytes.len() - self.at => Ok(n),
-            _ => Err(Malformed(at)),
+impl<'a> Reader<'a> {
+    pub(super) fn new(bytes: &'a Bytes) -> Self {
+        Reader {
+            input: ByteReader::new(bytes),
+            bytes,
+            entry: None,
         }
     }
 
     pub(super) fn message(&mut self) -> Result<Message, Malformed> {
         let n = self.count(1)?;
-        let bytes = self.bytes;
+        let (bytes, at) = (self.bytes, self.offset());
+        self.input.bytes(n)?;
         let entry = self
             .entry
             .get_or_insert_with(|| EntryBuf::shared(bytes.clone()));
-        let message = Message::in_buffer(entry, self.at..self.at + n);
-        self.at += n;
-        message.ok_or(Malformed(self.at - n))
+        Message::in_buffer(entry, at..at + n).ok_or(Malformed(at))
     }
 
     pub(super) fn attach(&mut self) -> Result<Attach, Malformed> {
         let (key, queue, flags) = (self.u64()?, self.u64()?, self.u8()?);
         if flags > 31 {
-            return Err(Malformed(self.at - 1));
+            return Err(Malformed(self.offset() - 1));
         }
         Ok(Attach {
             key,
@@ -173,7 +165,7 @@ impl Reader<'_> {
             4 => Some(Start::From(number)),
             5 => Some(Start::Since(number)),
             6 => Some(Start::After(number)),
-            _ => return Err(Malformed(self.at - 9)),
+            _ => return Err(Malformed(self.offset() - 9)),
         })
     }
 
@@ -187,7 +179,7 @@ impl Reader<'_> {
 
     pub(super) fn settle(&mut self) -> Result<SettleSeqs, Malformed> {
         let queue = self.u64()?;
-        let how = decode_settle(self.u8()?).ok_or(Malformed(self.at - 1))?;
+        let how = decode_settle(self.u8()?).ok_or(Malformed(self.offset() - 1))?;
         let held = self.flag()?;
         let key = self.u64()?;
         Ok(SettleSeqs {
@@ -201,7 +193,7 @@ impl Reader<'_> {
     pub(super) fn item(&mut self) -> Result<Item, Malformed> {
         let (number, seq, flags, count) = (self.u64()?, self.u64()?, self.u8()?, self.u32()?);
         if flags > 3 {
-            return Err(Malformed(self.at - 5));
+            return Err(Malformed(self.offset() - 5));
         }
         Ok(Item {
             number,
@@ -222,9 +214,9 @@ impl Reader<'_> {
     }
 
     pub(super) fn end<T>(self, value: T) -> Result<T, Malformed> {
-        match self.at == self.bytes.len() {
+        match self.is_empty() {
             true => Ok(value),
-            false => Err(Malformed(self.at)),
+            false => Err(Malformed(self.offset())),
         }
     }
 }

@@ -103,11 +103,7 @@ impl ToLeader {
     /// # Errors
     /// Returns an error if the kind is unknown, a field is invalid or the lengths do not add up.
     pub fn decode(bytes: &Bytes) -> Result<ToLeader, Malformed> {
-        let mut reader = Reader {
-            bytes,
-            at: 0,
-            entry: None,
-        };
+        let mut reader = Reader::new(bytes);
         let msg = match reader.u8()? {
             1 => ToLeader::Claim {
                 next: reader.u64()?,
@@ -116,14 +112,14 @@ impl ToLeader {
                 claims: reader.many(ATTACH_BYTES + 4, |reader| {
                     Ok(Claim {
                         attach: reader.attach()?,
-                        held: reader.many(8, Reader::u64)?,
+                        held: reader.many(8, |t| Ok(t.u64()?))?,
                     })
                 })?,
             },
             2 => {
                 let number = reader.u64()?;
                 let settles = reader.many(22, Reader::settle)?;
-                let entry = bytes.slice(reader.at..);
+                let entry = bytes.slice(reader.offset()..);
                 return Ok(ToLeader::Batch {
                     number,
                     settles,
@@ -164,7 +160,7 @@ impl ToLeader {
             10 => ToLeader::DeadLettered {
                 queue: reader.u64()?,
                 seq: reader.u64()?,
-                reason: decode_reason(reader.u8()?).ok_or(Malformed(reader.at - 1))?,
+                reason: decode_reason(reader.u8()?).ok_or(Malformed(reader.offset() - 1))?,
             },
             11 => ToLeader::Grant {
                 key: reader.u64()?,
@@ -274,20 +270,16 @@ impl FromLeader {
     /// # Errors
     /// Returns an error if the kind is unknown, a field is invalid or the lengths do not add up.
     pub fn decode(bytes: &Bytes) -> Result<FromLeader, Malformed> {
-        let mut reader = Reader {
-            bytes,
-            at: 0,
-            entry: None,
-        };
+        let mut reader = Reader::new(bytes);
         let msg = match reader.u8()? {
             1 => FromLeader::Committed {
                 first: reader.u64()?,
                 last: reader.u64()?,
-                refused: reader.many(12, |t| Ok((t.u64()?, t.many(4, Reader::u32)?)))?,
+                refused: reader.many(12, |t| Ok((t.u64()?, t.many(4, |t| Ok(t.u32()?))?)))?,
             },
             2 => FromLeader::Claimed {
                 key: reader.u64()?,
-                numbers: reader.many(8, Reader::u64)?,
+                numbers: reader.many(8, |t| Ok(t.u64()?))?,
             },
             3 => FromLeader::Attached {
                 request: reader.u64()?,

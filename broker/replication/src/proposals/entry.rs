@@ -11,6 +11,7 @@
 //! is refused if the command before it was refused. A chain never spans entries.
 
 use bytes::Bytes;
+use leveret_bytes::ByteReader;
 use leveret_queue::SessionId;
 
 /// Size of the header, in bytes.
@@ -58,15 +59,12 @@ pub(super) fn encode(session: SessionId, commands: &[EncodedCommand<'_>]) -> Byt
 
 /// Decodes the session and the first number. Returns `None` if the entry holds no commands.
 pub(super) fn head(payload: &[u8]) -> Option<(SessionId, u64)> {
-    let word = |at: usize| Some(u64::from_le_bytes(*payload.get(at..)?.first_chunk()?));
-    let [1, SINGLE | BATCH, 0, 0, 0, 0, 0, 0, ..] = payload else {
+    let mut input = ByteReader::new(payload);
+    let Ok([1, SINGLE | BATCH, 0, 0, 0, 0, 0, 0]) = input.array() else {
         return None;
     };
-    let session = SessionId {
-        node: word(8)?,
-        incarnation: word(16)?,
-    };
-    Some((session, word(24)?))
+    let (node, incarnation) = (input.u64().ok()?, input.u64().ok()?);
+    Some((SessionId { node, incarnation }, input.u64().ok()?))
 }
 
 /// Splits an entry into its commands, and returns them with their session.
@@ -87,15 +85,12 @@ pub fn split_entry(payload: &[u8]) -> Result<(SessionId, Vec<EncodedCommand<'_>>
     if payload.starts_with(&[1, SINGLE]) {
         add(false, std::mem::take(&mut rest));
     }
-    while !rest.is_empty() {
-        const MALFORMED: &str = "malformed batch of commands";
-        let [chained @ (0 | 1), a, b, c, d, tail @ ..] = rest else {
-            return Err(MALFORMED);
-        };
-        let length = u32::from_le_bytes([*a, *b, *c, *d]) as usize;
-        let (json, tail) = tail.split_at_checked(length).ok_or(MALFORMED)?;
-        add(*chained == 1, json);
-        rest = tail;
+    let mut input = ByteReader::new(rest);
+    while !input.is_empty() {
+        let malformed = |_| "malformed batch of commands";
+        let is_chained = input.flag().map_err(malformed)?;
+        let json = input.count(1).and_then(|length| input.bytes(length));
+        add(is_chained, json.map_err(malformed)?);
     }
     Ok((session, commands))
 }
