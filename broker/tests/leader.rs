@@ -57,7 +57,7 @@ struct World {
     unused: Mutex<Vec<QueueId>>,
     dead: Mutex<Vec<Seq>>,
     /// The leader has no valid lease.
-    is_alone: AtomicBool,
+    lacks_lease: AtomicBool,
     /// The node proposes in rounds.
     holds: AtomicBool,
     /// How far the clock here is ahead of that of node 2.
@@ -93,7 +93,7 @@ impl GroupHost for World {
     }
 
     fn is_sure(&self, _: GroupId) -> bool {
-        !self.is_alone.load(Ordering::Relaxed)
+        !self.lacks_lease.load(Ordering::Relaxed)
     }
 
     fn ahead_ms(&self, of: SessionId) -> Option<i64> {
@@ -819,12 +819,12 @@ fn nothing_is_delivered_without_a_leader_lease() {
     let (group, session) = claimed();
     let (request, attach) = (1, consumer(7));
     group.hears(session, ToLeader::Attach { request, attach });
-    group.world.is_alone.store(true, Ordering::Relaxed);
+    group.world.lacks_lease.store(true, Ordering::Relaxed);
     group.publishes(session, 1);
     group.commit();
     group.group.retry_blocked_actions();
     assert_eq!(group.delivered(), []);
-    group.world.is_alone.store(false, Ordering::Relaxed);
+    group.world.lacks_lease.store(false, Ordering::Relaxed);
     group.group.retry_blocked_actions();
     assert_eq!(group.delivered(), [(session, 1)]);
 }
@@ -834,7 +834,7 @@ fn nothing_is_delivered_without_a_leader_lease() {
 #[test]
 fn no_stream_reader_starts_without_a_leader_lease() {
     let (group, session) = claimed();
-    group.world.is_alone.store(true, Ordering::Relaxed);
+    group.world.lacks_lease.store(true, Ordering::Relaxed);
     let attach = Attach {
         queue: STREAM,
         start: Some(Start::From(9)),
@@ -848,7 +848,7 @@ fn no_stream_reader_starts_without_a_leader_lease() {
         told.any(|down| matches!(down, FromLeader::Attached { .. }))
     };
     assert!(!is_told());
-    group.world.is_alone.store(false, Ordering::Relaxed);
+    group.world.lacks_lease.store(false, Ordering::Relaxed);
     group.group.retry_blocked_actions();
     assert!(is_told());
 }
@@ -858,11 +858,11 @@ fn no_stream_reader_starts_without_a_leader_lease() {
 fn held_delivery_is_not_sent_to_a_lost_node() {
     let (group, silent) = claimed();
     group.consumes(silent, 7, QUEUE);
-    group.world.is_alone.store(true, Ordering::Relaxed);
+    group.world.lacks_lease.store(true, Ordering::Relaxed);
     group.publishes(silent, 1);
     group.commit();
     group.group.node_down(2, NOW_MS);
-    group.world.is_alone.store(false, Ordering::Relaxed);
+    group.world.lacks_lease.store(false, Ordering::Relaxed);
     group.group.retry_blocked_actions();
     assert_eq!(group.delivered(), []);
 }
@@ -1409,11 +1409,11 @@ fn no_queue_is_unused_without_a_leader_lease() {
     let (group, consumes) = claimed();
     group.claims(session(1, 1), 0, Vec::new());
     group.consumes(consumes, 7, SHORT_LIVED);
-    group.world.is_alone.store(true, Ordering::Relaxed);
+    group.world.lacks_lease.store(true, Ordering::Relaxed);
     group.hears(consumes, ToLeader::Release { key: 7 });
     group.group.retry_blocked_actions();
     assert!(group.deleted().is_empty());
-    group.world.is_alone.store(false, Ordering::Relaxed);
+    group.world.lacks_lease.store(false, Ordering::Relaxed);
     group.group.retry_blocked_actions();
     assert_eq!(group.deleted(), [SHORT_LIVED]);
 }
@@ -1425,13 +1425,13 @@ fn no_dead_letter_leaves_without_a_leader_lease() {
         let (group, publisher) = claimed();
         group.publishes_to(DELAY, publisher, 1);
         group.commit();
-        group.world.is_alone.store(true, Ordering::Relaxed);
+        group.world.lacks_lease.store(true, Ordering::Relaxed);
         group.group.tick(NOW_MS + TTL_MS);
         assert!(group.world.dead.lock().is_empty());
         if is_deposed {
             group.group.step_down();
         }
-        group.world.is_alone.store(false, Ordering::Relaxed);
+        group.world.lacks_lease.store(false, Ordering::Relaxed);
         group.group.retry_blocked_actions();
         assert_eq!(group.world.dead.lock().is_empty(), is_deposed);
     }

@@ -10,7 +10,7 @@ use std::path::Path;
 
 use leveret_storage::disk::{Disk, small};
 
-use crate::founding::MEMBERS_MAX;
+use crate::bootstrap::MEMBERS_MAX;
 use crate::name::{NAME_BYTES_MAX, NodeAddress};
 use crate::peers::Peer;
 

@@ -7,10 +7,10 @@
 //! - [`log`] opens the journal and the checkpoints, appends for standalone groups, and reclaims
 //!   disk space.
 //! - [`raft`] replicates a group with openraft, using the journal as the Raft log.
-//! - [`wire`] and [`peers`] connect the nodes of a cluster; [`silence`] derives the timeouts of
+//! - [`wire`] and [`peers`] connect the nodes of a cluster; [`timeouts`] derives the timeouts of
 //!   failure detection, and [`pace`] lengthens them for slow disks, slow links and busy nodes.
 //! - [`identity`], [`boot`] and [`address_book`] persist a node's identity, its boot number and its
-//!   peers' addresses; [`founding`] bootstraps a cluster.
+//!   peers' addresses; [`bootstrap`] bootstraps a cluster.
 //! - [`repair`] restores damaged logs from peers, and keeps a node that lost data from voting.
 //! - [`version`] decides which builds can work together, and which can open a data directory.
 //!
@@ -24,10 +24,9 @@
 
 pub mod address_book;
 pub mod boot;
+pub mod bootstrap;
 mod compat;
-pub mod founding;
 pub mod fuzzing;
-pub mod grid;
 pub mod identity;
 pub mod log;
 pub mod name;
@@ -36,7 +35,8 @@ pub mod peers;
 pub mod power;
 pub mod raft;
 pub mod repair;
-pub mod silence;
+pub mod ticks;
+pub mod timeouts;
 pub mod version;
 pub mod wire;
 

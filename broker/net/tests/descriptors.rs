@@ -1,4 +1,4 @@
-//! A process without file descriptors left. Alone in its process, because the limit is the process's.
+//! A process without file descriptors left. Standalone in its process, because the limit is the process's.
 
 mod support;
 

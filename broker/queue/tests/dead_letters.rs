@@ -32,7 +32,7 @@ fn dead_lettering() -> Settings {
 }
 
 /// With `x-dead-letter-strategy: at-least-once`.
-fn sure() -> Settings {
+fn at_least_once() -> Settings {
     Settings {
         sure_dead_letters: true,
         overflow: Overflow::RejectPublish,
@@ -423,7 +423,7 @@ fn most_of_a_large_expired_backlog_stays_in_the_ready_list() {
 /// `at-least-once`: refused letters are retried a few at a time, which bounds reordering.
 #[test]
 fn refused_dead_letter_is_retried() {
-    let mut sender = Sender::new([Q], sure());
+    let mut sender = Sender::new([Q], at_least_once());
     sender.publish(Q, 0..100, 8);
     let link = FakeLink::new(usize::MAX >> 8);
     let slot = sender.attach(&link);
@@ -448,7 +448,7 @@ fn refused_dead_letter_is_retried() {
 fn stuck_dead_letters_fill_their_queue() {
     let limited = Settings {
         max_length: Some(3),
-        ..sure()
+        ..at_least_once()
     };
     let mut sender = Sender::new([Q], limited);
     sender.publish(Q, 0..3, 8);
@@ -472,7 +472,7 @@ fn stuck_dead_letters_fill_their_queue() {
 #[test]
 fn refused_dead_letter_is_retried_after_a_restart() {
     for use_checkpoint in [false, true] {
-        let mut sender = Sender::new([Q], sure());
+        let mut sender = Sender::new([Q], at_least_once());
         sender.publish(Q, 0..3, 8);
         let link = FakeLink::new(usize::MAX >> 8);
         let slot = sender.attach(&link);
@@ -496,7 +496,7 @@ fn refused_dead_letter_is_retried_after_a_restart() {
 #[test]
 fn refused_dead_letter_is_not_fetched_among_hundreds_of_queues() {
     const LAST: QueueId = 300;
-    let mut sender = Sender::new(1..=LAST, sure());
+    let mut sender = Sender::new(1..=LAST, at_least_once());
     for id in 1..=LAST {
         sender.publish(id, 0..1, 8);
     }
@@ -527,7 +527,7 @@ fn refused_dead_letter_is_not_fetched_among_hundreds_of_queues() {
 fn waiting_dead_letter_survives_a_restart() {
     let limited = Settings {
         delivery_limit: Some(0),
-        ..sure()
+        ..at_least_once()
     };
     for (requeue, reason) in [
         (false, DeadReason::Rejected),
@@ -566,7 +566,7 @@ fn waiting_dead_letter_survives_a_restart() {
 fn consumer_that_rejects_a_backlog_is_paused_while_memory_is_tight() {
     const TOTAL: u64 = 300_000;
     let mut node = Node::default();
-    node.create(Q, sure());
+    node.create(Q, at_least_once());
     for _ in 0..TOTAL / 1000 {
         let mut entry = EntryBuilder::default();
         for _ in 0..1000 {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::name::{NodeAddress, NodeName};
-use crate::silence::{CONNECTION_ENDS_AFTER, Silence};
+use crate::timeouts::{CONNECTION_ENDS_AFTER, FailureTimeout};
 use crate::version::VersionRange;
 use crate::wire::hello::{ClusterId, Cookie, Hello, NodeId, Purpose, nonce, random_u64};
 use crate::wire::sender::LaneBounds;
@@ -90,13 +90,13 @@ pub struct Timing {
 
 impl Default for Timing {
     fn default() -> Self {
-        Timing::of(Silence::SHORTEST)
+        Timing::of(FailureTimeout::SHORTEST)
     }
 }
 
 impl Timing {
     /// The timing for a given failure-detection timeout.
-    pub fn of(silence: Silence) -> Timing {
+    pub fn of(silence: FailureTimeout) -> Timing {
         Timing {
             heartbeat: Duration::from_millis(100),
             silent: silence.duration(),

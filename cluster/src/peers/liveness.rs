@@ -8,8 +8,8 @@ use bytes::Bytes;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::{Entry, Inner, PeerId, PeerState, STATUS_BYTES_MAX, Status, kind};
-use crate::grid::{next_line, on_second_line};
 use crate::pace::ROUND_TRIP_MAX;
+use crate::ticks::{next_tick, on_even_tick};
 use crate::wire::frame::{Frame, Header, OutFrame};
 use crate::wire::hello::{NodeId, Purpose};
 use crate::wire::sender::Lane;
@@ -97,7 +97,7 @@ pub(super) fn heartbeat(status: Bytes) -> Option<OutFrame> {
 /// Sends heartbeats on `raft` connections and keepalives on the others.
 pub(super) async fn heartbeats(inner: Arc<Inner>) {
     // Align with the Raft groups' heartbeats.
-    let first = on_second_line(Instant::now());
+    let first = on_even_tick(Instant::now());
     let mut ticks = tokio::time::interval_at(first, inner.timing.heartbeat);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     let mut count = 0u32;
@@ -137,7 +137,7 @@ pub(super) fn dial_around(inner: &Arc<Inner>, third: NodeId) {
 
 /// The failure detector: marks peers unreachable, and reachable again.
 pub(super) async fn watch(inner: Arc<Inner>) {
-    let mut ticks = tokio::time::interval_at(next_line(), WATCH_INTERVAL);
+    let mut ticks = tokio::time::interval_at(next_tick(), WATCH_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     let silent = inner.timing.silent.as_millis() as u64;
     let mut last = inner.clock();

@@ -23,8 +23,8 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use super::{Inner, PeerState, Peers, kind};
 use crate::LogStore;
-use crate::grid::on_second_line;
 use crate::pace::{NodeTiming, STUCK_TIMEOUT, Timings};
+use crate::ticks::on_even_tick;
 use crate::version::V3;
 use crate::wire::frame::{Header, OutFrame};
 use crate::wire::hello::Purpose;
@@ -206,7 +206,7 @@ fn has_risen(is_high: &mut bool, value: Duration, limit: Duration) -> bool {
 
 async fn send_pulses(peers: Peers, store: Weak<LogStore>) {
     let inner = &*peers.0;
-    let mut ticks = tokio::time::interval_at(on_second_line(Instant::now()), INTERVAL);
+    let mut ticks = tokio::time::interval_at(on_even_tick(Instant::now()), INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut meter, mut workers) = (SyncMeter::default(), Vec::new());
     let (mut slow_disk, mut slow_link, mut stuck_ticks) = (false, false, 0u32);

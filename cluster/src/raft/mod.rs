@@ -16,7 +16,6 @@
 //! - [`runtime`]: the tokio adapter; [`deadline`]: requests with a timeout of their own.
 //! - [`rpc`]: the encoding of Raft RPCs; [`network`]: their transport.
 
-mod alone;
 pub mod checkpoint;
 pub mod codec;
 pub mod deadline;
@@ -33,5 +32,6 @@ pub mod rpc;
 pub mod runtime;
 mod seed;
 pub mod snapshot;
+mod standalone;
 pub mod state_machine;
 pub mod types;

@@ -17,8 +17,8 @@ use openraft_rt_tokio::{
 };
 use tokio::time::Instant;
 
-use crate::grid::{first_line, on_second_line};
 use crate::raft::deadline::Timeout;
+use crate::ticks::{first_tick, on_even_tick};
 
 /// How long openraft waits to batch flush notifications. A tokio timer would round this up to a
 /// millisecond and delay commits.
@@ -65,8 +65,8 @@ impl AsyncRuntime for NodeRuntime {
         // openraft's instant is opaque, so convert it through the remaining duration.
         let left = deadline - <TokioInstant as openraft::Instant>::now();
         tokio::time::sleep_until(match left <= AT_ONCE {
-            true => first_line(),
-            false => on_second_line(Instant::now() + left),
+            true => first_tick(),
+            false => on_even_tick(Instant::now() + left),
         })
     }
 

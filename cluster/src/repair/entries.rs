@@ -15,7 +15,7 @@ use crate::raft::group::RaftGroup;
 use crate::raft::log_storage::{READ_BYTES_MAX, RaftLog};
 use crate::raft::state_machine::Machine;
 use crate::raft::types::{LogId, generation_of, log_id, node_of};
-use crate::silence::SURE;
+use crate::timeouts::LEADER_LEASE;
 use crate::wire::hello::NodeId;
 
 /// Limit on the entries of one answer.
@@ -86,7 +86,7 @@ pub fn answer_entries<R: AsyncRuntime, M: Machine>(
     let (first, last) = log.with_index(|log| (log.first_index(), log.last()));
     let mut offered = Offered {
         is_whole: true,
-        leads: raft.quorum_age().is_some_and(|age| age < SURE),
+        leads: raft.quorum_age().is_some_and(|age| age < LEADER_LEASE),
         generation: generation_of(raft.member()),
         first,
         last,

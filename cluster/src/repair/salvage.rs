@@ -29,7 +29,7 @@ use super::entries::{Source, collect, holders_answers};
 use super::log::{Payload, PiecedLog};
 use super::message::{Fetch, Offered, WantedEntries};
 use super::progress::Progress;
-use crate::founding::message::kind;
+use crate::bootstrap::message::kind;
 use crate::identity::Identity;
 use crate::peers::{Handler, Inbound};
 use crate::raft::checkpoint::Head;
@@ -498,7 +498,7 @@ impl Salvage {
 /// Serves the `founding` connections of a node that waits for its repair.
 impl Handler for Salvage {
     fn serve(self: Arc<Self>, inbound: Inbound) -> BoxFuture<'static, ()> {
-        let answered = crate::founding::driver::answer_all(inbound, async move |asker, frame| {
+        let answered = crate::bootstrap::driver::answer_all(inbound, async move |asker, frame| {
             let is_peer =
                 frame.header.kind == kind::FETCH && asker.cluster == self.identity.cluster;
             let (true, Ok(Fetch::Entries(wanted))) = (is_peer, Fetch::decode(&frame.body)) else {

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use crate::founding::message;
+use crate::bootstrap::message;
 use crate::identity::Identity;
 use crate::raft::rpc;
 use crate::wire::frame::{self, HEADER_BYTES, OutFrame};

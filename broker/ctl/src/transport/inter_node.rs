@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use leveret_cluster::founding::message::kind;
+use leveret_cluster::bootstrap::message::kind;
 use leveret_cluster::name::{NodeAddress, NodeName, host_name};
 use leveret_cluster::peers::{Handlers, Me, Peers, PeersConfig};
 use leveret_cluster::wire::hello::Cookie;

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_cluster::grid::next_line;
-use leveret_cluster::silence::{CONNECTION_ENDS_AFTER, FENCE};
+use leveret_cluster::ticks::next_tick;
+use leveret_cluster::timeouts::{CONNECTION_ENDS_AFTER, METADATA_LEASE};
 use leveret_host::Age;
 
 use crate::cluster::ClusterNode;
@@ -41,7 +41,7 @@ pub(super) async fn run(cluster: Arc<ClusterNode>) {
     let mut history = AppliedHistory::default();
     let mut lagging = BTreeSet::new();
     loop {
-        tokio::time::sleep_until(next_line()).await;
+        tokio::time::sleep_until(next_tick()).await;
         if renewed_at.age() >= LEASE_RENEWAL_INTERVAL
             || !parts.leases.has_metadata_lease(parts.base.now_ms())
         {
@@ -66,7 +66,7 @@ pub(super) async fn run(cluster: Arc<ClusterNode>) {
             parts.leadership.transfer_unreadable_groups().await;
         }
         parts.failover.log_failover_end();
-        let stalled = parts.detector.without_majority() >= FENCE;
+        let stalled = parts.detector.without_majority() >= METADATA_LEASE;
         if std::mem::replace(&mut was_stalled, stalled) != stalled {
             parts.base.blocker.set_minority(stalled);
         }

@@ -5,7 +5,7 @@ pub(crate) mod listener;
 use leveret_cluster::name::{BadName, NodeAddress, NodeName};
 use leveret_cluster::peers::{Me, PeersConfig};
 use leveret_cluster::raft::group::GroupConfig;
-use leveret_cluster::silence::Silence;
+use leveret_cluster::timeouts::FailureTimeout;
 use leveret_cluster::wire::hello::Cookie;
 use leveret_config::Config;
 
@@ -33,8 +33,8 @@ pub fn port_between_nodes(config: &Config, name: &str) -> u16 {
 }
 
 /// The configured failure-detection timeout.
-pub(crate) fn silence(config: &Config) -> Silence {
-    Silence::from_millis(config.cluster.silence_ms)
+pub(crate) fn silence(config: &Config) -> FailureTimeout {
+    FailureTimeout::from_millis(config.cluster.silence_ms)
 }
 
 pub(crate) fn group_config(base: &Base, group: leveret_cluster::GroupId, me: u64) -> GroupConfig {

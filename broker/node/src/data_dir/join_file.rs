@@ -6,7 +6,7 @@
 use std::io;
 use std::path::Path;
 
-use leveret_cluster::founding::MEMBERS_MAX;
+use leveret_cluster::bootstrap::MEMBERS_MAX;
 use leveret_cluster::identity::Identity;
 use leveret_cluster::name::{BadName, NAME_BYTES_MAX, NodeAddress};
 use leveret_config::Config;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use leveret_cluster::founding::alone::Replaced;
+use leveret_cluster::bootstrap::standalone::Replaced;
 use leveret_config::Config;
 use leveret_storage::disk::{Disk, RealDisk, small};
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use leveret_cluster::peers::{PeerEvent, PeerState};
-use leveret_cluster::silence::FENCE;
+use leveret_cluster::timeouts::METADATA_LEASE;
 use leveret_host::Age;
 use leveret_topology::{Command, NodeDown, NodeUp};
 use parking_lot::Mutex;
@@ -180,7 +180,7 @@ impl Failover {
         let Some(peers) = self.rpc.peers() else {
             return;
         };
-        if self.detector.without_majority() >= FENCE {
+        if self.detector.without_majority() >= METADATA_LEASE {
             // The fault lies with this node or with the whole network. Restart the timeouts,
             // because peers do not all return at the same moment.
             lost.since.clear();

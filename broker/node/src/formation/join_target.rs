@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use leveret_cluster::founding::message::{self, kind};
-use leveret_cluster::founding::{Answer, alone};
+use leveret_cluster::bootstrap::message::{self, kind};
+use leveret_cluster::bootstrap::{Answer, standalone};
 use leveret_cluster::name::{NodeAddress, NodeName};
 use leveret_cluster::peers::{DialError, Handlers, Me, Peers, RequestError};
 use leveret_cluster::wire::handshake::HandshakeError;
@@ -103,7 +103,7 @@ impl Contact {
                     Err(e) => Err(Failure::Final(JoinError::TargetRefuses(name.clone(), e))),
                 }
             }
-            Answer::Candidate { incarnation, list } if list == alone::nobody() => {
+            Answer::Candidate { incarnation, list } if list == standalone::nobody() => {
                 self.was_standalone = true;
                 Err(self.request_conversion(&address, incarnation).await)
             }
@@ -143,7 +143,7 @@ impl Contact {
         match self.request(address, kind::CONVERT).await {
             Ok(body) if body[..] == [1] => self.converting = Some(disk_id),
             Err(DialError::Request(RequestError::Failed(reason))) => {
-                return Failure::Final(match reason == alone::UNKNOWN_REQUEST {
+                return Failure::Final(match reason == standalone::UNKNOWN_REQUEST {
                     true => JoinError::TargetTooOld(name.clone()),
                     false => JoinError::ConversionRefused(name.clone(), reason),
                 });

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use leveret_cluster::founding::alone::{Alone, Commands, Replaced};
+use leveret_cluster::bootstrap::standalone::{Commands, Replaced, Standalone};
 use leveret_cluster::name::NodeName;
 use leveret_cluster::peers::{Handlers, Me, Peers};
 use leveret_config::Config;
@@ -28,14 +28,14 @@ const NOTICE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The inter-node listener of a standalone node. It keeps running when this value is dropped.
 pub(super) struct Listening {
     pub(super) peers: Peers,
-    alone: Arc<Alone>,
+    alone: Arc<Standalone>,
 }
 
 impl Listening {
     /// Starts the listener. Returns `None` if the node has no cookie, since it can then neither
     /// have been a member nor become one. Other failures are logged and do not keep the node from
     /// serving.
-    async fn start(config: &Config, handler: impl FnOnce(u64) -> Alone) -> Option<Listening> {
+    async fn start(config: &Config, handler: impl FnOnce(u64) -> Standalone) -> Option<Listening> {
         config.cluster.cookie_file.as_ref()?;
         match Self::listen(config, PORT_DEFAULT, handler).await {
             Ok(listening) => Some(listening),
@@ -53,7 +53,7 @@ impl Listening {
     pub(super) async fn listen(
         config: &Config,
         port: u16,
-        handler: impl FnOnce(u64) -> Alone,
+        handler: impl FnOnce(u64) -> Standalone,
     ) -> Result<Listening, JoinError> {
         let name = config.node.name.clone().unwrap_or_else(default_name);
         let name = NodeName::parse(&name)?;
@@ -78,7 +78,7 @@ impl Listening {
 /// # Errors
 /// Returns an error if the join file cannot be written.
 pub async fn wait_before_first_start(config: &Config) -> Result<(), JoinError> {
-    let Some(listening) = Listening::start(config, |disk_id| Alone::new(disk_id, None)).await
+    let Some(listening) = Listening::start(config, |disk_id| Standalone::new(disk_id, None)).await
     else {
         return Ok(());
     };
@@ -113,7 +113,7 @@ impl Formation {
     /// accepts commands from remote operators, and nodes that join, if they have the cookie.
     pub async fn wait_for_notice(self: &Arc<Self>, commands: Commands) -> Replaced {
         let handler = |disk_id| {
-            Alone::new(disk_id, Some(commands))
+            Standalone::new(disk_id, Some(commands))
                 .with_convert(self.conversion_handler())
                 .with_rosters(self.roster_handler(Arc::default()))
         };
@@ -137,7 +137,7 @@ impl Formation {
     pub async fn wait_before_serving(&self) -> Result<(), JoinError> {
         let is_sought = Arc::new(AtomicBool::new(false));
         let rosters = self.roster_handler(Arc::clone(&is_sought));
-        let handler = |disk_id| Alone::new(disk_id, None).with_rosters(rosters);
+        let handler = |disk_id| Standalone::new(disk_id, None).with_rosters(rosters);
         // This fails at once without a cookie. `wait_for_notice` logs the other failures.
         let Ok(listening) = Listening::listen(self.base.config(), PORT_DEFAULT, handler).await
         else {

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::types::Payload;
-use leveret_cluster::silence::SURE;
+use leveret_cluster::timeouts::LEADER_LEASE;
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_host::Age;
 use leveret_replication::proposals::NumberedCommand;
@@ -47,7 +47,7 @@ impl Groups {
             return true;
         }
         let age = mirrored.raft.get().and_then(|raft| raft.quorum_age());
-        let Some(left) = age.and_then(|age| SURE.checked_sub(age)) else {
+        let Some(left) = age.and_then(|age| LEADER_LEASE.checked_sub(age)) else {
             return false;
         };
         let until_ms = now_ms + left.as_millis() as u64;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use leveret_cluster::GroupId;
 use leveret_cluster::raft::types::{GENERATION_MAX, member_of};
-use leveret_cluster::silence::Silence;
+use leveret_cluster::timeouts::FailureTimeout;
 use leveret_topology::{FormGroup, NodeInfo, NodeState, PlacedGroup, ReplicaState, Topology};
 
 use crate::groups::member_ids::generation;
@@ -84,7 +84,7 @@ impl LossReports {
         topology: &Topology,
         group: GroupId,
         leads: bool,
-        silence: Silence,
+        silence: FailureTimeout,
         now: Instant,
     ) -> Option<FormGroup> {
         if !leads {
@@ -128,7 +128,9 @@ impl LossReports {
             return None;
         }
         let since = *self.since.entry(group).or_insert(now);
-        let slower = silence.lease().div_duration_f64(Silence::SHORTEST.lease());
+        let slower = silence
+            .lease()
+            .div_duration_f64(FailureTimeout::SHORTEST.lease());
         if now.saturating_duration_since(since) < RECREATE_DELAY.mul_f64(slower) {
             return None;
         }
@@ -209,10 +211,15 @@ mod tests {
             if led {
                 losses.record(GROUP, nodes, (0, LogReport::Led), now);
             }
-            let slowly =
-                losses.recreation_due(&topology, GROUP, true, Silence::from_millis(1000), now);
+            let slowly = losses.recreation_due(
+                &topology,
+                GROUP,
+                true,
+                FailureTimeout::from_millis(1000),
+                now,
+            );
             assert!(slowly.is_none(), "elections take longer there");
-            let form = losses.recreation_due(&topology, GROUP, true, Silence::SHORTEST, now);
+            let form = losses.recreation_due(&topology, GROUP, true, FailureTimeout::SHORTEST, now);
             if form.is_some() {
                 assert_eq!(now, start + RECREATE_DELAY);
                 return form;

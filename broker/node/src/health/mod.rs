@@ -18,10 +18,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use leveret_cluster::grid::next_line;
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{MemberId, node_of};
+use leveret_cluster::ticks::next_tick;
 use leveret_cluster::version::V3;
 use leveret_cluster::{GroupId, METADATA_GROUP, MIRRORED_DURABLE, is_durable};
 use leveret_host::Age;
@@ -106,10 +106,10 @@ impl Health {
     /// The health task. It reacts to alarms on each line of the timer grid.
     pub(crate) async fn watch_health(self: Arc<Self>) {
         let mut watch = Watch::default();
-        let mut sampled_at = next_line();
+        let mut sampled_at = next_tick();
         let is_cluster_wide = self.base.config().has_cluster_wide_alarms();
         loop {
-            let line = next_line();
+            let line = next_tick();
             tokio::time::sleep_until(line).await;
             let is_sample_due = line >= sampled_at + SAMPLE_INTERVAL;
             if is_sample_due {

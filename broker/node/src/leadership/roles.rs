@@ -6,10 +6,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_cluster::grid::next_line;
 use leveret_cluster::peers::Link;
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
+use leveret_cluster::ticks::next_tick;
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_replication::leader::LeaderInit;
 use leveret_replication::session::Leader;
@@ -154,7 +154,7 @@ impl Roles {
             let role = raft.role();
             // Nothing signals that a leader must start a new era, so a leader polls.
             let mut next_check = match role {
-                Role::Leading { .. } => next_line(),
+                Role::Leading { .. } => next_tick(),
                 _ => tokio::time::Instant::now() + FOLLOWER_POLL_INTERVAL,
             };
             match role {

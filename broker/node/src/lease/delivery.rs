@@ -1,7 +1,7 @@
 //! The delivery lease: the time for which no other node redelivers what this node's consumers hold.
 //!
 //! Peers requeue those messages once a majority has not heard from this node for the failure
-//! detector's timeout. The lease ends earlier: `FENCE` after the last poll that a majority answered.
+//! detector's timeout. The lease ends earlier: `METADATA_LEASE` after the last poll that a majority answered.
 //! From then on, every delivery that is not yet in a socket is marked as redelivered.
 //!
 //! An expired lease is restored once every reachable peer has answered a later poll. An answer
@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use leveret_cluster::silence::FENCE;
+use leveret_cluster::timeouts::METADATA_LEASE;
 use parking_lot::Mutex;
 
 /// The delivery lease of one node. All times are those of [`Base::now_ms`](crate::Base::now_ms).
@@ -48,7 +48,7 @@ impl DeliveryLease {
             return;
         };
         let until_ms = self.until_ms.load(Ordering::Acquire);
-        let next_ms = majority_ms + FENCE.as_millis() as u64;
+        let next_ms = majority_ms + METADATA_LEASE.as_millis() as u64;
         let now_ms = now_ms();
         if self.has_expired(now_ms) {
             if next_ms <= now_ms || peers.reachable.iter().any(|peer| time(peer) < until_ms) {
@@ -105,7 +105,7 @@ mod tests {
         let lease = DeliveryLease::default();
         poll(&lease, &[2, 3], &[2, 3], 1000);
         assert_eq!(poll(&lease, &[], &[], 1500), 0);
-        assert!(lease.has_expired(1000 + FENCE.as_millis() as u64));
+        assert!(lease.has_expired(1000 + METADATA_LEASE.as_millis() as u64));
         assert_eq!(poll(&lease, &[2, 3], &[2], 5000), 0);
         assert!(lease.has_expired(5000));
         assert_eq!(poll(&lease, &[2, 3], &[2, 3], 5100), 1);

@@ -1,7 +1,7 @@
 //! The metadata lease: the time for which this node may route messages by its own metadata.
 //!
 //! A metadata change waits for every reachable node, but not for an unreachable one, which
-//! therefore must not route by stale metadata. The lease lasts `FENCE` from the moment this node
+//! therefore must not route by stale metadata. The lease lasts `METADATA_LEASE` from the moment this node
 //! polled its peers:
 //!
 //! - While the lease is valid, it is renewed once a majority has responded and the local metadata
@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use leveret_cluster::peers::PeerState;
-use leveret_cluster::silence::FENCE;
+use leveret_cluster::timeouts::METADATA_LEASE;
 use leveret_replication::proposals::Proposals;
 use parking_lot::Mutex;
 
@@ -267,7 +267,7 @@ impl MetadataLease {
     }
 
     fn extend_from(&self, ms: u64) {
-        let until_ms = ms + FENCE.as_millis() as u64;
+        let until_ms = ms + METADATA_LEASE.as_millis() as u64;
         self.until_ms.fetch_max(until_ms, Ordering::AcqRel);
     }
 
@@ -330,13 +330,13 @@ pub struct AppliedHistory {
     /// The last report of each reachable peer.
     reach: BTreeMap<u64, Reach>,
     /// Per node, when a process that reached it exited. That process's last response may keep the
-    /// node's lease valid for `FENCE`.
+    /// node's lease valid for `METADATA_LEASE`.
     left: BTreeMap<u64, u64>,
 }
 
 impl AppliedHistory {
     /// The unreachable nodes that were reachable from a process which exited within the last
-    /// `FENCE`.
+    /// `METADATA_LEASE`.
     fn left(&mut self, view: &impl ClusterView, now_ms: u64) -> Vec<u64> {
         let others = view.others();
         let heard = others.iter().copied().filter(|node| view.hears(*node));
@@ -347,9 +347,9 @@ impl AppliedHistory {
                     .extend(reach.into_iter().map(|node| (node, now_ms)));
             }
         }
-        let fence_ms = FENCE.as_millis() as u64;
+        let lease_ms = METADATA_LEASE.as_millis() as u64;
         self.left
-            .retain(|_, since_ms| now_ms <= *since_ms + fence_ms);
+            .retain(|_, since_ms| now_ms <= *since_ms + lease_ms);
         let may_route = |node: &u64| {
             let is_out = matches!(view.state(*node), PeerState::Up | PeerState::Gone);
             !is_out && self.left.contains_key(node)
@@ -358,7 +358,7 @@ impl AppliedHistory {
     }
 
     /// Advances the applied index assumed for unreachable nodes. Once all reachable nodes have had
-    /// an index for `FENCE`, the others have it too or have lost their lease. Call frequently.
+    /// an index for `METADATA_LEASE`, the others have it too or have lost their lease. Call frequently.
     pub fn advance(&mut self, view: &impl ClusterView) {
         let (mut nodes, now_ms) = (reachable_only_by_peers(view), view.now_ms());
         nodes.extend(self.left(view, now_ms));
@@ -373,8 +373,8 @@ impl AppliedHistory {
         let here = view.index().load(Ordering::Acquire);
         self.applied.push_back((now_ms, applied.min(here)));
         let mut index = 0;
-        let fence_ms = FENCE.as_millis() as u64;
-        let is_over = |(since_ms, _): &(u64, u64)| now_ms > since_ms + fence_ms;
+        let lease_ms = METADATA_LEASE.as_millis() as u64;
+        let is_over = |(since_ms, _): &(u64, u64)| now_ms > since_ms + lease_ms;
         while self.applied.front().is_some_and(is_over)
             && let Some((_, at)) = self.applied.pop_front()
         {

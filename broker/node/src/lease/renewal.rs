@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use leveret_cluster::METADATA_GROUP;
 use leveret_cluster::peers::PeerState;
-use leveret_cluster::silence::SURE;
+use leveret_cluster::timeouts::LEADER_LEASE;
 use leveret_queue::Link;
 use leveret_replication::proposals::Proposals;
 
@@ -184,7 +184,7 @@ impl ClusterView for Leases {
     fn led_since(&self) -> Option<u64> {
         self.groups.metadata_leader()?;
         let age = self.groups.metadata_raft()?.quorum_age()?;
-        (age < SURE).then_some(age.as_millis() as u64)
+        (age < LEADER_LEASE).then_some(age.as_millis() as u64)
     }
 
     fn index(&self) -> &AtomicU64 {

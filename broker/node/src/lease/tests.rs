@@ -7,7 +7,7 @@ use crate::pending_reply::Question;
 use leveret_replication::proposals::Carrier;
 use leveret_replication::session::Leader;
 
-const FENCE_MS: u64 = FENCE.as_millis() as u64;
+const LEASE_MS: u64 = METADATA_LEASE.as_millis() as u64;
 
 fn voters() -> BTreeSet<u64> {
     BTreeSet::from([1, 2, 3])
@@ -31,10 +31,10 @@ fn majority_renews_lease_but_only_leader_restores_it() {
     lease.record_progress(me, progress(2, 10_000), 7, 10_001);
     assert!(!lease.is_valid(10_001));
     lease.record_leader_index(10_000, 7, &applied);
-    assert!(lease.is_valid(10_001) && lease.is_valid(9_999 + FENCE_MS));
-    assert!(!lease.is_valid(10_000 + FENCE_MS));
+    assert!(lease.is_valid(10_001) && lease.is_valid(9_999 + LEASE_MS));
+    assert!(!lease.is_valid(10_000 + LEASE_MS));
     lease.record_progress(me, progress(2, 10_500), 7, 10_501);
-    assert!(lease.is_valid(10_499 + FENCE_MS));
+    assert!(lease.is_valid(10_499 + LEASE_MS));
     // The process was paused. No number of follower responses restores the expired lease.
     let later = 20_000;
     lease.record_progress(me, progress(2, 10_600), 7, later);
@@ -52,9 +52,9 @@ fn one_peer_of_five_nodes_does_not_renew_lease() {
     let me = (1, &voters);
     lease.record_leader_index(10_000, 0, &AtomicU64::new(0));
     lease.record_progress(me, progress(2, 10_500), 7, 10_501);
-    assert!(!lease.is_valid(10_000 + FENCE_MS));
+    assert!(!lease.is_valid(10_000 + LEASE_MS));
     lease.record_progress(me, progress(5, 10_400), 7, 10_501);
-    assert!(lease.is_valid(10_399 + FENCE_MS) && !lease.is_valid(10_400 + FENCE_MS));
+    assert!(lease.is_valid(10_399 + LEASE_MS) && !lease.is_valid(10_400 + LEASE_MS));
 }
 
 /// Only one peer is reachable. What it learned from the third node must be applied here too.
@@ -65,13 +65,13 @@ fn lease_is_not_renewed_until_peer_index_is_applied() {
     let me = (1, &voters);
     lease.record_leader_index(10_000, 0, &AtomicU64::new(0));
     lease.record_progress(me, progress(2, 10_500), 6, 10_501);
-    assert!(!lease.is_valid(10_000 + FENCE_MS));
+    assert!(!lease.is_valid(10_000 + LEASE_MS));
     let nothing_new = Progress {
         index: 9,
         ..progress(2, 10_600)
     };
     lease.record_progress(me, nothing_new, 8, 10_601);
-    assert!(lease.is_valid(10_499 + FENCE_MS) && !lease.is_valid(10_500 + FENCE_MS));
+    assert!(lease.is_valid(10_499 + LEASE_MS) && !lease.is_valid(10_500 + LEASE_MS));
 }
 
 #[test]
@@ -181,7 +181,7 @@ fn changes_wait_for_lease_granted_by_exited_node() {
     seen.index.store(8, Ordering::Relaxed);
     assert!(!is_given_up(&seen, 3));
     history.advance(&seen);
-    seen.now_ms += FENCE_MS;
+    seen.now_ms += LEASE_MS;
     history.advance(&seen);
     assert!(!seen.proposals.is_propagated(8));
     seen.now_ms += 1;

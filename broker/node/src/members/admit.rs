@@ -3,8 +3,8 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use leveret_cluster::founding::Member;
-use leveret_cluster::founding::message::{Joined, Joiner};
+use leveret_cluster::bootstrap::Member;
+use leveret_cluster::bootstrap::message::{Joined, Joiner};
 use leveret_cluster::peers::Peer;
 use leveret_topology::{AdmitNode, Command, NodeState, Topology};
 

@@ -14,7 +14,7 @@ use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::reconcile::Step;
 use leveret_cluster::raft::types::{MemberId, node_of};
-use leveret_cluster::silence::FENCE;
+use leveret_cluster::timeouts::METADATA_LEASE;
 use leveret_cluster::{METADATA_GROUP, is_placed};
 use leveret_host::Age;
 use leveret_topology::{Command, Topology};
@@ -93,7 +93,7 @@ impl Membership {
             self.replicas.follow_placement();
             self.placement.move_replicas();
             self.reconcile_groups();
-            if self.detector.without_majority() >= FENCE
+            if self.detector.without_majority() >= METADATA_LEASE
                 && polled_at.age() >= FORGOTTEN_POLL_INTERVAL
             {
                 polled_at = leveret_host::now();

@@ -11,8 +11,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use leveret_cluster::founding::Answer;
-use leveret_cluster::founding::message::{self, kind};
+use leveret_cluster::bootstrap::Answer;
+use leveret_cluster::bootstrap::message::{self, kind};
 use leveret_cluster::identity::{Identity, Phase};
 use leveret_cluster::wire::hello::random;
 use leveret_cluster::{LogStore, Recovered, is_durable};

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use leveret_cluster::founding::driver::is_forgotten;
+use leveret_cluster::bootstrap::driver::is_forgotten;
 use leveret_cluster::name::NodeAddress;
 use leveret_cluster::{METADATA_GROUP, MIRRORED_DURABLE};
 use leveret_topology::{ChangeNode, Command, NodeState};

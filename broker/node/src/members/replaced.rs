@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use leveret_cluster::founding::alone::{self, Replaced};
+use leveret_cluster::bootstrap::standalone::{self, Replaced};
 use leveret_cluster::peers::{Peer, PeerState, Peers};
 use leveret_replication::proposals::no_op;
 use leveret_topology::NodeState;
@@ -37,7 +37,9 @@ impl Membership {
 
     async fn notify_if_standalone(&self, connections: &Peers, peer: &Peer, members: &[Peer]) {
         let name = &peer.address.name;
-        let Some(incarnation) = alone::who_is_alone(connections, &peer.address).await else {
+        let Some(incarnation) =
+            standalone::standalone_incarnation(connections, &peer.address).await
+        else {
             return;
         };
         if self.exchange_rosters(&peer.address).await.is_some() {
@@ -64,7 +66,7 @@ impl Membership {
             sure: has_majority,
             members: others.map(|other| other.address.clone()).collect(),
         };
-        match alone::tell(connections, &peer.address, &notice).await {
+        match standalone::tell(connections, &peer.address, &notice).await {
             Ok(()) if has_majority => tracing::warn!(
                 %name,
                 "a member lost its disk and started standalone; it serves no clients now. Run `leveret ctl forget_cluster_node {name}` to let it join as a new node"

@@ -30,7 +30,7 @@ pub trait AdminHandler: Send + Sync {
 /// # Errors
 /// The request cannot be decoded, or the node is stopping.
 pub async fn handle_external(node: Weak<Node>, request: Bytes) -> Result<Vec<u8>, String> {
-    let (name, address) = leveret_cluster::founding::driver::current_caller().unwrap_or_default();
+    let (name, address) = leveret_cluster::bootstrap::driver::current_caller().unwrap_or_default();
     let origin = Origin::new(Via::Cookie, name, address);
     let answer = leveret_host::spawn_blocking(move || {
         let node = node.upgrade().ok_or("the node is stopping")?;
@@ -44,7 +44,7 @@ pub async fn handle_external(node: Weak<Node>, request: Bytes) -> Result<Vec<u8>
 }
 
 /// The handler of [`handle_external`] requests, for the listener of a standalone node.
-pub fn external_commands(node: &Arc<Node>) -> leveret_cluster::founding::alone::Commands {
+pub fn external_commands(node: &Arc<Node>) -> leveret_cluster::bootstrap::standalone::Commands {
     let node = Arc::downgrade(node);
     Box::new(move |command| Box::pin(handle_external(node.clone(), command)))
 }

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_cluster::grid::next_line;
 use leveret_cluster::name::NodeAddress;
 use leveret_cluster::peers::{PeerState, Peers};
+use leveret_cluster::ticks::next_tick;
 use leveret_cluster::version::{
     NEWEST, Version, VersionRange, required_data_version, stored_by_all, supported_by_all,
 };
@@ -92,7 +92,7 @@ impl Upgrade {
         };
         let Some(peers) = rpc.peers() else { return };
         while !groups.is_stopping() {
-            tokio::time::sleep_until(next_line()).await;
+            tokio::time::sleep_until(next_tick()).await;
             let is_last_step = self.base.cluster_version() == NEWEST;
             match self.advance_version(groups, peers).await {
                 Ok(()) if is_last_step => return,

@@ -173,7 +173,7 @@ impl Machine {
                 }
                 let (stuck, stuck_bytes) = queue.stuck();
                 let (ready, ready_bytes) = if armed {
-                    queue.surely_ready()
+                    queue.unclaimable_ready()
                 } else {
                     (queue.ready.messages(), queue.ready.bytes())
                 };
@@ -291,7 +291,7 @@ impl Machine {
                 if is_due {
                     backlog_moved += ready.saturating_sub(queue.ready.messages());
                 }
-                effects.crowded |= queue.is_crowded();
+                effects.crowded |= queue.is_congested();
                 match self.lead {
                     Lead::Local => self.staging.flush_if_many(),
                     // Their links put the deliveries of each queue in order.

@@ -119,7 +119,7 @@ pub(crate) struct Queue {
     /// Numbers from here on came with the entry that is being applied; `u64::MAX` otherwise.
     pub fresh_from: Seq,
     /// The value of `turn` when the queue was last congested.
-    crowded_turn: u64,
+    congested_turn: u64,
     /// The queue may hold a message with a per-message TTL.
     pub has_expiration: bool,
     /// The queue was announced to the replica, which precedes any admission.
@@ -212,7 +212,7 @@ impl Queue {
             had_consumer: false,
             use_noted: false,
             turn: 0,
-            crowded_turn: 0,
+            congested_turn: 0,
             has_expiration: false,
             fresh_from: Seq::MAX,
             offered_until_ms: 0,
@@ -247,13 +247,13 @@ impl Queue {
 
     /// The count and estimated bytes of ready messages before the leader resumes, excluding those
     /// that consumers may reclaim.
-    pub fn surely_ready(&self) -> (u64, u64) {
+    pub fn unclaimable_ready(&self) -> (u64, u64) {
         let (messages, bytes) = (self.ready.messages(), self.ready.bytes());
-        let surely = messages.saturating_sub(self.ready.claimable(self.redelivered_below));
+        let unclaimable = messages.saturating_sub(self.ready.claimable(self.redelivered_below));
         // Individual sizes are unknown, so use the average.
-        let share = u128::from(bytes) * u128::from(surely);
+        let share = u128::from(bytes) * u128::from(unclaimable);
         let share = share.checked_div(messages.into()).unwrap_or(0);
-        (surely, u64::try_from(share).unwrap_or(bytes))
+        (unclaimable, u64::try_from(share).unwrap_or(bytes))
     }
 
     #[inline]
@@ -268,7 +268,7 @@ impl Queue {
 
     /// Whether the queue is congested: it has a large backlog, and has delivered since this last
     /// returned true. Streams, and queues with no consumer or a stalled one, are never congested.
-    pub fn is_crowded(&mut self) -> bool {
+    pub fn is_congested(&mut self) -> bool {
         /// Enough to keep fast consumers busy while a publisher is throttled, and well below the
         /// paging threshold.
         const BYTES: u64 = 16 << 20;
@@ -277,7 +277,7 @@ impl Queue {
         if is_short || self.stream.is_some() {
             return false;
         }
-        std::mem::replace(&mut self.crowded_turn, self.turn) != self.turn
+        std::mem::replace(&mut self.congested_turn, self.turn) != self.turn
     }
 
     /// Splits `self` into the ready list, its read context and the TTLs.

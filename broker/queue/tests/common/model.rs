@@ -136,8 +136,9 @@ impl Model {
     /// The messages and bytes that count towards the length limit, including at-least-once dead
     /// letters.
     pub fn length(&self) -> (u64, u64) {
-        let sure = self.settings.sure_dead_letters;
-        let counts = |p| p == Place::Ready || sure && matches!(p, Place::Limbo | Place::Refused);
+        let at_least_once = self.settings.sure_dead_letters;
+        let counts =
+            |p| p == Place::Ready || at_least_once && matches!(p, Place::Limbo | Place::Refused);
         self.place_count(counts)
     }
 

@@ -6,12 +6,12 @@ use openraft::{Config, SnapshotPolicy};
 
 use crate::GroupId;
 use crate::raft::types::MemberId;
-use crate::silence::Silence;
+use crate::timeouts::FailureTimeout;
 
 /// The heartbeat interval and election timeouts.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
-    /// Milliseconds between heartbeats. Rounding up to a tick of [`crate::grid`] makes the default
+    /// Milliseconds between heartbeats. Rounding up to a tick of [`crate::ticks`] makes the default
     /// 200 ms in effect.
     pub heartbeat_ms: u64,
     /// The minimum random delay for which a follower waits after the lease expires.
@@ -24,14 +24,14 @@ pub struct Timing {
 
 impl Default for Timing {
     fn default() -> Self {
-        Timing::of(Silence::SHORTEST)
+        Timing::of(FailureTimeout::SHORTEST)
     }
 }
 
 impl Timing {
     /// Derives the timers from the failure-detection timeout. A longer timeout suggests a slow
     /// network, so candidates are also spaced further apart.
-    pub fn of(silence: Silence) -> Timing {
+    pub fn of(silence: FailureTimeout) -> Timing {
         let lease_ms = silence.lease().as_millis() as u64;
         Timing {
             heartbeat_ms: 150,

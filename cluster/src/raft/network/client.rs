@@ -363,7 +363,7 @@ mod tests {
     use crate::raft::runtime::NodeRuntime;
     use crate::raft::snapshot::{MemorySink, Outgoing, Sending, SnapshotSink, memory_source};
     use crate::raft::types::{Body, Entry, SnapshotMeta, StoredMembership, log_id, member_id};
-    use crate::silence::OWED_MAX;
+    use crate::timeouts::REPLY_AGE_MAX;
     use crate::wire::hello::Cookie;
     use crate::{GroupId, METADATA_GROUP};
 
@@ -563,7 +563,7 @@ mod tests {
             requests.send(append(0, 1)).expect("open");
             requests.send(append(1, 2)).expect("open");
             asked.acquire_many(2).await.expect("open").forget();
-            tokio::time::sleep(OWED_MAX).await;
+            tokio::time::sleep(REPLY_AGE_MAX).await;
             requests.send(append(2, 2)).expect("open");
             requests.send(append(2, 3)).expect("open");
             asked.acquire_many(2).await.expect("open").forget();

@@ -22,7 +22,7 @@ use crate::wire::sender::Lane;
 
 use super::client::Client;
 use super::commits::CommitPacer;
-use crate::silence::OWED_MAX;
+use crate::timeouts::REPLY_AGE_MAX;
 
 use super::quorum::GATHER;
 use super::{AppendResult, C, RpcError, WINDOW_REQUESTS};
@@ -231,7 +231,7 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
     /// nodes must learn of them.
     ///
     /// openraft credits an answer to all requests that end with the same entry, and renews the
-    /// leader lease from the time of the last. If this request is [`OWED_MAX`] younger than such an
+    /// leader lease from the time of the last. If this request is [`REPLY_AGE_MAX`] younger than such an
     /// earlier one, only its own answer may count. It is then sent at once.
     fn take(&mut self, mut request: AppendEntriesRequest<C>) {
         let group = self.client.network.group;
@@ -239,7 +239,7 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
         if request.entries.is_empty() {
             let window = self.window.iter_mut().rev();
             for owed in window.take_while(|owed| owed.last >= request.prev_log_id) {
-                owed.is_superseded |= owed.sent.elapsed() >= OWED_MAX;
+                owed.is_superseded |= owed.sent.elapsed() >= REPLY_AGE_MAX;
                 supersedes |= owed.is_superseded;
             }
         }

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use leveret_cluster::founding::alone::{self, Alone};
-use leveret_cluster::founding::message::{self, kind};
-use leveret_cluster::founding::{Answer, Founders, Waiting};
+use leveret_cluster::bootstrap::message::{self, kind};
+use leveret_cluster::bootstrap::standalone::{self, Standalone};
+use leveret_cluster::bootstrap::{Answer, InitialMembers, Waiting};
 use leveret_cluster::name::NodeName;
 use leveret_storage::disk::RealDisk;
 
@@ -36,14 +36,16 @@ pub(super) enum Obstacle {
 
 /// Judges one round's answers of the other listed nodes. `None` is a node that did not answer.
 pub(super) fn obstacle(
-    names: &Founders,
+    names: &InitialMembers,
     answers: &BTreeMap<NodeName, Option<Answer>>,
 ) -> Option<Obstacle> {
     let (mut with_data, mut other_list, mut absent) = (Vec::new(), Vec::new(), Vec::new());
     for (name, answer) in answers {
         let class = match answer {
             Some(Answer::Candidate { list, .. }) if *list == names.hash() => continue,
-            Some(Answer::Candidate { list, .. }) if *list != alone::WITH_DATA => &mut other_list,
+            Some(Answer::Candidate { list, .. }) if *list != standalone::WITH_DATA => {
+                &mut other_list
+            }
             Some(_) => &mut with_data,
             None => &mut absent,
         };
@@ -77,16 +79,19 @@ impl Formation {
     ///
     /// # Errors
     /// Returns an error if this node is not in its own list, or cannot listen for its peers.
-    pub async fn wait_for_empty_peers(&self, commands: alone::Commands) -> Result<(), JoinError> {
+    pub async fn wait_for_empty_peers(
+        &self,
+        commands: standalone::Commands,
+    ) -> Result<(), JoinError> {
         let config = self.base.config();
         let name = NodeName::parse(self.base.name())?;
         let listed = listed_nodes(config)?;
-        let names = Founders::new(listed.iter().map(|address| address.name.clone()));
+        let names = InitialMembers::new(listed.iter().map(|address| address.name.clone()));
         if !names.names().contains(&name) {
             return Err(JoinError::NotInOwnList(name.clone()));
         }
         let handler = |disk_id| {
-            Alone::new(disk_id, Some(commands))
+            Standalone::new(disk_id, Some(commands))
                 .with_data_for_cluster()
                 .with_rosters(self.roster_handler(Arc::default()))
         };

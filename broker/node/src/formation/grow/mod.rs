@@ -15,7 +15,7 @@ mod tests;
 
 use std::sync::Arc;
 
-use leveret_cluster::founding::alone::Convert;
+use leveret_cluster::bootstrap::standalone::Convert;
 use leveret_cluster::name::NodeName;
 use leveret_config::Config;
 use leveret_storage::disk::RealDisk;

@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use leveret_cluster::founding::{Answer, Founders, Waiting, alone};
+use leveret_cluster::bootstrap::{Answer, InitialMembers, Waiting, standalone};
 use leveret_cluster::identity::Identity;
 use leveret_cluster::name::NodeName;
 use leveret_cluster::{METADATA_GROUP, is_durable};
@@ -358,7 +358,7 @@ fn any_definition_beyond_the_defaults_counts_as_data() {
 #[test]
 fn listed_node_converts_only_when_all_others_are_empty() {
     let [a, b, c] = ["a@h", "b@h", "c@h"].map(|name| NodeName::parse(name).expect("a name"));
-    let names = Founders::new([a, b.clone(), c.clone()]);
+    let names = InitialMembers::new([a, b.clone(), c.clone()]);
     let candidate = |list| {
         let incarnation = 1;
         Some(Answer::Candidate { incarnation, list })
@@ -372,12 +372,12 @@ fn listed_node_converts_only_when_all_others_are_empty() {
         members: Vec::new(),
     };
     assert_eq!(judge(candidate(names.hash())), None);
-    for answer in [Some(member), candidate(alone::WITH_DATA)] {
+    for answer in [Some(member), candidate(standalone::WITH_DATA)] {
         assert_eq!(judge(answer), Some(Obstacle::OtherData(vec![c.clone()])));
     }
     let waits = |why| Some(Obstacle::Waiting(why));
     assert_eq!(judge(None), waits(Waiting::Unreachable(vec![c.clone()])));
-    let standalone = candidate(alone::nobody());
+    let standalone = candidate(standalone::nobody());
     assert_eq!(
         judge(standalone),
         waits(Waiting::OtherList(vec![c.clone()]))

@@ -5,8 +5,8 @@
 //! ```
 
 use bytes::{Buf, BufMut};
-use leveret_cluster::founding::Member;
-use leveret_cluster::founding::message::{Joined, decode_joined, encode_joined};
+use leveret_cluster::bootstrap::Member;
+use leveret_cluster::bootstrap::message::{Joined, decode_joined, encode_joined};
 use leveret_cluster::raft::types::{LogId, log_id};
 
 use crate::members::MembershipError;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use leveret_cluster::founding::message::kind;
+use leveret_cluster::bootstrap::message::kind;
 use leveret_cluster::is_durable;
 use leveret_cluster::name::{NodeAddress, NodeName};
 use leveret_cluster::peers::PeerState;

@@ -3,8 +3,8 @@
 
 use std::sync::{Arc, OnceLock};
 
-use leveret_cluster::founding::Founders;
-use leveret_cluster::founding::driver::{Founded, Founding};
+use leveret_cluster::bootstrap::InitialMembers;
+use leveret_cluster::bootstrap::driver::{Bootstrap, Bootstrapped};
 use leveret_cluster::identity::Identity;
 use leveret_cluster::name::NodeAddress;
 use leveret_cluster::peers::{Handlers, Me, Peers, PeersConfig};
@@ -21,17 +21,17 @@ use crate::startup::member::Services;
 use crate::startup::member::files::ClusterFiles;
 
 /// The bootstrap protocol of one process, and the handlers of its peer connections.
-pub(super) struct Bootstrap {
+pub(super) struct Joining {
     pub(super) services: Services,
     /// The names of the initial members.
-    pub(super) names: Founders,
+    pub(super) names: InitialMembers,
     host: Arc<ClusterHost>,
-    founding: Arc<Founding>,
+    founding: Arc<Bootstrap>,
     /// The boot number of this process.
     boot: u64,
 }
 
-impl Bootstrap {
+impl Joining {
     /// Allocates the boot number and prepares the protocol. `seeds` lists the nodes to contact.
     pub(super) fn new(
         node: &Arc<Node>,
@@ -39,7 +39,7 @@ impl Bootstrap {
         identity: &Identity,
         seeds: &[NodeAddress],
         recovered: &Recovered,
-    ) -> Result<Bootstrap, String> {
+    ) -> Result<Joining, String> {
         let services = Services::default();
         let host = Arc::new(ClusterHost {
             initialised: recovered.has_raft(METADATA_GROUP),
@@ -48,17 +48,17 @@ impl Bootstrap {
             mirror: OnceLock::new(),
             node: Arc::downgrade(node),
         });
-        let names = Founders::new(seeds.iter().map(|address| address.name.clone()))
+        let names = InitialMembers::new(seeds.iter().map(|address| address.name.clone()))
             .with_queue_groups(node.config().cluster.queue_groups);
         let boot = files.next_boot(node.now_ms())?;
-        let founding = Arc::new(Founding::new(
+        let founding = Arc::new(Bootstrap::new(
             identity.clone(),
             names.clone(),
             Arc::clone(&files.disk),
             files.dir.clone(),
             host.clone(),
         ));
-        Ok(Bootstrap {
+        Ok(Joining {
             services,
             names,
             host,
@@ -118,7 +118,7 @@ impl Bootstrap {
             })
             .await
             .map_err(|e| e.to_string())?;
-        let (Founded::TakePart(identity) | Founded::Initialise(identity, _)) = founded;
+        let (Bootstrapped::TakePart(identity) | Bootstrapped::Initialise(identity, _)) = founded;
         peers.set_me(self.me(&identity));
         Ok(identity)
     }

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use leveret_cluster::founding::Founders;
+use leveret_cluster::bootstrap::InitialMembers;
 use leveret_cluster::identity::{Identity, Phase};
 use leveret_cluster::name::{NodeAddress, NodeName};
 use leveret_cluster::peers::Peer;
@@ -80,7 +80,7 @@ impl ClusterFiles {
     /// The members in the address book or, if there is none yet, the initial members.
     pub(super) fn known_members(
         &self,
-        names: &Founders,
+        names: &InitialMembers,
         addresses: &[NodeAddress],
     ) -> Result<Vec<Peer>, String> {
         // Initial members are numbered from 1 in the order of their names.

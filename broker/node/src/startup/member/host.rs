@@ -6,9 +6,9 @@ use std::sync::{Arc, OnceLock, Weak};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use leveret_cluster::address_book;
-use leveret_cluster::founding::Member;
-use leveret_cluster::founding::driver::Host;
-use leveret_cluster::founding::message::{Joined, Joiner};
+use leveret_cluster::bootstrap::Member;
+use leveret_cluster::bootstrap::driver::Host;
+use leveret_cluster::bootstrap::message::{Joined, Joiner};
 use leveret_cluster::name::NodeName;
 use leveret_storage::disk::Disk;
 

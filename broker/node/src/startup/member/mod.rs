@@ -9,7 +9,7 @@ pub(crate) mod host;
 use std::path::Path;
 use std::sync::Arc;
 
-use bootstrap::Bootstrap;
+use bootstrap::Joining;
 use catch_up::{ensure_defaults, restart_if_epoch_is_stale, wait_for_leaders};
 use files::ClusterFiles;
 use leveret_cluster::identity::{Identity, Phase};
@@ -182,7 +182,7 @@ impl Member {
             .try_for_each(|order| order.adopt(node.base()))?;
         let (identity, is_forced) = files.open_identity(&node, &name, fresh, &mut recovered)?;
 
-        let bootstrap = Bootstrap::new(&node, &files, &identity, &seeds, &recovered)?;
+        let bootstrap = Joining::new(&node, &files, &identity, &seeds, &recovered)?;
         let peers = bootstrap
             .listen(node.config(), &identity, cookie, own.port)
             .await?;

@@ -8,10 +8,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use leveret_cluster::founding::alone::{Alone, Replaced, tell, who_is_alone};
-use leveret_cluster::founding::driver::{Founded, Founding, Host};
-use leveret_cluster::founding::message::{Joined, Joiner};
-use leveret_cluster::founding::{Answer, Founders, Member, Plan, Step, Waiting, decide, take_plan};
+use leveret_cluster::bootstrap::driver::{Bootstrap, Bootstrapped, Host};
+use leveret_cluster::bootstrap::message::{Joined, Joiner};
+use leveret_cluster::bootstrap::standalone::{Replaced, Standalone, standalone_incarnation, tell};
+use leveret_cluster::bootstrap::{
+    Answer, InitialMembers, Member, Plan, Step, Waiting, decide, take_plan,
+};
 use leveret_cluster::identity::{Identity, Phase};
 use leveret_cluster::name::NodeAddress;
 use leveret_cluster::peers::{Handlers, Me, Peers, PeersConfig};
@@ -35,8 +37,8 @@ fn candidate(node: usize, incarnation: u64) -> Identity {
     }
 }
 
-fn founders() -> Founders {
-    Founders::new((1..=NODES as u64).map(name))
+fn founders() -> InitialMembers {
+    InitialMembers::new((1..=NODES as u64).map(name))
 }
 
 /// The model's state. Sent messages stay in flight, so they may arrive twice, late or never.
@@ -284,7 +286,7 @@ fn answers(of: &[(u64, Answer)]) -> BTreeMap<leveret_cluster::name::NodeName, An
         .collect()
 }
 
-fn waits(identity: &Identity, founders: &Founders, of: &[(u64, Answer)]) -> Waiting {
+fn waits(identity: &Identity, founders: &InitialMembers, of: &[(u64, Answer)]) -> Waiting {
     match decide(identity, false, founders, &answers(of), [9; 16]) {
         Step::Wait(why) => why,
         other => panic!("{other:?}"),
@@ -293,7 +295,7 @@ fn waits(identity: &Identity, founders: &Founders, of: &[(u64, Answer)]) -> Wait
 
 #[test]
 fn partitioned_initial_members_do_not_bootstrap() {
-    let founders = Founders::new((1..=4).map(name));
+    let founders = InitialMembers::new((1..=4).map(name));
     let free = |incarnation| Answer::Candidate {
         incarnation,
         list: founders.hash(),
@@ -309,8 +311,8 @@ fn partitioned_initial_members_do_not_bootstrap() {
 #[test]
 fn differing_node_lists_do_not_bootstrap() {
     let ours = founders();
-    let theirs = Founders::new([2, 3, 4].map(name));
-    let free = |list: &Founders, incarnation| Answer::Candidate {
+    let theirs = InitialMembers::new([2, 3, 4].map(name));
+    let free = |list: &InitialMembers, incarnation| Answer::Candidate {
         incarnation,
         list: list.hash(),
     };
@@ -320,7 +322,7 @@ fn differing_node_lists_do_not_bootstrap() {
         &[(2, free(&theirs, 2)), (3, free(&ours, 3))],
     );
     assert_eq!(why, Waiting::OtherList(vec![name(2)]));
-    assert_eq!(Founders::new([3, 1, 2, 1].map(name)), ours);
+    assert_eq!(InitialMembers::new([3, 1, 2, 1].map(name)), ours);
     // A plan for a different node list is rejected.
     let plan = Plan {
         cluster: [5; 16],
@@ -435,7 +437,7 @@ impl Host for Metadata {
 struct Node {
     disk: SimDisk,
     metadata: Arc<Metadata>,
-    founding: Arc<Founding>,
+    founding: Arc<Bootstrap>,
     peers: Peers,
     me: NodeAddress,
     said: Arc<Mutex<Vec<Waiting>>>,
@@ -454,9 +456,9 @@ impl Node {
         let opened = Identity::open(&disk, Path::new(DIR), &name(number), [1; 16]);
         let identity = opened.ok()?;
         let metadata = Arc::new(Metadata::default());
-        let founding = Arc::new(Founding::new(
+        let founding = Arc::new(Bootstrap::new(
             identity.clone(),
-            Founders::new(list.iter().map(|n| name(*n))),
+            InitialMembers::new(list.iter().map(|n| name(*n))),
             Arc::new(disk.clone()),
             DIR.into(),
             metadata.clone(),
@@ -485,7 +487,7 @@ impl Node {
     }
 
     /// Runs bootstrap in a task.
-    fn run(&self, addresses: &[NodeAddress]) -> tokio::task::JoinHandle<Option<Founded>> {
+    fn run(&self, addresses: &[NodeAddress]) -> tokio::task::JoinHandle<Option<Bootstrapped>> {
         let (founding, peers, me) = (
             Arc::clone(&self.founding),
             self.peers.clone(),
@@ -518,12 +520,14 @@ async fn listeners(count: usize) -> (Vec<TcpListener>, Vec<NodeAddress>) {
 }
 
 /// Returns each node's identity, and the members that the first node is to initialise.
-async fn all(runs: Vec<tokio::task::JoinHandle<Option<Founded>>>) -> (Vec<Identity>, Vec<Member>) {
+async fn all(
+    runs: Vec<tokio::task::JoinHandle<Option<Bootstrapped>>>,
+) -> (Vec<Identity>, Vec<Member>) {
     let (mut identities, mut initialise) = (Vec::new(), Vec::new());
     for run in runs {
         match soon(run).await.expect("the task").expect("a disk") {
-            Founded::TakePart(identity) => identities.push(identity),
-            Founded::Initialise(identity, members) => {
+            Bootstrapped::TakePart(identity) => identities.push(identity),
+            Bootstrapped::Initialise(identity, members) => {
                 assert_eq!(identity.node, 1);
                 identities.push(identity);
                 initialise.push(members);
@@ -562,7 +566,8 @@ async fn initial_members_bootstrap_and_others_join() {
     let four = Node::start(4, fourth, &[1, 2, 3], disk.clone())
         .await
         .expect("a node");
-    let Some(Founded::TakePart(joined)) = soon(four.run(&addresses[..3])).await.expect("the task")
+    let Some(Bootstrapped::TakePart(joined)) =
+        soon(four.run(&addresses[..3])).await.expect("the task")
     else {
         panic!("it joins");
     };
@@ -595,7 +600,7 @@ async fn initial_members_bootstrap_and_others_join() {
     }
     let founded = soon(run).await.expect("the task");
     assert!(
-        matches!(founded, Some(Founded::TakePart(identity)) if identity.phase == Phase::Member)
+        matches!(founded, Some(Bootstrapped::TakePart(identity)) if identity.phase == Phase::Member)
     );
 }
 
@@ -700,7 +705,7 @@ async fn crash_at_any_step_bootstraps_same_cluster() {
 
 #[tokio::test]
 async fn standalone_node_learns_that_it_replaces_a_member() {
-    let start = async |number: u64, cookie: &str, alone: &Arc<Alone>| {
+    let start = async |number: u64, cookie: &str, alone: &Arc<Standalone>| {
         let handlers = Handlers {
             founding: alone.clone(),
             ..Handlers::default()
@@ -712,20 +717,23 @@ async fn standalone_node_learns_that_it_replaces_a_member() {
         };
         node(PeersConfig::new(me, Cookie::new(cookie)), handlers).await
     };
-    let alone = Arc::new(Alone::new(77, None));
+    let alone = Arc::new(Standalone::new(77, None));
     let (_two, port) = start(2, "a secret", &alone).await;
     let (member, _) = node(config(1), Handlers::default()).await;
-    let (stranger, _) = start(3, "another secret", &Arc::new(Alone::new(1, None))).await;
+    let (stranger, _) = start(3, "another secret", &Arc::new(Standalone::new(1, None))).await;
     let two = address(2, port);
     let word = |incarnation, sure| Replaced {
         incarnation,
         sure,
         members: vec![address(1, 5), address(3, 6)],
     };
-    assert_eq!(who_is_alone(&member, &two).await, Some(77));
+    assert_eq!(standalone_incarnation(&member, &two).await, Some(77));
     // A wrong name or cookie gets no reply.
-    assert_eq!(who_is_alone(&member, &address(4, port)).await, None);
-    assert_eq!(who_is_alone(&stranger, &two).await, None);
+    assert_eq!(
+        standalone_incarnation(&member, &address(4, port)).await,
+        None
+    );
+    assert_eq!(standalone_incarnation(&stranger, &two).await, None);
     assert!(tell(&stranger, &two, &word(77, true)).await.is_err());
     // A notice for an earlier process is rejected.
     assert!(tell(&member, &two, &word(76, true)).await.is_err());
@@ -738,7 +746,10 @@ async fn standalone_node_learns_that_it_replaces_a_member() {
     // A bootstrapping node is not standalone.
     let (listener, port) = bind().await;
     let looks = Node::start(5, listener, &[1, 2, 3], SimDisk::new()).await;
-    assert_eq!(who_is_alone(&member, &address(5, port)).await, None);
+    assert_eq!(
+        standalone_incarnation(&member, &address(5, port)).await,
+        None
+    );
     assert!(looks.is_some());
 }
 

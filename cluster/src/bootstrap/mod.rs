@@ -15,7 +15,7 @@
 //!
 //! - [`message`]: the encoding of requests and replies.
 //! - [`driver`]: runs the rounds over [`crate::peers`] and answers requests.
-//! - [`alone`]: standalone nodes, including members that lost their disk.
+//! - [`standalone`]: standalone nodes, including members that lost their disk.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -27,37 +27,37 @@ use crate::identity::{Identity, Phase};
 use crate::name::NodeName;
 use crate::wire::hello::{ClusterId, NodeId};
 
-pub mod alone;
 pub mod driver;
 pub mod message;
+pub mod standalone;
 
 /// Maximum initial members, and maximum members in a reply.
 pub const MEMBERS_MAX: usize = 255;
 
 /// The configured initial members and the settings of the new cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Founders {
+pub struct InitialMembers {
     /// Sorted and deduplicated.
     names: Vec<NodeName>,
     /// The cluster's [`Identity::queue_groups`], if this node creates it.
     queue_groups: u8,
 }
 
-impl Founders {
+impl InitialMembers {
     /// Creates the list, ignoring order and duplicates.
-    pub fn new(names: impl IntoIterator<Item = NodeName>) -> Founders {
+    pub fn new(names: impl IntoIterator<Item = NodeName>) -> InitialMembers {
         let mut names: Vec<NodeName> = names.into_iter().collect();
         names.sort();
         names.dedup();
-        Founders {
+        InitialMembers {
             names,
             queue_groups: QUEUE_GROUPS_DEFAULT,
         }
     }
 
     /// Sets the queue groups per durability class, at least one. The first member's value applies.
-    pub fn with_queue_groups(self, queue_groups: u8) -> Founders {
-        Founders {
+    pub fn with_queue_groups(self, queue_groups: u8) -> InitialMembers {
+        InitialMembers {
             queue_groups,
             ..self
         }
@@ -102,7 +102,7 @@ pub enum Answer {
     Candidate {
         /// The node's disk id.
         incarnation: u64,
-        /// [`Founders::hash`] of its list.
+        /// [`InitialMembers::hash`] of its list.
         list: [u8; 32],
     },
     /// The node has an id in a cluster that is bootstrapping.
@@ -123,7 +123,7 @@ pub enum Answer {
 
 impl Answer {
     /// The state of the node with `identity`. `members` comes from its metadata, if it is a member.
-    pub fn of(identity: &Identity, founders: &Founders, members: &[Member]) -> Answer {
+    pub fn of(identity: &Identity, founders: &InitialMembers, members: &[Member]) -> Answer {
         match identity.phase {
             Phase::Candidate => Answer::Candidate {
                 incarnation: identity.incarnation,
@@ -148,7 +148,7 @@ pub struct Plan {
     pub cluster: ClusterId,
     /// See [`Identity::queue_groups`].
     pub queue_groups: u8,
-    /// The [`Founders::hash`] of the proposer's list.
+    /// The [`InitialMembers::hash`] of the proposer's list.
     pub list: [u8; 32],
     /// All initial members, sorted by name and numbered from 1.
     pub members: Vec<Member>,
@@ -270,7 +270,7 @@ impl fmt::Display for Waiting {
 pub fn decide(
     identity: &Identity,
     initialised: bool,
-    founders: &Founders,
+    founders: &InitialMembers,
     answers: &BTreeMap<NodeName, Answer>,
     fresh: ClusterId,
 ) -> Step {
@@ -300,7 +300,7 @@ fn those(
 /// The next step of a candidate.
 fn begin(
     identity: &Identity,
-    founders: &Founders,
+    founders: &InitialMembers,
     others: &[&NodeName],
     answers: &BTreeMap<NodeName, Answer>,
     fresh: ClusterId,
@@ -332,7 +332,7 @@ fn begin(
     let with_data = those(
         others,
         answers,
-        |a| matches!(a, Some(Answer::Candidate { list, .. }) if *list == alone::WITH_DATA),
+        |a| matches!(a, Some(Answer::Candidate { list, .. }) if *list == standalone::WITH_DATA),
     );
     if let Some(founder) = with_data.into_iter().next() {
         return Step::Wait(Waiting::Founder(founder));
@@ -373,7 +373,7 @@ fn begin(
 /// The next step of the first initial member, once it has persisted the uuid.
 fn go_on(
     identity: &Identity,
-    founders: &Founders,
+    founders: &InitialMembers,
     others: &[&NodeName],
     answers: &BTreeMap<NodeName, Answer>,
 ) -> Step {
@@ -437,7 +437,7 @@ fn go_on(
 /// The reason for rejecting the plan.
 pub fn take_plan(
     identity: &Identity,
-    founders: &Founders,
+    founders: &InitialMembers,
     from: &NodeName,
     plan: &Plan,
 ) -> Result<Option<Identity>, String> {

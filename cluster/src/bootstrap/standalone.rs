@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
 use super::message::{self, kind};
-use super::{Answer, Founders};
+use super::{Answer, InitialMembers};
 use crate::name::{NodeAddress, NodeName};
 use crate::peers::{DialError, Handler, Inbound, Peers};
 use crate::wire::frame::Frame;
@@ -45,7 +45,7 @@ pub struct Replaced {
 pub type Commands = Box<dyn Fn(Bytes) -> BoxFuture<'static, Result<Vec<u8>, String>> + Send + Sync>;
 
 /// A standalone node's handler of [`crate::wire::hello::Purpose::Founding`] connections.
-pub struct Alone {
+pub struct Standalone {
     incarnation: u64,
     list: [u8; 32],
     commands: Option<Commands>,
@@ -54,10 +54,10 @@ pub struct Alone {
     told: watch::Sender<Option<Replaced>>,
 }
 
-impl Alone {
+impl Standalone {
     /// Creates the handler for a process. `commands`, if given, executes remote operator commands.
-    pub fn new(incarnation: u64, commands: Option<Commands>) -> Alone {
-        Alone {
+    pub fn new(incarnation: u64, commands: Option<Commands>) -> Standalone {
+        Standalone {
             incarnation,
             list: nobody(),
             commands,
@@ -68,21 +68,21 @@ impl Alone {
     }
 
     /// Lets other nodes join this one. Without this, the node answers that it is still starting.
-    pub fn with_convert(self, convert: Convert) -> Alone {
+    pub fn with_convert(self, convert: Convert) -> Standalone {
         let convert = Some(convert);
-        Alone { convert, ..self }
+        Standalone { convert, ..self }
     }
 
     /// Sets the handler of [`kind::ROSTER`].
-    pub fn with_rosters(self, rosters: Commands) -> Alone {
+    pub fn with_rosters(self, rosters: Commands) -> Standalone {
         let rosters = Some(rosters);
-        Alone { rosters, ..self }
+        Standalone { rosters, ..self }
     }
 
     /// Makes the node answer with [`WITH_DATA`].
-    pub fn with_data_for_cluster(self) -> Alone {
+    pub fn with_data_for_cluster(self) -> Standalone {
         let list = WITH_DATA;
-        Alone { list, ..self }
+        Standalone { list, ..self }
     }
 
     /// Waits for a notice that this node replaces a member. If `sure`, the sender must reach a
@@ -119,7 +119,7 @@ impl Alone {
     }
 }
 
-impl Handler for Alone {
+impl Handler for Standalone {
     fn serve(self: Arc<Self>, inbound: Inbound) -> BoxFuture<'static, ()> {
         Box::pin(super::driver::answer_all(
             inbound,
@@ -138,11 +138,11 @@ impl Handler for Alone {
 
 /// The list hash with which a standalone node answers. A node that looks for a cluster has a list.
 pub fn nobody() -> [u8; 32] {
-    Founders::new([]).hash()
+    InitialMembers::new([]).hash()
 }
 
 /// The incarnation of the node at `address`, if it is standalone.
-pub async fn who_is_alone(peers: &Peers, address: &NodeAddress) -> Option<u64> {
+pub async fn standalone_incarnation(peers: &Peers, address: &NodeAddress) -> Option<u64> {
     let asked = peers.ask(address, kind::ASK, Vec::new(), ASK).await;
     match message::decode_answer(&asked.ok()?.1) {
         Ok(Answer::Candidate { incarnation, list }) if list == nobody() => Some(incarnation),

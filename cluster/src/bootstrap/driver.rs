@@ -11,7 +11,7 @@ use leveret_storage::disk::Disk;
 use tokio::sync::{Mutex, watch};
 
 use super::message::{self, Joined, Joiner, kind};
-use super::{Answer, Founders, Member, Plan, Step, Waiting, decide, take_plan};
+use super::{Answer, InitialMembers, Member, Plan, Step, Waiting, decide, take_plan};
 use crate::identity::{Identity, IdentityError, Phase};
 use crate::name::{NodeAddress, NodeName};
 use crate::peers::{DialError, Handler, Inbound, PeerId, Peers, RequestError};
@@ -98,8 +98,8 @@ pub async fn is_forgotten(peers: &Peers, identity: &Identity, addresses: &[NodeA
 }
 
 /// Owns the persistent identity, and handles [`crate::wire::hello::Purpose::Founding`] connections.
-pub struct Founding {
-    founders: Founders,
+pub struct Bootstrap {
+    founders: InitialMembers,
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     host: Arc<dyn Host>,
@@ -110,7 +110,7 @@ pub struct Founding {
 
 /// The outcome of bootstrap.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Founded {
+pub enum Bootstrapped {
     /// Run under this identity, without initialising a group.
     TakePart(Identity),
     /// Initialise the metadata group with these members, record them as its first content, then
@@ -118,16 +118,16 @@ pub enum Founded {
     Initialise(Identity, Vec<Member>),
 }
 
-impl Founding {
+impl Bootstrap {
     /// Creates the driver with the identity that [`Identity::open`] returned for `dir`.
     pub fn new(
         identity: Identity,
-        founders: Founders,
+        founders: InitialMembers,
         disk: Arc<dyn Disk>,
         dir: PathBuf,
         host: Arc<dyn Host>,
-    ) -> Founding {
-        Founding {
+    ) -> Bootstrap {
+        Bootstrap {
             founders,
             disk,
             dir,
@@ -248,7 +248,7 @@ impl Founding {
         me: &NodeAddress,
         addresses: &[NodeAddress],
         waiting: impl Fn(&Waiting),
-    ) -> Result<Founded, IdentityError> {
+    ) -> Result<Bootstrapped, IdentityError> {
         let mut told: Option<Waiting> = None;
         let mut identities = self.identity.subscribe();
         loop {
@@ -270,8 +270,10 @@ impl Founding {
             }
             let initialised = self.host.initialised();
             match decide(&identity, initialised, &self.founders, &answers, fresh) {
-                Step::TakePart => return Ok(Founded::TakePart(identity)),
-                Step::Initialise(members) => return Ok(Founded::Initialise(identity, members)),
+                Step::TakePart => return Ok(Bootstrapped::TakePart(identity)),
+                Step::Initialise(members) => {
+                    return Ok(Bootstrapped::Initialise(identity, members));
+                }
                 Step::Write(identity) => {
                     self.write(identity).await?;
                     continue;
@@ -386,7 +388,7 @@ impl Founding {
     }
 }
 
-impl Handler for Founding {
+impl Handler for Bootstrap {
     fn serve(self: Arc<Self>, inbound: Inbound) -> BoxFuture<'static, ()> {
         Box::pin(answer_all(inbound, async move |asker, frame| {
             self.reply(&asker, &frame).await

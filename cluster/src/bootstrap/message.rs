@@ -17,7 +17,7 @@
 //! convert     nothing                                  answered with u8: 1 agreed, 0 still starting; or with why not
 //! ```
 
-use super::alone::Replaced;
+use super::standalone::Replaced;
 use super::{Answer, MEMBERS_MAX, Member, Plan};
 use crate::name::{NodeAddress, NodeName};
 use crate::raft::codec::{Malformed, Reader};

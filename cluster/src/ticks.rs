@@ -9,33 +9,33 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The interval between ticks.
-const GRID: Duration = Duration::from_millis(50);
+const TICK: Duration = Duration::from_millis(50);
 
 /// The first tick, which is never in the future.
-pub fn first_line() -> Instant {
+pub fn first_tick() -> Instant {
     leveret_host::origin().into()
 }
 
 /// Rounds `at` up to a tick.
-fn on_grid(at: Instant) -> Instant {
-    on_lines(at, GRID)
+fn on_tick(at: Instant) -> Instant {
+    round_up(at, TICK)
 }
 
 /// Rounds `at` up to an even tick, for costlier checks that run half as often.
-pub fn on_second_line(at: Instant) -> Instant {
-    on_lines(at, GRID * 2)
+pub fn on_even_tick(at: Instant) -> Instant {
+    round_up(at, TICK * 2)
 }
 
-fn on_lines(at: Instant, apart: Duration) -> Instant {
-    let origin = first_line();
+fn round_up(at: Instant, apart: Duration) -> Instant {
+    let origin = first_tick();
     let since = at.saturating_duration_since(origin).as_nanos();
-    let lines = since.div_ceil(apart.as_nanos());
-    u32::try_from(lines).map_or(at, |lines| origin + apart * lines)
+    let ticks = since.div_ceil(apart.as_nanos());
+    u32::try_from(ticks).map_or(at, |ticks| origin + apart * ticks)
 }
 
 /// The next tick after now, for polls that need no millisecond precision.
-pub fn next_line() -> Instant {
-    on_grid(Instant::now() + Duration::from_nanos(1))
+pub fn next_tick() -> Instant {
+    on_tick(Instant::now() + Duration::from_nanos(1))
 }
 
 #[cfg(test)]
@@ -44,17 +44,17 @@ mod tests {
 
     #[test]
     fn times_in_one_interval_round_to_same_tick() {
-        let start = on_grid(Instant::now());
+        let start = on_tick(Instant::now());
         for micros in [1, 700, 20_000, 49_999, 50_000] {
             let at = start + Duration::from_micros(micros);
-            assert_eq!(on_grid(at), start + GRID, "{micros} µs behind a line");
+            assert_eq!(on_tick(at), start + TICK, "{micros} µs after a tick");
         }
-        assert_eq!(on_grid(start), start);
-        let second = on_second_line(start);
-        assert_eq!(on_grid(second), second);
+        assert_eq!(on_tick(start), start);
+        let second = on_even_tick(start);
+        assert_eq!(on_tick(second), second);
         assert_eq!(
-            on_second_line(second + Duration::from_nanos(1)),
-            second + GRID * 2
+            on_even_tick(second + Duration::from_nanos(1)),
+            second + TICK * 2
         );
     }
 }

@@ -8,14 +8,14 @@ use std::time::Duration;
 
 /// The leader lease. It runs from the time at which the leader sent a request that a majority then
 /// answered (Ongaro's dissertation, section 6.4.1).
-pub const SURE: Duration = Duration::from_millis(500);
+pub const LEADER_LEASE: Duration = Duration::from_millis(500);
 /// openraft credits a reply to every request sent so far that ends with the same entry, so a paused
 /// leader could take an old reply for a new one. Older replies are withheld from it, which bounds
 /// that error to this duration.
-pub(crate) const OWED_MAX: Duration = Duration::from_millis(300);
+pub(crate) const REPLY_AGE_MAX: Duration = Duration::from_millis(300);
 /// The metadata lease: how long a node may route by its own copy of the metadata. It runs from the
 /// time at which the node sent a request that a majority then answered.
-pub const FENCE: Duration = Duration::from_millis(800);
+pub const METADATA_LEASE: Duration = Duration::from_millis(800);
 
 /// A connection on which nothing is acknowledged is closed this long after the failure-detection
 /// timeout. Data still queued in the kernel is then never delivered.
@@ -27,15 +27,15 @@ const LEASE_ENDS_BEFORE: Duration = Duration::from_millis(100);
 
 /// The failure-detection timeout: the time without traffic after which a peer is unreachable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Silence(Duration);
+pub struct FailureTimeout(Duration);
 
-impl Silence {
+impl FailureTimeout {
     /// The minimum and the default. Including the election, publishers pause for under a second.
-    pub const SHORTEST: Silence = Silence(Duration::from_millis(900));
+    pub const SHORTEST: FailureTimeout = FailureTimeout(Duration::from_millis(900));
 
-    /// A timeout of `ms` milliseconds, but at least [`Silence::SHORTEST`].
-    pub fn from_millis(ms: u64) -> Silence {
-        Silence(Duration::from_millis(ms).max(Self::SHORTEST.0))
+    /// A timeout of `ms` milliseconds, but at least [`FailureTimeout::SHORTEST`].
+    pub fn from_millis(ms: u64) -> FailureTimeout {
+        FailureTimeout(Duration::from_millis(ms).max(Self::SHORTEST.0))
     }
 
     /// The timeout as a duration.
@@ -50,7 +50,7 @@ impl Silence {
 }
 
 const _: () = {
-    let lease = Silence::SHORTEST.lease().as_millis();
-    assert!(SURE.as_millis() + OWED_MAX.as_millis() <= lease);
-    assert!(FENCE.as_millis() < Silence::SHORTEST.duration().as_millis());
+    let lease = FailureTimeout::SHORTEST.lease().as_millis();
+    assert!(LEADER_LEASE.as_millis() + REPLY_AGE_MAX.as_millis() <= lease);
+    assert!(METADATA_LEASE.as_millis() < FailureTimeout::SHORTEST.duration().as_millis());
 };
