@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use leveret_cluster::LogStore;
+use leveret_cluster::name::host_name;
 use leveret_cluster::version::Version;
 use leveret_config::Config;
 use leveret_replication::BodyStore;
@@ -233,4 +234,10 @@ impl Base {
     pub fn wake_timers(&self) {
         self.timer.notify_one();
     }
+}
+
+/// The default node name: `leveret@` and the short host name.
+pub(crate) fn default_name() -> String {
+    let host = host_name();
+    format!("leveret@{}", host.split('.').next().unwrap_or_default())
 }

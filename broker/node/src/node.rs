@@ -1,12 +1,8 @@
-//! The broker node: metadata, queue groups, the log store and the state that connections share.
-//!
-//! Connections, the timer task and the maintenance thread call into it.
-//!
-//! Lock order: the metadata lock, the topology, at most one queue group (a transaction locks
-//! several, in ascending order), then an outbox. Follow-up work that a group returns (`FollowUp`)
-//! never runs under a group's lock.
+//! [`Node`] builds the parts of a broker node and hands them out. No part refers back to it.
+//! `ARCHITECTURE.md` lists the parts and the order of their locks.
 
 pub(crate) mod admin_handler;
+mod wiring;
 
 use std::any::Any;
 use std::sync::{Arc, OnceLock};
@@ -20,7 +16,7 @@ use leveret_trace::Tracing;
 use parking_lot::RwLockReadGuard;
 
 use self::admin_handler::AdminHandler;
-use crate::admin::{Admin, Controlled, Observed};
+use crate::admin::Admin;
 use crate::base::Base;
 use crate::cluster::ClusterNode;
 use crate::damage::{Damage, Scrubber};
@@ -29,7 +25,6 @@ use crate::formation::Formation;
 use crate::leadership::assignment::{Assignment, serves_jobs};
 use crate::placement::ReplicaCommands;
 use crate::session::Sessions;
-use crate::session::peers::ClusterParts;
 use crate::{
     Alarms, Backup, Connections, Counters, Definitions, EventExchange, ExchangeFlows, Maintenance,
     MetadataLog, QueueReports, Queues, ResourceMonitor, Rules, ServingState, Stop, Storage,
@@ -67,14 +62,6 @@ pub struct Node {
 impl std::fmt::Debug for Node {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Node({})", self.base.name)
-    }
-}
-
-impl std::ops::Deref for Node {
-    type Target = Base;
-
-    fn deref(&self) -> &Base {
-        &self.base
     }
 }
 
@@ -314,49 +301,5 @@ impl Node {
         let cluster = self.cluster();
         serves_jobs(&self.base, cluster.map(|it| &**it.leadership()))
             && cluster.is_none_or(|it| it.majorities().leader_id(group) == Some(it.id()))
-    }
-
-    /// Makes this node a cluster member.
-    pub fn set_cluster(&self, cluster: Arc<ClusterNode>) {
-        // Called once, before any client is served.
-        cluster.attach(
-            &self.base,
-            &self.queues,
-            &self.metadata,
-            &self.damage,
-            &self.upgrade,
-        );
-        let (groups, rpc) = (cluster.raft_groups(), cluster.rpc());
-        self.storage
-            .join(groups, cluster.checkpoints(), cluster.detector());
-        self.scrubber.join(groups, rpc, cluster.repair().clone());
-        self.upgrade.join(groups, rpc);
-        self.replica_commands.join(cluster.placement());
-        self.formation.set_membership(cluster.membership());
-        self.admin.set_cluster(
-            Observed {
-                groups: groups.clone(),
-                rpc: rpc.clone(),
-                holders: cluster.holders().clone(),
-                directory: cluster.directory().clone(),
-                detector: cluster.detector().clone(),
-                majorities: cluster.majorities().clone(),
-                leadership: cluster.leadership().clone(),
-                health: cluster.health().clone(),
-            },
-            Controlled {
-                drainer: cluster.drainer().clone(),
-                leadership: cluster.leadership().clone(),
-                membership: cluster.membership().clone(),
-                mirror_check: cluster.mirror_check().clone(),
-            },
-        );
-        self.sessions.peers.set_cluster(ClusterParts {
-            groups: Arc::clone(cluster.raft_groups()),
-            rpc: Arc::clone(cluster.rpc()),
-            detector: Arc::clone(cluster.detector()),
-            leases: Arc::clone(cluster.leases()),
-        });
-        let _ = self.cluster.set(cluster);
     }
 }

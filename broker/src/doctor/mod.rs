@@ -77,7 +77,7 @@ fn tls(node: &Node, probes: &BTreeMap<String, probe::Answer>) -> leveret_doctor:
             .file_problems
             .extend(answer.file_problems.iter().map(named));
     }
-    let links = leveret_node::link_tls::unverified(node).into_iter();
+    let links = leveret_node::link_tls::unverified(node.base()).into_iter();
     facts.unverified_links = links.map(|it| (it.vhost, it.component, it.name)).collect();
     facts
 }

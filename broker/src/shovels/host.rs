@@ -61,7 +61,7 @@ impl Host for InProcess {
     }
 
     fn verifies_bare_uris(&self) -> bool {
-        leveret_node::link_tls::verifies_bare_uris(&self.node)
+        leveret_node::link_tls::verifies_bare_uris(self.node.base())
     }
 
     fn cluster_name(&self) -> String {

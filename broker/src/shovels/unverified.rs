@@ -15,7 +15,7 @@ pub(super) async fn warn(node: Arc<Node>) {
     loop {
         let index = node.base().metadata_index();
         if seen.replace(index) != Some(index) {
-            let links = link_tls::unverified(&node);
+            let links = link_tls::unverified(node.base());
             for link in links.difference(&warned) {
                 tracing::warn!(
                     vhost = link.vhost,

@@ -87,7 +87,7 @@ pub fn certificate_ends(node: &Node) -> Vec<(u16, String, Option<u64>)> {
                 .or_insert_with_key(|(_, path)| expiry(path));
         }
     };
-    for tls in leveret_node::link_tls::options(node) {
+    for tls in leveret_node::link_tls::options(node.base()) {
         add(tls.cert_file, chain_file_expiry);
         add(tls.ca_file, ca_file_expiry);
     }

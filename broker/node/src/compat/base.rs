@@ -4,12 +4,10 @@ use std::sync::Arc;
 
 use leveret_cluster::GroupId;
 use leveret_cluster::version::Version;
-use leveret_queue::EntryBuilder;
 use leveret_storage::Location;
 use leveret_topology::Refusal;
 
 use crate::Node;
-use crate::outbox::Outbox;
 use crate::topology::GroupMetadata;
 
 forward! {
@@ -23,7 +21,6 @@ forward! {
     pub fn set_minority(minority: bool);
     pub fn set_peer_alarms(node: u64, memory: bool, disk: bool);
     pub fn is_group_blocked(group: GroupId) -> bool;
-    pub(crate) fn block_if_alarmed(group: GroupId, entry: Option<&EntryBuilder>, outbox: &Outbox);
 }
 
 forward! {

@@ -65,7 +65,7 @@ impl Node {
         sync: bool,
         now_ms: u64,
     ) -> Result<Submitted, AppendError> {
-        match self.group(group) {
+        match self.queues.group(group) {
             Some(group) => self
                 .queues
                 .submit_local(group, entry, settles, sync, now_ms),
@@ -85,13 +85,13 @@ impl Node {
     }
 
     pub fn run(&self, queue: &QueueInfo, now_ms: u64) {
-        if let Some(group) = self.group_handle(queue.group) {
+        if let Some(group) = self.queues.group_handle(queue.group) {
             group.deliver(queue.id.0, now_ms);
         }
     }
 
     pub fn silence(&self, queue: &QueueInfo, slot: ConsumerSlot, now_ms: u64) {
-        if let Some(group) = self.group_handle(queue.group) {
+        if let Some(group) = self.queues.group_handle(queue.group) {
             group.pause(queue.id.0, slot, now_ms);
         }
     }
@@ -103,14 +103,14 @@ impl Node {
         now_ms: u64,
         reply: &Arc<PendingReply>,
     ) -> Option<Answer> {
-        match self.group_handle(queue.group) {
+        match self.queues.group_handle(queue.group) {
             Some(group) => group.cancel(queue.id.0, slot, now_ms, reply),
             None => Some(Answer::Ended),
         }
     }
 
     pub fn share_window(&self, queue: &QueueInfo, slot: ConsumerSlot, limiter: &Arc<Limiter>) {
-        if let Some(group) = self.group_handle(queue.group) {
+        if let Some(group) = self.queues.group_handle(queue.group) {
             group.set_limiter(queue.id.0, slot, limiter);
         }
     }
@@ -122,14 +122,14 @@ impl Node {
         now_ms: u64,
         reply: &Arc<PendingReply>,
     ) -> Option<Answer> {
-        match self.group_handle(queue.group) {
+        match self.queues.group_handle(queue.group) {
             Some(group) => group.get(queue.id.0, holder, now_ms, reply),
             None => Some(Answer::Got(None)),
         }
     }
 
     pub fn purge(&self, queue: &QueueInfo, now_ms: u64) -> u64 {
-        let Some(group) = self.group(queue.group) else {
+        let Some(group) = self.queues.group(queue.group) else {
             return 0;
         };
         let (purged, after) = group.purge(queue.id.0, now_ms);

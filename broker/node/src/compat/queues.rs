@@ -26,7 +26,7 @@ use crate::backup::{Capture, ReplicaCapture};
 use crate::cluster::ClusterNode;
 use crate::machines::MetadataHost;
 use crate::pending_reply::{Answer, PendingReply, Proposed};
-use crate::queues::{GroupHandle, UnusedQueues};
+use crate::queues::UnusedQueues;
 use crate::{Committed, FollowUp, Imported, Node, QueueGroup, Transaction};
 
 forward! {
@@ -44,12 +44,8 @@ forward! {
     pub fn transaction_bytes_max() -> usize;
     pub fn check_open_transactions(bytes: usize) -> Result<(), u64>;
     pub fn commit(transaction: Transaction, now_ms: u64) -> Result<Committed, AppendError>;
-    pub(crate) fn group_handle(id: GroupId) -> Option<GroupHandle<'_>>;
-    pub(crate) fn group_handles() -> impl Iterator<Item = GroupHandle<'_>>;
-    pub(crate) fn committed(group: GroupId) -> u64;
     pub fn release(group: u32, queue: u64, slot: ConsumerSlot, now_ms: u64);
     pub fn resume(waiters: impl IntoIterator<Item = Waiter>, now_ms: u64);
-    pub(crate) fn group(id: GroupId) -> Option<&Arc<QueueGroup>>;
     pub fn groups() -> &[Arc<QueueGroup>];
     pub fn message_bytes_max() -> u64;
     pub fn session(group: GroupId) -> Option<&Arc<Session>>;
@@ -106,7 +102,6 @@ forward! {
 forward! {
     Node => .definitions;
     pub fn needs_default_content() -> bool;
-    pub(crate) fn has_only_default_content() -> bool;
 }
 
 forward! {

@@ -73,8 +73,8 @@ impl QueueReports {
         let mut reports = self.own_dedup_reports(vhost);
         let vhost = vhost.to_owned();
         let request = serde_json::to_vec(&Request::Deduplication { vhost });
-        if let (Some(cluster), Ok(request)) = (self.queues.cluster(), request) {
-            for (_, json) in cluster.rpc.request_all(RequestKind::Report, &request) {
+        if let Ok(request) = request {
+            for (_, json) in self.ask_peers(RequestKind::Report, &request) {
                 let answer = serde_json::from_slice::<Vec<DedupReport>>(&json);
                 reports.extend(answer.unwrap_or_default());
             }

@@ -39,6 +39,12 @@ impl QueueReports {
         }
     }
 
+    /// The answers of the peers, of which a standalone node has none. Blocks.
+    fn ask_peers(&self, kind: RequestKind, request: &[u8]) -> Vec<(u64, bytes::Bytes)> {
+        let cluster = self.queues.cluster();
+        cluster.map_or_else(Vec::new, |it| it.rpc.request_all(kind, request))
+    }
+
     /// Stats snapshots of the queues that this node serves: in a cluster, those that it leads.
     pub fn views(&self) -> Vec<QueueView> {
         self.queues
@@ -50,10 +56,8 @@ impl QueueReports {
     /// Stats snapshots of all queues of the cluster. Blocks, so runtime threads must not call it.
     pub fn views_everywhere(&self) -> Vec<QueueView> {
         let mut views = self.views();
-        if let Some(cluster) = self.queues.cluster() {
-            for (_, bytes) in cluster.rpc.request_all(RequestKind::Views, &[]) {
-                views.extend(decode_views(&bytes));
-            }
+        for (_, bytes) in self.ask_peers(RequestKind::Views, &[]) {
+            views.extend(decode_views(&bytes));
         }
         views
     }
@@ -169,12 +173,8 @@ impl QueueReports {
                 .queues()
                 .any(|queue| queue.passes_messages_on())
         };
-        if let Some(cluster) = self
-            .queues
-            .cluster()
-            .filter(|_| self.base.cluster_version() >= V6 && is_used())
-        {
-            for (_, bytes) in cluster.rpc.request_all(RequestKind::Views, STUCK_REQUEST) {
+        if self.queues.is_replicated() && self.base.cluster_version() >= V6 && is_used() {
+            for (_, bytes) in self.ask_peers(RequestKind::Views, STUCK_REQUEST) {
                 reports.append(&mut serde_json::from_slice(&bytes).unwrap_or_default());
             }
         }

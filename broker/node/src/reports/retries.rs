@@ -37,11 +37,8 @@ impl QueueReports {
     pub fn retry_reports_everywhere(&self) -> FxHashMap<QueueId, RetryReport> {
         let mut reports = self.retry_reports();
         let is_used = self.base.bodies.retries().was_used() && self.base.cluster_version() >= V5;
-        if let Some(cluster) = self.queues.cluster().filter(|_| is_used) {
-            for (_, bytes) in cluster
-                .rpc
-                .request_all(RequestKind::Views, RETRY_REPORTS_REQUEST)
-            {
+        if is_used {
+            for (_, bytes) in self.ask_peers(RequestKind::Views, RETRY_REPORTS_REQUEST) {
                 for words in bytes.as_chunks::<8>().0.as_chunks::<4>().0 {
                     let [queue, messages, next_ms, last_ms] = words.map(u64::from_le_bytes);
                     let report = RetryReport {

@@ -40,7 +40,7 @@ pub(super) fn enqueue_again(node: &Node, letters: Vec<Overflowed>) -> Result<(),
             node.queues.run_follow_up(follow_up, now_ms);
         }
     }
-    let checkpointed = node.checkpoint().is_ok();
+    let checkpointed = node.storage.checkpoint().is_ok();
     tracing::info!(
         entries = letters.len(),
         checkpointed,

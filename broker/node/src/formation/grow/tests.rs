@@ -67,7 +67,7 @@ fn filled(disk: &SimDisk, count: u32, body_bytes: usize) -> Node {
         };
         let mut entry = EntryBuilder::default();
         entry.enqueue(&[queue.id.0], &message, persistent && queue.durable);
-        let group = node.group(queue.group).expect("a local group");
+        let group = node.queues().group(queue.group).expect("a local group");
         let submitted = group.submit(Some(entry), &[], false, node.now_ms());
         drop(submitted.expect("no fault"));
     }
@@ -221,7 +221,7 @@ fn shared_transient_message_is_copied_once() {
         };
         let mut entry = EntryBuilder::default();
         entry.enqueue(&[transient.id.0, other], &message, false);
-        let group = node.group(transient.group).expect("a local group");
+        let group = node.queues().group(transient.group).expect("a local group");
         let submitted = group.submit(Some(entry), &[], false, node.now_ms());
         drop(submitted.expect("no fault"));
     }
@@ -300,7 +300,7 @@ fn index_files_survive_a_restart_and_move_to_the_replicated_group() {
             };
             entry.enqueue(&[queue.id.0], &message, true);
         }
-        let group = node.group(queue.group).expect("a local group");
+        let group = node.queues().group(queue.group).expect("a local group");
         drop(group.submit(Some(entry), &[], false, 1).expect("no fault"));
     }
     let index_groups = || {
@@ -348,10 +348,13 @@ fn any_definition_beyond_the_defaults_counts_as_data() {
     ] {
         let started = Node::start_on(config(), 1 << 30, shared(&SimDisk::new()));
         let (node, _) = started.expect("no fault");
-        assert!(node.has_only_default_content());
+        assert!(node.definitions().has_only_default_content());
         node.import(definitions.as_bytes(), None, None)
             .expect("valid");
-        assert!(!node.has_only_default_content(), "{definitions}");
+        assert!(
+            !node.definitions().has_only_default_content(),
+            "{definitions}"
+        );
     }
 }
 

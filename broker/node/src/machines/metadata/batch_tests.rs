@@ -12,7 +12,11 @@ fn start(dir: &tempfile::TempDir) -> (Arc<Node>, MetadataMachine) {
     config.node.data_dir = dir.path().to_owned();
     let node = Arc::new(Node::start_member(config, 1 << 30).expect("a node").0);
     for (index, command) in (1..).zip(DefaultContent::default().commands([0; 4])) {
-        node.topology.write().apply(index, &command).expect("valid");
+        node.base
+            .topology
+            .write()
+            .apply(index, &command)
+            .expect("valid");
     }
     let machine = MetadataMachine::new(&node);
     (node, machine)

@@ -134,7 +134,9 @@ impl Joining {
         let groups_per_class = identity.queue_groups.into();
         let cluster = ClusterNode::new(identity.node, self.boot, groups_per_class, node.bodies());
         node.set_cluster(Arc::clone(&cluster));
-        node.set_not_ready_reason(Some("it waits for a majority of the cluster".to_owned()));
+        node.base
+            .readiness
+            .set_not_ready_reason(Some("it waits for a majority of the cluster".to_owned()));
         // Cannot fail: this is the only place that sets them.
         let _ = self.services.session.0.set(Arc::clone(&cluster));
         let _ = self.host.mirror.set(Arc::clone(&cluster));

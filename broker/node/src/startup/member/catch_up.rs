@@ -143,7 +143,7 @@ pub(super) async fn wait_for_leaders(groups: &Groups) {
 /// on timeout: that member has failed, and this node must create them.
 async fn defaults_time_out(node: &Node, timeout: Duration) -> bool {
     let until = tokio::time::Instant::now() + timeout;
-    while node.needs_default_content() {
+    while node.definitions.needs_default_content() {
         if tokio::time::Instant::now() >= until {
             return true;
         }

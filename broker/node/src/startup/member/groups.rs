@@ -67,7 +67,7 @@ pub async fn start_groups(
     };
     let network = Network::new(peers, rate);
     let metadata = start_group(
-        group_config(node, METADATA_GROUP, me),
+        group_config(node.base(), METADATA_GROUP, me),
         Arc::clone(node.store()),
         recovered.take_raft(METADATA_GROUP),
         Box::new(MetadataMachine::new(node.metadata())),

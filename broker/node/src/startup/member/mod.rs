@@ -135,7 +135,9 @@ impl Member {
         node.definitions().set_validator(validator);
         let node = Arc::new(node);
         node.serving_state().set(presence);
-        node.set_not_ready_reason(Some("it looks for its cluster".to_owned()));
+        node.base
+            .readiness
+            .set_not_ready_reason(Some("it looks for its cluster".to_owned()));
         // Peers must learn of a full disk before they send what this node has missed.
         node.monitor().check_disk();
         let member = Member {

@@ -1,0 +1,197 @@
+//! Opens the data directory, and recovers the bottom row of parts and the local queue groups.
+
+use std::sync::Arc;
+
+use leveret_cluster::{
+    GroupId, LogStore, LogStoreConfig, METADATA_GROUP, Mode, OpenError, Recovered,
+};
+use leveret_config::Config;
+use leveret_queue::entry::{MemoryGauge, Overflowed};
+use leveret_queue::{Effects, Machine};
+use leveret_replication::BodyStore;
+use leveret_storage::disk::Disk;
+use tokio::sync::Notify;
+
+use crate::alarms::Blocker;
+use crate::clock::Clock;
+use crate::events::Events;
+use crate::queues::local::QueueGroup;
+use crate::recovery::Recovery;
+use crate::topology::SharedTopology;
+use crate::topology::log::{Metadata, Replayed};
+use crate::{Alarms, Base, StartError, StartReport, Stop, default_name};
+
+/// The minimum number of local queue groups. A host with more cores gets one per core.
+const GROUPS_MIN: usize = 4;
+
+/// The number of local groups for a host with `cores` cores, whose stored queues use groups up to
+/// `highest`. Ids from [`leveret_cluster::MIRRORED_DURABLE`] upwards belong to replicated groups,
+/// whose records a standalone node does not replay.
+fn local_groups(cores: usize, highest: GroupId) -> GroupId {
+    let most = leveret_cluster::MIRRORED_DURABLE as usize - 1;
+    (cores.clamp(GROUPS_MIN, most) as GroupId).max(highest)
+}
+
+/// The recovered content of a data directory.
+pub(super) struct Opened {
+    pub base: Arc<Base>,
+    pub groups: Vec<Arc<QueueGroup>>,
+    pub report: StartReport,
+    pub recovered: Recovered,
+    /// Dead letters that the start has to enqueue again.
+    pub overflowed: Vec<Overflowed>,
+}
+
+pub(super) fn open(
+    config: Config,
+    memory_bytes: u64,
+    disk: &Arc<dyn Disk>,
+    clustered: bool,
+) -> Result<Opened, StartError> {
+    let clock = Clock::default();
+    let stop = Arc::new(Stop::default());
+    let on_failure = Arc::clone(&stop);
+    let mut recovery = Recovery::new(Arc::clone(disk), &config.node.data_dir);
+    let store_config = LogStoreConfig {
+        dir: config.node.data_dir.clone(),
+        segment_size_bytes: u32::try_from(config.journal.segment_size_bytes).unwrap_or(u32::MAX),
+        sync_interval_ms: config.journal.sync_interval_ms,
+    };
+    let mode = Mode {
+        clustered,
+        manual: false,
+    };
+    let (store, recovered) = LogStore::open_as(
+        &store_config,
+        mode,
+        Arc::clone(disk),
+        &mut recovery,
+        Box::new(move |failure| on_failure.request(&failure.to_string())),
+    )?;
+    let Recovery {
+        metadata,
+        mut machines,
+        missing,
+        overflowed,
+        ..
+    } = recovery;
+    if let Some(&group) = missing.first() {
+        let source = "the file is missing. Run `leveret check DIR` on the data directory".into();
+        return Err(OpenError::Restore { group, source }.into());
+    }
+    let Replayed {
+        mut topology,
+        next_index,
+    } = metadata;
+    let fresh = next_index == 0;
+    for queue in topology.drop_transient().queues_deleted {
+        if let Some(machine) = machines.get_mut(&queue.group) {
+            machine.remove(queue.id.0, &leveret_queue::NoStore);
+        }
+    }
+    let on_failure = Arc::clone(&stop);
+    let bodies = Arc::new(BodyStore::new(
+        Arc::clone(store.journal()),
+        Arc::clone(store.pager()),
+        Arc::new(MemoryGauge::default()),
+        config.resources.memory_budget(memory_bytes),
+        Box::new(move |reason| on_failure.request(reason)),
+    ));
+    let is_empty = fresh && !recovered.has_raft(METADATA_GROUP);
+    let host = (clock.clone(), Arc::clone(disk));
+    let queue_time = crate::QueueTime::open(&config, host, Arc::clone(&bodies), is_empty);
+    if !clustered {
+        queue_time.agree(&[], true, 1);
+    }
+    let cores = leveret_host::machine::cores();
+    let highest = machines.keys().next_back().copied().unwrap_or(0);
+    let count = local_groups(cores, highest);
+    let now_ms = clock.now_ms();
+    let mut messages = 0;
+    let tracing = Arc::new(leveret_trace::Tracing::default());
+    let mut groups = Vec::with_capacity(count as usize);
+    for id in 1..=count {
+        let mut machine = machines.remove(&id).unwrap_or_else(|| Machine::new(id));
+        let log = store.group_log(id, &recovered);
+        // Messages that expired while the node was down leave work in `effects`. It runs once
+        // the node is constructed.
+        let mut effects = Effects::default();
+        machine.finish_replay(recovered.report.clean, now_ms, &*bodies, &mut effects);
+        messages += machine.queues().map(|q| q.depth().ready).sum::<u64>();
+        groups.push(Arc::new(
+            QueueGroup::new(
+                machine,
+                id,
+                log,
+                Arc::clone(&bodies),
+                effects,
+                Arc::clone(&tracing),
+            )
+            .with_ordered_dead_letters(),
+        ));
+    }
+    if let Some((id, _)) = machines.first_key_value() {
+        return Err(StartError::Group(String::new(), *id));
+    }
+    let metadata = Metadata::new(store.group_log(METADATA_GROUP, &recovered), next_index);
+    let name = config.node.name.clone().unwrap_or_else(default_name);
+    let store = Arc::new(store);
+    let alarms = Arc::new(Alarms::new(&config.resources, memory_bytes));
+    let events = Arc::new(Events::new(
+        &name,
+        &config.event_exchange().vhost,
+        &topology,
+    ));
+    let (connections, readiness) = (Arc::default(), Arc::default());
+    let base = Arc::new(Base {
+        audit: crate::admin::audit::open(&name, &config, &store),
+        blocker: Blocker::new(&name, &alarms, &connections, &events, &readiness),
+        topology: SharedTopology::new(metadata, topology),
+        counters: Default::default(),
+        exchange_flows: Default::default(),
+        logins: Default::default(),
+        serving_state: Default::default(),
+        timer: Notify::new(),
+        config,
+        name,
+        clock,
+        queue_time,
+        store,
+        bodies,
+        connections,
+        alarms,
+        events,
+        readiness,
+        tracing,
+        stop,
+    });
+    base.bodies.index().attach(&base.store);
+    base.tracing.sync_firehose(&base.topology.read());
+    let report = StartReport {
+        recovery: recovered.report.clone(),
+        queues: base.topology().queues().count(),
+        messages,
+        fresh,
+    };
+    Ok(Opened {
+        base,
+        groups,
+        report,
+        recovered,
+        overflowed,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Replay skips replicated group ids, so a local group with such an id (256 cores or more)
+    /// would lose confirmed messages in a crash.
+    #[test]
+    fn local_group_ids_stay_below_replicated_ones() {
+        let counts = [1, 16, 255, 256, 384].map(|cores| local_groups(cores, 0));
+        assert_eq!(counts, [4, 16, 255, 255, 255]);
+        assert_eq!(local_groups(2, 16), 16, "data of a larger machine");
+    }
+}
