@@ -158,11 +158,10 @@ impl Publisher {
             priority: cx.between(0, 3) as u8,
             ..Message::default()
         };
-        if route
-            .queues()
-            .any(|id| topology.queues[id].inlet == Inlet::Delayed)
-            && !cx.one_in(8)
-        {
+        // Only a message with a delay waits for a full queue behind a delayed exchange.
+        let delays =
+            |queue: &Queue| queue.inlet == Inlet::Delayed && (queue.may_refuse() || !cx.one_in(8));
+        if route.queues().any(|id| delays(&topology.queues[id])) {
             message.delay_ms = Some(if cx.uses(Feature::LongTimers, 8) {
                 LONG_MS
             } else {

@@ -140,7 +140,12 @@ async fn listen(
         })
         .await?;
     if kind == ReplyKind::AutoDelete {
-        // The queue's own log records that it has had a consumer.
+        // A cluster records in the queue's log that it has had a consumer. A standalone node keeps
+        // that in memory, so after a restart the queue waits for its next consumer.
+        let stored = Stored {
+            durable: stored.durable && !cx.world.plan().standalone,
+            ..stored
+        };
         temporary.borrow_mut().push((name.to_owned(), Some(stored)));
     }
     let own = Address::queue(name.to_owned());
