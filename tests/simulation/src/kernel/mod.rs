@@ -44,6 +44,8 @@ struct Kernel {
     /// A slot is empty while its task runs, and after it has ended.
     tasks: RefCell<Vec<Option<Box<Entry>>>>,
     ready: RefCell<VecDeque<usize>>,
+    /// Aborted tasks run first, because tokio drops a future before its `JoinHandle` completes.
+    aborted: RefCell<Vec<usize>>,
     idle_fibers: RefCell<Vec<Fiber>>,
     current: RefCell<Option<(Rc<Process>, Waker)>>,
     current_thread: RefCell<Option<Thread>>,
@@ -74,6 +76,10 @@ impl Wake for Wakeup {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
+        // The tokio task that stands for this one wakes it only when it is aborted.
+        if tokio::task::try_id().is_some() {
+            kernel().aborted.borrow_mut().push(self.task);
+        }
         if !self.is_queued.swap(true, Ordering::Relaxed) {
             kernel().enqueue(self.task);
         }
@@ -290,6 +296,9 @@ async fn schedule(mut random: Random) -> ! {
     let preempted = Process::new(0, None);
     let mut polls = 0;
     loop {
+        for task in kernel.aborted.take() {
+            kernel.step(task);
+        }
         let next = {
             let mut ready = kernel.ready.borrow_mut();
             let index = random.below(ready.len().clamp(1, workers) as u64);
