@@ -121,7 +121,7 @@ def counts() -> dict[str, int]:
         found[f"methods of {name}"] = len(own)
         found[f"files that add methods to {name}"] = len(set(own.values()))
     shared = [module for module in node if not {"cluster", "membership", "placement"} & set(module.path[:1])]
-    asks = re.compile(r"^.*\.(?:cluster|mirror|cluster\.get|is_clustered|is_replicated)\(\)", re.MULTILINE)
+    asks = re.compile(r"^.*\.(?:cluster|mirror|cluster\.get|is_replicated|own_id)\(\)", re.MULTILINE)
     for name, crate in (("the node's shared modules", shared), ("broker/src", binary), ("broker/amqp", amqp)):
         found[f"lines that ask for the cluster in {name}"] = sum(len(asks.findall(module.code)) for module in crate)
     called = {name for module in amqp for name in re.findall(r"\bnode(?:\(\))?\s*\.(\w+)\(", module.code)}

@@ -78,3 +78,26 @@ pub(super) fn local_origin(peer: UCred) -> Origin {
     }
     Origin::new(Via::Cli, system_user(peer.uid()), source)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn trail_hides_the_password_of_every_command_that_takes_one() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let trail = leveret_audit::Trail::open("node", dir.path(), || false);
+        for verb in leveret_ctl::verbs::all().filter(|verb| verb.is_secret()) {
+            let mut args = vec!["ann".to_owned(); verb.args_max - 1];
+            args.push("s3cret".to_owned());
+            let action = Action::command(verb.name, &args, &Default::default());
+            trail.record(Origin::new(Via::Cli, "", ""), action, Verdict::Ok, "");
+        }
+        let all = leveret_audit::Query::parse(|_| None).expect("no filter");
+        let shown = serde_json::to_string(&trail.list(&all)).expect("JSON");
+        assert!(
+            shown.contains("add_user") && !shown.contains("s3cret"),
+            "{shown}"
+        );
+    }
+}
