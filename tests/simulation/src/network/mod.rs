@@ -236,7 +236,8 @@ impl Network {
     /// probe again.
     fn probe_window(&mut self, end: usize) -> Option<u64> {
         self.ends[end].writer.as_ref()?;
-        if self.ends[end ^ 1].error.is_some() {
+        // A reset that is in flight needs no further probe.
+        if self.ends[end ^ 1].error.is_some() && self.ends[end ^ 1].in_flight.is_empty() {
             self.send(end, Segment::Data(Bytes::new()));
             return None;
         }
