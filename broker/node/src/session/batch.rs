@@ -157,7 +157,7 @@ impl ClientSession {
         };
         match self.publisher.submit(group, submission, self.now_ms) {
             Ok(receipt) => {
-                self.congested |= receipt.congested;
+                self.crowded |= receipt.congested;
                 self.batch.record(receipt, bytes, marks);
             }
             Err(_) => self.batch.failed = true,

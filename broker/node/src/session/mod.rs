@@ -96,7 +96,7 @@ pub struct ClientSession {
     /// The time of the current poll, in milliseconds since the Unix epoch.
     pub now_ms: u64,
     /// The connection published faster than consumers receive, and should be throttled.
-    pub congested: bool,
+    pub crowded: bool,
     /// Fan-out of the current read: the sum of the destination queues of its messages. Messages
     /// with a single destination are not counted.
     pub places: usize,
@@ -191,7 +191,7 @@ impl ClientSession {
             routes: RouteCache::default(),
             asked: Asked::default(),
             now_ms,
-            congested: false,
+            crowded: false,
             places: 0,
             uptime_s: 0,
             counts: Counts::default(),
@@ -285,7 +285,7 @@ impl ClientSession {
     /// Whether the client publishes faster than consumers receive. Clears the flag.
     #[inline]
     pub fn take_congested(&mut self) -> bool {
-        std::mem::take(&mut self.congested)
+        std::mem::take(&mut self.crowded)
     }
 
     /// Wakes the protocol's task for deliveries, events, commits and answers.
