@@ -23,6 +23,7 @@ pub(crate) mod fetched;
 pub mod figures;
 pub mod flush;
 pub mod group;
+mod history;
 pub mod log_index;
 pub mod log_storage;
 pub mod network;

@@ -462,6 +462,7 @@ impl<R: AsyncRuntime, M: Machine> StateMachine<R, M> {
         let Some(last) = batch.last().map(|entry| entry.log_id) else {
             return Ok(());
         };
+        super::history::applying(self.writer.log.group(), self.member, batch);
         let follows: Vec<bool> = self.writer.log.with_index(|index| {
             let of = |entry: &super::types::Entry| index.follows(entry.log_id.index);
             batch.iter().map(of).collect()

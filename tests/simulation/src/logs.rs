@@ -7,6 +7,7 @@ use tracing::level_filters::LevelFilter;
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 
+use crate::checks::raft;
 use crate::kernel::Process;
 use crate::trace;
 
@@ -32,14 +33,18 @@ impl Subscriber for Logs {
             true => *metadata.level() <= self.printed.max(LevelFilter::INFO),
             false => self.printed == LevelFilter::TRACE && *metadata.level() <= Level::DEBUG,
         };
-        metadata.is_event() && is_wanted
-    }
-
-    fn max_level_hint(&self) -> Option<LevelFilter> {
-        Some(self.printed.max(LevelFilter::INFO))
+        metadata.is_event() && (is_wanted || metadata.target() == raft::TARGET)
     }
 
     fn event(&self, event: &Event<'_>) {
+        if event.metadata().target() == raft::TARGET
+            && let Err(violation) = raft::observe(Process::current().machine, event)
+        {
+            trace::fail(violation.check, violation.detail);
+        }
+        if *event.metadata().level() > self.printed.max(LevelFilter::INFO) {
+            return;
+        }
         let (mut line, level) = (Line::default(), *event.metadata().level());
         event.record(&mut line);
         if is_counted(event.metadata()) {

@@ -16,9 +16,9 @@ use openraft::storage::{
 };
 
 use super::{READ_BYTES_MAX, RaftLog};
-use crate::raft::fetched;
 use crate::raft::log_index::{LogIndex, TRUNCATE_ALL, encode_vote};
 use crate::raft::types::{Entry, LeaderId, LogId, Types, Vote};
+use crate::raft::{fetched, history};
 
 /// How often replication retries an entry that is being fetched before it returns to openraft,
 /// which may have to end it.
@@ -207,6 +207,7 @@ impl<R: AsyncRuntime> RaftLogStorage<Types<R>> for LogStorage<R> {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
+        history::voted(self.log.group, vote);
         let (told, waits) = R::Oneshot::channel();
         {
             let mut inner = self.log.inner.lock();

@@ -1,12 +1,13 @@
 //! Judges the clients' history by `docs/guarantees.md` and the pages of the features.
 //!
-//! The checks are pure functions of the topology, the history and the faults. They see nothing
-//! inside a node.
+//! The checks are pure functions of the topology, the history and the faults. Only [`raft`] looks
+//! inside the nodes.
 
 mod faults;
 mod history;
 mod loss;
 mod order;
+pub(crate) mod raft;
 mod repeats;
 mod service;
 mod streams;

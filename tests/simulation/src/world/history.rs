@@ -71,6 +71,9 @@ impl World {
         if let Event::Disturbed(node) = event {
             self.disturb(Some(node), DisturbanceKind::Planned);
         }
+        if let Event::DataLost(node) = event {
+            crate::checks::raft::forget(node);
+        }
         self.0.history.borrow_mut().push(Recorded {
             at_ms: self.now_ms(),
             event,

@@ -1,0 +1,24 @@
+//! Trace events for each leader and applied entry. The simulation checks Raft's safety with them.
+
+use super::types::{Body, Entry, MemberId, Vote};
+use crate::GroupId;
+
+const TARGET: &str = "leveret_raft_history";
+
+pub(super) fn voted(group: GroupId, vote: &Vote) {
+    if vote.committed {
+        let (term, member) = (vote.leader_id.term, vote.leader_id.voted_for);
+        tracing::trace!(target: TARGET, group, member, term, "accepted a leader");
+    }
+}
+
+pub(super) fn applying(group: GroupId, member: MemberId, entries: &[Entry]) {
+    for entry in entries {
+        let (term, index) = (entry.log_id.leader_id.term, entry.log_id.index);
+        let sum = || match &entry.body {
+            Body::Normal(payload) => crc32c::crc32c(payload.encoded()),
+            _ => 0,
+        };
+        tracing::trace!(target: TARGET, group, member, term, index, checksum = sum(), "applying");
+    }
+}

@@ -1,0 +1,151 @@
+//! Raft's safety: a term has one leader, and all nodes apply the same entry at an index.
+//!
+//! Clients notice a violation only if it happens to hit one of their messages. These checks
+//! therefore read the trace events that the nodes emit when they store a vote or apply an entry.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use leveret_cluster::raft::types::generation_of;
+use tracing::Event;
+use tracing::field::{Field, Visit};
+
+use super::{Checked, Violation};
+use crate::world::NodeId;
+
+/// The target of those events.
+pub(crate) const TARGET: &str = "leveret_raft_history";
+
+thread_local! {
+    static FACTS: RefCell<Facts> = RefCell::default();
+}
+
+pub(crate) fn observe(node: NodeId, event: &Event<'_>) -> Checked {
+    let mut report = Report::default();
+    event.record(&mut report);
+    FACTS.with_borrow_mut(|facts| facts.add(node, &report))
+}
+
+/// Drops the facts that only `node` knew, because it has lost data.
+pub(crate) fn forget(node: NodeId) {
+    FACTS.with_borrow_mut(|facts| facts.forget(node));
+}
+
+/// An entry that `member` applied or, without an index, the term in which `member` leads.
+#[derive(Debug, Default)]
+struct Report {
+    group: u64,
+    member: u64,
+    term: u64,
+    index: Option<u64>,
+    checksum: u64,
+}
+
+impl Visit for Report {
+    fn record_u64(&mut self, field: &Field, value: u64) {
+        match field.name() {
+            "group" => self.group = value,
+            "member" => self.member = value,
+            "term" => self.term = value,
+            "index" => self.index = Some(value),
+            "checksum" => self.checksum = value,
+            name => panic!("unknown field {name}"),
+        }
+    }
+
+    fn record_debug(&mut self, _: &Field, _: &dyn fmt::Debug) {}
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Subject {
+    LeaderOfTerm(u64),
+    EntryAtIndex(u64),
+}
+
+#[derive(Debug)]
+struct Fact {
+    term: u64,
+    /// The leader, or the entry's checksum.
+    value: u64,
+    witnesses: BTreeSet<NodeId>,
+}
+
+/// The facts of each group and generation.
+#[derive(Default)]
+struct Facts(BTreeMap<(u64, u32, Subject), Fact>);
+
+impl Facts {
+    fn add(&mut self, node: NodeId, report: &Report) -> Checked {
+        let term = report.term;
+        let (subject, value, check) = match report.index {
+            Some(index) => (
+                Subject::EntryAtIndex(index),
+                report.checksum,
+                "two entries are applied at one index",
+            ),
+            None => (
+                Subject::LeaderOfTerm(term),
+                report.member,
+                "a term has two leaders",
+            ),
+        };
+        let key = (report.group, generation_of(report.member), subject);
+        let fact = self.0.entry(key).or_insert(Fact {
+            term,
+            value,
+            witnesses: BTreeSet::new(),
+        });
+        if (fact.term, fact.value) != (term, value) {
+            return Err(Violation {
+                check,
+                detail: format!("{report:?} on n{node} contradicts {fact:?}"),
+            });
+        }
+        fact.witnesses.insert(node);
+        Ok(())
+    }
+
+    fn forget(&mut self, node: NodeId) {
+        self.0.retain(|_, fact| {
+            fact.witnesses.remove(&node);
+            !fact.witnesses.is_empty()
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use leveret_cluster::raft::types::member_of;
+
+    use super::*;
+
+    #[test]
+    fn term_has_one_leader_in_each_generation() {
+        let leader = |generation, node| Report {
+            member: member_of(generation, node, 0),
+            ..Report::default()
+        };
+        let mut facts = Facts::default();
+        facts.add(1, &leader(0, 1)).unwrap();
+        facts.add(2, &leader(0, 1)).unwrap();
+        facts.add(3, &leader(0, 3)).unwrap_err();
+        facts.add(3, &leader(1, 3)).unwrap();
+    }
+
+    #[test]
+    fn applied_entry_stays_while_a_node_has_it() {
+        let entry = |checksum| Report {
+            index: Some(5),
+            checksum,
+            ..Report::default()
+        };
+        let mut facts = Facts::default();
+        facts.add(1, &entry(7)).unwrap();
+        facts.add(2, &entry(7)).unwrap();
+        facts.forget(1);
+        facts.add(1, &entry(8)).unwrap_err();
+        facts.forget(2);
+        facts.add(1, &entry(8)).unwrap();
+    }
+}
