@@ -194,7 +194,8 @@ impl Draw<'_> {
         }
         let is_shovelled = is_unattended && matches!(queue.outlet, Some(Outlet::Shovel { .. }));
         let limited = if is_shovelled { 1 } else { discards };
-        if queue.kind == Kind::Quorum && self.uses(Feature::DeliveryLimits, limited) {
+        if queue.kind != Kind::NonDurable && self.uses(Feature::DeliveryLimits, limited) {
+            queue.kind = Kind::Quorum;
             queue.delivery_limit = Some(self.random.between(1, 3));
         }
         if self.uses(Feature::DelayedRetry, 4) {
@@ -215,8 +216,19 @@ impl Draw<'_> {
         if at_least_once {
             queue.overflow = Overflow::Reject;
         }
-        if may_refuse && !queue.is_stream() && self.uses(Feature::LengthLimits, 3) {
-            queue.limit = Some(Limit::Messages(self.random.between(5, 40)));
+        // A full queue matters most where the broker itself has to retry.
+        let is_fed = self
+            .topology
+            .queues
+            .last()
+            .is_some_and(|it| it.outlet.is_some());
+        let full = if is_fed || queue.inlet == Inlet::Delayed {
+            2
+        } else {
+            4
+        };
+        if may_refuse && !queue.is_stream() && self.uses(Feature::LengthLimits, full) {
+            queue.limit = Some(Limit::Messages(self.random.skewed(4, 40)));
             let forwards = queue.has_dead_letters() && !at_least_once && self.random.one_in(2);
             queue.overflow = if forwards {
                 Overflow::RejectToDeadLetters
