@@ -219,6 +219,16 @@ fn temporary_io_error_loses_nothing_and_a_lasting_one_is_reported() {
 }
 
 #[test]
+fn health_returns_when_a_scrub_ends_the_wait_before_the_retry() {
+    let disk = filled(true);
+    let node = start(&disk);
+    disk.set_unreadable(&segment(2), 20_480..24_576);
+    assert!(node.scrub(true).unwrap().waiting_messages > 0);
+    assert!((0..5).any(|_| node.scrub(true).unwrap().set_aside_messages > 0));
+    assert_eq!(node.damage_report().waiting_messages, 0);
+}
+
+#[test]
 fn uncertain_state_refuses_the_start_until_it_is_repaired() {
     let intact = filled(false);
     assert_eq!(run_check(&copy(&intact), true).0, Verdict::Intact);

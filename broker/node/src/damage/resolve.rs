@@ -120,7 +120,8 @@ impl Scrubber {
             }
         }
         let waiting = unreadable.saturating_sub(resolved);
-        if !is_early || waiting > 0 {
+        // An early attempt has not counted the other pending segments.
+        if !is_early || waiting > 0 || resolver.pending.is_empty() {
             self.damage.totals.lock().waiting_messages = waiting;
         }
         let is_unexplained = unreadable == 0 && !resolver.stalled.is_empty();
