@@ -413,3 +413,24 @@ def test_entry_that_no_node_has_is_given_up_only_when_an_operator_says_so(start,
     await_loss(one, "queue 'orders' in vhost '/' may have lost messages, numbers 301-350:")
     assert equal_mirrors(cluster.nodes) == 3
     assert not list(one.data_dir.glob("damage/give-up"))
+
+
+def test_cluster_of_one_is_repaired_although_the_damage_leaves_no_gap(start):
+    cluster = start(count=1)
+    one = cluster.nodes[0]
+    publish(one, range(51))
+    # A later record of another group proves that the queue group's last entry was durable.
+    with connect(one) as connection:
+        connection.channel().exchange_declare("later", durable=True)
+    cluster.kill()
+    path, end = find(one, 50)
+    begin = find(one, 49)[1] + len(body(49))
+    # Records are aligned to 8 bytes. This erases the last entry from its header to its body.
+    begin += -begin % 8
+    overwrite(path, begin + 16, bytes(end - begin))
+    with pytest.raises(StartFailed):
+        one.start()
+    assert "only member" in check(one, "--repair", "--yes", code=0)
+    cluster.start()
+    assert_consumes(one, 50)
+    await_loss(one, "in the damaged records")

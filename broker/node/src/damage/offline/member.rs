@@ -10,7 +10,7 @@ use std::sync::Arc;
 use leveret_cluster::identity::Identity;
 use leveret_cluster::repair::Salvage;
 use leveret_cluster::version::{self, V3};
-use leveret_cluster::{LogStoreConfig, METADATA_GROUP};
+use leveret_cluster::{LogStoreConfig, METADATA_GROUP, address_book};
 use leveret_replication::index::verify_checkpoint;
 use leveret_replication::lost::Gaps;
 use leveret_replication::proposals::{Applied, split_entry};
@@ -96,7 +96,20 @@ fn losses(disk: &dyn Disk, data_dir: &Path, salvage: &Salvage) -> Vec<Loss> {
         let text = format!("all messages of group {group}: its checkpoint is damaged");
         losses.push(general_loss(text));
     }
+    // The last entries of a log leave no gap, and only a peer could tell that they existed.
+    if losses.is_empty() && is_only_member(disk, data_dir) {
+        let text = "any messages, acknowledgements or definitions in the damaged records";
+        losses.push(general_loss(text.to_owned()));
+    }
     losses
+}
+
+fn is_only_member(disk: &dyn Disk, data_dir: &Path) -> bool {
+    let dir = data_dir.join("cluster");
+    match (Identity::read(disk, &dir), address_book::read(disk, &dir)) {
+        (Ok(Some(own)), Ok(Some(known))) => known.iter().all(|peer| peer.node == own.node),
+        _ => false,
+    }
 }
 
 /// Records the losses of a completed `salvage`, before it is written. Blocks.
@@ -131,10 +144,17 @@ pub(super) fn check(
         )?;
         return Ok(Verdict::Damaged);
     }
-    writeln!(
-        out,
-        "This node is a member of a cluster. Start it: it repairs its data from the other nodes."
-    )?;
+    let (advice, heading) = match is_only_member(&**disk, data_dir) {
+        true => (
+            "This node is the only member of a cluster, so no other node can repair it.",
+            "If it does not start, a repair gives up:",
+        ),
+        false => (
+            "This node is a member of a cluster. Start it: it repairs its data from the other nodes.",
+            "If it waits although all nodes run, a repair gives up as much of this as no other node has:",
+        ),
+    };
+    writeln!(out, "{advice}")?;
     // Nothing is written, so only the directory matters.
     let config = LogStoreConfig {
         dir: data_dir.to_owned(),
@@ -147,8 +167,7 @@ pub(super) fn check(
     if losses.is_empty() {
         return Ok(Verdict::Damaged);
     }
-    let heading = "If it waits although all nodes run, a repair gives up as much of this as no other \
-                   node has:";
+
     list(out, heading, &losses)?;
     if !is_confirmed(out, data_dir, confirm)? {
         return Ok(Verdict::Damaged);
