@@ -299,15 +299,14 @@ impl Groups {
     /// Shuts down the Raft instances, the metadata group last.
     pub(crate) async fn stop(&self) {
         self.stopping.store(true, Ordering::Release);
-        let ended = async {
-            let rafts: Vec<_> = self.all_groups().filter_map(|m| m.raft.get()).collect();
+        let mut rafts: Vec<_> = self.all_groups().filter_map(|m| m.raft.get()).collect();
+        rafts.extend(self.metadata.get().cloned());
+        // A task survives the timeout. After a cancelled shutdown, openraft panics in its next call.
+        let ended = leveret_host::spawn(async move {
             for raft in rafts {
                 raft.shutdown().await;
             }
-            if let Some(metadata) = self.metadata.get() {
-                metadata.shutdown().await;
-            }
-        };
+        });
         // The groups do not stop while the disk is stalled, and peers must not wait for this node.
         let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, ended).await;
     }
