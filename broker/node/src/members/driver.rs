@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 
 use crate::leadership::handover;
 use crate::members::Membership;
-use crate::members::plan::{completion, keeps_metadata, next_learner};
+use crate::members::plan::{completion, keeps_metadata, next_learner, returned_leaver};
 use crate::placement::{metadata_target, settlement, target_members};
 
 /// Interval at which the groups are reconciled when no change is signalled.
@@ -134,18 +134,23 @@ impl Membership {
                 );
                 self.demote_one(&raft, &wanted.voters, &demote, &up);
             }
-            if let (Step::Remove(member), METADATA_GROUP) = (step, group) {
+            let needs_metadata = |node| {
                 let queues = self.groups.base_groups().iter();
                 let queues = queues.filter_map(|m| Some(m.raft.get()?.membership()));
-                let node = node_of(member);
-                if up.contains(&node) && keeps_metadata(&topology, node, queues) {
-                    step = Step::Wait;
-                }
+                up.contains(&node) && keeps_metadata(&topology, node, queues)
+            };
+            if let (Step::Remove(member), METADATA_GROUP) = (step, group)
+                && needs_metadata(node_of(member))
+            {
+                step = Step::Wait;
             }
             if matches!(step, Step::Done | Step::Wait) {
                 let present = raft.committed_membership();
                 let present = present.filter(|_| group == METADATA_GROUP);
-                match present.and_then(|present| next_learner(&topology, &present)) {
+                match present.and_then(|present| {
+                    next_learner(&topology, &present)
+                        .or_else(|| returned_leaver(&topology, &present, needs_metadata))
+                }) {
                     Some(member) => step = Step::Add(member),
                     None => continue,
                 }

@@ -16,6 +16,18 @@ pub(super) fn next_learner(topology: &Topology, present: &Members) -> Option<Mem
     members.find(|member| present.get_node(member).is_none())
 }
 
+/// A leaving node that was removed from the metadata group while it was down, and `needs_metadata`
+/// now that it is back. It becomes a learner again until its replicas have moved.
+pub(super) fn returned_leaver(
+    topology: &Topology,
+    present: &Members,
+    needs_metadata: impl Fn(u64) -> bool,
+) -> Option<MemberId> {
+    let leaving = topology.nodes().filter(|n| n.state == NodeState::Leaving);
+    let mut members = leaving.map(|n| member(topology, METADATA_GROUP, n));
+    members.find(|member| present.get_node(member).is_none() && needs_metadata(node_of(*member)))
+}
+
 /// Whether a leaving node must stay in the metadata group for now, because a queue group still has
 /// it or that group's membership is unknown here. Metadata changes wait for every reachable node,
 /// and would stall if it left earlier.
