@@ -49,7 +49,7 @@ FULL_PROGRAMS = {
 }
 
 # The gate simulates the seeds from 1 to this number. The other runs add seeds in release.
-GATE_SEEDS = 30
+GATE_SEEDS = 16
 FULL_SEEDS = 300
 LONG_SEEDS = 10_000
 

@@ -18,7 +18,7 @@ const START_TIMEOUT_MS: u64 = 60_000;
 /// Simulated time within which a run must end.
 const RUN_TIMEOUT_MS: u64 = 600_000;
 /// Real time after which a single poll counts as an endless loop or a deadlock.
-const POLL_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_TIMEOUT_S: u64 = 120;
 
 /// Runs `seed`, prints its outcome and exits.
 pub(crate) fn run(seed: u64, options: Options) -> ! {
@@ -83,12 +83,19 @@ async fn await_members(world: &World, check: &str) {
     }
 }
 
+/// Ends a run that is stuck in one poll, or that allocates without bound.
 fn watch_progress() {
+    let (mut last_steps, mut stuck_s) = (0, 0);
     loop {
+        std::thread::sleep(Duration::from_secs(1));
         let steps = kernel::STEPS.load(Ordering::Relaxed);
-        std::thread::sleep(POLL_TIMEOUT);
-        if steps == kernel::STEPS.load(Ordering::Relaxed) {
+        stuck_s = if steps == last_steps { stuck_s + 1 } else { 0 };
+        last_steps = steps;
+        if stuck_s > POLL_TIMEOUT_S {
             trace::fail("a poll does not return", format_args!("poll {steps}"));
+        }
+        if kernel::os::has_exceeded_memory() {
+            trace::fail("the run uses too much memory", format_args!("poll {steps}"));
         }
     }
 }

@@ -13,11 +13,12 @@ const MARK_MS: u64 = 2500;
 impl Fault {
     /// Injects the fault, unless another loss of data awaits its repair.
     pub(super) async fn destroy_data(&mut self) {
-        if self.shared.is_destroying_data.replace(true) {
+        let is_member = self.world.role(self.node) == Role::Member;
+        if !is_member || self.shared.is_destroying_data.replace(true) {
             return;
         }
         let (world, node) = (self.world.clone(), self.node);
-        let wipes = world.wipes(node);
+        let admissions = world.admissions(node);
         if self.kind == Kind::OlderCopy {
             self.take_copy().await;
         }
@@ -30,7 +31,7 @@ impl Fault {
             && members.contains(&node)
             && members.len() >= needed
             && members == targets(&world)
-            && world.wipes(node) == wipes
+            && world.admissions(node) == admissions
         {
             self.inject().await;
         }
@@ -130,11 +131,14 @@ impl Fault {
         mut attempt: impl AsyncFnMut() -> Result<String, String>,
     ) {
         let mut calm_since_ms = self.world.now_ms();
-        while let Err(error) = attempt().await {
+        loop {
+            // One attempt can take minutes, so its start counts.
+            let start_ms = self.world.now_ms();
+            let Err(error) = attempt().await else { return };
             if self.shared.active.get() > 1 {
                 calm_since_ms = self.world.now_ms();
             }
-            if self.world.now_ms() - calm_since_ms > REPAIR_TIMEOUT_MS {
+            if start_ms > calm_since_ms + REPAIR_TIMEOUT_MS {
                 self.world
                     .fail(check, format_args!("n{}: {error}", self.node));
             }

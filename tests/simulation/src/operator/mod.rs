@@ -209,9 +209,11 @@ impl Procedure {
             if world.has_faults_ended() {
                 healed_ms.get_or_insert(world.now_ms());
             }
+            // One attempt can take minutes, and `forget_cluster_node` may need a second one.
+            let is_last = healed_ms.is_some_and(|ms| world.now_ms() > ms + STEP_TIMEOUT_MS);
             match step().await {
                 Ok(output) => return output,
-                Err(error) if healed_ms.is_some_and(|ms| world.now_ms() > ms + STEP_TIMEOUT_MS) => {
+                Err(error) if is_last => {
                     world.fail(&format!("the operator cannot {name}"), error);
                 }
                 Err(_) => world.sleep(RETRY_MS).await,

@@ -163,6 +163,9 @@ impl World {
     pub(crate) fn set_role(&self, node: NodeId, role: Role) {
         self.note(format_args!("n{node} is {role:?}"));
         self.machine(node).role.set(role);
+        if role == Role::Joining {
+            self.machine(node).admissions.update(|count| count + 1);
+        }
         let members = self.with_roles(&[Role::Member]).len().max(1);
         self.0.fewest_members.update(|fewest| fewest.min(members));
     }

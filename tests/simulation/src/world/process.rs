@@ -48,7 +48,7 @@ pub(super) struct Machine {
     /// Whether the operator wants the node to run.
     is_enabled: Cell<bool>,
     outages: Cell<usize>,
-    wipes: Cell<usize>,
+    pub(super) admissions: Cell<usize>,
     server: RefCell<Option<Rc<Server>>>,
     /// The operator's programs.
     tools: RefCell<Vec<Rc<Process>>>,
@@ -106,7 +106,7 @@ impl Machine {
             settings: RefCell::new(settings),
             is_enabled: Cell::new(false),
             outages: Cell::new(0),
-            wipes: Cell::new(0),
+            admissions: Cell::new(0),
             server: RefCell::default(),
             tools: RefCell::default(),
         }
@@ -182,12 +182,13 @@ impl World {
     pub(crate) fn wipe(&self, node: NodeId) {
         let _outage = self.crash(node);
         self.note(format_args!("n{node} gets an empty disk"));
-        self.machine(node).wipes.update(|count| count + 1);
+
         self.hardware(node).disk = SimDisk::new();
     }
 
-    pub(crate) fn wipes(&self, node: NodeId) -> usize {
-        self.machine(node).wipes.get()
+    /// How often the machine has joined as a new node.
+    pub(crate) fn admissions(&self, node: NodeId) -> usize {
+        self.machine(node).admissions.get()
     }
 
     /// Sends SIGTERM, and waits for the exit.
