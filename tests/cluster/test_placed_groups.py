@@ -156,6 +156,24 @@ def test_group_continues_from_its_last_replica_when_the_others_are_forgotten(fiv
     assert bodies(channel, name, 1) == [b"again"]
 
 
+def test_forgotten_node_that_returns_during_its_removal_hands_its_replica_over(five, name):
+    connection, channel = opened(five.nodes[0])
+    channel.queue_declare(name, durable=True)
+    channel.basic_publish("", name, b"kept", PERSISTENT, mandatory=True)
+    connection.close()
+    (_, forgotten, other), (outsider, _) = split(five, DURABLE)
+    forgotten.kill()
+    other.kill()
+    until(lambda: len(status(outsider)["running_nodes"]) == 3, "both nodes are down")
+    until(lambda: serves(outsider.port), "the node accepts clients")
+    ctl(outsider, "forget_cluster_node", name_of(forgotten), code=69)
+    until(lambda: name_of(forgotten) not in group_status(outsider, 0)["voters"], "the node has left the metadata group")
+    forgotten.start(wait=False)
+    until(lambda: len(status(outsider)["membership"]) == 4, "the removal is complete")
+    _, channel = opened(outsider)
+    assert bodies(channel, name, 1) == [b"kept"]
+
+
 def test_group_with_a_forgotten_majority_continues_from_its_longest_log(five, name):
     connection, channel = opened(five.nodes[0])
     channel.queue_declare(name, durable=True, arguments=quorum(4))
