@@ -12,11 +12,7 @@ pub(crate) enum Event {
     PowerCut(NodeId),
     /// The node may lack data that it had synced.
     DataLost(NodeId),
-    /// The node's clients may have been disconnected or held up.
-    Disturbed(NodeId),
     ClockStepped(NodeId),
-    /// All nodes went back to an earlier state.
-    RolledBack,
 }
 
 /// How a message is stored.
@@ -68,9 +64,6 @@ pub(super) struct Recorded {
 impl World {
     pub(crate) fn record(&self, event: Event) {
         self.note(format_args!("{event:?}"));
-        if let Event::Disturbed(node) = event {
-            self.disturb(Some(node), DisturbanceKind::Planned);
-        }
         if let Event::DataLost(node) = event {
             crate::checks::raft::forget(node);
         }
@@ -81,18 +74,12 @@ impl World {
         });
     }
 
-    pub(crate) fn history(&self) -> Vec<(u64, Event)> {
-        let history = self.0.history.borrow();
-        history.iter().map(|it| (it.at_ms, it.event)).collect()
-    }
-
     /// Whether a message that was confirmed at `since_ms` may be gone, or an acked one back.
     pub(crate) fn may_have_lost(&self, stored: Stored, since_ms: u64) -> bool {
         let mut losers = BTreeSet::new();
         for recorded in self.0.history.borrow().iter() {
             let is_later = recorded.at_ms >= since_ms;
             match recorded.event {
-                Event::RolledBack if is_later => return true,
                 Event::Ended(_) if is_later && recorded.was_standalone && !stored.durable => {
                     return true;
                 }
@@ -116,7 +103,7 @@ impl World {
     }
 
     /// Whether a fault was active or a process ended, at any time from `since_ms` on.
-    pub(crate) fn is_disturbed_since(&self, since_ms: u64) -> bool {
+    fn is_disturbed_since(&self, since_ms: u64) -> bool {
         self.0
             .disturbances
             .borrow()

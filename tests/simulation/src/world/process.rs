@@ -124,12 +124,6 @@ impl Drop for Outage {
 }
 
 impl World {
-    /// Changes a setting for the node's next start.
-    pub(crate) fn set(&self, node: NodeId, key: &str, value: impl ToString) {
-        let mut settings = self.machine(node).settings.borrow_mut();
-        settings.insert(key.to_owned(), value.to_string());
-    }
-
     /// Replaces the list of nodes that the node forms or joins a cluster with.
     pub(crate) fn set_node_list(&self, node: NodeId, listed: &[NodeId]) {
         let mut settings = self.machine(node).settings.borrow_mut();
