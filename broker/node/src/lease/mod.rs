@@ -59,6 +59,11 @@ pub trait ClusterView {
         self.state(node) == PeerState::Up
     }
 
+    /// When this node last answered a peer's poll.
+    fn polled_ms(&self, _node: u64) -> Option<u64> {
+        None
+    }
+
     /// The nodes that a peer reports as reachable.
     fn reach(&self, node: u64) -> BTreeSet<u64>;
 
@@ -313,6 +318,13 @@ pub fn is_reachable_only_by_peers(view: &impl ClusterView, node: u64) -> bool {
     reachable_only_by_peers(view).contains(&node)
 }
 
+/// Whether `node` has just polled this node, which has yet to mark it as reachable again. It can
+/// regain its lease with the response.
+fn is_returning(view: &impl ClusterView, node: u64) -> bool {
+    let is_recent = |ms| view.now_ms() < ms + METADATA_LEASE.as_millis() as u64;
+    view.state(node) == PeerState::Silent && view.polled_ms(node).is_some_and(is_recent)
+}
+
 /// Whether metadata changes may stop waiting for a lost node at once. A node that only timed out is
 /// left to [`AppliedHistory`].
 pub fn is_given_up(view: &impl ClusterView, node: u64) -> bool {
@@ -364,7 +376,8 @@ impl AppliedHistory {
         nodes.extend(self.left(view, now_ms));
         // Stop waiting for all other nodes: a late frame may have registered one again after it was
         // given up.
-        let is_awaited = |node| nodes.contains(&node) || view.hears(node);
+        let is_awaited =
+            |node| nodes.contains(&node) || view.hears(node) || is_returning(view, node);
         view.proposals().retain_peers(is_awaited);
         if nodes.is_empty() {
             return self.applied.clear();

@@ -1,6 +1,6 @@
 //! Renews the metadata lease and the delivery lease: polls the peers and answers their polls.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -9,6 +9,7 @@ use leveret_cluster::peers::PeerState;
 use leveret_cluster::timeouts::LEADER_LEASE;
 use leveret_queue::Link;
 use leveret_replication::proposals::Proposals;
+use parking_lot::Mutex;
 
 use crate::Base;
 use crate::failure_detector::FailureDetector;
@@ -31,6 +32,8 @@ pub struct Leases {
     lease: MetadataLease,
     /// Allows this node to write deliveries without the redelivered flag.
     delivery_lease: DeliveryLease,
+    /// When each peer last polled this node.
+    polled_ms: Mutex<BTreeMap<u64, u64>>,
 }
 
 impl Leases {
@@ -49,6 +52,7 @@ impl Leases {
             clocks,
             lease: MetadataLease::default(),
             delivery_lease: DeliveryLease::default(),
+            polled_ms: Mutex::default(),
         })
     }
 
@@ -89,6 +93,7 @@ impl Leases {
     /// Encodes the response to a lease poll: `index u64, leads u8, memory u8, disk u8`. The last
     /// two are this node's alarms, which a peer clears while it cannot reach this node.
     pub(crate) fn encode_lease_response(&self, from: u64) -> Vec<u8> {
+        self.polled_ms.lock().insert(from, self.base.now_ms());
         let response = PollResponse::to(from, self);
         let mut out = response.index.to_le_bytes().to_vec();
         out.push(u8::from(response.leads));
@@ -171,6 +176,10 @@ impl ClusterView for Leases {
 
     fn boot(&self, node: u64) -> Option<u64> {
         Some(self.rpc.peers()?.state(node).1?.boot)
+    }
+
+    fn polled_ms(&self, node: u64) -> Option<u64> {
+        self.polled_ms.lock().get(&node).copied()
     }
 
     fn reach(&self, node: u64) -> BTreeSet<u64> {

@@ -106,6 +106,7 @@ fn pending_replies_of_closed_connections_are_swept() {
 struct Seen {
     now_ms: u64,
     second: PeerState,
+    polled_ms: Option<u64>,
     index: AtomicU64,
     proposals: Proposals,
 }
@@ -140,6 +141,10 @@ impl ClusterView for Seen {
         Some(node)
     }
 
+    fn polled_ms(&self, node: u64) -> Option<u64> {
+        self.polled_ms.filter(|_| node == 3)
+    }
+
     fn reach(&self, _: u64) -> BTreeSet<u64> {
         voters()
     }
@@ -172,6 +177,7 @@ fn changes_wait_for_lease_granted_by_exited_node() {
     let mut seen = Seen {
         now_ms: 10_000,
         second: PeerState::Up,
+        polled_ms: None,
         index: AtomicU64::new(7),
         proposals: Proposals::new(session, Arc::new(Nowhere)),
     };
@@ -187,4 +193,27 @@ fn changes_wait_for_lease_granted_by_exited_node() {
     seen.now_ms += 1;
     history.advance(&seen);
     assert!(seen.proposals.is_propagated(8));
+}
+
+/// A resumed node can poll, and regain its lease, before the failure detector marks it as reachable.
+#[test]
+fn changes_wait_for_unreachable_node_that_has_polled() {
+    let session = SessionId {
+        node: 1,
+        incarnation: 1,
+    };
+    let mut seen = Seen {
+        now_ms: 10_000,
+        second: PeerState::Silent,
+        polled_ms: Some(10_000),
+        index: AtomicU64::new(7),
+        proposals: Proposals::new(session, Arc::new(Nowhere)),
+    };
+    let mut history = AppliedHistory::default();
+    PollResponse::to(3, &seen);
+    history.advance(&seen);
+    assert!(!seen.proposals.is_propagated(7));
+    seen.now_ms += LEASE_MS;
+    history.advance(&seen);
+    assert!(seen.proposals.is_propagated(7));
 }
