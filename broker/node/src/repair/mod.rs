@@ -107,7 +107,7 @@ impl Repair {
     /// Subjects a group that has just started to this node's standing.
     pub(crate) fn guard(&self, raft: &NodeGroup) {
         if let Some(state) = self.state.get() {
-            if !state.is_forced && self.needs_check(raft) {
+            if !state.is_forced && self.needs_check(raft, &state.standing) {
                 let key = (raft.group(), raft.member());
                 state.standing.set_hold(key, Some(Hold::Votes));
             }

@@ -133,7 +133,7 @@ pub(super) struct VoterCheck {
 impl Repair {
     /// Whether a member that has just started has its voters from stored state that may be
     /// outdated.
-    pub(super) fn needs_check(&self, raft: &NodeGroup) -> bool {
+    pub(super) fn needs_check(&self, raft: &NodeGroup, standing: &Standing) -> bool {
         let (group, own, logged) = (raft.group(), self.groups.id(), logged_voters(raft));
         let is_resumed = !self.groups.is_ready();
         if !is_placed(group) {
@@ -146,7 +146,11 @@ impl Repair {
             let replica = topology.placed_group(group).and_then(|g| g.replica(own));
             replica.is_some_and(|replica| replica.started)
         };
-        !logged.is_empty() && (is_resumed || has_run_before)
+        match logged.is_empty() {
+            // Damage may have taken the whole log. No leader would refill that of an only replica.
+            true => is_resumed && standing.is_recovering(),
+            false => is_resumed || has_run_before,
+        }
     }
 }
 
