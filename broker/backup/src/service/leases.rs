@@ -65,6 +65,18 @@ impl<T: Send + 'static> Leases<T> {
         Ok(result)
     }
 
+    /// Drops the values that `is_wanted` accepts and that have not been used for `time`. Returns
+    /// whether there were any.
+    pub(super) fn remove_idle(&self, time: Duration, is_wanted: fn(&T) -> bool) -> bool {
+        let is_idle = |_: &String, lease: &mut Lease<T>| {
+            lease
+                .try_lock()
+                .is_some_and(|it| it.1.age() >= time && is_wanted(&it.0))
+        };
+        let removed: Vec<_> = self.0.lock().extract_if(is_idle).collect();
+        !removed.is_empty()
+    }
+
     pub(super) fn remove(&self, token: &str) {
         // The value is dropped after the lock is released.
         let _removed = self.0.lock().remove(token);
@@ -84,5 +96,25 @@ fn expire<T>(table: &Weak<Table<T>>, token: &str, lease: Duration) {
             tracing::info!("a backup or restore command stopped responding; its state is released");
             return;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_idle_values_of_the_wanted_kind_give_way() {
+        let (leases, hour) = (Leases::<bool>::default(), Duration::from_secs(3600));
+        for value in [false, true] {
+            assert!(leases.insert(value.to_string(), value, hour).is_ok());
+        }
+        let remove = |time| leases.remove_idle(time, |value| *value);
+        assert!(!remove(hour));
+        let in_use = leases.with("true", |_| remove(Duration::ZERO));
+        assert_eq!(in_use.ok(), Some(false));
+        assert!(remove(Duration::ZERO));
+        assert!(leases.with("true", |_| ()).is_err());
+        assert!(leases.with("false", |_| ()).is_ok());
     }
 }

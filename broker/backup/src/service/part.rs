@@ -1,9 +1,10 @@
 //! The part of a backup that one node's disk supplies. It is read without any group lock.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use leveret_ctl::protocol::Failure;
-use leveret_node::backup::{Capture, ReplicaCapture};
+use leveret_node::backup::{BackupError, Capture, ReplicaCapture};
 use leveret_node::{GroupId, Node};
 use leveret_queue::capture::{CaptureReader, Position, QueueCapture};
 use leveret_queue::{Message, QueueId, StoreError};
@@ -11,6 +12,7 @@ use leveret_replication::SegmentPin;
 use leveret_topology::QueueInfo;
 use rustc_hash::FxHashMap;
 
+use super::leases::Leases;
 use super::{refused, temporary};
 use crate::format::{MessageRecord, Place};
 use crate::protocol::{CapturedQueue, Done, PartStep, UNREADABLE, malformed};
@@ -19,6 +21,9 @@ use crate::protocol::{CapturedQueue, Done, PartStep, UNREADABLE, malformed};
 pub(super) const CHUNK_BYTES: usize = 1 << 20;
 /// Limit on the queues that are read together, and thus on those that share a message record.
 const MERGED_QUEUES_MAX: usize = 4096;
+/// A capture that has been idle for this long gives way to a backup that has waited for it in vain.
+/// Its own backup has probably failed while it could not reach this node.
+const ABANDONED_AFTER: Duration = Duration::from_secs(30);
 
 /// Whether a backup of `vhost`, or of all virtual hosts, has a queue.
 pub(super) fn is_saved(queue: &QueueInfo, vhost: Option<&str>) -> bool {
@@ -53,8 +58,14 @@ pub(super) enum Part {
 
 impl Part {
     pub(super) fn start(node: &Node, groups: &[GroupId]) -> Result<Part, Failure> {
-        let started = node.backup().start_capture(groups).map_err(temporary)?;
-        Ok(Part::Capturing(started))
+        let parts: &Leases<Part> = node.extension();
+        let is_capturing = |part: &Part| matches!(part, Part::Capturing(_));
+        loop {
+            match node.backup().start_capture(groups) {
+                Err(BackupError::Busy) if parts.remove_idle(ABANDONED_AFTER, is_capturing) => {}
+                started => return started.map(Part::Capturing).map_err(temporary),
+            }
+        }
     }
 
     pub(super) fn run(&mut self, node: &Node, step: PartStep) -> Result<Done, Failure> {
