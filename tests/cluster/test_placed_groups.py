@@ -209,6 +209,23 @@ def test_missing_only_replica_is_reported_as_lost_and_its_queue_works_again(clus
     assert f"all messages of group {DURABLE}" in ctl(outsider, "check_damage", code=69)
 
 
+def test_only_replica_without_its_log_is_reported_as_lost_and_its_queue_works_again(cluster_of, name):
+    cluster = cluster_of({**FEW_GROUPS, "journal.checkpoint_interval_ms": 3_600_000})
+    connection, channel = opened(cluster.nodes[0])
+    channel.queue_declare(name, durable=True, arguments=quorum(1))
+    channel.basic_publish("", name, b"lost", PERSISTENT, mandatory=True)
+    connection.close()
+    (holder,), (outsider, _) = split(cluster, DURABLE, replicas=1)
+    holder.kill()
+    segment = min(checkpoint(holder, DURABLE).parents[1].glob("journal/*.journal"))
+    overwrite(segment, 4096, bytes(512 << 10))
+    holder.start()
+    await_loss(outsider, f"messages of group {DURABLE}")
+    _, channel = opened(outsider)
+    channel.basic_publish("", name, b"new", PERSISTENT, mandatory=True)
+    assert bodies(channel, name, 1) == [b"new"]
+
+
 @pytest.mark.parametrize("damaged", ["entry", "checkpoint"])
 def test_damaged_only_replica_is_given_up_only_when_an_operator_says_so(cluster_of, name, damaged):
     cluster = cluster_of({**FEW_GROUPS, "journal.checkpoint_interval_ms": 3_600_000})
