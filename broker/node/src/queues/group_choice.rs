@@ -67,17 +67,22 @@ impl Queues {
         }
     }
 
-    /// The group for a new reply queue of one of this node's clients: a non-durable queue that is
-    /// exclusive or expires. Returns `None` if the queue is placed like any other.
+    /// The group for a new reply queue of one of this node's clients, if it is not durable.
+    /// Returns `None` if the queue is placed like any other.
     ///
     /// The client that declares such a queue consumes from it, so a local leader saves each message
     /// a hop. More groups than workers would add entries and no parallelism.
     pub fn reply_queue_group(&self, name: &str) -> Option<GroupId> {
+        self.own_group(name, false)
+    }
+
+    /// Like [`Self::reply_queue_group`], for either durability.
+    pub(crate) fn own_group(&self, name: &str, durable: bool) -> Option<GroupId> {
         let cluster = self.cluster().filter(|_| self.leads_reply_queues())?;
         let workers = cluster.rpc.runtime()?.metrics().num_workers();
         cluster
             .groups
-            .choose_own_group(FxBuildHasher.hash_one(name) >> 32, false, workers)
+            .choose_own_group(FxBuildHasher.hash_one(name) >> 32, durable, workers)
     }
 
     /// Whether reply queues prefer this node as their leader: no other locator is configured.

@@ -178,9 +178,12 @@ impl ClientSession {
         }
         let (queues, vhost) = (&self.parts.queues, &self.session.vhost);
         let durable = spec.durable && !spec.exclusive;
+        let is_temporary =
+            spec.exclusive || spec.auto_delete || spec.arguments.get("x-expires").is_some();
+        // oslo.messaging's reply queues are durable if they are quorum queues.
         let is_for_replies =
-            !durable && (spec.exclusive || spec.arguments.get("x-expires").is_some());
-        let group = is_for_replies.then(|| queues.reply_queue_group(&name));
+            name.starts_with("reply_") || !durable && (is_temporary || server_named);
+        let group = is_for_replies.then(|| queues.own_group(&name, durable));
         let group = group
             .flatten()
             .unwrap_or_else(|| queues.choose_group(vhost, &name, durable, true));
