@@ -17,7 +17,7 @@ use leveret_queue::{
 };
 use leveret_replication::BodyStore;
 use leveret_replication::leader::{
-    Flow, GroupHost, LeaderInit, ReplicatedGroup, SETTLES_HELD_BYTES, SETTLES_HELD_MS,
+    ACKS_HELD_MS, Flow, GroupHost, LeaderInit, ReplicatedGroup, SETTLES_HELD_BYTES, SETTLES_HELD_MS,
 };
 use leveret_replication::message::{Attach, Claim, FromLeader, SettleSeqs, ToLeader};
 use leveret_replication::session::{Leader, Refused, Session, Transport};
@@ -606,6 +606,50 @@ fn settles_without_publishes_are_proposed_by_their_deadline() {
     assert_eq!(group.last_number(session), 2);
     // Only the expiring queue still needs a timer.
     assert_eq!(group.group.next_timer_ms(), NOW_MS + EXPIRES_MS);
+}
+
+/// Sends an ack that nobody waits for.
+fn unawaited_ack(group: &ReplicatedGroup, session: SessionId, number: u64) {
+    let settle = |queue, items| leveret_replication::message::SettleSeqs {
+        queue,
+        consumer: None,
+        how: leveret_queue::Settle::Ack,
+        items,
+    };
+    let settles = vec![settle(QUEUE, vec![(1, 1000, 1)]), settle(0, Vec::new())];
+    let batch = ToLeader::Batch {
+        number,
+        settles,
+        entry: Bytes::new(),
+    };
+    group.receive(session, group.leader().unwrap(), batch, NOW_MS);
+}
+
+#[test]
+fn unawaited_acks_ride_on_the_next_entry_unless_messages_are_ready() {
+    let (group, session) = claimed();
+    unawaited_ack(&group.group, session, 1);
+    assert_eq!(group.group.next_timer_ms(), NOW_MS + ACKS_HELD_MS);
+    group.publishes(session, 2);
+    assert_eq!(group.proposals(), 1);
+    group.commit();
+    assert_eq!(group.last_number(session), 2);
+    unawaited_ack(&group.group, session, 3);
+    assert_eq!(group.group.next_timer_ms(), NOW_MS + SETTLES_HELD_MS);
+}
+
+#[test]
+fn awaited_settles_and_ending_consumers_release_held_acks() {
+    for is_release in [false, true] {
+        let (group, session) = claimed();
+        unawaited_ack(&group.group, session, 1);
+        match is_release {
+            true => group.hears(session, ToLeader::Release { key: 7 }),
+            false => group.settles(session, 2, NOW_MS),
+        }
+        unawaited_ack(&group.group, session, if is_release { 2 } else { 3 });
+        assert_eq!(group.group.next_timer_ms(), NOW_MS + SETTLES_HELD_MS);
+    }
 }
 
 #[test]

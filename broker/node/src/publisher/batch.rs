@@ -175,6 +175,8 @@ impl Batch {
         match receipt.commit {
             CommitPoint::Now => {}
             CommitPoint::Journal(at) => self.record_append(at, bytes),
+            // The leader may hold these acks, which must not hold up the publishes of their read.
+            CommitPoint::Group { .. } if bytes == 0 && self.confirms.is_empty() => {}
             CommitPoint::Group { id, number } => {
                 self.bytes += bytes;
                 self.sessions.push(InSession {

@@ -44,11 +44,6 @@ impl Ahead {
         seq < self.end
     }
 
-    #[inline]
-    fn is_asked(&self, seq: Seq) -> bool {
-        seq < self.asked
-    }
-
     /// The watermark to propose for `seq` and its successors; `None` if the last proposal suffices.
     fn next(&mut self, seq: Seq, now_ms: u64) -> Option<Seq> {
         if seq.saturating_add(self.step / 2) < self.asked {
@@ -79,10 +74,11 @@ impl Queue {
         }
     }
 
-    /// Advances the watermark at admission if consumers are waiting for the new messages.
+    /// Advances the watermark at admission if consumers are waiting for the new messages. Their
+    /// delivery then needs no entry of its own.
     pub fn foresee(&mut self, now_ms: u64, effects: &mut Effects) {
         let last = self.next_seq.saturating_sub(1);
-        if !self.ahead.is_asked(last) && self.ready.is_empty() && self.consumers.takes() > 0 {
+        if self.ready.is_empty() && self.consumers.takes() > 0 {
             self.keep_ahead(last, now_ms, effects);
         }
     }

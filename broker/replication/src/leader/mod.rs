@@ -72,9 +72,12 @@ use crate::BodyStore;
 use crate::digests::RecentDigests;
 use crate::slices::{TimedGuard, TimedMutex};
 
-/// How long settles wait for a publish to share a Raft entry with, in milliseconds. No client waits
-/// for an ack to commit, and each entry costs every replica an fsync.
+/// How long settles wait for a publish to share a Raft entry with, in milliseconds. Each entry costs
+/// every replica an fsync.
 pub const SETTLES_HELD_MS: u64 = 5;
+/// That time for acks that nobody waits for, and that make room for no delivery. It leaves half of
+/// the documented 200 ms for the commit.
+pub const ACKS_HELD_MS: u64 = 100;
 /// Size at which an entry of settles is proposed without further waiting, in bytes.
 pub const SETTLES_HELD_BYTES: usize = 64 << 10;
 /// Size at which an entry is proposed regardless of the limit on proposals in flight, in bytes.
@@ -119,6 +122,8 @@ pub trait GroupHost: Send + Sync {
     fn holds_proposal(&self, _group: GroupId, _flow: Flow) -> bool {
         false
     }
+    /// Called after the group has discarded its leader state, with the group's lock held.
+    fn stepped_down(&self, _group: GroupId) {}
     /// Called before this node applies a committed entry, for message tracing.
     fn applied(&self, _group: GroupId, _index: u64, _payload: &Bytes, _now_ms: u64) {}
 }

@@ -72,6 +72,7 @@ impl ReplicatedGroup {
         if let Some(ahead_ms) = self.host.ahead_ms(session) {
             builder.dated_by(ahead_ms);
         }
+        let held_until_ms = leading.hold_acks(&settles, now_ms);
         for settle in &settles {
             leading.settle(session, settle, now_ms, &self.store);
         }
@@ -86,8 +87,9 @@ impl ReplicatedGroup {
             .machine
             .admit(&mut builder, now_ms, &*self.store, effects);
         self.collect_effects(leading, now_ms);
-        match builder.ops() {
-            0 => leading.propose_soon(now_ms),
+        match (builder.ops(), held_until_ms) {
+            (0, Some(until_ms)) if leading.due_ms > 0 => leading.due_ms = until_ms,
+            (0, _) => leading.propose_soon(now_ms),
             _ => leading.propose_now(),
         }
         let entry = builder.finish(None);

@@ -212,6 +212,7 @@ impl ReplicatedGroup {
                 .accounts
                 .absorb(&leading.machine, leading.epoch.term, &state.replica);
             self.store.dispose(leading);
+            self.host.stepped_down(self.id);
         }
         self.actions.lock().clear();
     }

@@ -143,6 +143,11 @@ impl ReplicatedGroup {
             }
         }
         let is_request = !matches!(msg, ToLeader::Claim { .. } | ToLeader::Batch { .. });
+        let is_flow_control = matches!(msg, ToLeader::Credit { .. } | ToLeader::Grant { .. });
+        if is_request && !is_flow_control && !leading.batch.is_empty() {
+            // The reply may wait for held acks, and a consumer that ends may be on a node that stops.
+            leading.propose_soon(now_ms);
+        }
         self.handle(leading, replica, session, msg, now_ms);
         if !is_reattach || self.load_unacked(leading, session, now_ms) {
             self.advance_reattach(leading, replica, session, is_request, now_ms);

@@ -16,7 +16,7 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use super::actions::{Action, SharedActions};
 use super::link::{Attached, ConsumerLink, session_limiter};
 use super::pending_delete::PendingDelete;
-use super::{BATCH_BYTES_MAX, LeaderEpoch, SETTLES_HELD_BYTES, SETTLES_HELD_MS};
+use super::{ACKS_HELD_MS, BATCH_BYTES_MAX, LeaderEpoch, SETTLES_HELD_BYTES, SETTLES_HELD_MS};
 use crate::BodyStore;
 use crate::message::{Attach, Claim, ConsumerKey, FromLeader, SessionId, SettleSeqs, ToLeader};
 
@@ -185,6 +185,20 @@ impl LeaderState {
     /// Makes `batch` due within [`SETTLES_HELD_MS`], for content that no client waits for.
     pub(super) fn propose_soon(&mut self, now_ms: u64) {
         self.due_ms = self.due_ms.min(now_ms + SETTLES_HELD_MS);
+    }
+
+    /// Returns when `batch` is due with these settles, if they may wait for [`ACKS_HELD_MS`]. Call
+    /// this before they are applied.
+    pub(super) fn hold_acks(&self, settles: &[SettleSeqs], now_ms: u64) -> Option<u64> {
+        let acks = settles.strip_suffix(&[SettleSeqs::UNAWAITED])?;
+        let is_drained = |ack: &SettleSeqs| {
+            let queue = self.machine.queue(ack.queue);
+            queue.is_some_and(|queue| queue.depth().ready == 0)
+        };
+        acks.iter().all(is_drained).then(|| {
+            leveret_host::reached("acks wait for the next entry");
+            self.due_ms.min(now_ms + ACKS_HELD_MS)
+        })
     }
 
     /// Finishes `batch` and returns the action that proposes it.

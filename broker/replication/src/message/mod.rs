@@ -42,6 +42,17 @@ pub struct SettleSeqs {
     pub items: Vec<(u64, Seq, u32)>,
 }
 
+impl SettleSeqs {
+    /// Ends the settles of a batch of acks whose commit nobody waits for. It names no queue and no
+    /// message, so a leader of an earlier release ignores it.
+    pub(crate) const UNAWAITED: SettleSeqs = SettleSeqs {
+        queue: 0,
+        consumer: None,
+        how: Settle::Ack,
+        items: Vec::new(),
+    };
+}
+
 /// A consumer's parameters, as sent to the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Attach {

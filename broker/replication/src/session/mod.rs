@@ -212,6 +212,7 @@ impl Session {
         let mut inner = self.inner.lock();
         let mut emptied = Vec::new();
         let settles = inner.resolve(settles, &mut emptied);
+        let is_unawaited = may_delay && entry.is_empty() && inner.are_client_acks(&settles);
         let may_delay = may_delay && entry.is_empty() && inner.may_delay(&settles);
         let number = match entry.is_empty() && settles.is_empty() {
             true => 0,
@@ -228,6 +229,9 @@ impl Session {
                 may_delay,
             ),
         };
+        if is_unawaited {
+            inner.mark_unawaited(number);
+        }
         for key in emptied {
             inner.release_if_empty(key);
         }

@@ -258,6 +258,30 @@ impl SessionState {
         })
     }
 
+    /// Whether these settles are all acks of clients. The lost ack of a shovel or link would put a
+    /// second copy of its message into the target.
+    pub(super) fn are_client_acks(&mut self, settles: &[SettleSeqs]) -> bool {
+        settles.iter().all(|settle| {
+            let consumer = settle.consumer.and_then(|key| self.consumer(key));
+            settle.how == Settle::Ack && consumer.is_some_and(|it| !it.spec.link.is_mover())
+        })
+    }
+
+    /// Tells the leader that nobody waits for the commit of the batch that was just submitted.
+    pub(super) fn mark_unawaited(&mut self, batch: u64) {
+        if let Some((
+            _,
+            ToLeader::Batch {
+                number, settles, ..
+            },
+            _,
+        )) = self.send_queue.back_mut()
+            && *number == batch
+        {
+            settles.push(SettleSeqs::UNAWAITED);
+        }
+    }
+
     /// Numbers a batch, queues it for sending and keeps it until it is committed. Returns its
     /// number.
     pub(super) fn submit(&mut self, mut batch: Batch, may_delay: bool) -> u64 {
