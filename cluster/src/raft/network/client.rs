@@ -332,6 +332,8 @@ impl RaftNetworkV2<C> for Client {
         request: TransferLeaderRequest<C>,
         _: RPCOption,
     ) -> Result<TransferLeaderResponse<C>, RpcError> {
+        // Every voter gets this request, so none stays spare and the successor gets all entries.
+        self.network.quorum.late(self.target);
         let body = rpc::encode_transfer(self.target, &request);
         let about = (kind::TRANSFER, RPCTypes::TransferLeader);
         self.ask(about, body, |body| rpc::decode_transferred(body))

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use crate::raft::types::LogId;
 
 /// The interval between appends with a commit index.
-const INTERVAL: Duration = Duration::from_millis(10);
+const INTERVAL: Duration = Duration::from_millis(100);
 /// Bytes after which an append carries it earlier. A follower keeps unapplied entries in memory.
 const BYTES_MAX: usize = 128 << 10;
 

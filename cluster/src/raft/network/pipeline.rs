@@ -22,16 +22,17 @@ use crate::wire::sender::Lane;
 
 use super::client::Client;
 use super::commits::CommitPacer;
+use crate::ticks::on_even_tick;
 use crate::timeouts::REPLY_AGE_MAX;
 
 use super::quorum::GATHER;
 use super::{AppendResult, C, RpcError, WINDOW_REQUESTS};
 
 /// How long a request with only a commit index waits for entries that make it needless.
-const COMMIT_HOLD: Duration = Duration::from_millis(5);
+const COMMIT_HOLD: Duration = Duration::from_millis(50);
 /// For this long after it sent the last entry of the log, a stream asks openraft for requests only
 /// when the log grows. A commit then does not wake it.
-const COMMIT_IGNORED: Duration = Duration::from_millis(5);
+const COMMIT_IGNORED: Duration = Duration::from_millis(100);
 /// The initial timeout of an append in the metadata group.
 const METADATA_PATIENCE: Duration = Duration::from_millis(500);
 /// The lowest supported link throughput. It extends the timeout for large appends.
@@ -42,6 +43,10 @@ const WINDOW_BYTES: usize = 16 << 20;
 /// late, and its next append is not delayed.
 const GATHER_ENTRIES: usize = 64;
 const GATHER_BYTES: usize = 128 << 10;
+/// A group is sparse while its entries are at least this far apart on average.
+const SPARSE_GAP: Duration = Duration::from_millis(4);
+/// The bytes that count as another entry in that average.
+const SPARSE_BYTES: usize = 4 << 10;
 
 /// An append in flight.
 struct Owed {
@@ -79,6 +84,12 @@ pub(super) struct Pipeline<'c, S> {
     term: Term,
     /// The end of the batching delay, if the member is spare.
     gathers: Instant,
+    /// The node's next round, to which a sparse group extends that delay.
+    round: Option<Instant>,
+    /// The other streams know that this one waits for the round.
+    awaits_round: bool,
+    /// When entries were last sent.
+    appended: Instant,
     /// The member's matched log id in the last reply given to openraft.
     has: Option<LogId>,
     commits: CommitPacer,
@@ -114,6 +125,9 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
             allowance: Duration::ZERO,
             term: 0,
             gathers: Instant::now(),
+            round: None,
+            awaits_round: false,
+            appended: Instant::now(),
             has: None,
             commits: CommitPacer::new(),
             ignores_commits: Instant::now(),
@@ -166,10 +180,17 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
             let quorum = &client.network.quorum;
             let (changed, grown) = (quorum.changed(), quorum.grown());
             let now = Instant::now();
-            let gathers = open && self.gathers > now && {
+            let flush_changed = quorum.flush_changed();
+            let batch_due = self.batch_due();
+            let gathers = open && batch_due > now && {
                 let group = u32::from(client.network.group);
                 quorum.is_spare(group, self.term, client.target)
             };
+            let awaits_round = gathers && self.round.is_some();
+            if !std::mem::replace(&mut self.awaits_round, awaits_round) && awaits_round {
+                // The member that has replaced this one in the majority may be waiting too.
+                quorum.review_spares();
+            }
             let is_current = |sent: LogId| quorum.ends_at(sent.index);
             let rests = open
                 && !gathers
@@ -210,7 +231,8 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
                 () = grown, if rests => {}
                 () = tokio::time::sleep_until(self.ignores_commits), if rests && !waits => {}
                 () = changed, if gathers => {}
-                () = tokio::time::sleep_until(self.gathers), if gathers => {}
+                () = flush_changed, if awaits_round => {}
+                () = tokio::time::sleep_until(batch_due), if gathers => {}
                 () = tokio::time::sleep_until(self.progress + patience), if waits => {
                     if self.late_after.take().is_none() {
                         self.allowance = client.network.shared.peers.timings().allowance();
@@ -224,6 +246,16 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
                 }
             }
         }
+    }
+
+    /// When a spare member gets its next batch. It does not wait for the round while the leader's
+    /// own disk holds up a commit.
+    fn batch_due(&self) -> Instant {
+        let Some(round) = self.round else {
+            return self.gathers;
+        };
+        let unflushed = self.client.network.quorum.unflushed_since();
+        unflushed.map_or(round, |since| self.gathers.max(since + GATHER).min(round))
     }
 
     /// Stages a request. A commit index is piggybacked on the next entries if they come soon, since
@@ -267,8 +299,14 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
             self.progress = now;
         }
         self.term = request.vote.leader_id.term;
+        self.round = None;
         if request.entries.len() <= GATHER_ENTRIES && bytes <= GATHER_BYTES {
             self.gathers = now + GATHER;
+            if !request.entries.is_empty() {
+                let entries = (request.entries.len() + bytes / SPARSE_BYTES) as u32;
+                let gap = now - std::mem::replace(&mut self.appended, now);
+                self.round = (gap >= SPARSE_GAP * entries).then(|| on_even_tick(self.gathers));
+            }
         } else {
             let quorum = &self.client.network.quorum;
             quorum.late(self.client.target);

@@ -3,14 +3,15 @@
 //! A leader needs replies from only a majority. When entries arrive singly, as from a publisher
 //! that awaits each confirm, the other members double the cost: each wakes, syncs and replies per
 //! message, and the leader reads replies that change nothing. Those members are *spare*, and get
-//! one batch every [`GATHER`]. The term *thrifty* is from EPaxos.
+//! one batch every [`GATHER`]. Sparse groups send theirs together, on the node's even ticks, so
+//! that they share a write and a sync. The term *thrifty* is from EPaxos.
 //!
 //! - The member that would campaign first after a leader failure is preferred, so that its log is
 //!   complete. A much faster member takes precedence if it suffices for the majority.
 //! - A member is late if a reply takes several times its average, or if it is sent a large append.
 //!   The next member replaces it until [`LATE_FOR`] after its reply. If too few members are prompt,
 //!   all get entries immediately.
-//! - The commit rule is unaffected: to Raft, a spare member has a few milliseconds more latency.
+//! - The commit rule is unaffected: to Raft, a spare member has more latency.
 //!
 //! No member is spare during a membership change or in the metadata group, for which all nodes
 //! wait. Learners are never spare.
@@ -52,6 +53,7 @@ pub(super) struct Quorum {
     /// The index of the last entry that was appended here.
     last_index: AtomicU64,
     grown: Notify,
+    flush_changed: Notify,
 }
 
 #[derive(Default)]
@@ -66,18 +68,11 @@ struct State {
     told: Option<LogId>,
     /// A deferred local flush and its callback.
     kept: Option<(LogId, Tell)>,
+    /// Since when followers have been ahead of the local flushes.
+    unflushed_since: Option<Instant>,
 }
 
 type Tell = Box<dyn FnOnce() + Send>;
-
-/// Releases the lock, then runs the deferred flush callback if it is due.
-fn tell_due(mut state: MutexGuard<'_, State>) {
-    let due = state.take_due();
-    drop(state);
-    if let Some(tell) = due {
-        tell();
-    }
-}
 
 impl State {
     /// Whether this node leads and needs a follower's reply to commit.
@@ -109,19 +104,48 @@ struct Streamed {
 }
 
 impl Quorum {
+    /// Releases the lock, then runs the deferred flush callback if it is due.
+    fn tell_due(&self, mut state: MutexGuard<'_, State>) {
+        let due = state.take_due();
+        let is_unflushed = state.answered > state.told;
+        if is_unflushed != state.unflushed_since.is_some() {
+            state.unflushed_since = is_unflushed.then(Instant::now);
+            self.flush_changed.notify_waiters();
+        }
+        drop(state);
+        if let Some(tell) = due {
+            tell();
+        }
+    }
+
+    /// Since when a commit has waited for the local flush.
+    pub(super) fn unflushed_since(&self) -> Option<Instant> {
+        self.state.lock().unflushed_since
+    }
+
+    /// Completes when [`Quorum::unflushed_since`] changes after this call.
+    pub(super) fn flush_changed(&self) -> Notified<'_> {
+        self.flush_changed.notified()
+    }
+
+    /// Makes the streams of spare members check whether they still are.
+    pub(super) fn review_spares(&self) {
+        self.changed.notify_waiters();
+    }
+
     /// Sets the voters, including this member. Pass an empty set during a membership change.
     pub(super) fn set_voters(&self, voters: BTreeSet<MemberId>) {
         let mut state = self.state.lock();
         state.voters = voters;
         self.changed.notify_waiters();
-        tell_due(state);
+        self.tell_due(state);
     }
 
     /// Records that Raft has received a follower's acknowledgement up to `last`.
     pub(super) fn has(&self, last: LogId) {
         let mut state = self.state.lock();
         state.answered = state.answered.max(Some(last));
-        tell_due(state);
+        self.tell_due(state);
     }
 
     /// Registers an append stream. The member is late until its first reply, which may never come.
@@ -146,7 +170,7 @@ impl Quorum {
             state.streams.remove(&member);
             self.changed.notify_waiters();
         }
-        tell_due(state);
+        self.tell_due(state);
     }
 
     /// Marks a member late, because a reply is overdue or the member lags.
@@ -235,7 +259,7 @@ impl Keeper for Quorum {
         }
         // This notification also covers earlier entries.
         state.kept = Some((last, tell));
-        tell_due(state);
+        self.tell_due(state);
     }
 }
 
