@@ -11,6 +11,9 @@ use tokio::time::Instant;
 /// The interval between ticks.
 const TICK: Duration = Duration::from_millis(50);
 
+/// The interval between beats. All periodic work of an idle node happens on these ticks.
+pub const BEAT: Duration = Duration::from_millis(200);
+
 /// The first tick, which is never in the future.
 pub fn first_tick() -> Instant {
     leveret_host::origin().into()
@@ -36,6 +39,16 @@ fn round_up(at: Instant, apart: Duration) -> Instant {
 /// The next tick after now, for polls that need no millisecond precision.
 pub fn next_tick() -> Instant {
     on_tick(Instant::now() + Duration::from_nanos(1))
+}
+
+/// Rounds `at` up to a beat.
+pub fn on_beat(at: Instant) -> Instant {
+    round_up(at, BEAT)
+}
+
+/// The next beat after now.
+pub fn next_beat() -> Instant {
+    on_beat(Instant::now() + Duration::from_nanos(1))
 }
 
 #[cfg(test)]

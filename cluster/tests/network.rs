@@ -2,6 +2,8 @@
 
 mod common;
 mod nodes;
+#[path = "network/quiet.rs"]
+mod quiet;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -82,6 +84,7 @@ impl Node {
             if group != METADATA_GROUP {
                 network.follow_members(&started);
             }
+            network.share_leases(&started);
             service.add(started.clone());
             groups.push((started, machine));
         }
@@ -216,9 +219,18 @@ async fn entries_arrive_in_order_whole_and_once() {
 
 /// One of two followers is enough for a majority. The other gets the entries of 10 ms in one batch.
 ///
-/// The test drives the nodes' clock, so that a commit takes 0.5 ms however busy the machine is.
 #[tokio::test]
 async fn spare_follower_gets_lone_entries_in_batches() {
+    assert_spare_follower_batches(Duration::from_micros(500)).await;
+}
+
+#[tokio::test]
+async fn spare_follower_gets_sparse_entries_in_rounds() {
+    assert_spare_follower_batches(Duration::from_millis(15)).await;
+}
+
+/// Drives the nodes' clock, so that entries are `gap` apart however busy the machine is.
+async fn assert_spare_follower_batches(gap: Duration) {
     const ENTRIES: usize = 200;
     const STEP: Duration = Duration::from_micros(500);
     let (cluster, _) = Cluster::of(3).await;
@@ -248,7 +260,7 @@ async fn spare_follower_gets_lone_entries_in_batches() {
                 _ = ticks.recv() => tokio::time::advance(STEP).await,
             }
         }
-        tokio::time::advance(STEP).await;
+        tokio::time::advance(gap).await;
     }
     tokio::time::resume();
     drop(ticks);

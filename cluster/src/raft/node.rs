@@ -87,6 +87,7 @@ pub async fn start_group_electing(
     let raft =
         RaftGroup::start_electing(elects, config, store, recovered, machine, network).await?;
     raft.follow_timings(members.timing_source());
+    members.share_leases(&raft);
     // Metadata changes must reach every node before they are answered, so no member is spare.
     if group != METADATA_GROUP {
         members.follow_members(&raft);

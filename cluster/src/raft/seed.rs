@@ -111,7 +111,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
     /// Starts an election in a seeded group without waiting for the election timeout, if this
     /// member may.
     pub async fn start_first_election(&self) {
-        if self.may_campaign() {
+        if self.may_campaign() && !self.is_lease_extended() {
             // A group that has stopped reports that through its role.
             let _ = self.raft().trigger().elect(true).await;
         }

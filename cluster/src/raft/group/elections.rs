@@ -5,7 +5,7 @@
 //! reachable, and has been out of touch for less than the measurements explain. A refused pre-vote
 //! changes no state, so this module cannot affect safety.
 
-use std::sync::{OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use openraft::Raft;
@@ -17,6 +17,7 @@ use crate::pace::{TimingSource, Timings};
 use crate::raft::state_machine::{Machine, StateMachine};
 use crate::raft::types::{LeaderId, Types, Vote, node_of};
 
+use super::quiet::Quiet;
 use super::{RaftGroup, Role, guards};
 
 /// Interval at which a leader checks whether a majority answers it.
@@ -30,6 +31,7 @@ pub(super) struct Elections<I> {
     /// When the member started. The vote that it loaded then shows no living leader.
     started: I,
     state: Mutex<State<I>>,
+    pub(super) quiet: Quiet<I>,
 }
 
 struct State<I> {
@@ -40,10 +42,11 @@ struct State<I> {
 }
 
 impl<I: Instant> Elections<I> {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(lease: Duration) -> Self {
         Elections {
             source: OnceLock::new(),
             started: I::now(),
+            quiet: Quiet::new(lease),
             state: Mutex::new(State {
                 candidate: None,
                 ended: None,
@@ -62,6 +65,16 @@ impl<I: Instant> Elections<I> {
         if ended.is_none_or(|known| known.leader_id.term <= vote.leader_id.term) {
             *ended = Some(vote);
         }
+    }
+
+    /// The vote of the latest leader that has exited or is transferring its leadership.
+    pub(super) fn ended(&self) -> Option<Vote> {
+        self.state.lock().ended
+    }
+
+    /// Whether the extended lease of a quiet group forbids elections.
+    pub(super) fn is_lease_extended(&self) -> bool {
+        self.quiet.is_bound(self.ended())
     }
 
     /// Records a candidate. Only the first of a term counts, so that retries delay nobody.
@@ -117,6 +130,7 @@ pub(super) async fn admits<R: AsyncRuntime, M: Machine>(
     // A leader's sign of life is the last reply of a majority.
     let acked = raft.data_metrics().borrow_watched().last_quorum_acked;
     let heard = heard.max(acked.map(|acked| *acked));
+    let heard = heard.max(elections.quiet.extended_at(vote));
     Ok(elections.admits(candidate, vote, heard, R::Instant::now()))
 }
 
@@ -132,7 +146,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
 ///
 /// Its heartbeats would renew the leases of the followers that it still reaches, whose votes the
 /// others need. It alternates between silence and probing, because the majority may return.
-fn is_quiet(age: Duration, lease: Duration, timings: &Timings) -> bool {
+fn withholds_heartbeats(age: Duration, lease: Duration, timings: &Timings) -> bool {
     let Some(overdue) = age.checked_sub(lease + timings.leader_allowance()) else {
         return false;
     };
@@ -148,11 +162,13 @@ pub(super) async fn pace_heartbeats<R: AsyncRuntime, M: Machine>(
 ) {
     let mut elected = (0, R::Instant::now());
     let mut transfer_began = None;
+    let mut was_quiet = false;
     loop {
         let role = *roles.borrow_and_update();
         let Some(group) = group.upgrade().filter(|_| role != Role::Stopped) else {
             return;
         };
+        group.review_extension();
         let (Role::Elected { term } | Role::Leading { term, .. }) = role else {
             group.raft.runtime_config().heartbeat(true);
             drop(group);
@@ -165,10 +181,19 @@ pub(super) async fn pace_heartbeats<R: AsyncRuntime, M: Machine>(
             elected = (term, R::Instant::now());
             transfer_began = None;
         }
+        if group.is_quiet() {
+            was_quiet = true;
+            let elections = Arc::clone(&group.elections);
+            drop(group);
+            match R::select2(roles.changed(), elections.quiet.woken.notified()).await {
+                openraft::rt::Select2::First(Err(_)) => return,
+                _ => continue,
+            }
+        }
         let age = group.quorum_age().unwrap_or_else(|| elected.1.elapsed());
         let lease = Duration::from_millis(group.config.timing.election_max_ms);
         let timings = group.elections.timings();
-        let sends = !is_quiet(age, lease, &timings);
+        let sends = !withholds_heartbeats(age, lease, &timings);
         let raft = group.raft.clone();
         if group.elections.state.lock().ended == Some(Vote::new_committed(term, group.member())) {
             // Heartbeats have stopped, so within two leases every follower has tried an election.
@@ -183,7 +208,8 @@ pub(super) async fn pace_heartbeats<R: AsyncRuntime, M: Machine>(
         // A follower has one heartbeat in flight. The next one counts from when it was made, not
         // sent, so a stale one would shorten the leader lease.
         let renews = sends && timings.majority_round_trip() >= SLOW_ROUND_TRIP;
-        if renews && raft.trigger().heartbeat().await.is_err() {
+        let has_woken = std::mem::take(&mut was_quiet) && sends;
+        if (renews || has_woken) && raft.trigger().heartbeat().await.is_err() {
             return;
         }
         drop(raft);
@@ -215,7 +241,7 @@ mod tests {
     }
 
     fn member(timings: Timings) -> Elections<Clock> {
-        let elections = Elections::new();
+        let elections = Elections::new(Duration::ZERO);
         let _ = elections.source.set(Arc::new(move || timings.clone()));
         elections
     }
@@ -261,7 +287,7 @@ mod tests {
         let lease = Duration::from_millis(800);
         let quiet = |ms, is_busy| {
             let age = Duration::from_millis(ms);
-            is_quiet(age, lease, &timings(&[1, 2], 1, is_busy))
+            withholds_heartbeats(age, lease, &timings(&[1, 2], 1, is_busy))
         };
         let seen = [799, 800, 2399, 2400, 4000].map(|ms| quiet(ms, false));
         assert_eq!(seen, [false, true, true, false, true]);

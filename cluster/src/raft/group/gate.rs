@@ -140,6 +140,9 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
             return guards::await_flush(&self.raft, vote).await.is_ok() && own_term() >= term;
         }
         if own_term() < term {
+            if self.admit_vote(term, false).is_err() {
+                return false;
+            }
             // No member has the id 0, so this vote is for nobody.
             let nobody = Vote {
                 leader_id: LeaderId { term, voted_for: 0 },

@@ -17,7 +17,7 @@ use crate::raft::state_machine::Machine;
 use crate::raft::types::{MemberId, SnapshotMeta, Types, Vote};
 
 use super::gate::refused;
-use super::{BoxFuture, RaftGroup, elections, guards};
+use super::{BoxFuture, LeaseOffer, RaftGroup, elections, guards};
 
 /// A pending reply to another member.
 pub type Asked<T, E> = BoxFuture<'static, Result<T, E>>;
@@ -46,6 +46,11 @@ pub trait Inbound<R: AsyncRuntime>: Send + Sync {
         let one = futures_util::stream::once(std::future::ready(request));
         let mut replies = self.append(one.boxed());
         Box::pin(async move { replies.next().await.unwrap_or(Err(Fatal::Stopped)) })
+    }
+
+    /// Extends the lease of an idle group's leader, and returns whether this member did.
+    fn extend_lease(&self, _offer: LeaseOffer) -> bool {
+        false
     }
 
     /// Handles a vote request.
@@ -100,8 +105,22 @@ impl<R: AsyncRuntime, M: Machine> Inbound<R> for RaftGroup<R, M> {
         if !self.gate().takes_append(&request) {
             return refused::<R, _, _>();
         }
-        let raft = self.raft.clone();
-        Box::pin(async move { guards::heartbeat(&raft, request).await })
+        let (raft, elections) = (self.raft.clone(), Arc::clone(&self.elections));
+        let (vote, received) = (request.vote, <R::Instant as openraft::Instant>::now());
+        let committed = request
+            .prev_log_id
+            .filter(|id| request.leader_commit == Some(*id));
+        Box::pin(async move {
+            let reply = guards::heartbeat(&raft, request).await?;
+            if let (Ok(_), Some(last)) = (&reply, committed) {
+                elections.quiet.expect(LeaseOffer { vote, last }, received);
+            }
+            Ok(reply)
+        })
+    }
+
+    fn extend_lease(&self, offer: LeaseOffer) -> bool {
+        self.accept_offer(offer)
     }
 
     fn vote(
@@ -112,6 +131,11 @@ impl<R: AsyncRuntime, M: Machine> Inbound<R> for RaftGroup<R, M> {
             return refused::<R, _, _>();
         }
         self.elections.note_candidate(request.vote.leader_id);
+        let term = request.vote.leader_id.term;
+        if let Err(leader) = self.admit_vote(term, request.leadership_transfer) {
+            let last = self.log.with_index(|log| log.last());
+            return Box::pin(async move { Ok(VoteResponse::new(leader, last, false)) });
+        }
         let raft = self.raft.clone();
         Box::pin(async move { raft.vote(request).await })
     }
@@ -130,12 +154,14 @@ impl<R: AsyncRuntime, M: Machine> Inbound<R> for RaftGroup<R, M> {
         Box::pin(async move {
             let theirs = request.last_log_id;
             let mut answer = raft.pre_vote(request.clone()).await?;
+            answer.vote_granted &= !known.is_lease_extended();
             if !answer.vote_granted && answer.vote.committed {
                 // The candidate may have detected the leader's exit just before this member does.
                 let leader = Some(answer.vote);
                 let noticed = gone.wait_until(move |gone| *gone == leader);
                 if let Ok(Ok(_)) = R::timeout(patience, noticed).await {
                     answer = raft.pre_vote(request).await?;
+                    answer.vote_granted &= !known.is_lease_extended();
                 }
             }
             if !answer.vote_granted && answer.last_log_id > theirs {

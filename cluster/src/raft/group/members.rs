@@ -21,6 +21,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
     /// This member is not the leader, another change is in progress, or the group has stopped.
     pub async fn add_learner(&self, member: MemberId) -> Result<LogId, GroupError> {
         let _one = openraft::rt::Mutex::lock(&self.changing).await;
+        self.wake_for_change().await;
         done(self.raft.add_learner(member, (), false).await)
     }
 
@@ -64,6 +65,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
     /// As [`RaftGroup::add_learner`].
     pub async fn demote(&self, member: MemberId) -> Result<LogId, GroupError> {
         let _one = openraft::rt::Mutex::lock(&self.changing).await;
+        self.wake_for_change().await;
         let change = ChangeMembers::RemoveVoters(BTreeSet::from([member]));
         done(self.raft.change_membership(change, true).await)
     }
@@ -102,6 +104,10 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
     fn hears(&self, member: MemberId) -> bool {
         /// Five heartbeats.
         const LATELY: Duration = Duration::from_secs(1);
+        if self.is_quiet() {
+            // A leader is quiet only while all members answer.
+            return true;
+        }
         let metrics = self.raft.data_metrics();
         let metrics = metrics.borrow_watched();
         let heard = metrics
@@ -145,8 +151,15 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         .map(drop)
     }
 
+    async fn wake_for_change(&self) {
+        if self.wake() {
+            self.lease_renewal().await;
+        }
+    }
+
     async fn change(&self, change: ChangeMembers<MemberId, ()>) -> Result<LogId, GroupError> {
         let _one = openraft::rt::Mutex::lock(&self.changing).await;
+        self.wake_for_change().await;
         done(self.raft.change_membership(change, false).await)
     }
 }

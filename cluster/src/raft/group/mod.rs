@@ -13,6 +13,7 @@
 //! - `propose`: the leader's proposals and their backlog.
 //! - `role`: leadership state, failover elections and leadership transfer.
 //! - `elections`: timeouts that follow slow disks, slow links and busy nodes.
+//! - `quiet`: idle groups, whose leases the node extends.
 //! - `members`: membership changes.
 //! - `inbound`: requests from other members.
 //! - `pause`: members to which the leader sends no entries.
@@ -29,6 +30,7 @@ mod inbound;
 mod members;
 mod pause;
 mod propose;
+mod quiet;
 mod role;
 
 use std::collections::BTreeSet;
@@ -57,6 +59,7 @@ pub use inbound::{Appended, Asked, Inbound};
 use pause::{Pauses, PausingNetwork};
 pub use propose::ProposeError;
 use propose::{Backlog, InFlight, send_backlog};
+pub use quiet::LeaseOffer;
 pub use role::Role;
 use role::watch_role;
 
@@ -267,6 +270,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         )));
         let backlog = Arc::new(Mutex::new(Backlog::default()));
         drop(R::spawn(send_backlog(Arc::clone(&backlog))));
+        let lease = Duration::from_millis(config.timing.election_max_ms);
         let group = Arc::new(RaftGroup {
             fork: Arc::new(fork::ForkGuard::new(&log, members)),
             config,
@@ -280,7 +284,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
             role,
             ahead: Arc::new(Mutex::new(R::Watch::channel(0).0)),
             gone: Mutex::new(R::Watch::channel(None).0),
-            elections: Arc::new(elections::Elections::new()),
+            elections: Arc::new(elections::Elections::new(lease)),
             changing: openraft::rt::Mutex::new(()),
             installing: Arc::default(),
             standing: std::sync::OnceLock::new(),

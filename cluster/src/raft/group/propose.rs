@@ -167,6 +167,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         if backlog.closed {
             return Ok(());
         }
+        backlog.waiting.extend(self.wake_to_propose());
         // Fast path: the channel usually has capacity, so one poll completes the send.
         if !backlog.busy && backlog.waiting.is_empty() {
             let mut context = Context::from_waker(Waker::noop());

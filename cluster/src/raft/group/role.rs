@@ -155,7 +155,10 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
                     // An election is in progress, here or elsewhere. Do not disrupt it.
                     turn.seen = vote;
                     turn.at = turn.at.map(|_| waited + step * (turn.place + 1));
-                } else if turn.at.is_some_and(|at| at <= waited) && self.may_campaign() {
+                } else if turn.at.is_some_and(|at| at <= waited)
+                    && self.may_campaign()
+                    && !self.is_lease_extended()
+                {
                     // A pre-vote changes no term, so it is safe to retry. Voters reject it if they
                     // have not yet detected the failure or have a more recent log.
                     self.raft.trigger().elect(true).await.map_err(stopped)?;
@@ -193,6 +196,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         let vote = self.raft.server_metrics().borrow_watched().vote;
         if vote.leader_id.voted_for == self.config.member {
             self.elections.leadership_ended(vote);
+            self.wake();
         }
         let trigger = self.raft.trigger();
         trigger.transfer_leader(to).await.map_err(stopped)
@@ -208,8 +212,12 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
             return Some(Duration::ZERO);
         }
         let metrics = self.raft.data_metrics();
-        let acked = metrics.borrow_watched().last_quorum_acked;
-        acked.map(|acked| openraft::Instant::elapsed(&*acked))
+        let acked = metrics.borrow_watched().last_quorum_acked?;
+        let vote = self.log.with_index(|log| log.vote());
+        let vote = vote.filter(|vote| vote.leader_id.voted_for == own);
+        let extended = vote.and_then(|vote| self.elections.quiet.extended_at(vote));
+        let latest = extended.map_or(*acked, |extended| extended.max(*acked));
+        Some(openraft::Instant::elapsed(&latest))
     }
 }
 

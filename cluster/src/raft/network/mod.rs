@@ -12,17 +12,19 @@
 //! a particular request.
 //!
 //! `client` sends to one member, `pipeline` is its append stream, `quorum` chooses the members that
-//! get entries immediately, and `service` handles requests.
+//! get entries immediately, `leases` serves idle groups, and `service` handles requests.
 
 mod client;
 mod commits;
+mod leases;
 mod pipeline;
 mod quorum;
 mod service;
 
+use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use leveret_host::spawn_blocking;
@@ -90,6 +92,8 @@ struct Shared {
     streams: AtomicU64,
     /// The earliest time to send the next snapshot chunk.
     next_chunk: Mutex<Instant>,
+    /// The groups that may go quiet.
+    leased: Mutex<BTreeMap<u16, Weak<dyn leases::Leased>>>,
 }
 
 /// Creates the networks of this node's groups, which share the snapshot rate limit.
@@ -103,6 +107,7 @@ impl Network {
             peers,
             config,
             streams: AtomicU64::new(0),
+            leased: Mutex::default(),
             next_chunk: Mutex::new(Instant::now()),
         }))
     }
@@ -130,7 +135,7 @@ pub struct GroupNetwork {
 
 impl GroupNetwork {
     /// Tracks the group's voters until it stops, which enables thrifty replication. A majority gets
-    /// each entry immediately, the others get batches every few milliseconds, and local flushes
+    /// each entry immediately, the others get batches, and local flushes
     /// reach Raft when they can advance the commit. Before this call, all members get entries
     /// immediately.
     pub fn follow_members<M: Machine>(&self, group: &RaftGroup<NodeRuntime, M>) {

@@ -30,7 +30,7 @@ use crate::wire::frame::{Frame, Header};
 use crate::wire::hello::Purpose;
 use crate::wire::sender::Lane;
 
-use super::{C, WINDOW_CHUNKS, WINDOW_REQUESTS, blocking};
+use super::{C, WINDOW_CHUNKS, WINDOW_REQUESTS, blocking, leases};
 
 /// Maximum concurrent incoming snapshots, counted separately for queue groups and the metadata.
 const TRANSFERS_MAX: usize = 2;
@@ -104,6 +104,16 @@ impl RaftService {
         Ok(())
     }
 
+    fn extend_leases(&self, answers: &Answers, frame: &Frame) -> Result<(), String> {
+        let reply = leases::answer(&frame.body, |number, target, offer| {
+            let group = self.group(number, target);
+            group.is_ok_and(|group| group.extend_lease(offer))
+        });
+        // The leaders send heartbeats if the reply is dropped.
+        let _ = answers.answer(Lane::Urgent, &frame.header, reply.map_err(text)?);
+        Ok(())
+    }
+
     /// Unregisters a group.
     pub fn remove(&self, group: u16) {
         self.groups.write().remove(&group);
@@ -140,6 +150,7 @@ impl RaftService {
             let taken = match header.kind {
                 kind::APPEND => self.stream(&mut streams, &answers, &frame),
                 kind::STATUS => self.answer_status(inbound.peer().node, &answers, &frame),
+                kind::LEASES => self.extend_leases(&answers, &frame),
                 _ => self.single(&answers, &frame),
             };
             if let Err(reason) = taken {

@@ -1,0 +1,170 @@
+//! Idle groups, whose leases the nodes extend. The tests drive the clock.
+
+use leveret_cluster::raft::group::{Inbound as _, LeaseOffer};
+use leveret_cluster::timeouts::LEADER_LEASE;
+use leveret_cluster::version::{V5, V6, Version};
+use openraft::raft::VoteRequest;
+use openraft::rt::WatchReceiver;
+
+use super::*;
+
+/// Three nodes whose clock advances only in [`pass`].
+struct Idle {
+    cluster: Cluster,
+    leader: Group,
+    term: Term,
+    _clock: std::sync::mpsc::Sender<()>,
+}
+
+/// Advances the clock, and lets the nodes exchange their frames after each step.
+async fn pass(ms: u64) {
+    for _ in 0..ms / 10 {
+        tokio::time::advance(Duration::from_millis(10)).await;
+        for _ in 0..30 {
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
+impl Idle {
+    /// Returns once openraft's own leases would have expired in a quiet group.
+    async fn at(version: Version) -> Idle {
+        let (cluster, _) = Cluster::of(3).await;
+        let (leader, term) = cluster.led(1).await;
+        propose(&leader, term, b"first").await;
+        until("all have flushed", || {
+            leader.figures().lags.iter().all(|(_, lag)| *lag == 0)
+        })
+        .await;
+        tokio::time::pause();
+        // A running blocking task keeps the paused clock from jumping.
+        let (_clock, ended) = std::sync::mpsc::channel();
+        tokio::task::spawn_blocking(move || ended.recv());
+        for node in &cluster.nodes {
+            node.peers.set_data_version(version);
+        }
+        pass(4000).await;
+        Idle {
+            cluster,
+            leader,
+            term,
+            _clock,
+        }
+    }
+
+    fn members(&self) -> impl Iterator<Item = &Group> {
+        self.cluster.nodes.iter().map(|node| &node.groups[1].0)
+    }
+
+    fn follower(&self) -> &Group {
+        self.members()
+            .find(|it| it.member() != self.leader.member())
+            .unwrap()
+    }
+
+    fn offer(&self) -> LeaseOffer {
+        let (vote, last) = self
+            .leader
+            .log()
+            .with_index(|log| log.vote().zip(log.last()))
+            .unwrap();
+        LeaseOffer { vote, last }
+    }
+
+    fn candidacy(&self) -> VoteRequest<TokioTypes> {
+        VoteRequest::new(
+            Vote::new(self.term + 1, member_id(4, 0)),
+            Some(self.offer().last),
+        )
+    }
+
+    async fn sends_heartbeats(&self) -> bool {
+        let metrics = self.leader.raft().data_metrics();
+        let before = metrics.borrow_watched().last_quorum_acked;
+        pass(1000).await;
+        before != metrics.borrow_watched().last_quorum_acked
+    }
+
+    async fn grants_pre_vote(&self, member: &Group) -> bool {
+        let (reply, ()) = tokio::join!(member.pre_vote(self.candidacy()), pass(50));
+        reply.unwrap().vote_granted
+    }
+
+    async fn disconnect(&self, member: &Group) {
+        let peers = self.cluster.nodes[node_of(member.member()) as usize - 1]
+            .peers
+            .clone();
+        tokio::spawn(async move { peers.stop().await });
+        pass(10).await;
+    }
+}
+
+#[tokio::test]
+async fn quiet_group_keeps_its_lease_without_heartbeats_and_commits_in_order() {
+    let idle = Idle::at(V6).await;
+    assert!(!idle.sends_heartbeats().await);
+    assert!(idle.leader.quorum_age().unwrap() < LEADER_LEASE);
+    for member in idle.members() {
+        assert!(member.is_quiet());
+        assert!(!idle.grants_pre_vote(member).await);
+        assert!(!member.vote(idle.candidacy()).await.unwrap().vote_granted);
+    }
+    tokio::time::resume();
+    let second = begin(&idle.leader, idle.term, b"second").await;
+    propose(&idle.leader, idle.term, b"third").await;
+    assert!(second.await.unwrap());
+    assert_eq!(
+        idle.cluster.agreed(1, 3).await,
+        ["first", "second", "third"]
+    );
+}
+
+#[tokio::test]
+async fn no_group_is_quiet_before_the_upgrade_is_finalized() {
+    let idle = Idle::at(V5).await;
+    assert!(idle.sends_heartbeats().await);
+    assert!(!idle.members().any(|member| member.is_quiet()));
+}
+
+#[tokio::test]
+async fn leader_lease_ends_before_a_quiet_follower_votes() {
+    let idle = Idle::at(V6).await;
+    idle.disconnect(&idle.leader).await;
+    pass(500).await;
+    assert!(idle.leader.quorum_age().unwrap() >= LEADER_LEASE);
+    assert!(!idle.grants_pre_vote(idle.follower()).await);
+    pass(270).await;
+    assert!(
+        !idle.follower().extend_lease(idle.offer()),
+        "an expired lease was extended"
+    );
+    assert!(idle.grants_pre_vote(idle.follower()).await);
+    tokio::time::resume();
+    let leads = |it: &Group| matches!(it.role(), Role::Leading { term, .. } if term > idle.term);
+    until("the timers elect a leader", || idle.members().any(leads)).await;
+}
+
+#[tokio::test]
+async fn follower_refuses_an_offer_for_another_log_or_during_a_vote() {
+    let idle = Idle::at(V6).await;
+    let mut longer = idle.offer();
+    longer.last.index += 1;
+    assert!(!idle.follower().extend_lease(longer));
+    assert!(idle.follower().extend_lease(idle.offer()));
+    let mut transfer = idle.candidacy();
+    transfer.leadership_transfer = true;
+    let _not_yet_handled = idle.follower().vote(transfer);
+    assert!(!idle.follower().extend_lease(idle.offer()));
+}
+
+#[tokio::test]
+async fn lost_member_and_membership_change_wake_a_quiet_leader() {
+    let idle = Idle::at(V6).await;
+    tokio::time::resume();
+    soon(idle.leader.add_learner(member_id(4, 0)))
+        .await
+        .unwrap();
+    let idle = Idle::at(V6).await;
+    idle.disconnect(idle.follower()).await;
+    assert!(idle.sends_heartbeats().await);
+}
