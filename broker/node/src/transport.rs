@@ -187,9 +187,18 @@ impl GroupHost for ClusterTransport {
         let Some(ends) = self.ends() else {
             return false;
         };
-        ends.groups
-            .mirrored(group)
-            .is_some_and(|m| ends.groups.has_leader_lease(m))
+        let mirrored = ends.groups.mirrored(group);
+        let has_lease = mirrored.is_some_and(|m| ends.groups.has_leader_lease(m));
+        if !has_lease {
+            ends.groups.lease_expired.notify_one();
+        }
+        has_lease
+    }
+
+    fn stepped_down(&self, _: GroupId) {
+        if let Some(ends) = self.ends() {
+            ends.groups.stepped_down.notify_waiters();
+        }
     }
 
     fn ahead_ms(&self, of: SessionId) -> Option<i64> {

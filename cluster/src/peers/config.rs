@@ -98,7 +98,7 @@ impl Timing {
     /// The timing for a given failure-detection timeout.
     pub fn of(silence: FailureTimeout) -> Timing {
         Timing {
-            heartbeat: Duration::from_millis(100),
+            heartbeat: crate::ticks::BEAT,
             silent: silence.duration(),
             redial_min: Duration::from_millis(10),
             redial_max: Duration::from_millis(500),

@@ -9,18 +9,18 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use super::{Entry, Inner, PeerId, PeerState, STATUS_BYTES_MAX, Status, kind};
 use crate::pace::ROUND_TRIP_MAX;
-use crate::ticks::{next_tick, on_even_tick};
+use crate::ticks::{BEAT, next_beat, next_tick};
 use crate::wire::frame::{Frame, Header, OutFrame};
 use crate::wire::hello::{NodeId, Purpose};
 use crate::wire::sender::Lane;
 
-/// The poll interval of the failure detector.
+/// The poll interval of the failure detector while a peer is late. Otherwise it polls on each beat.
 const WATCH_INTERVAL: Duration = Duration::from_millis(50);
 /// A longer gap between polls means that this process was paused, which must not make peers
 /// unreachable.
 const STALL: Duration = Duration::from_millis(500);
 /// The keepalive interval of connections other than `raft`, in heartbeats.
-const KEEPALIVE_HEARTBEATS: u32 = 10;
+const KEEPALIVE_HEARTBEATS: u32 = 5;
 
 /// Records a peer's liveness and control frames for one connection.
 pub(super) struct Heard {
@@ -97,7 +97,7 @@ pub(super) fn heartbeat(status: Bytes) -> Option<OutFrame> {
 /// Sends heartbeats on `raft` connections and keepalives on the others.
 pub(super) async fn heartbeats(inner: Arc<Inner>) {
     // Align with the Raft groups' heartbeats.
-    let first = on_even_tick(Instant::now());
+    let first = next_beat();
     let mut ticks = tokio::time::interval_at(first, inner.timing.heartbeat);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     let mut count = 0u32;
@@ -114,12 +114,15 @@ pub(super) async fn heartbeats(inner: Arc<Inner>) {
         for link in entries.iter().flat_map(|entry| entry.links()) {
             let frame = match link.purpose() {
                 Purpose::Raft => Some(full.clone()),
+                // Pulses keep this connection alive.
+                Purpose::Stream if inner.own.runtime.get().is_some() => None,
                 _ if count.is_multiple_of(KEEPALIVE_HEARTBEATS) => heartbeat(Bytes::new()),
                 _ => None,
             };
             if let Some(frame) = frame {
-                // A full lane already has traffic that shows liveness.
-                let _ = link.sender().try_send(Lane::Urgent, frame);
+                // A full lane already has traffic that shows liveness. The frame is deferred to
+                // share a write with the beat's other frames.
+                let _ = link.sender().try_send_later(Lane::Urgent, frame);
             }
         }
     }
@@ -137,12 +140,12 @@ pub(super) fn dial_around(inner: &Arc<Inner>, third: NodeId) {
 
 /// The failure detector: marks peers unreachable, and reachable again.
 pub(super) async fn watch(inner: Arc<Inner>) {
-    let mut ticks = tokio::time::interval_at(next_tick(), WATCH_INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    let mut due = next_tick();
     let silent = inner.timing.silent.as_millis() as u64;
     let mut last = inner.clock();
     loop {
-        ticks.tick().await;
+        tokio::time::sleep_until(due).await;
+        due = next_beat();
         let now = inner.clock();
         let gap = now.saturating_sub(last);
         last = now;
@@ -161,7 +164,11 @@ pub(super) async fn watch(inner: Arc<Inner>) {
             // A lost packet holds up a connection for about two round trips.
             let round_trip = entry.measured.lock().round_trip().min(ROUND_TRIP_MAX);
             let timeout = silent + 2 * round_trip.as_millis() as u64;
-            let quiet = now.saturating_sub(entry.heard_ms.load(Ordering::Relaxed)) > timeout;
+            let unheard = now.saturating_sub(entry.heard_ms.load(Ordering::Relaxed));
+            let quiet = unheard > timeout;
+            if state != PeerState::Up || unheard + BEAT.as_millis() as u64 > timeout {
+                due = next_tick();
+            }
             match (state, peer) {
                 (PeerState::Up, Some(peer)) if quiet => {
                     inner.board.set(PeerState::Silent, &peer);
@@ -171,5 +178,7 @@ pub(super) async fn watch(inner: Arc<Inner>) {
                 _ => {}
             }
         }
+        let rest = due.saturating_duration_since(Instant::now() + WATCH_INTERVAL);
+        inner.own.workers_rest(now + rest.as_millis() as u64);
     }
 }

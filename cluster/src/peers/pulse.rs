@@ -19,20 +19,25 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::time::MissedTickBehavior;
 
 use super::{Inner, PeerState, Peers, kind};
 use crate::LogStore;
 use crate::pace::{NodeTiming, STUCK_TIMEOUT, Timings};
-use crate::ticks::on_even_tick;
+use crate::ticks::{BEAT, next_beat};
 use crate::version::V3;
 use crate::wire::frame::{Header, OutFrame};
 use crate::wire::hello::Purpose;
 use crate::wire::sender::Lane;
 
 /// Interval between two pulses.
-pub(super) const INTERVAL: Duration = Duration::from_millis(200);
-/// The workers are busy if the watch over the peers, which is due every 50 ms, pauses for longer.
+pub(super) const INTERVAL: Duration = BEAT;
+/// A round trip or sync below this time changes no timeout and makes no node slow.
+const PROMPT: Duration = Duration::from_millis(10);
+/// The pulses that are skipped after a prompt echo, while this node has nothing to report.
+const SKIPPED_PULSES: u8 = 3;
+/// The workers are busy if the watch over the peers, counted from 50 ms before it is due, pauses
+/// for longer.
 const BUSY_GAP_MS: u64 = 150;
 /// How long a node counts as busy after that. Its groups need this time to renew their leases.
 const BUSY_FOR_MS: u64 = 2000;
@@ -67,6 +72,11 @@ impl Own {
         self.workers_ran_ms.store(now_ms, Relaxed);
     }
 
+    /// Records that the watch pauses on purpose until `until_ms`.
+    pub(super) fn workers_rest(&self, until_ms: u64) {
+        self.workers_ran_ms.store(until_ms, Relaxed);
+    }
+
     /// Whether the workers have made no progress for so long that the peers should give up.
     pub(super) fn is_stuck(&self, now_ms: u64) -> bool {
         Duration::from_millis(self.lag_ms(now_ms)) >= STUCK_TIMEOUT
@@ -90,9 +100,18 @@ impl Own {
 pub(super) struct Measured {
     reported: NodeTiming,
     round_trips: VecDeque<Duration>,
+    /// The pulses that may still be skipped.
+    skips: u8,
 }
 
 impl Measured {
+    /// Whether the peer gets this pulse. Heartbeats from the workers replace most routine ones.
+    fn takes_pulse(&mut self, is_routine: bool) -> bool {
+        let left = self.skips.checked_sub(1).filter(|_| is_routine);
+        self.skips = left.unwrap_or(0);
+        left.is_none()
+    }
+
     pub(super) fn round_trip(&self) -> Duration {
         self.round_trips.iter().min().copied().unwrap_or_default()
     }
@@ -115,6 +134,7 @@ impl Measured {
             return;
         };
         let sample = now.saturating_sub(Duration::from_micros(u64::from_le_bytes(*sent)));
+        self.skips = if sample < PROMPT { SKIPPED_PULSES } else { 0 };
         // A busy peer echoes late, which says nothing about the link.
         if self.reported.is_busy && !self.round_trips.is_empty() && sample > self.round_trip() {
             return;
@@ -206,10 +226,11 @@ fn has_risen(is_high: &mut bool, value: Duration, limit: Duration) -> bool {
 
 async fn send_pulses(peers: Peers, store: Weak<LogStore>) {
     let inner = &*peers.0;
-    let mut ticks = tokio::time::interval_at(on_even_tick(Instant::now()), INTERVAL);
+    let mut ticks = tokio::time::interval_at(next_beat(), INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut meter, mut workers) = (SyncMeter::default(), Vec::new());
     let (mut slow_disk, mut slow_link, mut stuck_ticks) = (false, false, 0u32);
+    let mut was_prompt = false;
     loop {
         ticks.tick().await;
         let now_ms = inner.clock();
@@ -244,7 +265,14 @@ async fn send_pulses(peers: Peers, store: Weak<LogStore>) {
             true => (kind::PULSE, encode_pulse(inner.start.elapsed(), &own)),
             false => (kind::HEARTBEAT, Vec::new()),
         };
-        let nodes = peers.nodes().into_iter();
+        let is_prompt = !own.is_busy && own.sync.max(own.majority_round_trip) < PROMPT;
+        let is_routine = std::mem::replace(&mut was_prompt, is_prompt) && is_prompt;
+        let nodes = peers.nodes().into_iter().filter(|node| {
+            let entries = inner.entries.read();
+            entries
+                .get(node)
+                .is_some_and(|it| it.measured.lock().takes_pulse(is_routine))
+        });
         for link in nodes.filter_map(|node| peers.link(node, Purpose::Stream)) {
             // A full lane carries other data, which counts as a sign of life too.
             let _ = link.push(Lane::Urgent, kind, 0, body.clone());

@@ -23,6 +23,8 @@ pub(crate) struct Blocker {
     events: Arc<Events>,
     readiness: Arc<Readiness>,
     peers: OnceLock<Weak<dyn AlarmPeers>>,
+    /// Notified when an alarm of this node or of a peer changes.
+    pub(crate) changed: tokio::sync::Notify,
 }
 
 impl Blocker {
@@ -40,6 +42,7 @@ impl Blocker {
             events: Arc::clone(events),
             readiness: Arc::clone(readiness),
             peers: OnceLock::new(),
+            changed: Default::default(),
         }
     }
 
@@ -102,6 +105,7 @@ impl Blocker {
 
     /// Notifies the connections after an alarm changed, unless it concerns no publisher here.
     fn announce_change(&self, was_blocked: bool) {
+        self.changed.notify_one();
         if was_blocked || self.alarms.any() {
             self.broadcast_alarms();
         }

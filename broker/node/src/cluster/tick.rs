@@ -4,29 +4,52 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_cluster::ticks::next_tick;
+use leveret_cluster::peers::{PeerEvents, Peers};
+use leveret_cluster::ticks::{BEAT, next_beat, next_tick};
 use leveret_cluster::timeouts::{CONNECTION_ENDS_AFTER, METADATA_LEASE};
 use leveret_host::Age;
 
 use crate::cluster::ClusterNode;
+use crate::cluster::parts::Parts;
 use crate::failover::LostNodes;
 use crate::failure_detector::{CUT_OFF_TIMEOUT, RelaySelector};
 use crate::health::DiskWatchdog;
 use crate::lease::AppliedHistory;
 
-/// Interval of the slower checks: unknown leaders, lagging members, lost logs and the disk.
-const SLOW_CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// Interval between renewals of the metadata lease. An expired lease is polled on every tick.
-const LEASE_RENEWAL_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval between checks of the leader balance.
 const BALANCE_INTERVAL: Duration = Duration::from_secs(1);
 
 // Disconnected clients move to other nodes. By then their requests must not still be in a socket,
 // from where they would arrive once the partition heals.
-const _: () = assert!(
-    LEASE_RENEWAL_INTERVAL.as_millis() + CONNECTION_ENDS_AFTER.as_millis()
-        < CUT_OFF_TIMEOUT.as_millis()
-);
+const _: () =
+    assert!(BEAT.as_millis() + CONNECTION_ENDS_AFTER.as_millis() < CUT_OFF_TIMEOUT.as_millis());
+
+/// Whether nothing needs attention before the next beat: the metadata are idle and leased, all
+/// groups have leaders, and all nodes reach each other.
+fn is_calm(parts: &Parts) -> bool {
+    let (groups, detector) = (&parts.groups, &parts.detector);
+    if !groups.metadata_raft().is_some_and(|raft| raft.is_quiet()) {
+        return false;
+    }
+    let up = detector.up_nodes();
+    let reaches_all = |node: &u64| up.contains(node) && detector.direct_reach(*node) == up;
+    parts.leases.has_metadata_lease(parts.base.now_ms())
+        && groups.knows_all_leaders()
+        && parts.rpc.others().iter().all(reaches_all)
+}
+
+/// Waits for the next tick. A calm node skips the ticks before `beat`, until an event occurs.
+async fn wait(parts: &Parts, events: Option<&mut PeerEvents>, beat: tokio::time::Instant) {
+    if let Some(events) = events.filter(|_| is_calm(parts)) {
+        tokio::select! {
+            biased;
+            () = tokio::time::sleep_until(beat) => return,
+            _ = events.next() => {}
+            () = parts.groups.lease_expired.notified() => {}
+        }
+    }
+    tokio::time::sleep_until(next_tick()).await;
+}
 
 /// Runs the periodic checks: lease, majority, group retries, relays, disk and leader balance.
 pub(super) async fn run(cluster: Arc<ClusterNode>) {
@@ -36,16 +59,17 @@ pub(super) async fn run(cluster: Arc<ClusterNode>) {
     let mut lost = LostNodes::default();
     let mut relays = RelaySelector::default();
     let mut was_stalled = false;
-    let mut checked_at = leveret_host::now();
-    let mut renewed_at = leveret_host::now();
+    let mut beat = next_beat();
+    let mut events = parts.rpc.peers().map(Peers::subscribe);
     let mut history = AppliedHistory::default();
     let mut lagging = BTreeSet::new();
     loop {
-        tokio::time::sleep_until(next_tick()).await;
-        if renewed_at.age() >= LEASE_RENEWAL_INTERVAL
-            || !parts.leases.has_metadata_lease(parts.base.now_ms())
-        {
-            renewed_at = leveret_host::now();
+        wait(parts, events.as_mut(), beat).await;
+        let is_beat = tokio::time::Instant::now() >= beat;
+        if is_beat {
+            beat = next_beat();
+        }
+        if is_beat || !parts.leases.has_metadata_lease(parts.base.now_ms()) {
             parts.leases.renew_lease();
         }
         history.advance(&*parts.leases);
@@ -56,8 +80,7 @@ pub(super) async fn run(cluster: Arc<ClusterNode>) {
         parts.groups.tick();
         parts.leadership.review_reachability();
         parts.detector.select_relays(&mut relays);
-        if checked_at.age() >= SLOW_CHECK_INTERVAL {
-            checked_at = leveret_host::now();
+        if is_beat {
             parts.roles.ask_for_leaders();
             parts.majorities.report_lagging(&mut lagging);
             parts.replicas.report_transient_logs();

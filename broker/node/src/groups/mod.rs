@@ -60,6 +60,10 @@ pub struct Groups {
     placed: PlacedHandles,
     /// The rounds of proposals of the non-durable and of the durable groups.
     rounds: [Arc<Rounds>; 2],
+    /// Notified when a leader finds its lease expired, so that the periodic task retries soon.
+    pub(crate) lease_expired: tokio::sync::Notify,
+    /// Notifies all waiters when a queue group discards its leader state.
+    pub(crate) stepped_down: tokio::sync::Notify,
     metadata: OnceLock<Arc<NodeGroup>>,
     proposals: Arc<Proposals>,
     generations: Generations,
@@ -92,6 +96,8 @@ impl Groups {
             groups: groups.collect(),
             placed: PlacedHandles::new(bodies, &transport),
             rounds: Default::default(),
+            lease_expired: Default::default(),
+            stepped_down: Default::default(),
             metadata: OnceLock::new(),
             proposals: Arc::new(Proposals::new(session, transport)),
             generations: Generations::default(),

@@ -91,6 +91,8 @@ fn probe_disk(dir: &Path) -> io::Result<u64> {
 /// The state of the measurements between samples.
 pub(super) struct LatencyWatch {
     reported: ReportedLatency,
+    /// The last report that the peers were sent.
+    sent: Option<(Instant, Vec<u8>)>,
     probe: Option<JoinHandle<io::Result<u64>>>,
     disk: Probation,
     link: Probation,
@@ -100,6 +102,7 @@ impl Default for LatencyWatch {
     fn default() -> Self {
         LatencyWatch {
             reported: ReportedLatency::default(),
+            sent: None,
             probe: None,
             disk: Probation::default(),
             link: Probation::for_link(),
@@ -149,7 +152,11 @@ impl LatencyWatch {
         let flags = u64::from(now.disk) | (u64::from(now.link) << 1);
         let body = encode_words(&[self.reported.observe(sync_us), flags]);
         latencies.receive(health.groups.id(), &body);
-        health.rpc.broadcast(kind::LATENCY, METADATA_GROUP, &body);
+        let is_known = |(at, sent): &(Instant, Vec<u8>)| *sent == body && at.age() < REPORT_TTL / 3;
+        if !self.sent.as_ref().is_some_and(is_known) {
+            health.rpc.broadcast(kind::LATENCY, METADATA_GROUP, &body);
+            self.sent = Some((leveret_host::now(), body));
+        }
     }
 
     /// The disk's latency. An idle disk is probed, but only while it is suspected or slow.

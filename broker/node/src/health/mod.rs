@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{MemberId, node_of};
-use leveret_cluster::ticks::next_tick;
+use leveret_cluster::ticks::{next_tick, on_beat};
 use leveret_cluster::version::V3;
 use leveret_cluster::{GroupId, METADATA_GROUP, MIRRORED_DURABLE, is_durable};
 use leveret_host::Age;
@@ -103,17 +103,27 @@ impl Health {
         })
     }
 
-    /// The health task. It reacts to alarms on each line of the timer grid.
+    /// The health task. It takes its samples on beats, and runs on every tick during an alarm.
     pub(crate) async fn watch_health(self: Arc<Self>) {
         let mut watch = Watch::default();
         let mut sampled_at = next_tick();
         let is_cluster_wide = self.base.config().has_cluster_wide_alarms();
         loop {
-            let line = next_tick();
-            tokio::time::sleep_until(line).await;
+            let mut line = on_beat(sampled_at + SAMPLE_INTERVAL).max(next_tick());
+            let changed = self.base.blocker.changed.notified();
+            if self.base.alarms().is_raised()
+                || tokio::time::timeout_at(line, changed).await.is_ok()
+            {
+                line = next_tick();
+                tokio::time::sleep_until(line).await;
+            }
             let is_sample_due = line >= sampled_at + SAMPLE_INTERVAL;
             if is_sample_due {
-                sampled_at = line;
+                // Keep the average interval, but do not make up for a pause.
+                sampled_at += SAMPLE_INTERVAL;
+                if line >= sampled_at + SAMPLE_INTERVAL {
+                    sampled_at = line;
+                }
             }
             if !(is_sample_due || self.base.alarms().is_raised())
                 || self.base.cluster_version() < V3

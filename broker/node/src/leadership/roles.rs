@@ -9,7 +9,7 @@ use std::time::Duration;
 use leveret_cluster::peers::Link;
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
-use leveret_cluster::ticks::next_tick;
+use leveret_cluster::ticks::{next_tick, on_beat};
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_replication::leader::LeaderInit;
 use leveret_replication::session::Leader;
@@ -23,8 +23,8 @@ use crate::peer_clocks::PeerClocks;
 use crate::rpc::{PeerRpc, encode_epoch, kind};
 use leveret_queue::Location;
 
-/// How often a non-leader rechecks its role. Role changes also wake it.
-const FOLLOWER_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a member rechecks its role. Role changes and the end of an era also wake it.
+const ROLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Poll interval while the last proposals of the previous era are in flight.
 const IN_FLIGHT_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
@@ -152,10 +152,15 @@ impl Roles {
         let mut began = 0;
         loop {
             let role = raft.role();
-            // Nothing signals that a leader must start a new era, so a leader polls.
+            let stepped_down = self.groups.stepped_down.notified();
+            // A leader without an era polls until it may start one.
             let mut next_check = match role {
-                Role::Leading { .. } => next_tick(),
-                _ => tokio::time::Instant::now() + FOLLOWER_POLL_INTERVAL,
+                Role::Leading { term, .. }
+                    if mirrored.group.leader_term() != global_term(raft, term) =>
+                {
+                    next_tick()
+                }
+                _ => on_beat(tokio::time::Instant::now() + ROLE_POLL_INTERVAL),
             };
             match role {
                 _ if !mirrored.raft.is(raft) => return,
@@ -189,7 +194,21 @@ impl Roles {
             }
             // The timeout covers a group that was elected before the node was ready, or that needs
             // a new era.
-            if let Ok(false) = tokio::time::timeout_at(next_check, changed(&mut roles)).await {
+            let due = async {
+                if tokio::time::timeout_at(next_check, stepped_down)
+                    .await
+                    .is_ok()
+                {
+                    // An era that fails at once must not restart in a tight loop.
+                    tokio::time::sleep_until(next_check.min(next_tick())).await;
+                }
+            };
+            let is_running = tokio::select! {
+                biased;
+                is_running = changed(&mut roles) => is_running,
+                () = due => true,
+            };
+            if !is_running {
                 return tokio::time::sleep(POLL_INTERVAL).await;
             }
         }

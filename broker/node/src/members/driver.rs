@@ -14,6 +14,7 @@ use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::reconcile::Step;
 use leveret_cluster::raft::types::{MemberId, node_of};
+use leveret_cluster::ticks::next_beat;
 use leveret_cluster::timeouts::METADATA_LEASE;
 use leveret_cluster::{METADATA_GROUP, is_placed};
 use leveret_host::Age;
@@ -25,8 +26,6 @@ use crate::members::Membership;
 use crate::members::plan::{completion, keeps_metadata, next_learner, returned_leaver};
 use crate::placement::{metadata_target, settlement, target_members};
 
-/// Interval at which the groups are reconciled when no change is signalled.
-pub(super) const RECONCILE_INTERVAL: Duration = Duration::from_millis(250);
 /// Retry interval for the command that ends a membership change.
 const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 /// Retry interval for writing the address book.
@@ -61,7 +60,7 @@ impl Membership {
         let mut failed: Option<Instant> = None;
         let (mut polled_at, mut transferred_at) = (leveret_host::now(), leveret_host::now());
         while !self.groups.is_stopping() {
-            let waited = tokio::time::timeout(RECONCILE_INTERVAL, self.directory.next_change());
+            let waited = tokio::time::timeout_at(next_beat(), self.directory.next_change());
             let _ = waited.await;
             let (peers, forgotten) = {
                 let topology = self.base.topology();

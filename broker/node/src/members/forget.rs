@@ -9,7 +9,6 @@ use leveret_cluster::{METADATA_GROUP, MIRRORED_DURABLE};
 use leveret_topology::{ChangeNode, Command, NodeState};
 
 use crate::groups::member_ids::current_change;
-use crate::members::driver::RECONCILE_INTERVAL;
 use crate::members::{Membership, MembershipError};
 use crate::placement::removal_obstacle;
 
@@ -56,7 +55,7 @@ impl Membership {
                     _ => MembershipError::RemovalUnfinished(name.to_string()),
                 });
             }
-            leveret_host::thread::sleep(RECONCILE_INTERVAL / 5);
+            leveret_host::thread::sleep(leveret_cluster::ticks::BEAT / 4);
         }
         Ok(())
     }
