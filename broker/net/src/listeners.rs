@@ -14,14 +14,13 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
-use tokio_rustls::TlsAcceptor;
 
 use crate::bind::{BindError, listen, set_options};
 use crate::descriptors;
 use crate::proxy;
 use crate::stats::{ConnectionSlot, Counters, Stats};
 use crate::stream::Stream;
-use crate::tls::{TlsError, TlsInfo, TlsState, info};
+use crate::tls::{Handshakes, TlsError, TlsInfo, TlsState, info};
 
 /// A connection on which AMQP can begin.
 #[derive(Debug)]
@@ -85,6 +84,7 @@ struct Shared {
     net: NetConfig,
     /// Set if any socket uses TLS.
     tls: Option<TlsState>,
+    handshakes: Handshakes,
     /// File descriptors from this number on are not for connections.
     descriptors: u64,
     stats: Arc<Stats>,
@@ -111,6 +111,7 @@ impl Listeners {
         let shared = Shared {
             net: config.net.clone(),
             tls,
+            handshakes: Handshakes::new(),
             descriptors: descriptors::for_connections(),
             stats: Arc::default(),
         };
@@ -391,11 +392,13 @@ async fn prepare<S: Transport>(
     let (stream, tls) = match shared.tls.as_ref().filter(|_| tls) {
         None => (Stream::Tcp(stream), None),
         Some(state) => {
-            let acceptor = TlsAcceptor::from(state.current());
-            let handshake = timeout(limit, acceptor.accept(stream)).await;
-            let handshake =
-                handshake.map_err(|_| Failure::Slow("the TLS handshake", limit.as_millis()))?;
-            let stream = handshake.map_err(|error| Failure::Tls(leveret_tls::explained(error)))?;
+            let handshake = shared
+                .handshakes
+                .accept(stream, state.current(), limit)
+                .await;
+            let stream = handshake
+                .map_err(|error| Failure::Tls(leveret_tls::explained(error)))?
+                .ok_or(Failure::Slow("the TLS handshake", limit.as_millis()))?;
             let info = info(stream.get_ref().1, state.config());
             (Stream::Tls(Box::new(stream)), Some(info))
         }

@@ -1,6 +1,7 @@
 //! TLS of the listeners: the configuration from files, its reload, and what is told of a session.
 
 mod files;
+mod handshake;
 mod peer;
 
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use rustls::ServerConfig;
 
 pub use files::TlsError;
 use files::{Acceptor, files, load};
+pub(crate) use handshake::Handshakes;
 pub use leveret_tls::chain_file_expiry as certificate_end;
 pub(crate) use peer::info;
 pub use peer::{PeerCertificate, TlsInfo};
