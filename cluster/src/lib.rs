@@ -23,6 +23,7 @@
 #![forbid(unsafe_code)]
 
 pub mod address_book;
+pub mod blocking;
 pub mod boot;
 pub mod bootstrap;
 mod compat;

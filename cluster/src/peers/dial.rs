@@ -214,6 +214,13 @@ pub(super) fn configure(socket: &TcpStream, inner: &Inner, purpose: Purpose) -> 
     if purpose == Purpose::Raft {
         socket.configure(|it| it.set_send_buffer_size(SEND_BUFFER_BYTES))?;
     }
+    #[cfg(target_os = "linux")]
+    if matches!(purpose, Purpose::Raft | Purpose::Session) {
+        /// A frame cannot overtake data that the kernel has taken.
+        const UNSENT_BYTES_MAX: u32 = 256 << 10;
+        // Some sandboxes lack the option, and the connection works without it.
+        let _ = socket.configure(|it| it.set_tcp_notsent_lowat(UNSENT_BYTES_MAX));
+    }
     Ok(())
 }
 

@@ -57,7 +57,8 @@ impl Inbound {
         &self.answers
     }
 
-    /// The next frame, or `None` at the end. Each lane's frames arrive in order. Cancel safe.
+    /// The next frame, or `None` at the end. Within a lane, each group's frames arrive in order.
+    /// Cancel safe.
     ///
     /// # Errors
     /// An I/O error, an invalid frame, or no traffic for [`super::Timing::idle`].

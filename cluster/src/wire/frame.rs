@@ -16,6 +16,8 @@ use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::pieces::{Joiner, PIECE_BYTES, cut};
+use super::yielding::ByteSlice;
+use crate::blocking::run_blocking;
 
 /// Bytes before a frame's body.
 pub const HEADER_BYTES: usize = 20;
@@ -163,6 +165,10 @@ impl OutFrame {
         if length <= PIECE_BYTES {
             return Ok(OutFrame::encode(header, body, length));
         }
+        run_blocking(length, || OutFrame::encode_fragments(header, &body))
+    }
+
+    fn encode_fragments(header: Header, body: &Body) -> Result<OutFrame, FrameError> {
         let mut pieces = Vec::new();
         let cut = cut(body.parts());
         let count = cut.len();
@@ -205,6 +211,10 @@ impl OutFrame {
             bytes: HEADER_BYTES + length,
             more: Vec::new(),
         }
+    }
+
+    pub(super) fn group(&self) -> u16 {
+        u16::from_le_bytes([self.head[6], self.head[7]])
     }
 
     /// Whether the frame is fragmented.
@@ -306,6 +316,7 @@ pub struct FrameReader<R> {
     /// A large body that is being read.
     large: Option<(Parsed, BytesMut)>,
     joiner: Joiner,
+    slice: ByteSlice,
     bytes: u64,
 }
 
@@ -317,6 +328,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             chunk: BytesMut::with_capacity(CHUNK_BYTES),
             large: None,
             joiner: Joiner::default(),
+            slice: ByteSlice::FIRST,
             bytes: 0,
         }
     }
@@ -369,6 +381,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     /// # Errors
     /// An I/O error, or `UnexpectedEof` if the stream ends inside a frame.
     pub async fn advance(&mut self) -> io::Result<bool> {
+        self.slice.yield_at(self.bytes).await;
         let read = match &mut self.large {
             Some((parsed, body)) => {
                 let left = parsed.length - body.len();

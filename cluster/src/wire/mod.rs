@@ -15,10 +15,12 @@ pub mod frame;
 pub mod fuzzing;
 pub mod handshake;
 pub mod hello;
+mod lane;
 pub mod pieces;
 mod rotation;
 pub mod sender;
 pub mod tls;
+mod yielding;
 
 /// The read half of a connection.
 pub type ReadHalf = Box<dyn tokio::io::AsyncRead + Send + Unpin>;

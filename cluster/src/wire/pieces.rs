@@ -7,15 +7,18 @@
 use bytes::{Bytes, BytesMut};
 
 use super::frame::{BODY_BYTES_MAX, Frame, FrameError, Header, flags};
+use crate::blocking::run_blocking;
 
 /// The largest unfragmented body. It takes a sixtieth of a second at 1 Gbit/s.
 pub const PIECE_BYTES: usize = 2 << 20;
+/// The size of the fragments that this node sends. A small frame waits for one of them.
+const FRAGMENT_BYTES: usize = 256 << 10;
 
 /// Splits a body into fragments without copying.
 pub(super) fn cut(parts: &[Bytes]) -> Vec<Vec<Bytes>> {
     let mut pieces = Vec::new();
     let mut piece = Vec::new();
-    let mut room = PIECE_BYTES;
+    let mut room = FRAGMENT_BYTES;
     for part in parts {
         let mut rest = part.clone();
         while !rest.is_empty() {
@@ -24,7 +27,7 @@ pub(super) fn cut(parts: &[Bytes]) -> Vec<Vec<Bytes>> {
             piece.push(taken);
             if room == 0 {
                 pieces.push(std::mem::take(&mut piece));
-                room = PIECE_BYTES;
+                room = FRAGMENT_BYTES;
             }
         }
     }
@@ -73,6 +76,9 @@ impl Joiner {
         if frame.body.is_empty() {
             return Err(FrameError::Piece);
         }
+        if bytes > self.body.capacity() {
+            run_blocking(self.body.len(), || self.body.reserve(frame.body.len()));
+        }
         self.body.extend_from_slice(&frame.body);
         if !last {
             return Ok(None);
@@ -119,8 +125,8 @@ mod tests {
                 .map(|piece| piece.iter().map(Bytes::len).sum())
                 .collect();
             let (last, full) = lengths.split_last().expect("a piece");
-            assert!(full.iter().all(|length| *length == PIECE_BYTES));
-            assert!((1..=PIECE_BYTES).contains(last), "{sizes:?}");
+            assert!(full.iter().all(|length| *length == FRAGMENT_BYTES));
+            assert!((1..=FRAGMENT_BYTES).contains(last), "{sizes:?}");
             assert!(cut.concat().concat() == parts.concat());
         }
     }

@@ -1,10 +1,11 @@
 //! Outgoing frames: two priority lanes with byte limits, and their writer task.
 //!
-//! Each lane is FIFO, and the urgent lane goes first. An urgent frame waits only for the current
+//! A lane keeps the order of each group's frames.
+//!
+//! The urgent lane goes first. An urgent frame waits only for the current
 //! batch ([`BATCH_BYTES`], or one frame of at most a fragment's size), the socket's buffer, and one
 //! yield to other tasks (`Looks`).
 
-use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,6 +17,8 @@ use tokio::time;
 
 use super::frame::OutFrame;
 use super::hello::Purpose;
+use super::lane::Queue;
+use super::yielding::ByteSlice;
 
 /// The size limit of one write batch.
 pub const BATCH_BYTES: usize = 128 << 10;
@@ -123,13 +126,6 @@ impl Looks {
 }
 
 #[derive(Default)]
-struct Queue {
-    frames: VecDeque<OutFrame>,
-    /// The size of `frames` plus the frames being written.
-    bytes: usize,
-}
-
-#[derive(Default)]
 struct State {
     urgent: Queue,
     bulk: Queue,
@@ -220,13 +216,12 @@ impl FrameSender {
         if state.closing || state.closed {
             return Err(SendError::Closed);
         }
-        let is_first = state.urgent.frames.is_empty() && state.bulk.frames.is_empty();
+        let is_first = state.urgent.is_empty() && state.bulk.is_empty();
         let queue = state.queue(lane);
         if queue.bytes >= bound {
             return Err(SendError::Full);
         }
-        queue.bytes += frame.len();
-        queue.frames.extend(frame.into_pieces());
+        queue.push(frame);
         // A deferred frame neither delays queued frames nor wakes the writer again.
         let decides = is_first || later.is_none();
         if decides {
@@ -329,14 +324,14 @@ impl FrameSender {
                     let (mut bytes, mut slices) = (0, 0);
                     for lane in [Lane::Urgent, Lane::Bulk] {
                         let queue = state.queue(lane);
-                        while let Some(frame) = queue.frames.front() {
+                        while let Some(frame) = queue.front() {
                             bytes += frame.len();
                             slices += 1 + frame.body.parts().len();
                             let full = bytes > BATCH_BYTES || slices > SLICES_MAX;
                             if full && !batch.is_empty() {
                                 break;
                             }
-                            batch.extend(queue.frames.pop_front().map(|frame| (lane, frame)));
+                            batch.extend(queue.pop().map(|frame| (lane, frame)));
                         }
                     }
                     if !batch.is_empty() {
@@ -360,7 +355,7 @@ impl FrameSender {
             }
             let waiting = || {
                 let state = self.0.state.lock();
-                state.urgent.frames.len() + state.bulk.frames.len()
+                state.urgent.len() + state.bulk.len()
             };
             looks.look(waiting).await;
         }
@@ -373,6 +368,7 @@ impl FrameSender {
             from: leveret_host::now(),
             fruitless: 0,
         };
+        let (mut slice, mut written) = (ByteSlice::FIRST, 0);
         while self.gather(&mut batch, &mut looks).await {
             let mut slices = Vec::with_capacity(2 * batch.len());
             for (_, frame) in &batch {
@@ -386,6 +382,11 @@ impl FrameSender {
             }
             write_all(&mut stream, &mut slices).await?;
             stream.flush().await?;
+            written += batch
+                .iter()
+                .map(|(_, frame)| frame.len() as u64)
+                .sum::<u64>();
+            slice.yield_at(written).await;
             let mut state = self.0.state.lock();
             for (lane, frame) in batch.drain(..) {
                 let queue = state.queue(lane);

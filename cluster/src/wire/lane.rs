@@ -1,0 +1,114 @@
+//! The frames that wait in one lane. Each group's frames keep their order, but a small frame
+//! overtakes a backlog that belongs to other groups.
+
+use std::collections::VecDeque;
+
+use super::frame::OutFrame;
+
+/// The queued bytes from which frames may overtake.
+const BACKLOG_BYTES: usize = 128 << 10;
+/// The bytes that may overtake before the backlog advances by a frame. It is less than a fragment,
+/// so the fragments of two bodies never mix.
+const OVERTAKING_BYTES_MAX: usize = 64 << 10;
+
+#[derive(Default)]
+pub(super) struct Queue {
+    frames: VecDeque<OutFrame>,
+    /// The size of `frames` plus the frames being written.
+    pub(super) bytes: usize,
+    /// The number of frames at the front that have overtaken. The others are the backlog.
+    ahead: usize,
+    overtaking_bytes: usize,
+    /// The number of frames in the backlog, indexed by group.
+    backlog: Vec<u32>,
+}
+
+impl Queue {
+    pub(super) fn len(&self) -> usize {
+        self.frames.len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.frames.is_empty()
+    }
+
+    pub(super) fn front(&self) -> Option<&OutFrame> {
+        self.frames.front()
+    }
+
+    pub(super) fn push(&mut self, frame: OutFrame) {
+        let (group, bytes) = (usize::from(frame.group()), frame.len());
+        if self.backlog.len() <= group {
+            self.backlog.resize(group + 1, 0);
+        }
+        let overtakes = self.bytes >= BACKLOG_BYTES
+            && self.backlog[group] == 0
+            && self.overtaking_bytes + bytes <= OVERTAKING_BYTES_MAX;
+        self.bytes += bytes;
+        if overtakes {
+            self.frames.insert(self.ahead, frame);
+            self.ahead += 1;
+            self.overtaking_bytes += bytes;
+            return;
+        }
+        for piece in frame.into_pieces() {
+            self.frames.push_back(piece);
+            self.backlog[group] += 1;
+        }
+    }
+
+    /// Takes the next frame. It counts in `bytes` until the caller has written it.
+    pub(super) fn pop(&mut self) -> Option<OutFrame> {
+        let frame = self.frames.pop_front()?;
+        if self.ahead > 0 {
+            self.ahead -= 1;
+        } else {
+            self.backlog[usize::from(frame.group())] -= 1;
+            self.overtaking_bytes = 0;
+        }
+        Some(frame)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::frame::{HEADER_BYTES, Header};
+
+    fn frame(group: u16, bytes: usize) -> OutFrame {
+        let header = Header {
+            group,
+            ..Header::default()
+        };
+        OutFrame::new(header, vec![0; bytes]).expect("a frame")
+    }
+
+    #[test]
+    fn small_frame_overtakes_other_groups_only() {
+        let mut queue = Queue::default();
+        for (group, bytes) in [
+            (1, 900_000),
+            (1, 1),
+            (2, 2),
+            (2, 3),
+            (2, 100_000),
+            (2, 4),
+            (3, 5),
+        ] {
+            queue.push(frame(group, bytes));
+        }
+        let sizes = std::iter::from_fn(|| Some(queue.pop()?.len() - HEADER_BYTES));
+        assert_eq!(sizes.collect::<Vec<_>>(), [2, 3, 5, 900_000, 1, 100_000, 4]);
+    }
+
+    #[test]
+    fn small_frames_do_not_starve_the_backlog() {
+        let mut queue = Queue::default();
+        queue.push(frame(1, 3 << 20));
+        let overtaken = (0..1000).position(|_| {
+            queue.push(frame(2, 1024 - HEADER_BYTES));
+            queue.pop().is_some_and(|next| next.group() == 1)
+        });
+        assert_eq!(overtaken, Some(OVERTAKING_BYTES_MAX / 1024));
+    }
+}
