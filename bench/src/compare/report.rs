@@ -172,6 +172,7 @@ pub fn markdown(records: &[Record], plots: &[Plot], folder: &str) -> String {
     };
     report.head();
     report.throughput();
+    report.fairness();
     report.others();
     report.churn();
     report.failures();
@@ -403,6 +404,40 @@ impl Report<'_> {
         self.line("");
         self.line("Latency is publish to confirm where there are confirms, else publish to delivery; of a call for RPC; of one write with its fdatasync for the disk; there and back for the round trip. What the host took from the processors is in the latencies. \
              The peak of memory has mapped files in it, as Leveret's journal, which the system takes back as it needs them; what is a broker's own does not.\n");
+    }
+
+    /// The figures of calls beside a bulk load, and of consumers beside unbounded publishers.
+    fn fairness(&mut self) {
+        let scenarios = self.scenarios(|r| {
+            let is_unbounded = Sent::of(&r.command) == Sent::Unbounded;
+            r.number("outcome.bulk_per_s").is_some()
+                || is_unbounded && r.number("outcome.consumed_percent").is_some()
+        });
+        if scenarios.is_empty() {
+            return;
+        }
+        self.line("## Fairness\n");
+        self.line("| scenario | broker | p95 µs | consumed while publishing, % | bulk msg/s |");
+        self.line("|---|---|---|---|---|");
+        for scenario in scenarios {
+            for broker in self
+                .brokers(&scenario)
+                .iter()
+                .filter(|b| !b.starts_with("limit"))
+            {
+                let paths = [
+                    "outcome.end_to_end.p95_us",
+                    "outcome.consumed_percent",
+                    "outcome.bulk_per_s",
+                ];
+                let cells = paths.map(|path| cell(self.spread(&scenario, broker, &[path])));
+                self.line(&format!(
+                    "| {scenario} | {broker} | {} |",
+                    cells.join(" | ")
+                ));
+            }
+        }
+        self.line("");
     }
 
     /// What the last party waits for: the call, or the confirm, or the delivery.

@@ -50,6 +50,10 @@ pub struct Outcome {
     pub received_per_s: f64,
     /// The figure that counts: delivered, or confirmed, or sent, whichever is last in the scenario.
     pub rate_per_s: f64,
+    /// The deliveries that arrived while publishing, in percent of those that were due.
+    pub consumed_percent: Option<f64>,
+    /// The rate of the bulk load beside the calls.
+    pub bulk_per_s: Option<f64>,
     /// Publish to confirm.
     pub confirm: Option<LatencySummary>,
     /// Publish to delivery.
@@ -122,6 +126,7 @@ pub struct Watched {
     memory: Memory,
     blocked_s: f64,
     series: Vec<Sample>,
+    copies: u64,
     goal: Goal,
     interrupted: bool,
 }
@@ -224,6 +229,7 @@ impl Watch<'_> {
             memory,
             blocked_s,
             series: series.samples,
+            copies: self.copies,
             goal: self.goal,
             interrupted,
         }
@@ -358,6 +364,10 @@ impl Watched {
             confirmed_per_s: publishing.confirmed as f64 / publishing_s,
             received_per_s: counts.received as f64 / elapsed_s,
             rate_per_s: counted as f64 / elapsed_s,
+            consumed_percent: (self.goal == Goal::Received && publishing.sent > 0).then(|| {
+                100.0 * publishing.received as f64 / (publishing.sent * self.copies) as f64
+            }),
+            bulk_per_s: None,
             confirm: confirm.summary(),
             end_to_end: end_to_end.summary(),
             integrity,

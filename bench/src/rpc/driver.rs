@@ -108,13 +108,13 @@ impl PeerThread {
         self.figures
     }
 
-    /// Makes the calls that are due.
+    /// Sends the calls and replies that are due.
     fn start(&mut self, shared: &Shared) -> Result<()> {
         for peer in &mut self.peers {
-            if let Peer::Caller(caller) = peer
-                && !caller.is_calling()
-            {
-                caller.start(shared, &mut self.figures)?;
+            match peer {
+                Peer::Caller(caller) if caller.is_calling() => {}
+                Peer::Caller(caller) => caller.start(shared, &mut self.figures)?,
+                Peer::Server(server) => server.reply()?,
             }
         }
         Ok(())
@@ -194,7 +194,10 @@ impl PeerThread {
                     c.event(*s, event, shared, &mut self.figures)?;
                     self.schedule.want(c.due_ns(shared));
                 }
-                Peer::Server(server) => server.event(*s, event, &mut self.figures)?,
+                Peer::Server(server) => {
+                    server.event(*s, event, &mut self.figures)?;
+                    self.schedule.want(server.due_ns());
+                }
             }
         }
         // Acks of a whole batch of requests leave together.
@@ -213,5 +216,9 @@ fn callers(peers: &[Peer]) -> impl Iterator<Item = &Caller> {
 }
 
 fn next_due(peers: &[Peer], shared: &Shared) -> Option<u64> {
-    callers(peers).filter_map(|c| c.due_ns(shared)).min()
+    let due = peers.iter().filter_map(|peer| match peer {
+        Peer::Caller(caller) => caller.due_ns(shared),
+        Peer::Server(server) => server.due_ns(),
+    });
+    due.min()
 }

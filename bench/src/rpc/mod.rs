@@ -17,9 +17,9 @@ mod server;
 mod tests;
 
 use crate::clock::now_ns;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::integrity::Verdict;
-use crate::load::{Counts, Goal, Outcome, Pace, Shared, Watch};
+use crate::load::{self, Counts, Goal, Ledger, Outcome, Pace, Shared, Watch};
 use crate::net::{Client, QueueOptions};
 use crate::stats::Latency;
 use crate::stats::procfs::Broker;
@@ -34,6 +34,28 @@ use server::Server;
 /// # Errors
 /// A connection failed, or the broker broke the protocol.
 pub fn run(plan: &RpcPlan, broker: &Broker, progress: bool) -> Result<Outcome> {
+    let Some(bulk) = plan.bulk_plan()? else {
+        return call(plan, broker, progress);
+    };
+    let (calls, bulk) = std::thread::scope(|scope| {
+        let load = || load::run(&bulk, &Broker::default(), &mut Ledger::new(&bulk), false);
+        let load = scope.spawn(load);
+        (call(plan, broker, progress), load.join())
+    });
+    let mut outcome = calls?;
+    let bulk = bulk.map_err(|_| Error::Failed("the bulk load panicked".into()))??;
+    outcome.bulk_per_s = Some(bulk.rate_per_s);
+    let faults = bulk.integrity.filter(|verdict| !verdict.is_clean());
+    let failure = bulk
+        .failure
+        .or(faults.map(|verdict| format!("{verdict:?}")));
+    outcome.failure = outcome
+        .failure
+        .or(failure.map(|why| format!("bulk load: {why}")));
+    Ok(outcome)
+}
+
+fn call(plan: &RpcPlan, broker: &Broker, progress: bool) -> Result<Outcome> {
     let mut control = Client::open(plan.uri(0))?;
     declare(plan, &mut control)?;
     let mut servers = Vec::new();

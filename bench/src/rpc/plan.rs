@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use crate::error::{Error, Result};
 use crate::flags::Flags;
-use crate::load::{bounded, take_arguments, take_uris};
+use crate::load::{Plan, bounded, take_arguments, take_uris};
 use crate::net::QueueOptions;
 use crate::uri::Uri;
 use crate::wire::{FieldValue, Properties, STAMP_BYTES, Table};
@@ -33,6 +33,12 @@ pub struct RpcPlan {
     pub durable: bool,
     /// Deliveries without ack per server; 0: no limit.
     pub prefetch: u16,
+    /// Milliseconds between a request's arrival and its reply.
+    pub handler_ms: u64,
+    /// Unrelated queues that each have a publisher and a consumer at full speed.
+    pub bulk: usize,
+    /// The size of their messages, in bytes.
+    pub bulk_size: usize,
     pub time_s: f64,
     pub warmup_s: f64,
     /// A call that takes longer counts as lost.
@@ -60,6 +66,9 @@ impl RpcPlan {
             size: bounded(flags, "size", 512, 100_000)?,
             durable: flags.switch("durable"),
             prefetch: bounded(flags, "prefetch", 0, u64::from(u16::MAX))? as u16,
+            handler_ms: bounded(flags, "handler-ms", 0, 60_000)? as u64,
+            bulk: bounded(flags, "bulk", 0, 10_000)?,
+            bulk_size: bounded(flags, "bulk-size", 100, 512 << 20)?,
             time_s: flags.seconds("time", 10.0)?,
             warmup_s: flags.seconds("warmup", 0.0)?,
             timeout_s: flags.seconds("timeout", 60.0)?,
@@ -87,6 +96,26 @@ impl RpcPlan {
             return Err(Error::Usage("--warmup must be shorter than --time".into()));
         }
         Ok(plan)
+    }
+
+    /// The load that runs beside the calls, if there is one.
+    pub(super) fn bulk_plan(&self) -> Result<Option<Plan>> {
+        let defaults = Plan::take(&mut Flags::new([]))?;
+        Ok((self.bulk > 0).then(|| Plan {
+            uris: self.uris.clone(),
+            setup_uri: self.uri(0).clone(),
+            producers: self.bulk,
+            consumers: self.bulk,
+            queues: self.bulk,
+            size: self.bulk_size,
+            durable: self.durable || self.is_quorum(),
+            time_s: self.time_s,
+            warmup_s: self.warmup_s,
+            threads: 1,
+            queue_arguments: self.queue_arguments.clone(),
+            prefix: format!("{}-bulk", self.prefix),
+            ..defaults
+        }))
     }
 
     /// The broker that connection `n` goes to.

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use super::content::{ANSWERED_AGAIN_NS, CORRELATION_PLACE, Envelope, Event};
 use super::driver::Figures;
 use super::plan::RpcPlan;
+use crate::clock::now_ns;
 use crate::error::{Error, Result};
 use crate::net::{Client, Socket};
 use crate::wire::{Stamp, put_ack};
@@ -19,7 +20,9 @@ pub struct Server {
     replies: Vec<Envelope>,
     /// Pool connections without a reply under way; the last used one is used first.
     idle: Vec<usize>,
-    waiting: VecDeque<Stamp>,
+    /// Requests, each with the time at which its handler ends.
+    waiting: VecDeque<(u64, Stamp)>,
+    handler_ns: u64,
 }
 
 impl Server {
@@ -50,6 +53,7 @@ impl Server {
             idle: (1..sockets.len()).rev().collect(),
             sockets,
             waiting: VecDeque::new(),
+            handler_ns: plan.handler_ms * 1_000_000,
         })
     }
 
@@ -75,7 +79,7 @@ impl Server {
                         if redelivered {
                             stamp.time_ns = ANSWERED_AGAIN_NS;
                         }
-                        self.waiting.push_back(stamp);
+                        self.waiting.push_back((now_ns() + self.handler_ns, stamp));
                     }
                     _ => figures.misrouted += 1,
                 }
@@ -86,11 +90,25 @@ impl Server {
                 return Err(Error::Failed("the broker refused a reply".into()));
             }
         }
-        while !self.waiting.is_empty() {
+        self.reply()
+    }
+
+    /// When the next reply is due, unless it waits for a connection.
+    pub fn due_ns(&self) -> Option<u64> {
+        let (due_ns, _) = self.waiting.front()?;
+        (!self.idle.is_empty()).then_some(*due_ns)
+    }
+
+    /// Sends the replies that are due.
+    ///
+    /// # Errors
+    /// A connection ended.
+    pub fn reply(&mut self) -> Result<()> {
+        while self.due_ns().is_some_and(|due| due <= now_ns()) {
             let Some(connection) = self.idle.pop() else {
                 break;
             };
-            let Some(stamp) = self.waiting.pop_front() else {
+            let Some((_, stamp)) = self.waiting.pop_front() else {
                 break;
             };
             let sending = &mut self.sockets[connection];

@@ -71,3 +71,18 @@ fn calls_on_a_schedule_are_all_made_and_timed_from_when_they_were_due() {
     let calls = outcome.end_to_end.unwrap();
     assert!(calls.p50_us > 10_000.0, "{calls:?}");
 }
+
+#[test]
+fn handler_delays_each_reply() {
+    let outcome = relayed("--handler-ms 20", None);
+    assert!(outcome.integrity.unwrap().is_clean());
+    assert!((1..=50).contains(&outcome.totals.received));
+    assert!(outcome.end_to_end.unwrap().p50_us >= 20_000.0);
+}
+
+#[test]
+fn bulk_load_runs_beside_the_calls() {
+    let outcome = relayed("--bulk 1 --rate 50", None);
+    assert_eq!(outcome.failure, None);
+    assert!(outcome.integrity.unwrap().is_clean() && outcome.bulk_per_s > Some(0.0));
+}

@@ -159,6 +159,12 @@ pub fn table(o: &Outcome) -> String {
             format!("{}  ({:.0}/s)", o.totals.received, o.received_per_s),
         ),
     ];
+    if let Some(percent) = o.consumed_percent {
+        rows.push(("consumed", format!("{percent:.1} % while publishing")));
+    }
+    if let Some(rate) = o.bulk_per_s {
+        rows.push(("bulk load", format!("{rate:.0} msg/s")));
+    }
     if o.interrupted {
         rows.push(("ended", "by a signal, before its time".into()));
     }

@@ -64,6 +64,7 @@ impl Latency {
             mean_us: h.mean() / 1e3,
             p50_us: at(0.5),
             p90_us: at(0.9),
+            p95_us: at(0.95),
             p99_us: at(0.99),
             p999_us: at(0.999),
             p9999_us: at(0.9999),
@@ -80,6 +81,8 @@ pub struct LatencySummary {
     pub mean_us: f64,
     pub p50_us: f64,
     pub p90_us: f64,
+    #[serde(default)]
+    pub p95_us: f64,
     pub p99_us: f64,
     pub p999_us: f64,
     pub p9999_us: f64,
@@ -90,9 +93,10 @@ impl LatencySummary {
     /// One line for people.
     pub fn line(&self) -> String {
         format!(
-            "p50 {}  p90 {}  p99 {}  p99.9 {}  max {}",
+            "p50 {}  p90 {}  p95 {}  p99 {}  p99.9 {}  max {}",
             human(self.p50_us),
             human(self.p90_us),
+            human(self.p95_us),
             human(self.p99_us),
             human(self.p999_us),
             human(self.max_us)
