@@ -240,6 +240,10 @@ pub trait Broker: Send + Sync + 'static {
     fn versions(&self) -> VersionReport {
         VersionReport::default()
     }
+    /// Samples of how long ready work waited for a worker thread, in seconds.
+    fn scheduling_delays(&self) -> leveret_stats::Histogram {
+        leveret_stats::Histogram::default()
+    }
     /// The number of this node's slices of work that took over 100 ms, by operation.
     fn long_slices(&self) -> Vec<(&'static str, u64)> {
         Vec::new()

@@ -17,6 +17,7 @@ use tokio::sync::Notify;
 use crate::alarms::Blocker;
 use crate::clock::Clock;
 use crate::events::Events;
+use crate::scheduler::Scheduler;
 use crate::topology::SharedTopology;
 use crate::{
     Alarms, Connections, Counters, ExchangeFlows, QueueTime, Readiness, ServingState, Stop,
@@ -53,6 +54,7 @@ pub struct Base {
     pub(crate) serving_state: ServingState,
     pub(crate) readiness: Arc<Readiness>,
     pub(crate) tracing: Arc<Tracing>,
+    pub(crate) scheduler: Arc<Scheduler>,
     /// Notified when a group's next timer moves earlier.
     pub(crate) timer: Notify,
     pub(crate) stop: Arc<Stop>,
@@ -121,6 +123,12 @@ impl Base {
     /// Message counters per exchange.
     pub fn exchange_flows(&self) -> &ExchangeFlows {
         &self.exchange_flows
+    }
+
+    /// Shares the worker threads among the connections.
+    #[inline]
+    pub fn scheduler(&self) -> &Arc<Scheduler> {
+        &self.scheduler
     }
 
     /// The registry of open connections.

@@ -64,6 +64,7 @@ mod resources;
 mod restrictions;
 mod routing;
 mod rpc;
+pub mod scheduler;
 mod serving_state;
 pub mod session;
 mod start_error;

@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use leveret_cluster::raft::types::{Payload, raft_term};
+use leveret_cluster::version::V6;
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_host::Age;
 use leveret_queue::{DeadLetter, QueueId, SessionId};
@@ -161,6 +162,18 @@ impl GroupHost for ClusterTransport {
         head.extend_from_slice(&to.incarnation.to_le_bytes());
         ends.rpc
             .push_parts(to.node, kind::FROM_LEADER, group, down.encode_parts(head));
+    }
+
+    fn pause_publishers(&self, node: u64, group: GroupId, queue: QueueId, pause_ms: u8) {
+        let Some(ends) = self.ends() else { return };
+        if node == ends.groups.id() {
+            if let Some(session) = ends.groups.session(group) {
+                session.pause_publishers(queue, pause_ms);
+            }
+        } else if ends.base.store().data_version() >= V6 {
+            let body = [&queue.to_le_bytes()[..], &[pause_ms]].concat();
+            ends.rpc.push(node, kind::THROTTLE, group, body, None);
+        }
     }
 
     fn applied(&self, group: GroupId, index: u64, payload: &Bytes, now_ms: u64) {

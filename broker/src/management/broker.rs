@@ -378,6 +378,10 @@ impl Broker for NodeBroker {
         self.node.upgrade().version_report()
     }
 
+    fn scheduling_delays(&self) -> leveret_stats::Histogram {
+        crate::status::report::histogram(&self.node.base().scheduler().delays_us(), 1e-6)
+    }
+
     fn long_slices(&self) -> Vec<(&'static str, u64)> {
         leveret_replication::slices::long_slices()
     }

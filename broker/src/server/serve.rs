@@ -75,6 +75,7 @@ pub(super) async fn serve(
         shovels,
         ctl,
     } = services;
+    let sampler = leveret_host::spawn(Arc::clone(node.base().scheduler()).sample_delays());
     let timers = leveret_host::spawn(Arc::clone(node.queues()).run_timers());
     let events = leveret_host::spawn(Arc::clone(node.event_exchange()).publish());
     // Accept clients last, so that they find all services running. A node that was reset waits for
@@ -161,6 +162,7 @@ pub(super) async fn serve(
     }
     events.abort();
     let _ = events.await;
+    sampler.abort();
     timers.abort();
     // Wait, so that a dead letter that has reached its target is settled before the journal closes.
     let _ = timers.await;

@@ -193,7 +193,7 @@ pub fn descriptors() -> (u64, u64) {
     (open, limit.unwrap_or(0))
 }
 
-fn histogram(from: &leveret_storage::Histogram, unit: f64) -> Histogram {
+pub(crate) fn histogram(from: &leveret_storage::Histogram, unit: f64) -> Histogram {
     let bound = |at| leveret_storage::Histogram::bound(at).map_or(f64::INFINITY, |n| n as f64);
     let counts = from.counts.iter().enumerate();
     Histogram {

@@ -29,12 +29,8 @@ const LARGE_FRAME_BYTES: usize = 2 * READ_BYTES;
 const SLICES_MAX: usize = 32;
 /// Maximum iterations in one poll before the task yields.
 const ITERATIONS_MAX: usize = 16;
-/// Time budget of one poll of all connections; each yields after its share. Inter-node heartbeats
-/// run on the same workers and pass through several tasks in sequence, so they would be late if a
-/// hundred publishers took 10 ms each.
-const ROUND_TIME_BUDGET: Duration = Duration::from_millis(10);
-/// The minimum time share of a connection.
-const TIME_SLICE_MIN: Duration = Duration::from_micros(250);
+/// A connection that has run for this long yields after its current iteration.
+const TIME_SLICE: Duration = Duration::from_micros(250);
 /// Traffic below this size costs more in system calls and wakeups than in bytes.
 const SMALL_BYTES: u64 = 8 << 10;
 /// Timeout for the peer to answer connection.close, to read more of the output before close-ok, and
@@ -87,6 +83,8 @@ struct Task<S> {
     is_standalone: bool,
     /// The last poll let other connections go first.
     has_yielded: bool,
+    /// The wait of a connection that has used up its time slice.
+    next_slice: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
     stage: Stage,
     timer: Pin<Box<Sleep>>,
     /// While this timer runs, the publisher is throttled and the socket is not read.
@@ -135,6 +133,7 @@ where
         unflushed: false,
         is_standalone: node.cluster().is_none(),
         has_yielded: false,
+        next_slice: None,
         stage: Stage::Open,
         timer: Box::pin(sleep(Duration::from_secs(1))),
         throttle: None,
@@ -158,6 +157,10 @@ impl<S> Drop for Task<S> {
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.awaits_slice(cx) {
+            return Poll::Pending;
+        }
+        self.node.base().scheduler().note_activity();
         let may_yield = self.is_standalone && !std::mem::take(&mut self.has_yielded);
         let queued = self.connection.outbox().queued_bytes() as u64;
         if may_yield && worker::is_busy() && (1..SMALL_BYTES).contains(&queued) {
@@ -212,16 +215,28 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
             if is_first && (self.received.0 - received) + (self.sent.0 - sent) < SMALL_BYTES {
                 continue;
             }
-            let elapsed = started.elapsed();
-            if elapsed >= TIME_SLICE_MIN
-                && elapsed * self.node.connections().len() as u32 >= ROUND_TIME_BUDGET
-            {
+            if started.elapsed() >= TIME_SLICE {
                 break;
             }
         }
         self.connection.set_traffic(self.received, self.sent);
-        cx.waker().wake_by_ref();
+        // A connection with little traffic and no input left was only preempted.
+        let traffic = (self.received.0 - received) + (self.sent.0 - sent);
+        if traffic >= SMALL_BYTES || !self.partial.is_empty() {
+            let scheduler = Arc::clone(self.node.base().scheduler());
+            self.next_slice = Some(Box::pin(scheduler.next_slice()));
+        }
+        if !self.awaits_slice(cx) {
+            worker::wake_later(cx);
+        }
         Poll::Pending
+    }
+
+    /// Whether the connection is busy, and other connections go first.
+    fn awaits_slice(&mut self, cx: &mut Context<'_>) -> bool {
+        self.next_slice
+            .take_if(|wait| wait.as_mut().poll(cx).is_ready());
+        self.next_slice.is_some()
     }
 
     /// Whether the publisher is throttled. Starts the throttle if a queue reported congestion.

@@ -62,6 +62,10 @@ pub(super) fn dispatch(
             };
             mirrored.receive(leader, connection, down);
         }
+        kind::THROTTLE => {
+            let session = groups.session(group).ok_or("unknown group")?;
+            session.pause_publishers(input.u64().or(Err(SHORT))?, input.u8().or(Err(SHORT))?);
+        }
         kind::PROPOSE => groups.propose_metadata(input.u64().or(Err(SHORT))?, body.slice(8..)),
         kind::APPLIED => groups
             .proposals()

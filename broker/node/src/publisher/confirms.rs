@@ -152,6 +152,13 @@ impl Confirms {
         self.is_full
     }
 
+    /// Whether `window` bytes are in flight. One large batch does not count, so that the next is read
+    /// while it commits.
+    #[inline]
+    pub(super) fn fills(&self, window: usize) -> bool {
+        self.bytes >= window && self.queue.len() > 1
+    }
+
     /// Returns the number of unconfirmed publishes of a channel.
     pub fn unconfirmed(&self, channel: u16, generation: u32) -> u64 {
         let mine = self.queue.iter();

@@ -9,6 +9,7 @@
 mod batch;
 mod commit;
 mod confirms;
+mod pacing;
 
 use std::sync::Arc;
 
@@ -22,6 +23,7 @@ pub use crate::submission::{Receipt, Submission};
 pub use batch::{Batch, Confirmed, ENTRY_BYTES_MAX, GroupBatch, InSession, Mark};
 pub use commit::SealedBatch;
 pub use confirms::{Confirms, Pending, SentReply};
+pub(crate) use pacing::Pacing;
 
 /// One connection's handle for publishing.
 #[derive(Debug)]

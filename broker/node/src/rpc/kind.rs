@@ -34,3 +34,5 @@ pub const RESPONSE: u8 = 33;
 pub const ALARMS: u8 = 34;
 /// A direct reply: `length u8, token`, then the message.
 pub const REPLY: u8 = 35;
+/// Pauses or resumes a queue's bulk publishers, from cluster version 6 on: `queue u64, pause_ms u8`.
+pub const THROTTLE: u8 = 36;

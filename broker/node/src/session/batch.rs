@@ -155,6 +155,9 @@ impl ClientSession {
             sync,
             is_awaited,
         };
+        let is_first = self.batch.bytes == 0;
+        self.pacing
+            .note(&self.publisher, group, &submission, is_first, self.now_ms);
         match self.publisher.submit(group, submission, self.now_ms) {
             Ok(receipt) => {
                 self.crowded |= receipt.congested;

@@ -51,7 +51,7 @@ use leveret_trace::Tap;
 use crate::auth::Principal;
 use crate::outbox::{Event, Outbox};
 use crate::pending_reply::Asked;
-use crate::publisher::{Batch, Confirms};
+use crate::publisher::{Batch, Confirms, Pacing};
 use crate::{Alarms, Base, ConnectionInfo, Counts, Publisher, Reservation};
 
 pub use channel::{PSEUDO_QUEUE, Publish, SessionChannel, Subscribe};
@@ -97,6 +97,7 @@ pub struct ClientSession {
     pub now_ms: u64,
     /// The connection published faster than consumers receive, and should be throttled.
     pub crowded: bool,
+    pacing: Pacing,
     /// Fan-out of the current read: the sum of the destination queues of its messages. Messages
     /// with a single destination are not counted.
     pub places: usize,
@@ -192,6 +193,7 @@ impl ClientSession {
             asked: Asked::default(),
             now_ms,
             crowded: false,
+            pacing: Pacing::default(),
             places: 0,
             uptime_s: 0,
             counts: Counts::default(),
@@ -276,16 +278,16 @@ impl ClientSession {
         !self.confirms.is_empty()
     }
 
-    /// Whether the session has used its share of the node's bytes in flight.
+    /// Whether the session has used its share of the node's bytes in flight, or its window.
     #[inline]
     pub fn is_in_flight_full(&self) -> bool {
-        self.confirms.is_full()
+        self.confirms.is_full() || self.pacing.is_full(&self.confirms)
     }
 
     /// Whether the client publishes faster than consumers receive. Clears the flag.
     #[inline]
     pub fn take_congested(&mut self) -> bool {
-        std::mem::take(&mut self.crowded)
+        std::mem::take(&mut self.crowded) || self.pacing.is_paused(&self.publisher)
     }
 
     /// Wakes the protocol's task for deliveries, events, commits and answers.

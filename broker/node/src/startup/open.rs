@@ -151,6 +151,7 @@ pub(super) fn open(
         exchange_flows: Default::default(),
         logins: Default::default(),
         serving_state: Default::default(),
+        scheduler: Arc::default(),
         timer: Notify::new(),
         config,
         name,

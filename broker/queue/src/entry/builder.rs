@@ -142,6 +142,11 @@ impl EntryBuilder {
         self.durable = true;
     }
 
+    /// The queues that the entry names.
+    pub fn queues(&self) -> impl Iterator<Item = QueueId> + '_ {
+        self.slots.iter().map(|slot| slot.queue)
+    }
+
     /// Whether `more` queues still fit in the table.
     pub fn has_slots(&self, more: usize) -> bool {
         self.slots.len() + more <= SLOTS_MAX

@@ -266,6 +266,11 @@ impl QueueRef<'_> {
         parked?.due_span_ms()
     }
 
+    /// The number of deliveries to consumers, or `None` for a stream, which keeps its messages.
+    pub fn consumed(&self) -> Option<u64> {
+        self.0.stream.is_none().then_some(self.0.turn)
+    }
+
     /// Messages that were admitted and wait to be committed.
     pub fn admitted(&self) -> u64 {
         self.0.admitted.0

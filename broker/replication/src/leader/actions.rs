@@ -23,6 +23,8 @@ pub(super) enum Action {
     Propose(u64, Bytes),
     DeadLetter(DeadLetter),
     DeleteQueue(QueueId),
+    /// The node, the queue, and the pause in milliseconds.
+    PausePublishers(u64, QueueId, u8),
 }
 
 impl Action {
@@ -31,7 +33,10 @@ impl Action {
         match self {
             Action::Send(_, to, _) => *to == session,
             Action::Deliver(run) => run.session == session,
-            Action::Propose(..) | Action::DeadLetter(_) | Action::DeleteQueue(_) => false,
+            Action::Propose(..)
+            | Action::DeadLetter(_)
+            | Action::DeleteQueue(_)
+            | Action::PausePublishers(..) => false,
         }
     }
 }
@@ -197,6 +202,9 @@ impl ReplicatedGroup {
                     }
                     Action::DeadLetter(dead) => self.host.dead_letter(self.id, dead),
                     Action::DeleteQueue(queue) => self.host.unused(self.id, queue),
+                    Action::PausePublishers(node, queue, pause_ms) => {
+                        self.host.pause_publishers(node, self.id, queue, pause_ms);
+                    }
                 }
                 budget -= 1;
             }

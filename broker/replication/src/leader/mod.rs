@@ -42,6 +42,7 @@ mod requests;
 mod rounds;
 mod state;
 mod storage;
+mod throttle;
 mod views;
 mod window;
 
@@ -124,6 +125,9 @@ pub trait GroupHost: Send + Sync {
     }
     /// Called after the group has discarded its leader state, with the group's lock held.
     fn stepped_down(&self, _group: GroupId) {}
+    /// Calls [`Session::pause_publishers`](crate::session::Session::pause_publishers) on `node`. The
+    /// call may be lost.
+    fn pause_publishers(&self, _node: u64, _group: GroupId, _queue: QueueId, _pause_ms: u8) {}
     /// Called before this node applies a committed entry, for message tracing.
     fn applied(&self, _group: GroupId, _index: u64, _payload: &Bytes, _now_ms: u64) {}
 }
@@ -290,6 +294,8 @@ impl ReplicatedGroup {
     fn unlock_and_flush(&self, mut guard: TimedGuard<'_, State>, now_ms: u64) {
         if let Some(leading) = guard.leading.as_mut() {
             self.collect_effects(leading, now_ms);
+            let announce = |action| self.actions.lock().push_back(action);
+            leading.throttle.update(&leading.machine, now_ms, announce);
             let may_propose = leading.window.opens_ms(leading.proposals, now_ms) <= now_ms;
             if may_propose && leading.is_due(now_ms) && !self.hold_for_round(leading) {
                 let action = leading.take_batch(&self.gauge);

@@ -81,6 +81,9 @@ impl ReplicatedGroup {
         {
             peer.published = number;
         }
+        leading
+            .throttle
+            .published(session.node, &builder, &leading.machine, now_ms);
         // The entry records which publishes were refused. The session is told when it is applied.
         let effects = &mut leading.effects;
         leading

@@ -183,6 +183,7 @@ impl ReplicatedGroup {
             is_held: false,
             proposals: 1,
             window: Default::default(),
+            throttle: Default::default(),
             after_batch: Vec::new(),
             after_proposed: Vec::new(),
             leadership_proven: false,

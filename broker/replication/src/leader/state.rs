@@ -88,6 +88,7 @@ pub(super) struct LeaderState {
     pub(super) proposals: usize,
     /// Decides when the next entry may be proposed.
     pub(super) window: super::window::Window,
+    pub(super) throttle: super::throttle::Throttle,
     /// Actions to take when `batch` is committed.
     pub(super) after_batch: Vec<(SessionId, AfterCommit)>,
     /// Actions that wait for proposed entries, each with the number of entries still to be applied.

@@ -17,6 +17,7 @@
 //!   transit nor delivers it again.
 
 mod consumer;
+mod flow;
 mod reattach;
 mod receive;
 mod state;
@@ -24,7 +25,8 @@ mod state;
 mod tests;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Instant;
 
 use crate::{QueueReply, Reply};
 use bytes::Bytes;
@@ -36,6 +38,8 @@ use leveret_queue::{
 use parking_lot::{Mutex, MutexGuard};
 
 use self::consumer::{Consumer, State};
+pub use self::flow::BULK_BYTES;
+pub(crate) use self::flow::PAUSED_QUEUES_MAX;
 use self::state::{Batch, SessionState};
 use super::message::{SessionId, ToLeader};
 
@@ -89,6 +93,9 @@ pub struct Session {
     group: GroupId,
     inner: Mutex<SessionState>,
     committed: AtomicU64,
+    window: AtomicUsize,
+    /// The queues whose bulk publishers the leader has paused, each with the end of its pause.
+    paused: Mutex<Vec<(QueueId, Instant)>>,
     transport: Arc<dyn Transport>,
 }
 
@@ -106,6 +113,8 @@ impl Session {
             group,
             inner: Mutex::default(),
             committed: AtomicU64::new(0),
+            window: AtomicUsize::new(flow::WINDOW_INITIAL),
+            paused: Mutex::default(),
             transport,
         }
     }

@@ -163,6 +163,9 @@ impl Session {
         // The committed number never decreases and never exceeds the last batch sent.
         let known = number.min(inner.last);
         self.committed.fetch_max(known, Ordering::AcqRel);
+        if let Some(window) = inner.timer.committed(known, self.window()) {
+            self.window.store(window, Ordering::Relaxed);
+        }
         drop(inner);
         for notify in wake {
             notify.notify();

@@ -14,6 +14,7 @@ use leveret_queue::{
 use rustc_hash::FxHashSet;
 
 use super::consumer::{Consumer, State, Unacked};
+use super::flow::{BULK_BATCHES, BULK_BYTES, CommitTimer};
 use super::{Leader, Refused};
 use crate::message::{ConsumerKey, SettleSeqs, ToLeader};
 
@@ -99,6 +100,7 @@ pub(super) struct SessionState {
     /// Number of the last batch submitted.
     pub(super) last: u64,
     pub(super) uncommitted: VecDeque<Batch>,
+    pub(super) timer: CommitTimer,
     pub(super) consumers: Vec<Option<Consumer>>,
     pub(super) generation: u32,
     pub(super) requests: BTreeMap<u64, PendingRequest>,
@@ -288,7 +290,13 @@ impl SessionState {
         self.last += 1;
         batch.number = self.last;
         self.enqueue(batch.to_message(), may_delay);
+        let bytes = batch.entry.len();
         self.uncommitted.push_back(batch);
+        let is_bulk = bytes >= BULK_BYTES || bytes > 0 && self.uncommitted.len() >= BULK_BATCHES;
+        if is_bulk && self.timer.is_idle() {
+            let in_flight = self.uncommitted.iter().map(|batch| batch.entry.len()).sum();
+            self.timer.start(self.last, in_flight);
+        }
         self.last
     }
 
