@@ -33,6 +33,9 @@ BESIDE_OSLO_SUITE = ("spec", "settings", "interop")
 # The files of `spec` that the gate runs again through three nodes: those of confirms and settlement.
 MIRRORED_IN_GATE = ("test_ack", "test_confirm", "test_reply_to", "test_tx")
 
+# The worker threads of a test's broker, whatever the machine. The part `mirrored` and some tests choose one.
+BROKER_WORKERS = 4
+
 # The programs that a part needs in the gate, and those that its other tests need too.
 GATE_PROGRAMS = {
     "settings": ["openssl"],
@@ -102,6 +105,7 @@ def environment(full: bool, long: bool) -> dict[str, str]:
     """The seeds and switches of a run. Only `--long` chooses seeds at random; a variable that is set wins."""
     seed = str(random.SystemRandom().randrange(1, 2**32) if long else 1)
     variables = {"LEVERET_SEED": seed, "PYTHONHASHSEED": seed}
+    variables["LEVERET_TEST_WORKERS"] = str(BROKER_WORKERS)
     if not long:
         variables["PROPTEST_RNG_SEED"] = seed
     # rustc, clippy and rustdoc allocate with jemalloc, and need less processor time on huge pages. The broker ignores this variable.

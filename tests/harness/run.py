@@ -214,7 +214,7 @@ class Run:
         """The protocol through the nodes of a cluster: the tests of `spec` again."""
         if self.options.broker or self.options.server != "leveret":
             return Count()
-        cluster = Cluster(self.binary(), self.folder / "mirrored-nodes", **{"cluster.alarm_scope": "cluster"})
+        cluster = Cluster(self.binary(), self.folder / "mirrored-nodes", **{"cluster.alarm_scope": "cluster", "leveret.worker_threads": 1})
         try:
             cluster.start()
             # By themselves leaderships come to rest after some seconds. With each that moves a queue's consumers take turns anew.

@@ -321,7 +321,9 @@ class Leveret(Server):
             if f"{kind}.tcp.port" in settings:
                 del settings[f"{kind}.tcp"]
         settings = {"listeners.tcp.test": f"{self.host}:{self.port}", **settings}
-        settings.setdefault("leveret.worker_threads", os.environ.get("LEVERET_TEST_WORKERS", "4"))
+        # Benchmarks use this class too, and keep the broker's default.
+        if workers := os.environ.get("LEVERET_TEST_WORKERS"):
+            settings.setdefault("leveret.worker_threads", workers)
         sets = [f"--set={key}={value}" for key, value in settings.items()]
         return [self.binary, "server", "--data-dir", str(self.data_dir), *sets]
 
