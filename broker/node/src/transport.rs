@@ -48,6 +48,12 @@ impl ClusterTransport {
 impl GroupTransport for ClusterTransport {}
 
 impl Transport for ClusterTransport {
+    fn has_credit_pools(&self) -> bool {
+        // Unlike the cluster's version, the data version needs no lock.
+        self.ends()
+            .is_some_and(|ends| ends.base.store().data_version() >= leveret_cluster::version::V6)
+    }
+
     fn send(&self, to: Leader, group: GroupId, from: SessionId, up: ToLeader) {
         let Some(ends) = self.ends() else { return };
         if to.node == ends.groups.id() {

@@ -70,6 +70,7 @@ pub mod blocking;
 mod body_store;
 mod budget;
 mod compat;
+mod credit;
 pub mod damage;
 pub mod digests;
 pub mod index;

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 
 use super::LeaderEpoch;
 use super::actions::{Action, DeliveryRun, SharedActions};
+use super::pool::Member;
 use crate::message::{ConsumerKey, FromLeader, Item, SessionId};
 
 /// The [`Link`] through which the queue machine delivers to a session's consumer.
@@ -17,6 +18,8 @@ pub(super) struct ConsumerLink {
     pub(super) queue: QueueId,
     pub(super) key: ConsumerKey,
     pub(super) credit: AtomicI64,
+    /// The credit that it shares with the other consumers of its connection.
+    pub(super) pool: Option<Member>,
     pub(super) waiter: Mutex<Option<Waiter>>,
     pub(super) actions: SharedActions,
 }
@@ -27,7 +30,10 @@ impl Link for ConsumerLink {
     }
 
     fn room(&self) -> usize {
-        usize::try_from(self.credit.load(Ordering::Acquire)).unwrap_or(0)
+        let own = usize::try_from(self.credit.load(Ordering::Acquire)).unwrap_or(0);
+        self.pool
+            .as_ref()
+            .map_or(own, |pool| own.min(pool.credit()))
     }
 
     fn deliver(&self, deliveries: &mut Vec<Delivery>) {
@@ -45,6 +51,9 @@ impl Link for ConsumerLink {
         });
         let mut items: Vec<_> = items.collect();
         self.credit.fetch_sub(bytes, Ordering::AcqRel);
+        if let Some(pool) = &self.pool {
+            pool.charge(bytes as usize);
+        }
         let mut actions = self.actions.lock();
         if let Some(run) = actions.open_run(self) {
             run.items.append(&mut items);
@@ -65,11 +74,15 @@ impl Link for ConsumerLink {
         if self.room() > 0 {
             return false;
         }
-        *self.waiter.lock() = Some(waiter);
+        match &self.pool {
+            Some(pool) if self.credit.load(Ordering::Acquire) > 0 => pool.wait(waiter),
+            _ => *self.waiter.lock() = Some(waiter),
+        }
         true
     }
 
     fn cancelled(&self, _: u64) {
+        self.refund(usize::MAX);
         self.send(FromLeader::Cancelled { key: self.key });
     }
 
@@ -80,6 +93,13 @@ impl Link for ConsumerLink {
 }
 
 impl ConsumerLink {
+    /// Gives up to `bytes` back to the connection's pool.
+    pub(super) fn refund(&self, bytes: usize) {
+        if let Some(pool) = &self.pool {
+            pool.refund(bytes);
+        }
+    }
+
     /// Withdraws all credit, so that the consumer gets no more deliveries.
     pub(super) fn close(&self) {
         self.credit.store(i64::MIN / 2, Ordering::Release);
@@ -96,6 +116,12 @@ pub(super) struct Attached {
     pub(super) queue: QueueId,
     pub(super) slot: ConsumerSlot,
     pub(super) link: Arc<ConsumerLink>,
+}
+
+impl Drop for Attached {
+    fn drop(&mut self) {
+        self.link.refund(usize::MAX);
+    }
 }
 
 /// Creates a prefetch limiter that asks the consumer's session for slots.

@@ -32,6 +32,7 @@ mod loading;
 mod memory;
 mod node_events;
 mod pending_delete;
+mod pool;
 mod publish;
 mod raft;
 mod reattach;
@@ -293,6 +294,10 @@ impl ReplicatedGroup {
     /// due, sets the timer, unlocks, and performs the queued actions.
     fn unlock_and_flush(&self, mut guard: TimedGuard<'_, State>, now_ms: u64) {
         if let Some(leading) = guard.leading.as_mut() {
+            // A caller that does not know the time leaves the deliveries to the timer.
+            if now_ms > 0 {
+                leading.resume_pooled(&self.store, now_ms);
+            }
             self.collect_effects(leading, now_ms);
             let announce = |action| self.actions.lock().push_back(action);
             leading.throttle.update(&leading.machine, now_ms, announce);
@@ -311,6 +316,9 @@ impl ReplicatedGroup {
                 next = next.min(leading.until_ms);
             }
             next = next.min(leading.load_due_ms);
+            if now_ms == 0 && leading.pools.is_refilled() {
+                next = 0;
+            }
             let due_ms = match leading.batch.is_empty() || leading.is_held {
                 true => u64::MAX,
                 false => leading.due_ms,

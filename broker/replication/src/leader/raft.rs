@@ -177,6 +177,7 @@ impl ReplicatedGroup {
             machine,
             effects: Effects::default(),
             peers: FxHashMap::default(),
+            pools: Default::default(),
             batch: BatchBuilder::default(),
             due_ms: u64::MAX,
             flows: Vec::new(),

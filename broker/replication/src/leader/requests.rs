@@ -183,6 +183,9 @@ impl ReplicatedGroup {
                     return;
                 };
                 link.credit.fetch_add(i64::from(bytes), Ordering::AcqRel);
+                link.refund(bytes as usize);
+                // The consumers that wait for the pool go first.
+                leading.resume_pooled(store, now_ms);
                 let waiter = link.waiter.lock().take();
                 if let Some(waiter) = waiter {
                     leading

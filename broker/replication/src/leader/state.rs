@@ -18,7 +18,9 @@ use super::link::{Attached, ConsumerLink, session_limiter};
 use super::pending_delete::PendingDelete;
 use super::{ACKS_HELD_MS, BATCH_BYTES_MAX, LeaderEpoch, SETTLES_HELD_BYTES, SETTLES_HELD_MS};
 use crate::BodyStore;
+use crate::credit::Pooled;
 use crate::message::{Attach, Claim, ConsumerKey, FromLeader, SessionId, SettleSeqs, ToLeader};
+use crate::session::CONSUMER_CREDIT_BYTES;
 
 /// The leader's state for one session.
 #[derive(Default)]
@@ -76,6 +78,7 @@ pub(super) struct LeaderState {
     pub(super) machine: Machine,
     pub(super) effects: Effects,
     pub(super) peers: FxHashMap<SessionId, PeerSession>,
+    pub(super) pools: super::pool::Pools,
     /// The Raft entry that is being filled.
     pub(super) batch: BatchBuilder,
     /// When to propose `batch`: 0 (at once) if a client waits for it, `u64::MAX` if it is empty.
@@ -333,12 +336,24 @@ impl LeaderState {
         actions: &SharedActions,
         now_ms: u64,
     ) -> Option<ConsumerSlot> {
+        let mut credit = attach.credit;
+        let pool = Pooled::decode(credit).map(|pooled| {
+            credit = if pooled.is_stalled {
+                0
+            } else {
+                CONSUMER_CREDIT_BYTES
+            };
+            let member = self.pools.join(session, pooled.pool);
+            member.charge((CONSUMER_CREDIT_BYTES - credit) as usize);
+            member
+        });
         let link = Arc::new(ConsumerLink {
             epoch: self.epoch,
             session,
             queue: attach.queue,
             key: attach.key,
-            credit: AtomicI64::new(i64::from(attach.credit)),
+            credit: AtomicI64::new(i64::from(credit)),
+            pool,
             waiter: Mutex::new(None),
             actions: Arc::clone(actions),
         });
@@ -369,6 +384,14 @@ impl LeaderState {
             },
         );
         Some(slot)
+    }
+
+    /// Resumes the consumers whose connections have credit again.
+    pub(super) fn resume_pooled(&mut self, store: &BodyStore, now_ms: u64) {
+        while let Some(waiter) = self.pools.next_waiter() {
+            self.machine
+                .resume(waiter, now_ms, store, &mut self.effects);
+        }
     }
 
     /// Whether a queue may have consumers unknown to this leader, on a node that has neither

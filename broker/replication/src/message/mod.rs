@@ -78,7 +78,8 @@ pub struct Attach {
     /// The single-active-consumer state that the previous leader reported; `None` for a new
     /// consumer.
     pub before: Option<Standing>,
-    /// Initial credit: the bytes of deliveries that the leader may send.
+    /// Initial credit: the bytes of deliveries that the leader may send. From cluster version 6
+    /// on, a value with the highest bit set names the credit pool of the connection instead.
     pub credit: u32,
     /// The offset at which a stream consumer starts or resumes; `None` for other queue types.
     pub start: Option<Start>,

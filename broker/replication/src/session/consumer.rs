@@ -4,6 +4,7 @@ use leveret_queue::account::MOVED;
 use leveret_queue::{ConsumerSpec, QueueId, Seq, Standing, Start, Tags};
 
 use super::CONSUMER_CREDIT_BYTES;
+use crate::credit::Pooled;
 use crate::message::{Attach, ConsumerKey};
 
 /// An unacked message.
@@ -35,6 +36,10 @@ pub(super) struct Consumer {
     pub(super) held: Tags<Unacked>,
     /// Delivered bytes that have not been returned to the leader as credit.
     pub(super) owed: u32,
+    /// The connection resumes the consumer when it has drained, which returns `owed`.
+    pub(super) is_stalled: bool,
+    /// The number of its connection's [pool](crate::credit), if the cluster has pools.
+    pub(super) pool: Option<u32>,
     /// The number of acks that were sent with a delay and are not known to be committed.
     pub(super) delayed: usize,
     /// Number of the last batch with delayed acks.
@@ -76,7 +81,14 @@ impl Consumer {
             prefetch: self.spec.prefetch,
             shared: self.spec.limiter.is_some() && !self.spec.no_ack,
             before: self.standing,
-            credit: CONSUMER_CREDIT_BYTES.saturating_sub(self.owed),
+            credit: match self.pool {
+                Some(pool) => Pooled {
+                    pool,
+                    is_stalled: self.is_stalled,
+                }
+                .encode(),
+                None => CONSUMER_CREDIT_BYTES.saturating_sub(self.owed),
+            },
             start: self.spec.start,
         }
     }

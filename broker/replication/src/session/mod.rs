@@ -18,6 +18,7 @@
 
 mod consumer;
 mod flow;
+mod credit;
 mod reattach;
 mod receive;
 mod state;
@@ -45,9 +46,6 @@ use super::message::{SessionId, ToLeader};
 
 /// Limit on the bytes of deliveries in flight from the leader to one consumer.
 pub const CONSUMER_CREDIT_BYTES: u32 = 256 << 10;
-/// The smallest amount of credit returned at a time. Returning it per delivery would wake the
-/// leader's node each time.
-const CREDIT_MIN_BYTES: u32 = CONSUMER_CREDIT_BYTES / 8;
 /// Messages that one thread sends before it hands over to another task. In a busy session the send
 /// queue never runs empty.
 const SENDS_MAX: u32 = 64;
@@ -77,6 +75,10 @@ pub trait Transport: Send + Sync {
     /// it.
     fn send_later(&self, to: Leader, group: GroupId, from: SessionId, msg: ToLeader) {
         self.send(to, group, from, msg);
+    }
+    /// Whether every node that may lead can limit the credit of a connection's consumers together.
+    fn has_credit_pools(&self) -> bool {
+        false
     }
     /// Resumes local consumers that waited for a slot in their channel's shared prefetch window.
     fn wake(&self, waiters: Vec<Waiter>);
@@ -281,7 +283,10 @@ impl Session {
             0
         };
         let generation = inner.generation & !crate::MOVER_KEY | mark;
+        let has_pool = self.transport.has_credit_pools() && !spec.passive;
         let consumer = Consumer {
+            pool: has_pool.then(|| inner.pools.join(&spec.link)),
+            is_stalled: false,
             generation,
             queue,
             spec,
@@ -296,7 +301,7 @@ impl Session {
             standing: None,
             next: 1,
         };
-        let index = match inner.consumers.iter().position(Option::is_none) {
+        let index = match inner.free_cells.pop() {
             Some(free) => free,
             None => {
                 inner.consumers.push(None);
@@ -412,6 +417,7 @@ impl Session {
         if let Some(consumer) = inner.consumer(key)
             && consumer.owed > 0
         {
+            consumer.is_stalled = false;
             let bytes = std::mem::take(&mut consumer.owed);
             inner.send(ToLeader::Credit { key, bytes });
         }

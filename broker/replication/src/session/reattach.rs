@@ -59,7 +59,7 @@ impl Session {
         let before = inner.last_leader.replace(next);
         let failover = before.is_some_and(|l| (l.node, l.term) != (next.node, next.term));
         let mut claims = Vec::new();
-        let mut to_wake = Vec::new();
+        let mut cancelled = Vec::new();
         let mut held_again: FxHashSet<(ConsumerKey, Seq)> = FxHashSet::default();
         let has_requeues = inner
             .uncommitted
@@ -70,17 +70,13 @@ impl Session {
             let Some(consumer) = cell.as_mut().filter(|c| c.state != State::Attaching) else {
                 continue;
             };
+            let key = (index as u64) << 32 | u64::from(consumer.generation);
             if failover && consumer.cancel_on_failover && consumer.state == State::Attached {
                 // `x-cancel-on-ha-failover`: its unacked messages are requeued as redelivered.
                 consumer.spec.link.cancelled(consumer.spec.handle);
-                if let Some(limiter) = &consumer.spec.limiter {
-                    limiter.release(consumer.prefetch_slots());
-                    to_wake.extend(limiter.take_waiters());
-                }
-                *cell = None;
+                cancelled.push(key);
                 continue;
             }
-            let key = (index as u64) << 32 | u64::from(consumer.generation);
             let mut number = 0;
             let mut held = Vec::new();
             for message in consumer.held.iter_mut() {
@@ -96,9 +92,15 @@ impl Session {
             consumer.next = number + 1;
             // The reattach withholds `owed` from the initial credit and returns it later, so it
             // must not exceed that credit.
-            consumer.owed = consumer.owed.min(CONSUMER_CREDIT_BYTES);
+            consumer.owed = match consumer.pool {
+                Some(_) => u32::from(consumer.is_stalled) * CONSUMER_CREDIT_BYTES,
+                None => consumer.owed.min(CONSUMER_CREDIT_BYTES),
+            };
             let attach = consumer.attach(key);
             claims.push(Claim { attach, held });
+        }
+        for key in cancelled {
+            inner.remove(key);
         }
         if has_requeues {
             for batch in &mut inner.uncommitted {
@@ -131,7 +133,6 @@ impl Session {
         for msg in resent {
             inner.send(msg);
         }
-        inner.to_wake.extend(to_wake);
         self.pump(inner);
     }
 }

@@ -5,12 +5,12 @@ use std::sync::atomic::Ordering;
 
 use crate::QueueReply;
 use leveret_cluster::Notify;
-use leveret_queue::{ConsumerSlot, Delivery, GetResult, Link, Seq, Waiter};
+use leveret_queue::{ConsumerSlot, Delivery, GetResult, Link, Seq};
 use parking_lot::MutexGuard;
 
 use super::consumer::{Consumer, State, Unacked};
 use super::state::{Batch, SessionState, add_auto_ack, same_target};
-use super::{CREDIT_MIN_BYTES, Leader, Session};
+use super::{Leader, Session};
 use crate::message::{ConsumerKey, FromLeader, Item, ToLeader};
 
 /// Limit on connections for which deliveries are batched at a time. Thousands of stream consumers
@@ -247,7 +247,7 @@ impl Session {
     ) {
         // Batch by connection, so that the consumers of one connection see the queue's order.
         let mut links: Vec<(Arc<dyn Link>, Vec<Delivery>)> = Vec::new();
-        let mut owing: Vec<ConsumerKey> = Vec::new();
+        let mut owing: Vec<(ConsumerKey, u32)> = Vec::new();
         let mut auto_acks = Vec::new();
         for (key, item) in items {
             // Skip consumers that are still attaching: the reply was lost in a reconnect. The
@@ -261,9 +261,9 @@ impl Session {
             }
             let bytes = u32::try_from(item.message.encoded_len()).unwrap_or(u32::MAX);
             consumer.advance_stream(item.seq);
-            consumer.owed = consumer.owed.saturating_add(bytes);
-            if owing.last() != Some(&key) {
-                owing.push(key);
+            match owing.last_mut() {
+                Some((last, sum)) if *last == key => *sum = sum.saturating_add(bytes),
+                _ => owing.push((key, bytes)),
             }
             let mut number = 0;
             if consumer.spec.no_ack {
@@ -305,25 +305,15 @@ impl Session {
         flush_deliveries(&mut links);
         inner.submit_auto_acks(auto_acks);
         owing.sort_unstable();
-        owing.dedup();
-        for key in owing {
-            let group = self.group;
-            let Some(consumer) = inner.consumer(key) else {
-                continue;
-            };
-            if consumer.owed < CREDIT_MIN_BYTES {
-                continue;
+        owing.dedup_by(|next, kept| {
+            let is_same = next.0 == kept.0;
+            if is_same {
+                kept.1 = kept.1.saturating_add(next.1);
             }
-            let waiter = Waiter {
-                group,
-                queue: consumer.queue,
-                consumer: ConsumerSlot::from_key(key),
-            };
-            let link = &consumer.spec.link;
-            if link.room() > 0 || !link.wait_room(waiter) {
-                let bytes = std::mem::take(&mut consumer.owed);
-                inner.send(ToLeader::Credit { key, bytes });
-            }
+            is_same
+        });
+        for (key, bytes) in owing {
+            inner.owe(self.group, key, bytes);
         }
         self.pump(inner);
     }

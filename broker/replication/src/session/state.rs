@@ -102,6 +102,9 @@ pub(super) struct SessionState {
     pub(super) uncommitted: VecDeque<Batch>,
     pub(super) timer: CommitTimer,
     pub(super) consumers: Vec<Option<Consumer>>,
+    /// The indexes of the empty cells in `consumers`.
+    pub(super) free_cells: Vec<usize>,
+    pub(super) pools: super::credit::Pools,
     pub(super) generation: u32,
     pub(super) requests: BTreeMap<u64, PendingRequest>,
     /// The number of pending requests that triggers the next sweep for abandoned ones.
@@ -166,6 +169,8 @@ impl SessionState {
     pub(super) fn remove(&mut self, key: ConsumerKey) -> Option<Consumer> {
         self.consumer(key)?;
         let gone = self.consumers.get_mut(split_key(key).0)?.take()?;
+        self.free_cells.push(split_key(key).0);
+        self.pools.leave(key, &gone);
         self.free_slots(&gone.spec.limiter.clone(), gone.prefetch_slots());
         Some(gone)
     }
