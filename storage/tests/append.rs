@@ -180,3 +180,28 @@ fn failed_inline_write_poisons_the_journal() {
     journal.write_soon();
     assert_eq!(journal.written(), before);
 }
+
+#[test]
+fn checksums_of_callers_are_valid_across_segments() {
+    on_each_disk(|disk, dir| {
+        let opened = open_as(&config(dir), disk, Location::ZERO, true).unwrap();
+        let journal = &opened.journal;
+        journal.checksum_in_callers();
+        let mut locations = Vec::new();
+        while journal.end().segment() < 4 {
+            let body = payload(locations.len() as u64, 2100);
+            locations.push(
+                journal
+                    .append(RecordKind::Entry, 0, 1, 1, 0, body, true)
+                    .unwrap(),
+            );
+            journal.step(true);
+        }
+        for (number, location) in (0..).zip(locations) {
+            assert_eq!(
+                journal.read(location).unwrap().payload,
+                payload(number, 2100)
+            );
+        }
+    });
+}

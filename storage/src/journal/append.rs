@@ -60,9 +60,13 @@ impl Journal {
         locations: &mut Vec<Location>,
     ) -> Result<(), AppendError> {
         let shared = &*self.shared;
+        let records: Vec<_> = records
+            .into_iter()
+            .map(|new| (self.checksum(&new.payload), new))
+            .collect();
         let mut wake = false;
         let mut tail = shared.tail.lock();
-        let mut append = |new: NewRecord| {
+        let mut append = |(checksum, new): (_, NewRecord)| {
             if new.kind.is_internal() {
                 return Err(AppendError::ReservedKind(new.kind as u8));
             }
@@ -74,6 +78,7 @@ impl Journal {
             }
             let (location, woken) = tail.append(
                 Pending {
+                    checksum,
                     payload: new.payload,
                     location: Location::ZERO,
                     index: new.index,

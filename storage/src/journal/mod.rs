@@ -40,6 +40,7 @@ use writer::Writer;
 
 pub(crate) mod append;
 mod buffers;
+mod checksum;
 pub(crate) mod config;
 pub(crate) mod damage;
 mod files;
@@ -81,6 +82,8 @@ pub(crate) struct Shared {
     disk: Arc<dyn Disk>,
     identity: Identity,
     tail: Mutex<Tail>,
+    /// See [`Journal::checksum_in_callers`].
+    callers_checksum: AtomicBool,
     /// Notified when the tail has free space again. Used with the `tail` lock.
     room: Condvar,
     written: AtomicU64,
@@ -190,6 +193,7 @@ impl Journal {
         skipped.for_each(|range| damage.report(range.clone()));
         let shared = Arc::new(Shared {
             damage,
+            callers_checksum: AtomicBool::new(false),
             tail: Mutex::new(Tail::new(end, capacity, &config)),
             room: Condvar::default(),
             written: AtomicU64::new(end.to_u64()),
@@ -286,6 +290,7 @@ impl Journal {
         }
         let location = Location::ZERO;
         let record = Pending {
+            checksum: self.checksum(&payload),
             payload,
             location,
             index,
@@ -331,6 +336,7 @@ impl Journal {
         if largest > PAYLOAD_BYTES_MAX {
             return Err(AppendError::TooLarge(largest));
         }
+        let checksums: Vec<_> = records.iter().map(|it| self.checksum(&it.2)).collect();
         let mut locations = Vec::with_capacity(count);
         let mut wake = false;
         let mut tail = shared.tail.lock();
@@ -343,6 +349,7 @@ impl Journal {
             let flags = continues | more;
             let (location, kind) = (Location::ZERO, RecordKind::Entry);
             let pending = Pending {
+                checksum: checksums[at],
                 payload,
                 location,
                 index,

@@ -34,6 +34,7 @@ const RECYCLED_RECORDS_MAX: usize = 4 << 10;
 #[derive(Clone)]
 pub(crate) struct Pending {
     pub payload: Bytes,
+    pub checksum: Option<super::checksum::Checksum>,
     pub location: Location,
     pub index: u64,
     pub term: u64,
@@ -47,6 +48,7 @@ impl Pending {
     pub(crate) fn internal(kind: RecordKind, location: Location) -> Pending {
         Pending {
             payload: Bytes::new(),
+            checksum: None,
             location,
             index: 0,
             term: 0,

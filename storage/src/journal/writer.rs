@@ -7,7 +7,7 @@
 //! thread sleeps ([`super::Journal::write_soon`]), but leaves syncs and new segments to the thread.
 //!
 //! Ordering guarantees:
-//! - Headers and checksums are computed just before the write.
+//! - Headers, and the checksums that callers have left out, are computed just before the write.
 //! - `written` advances after the write, and `durable` after the sync.
 //! - A segment is sealed and synced before any record is written to the next.
 //!
@@ -313,7 +313,10 @@ impl Writer {
             len: record.payload.len() as u32,
             durable_offset,
         };
-        let crc = payload_crc(&record.payload, self.segment.seed);
+        let crc = match record.checksum {
+            Some(known) if known.seed == self.segment.seed => known.crc,
+            _ => payload_crc(&record.payload, self.segment.seed),
+        };
         self.buffer.extend_from_slice(&header.encode(
             self.segment.seed,
             record.location.offset(),
