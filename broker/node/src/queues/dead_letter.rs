@@ -5,6 +5,7 @@
 pub(super) mod attempt;
 mod cycles;
 mod in_flight;
+mod pacer;
 pub(crate) mod stuck;
 
 use std::sync::Arc;
@@ -19,6 +20,7 @@ use parking_lot::{RwLock, RwLockWriteGuard};
 
 use self::attempt::Attempt;
 use self::cycles::Cycles;
+use self::pacer::{Letter, Pacer};
 use super::delayed::Delayed;
 use super::route_own_checked;
 use super::x_death::{add_death, is_cycle, original_keys};
@@ -29,6 +31,7 @@ pub(crate) struct DeadLetters {
     pub(super) base: Arc<Base>,
     pub(crate) cycles: Cycles,
     pub(super) in_flight: in_flight::InFlight,
+    pacer: Arc<Pacer>,
     pub(crate) stuck: stuck::StuckQueues,
     /// Moving a local dead letter holds a read lock.
     moving: RwLock<()>,
@@ -41,6 +44,7 @@ impl DeadLetters {
             base: Arc::clone(base),
             cycles: Cycles::default(),
             in_flight: Default::default(),
+            pacer: Arc::default(),
             stuck: Default::default(),
             moving: RwLock::default(),
             unroutable: AtomicU64::new(0),
@@ -58,18 +62,65 @@ impl DeadLetters {
         self.unroutable.load(Ordering::Relaxed)
     }
 
+    /// Returns a letter that is to be routed now. A deleted source has nothing to settle, and
+    /// RabbitMQ does not dead-letter its messages.
+    fn admit(&self, dead: DeadLetter) -> Option<Letter> {
+        let source = self
+            .base
+            .topology()
+            .queue_by_id(QueueId(dead.queue))
+            .cloned()?;
+        self.pacer.admit((source, dead))
+    }
+
     /// Publishes a local queue's dead letter to its targets, then settles it at its source.
-    pub(super) fn dead_letter(
-        &self,
-        groups: &Queues,
-        mut dead: DeadLetter,
-        now_ms: u64,
-    ) -> FollowUp {
+    pub(super) fn dead_letter(&self, groups: &Queues, dead: DeadLetter, now_ms: u64) -> FollowUp {
+        let moved = self
+            .admit(dead)
+            .map(|letter| self.move_local(groups, letter, now_ms));
+        moved.unwrap_or_default()
+    }
+
+    /// Publishes a replicated queue's dead letter. The source settles it once every target has
+    /// committed it.
+    pub(super) fn dead_letter_replicated(&self, groups: &Arc<Queues>, dead: DeadLetter) {
+        if let Some(letter) = self.admit(dead) {
+            self.move_replicated(groups, letter);
+        }
+    }
+
+    /// Moves the letters that the pacer has kept. It never returns.
+    pub(super) async fn run(&self, groups: &Arc<Queues>) {
+        let route = |letter: Letter| {
+            if groups.group(letter.0.group).is_some() {
+                let now_ms = self.base.now_ms();
+                groups.run_follow_up(self.move_local(groups, letter, now_ms), now_ms);
+            } else if !letter.1.held || Self::is_still_in_flight(groups, &letter) {
+                self.move_replicated(groups, letter);
+            }
+        };
+        self.pacer.run(route).await;
+    }
+
+    /// Whether this node still has to move a letter. After a change of leader, the new one has it.
+    fn is_still_in_flight(groups: &Queues, (source, dead): &Letter) -> bool {
+        let ask = |machine: &mut leveret_queue::Machine| {
+            machine.queue(dead.queue).is_none()
+                || machine.dead_letter_state(dead.queue, dead.seq).is_some()
+        };
+        let group = groups.group_handle(source.group);
+        group.and_then(|it| it.with_machine(ask)) == Some(true)
+    }
+
+    fn move_replicated(&self, groups: &Arc<Queues>, (source, mut dead): Letter) {
+        let attempt = self.begin_attempt(groups, source, &mut dead, self.base.now_ms());
+        self.in_flight.submit(groups, attempt, dead.share);
+    }
+
+    fn move_local(&self, groups: &Queues, (source, mut dead): Letter, now_ms: u64) -> FollowUp {
         let _moving = self.moving.read();
         let mut follow_up = FollowUp::default();
-        let Some(mut attempt) = self.begin_attempt(groups, &mut dead, now_ms) else {
-            return follow_up;
-        };
+        let mut attempt = self.begin_attempt(groups, source, &mut dead, now_ms);
         for (target, entry) in attempt.take_entries() {
             let group = groups
                 .group(target.group)
@@ -96,19 +147,14 @@ impl DeadLetters {
         follow_up
     }
 
-    /// Routes a dead letter or a due message. Returns `None` if its source is deleted: that has
-    /// nothing to settle, and RabbitMQ does not dead-letter its messages.
-    pub(super) fn begin_attempt(
+    /// Routes a dead letter or a due message.
+    fn begin_attempt(
         &self,
         groups: &Queues,
+        source: Arc<QueueInfo>,
         dead: &mut DeadLetter,
         now_ms: u64,
-    ) -> Option<Attempt> {
-        let source = self
-            .base
-            .topology()
-            .queue_by_id(QueueId(dead.queue))
-            .cloned()?;
+    ) -> Attempt {
         let mut attempt = Attempt::new(groups, Arc::clone(&source), dead);
         let is_ready = match groups.cluster() {
             // Without the lease, a binding may be missing here.
@@ -131,7 +177,8 @@ impl DeadLetters {
             }
             None => self.route_dead(groups, &source, dead, &mut attempt, now_ms),
         }
-        Some(attempt)
+        attempt.charge = self.pacer.charge(attempt.routed);
+        attempt
     }
 
     /// Adds a dead letter's targets to `attempt`.

@@ -251,6 +251,13 @@ impl GroupHandle<'_> {
         }
     }
 
+    pub(crate) fn id(self) -> leveret_cluster::GroupId {
+        match self {
+            Self::Local(_, group) => group.id(),
+            Self::Replicated(group) => group.replica().id(),
+        }
+    }
+
     /// Runs [`leveret_queue::Machine::clock_changed`], if this node serves the queues.
     pub(crate) fn clock_changed(self, now_ms: u64) {
         match self {

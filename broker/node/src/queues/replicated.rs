@@ -197,17 +197,9 @@ impl Queues {
         }
     }
 
-    /// Publishes a replicated queue's dead letter. The source settles it once every target has
-    /// committed it.
-    pub(crate) fn dead_letter_replicated(self: &Arc<Self>, mut dead: DeadLetter) {
-        if let Some(attempt) = self
-            .dead_letters
-            .begin_attempt(self, &mut dead, self.base.now_ms())
-        {
-            self.dead_letters
-                .in_flight
-                .submit(self, attempt, dead.share);
-        }
+    /// Publishes a replicated queue's dead letter.
+    pub(crate) fn dead_letter_replicated(self: &Arc<Self>, dead: DeadLetter) {
+        self.dead_letters.dead_letter_replicated(self, dead);
     }
 
     /// Finds the target groups of dead letters that have stalled. The cluster's tick calls this.

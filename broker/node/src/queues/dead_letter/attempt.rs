@@ -36,6 +36,9 @@ pub(crate) struct Attempt {
     missed: Vec<QueueId>,
     obstacles: Vec<Obstacle>,
     entries: Vec<(Target, EntryBuilder)>,
+    /// The number of queues that routing has found.
+    pub(super) routed: usize,
+    pub(super) charge: Option<super::pacer::Charge>,
 }
 
 /// The queues of one entry.
@@ -91,6 +94,8 @@ impl Attempt {
             missed: Vec::new(),
             obstacles: Vec::new(),
             entries: Vec::new(),
+            routed: 0,
+            charge: None,
         }
     }
 
@@ -139,6 +144,7 @@ impl Attempt {
         message: &NewMessage<'_>,
         deaths: u8,
     ) {
+        self.routed += route.len();
         if self.obstacles.first() == Some(&Obstacle::Node) {
             return;
         }

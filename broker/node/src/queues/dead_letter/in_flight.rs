@@ -15,6 +15,7 @@ use leveret_replication::session::{Refused, Session};
 use parking_lot::Mutex;
 
 use super::attempt::{Attempt, Target};
+use super::pacer::Charge;
 use crate::Queues;
 
 /// A group with letters in flight has stalled if it commits nothing for this long.
@@ -65,7 +66,7 @@ impl InFlight {
     pub(crate) fn submit(&self, queues: &Arc<Queues>, mut attempt: Attempt, share: Share) {
         let pending = Arc::new(Pending {
             queues: Arc::downgrade(queues),
-            share: Mutex::new(share),
+            share: Mutex::new((share, attempt.charge.take())),
             state: Mutex::new(None),
         });
         let mut sent = Vec::new();
@@ -109,7 +110,7 @@ impl InFlight {
         });
         let mut sources = BTreeMap::new();
         for (group, letter) in stalled {
-            *letter.share.lock() = Share::default();
+            *letter.share.lock() = Default::default();
             if let Some((attempt, _)) = letter.state.lock().as_ref() {
                 sources.insert(attempt.source.id.0, (Arc::clone(&attempt.source), group));
             }
@@ -135,8 +136,8 @@ struct Sent {
 /// A letter that waits for its targets to commit.
 struct Pending {
     queues: Weak<Queues>,
-    /// Accounts for the message's memory while sessions hold it uncommitted.
-    share: Mutex<Share>,
+    /// Accounts for the message's memory and fanout while sessions hold it uncommitted.
+    share: Mutex<(Share, Option<Charge>)>,
     /// `None` until all entries are submitted, and again after completion.
     state: Mutex<Option<(Attempt, Vec<Sent>)>>,
 }

@@ -40,7 +40,7 @@ impl QueueGroup {
     }
 
     /// Passes the collected letters to `route`. It waits for a thread that does the same, so the
-    /// caller's letters have been routed when it returns.
+    /// caller's letters have been passed on when it returns.
     pub(in crate::queues) fn route_dead_letters(&self, route: impl FnMut(DeadLetter)) {
         if let Some(letters) = &self.letters {
             let _routing = letters.routing.lock();

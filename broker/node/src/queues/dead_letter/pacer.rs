@@ -1,0 +1,108 @@
+//! Paces dead letters and due messages by the number of their targets.
+//!
+//! A queue limits its letters in flight, but only routing shows that each goes to a thousand
+//! queues. The *fanout* of a letter is the number of its targets after the first. Once the node has
+//! used its budget of fanout, further letters wait here, in order for each source. A task routes
+//! them in slices, and takes the sources in turn. They still count as in flight for their queues,
+//! which bounds their number.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+
+use leveret_queue::{DeadLetter, QueueId};
+use leveret_topology::QueueInfo;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+/// The fanout that may be routed between two slices, and that may await a commit.
+const FANOUT_MAX: usize = 4096;
+/// The fanout and the number of letters at which a slice ends.
+const SLICE_FANOUT: usize = 1024;
+const SLICE_LETTERS: usize = 128;
+
+/// A letter with its source, which may be deleted while the letter waits.
+pub(crate) type Letter = (Arc<QueueInfo>, DeadLetter);
+
+#[derive(Default)]
+pub(crate) struct Pacer {
+    /// A source stays here until its last letter has been routed, so that none overtakes it.
+    waiting: Mutex<BTreeMap<QueueId, VecDeque<Letter>>>,
+    /// The fanout that was routed since the last slice began.
+    recent: AtomicUsize,
+    uncommitted: AtomicUsize,
+    is_running: AtomicBool,
+    wakeup: Notify,
+}
+
+/// Counts a letter's fanout as uncommitted until it is dropped.
+pub(super) struct Charge(Arc<Pacer>, usize);
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.0.uncommitted.fetch_sub(self.1, SeqCst);
+        self.0.wakeup.notify_one();
+    }
+}
+
+impl Pacer {
+    /// Returns the letter if the caller is to route it now, and keeps it otherwise.
+    pub(super) fn admit(&self, letter: Letter) -> Option<Letter> {
+        let used = self.recent.load(SeqCst).max(self.uncommitted.load(SeqCst));
+        let mut waiting = self.waiting.lock();
+        let waits = used >= FANOUT_MAX || waiting.contains_key(&letter.1.queue);
+        if !waits || !self.is_running.load(SeqCst) {
+            return Some(letter);
+        }
+        waiting.entry(letter.1.queue).or_default().push_back(letter);
+        self.wakeup.notify_one();
+        None
+    }
+
+    /// Records that a letter was routed to `targets` queues.
+    pub(super) fn charge(self: &Arc<Self>, targets: usize) -> Option<Charge> {
+        let fanout = targets.checked_sub(1).filter(|fanout| *fanout > 0)?;
+        self.recent.fetch_add(fanout, SeqCst);
+        self.uncommitted.fetch_add(fanout, SeqCst);
+        Some(Charge(Arc::clone(self), fanout))
+    }
+
+    /// Passes the waiting letters to `route`. It never returns.
+    pub(crate) async fn run(&self, route: impl Fn(Letter)) {
+        self.is_running.store(true, SeqCst);
+        let mut next = 0;
+        loop {
+            self.wakeup.notified().await;
+            while self.run_slice(&mut next, &route) {
+                tokio::task::yield_now().await;
+            }
+        }
+    }
+
+    /// Returns whether it routed a letter. `next` is the lowest id of the source whose turn it is.
+    fn run_slice(&self, next: &mut QueueId, route: &impl Fn(Letter)) -> bool {
+        self.recent.store(0, SeqCst);
+        let mut letters = 0;
+        while letters < SLICE_LETTERS
+            && (letters == 0 || self.recent.load(SeqCst) < SLICE_FANOUT)
+            && self.uncommitted.load(SeqCst) < FANOUT_MAX
+            && let Some(letter) = self.take(*next)
+        {
+            let source = letter.1.queue;
+            route(letter);
+            let mut waiting = self.waiting.lock();
+            if waiting.get(&source).is_some_and(VecDeque::is_empty) {
+                waiting.remove(&source);
+            }
+            *next = source.wrapping_add(1);
+            letters += 1;
+        }
+        letters > 0
+    }
+
+    fn take(&self, from: QueueId) -> Option<Letter> {
+        let mut waiting = self.waiting.lock();
+        let (&source, _) = waiting.range(from..).chain(waiting.iter()).next()?;
+        waiting.get_mut(&source)?.pop_front()
+    }
+}
