@@ -95,7 +95,20 @@ impl<T> WaitMutex<T> {
     }
 }
 
-/// Blocks until `receiver` has a value, for at most `limit`.
+/// Blocks until `receiver` has a value. Returns `None` after `limit`, or if all senders are gone.
+pub fn receive<T>(receiver: &crossbeam_channel::Receiver<T>, limit: Duration) -> Option<T> {
+    if !crate::is_simulated() {
+        return receiver.recv_timeout(limit).ok();
+    }
+    let mut result = Err(crossbeam_channel::TryRecvError::Empty);
+    poll(limit, &mut || {
+        result = receiver.try_recv();
+        !result.as_ref().is_err_and(|error| error.is_empty())
+    });
+    result.ok()
+}
+
+/// Like [`receive`], for a channel of the standard library.
 ///
 /// # Errors
 /// The time has passed, or all senders are gone.

@@ -17,7 +17,6 @@ mod queues;
 mod serving;
 
 use std::sync::atomic::AtomicU64;
-use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -152,11 +151,11 @@ impl Admin {
     /// The disk has stalled or failed.
     pub fn await_durable(&self, record: Option<Location>) -> Result<(), AdminError> {
         let Some(at) = record else { return Ok(()) };
-        let (sender, wakeups) = sync_channel(1);
+        let (sender, wakeups) = crossbeam_channel::bounded(1);
         self.base.wait_durable(at, Arc::new(Wakeup(sender)));
         let is_durable = || self.base.durable() > at;
         let is_woken =
-            is_durable() || leveret_host::sync::recv_timeout(&wakeups, DURABLE_TIMEOUT).is_ok();
+            is_durable() || leveret_host::sync::receive(&wakeups, DURABLE_TIMEOUT).is_some();
         match (is_durable(), is_woken) {
             (true, _) => Ok(()),
             (false, true) => Err(AdminError::DiskFailed),
@@ -166,7 +165,7 @@ impl Admin {
 }
 
 /// Wakes a blocked thread when a journal record is durable, or the journal has failed.
-struct Wakeup(SyncSender<()>);
+struct Wakeup(crossbeam_channel::Sender<()>);
 
 impl leveret_cluster::Notify for Wakeup {
     fn notify(&self) {

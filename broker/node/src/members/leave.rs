@@ -98,7 +98,7 @@ impl Membership {
     /// Proposes this node's removal and waits until it is complete.
     fn request_removal(&self, forget: &Command, until: Instant) -> Result<(), MembershipError> {
         let runtime = self.rpc.runtime().ok_or(MembershipError::Starting)?;
-        let (sender, outcome) = std::sync::mpsc::channel();
+        let (sender, outcome) = crossbeam_channel::bounded(1);
         let on_done = move |result: Result<_, leveret_topology::Refusal>| {
             // The caller may have timed out.
             let _ = sender.send(result.map(drop));

@@ -2,8 +2,8 @@
 //! metadata leader and waits for their outcome.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use leveret_protocol::ReplyCode;
@@ -69,7 +69,7 @@ impl ReplicatedLog {
         if self.is_in_minority() {
             return vec![Err(internal("the cluster has no majority"))];
         }
-        let (sender, receiver) = mpsc::channel();
+        let (sender, receiver) = crossbeam_channel::unbounded();
         // Stop proposing once this call returns: a caller that is refused for lack of a majority
         // tries another node, as a client does.
         let caller = Arc::new(());
@@ -93,7 +93,7 @@ impl ReplicatedLog {
 
     /// Blocks until every node that may serve clients has applied what this node has.
     pub(super) fn wait_for_propagation(&self) -> Result<(), Refusal> {
-        let (sender, receiver) = mpsc::channel();
+        let (sender, receiver) = crossbeam_channel::bounded(1);
         let on_done = move || {
             // The caller may have timed out.
             let _ = sender.send(());
@@ -104,10 +104,10 @@ impl ReplicatedLog {
     }
 
     /// Blocks until a callback has sent its value, the majority is lost or the timeout expires.
-    fn receive<T>(&self, receiver: &mpsc::Receiver<T>) -> Result<T, Refusal> {
+    fn receive<T>(&self, receiver: &crossbeam_channel::Receiver<T>) -> Result<T, Refusal> {
         let deadline = leveret_host::now() + PROPOSAL_TIMEOUT;
         loop {
-            if let Ok(value) = leveret_host::sync::recv_timeout(&receiver, POLL_INTERVAL) {
+            if let Some(value) = leveret_host::sync::receive(receiver, POLL_INTERVAL) {
                 return Ok(value);
             }
             if leveret_host::now() >= deadline || self.is_in_minority() {

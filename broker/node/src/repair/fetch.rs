@@ -113,13 +113,13 @@ impl Repair {
         group: GroupId,
         request: Vec<u8>,
     ) -> (Vec<(u64, Bytes)>, bool) {
-        let (sender, answers) = std::sync::mpsc::channel();
+        let (sender, answers) = crossbeam_channel::unbounded();
         if let Some(runtime) = self.rpc.runtime() {
             let this = Arc::clone(self);
             leveret_host::spawn_on(runtime, async move {
                 sender.send(this.ask_members(group, &request).await)
             });
-            return leveret_host::sync::recv_timeout(&answers, Duration::MAX).unwrap_or_default();
+            return leveret_host::sync::receive(&answers, Duration::MAX).unwrap_or_default();
         }
         Default::default()
     }

@@ -72,7 +72,7 @@ impl PendingRequests {
 /// A request in flight to all peers.
 pub(crate) struct PendingResponses {
     asked: usize,
-    responses: std::sync::mpsc::Receiver<(u64, Option<Bytes>)>,
+    responses: crossbeam_channel::Receiver<(u64, Option<Bytes>)>,
 }
 
 impl PendingResponses {
@@ -83,9 +83,9 @@ impl PendingResponses {
         let mut answers = Vec::new();
         for _ in 0..self.asked {
             let left = until.saturating_duration_since(leveret_host::now());
-            match leveret_host::sync::recv_timeout(&self.responses, left) {
-                Ok((node, answer)) => answers.extend(answer.map(|bytes| (node, bytes))),
-                Err(_) => break,
+            match leveret_host::sync::receive(&self.responses, left) {
+                Some((node, answer)) => answers.extend(answer.map(|bytes| (node, bytes))),
+                None => break,
             }
         }
         answers.sort_unstable_by_key(|(node, _)| *node);
@@ -161,7 +161,7 @@ impl PeerRpc {
         request_kind: RequestKind,
         body: &[u8],
     ) -> PendingResponses {
-        let (sender, responses) = std::sync::mpsc::channel();
+        let (sender, responses) = crossbeam_channel::unbounded();
         let mut asked = 0;
         for node in self.others() {
             let sender = sender.clone();
@@ -184,15 +184,13 @@ impl PeerRpc {
         body: &[u8],
         timeout: Duration,
     ) -> Option<Bytes> {
-        let (sender, responses) = std::sync::mpsc::channel();
+        let (sender, responses) = crossbeam_channel::bounded(1);
         let on_response = move |answer| {
             // The caller may have timed out.
             let _ = sender.send(answer);
         };
         self.request(node, request_kind, body, Box::new(on_response));
-        leveret_host::sync::recv_timeout(&responses, timeout)
-            .ok()
-            .flatten()
+        leveret_host::sync::receive(&responses, timeout).flatten()
     }
 
     /// Sends the response to the request `id` of a peer.
