@@ -81,7 +81,7 @@ pub use policy::{ApplyTo, Policy, parse_max_age};
 pub use refusal::Refusal;
 pub use routing::{HopLimit, RECEIVED_FROM, has_visited};
 pub use routing::{MessageAttributes, NoAttributes, Publication};
-pub use snapshot::SnapshotError;
+pub use snapshot::{FrozenTopology, SnapshotError};
 pub use state::{Topology, VHost};
 
 /// The reply text with which a mover gets a message back from an exchange without bindings.

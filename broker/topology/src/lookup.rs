@@ -250,6 +250,13 @@ impl VHost {
         entry.map_or(0, |entry| entry.bindings.len())
     }
 
+    /// Whether any binding leads to a queue or exchange.
+    pub fn has_bindings_to(&self, destination: &Destination) -> bool {
+        self.incoming
+            .get(destination)
+            .is_some_and(|all| !all.is_empty())
+    }
+
     /// The bindings that lead to a queue or exchange, in the order of their
     /// creation.
     pub fn bindings_to(&self, destination: &Destination) -> Vec<Arc<Binding>> {

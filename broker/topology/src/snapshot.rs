@@ -19,7 +19,7 @@ use crate::model::{
 use crate::outcome::Outcome;
 use crate::placement::GroupTable;
 use crate::policy::Policy;
-use crate::state::{Topology, VHost};
+use crate::state::{Topology, VHost, in_order};
 
 /// The version that is written and the newest that is read.
 const VERSION: u32 = 1;
@@ -120,12 +120,84 @@ struct QueueRecord {
     declared_by: Option<Name>,
 }
 
+/// The state of a [`Topology`] at one moment.
+pub struct FrozenTopology {
+    snapshot: Snapshot,
+    /// What each vhost of `snapshot` still lacks.
+    objects: Vec<Objects>,
+}
+
+impl std::fmt::Debug for FrozenTopology {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "FrozenTopology({} vhosts)", self.objects.len())
+    }
+}
+
+/// The objects of a vhost, unsorted.
+struct Objects {
+    exchanges: Vec<Arc<ExchangeInfo>>,
+    /// Each with its [`VHost::kept_priority`].
+    queues: Vec<(Arc<QueueInfo>, Option<u8>)>,
+    bindings: Vec<Arc<Binding>>,
+}
+
+impl Objects {
+    fn of(vhost: &VHost) -> Objects {
+        let bindings = vhost.exchanges.iter().flat_map(|entry| &entry.bindings);
+        let queue = |queue: &Arc<QueueInfo>| (Arc::clone(queue), vhost.kept_priority(queue));
+        Objects {
+            exchanges: vhost.exchanges.iter().map(|it| it.info.clone()).collect(),
+            queues: vhost.queues.iter().map(queue).collect(),
+            bindings: bindings.map(|binding| Arc::clone(&binding.0)).collect(),
+        }
+    }
+}
+
+impl FrozenTopology {
+    /// Returns what [`Topology::snapshot`] would have returned.
+    pub fn encode(mut self) -> Vec<u8> {
+        for (record, mut objects) in self.snapshot.vhosts.iter_mut().zip(self.objects) {
+            objects
+                .exchanges
+                .sort_unstable_by(|a, b| a.name.cmp(&b.name));
+            objects.queues.sort_unstable_by_key(|(queue, _)| queue.id);
+            let (exchanges, queues) = (objects.exchanges.iter(), objects.queues.iter());
+            let bindings = in_order(objects.bindings.into_iter());
+            record.exchanges = exchanges.map(|it| ExchangeRecord::from(&**it)).collect();
+            record.queues = queues.map(|it| QueueRecord::of(&it.0, it.1)).collect();
+            record.bindings = bindings.into_iter().map(Arc::unwrap_or_clone).collect();
+        }
+        // This cannot fail: all map keys are valid in JSON, and no custom serializer returns an
+        // error.
+        serde_json::to_vec(&self.snapshot).unwrap_or_default()
+    }
+}
+
 impl Topology {
     /// Serialises the state. The same sequence of commands always yields the same bytes.
     pub fn snapshot(&self) -> Vec<u8> {
+        self.freeze().encode()
+    }
+
+    /// The number of queues, exchanges and bindings.
+    pub fn object_count(&self) -> usize {
+        let exchanges = self
+            .vhosts
+            .values()
+            .flat_map(|vhost| vhost.exchanges.iter());
+        self.queues_by_id.len() + exchanges.map(|it| 1 + it.bindings.len()).sum::<usize>()
+    }
+
+    /// Takes the state for a snapshot. Queues, exchanges and bindings are shared and not copied, so
+    /// a caller holds its lock only briefly.
+    pub fn freeze(&self) -> FrozenTopology {
         let snapshot = Snapshot {
             version: VERSION,
-            vhosts: self.vhosts.values().map(VhostRecord::from).collect(),
+            vhosts: self
+                .vhosts
+                .values()
+                .map(VhostRecord::without_objects)
+                .collect(),
             users: self.users.values().cloned().collect(),
             global_parameters: self.global_parameters.clone(),
             nodes: self.nodes.values().cloned().collect(),
@@ -133,9 +205,8 @@ impl Topology {
             formed: self.formed.clone(),
             placement: self.table.clone(),
         };
-        // This cannot fail: all map keys are valid in JSON, and no custom serializer returns an
-        // error.
-        serde_json::to_vec(&snapshot).unwrap_or_default()
+        let objects = self.vhosts.values().map(Objects::of).collect();
+        FrozenTopology { snapshot, objects }
     }
 
     /// Restores the state from a snapshot.
@@ -195,14 +266,8 @@ fn contradiction(text: String) -> SnapshotError {
     SnapshotError::Contradiction(text)
 }
 
-impl From<&VHost> for VhostRecord {
-    fn from(vhost: &VHost) -> Self {
-        let mut queues: Vec<_> = vhost
-            .queues
-            .iter()
-            .map(|queue| QueueRecord::of(queue, vhost))
-            .collect();
-        queues.sort_unstable_by_key(|queue| queue.id);
+impl VhostRecord {
+    fn without_objects(vhost: &VHost) -> Self {
         let pairs = |map: &BTreeMap<(Name, Name), Value>| {
             map.iter()
                 .map(|(key, value)| (key.clone(), value.clone()))
@@ -225,17 +290,9 @@ impl From<&VHost> for VhostRecord {
             policies: vhost.policies.values().cloned().collect(),
             operator_policies: vhost.operator_policies.values().cloned().collect(),
             parameters: pairs(&vhost.parameters),
-            exchanges: vhost
-                .exchanges()
-                .iter()
-                .map(|info| ExchangeRecord::from(&**info))
-                .collect(),
-            queues,
-            bindings: vhost
-                .bindings()
-                .iter()
-                .map(|binding| Binding::clone(binding))
-                .collect(),
+            exchanges: Vec::new(),
+            queues: Vec::new(),
+            bindings: Vec::new(),
         }
     }
 }
@@ -256,7 +313,7 @@ impl From<&ExchangeInfo> for ExchangeRecord {
 }
 
 impl QueueRecord {
-    fn of(info: &QueueInfo, vhost: &VHost) -> Self {
+    fn of(info: &QueueInfo, max_priority: Option<u8>) -> Self {
         QueueRecord {
             id: info.id,
             name: info.name.clone(),
@@ -265,7 +322,7 @@ impl QueueRecord {
             auto_delete: info.auto_delete,
             exclusive_owner: info.exclusive_owner,
             group: info.group,
-            max_priority: vhost.kept_priority(info),
+            max_priority,
             arguments: info.arguments.clone(),
             declared_by: info.declared_by.clone(),
         }

@@ -6,13 +6,13 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use leveret_cluster::raft::snapshot::{MemorySink, SnapshotSink, SnapshotSource, memory_source};
-use leveret_cluster::raft::state_machine::{Committed, Machine, Unapplied};
+use leveret_cluster::raft::state_machine::{Committed, Machine, PendingCheckpoint, Unapplied};
 use leveret_cluster::version::{NEWEST, Version};
 use leveret_queue::SessionId;
 use leveret_replication::blocking::{LONG_BYTES, run_blocking};
 use leveret_replication::digests::{CheckId, ReplicaDigest};
 use leveret_replication::proposals::{Applied, EncodedCommand, NumberedCommand, split_entry};
-use leveret_topology::{Command, Topology};
+use leveret_topology::{Command, FrozenTopology, Topology};
 
 /// Size from which a batch is applied off the runtime's worker, in commands. A chain always is.
 const LONG_BATCH_COMMANDS: usize = 128;
@@ -27,6 +27,12 @@ pub trait MetadataHost: Send + Sync + 'static {
 
     /// The metadata, encoded for a checkpoint.
     fn encoded(&self) -> Vec<u8>;
+
+    /// The metadata, for a checkpoint that is encoded while further commands are applied. Without
+    /// it, they wait for [`MetadataHost::encoded`].
+    fn frozen(&self) -> Option<FrozenTopology> {
+        None
+    }
 
     /// Applies a committed command and notifies its proposer.
     fn take_command(&self, index: u64, numbered: &NumberedCommand);
@@ -81,6 +87,25 @@ pub struct MetadataMachine {
     failure: Option<Unapplied>,
 }
 
+/// A checkpoint whose topology is not encoded yet.
+struct FrozenState {
+    head: Vec<u8>,
+    topology: Option<FrozenTopology>,
+}
+
+impl PendingCheckpoint for FrozenState {
+    fn encode(&mut self) -> Vec<u8> {
+        let mut state = std::mem::take(&mut self.head);
+        state.extend(
+            self.topology
+                .take()
+                .map(FrozenTopology::encode)
+                .unwrap_or_default(),
+        );
+        state
+    }
+}
+
 /// Whether a decoding error says that a client's value is too deeply nested or too large. Such a
 /// command can be committed, and every release refuses it in the same way.
 fn exceeds_decoder_limit(error: &str) -> bool {
@@ -115,9 +140,15 @@ impl MetadataMachine {
         }
     }
 
-    fn encode(&self) -> Vec<u8> {
+    /// The part of the state that precedes the topology.
+    fn encode_head(&self) -> Vec<u8> {
         let mut out = self.index.to_le_bytes().to_vec();
         self.sessions.encode(&mut out);
+        out
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let mut out = self.encode_head();
         if let Some(host) = self.host.upgrade() {
             out.extend_from_slice(&host.encoded());
         }
@@ -265,6 +296,16 @@ impl Machine for MetadataMachine {
 
     fn checkpoint(&mut self) -> Vec<u8> {
         self.encode_state()
+    }
+
+    fn begin_checkpoint(&mut self) -> Box<dyn PendingCheckpoint> {
+        match self.host.upgrade().and_then(|host| host.frozen()) {
+            None => Box::new(self.encode_state()),
+            topology => Box::new(FrozenState {
+                head: self.encode_head(),
+                topology,
+            }),
+        }
     }
 
     fn restore(&mut self, state: Bytes) -> io::Result<()> {

@@ -46,7 +46,7 @@ fn traffic_bytes(base: &Base) -> u64 {
     appended.saturating_sub(base.bodies().compactor().relocated_bytes())
 }
 
-fn sealed_bytes(journal: &Journal) -> u64 {
+pub(super) fn sealed_bytes(journal: &Journal) -> u64 {
     let segments = journal.segments();
     let sealed = segments.iter().filter(|segment| segment.sealed);
     sealed.map(|segment| segment.file_bytes).sum()

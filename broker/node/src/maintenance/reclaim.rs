@@ -7,7 +7,7 @@ use leveret_cluster::reclaim::RELOCATE_BYTES_MAX;
 use leveret_host::Age;
 use leveret_storage::Location;
 
-use super::idle::IdleWatch;
+use super::idle::{IdleWatch, sealed_bytes};
 use crate::damage::Damage;
 use crate::{Base, ResourceMonitor, Storage};
 
@@ -23,6 +23,17 @@ const OWED_DIVISOR: u32 = 30;
 /// The interval between rounds while disk space is low.
 const LOW_DISK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The approximate bytes of a queue, exchange or binding in the checkpoints.
+const OBJECT_BYTES: u64 = 200;
+/// The bytes of metadata that rounds may write in each interval, on average, without traffic.
+const METADATA_BYTES_PER_INTERVAL: u64 = 512 << 10;
+/// The most intervals for which large metadata postpones a round.
+const INTERVALS_MAX: u64 = 120;
+/// How often the objects are counted while a round is postponed.
+const RECOUNT_INTERVAL: Duration = Duration::from_secs(1);
+/// A round pays off once it can free this many times the bytes of the metadata.
+const PAYOFF_FACTOR: u64 = 4;
+
 /// Schedules checkpoint rounds by the time and the bytes written since the last one.
 pub(super) struct Reclaimer {
     base: Arc<Base>,
@@ -37,6 +48,8 @@ pub(super) struct Reclaimer {
     last_pinned: bool,
     /// Rounds that are to run soon, even if nothing is written.
     owed: u32,
+    /// While a round is postponed: when the metadata objects were counted, and their number.
+    objects: Option<(Instant, usize)>,
     idle: IdleWatch,
 }
 
@@ -58,6 +71,7 @@ impl Reclaimer {
         });
         Reclaimer {
             owed: 0,
+            objects: None,
             idle: IdleWatch::new(storage, monitor),
             base,
             storage: Arc::clone(storage),
@@ -71,6 +85,22 @@ impl Reclaimer {
         }
     }
 
+    /// Whether a round that can free `gain` bytes is worth writing all metadata. Until then, the
+    /// journal holds the changes.
+    fn pays_off(&mut self, gain: u64, interval: Duration) -> bool {
+        let (counted_at, objects) = match self.objects {
+            Some(known) if known.0.age() < RECOUNT_INTERVAL => known,
+            _ => (leveret_host::now(), self.base.topology().object_count()),
+        };
+        let cost = objects as u64 * OBJECT_BYTES;
+        let intervals = (cost / METADATA_BYTES_PER_INTERVAL).min(INTERVALS_MAX) as u32;
+        let pays = intervals < 2
+            || gain >= (PAYOFF_FACTOR * cost).min(ROUND_BYTES)
+            || self.last_round.age() >= interval.saturating_mul(intervals);
+        self.objects = (!pays).then_some((counted_at, objects));
+        pays
+    }
+
     /// Runs a checkpoint round if enough bytes were written, if the interval has passed since a
     /// write, or if a round can free space.
     pub(super) fn run_if_due(&mut self) {
@@ -80,7 +110,8 @@ impl Reclaimer {
         }
         let mut interval = Duration::from_millis(self.base.config().journal.checkpoint_interval_ms);
         let elapsed = self.last_round.age();
-        let is_owed = self.damage.take_checkpoint_request()
+        let is_requested = self.damage.take_checkpoint_request();
+        let is_owed = is_requested
             || self.owed > 0 && elapsed >= self.last_duration.max(interval / OWED_DIVISOR);
         let journal = self.base.store().journal();
         let end = journal.end();
@@ -106,6 +137,14 @@ impl Reclaimer {
         let written = bytes - self.last_bytes;
         let is_early = elapsed < interval && !is_owed;
         if written < due && is_early {
+            return;
+        }
+        let is_urgent = is_requested || is_disk_low || self.last_failed;
+        let gain = match is_owed || is_unpinned {
+            true => written.max(sealed_bytes(journal)),
+            false => written,
+        };
+        if !is_urgent && !self.pays_off(gain, interval) {
             return;
         }
         self.last_end = end;

@@ -15,7 +15,15 @@ impl MetadataLog {
     }
 
     /// Like [`Self::set_version`], but visits the virtual hosts only if `command` changed one.
-    pub(super) fn set_version_after(&self, command: &Command, topology: &Topology) {
+    pub(super) fn set_version_after(
+        &self,
+        command: &Command,
+        outcome: &Outcome,
+        topology: &Topology,
+    ) {
+        self.base
+            .topology
+            .record_changes(command, outcome, topology);
         self.update_retries(command, topology);
         match command {
             Command::PutVhost(_) | Command::DeleteVhost(_) => self.set_version(topology),

@@ -46,7 +46,7 @@ impl MetadataLog {
         let before = self.base.events.before(command, &topology);
         let outcome = topology.apply(index, command)?;
         if outcome.changed {
-            self.set_version_after(command, &topology);
+            self.set_version_after(command, &outcome, &topology);
         }
         // Keep the topology locked until new queues have their machines, so that no publish is
         // routed to them earlier.
@@ -111,13 +111,15 @@ impl Reclaim for MetadataLog {
 
     fn snapshot(&self) -> Snapshot {
         let metadata = self.base.topology.lock_metadata();
-        let topology = self.base.topology.read();
+        let topology = self.base.topology.read().freeze();
         let mut state = metadata.next_index.to_le_bytes().to_vec();
-        state.extend_from_slice(&topology.snapshot());
+        let (covers, next_index) = (metadata.log.journal().end(), metadata.log.next_index());
+        drop(metadata);
+        state.extend_from_slice(&topology.encode());
         Snapshot {
             state,
-            covers: metadata.log.journal().end(),
-            next_index: metadata.log.next_index(),
+            covers,
+            next_index,
             live: std::collections::BTreeMap::<u32, Live>::new(),
         }
     }

@@ -19,6 +19,10 @@ impl MetadataHost for MetadataLog {
         self.base.topology().snapshot()
     }
 
+    fn frozen(&self) -> Option<leveret_topology::FrozenTopology> {
+        Some(self.base.topology().freeze())
+    }
+
     fn take_command(&self, index: u64, numbered: &NumberedCommand) {
         self.try_apply_command(index, numbered);
     }
@@ -100,8 +104,10 @@ impl MetadataLog {
         let result = topology.apply(index, &numbered.command);
         metadata.next_index = index + 1;
         self.base.topology.set_latest_command(index);
-        if result.as_ref().is_ok_and(|outcome| outcome.changed) {
-            self.set_version_after(&numbered.command, &topology);
+        if let Ok(outcome) = &result
+            && outcome.changed
+        {
+            self.set_version_after(&numbered.command, outcome, &topology);
         }
         drop(topology);
         if let Ok(outcome) = &result {
@@ -144,7 +150,7 @@ impl MetadataLog {
         let mut current = self.base.topology.write();
         *current = topology;
         self.base.topology.set_latest_command(index);
-        self.base.topology.begin_epoch();
+        self.base.topology.begin_epoch(&current);
         self.load_retries(&current);
         self.set_version(&current);
     }

@@ -1,9 +1,11 @@
-//! A per-connection cache of routing results, valid for one version of the topology.
+//! A per-connection cache of routing results, which follows the changes of the topology.
 
 use std::sync::Arc;
 
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
 
+use crate::topology::SharedTopology;
+use crate::topology::changes::Changed;
 use crate::{DuplicateChecks, Route};
 
 /// Maximum number of cached routes. A full cache evicts nothing, so a connection that cycles
@@ -25,6 +27,8 @@ pub struct RouteCache {
     last_key: Vec<u8>,
     last: Option<Route>,
     routes: FxHashMap<Box<[u8]>, Route>,
+    /// The exchanges of `routes`.
+    exchanges: FxHashSet<Box<[u8]>>,
     /// The routes that deduplicate. They are searched after the others, which so pay nothing.
     checked: FxHashMap<Box<[u8]>, Checked>,
     /// The number of queues in all cached routes.
@@ -49,6 +53,52 @@ impl RouteCache {
             && usize::from(len) == exchange.len()
             && rest.starts_with(exchange)
             && rest.ends_with(routing_key)
+    }
+
+    /// Drops the routes that have changed, and returns the topology's version.
+    #[inline]
+    pub(crate) fn follow(&mut self, topology: &SharedTopology) -> u64 {
+        let version = topology.version();
+        if version != self.version {
+            self.drop_changed(topology.route_changes().between(self.version, version));
+            self.version = version;
+        }
+        version
+    }
+
+    #[cold]
+    fn drop_changed<'a>(&mut self, changes: Option<impl Iterator<Item = &'a Changed>>) {
+        let Some(changes) = changes.filter(|_| !self.routes.is_empty()) else {
+            return self.clear();
+        };
+        // Checks for duplicates may depend on objects outside their route.
+        let mut dropped: usize = self.checked.drain().map(|(_, it)| it.0.len()).sum();
+        let mut has_lost_exchange = false;
+        for change in changes {
+            match change {
+                Changed::Queue(name) => {
+                    Self::put_key(&mut self.last_key, b"", name.as_bytes());
+                    let route = self.routes.remove(self.last_key.as_slice());
+                    dropped += route.map_or(0, |route| route.len());
+                }
+                Changed::Exchange(name) => {
+                    has_lost_exchange |= self.exchanges.remove(name.as_bytes())
+                }
+            }
+        }
+        if has_lost_exchange {
+            let stale = self
+                .routes
+                .extract_if(|key, _| !self.exchanges.contains(&key[1..=usize::from(key[0])]));
+            dropped += stale.map(|(_, route)| route.len()).sum::<usize>();
+        }
+        self.total_queues -= dropped;
+        self.last_key.clear();
+        self.last = None;
+        // A full cache evicts nothing, so this is its chance to get the routes that are in use.
+        if self.routes.len() >= ROUTES_MAX || self.total_queues + QUEUES_MAX > TOTAL_QUEUES_MAX {
+            self.clear();
+        }
     }
 
     /// Returns the cached route, unless the topology version has changed.
@@ -94,6 +144,9 @@ impl RouteCache {
         Self::put_key(&mut self.last_key, exchange, routing_key);
         if self.routes.len() < ROUTES_MAX && self.total_queues + route.len() <= TOTAL_QUEUES_MAX {
             self.total_queues += route.len();
+            if !self.exchanges.contains(exchange) {
+                self.exchanges.insert(exchange.into());
+            }
             self.routes.insert(self.last_key.as_slice().into(), route);
         }
         self.last = None;
@@ -129,6 +182,7 @@ impl RouteCache {
         self.last = None;
         self.total_queues = 0;
         self.checked = FxHashMap::default();
+        self.exchanges = FxHashSet::default();
         if self.routes.capacity() > 64 {
             self.routes = FxHashMap::default();
         } else {
@@ -183,6 +237,19 @@ mod tests {
         // A route computed before the change but stored after it is not served either.
         cache.put(1, b"x", b"k", route());
         assert!(cache.get(2, b"x", b"k").is_none());
+    }
+
+    #[test]
+    fn change_drops_only_its_own_routes() {
+        let mut cache = RouteCache::default();
+        let keys: [(&[u8], &[u8]); 4] = [(b"", b"q"), (b"", b"x"), (b"x", b"q"), (b"y", b"q")];
+        for (exchange, key) in keys {
+            cache.put(1, exchange, key, route());
+        }
+        let changes = [Changed::Queue("q".into()), Changed::Exchange("x".into())];
+        cache.drop_changed(Some(changes.iter()));
+        let kept = keys.map(|(exchange, key)| cache.get(1, exchange, key).is_some());
+        assert_eq!(kept, [false, true, false, true]);
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! A node's copy of the topology, with its locks and versions. Every part reads it, and only the
 //! metadata log changes it.
 
+pub(crate) mod changes;
 pub(crate) mod log;
 mod settings;
 
@@ -8,9 +9,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use leveret_cluster::GroupId;
 use leveret_queue::{SessionId, Settings};
-use leveret_topology::{NodeInfo, Topology};
+use leveret_topology::{Command, NodeInfo, Outcome, Topology};
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use self::changes::RouteChanges;
 use self::log::Metadata;
 pub(crate) use self::settings::settings;
 
@@ -46,6 +48,8 @@ fn session_id(node: &NodeInfo) -> SessionId {
 pub(crate) struct SharedTopology {
     metadata: Mutex<Metadata>,
     topology: RwLock<Topology>,
+    /// No other lock is taken while this one is held.
+    route_changes: RwLock<RouteChanges>,
     version: AtomicU64,
     /// Added to the topology's version, so that versions never repeat after the whole topology is
     /// replaced by a snapshot.
@@ -57,6 +61,7 @@ impl SharedTopology {
     pub(crate) fn new(metadata: Metadata, topology: Topology) -> Self {
         SharedTopology {
             metadata: Mutex::new(metadata),
+            route_changes: RwLock::new(RouteChanges::new(&topology)),
             topology: RwLock::new(topology),
             version: AtomicU64::new(1),
             version_epoch: AtomicU64::new(0),
@@ -84,7 +89,8 @@ impl SharedTopology {
     }
 
     /// Makes the next stored version invalidate every cached route and permission.
-    pub(crate) fn begin_epoch(&self) {
+    pub(crate) fn begin_epoch(&self, topology: &Topology) {
+        *self.route_changes.write() = RouteChanges::new(topology);
         self.version_epoch.fetch_add(1 << 40, Ordering::AcqRel);
     }
 
@@ -126,9 +132,24 @@ impl SharedTopology {
 
     /// Publishes the version of `topology`, whose lock the caller holds.
     pub(crate) fn store_version(&self, topology: &Topology) {
+        self.version
+            .store(self.version_of(topology), Ordering::Release);
+    }
+
+    fn version_of(&self, topology: &Topology) -> u64 {
         // Each term only increases, so the sum changes whenever one of them does.
-        let epoch = self.version_epoch.load(Ordering::Acquire);
-        let version = epoch + topology.version() + topology.access_version();
-        self.version.store(version, Ordering::Release);
+        self.version_epoch.load(Ordering::Acquire) + topology.version() + topology.access_version()
+    }
+
+    /// Records which routes a command has changed. Call it before [`Self::store_version`].
+    pub(crate) fn record_changes(&self, command: &Command, outcome: &Outcome, topology: &Topology) {
+        let version = self.version_of(topology);
+        self.route_changes
+            .write()
+            .record(version, command, outcome, topology);
+    }
+
+    pub(crate) fn route_changes(&self) -> RwLockReadGuard<'_, RouteChanges> {
+        self.route_changes.read()
     }
 }

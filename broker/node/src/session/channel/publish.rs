@@ -258,7 +258,7 @@ impl SessionChannel {
         properties: &PropertiesRef<'_>,
     ) -> Result<(Route, Option<Arc<DuplicateChecks>>), Fault> {
         client.await_metadata()?;
-        let version = client.base.version();
+        let version = client.routes.follow(&client.base.topology);
         if extra_keys.is_empty()
             && let Some(route) = client
                 .routes
