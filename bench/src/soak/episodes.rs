@@ -18,6 +18,8 @@ use crate::wire::{Cursor, FieldValue, Properties, id};
 
 /// The stored bytes of a message beside its body, at most.
 const MESSAGE_OVERHEAD: u64 = 128;
+/// The stored bytes of a message for each queue that holds it, at most.
+const TARGET_BYTES: u64 = 26;
 /// Pacing counts this many bytes of a body as one more message.
 const BYTES_PER_MESSAGE: u64 = 256;
 const BATCH_MESSAGES: u64 = 500;
@@ -28,7 +30,7 @@ const LENGTH_TIMEOUT: Duration = Duration::from_secs(120);
 type Play = fn(&mut Episode<'_>) -> Result<()>;
 
 /// Each episode, and whether it needs the management API.
-const EPISODES: [(&str, Play, bool); 10] = [
+const EPISODES: [(&str, Play, bool); 13] = [
     ("fanout to dead queues", dead_fanout, false),
     ("priorities", priorities, false),
     ("TTL with dead letters", ttl, false),
@@ -36,6 +38,13 @@ const EPISODES: [(&str, Play, bool); 10] = [
     ("interleaved backlog and purge", purge, false),
     ("large message for slow consumers", large_message, false),
     ("stuck consumer", stuck_consumer, false),
+    (
+        "stuck connection with many consumers",
+        stuck_connection,
+        false,
+    ),
+    ("dead letters into a fanout", dead_letter_fanout, false),
+    ("many bindings", many_bindings, false),
     ("churn", churn, false),
     ("listings", listings, true),
     ("policy change", policy_change, true),
@@ -194,14 +203,17 @@ impl<'a> Episode<'a> {
                     .map_or((self.prefix.as_str(), ""), |queue| ("", queue));
                 publisher.publish(address, &properties, number, size);
             }
-            let bytes = messages * (size as u64 + MESSAGE_OVERHEAD);
-            self.live_bytes += bytes;
-            self.soak.live_bytes.fetch_add(bytes, Relaxed);
+            self.add_live(messages * (size as u64 + MESSAGE_OVERHEAD));
             publisher.confirm()?;
             self.soak.confirmed.fetch_add(messages, Relaxed);
             pace.wait(messages * weight);
         }
         publisher.close()
+    }
+
+    fn add_live(&mut self, bytes: u64) {
+        self.live_bytes += bytes;
+        self.soak.live_bytes.fetch_add(bytes, Relaxed);
     }
 
     /// Leaves the backlog waiting for a while.
@@ -325,6 +337,56 @@ fn ttl(episode: &mut Episode<'_>) -> Result<()> {
     episode.publish(&[queue], count, 200)?;
     episode.wait_for_length(&dead, count)?;
     episode.drain(&dead, 0..count)
+}
+
+fn dead_letter_fanout(episode: &mut Episode<'_>) -> Result<()> {
+    let (width, count) = (episode.count(300).min(1000), episode.count(300).min(1000));
+    let targets = episode.fanout(width as usize)?;
+    let exchange = FieldValue::Text(episode.prefix.clone());
+    let source = episode.queue(&[
+        ("x-message-ttl", FieldValue::Int(1000)),
+        ("x-dead-letter-exchange", exchange),
+    ])?;
+    episode.add_live(width * count * TARGET_BYTES);
+    episode.publish(&[source], count, 100)?;
+    for queue in &targets {
+        episode.wait_for_length(queue, count)?;
+    }
+    targets
+        .iter()
+        .take(2)
+        .try_for_each(|queue| episode.drain(queue, 0..count))
+}
+
+fn stuck_connection(episode: &mut Episode<'_>) -> Result<()> {
+    let (width, count) = (episode.count(150).min(2000), 100);
+    let queues = episode.fanout(width as usize)?;
+    let mut stuck = Client::open(episode.node()?)?;
+    for queue in &queues {
+        stuck.consume(queue, "", false)?;
+    }
+    episode.add_live(width * count * TARGET_BYTES);
+    episode.publish(&[], count, 4000)?;
+    episode.hold();
+    drop(stuck);
+    queues
+        .iter()
+        .try_for_each(|queue| episode.wait_for_length(queue, count))
+}
+
+/// Makes the metadata large while the other episodes cause checkpoints.
+fn many_bindings(episode: &mut Episode<'_>) -> Result<()> {
+    let (queues, bindings) = (episode.fanout(10)?, episode.count(30).min(10_000));
+    for (key, queue) in (0..bindings).zip(queues.iter().cycle()) {
+        episode
+            .client
+            .bind_queue(queue, &episode.prefix, &key.to_string())?;
+    }
+    episode.publish(&[], 100, 100)?;
+    episode.hold();
+    queues
+        .iter()
+        .try_for_each(|queue| episode.drain(queue, 0..100))
 }
 
 fn length_limit(episode: &mut Episode<'_>) -> Result<()> {
