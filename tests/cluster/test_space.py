@@ -69,8 +69,8 @@ def test_unread_fanout_keeps_twice_its_size_at_most_without_further_traffic(mana
     channel = connect(managed.server).channel()
     names = fanout(channel, 40)
     sent = publish(channel, 40, 50)
-    # A standalone node has a queue group for each core, and each group has a copy.
-    groups = min(len(names), max(4, len(os.sched_getaffinity(0))))
+    # A standalone node has four queue groups, and each group has a copy.
+    groups = 4
 
     def is_bounded():
         found = metrics(managed)
@@ -92,8 +92,7 @@ def test_disk_alarm_ends_by_itself_when_only_a_fanout_is_left(launch, tmp_path):
             "memory_monitor_interval": 50,
         }
         with launch("small", data_dir=disk / "data", **settings) as server:
-            # On one core the node has four queue groups, whatever the host.
-            server.start(prefix=("taskset", "-c", str(min(os.sched_getaffinity(0)))))
+            server.start()
             connection = connect(server)
             blocked = []
             connection.add_on_connection_blocked_callback(lambda *_: blocked.append(True))

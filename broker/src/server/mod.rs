@@ -93,10 +93,10 @@ pub(crate) fn run_loaded(loaded: Loaded) -> Result<ExitCode, String> {
 pub fn run(config: Config) -> Result<ExitCode, String> {
     let _flush_logs = logging::thread::Finish;
     leveret_node::check_restrictions(&config)?;
-    let threads = config.node.worker_threads.unwrap_or_else(worker_threads);
+    let threads = leveret_node::worker_threads(&config);
     let busy_polls = config.busy_polls();
     let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(threads.max(1))
+        .worker_threads(threads)
         .global_queue_interval(GLOBAL_QUEUE_INTERVAL)
         .thread_name("leveret")
         .on_thread_park(move || {
@@ -132,13 +132,4 @@ pub fn run(config: Config) -> Result<ExitCode, String> {
     drop(process);
     runtime.shutdown_timeout(Duration::from_secs(1));
     exit.map(|_| ExitCode::SUCCESS)
-}
-
-/// The default worker count: half the cores, at least one.
-///
-/// Connections on the same thread wake each other without a system call. On two cores, one worker
-/// moves more messages than two for a third of the CPU time, and leaves a core to the journal
-/// writer.
-fn worker_threads() -> usize {
-    (leveret_host::machine::cores() / 2).max(1)
 }

@@ -82,6 +82,9 @@ impl Drop for Supervisor {
     }
 }
 
+/// The most threads for shovels and federation links. They get one for every two workers.
+const THREADS_MAX: usize = 16;
+
 /// Starts the supervisors of shovels and federation. `amqp` is the runtime that serves AMQP.
 ///
 /// # Errors
@@ -90,7 +93,7 @@ impl Drop for Supervisor {
 pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Supervisor, String> {
     let build = || {
         Builder::new_multi_thread()
-            .worker_threads(1)
+            .worker_threads((leveret_node::worker_threads(node.config()) / 2).clamp(1, THREADS_MAX))
             .max_blocking_threads(4)
             .thread_name("shovels")
             .enable_all()

@@ -62,7 +62,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         "cluster.queue_groups",
         "8",
         Kind::Int(1, 32, "groups", |c, n| c.cluster.queue_groups = n as u8),
-        "Leveret's own: Raft groups that durable queues are spread over, and as many for the others. Each has one leader, which works on one core at a time. What the first founder by name has when the cluster is founded counts, for all nodes and for ever.",
+        "Leveret's own: Raft groups that durable queues are spread over, and as many for the others. Each has one leader, which works on one core at a time. What the first founder by name has when the cluster is founded counts, for all nodes and for ever. A standalone node spreads new queues over 4 groups, or over more if this is set higher.",
     ),
     KeySpec::used(
         "cluster.zone",

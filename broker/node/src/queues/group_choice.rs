@@ -63,7 +63,9 @@ impl Queues {
         let client_local = by_client && locator == LeaderLocator::ClientLocal;
         match self.cluster() {
             Some(cluster) => cluster.groups.choose_group(hash, durable, client_local),
-            None => 1 + (hash % self.groups.len().max(1) as u64) as GroupId,
+            None => {
+                1 + (hash % u64::from(crate::scaling::local_groups(&self.base.config))) as GroupId
+            }
         }
     }
 

@@ -44,7 +44,10 @@ impl Sessions {
             incoming: Arc::clone(incoming),
             peers: Peers::new(base),
             reply_routes: Arc::default(),
-            in_flight_budget: InFlightBudget::default(),
+            in_flight_budget: InFlightBudget::new(
+                crate::scaling::worker_threads(base.config()),
+                base.alarms().limits().memory_bytes(),
+            ),
             next_id: AtomicU64::new(base.now_ms()),
         }
     }

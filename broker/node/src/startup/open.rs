@@ -2,9 +2,7 @@
 
 use std::sync::Arc;
 
-use leveret_cluster::{
-    GroupId, LogStore, LogStoreConfig, METADATA_GROUP, Mode, OpenError, Recovered,
-};
+use leveret_cluster::{LogStore, LogStoreConfig, METADATA_GROUP, Mode, OpenError, Recovered};
 use leveret_config::Config;
 use leveret_queue::entry::{MemoryGauge, Overflowed};
 use leveret_queue::{Effects, Machine};
@@ -19,18 +17,7 @@ use crate::queues::local::QueueGroup;
 use crate::recovery::Recovery;
 use crate::topology::SharedTopology;
 use crate::topology::log::{Metadata, Replayed};
-use crate::{Alarms, Base, StartError, StartReport, Stop, default_name};
-
-/// The minimum number of local queue groups. A host with more cores gets one per core.
-const GROUPS_MIN: usize = 4;
-
-/// The number of local groups for a host with `cores` cores, whose stored queues use groups up to
-/// `highest`. Ids from [`leveret_cluster::MIRRORED_DURABLE`] upwards belong to replicated groups,
-/// whose records a standalone node does not replay.
-fn local_groups(cores: usize, highest: GroupId) -> GroupId {
-    let most = leveret_cluster::MIRRORED_DURABLE as usize - 1;
-    (cores.clamp(GROUPS_MIN, most) as GroupId).max(highest)
-}
+use crate::{Alarms, Base, StartError, StartReport, Stop, default_name, scaling};
 
 /// The recovered content of a data directory.
 pub(super) struct Opened {
@@ -103,9 +90,13 @@ pub(super) fn open(
     if !clustered {
         queue_time.agree(&[], true, 1);
     }
-    let cores = leveret_host::machine::cores();
+    if scaling::workers_compute_checksums(&config) {
+        store.journal().checksum_in_callers();
+        store.pager().checksum_in_callers();
+    }
+    // Stored queues stay in their groups, however many those are.
     let highest = machines.keys().next_back().copied().unwrap_or(0);
-    let count = local_groups(cores, highest);
+    let count = scaling::local_groups(&config).max(highest);
     let now_ms = clock.now_ms();
     let mut messages = 0;
     let tracing = Arc::new(leveret_trace::Tracing::default());
@@ -181,18 +172,4 @@ pub(super) fn open(
         recovered,
         overflowed,
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Replay skips replicated group ids, so a local group with such an id (256 cores or more)
-    /// would lose confirmed messages in a crash.
-    #[test]
-    fn local_group_ids_stay_below_replicated_ones() {
-        let counts = [1, 16, 255, 256, 384].map(|cores| local_groups(cores, 0));
-        assert_eq!(counts, [4, 16, 255, 255, 255]);
-        assert_eq!(local_groups(2, 16), 16, "data of a larger machine");
-    }
 }

@@ -1,0 +1,155 @@
+"""Bounds that hold however many consumers, targets and bindings there are."""
+
+import json
+from collections import defaultdict
+
+import pytest
+from harness.cluster import ctl, name_of, rows
+from harness.federation import until
+from wire import Broker, Wire
+
+pytestmark = pytest.mark.leveret_only
+
+ONE_GROUP = {"cluster.queue_groups": 1, "cluster.silence_ms": 5000}
+
+
+def channel_of(node):
+    channel = Wire.opened(Broker(node.host, node.port, "guest", "guest", "/")).channel()
+    channel.confirm()
+    return channel
+
+
+def fanout(node, folder, width, keys=1):
+    names = [f"q{number}" for number in range(width)]
+    binding = {"vhost": "/", "source": "amq.fanout", "destination_type": "queue", "arguments": {}}
+    definitions = {
+        "queues": [{"vhost": "/", "name": name, "durable": True, "auto_delete": False, "arguments": {}} for name in names],
+        "bindings": [{**binding, "destination": name, "routing_key": str(key)} for name in names for key in range(keys)],
+    }
+    (folder / "definitions.json").write_text(json.dumps(definitions))
+    ctl(node, "import_definitions", str(folder / "definitions.json"))
+    return names
+
+
+def send(channel, exchange, key, count, padding=0):
+    for number in range(count):
+        channel.publish(exchange, key, b"%d " % number + bytes(padding), delivery_mode=2)
+    while count:
+        count -= channel.settled()
+
+
+def number_of(message):
+    return int(message.body.partition(b" ")[0])
+
+
+def length(channel, queue):
+    return channel.call("queue.declare", queue=queue, passive=True).message_count
+
+
+def test_consumers_of_a_stalled_connection_share_their_credit(cluster_of, tmp_path):
+    nodes = cluster_of(ONE_GROUP).nodes
+    names, count, size = fanout(nodes[0], tmp_path, 300), 12, 20_000
+    leader_name = until(lambda: rows(nodes[0], "list_queues", "leader")[0]["leader"], "a leader")
+    leader, node, _ = sorted(nodes, key=lambda node: name_of(node) != leader_name)
+    stalled, other = channel_of(node), channel_of(node)
+    for name in names:
+        stalled.consume(name, tag=name)
+    send(other, "amq.fanout", "", count, size)
+
+    def delivered_bytes():
+        return size * sum(count - length(other, name) for name in names)
+
+    # Of 72 MB. The kernel's buffers take most of what is delivered.
+    assert delivered_bytes() < 24e6
+    other.declare("unrelated", durable=True)
+    send(other, "", "unrelated", 100, size)
+    other.consume("unrelated")
+    assert len(other.deliveries(100)) == 100
+    ctl(leader, "drain")
+    assert delivered_bytes() < 24e6
+    # Consumers that end must not take credit with them.
+    for name in names[:100]:
+        other.delete(name)
+    received = defaultdict(list)
+    while any(len(received[name]) < count for name in names[100:]):
+        message = stalled.next(timeout=60)
+        if message.name == "basic.deliver":
+            received[message.consumer_tag].append(number_of(message))
+    assert all(received[name] == list(range(count)) for name in names[100:])
+
+
+@pytest.mark.parametrize(("nodes", "workers"), [(1, 1), (1, 4), (3, 1)])
+def test_dead_letters_into_a_fanout_let_other_dead_letters_pass(launch, cluster_of, tmp_path, request, nodes, workers):
+    settings = {"leveret.worker_threads": workers}
+    if nodes == 1:
+        node = launch("node", **settings).start()
+        request.addfinalizer(node.close)
+    else:
+        node = cluster_of(ONE_GROUP | settings).nodes[0]
+    names, count = fanout(node, tmp_path, 200), 400
+    channel = channel_of(node)
+    channel.declare("wide", durable=True, arguments={"x-dead-letter-exchange": "amq.fanout"})
+    channel.declare("narrow", durable=True, arguments={"x-dead-letter-exchange": "", "x-dead-letter-routing-key": names[0]})
+    send(channel, "", "wide", count)
+    send(channel, "", "narrow", 1, padding=1)
+    channel.consume("wide")
+    channel.deliveries(count)
+    channel.get("narrow", no_ack=False)
+    channel.nack(count, multiple=True, requeue=False)
+    length(channel, "wide")
+    channel.reject(count + 1, requeue=False)
+
+    reader = channel_of(node)
+    reader.consume(names[0], no_ack=True)
+    bodies = [message.body for message in reader.deliveries(count // 8, timeout=60)]
+    # The letters that still wait must survive their source.
+    channel_of(node).delete("wide")
+    bodies += [message.body for message in reader.deliveries(count + 1 - len(bodies), timeout=60)]
+    assert bodies[-1] != b"0 \0"
+    bodies.remove(b"0 \0")
+    assert bodies == [b"%d " % number for number in range(count)]
+    until(lambda: all(length(reader, name) == count for name in names[1:]), "every target has every letter")
+
+
+def test_small_changes_do_not_rewrite_large_metadata(launch, tmp_path):
+    """With 20,000 bindings, a checkpoint is due every seventh interval."""
+    with launch("node", **{"journal.checkpoint_interval_ms": 300}).start() as node:
+        fanout(node, tmp_path, 200, keys=100)
+        channel, written, names = channel_of(node), set(), []
+        file = node.data_dir / "checkpoints/group-0.checkpoint"
+
+        def declare():
+            names.append(f"new{len(names)}")
+            channel.declare(names[-1], durable=True)
+            if file.exists() and file.stat().st_size > 1e6:
+                written.add(file.stat().st_mtime)
+            return len(written) == 3
+
+        until(declare, "three checkpoints")
+        _, second, third = sorted(written)
+        assert third - second > 2
+        channel.declare("last", durable=True)
+        node.kill()
+        node.start()
+        assert {*names, "last"} <= {row["name"] for row in rows(node, "list_queues", "name")}
+
+
+def test_cached_routes_follow_changes_behind_other_exchanges(launch):
+    with launch("node").start() as node:
+        channel = channel_of(node)
+        channel.exchange("front", arguments={"alternate-exchange": "spare"})
+        for name in "spare", "outer", "inner", "plain":
+            channel.exchange(name)
+        channel.call("exchange.bind", source="outer", destination="inner", routing_key="q")
+        for entry, last in ("front", "spare"), ("outer", "inner"), ("plain", "plain"), ("", None), ("to-default", None):
+            if entry == "to-default":
+                channel.exchange(entry, arguments={"alternate-exchange": ""})
+            for _ in range(2):
+                send(channel, entry, "q", 1)
+                channel.declare("q")
+                if last:
+                    send(channel, entry, "q", 1)
+                    channel.bind("q", last, "q")
+                send(channel, entry, "q", 1)
+                assert length(channel, "q") == 1, entry
+                channel.delete("q")
