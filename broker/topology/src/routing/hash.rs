@@ -86,8 +86,9 @@ enum HashOn {
 pub(crate) struct ConsistentHash {
     hash_on: HashOn,
     bindings: Vec<(Rank, Target, u32)>,
-    /// The exclusive end of each destination's bucket range, in rank order.
-    ends: Vec<(u64, Target)>,
+    /// The exclusive end of each destination's bucket range, in rank order. The first message after
+    /// a change computes it, so that many changes in a row cost one pass.
+    ends: std::sync::OnceLock<Vec<(u64, Target)>>,
 }
 
 impl ConsistentHash {
@@ -104,7 +105,7 @@ impl ConsistentHash {
         ConsistentHash {
             hash_on,
             bindings: Vec::new(),
-            ends: Vec::new(),
+            ends: Default::default(),
         }
     }
 
@@ -113,7 +114,7 @@ impl ConsistentHash {
         let weight = weight(binding.id.routing_key.as_bytes()).unwrap_or(1);
         let at = self.bindings.partition_point(|entry| entry.0 <= rank);
         self.bindings.insert(at, (rank, target, weight));
-        self.rebuild();
+        self.ends.take();
     }
 
     pub fn remove(&mut self, binding: &Binding, target: Target) {
@@ -124,30 +125,32 @@ impl ConsistentHash {
             .position(|entry| entry.0 == rank && entry.1 == target);
         if let Some(at) = found {
             self.bindings.remove(at);
-            self.rebuild();
+            self.ends.take();
         }
     }
 
     /// A destination has the weight of its oldest binding, as in RabbitMQ.
-    fn rebuild(&mut self) {
-        self.ends.clear();
+    fn compute_ends(&self) -> Vec<(u64, Target)> {
+        let mut ends = Vec::new();
         let mut end = 0;
         let mut seen = rustc_hash::FxHashSet::default();
         for (rank, target, weight) in &self.bindings {
             if seen.insert(&rank.1) {
                 end += u64::from(*weight);
-                self.ends.push((end, *target));
+                ends.push((end, *target));
             }
         }
+        ends
     }
 
     pub fn route(&self, message: &Publication<'_>, found: &mut impl FnMut(Target)) {
-        let Some((buckets, _)) = self.ends.last() else {
+        let ends = self.ends.get_or_init(|| self.compute_ends());
+        let Some((buckets, _)) = ends.last() else {
             return;
         };
         let bucket = jump(self.hash_of(message), *buckets);
-        let at = self.ends.partition_point(|(end, _)| *end <= bucket);
-        if let Some((_, target)) = self.ends.get(at) {
+        let at = ends.partition_point(|(end, _)| *end <= bucket);
+        if let Some((_, target)) = ends.get(at) {
             found(*target);
         }
     }
@@ -260,8 +263,8 @@ mod tests {
             forth.add(&bindings[n], targets[n]);
             back.add(&bindings[3 - n], targets[3 - n]);
         }
-        assert_eq!(forth.ends, back.ends);
-        assert_eq!(forth.ends.last().map(|entry| entry.0), Some(8));
+        assert_eq!(forth.compute_ends(), back.compute_ends());
+        assert_eq!(forth.compute_ends().last().map(|entry| entry.0), Some(8));
     }
 
     #[test]
