@@ -21,6 +21,10 @@ use super::{Channels, ClientSession, Encoder, SessionChannel, generations};
 use crate::publisher::{ENTRY_BYTES_MAX, Mark, Pending};
 use crate::{DuplicateChecks, EntrySink, GroupId, Submission, enqueue_route};
 
+/// What each further target of a message counts in the in-flight budget of a cluster node. Its few
+/// bytes in the entry would let millions of enqueues pile up for one apply.
+const TARGET_BYTES: usize = 64;
+
 /// The connection's batch, for one publish.
 struct BatchSink<'a> {
     client: &'a mut ClientSession,
@@ -75,6 +79,9 @@ impl ClientSession {
     ) {
         if queues.len() > 1 || checks.is_some() {
             self.places += queues.len();
+            if self.parts.queues.is_replicated() {
+                self.batch.bytes += queues.len().saturating_sub(1) * TARGET_BYTES;
+            }
         }
         enqueue_route(
             &mut BatchSink { client: self, mark },
