@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures for how long an oslo.messaging service gets no reply when a node of three is killed or drained.
+"""Measures for how long an oslo.messaging service gets no reply when a node of three is killed, is drained or hangs.
 
 The service calls its own RPC server every 50 ms. Each node fails in turn, because oslo.messaging shuffles its addresses.
 Build first: `bench/measure build`. Run it with the Python of `tests/run`, which has oslo.messaging.
@@ -8,11 +8,14 @@ Build first: `bench/measure build`. Run it with the Python of `tests/run`, which
 import argparse
 import itertools
 import multiprocessing
+import signal
+import subprocess
 import sys
 import tempfile
 import threading
 import time
-from contextlib import closing, suppress
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, nullcontext, suppress
 from multiprocessing.connection import Connection
 from pathlib import Path
 
@@ -21,6 +24,7 @@ sys.path.insert(0, str(ROOT / "tests"))
 
 import oslo_messaging  # noqa: E402
 from harness.cluster import Cluster, ctl  # noqa: E402
+from harness.servers import free_port  # noqa: E402
 from oslo_config import cfg  # noqa: E402
 
 SETTINGS: dict[str, dict[str, object]] = {
@@ -30,6 +34,7 @@ SETTINGS: dict[str, dict[str, object]] = {
     "shuffle, short delay": {"kombu_failover_strategy": "shuffle", "kombu_reconnect_delay": 0.1},
     "shuffle, no delay": {"kombu_failover_strategy": "shuffle", "kombu_reconnect_delay": 0},
 }
+SETTINGS |= {f"heartbeat {s}": {**SETTINGS["shuffle, short delay"], "heartbeat_timeout_threshold": s} for s in (2, 3, 10)}
 CALL_INTERVAL_S = 0.05
 GIVE_UP_S = 60
 # The service has recovered when it has had replies without a gap for this long.
@@ -75,8 +80,25 @@ def longest_gap(replies: Connection) -> float:
     return max(later - earlier for earlier, later in itertools.pairwise(times))
 
 
-def measure(cluster: Cluster, settings: dict[str, object], fault: str, rounds: int) -> list[float]:
-    url = "rabbit://" + ",".join(f"guest:guest@127.0.0.1:{node.port}" for node in cluster.nodes) + "/"
+@contextmanager
+def haproxy(ports: list[int], folder: Path) -> Iterator[list[int]]:
+    """Runs HAProxy with the packaged configuration in front of `ports`, and yields its own port."""
+    front = free_port()
+    text = (ROOT / "broker/packaging/haproxy.cfg").read_text()
+    text = text.replace("bind :5670", f"bind 127.0.0.1:{front}").replace("maxconn 20000", "maxconn 200")
+    for number, port in enumerate(ports, 1):
+        text = text.replace(f"10.0.0.1{number}:5672", f"127.0.0.1:{port}")
+    assert "10.0.0." not in text
+    (folder / "haproxy.cfg").write_text(text)
+    with subprocess.Popen(["haproxy", "-q", "-db", "-f", folder / "haproxy.cfg"], stdout=subprocess.DEVNULL) as process:
+        try:
+            yield [front]
+        finally:
+            process.kill()
+
+
+def measure(cluster: Cluster, ports: list[int], settings: dict[str, object], fault: str, rounds: int) -> list[float]:
+    url = "rabbit://" + ",".join(f"guest:guest@127.0.0.1:{port}" for port in ports) + "/"
     replies, sender = multiprocessing.Pipe(duplex=False)
     process = multiprocessing.Process(target=service, args=(url, settings, sender))
     process.start()
@@ -84,6 +106,12 @@ def measure(cluster: Cluster, settings: dict[str, object], fault: str, rounds: i
     try:
         for node in cluster.nodes * rounds:
             longest_gap(replies)
+            if fault == "hang":
+                node.signal(signal.SIGSTOP)
+                gaps.append(longest_gap(replies))
+                node.signal(signal.SIGCONT)
+                node.wait_serving()
+                continue
             begin = node.kill if fault == "kill" else lambda node=node: ctl(node, "drain")
             failing = threading.Thread(target=begin)
             failing.start()
@@ -101,12 +129,15 @@ def main() -> None:
     parser.add_argument("--binary", default=ROOT / "target/release/leveret")
     parser.add_argument("--rounds", type=int, default=2)
     parser.add_argument("--settings", action="append", choices=list(SETTINGS))
-    parser.add_argument("--fault", action="append", choices=["kill", "drain"])
+    parser.add_argument("--fault", action="append", choices=["kill", "drain", "hang"])
+    parser.add_argument("--haproxy", action="store_true", help="connect through broker/packaging/haproxy.cfg")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder, closing(Cluster(options.binary, Path(folder))) as cluster:
         cluster.start()
         for name, fault in itertools.product(options.settings or SETTINGS, options.fault or ["kill", "drain"]):
-            gaps = measure(cluster, SETTINGS[name], fault, options.rounds)
+            ports = [node.port for node in cluster.nodes]
+            with haproxy(ports, Path(folder)) if options.haproxy else nullcontext(ports) as front:
+                gaps = measure(cluster, front, SETTINGS[name], fault, options.rounds)
             print(f"{name}, {fault}: longest {max(gaps):.2f} s of", " ".join(f"{gap:.2f}" for gap in gaps), flush=True)
 
 

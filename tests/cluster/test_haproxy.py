@@ -1,12 +1,15 @@
 """HAProxy in front of three nodes, with the configuration that docs/packaging has as its example."""
 
 import shutil
+import signal
 import subprocess
 from pathlib import Path
 
 import pika
 import pytest
+from harness.cluster import rows
 from harness.servers import free_port
+from harness.servers import serves as answers
 from harness.switches import missing_tool
 from test_nodes import DEADLINE_S, connect, until
 
@@ -95,3 +98,18 @@ def test_clients_go_on_through_haproxy_when_a_node_is_killed(proxied, name):
         cluster.nodes[victim].start()
         until(serves, "nobody is served through haproxy")
     direct.close()
+
+
+def test_haproxy_disconnects_the_clients_of_a_hung_node(proxied):
+    cluster, proxy = proxied
+    until(lambda: answers(proxy.port), "nobody is served through haproxy")
+    client = pika.BlockingConnection(pika.URLParameters(proxy.url() + "?heartbeat=0"))
+    (row,) = rows(cluster.nodes[0], "list_connections", "port")
+    (hung,) = [node for node in cluster.nodes if node.port == row["port"]]
+    hung.signal(signal.SIGSTOP)
+    try:
+        with pytest.raises(pika.exceptions.AMQPConnectionError):
+            client.sleep(DEADLINE_S)
+        connect(proxy).close()
+    finally:
+        hung.signal(signal.SIGCONT)
