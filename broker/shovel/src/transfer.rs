@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use leveret_client::amqp::{BACKLOG_BYTES, Client, Closed, Content, Delivery, Event, short};
 use leveret_protocol::method::{
-    BasicAck, BasicConsume, BasicPublish, BasicQos, ChannelOpen, ConfirmSelect,
+    BasicAck, BasicConsume, BasicPublish, BasicQos, BasicReject, ChannelOpen, ConfirmSelect,
 };
 use leveret_protocol::{FieldTable, Method, ReplyCode};
 use tokio::time::{Instant, sleep_until};
@@ -109,6 +109,12 @@ pub trait Watch {
     fn acknowledged(&mut self, _tag: u64) {}
     /// Whether a message is acknowledged at the source without being published.
     fn skips(&mut self, _delivery: &Delivery) -> bool {
+        false
+    }
+    /// Names the consumer of the next delivery, for an owner that starts several.
+    fn delivered_to(&mut self, _consumer_tag: &[u8]) {}
+    /// Offers a method from the source. A `basic.cancel` ends the transfer unless it is handled.
+    fn handles(&mut self, _method: &Method) -> bool {
         false
     }
 }
@@ -381,6 +387,37 @@ impl<'a, W: Watch> Transfer<'a, W> {
         (kept.unsent, kept.reroute_at) = (due.into_iter().collect(), None);
     }
 
+    /// Requeues at the source the refused and unroutable messages whose routing key is obsolete.
+    pub(crate) fn requeue_waiting(&mut self, is_obsolete: impl Fn(&[u8]) -> bool) {
+        let InFlight { messages, kept, .. } = &mut self.in_flight;
+        let mut waiting = kept.unrouted.clone();
+        if kept.is_refused {
+            waiting.extend(&kept.unsent);
+        }
+        for (tag, _) in messages.iter() {
+            waiting.remove(tag);
+        }
+        for tag in waiting {
+            if let Some((publish, content)) = kept.messages.get(&tag)
+                && is_obsolete(publish.routing_key.as_bytes())
+            {
+                kept.bytes -= content.properties.len() + content.body.len();
+                kept.messages.remove(&tag);
+                kept.unrouted.remove(&tag);
+                self.source.put(BasicReject {
+                    delivery_tag: tag,
+                    requeue: true,
+                });
+            }
+        }
+        kept.unsent.retain(|tag| kept.messages.contains_key(tag));
+    }
+
+    /// Whether a published message awaits its confirm.
+    pub(crate) fn awaits_confirms(&self) -> bool {
+        !self.in_flight.messages.is_empty()
+    }
+
     /// Whether the plan's limit is reached, and all messages are acknowledged.
     pub(crate) fn is_done(&self) -> bool {
         self.to_take == Some(0) && self.in_flight.kept.messages.is_empty()
@@ -416,7 +453,12 @@ impl<'a, W: Watch> Transfer<'a, W> {
 
     fn source_says(&mut self, event: Option<Event>) -> Result<(), Failure> {
         match event {
-            Some(Event::Delivery(delivery)) => self.publish(&delivery),
+            Some(Event::Delivery(delivery)) => {
+                self.watch
+                    .delivered_to(self.source.consumer_tag().as_bytes());
+                self.publish(&delivery)
+            }
+            Some(Event::Method(method)) if self.watch.handles(&method) => Ok(()),
             Some(Event::Method(Method::BasicCancel(_))) => Err(Failure::Cancelled),
             _ => Ok(()),
         }

@@ -155,6 +155,7 @@ pub struct Client {
     write_failed: bool,
     serves_movers: bool,
     returned: Option<(BasicReturn, Content)>,
+    consumer_tag: ShortStr,
     cluster_name: Option<String>,
 }
 
@@ -195,6 +196,7 @@ impl Client {
             write_failed: false,
             serves_movers: false,
             returned: None,
+            consumer_tag: ShortStr::default(),
             cluster_name: None,
         }
     }
@@ -374,7 +376,15 @@ impl Client {
         {
             self.returned = Some((BasicReturn::clone(method), std::mem::take(content)));
         }
+        if let Some(Method::BasicDeliver(deliver)) = incoming.as_mut().map(|it| &mut it.method) {
+            self.consumer_tag = std::mem::take(&mut deliver.consumer_tag);
+        }
         Ok(incoming.map(Event::from))
+    }
+
+    /// The consumer of the last `basic.deliver` that [`Client::step`] returned.
+    pub fn consumer_tag(&self) -> &ShortStr {
+        &self.consumer_tag
     }
 
     /// Takes the message of the last [`Event::Returned`].
