@@ -132,6 +132,19 @@ fn migrate_command() -> Command {
                 .action(ArgAction::SetTrue)
                 .help("Prints the plan and changes nothing"),
         )
+        .arg(
+            Arg::new("live")
+                .long("live")
+                .action(ArgAction::SetTrue)
+                .help("Bridges the two brokers until it is stopped, so that services can move one at a time"),
+        )
+        .arg(
+            Arg::new("finish")
+                .long("finish")
+                .requires("live")
+                .action(ArgAction::SetTrue)
+                .help("With --live: once the source has no clients, moves the backlogs and removes the bridge"),
+        )
 }
 
 /// Runs the command line of this process.
@@ -220,7 +233,7 @@ fn migrate(matches: &ArgMatches) -> Result<ExitCode, String> {
     // command lines.
     let address = |name, variable| text(name).or_else(|| std::env::var(variable).ok());
     let to = address("to", "LEVERET_MIGRATE_TO");
-    leveret_shovel::migrate::run(&leveret_shovel::migrate::Options {
+    let options = leveret_shovel::migrate::Options {
         from: address("from", "LEVERET_MIGRATE_FROM")
             .ok_or("the source is missing: --from, or the variable LEVERET_MIGRATE_FROM")?,
         to: to.unwrap_or_else(|| "amqp+http://guest:guest@127.0.0.1:15672".to_owned()),
@@ -230,7 +243,11 @@ fn migrate(matches: &ArgMatches) -> Result<ExitCode, String> {
             .cloned()
             .unwrap_or_default(),
         dry_run: matches.get_flag("dry-run"),
-    })
+    };
+    match matches.get_flag("live") {
+        true => leveret_shovel::migrate::run_live(&options, matches.get_flag("finish")),
+        false => leveret_shovel::migrate::run(&options),
+    }
 }
 
 fn run(

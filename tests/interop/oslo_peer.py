@@ -114,6 +114,10 @@ class Peer:
     def start_listener(self):
         self.listener.start()
 
+    def stop_listener(self):
+        self.listener.stop()
+        self.listener.wait()
+
     def call(self, to, first, count):
         client = self.client(server=to)
         answers = []

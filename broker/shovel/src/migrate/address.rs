@@ -48,6 +48,14 @@ impl Address {
         })
     }
 
+    /// The same login and options for another node.
+    pub(super) fn at(&self, host: &str, port: u16) -> Address {
+        let mut other = self.clone();
+        other.host = host.to_owned();
+        (other.uri.host, other.uri.port) = (Some(host.to_owned()), port);
+        other
+    }
+
     /// The host.
     pub fn host(&self) -> &str {
         &self.host

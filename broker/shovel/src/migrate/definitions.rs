@@ -143,6 +143,15 @@ impl Definitions {
         Definitions { value, ..self }
     }
 
+    /// Removes the queues and their bindings, which a live migration declares itself.
+    pub fn without_queues(mut self) -> Definitions {
+        let mut bindings = items(&mut self.value, "bindings");
+        bindings.retain(|binding| text(binding, "destination_type") != "queue");
+        put(&mut self.value, "bindings", bindings);
+        put(&mut self.value, "queues", Vec::new());
+        self
+    }
+
     /// A summary of the object counts by kind.
     pub fn counts(&self) -> String {
         let kinds = [

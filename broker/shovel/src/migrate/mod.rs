@@ -3,13 +3,14 @@
 //! Definitions move over the HTTP APIs and messages over AMQP. A message is acked at the source
 //! only after the destination confirms it, so none is lost. An interrupted migration resumes from
 //! its state file; messages that were in flight are sent again and marked. Everything runs on one
-//! thread, with two connections at a time.
+//! thread, with two connections at a time. [`run_live`] bridges the brokers while clients move.
 
 #![allow(clippy::disallowed_methods, reason = "a command-line tool")]
 
 mod address;
 mod definitions;
 mod http;
+mod live;
 mod progress;
 mod queues;
 mod state;
@@ -52,16 +53,32 @@ pub struct Options {
 /// # Errors
 /// The migration could not start or continue. It is safe to run again.
 pub fn run(options: &Options) -> Result<ExitCode, String> {
+    block_on(migrate(options))
+}
+
+/// Bridges the two brokers until SIGINT or SIGTERM. With `finish`, it bridges until the source has
+/// no clients, moves the backlogs and removes the objects that the bridge created.
+///
+/// # Errors
+/// The bridge could not start or finish. It is safe to run again.
+pub fn run_live(options: &Options, finish: bool) -> Result<ExitCode, String> {
+    block_on(live::run(options, finish))
+}
+
+fn block_on(work: impl Future<Output = Result<ExitCode, String>>) -> Result<ExitCode, String> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .map_err(|e| format!("cannot start a runtime: {e}"))?;
-    runtime.block_on(migrate(options))
+    tokio::task::LocalSet::new().block_on(&runtime, work)
 }
 
-async fn migrate(options: &Options) -> Result<ExitCode, String> {
-    let from = Address::parse(&options.from).map_err(|e| format!("--from: {e}"))?;
-    let to = Address::parse(&options.to).map_err(|e| format!("--to: {e}"))?;
+/// Returns the only virtual host to migrate, if one is named, and the state of earlier runs.
+fn open(
+    options: &Options,
+    from: &Address,
+    to: &Address,
+) -> Result<(Option<String>, State), String> {
     let vhost = match (&options.vhost, from.vhost()) {
         (Some(one), Some(other)) if one != other => {
             return Err(format!("--vhost is {one:?}, and --from says {other:?}"));
@@ -73,7 +90,29 @@ async fn migrate(options: &Options) -> Result<ExitCode, String> {
         return Err(format!("--from and --to are both {}", from.place()));
     }
     let place = from.place_of(vhost.as_deref());
-    let mut state = State::open(&options.state, &place, &to.place())?;
+    let state = State::open(&options.state, &place, &to.place())?;
+    Ok((vhost, state))
+}
+
+/// Recommends the compatibility setting if only the source behaves like RabbitMQ 4. A dry run does
+/// not contact the destination.
+async fn advise_compatibility(source: &Http, destination: &Http, dry_run: bool) {
+    let is_4 = async |broker: &Http| {
+        let overview = broker.get("/overview").await.unwrap_or_default();
+        text(&overview, "rabbitmq_version").starts_with("4.")
+    };
+    if is_4(source).await && (dry_run || !is_4(destination).await) {
+        println!(
+            "The source is RabbitMQ 4. Set `leveret.compatibility = rabbitmq-4` on every Leveret node: \
+             quorum queues that are created without it behave as in RabbitMQ 3."
+        );
+    }
+}
+
+async fn migrate(options: &Options) -> Result<ExitCode, String> {
+    let from = Address::parse(&options.from).map_err(|e| format!("--from: {e}"))?;
+    let to = Address::parse(&options.to).map_err(|e| format!("--to: {e}"))?;
+    let (vhost, mut state) = open(options, &from, &to)?;
     let source = Http::new(from.clone());
     let destination = Http::new(to.clone());
     let told = Definitions::fetch(&source, vhost.as_deref()).await?;
@@ -81,6 +120,7 @@ async fn migrate(options: &Options) -> Result<ExitCode, String> {
     let (queues, skipped): (Vec<Queue>, Vec<Queue>) =
         found.into_iter().partition(|queue| queue.why_not.is_none());
     tell_plan(&told, &queues, &skipped);
+    advise_compatibility(&source, &destination, options.dry_run).await;
     if options.dry_run {
         println!("Nothing was changed (--dry-run).");
         return Ok(ExitCode::SUCCESS);
@@ -108,11 +148,17 @@ async fn migrate(options: &Options) -> Result<ExitCode, String> {
         );
     }
     let progress = Progress::new(queues.iter().map(|queue| queue.messages).sum());
-    let mut mover = Mover::new(amqp_from, amqp_to, may_say_who, progress, &mut state);
+    let mover = Mover::new(amqp_from, amqp_to, may_say_who, progress, &mut state);
+    let (outcomes, goes_on) = move_all(mover, &queues).await?;
+    Ok(summary(&state, (&queues, &skipped), &outcomes, goes_on))
+}
+
+/// Moves the messages of `queues`. The flag tells that the last pass still found messages.
+async fn move_all(mut mover: Mover<'_>, queues: &[Queue]) -> Result<(Outcome, bool), String> {
     let mut moved = 0;
     for pass in 0..PASSES_MAX {
         moved = 0;
-        for queue in &queues {
+        for queue in queues {
             moved += mover.queue(queue).await?;
         }
         // Repeat for messages that were being requeued or were published meanwhile.
@@ -120,9 +166,7 @@ async fn migrate(options: &Options) -> Result<ExitCode, String> {
             break;
         }
     }
-    let outcomes = mover.end();
-    let goes_on = moved > 0;
-    Ok(summary(&state, (&queues, &skipped), &outcomes, goes_on))
+    Ok((mover.end(), moved > 0))
 }
 
 fn tell_plan(told: &Definitions, queues: &[Queue], skipped: &[Queue]) {
@@ -132,11 +176,8 @@ fn tell_plan(told: &Definitions, queues: &[Queue], skipped: &[Queue]) {
     }
     let messages: u64 = queues.iter().map(|queue| queue.messages).sum();
     println!("Queues: {} with {messages} messages.", queues.len());
-    for queue in queues.iter().filter(|queue| queue.unacked > 0) {
-        println!(
-            "  {queue}: {} messages are held by consumers at the source; they are moved once these give them back",
-            queue.unacked
-        );
+    for queue in queues.iter().filter(|queue| queue.consumers > 0) {
+        println!("  {queue} is left alone while it has consumers at the source");
     }
     for queue in skipped {
         let why = queue.why_not.unwrap_or_default();
@@ -190,11 +231,25 @@ fn summary(
             queues::USER_HEADER
         );
     }
-    if outcomes.failures.is_empty() && !goes_on {
+    for (queue, messages) in &outcomes.served {
+        println!(
+            "{queue} has consumers at the source and was left alone, with {messages} ready messages."
+        );
+    }
+    if !outcomes.served.is_empty() {
+        println!(
+            "Stop these consumers and run the command again, or bridge the brokers with --live."
+        );
+    }
+    let left: u64 = outcomes.served.values().sum();
+    if outcomes.failures.is_empty() && !goes_on && left == 0 {
         println!("Done.");
         return ExitCode::SUCCESS;
     }
     println!("Not all is here:");
+    if left > 0 {
+        println!("  {left} messages wait for consumers at the source");
+    }
     if goes_on {
         println!("  messages still come at the source");
     }

@@ -12,7 +12,7 @@ use leveret_protocol::method::{
 use leveret_protocol::properties::{PropertiesEdit, PropertiesRef, Property};
 use leveret_protocol::{FieldTable, FieldValue, Method, ReplyCode};
 use serde_json::Value;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::http::{Http, quote};
 use super::progress::Progress;
@@ -39,8 +39,12 @@ const SILENT_MAX: u32 = 10;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The limit on connection attempts per queue.
 const ATTEMPTS_MAX: u32 = 6;
+/// The time that the source may take to remove the consumer of an earlier attempt.
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
+/// The prefix of the queues that a live migration creates for its own use.
+pub const OWN_PREFIX: &str = "leveret-migrate.";
 /// The client-provided connection name.
-const NAME: &str = "leveret migrate";
+pub const NAME: &str = "leveret migrate";
 
 /// A queue of the source.
 #[derive(Debug, Clone)]
@@ -51,8 +55,8 @@ pub struct Queue {
     pub name: String,
     /// The message count from the source's statistics.
     pub messages: u64,
-    /// The number of unacked messages, included in `messages`.
-    pub unacked: u64,
+    /// The consumer count from the source's statistics.
+    pub consumers: u64,
     /// The queue is auto-delete, so the migration must not consume from it.
     pub auto_delete: bool,
     /// The reason for skipping the queue, if any.
@@ -81,6 +85,8 @@ pub fn why_not(name: &str, kind: Option<&str>, exclusive: bool) -> Option<&'stat
         Some("it is exclusive to a connection of the source")
     } else if kind == Some("stream") {
         Some("it is a stream, which keeps its messages: whoever reads it declares a new one here")
+    } else if name.starts_with(OWN_PREFIX) {
+        Some("it belongs to a live migration")
     } else if is_reply {
         Some("it is a reply queue: its service makes a new one when it connects here")
     } else if name.starts_with("amq.") {
@@ -95,8 +101,7 @@ pub fn why_not(name: &str, kind: Option<&str>, exclusive: bool) -> Option<&'stat
 /// # Errors
 /// The source is unreachable or refuses the request.
 pub async fn list(source: &Http, vhost: Option<&str>) -> Result<Vec<Queue>, String> {
-    const COLUMNS: &str =
-        "vhost,name,messages,messages_unacknowledged,exclusive,auto_delete,type,arguments";
+    const COLUMNS: &str = "vhost,name,messages,consumers,exclusive,auto_delete,type,arguments";
     let place = vhost.map_or_else(String::new, |vhost| format!("/{}", quote(vhost)));
     let listed = source
         .get(&format!("/queues{place}?columns={COLUMNS}"))
@@ -120,7 +125,7 @@ fn queue(item: &Value) -> Queue {
         why_not: why_not(&name, kind, flag("exclusive")),
         name,
         messages: count(item, "messages"),
-        unacked: count(item, "messages_unacknowledged"),
+        consumers: count(item, "consumers"),
         auto_delete: flag("auto_delete"),
     }
 }
@@ -134,6 +139,8 @@ pub struct Outcome {
     pub renamed: u64,
     /// Messages whose `user_id` was moved to a header.
     pub anonymous: u64,
+    /// Queues that were left to their consumers at the source, with their ready messages.
+    pub served: BTreeMap<String, u64>,
     /// Queues that were not moved completely, with the reasons.
     pub failures: BTreeMap<String, String>,
 }
@@ -265,7 +272,15 @@ impl Watch for Watching<'_> {
             mandatory: true,
             ..Default::default()
         };
-        Ok((publish, self.properties(delivery)))
+        let only_user = (!self.may_say_who).then_some(self.user);
+        let changed = properties(
+            delivery,
+            &self.queue.name,
+            self.again,
+            only_user,
+            self.outcome,
+        );
+        Ok((publish, changed))
     }
 
     fn moved(&mut self, messages: u64) {
@@ -284,53 +299,58 @@ impl Watch for Watching<'_> {
     }
 }
 
-impl Watching<'_> {
-    /// The properties of a message, if they have to change.
-    fn properties(&mut self, delivery: &Delivery) -> Option<Vec<u8>> {
-        let raw = PropertiesRef::new(&delivery.content.properties);
-        let again = self.again && delivery.redelivered;
-        let renamed = raw
+/// The properties of a message that moves to `queue`, if they have to change. With `again`, a
+/// redelivery is marked. `only_user` is the one `user_id` that the destination accepts, if any.
+pub fn properties(
+    delivery: &Delivery,
+    queue: &str,
+    again: bool,
+    only_user: Option<&str>,
+    outcome: &mut Outcome,
+) -> Option<Vec<u8>> {
+    let raw = PropertiesRef::new(&delivery.content.properties);
+    let again = again && delivery.redelivered;
+    let renamed = raw
+        .headers()
+        .is_some_and(|headers| headers.get(b"CC").is_some());
+    let user = raw
+        .user_id()
+        .filter(|user| only_user.is_some_and(|only| *user != only.as_bytes()));
+    let has_route =
+        !delivery.exchange.is_empty() || delivery.routing_key.as_bytes() != queue.as_bytes();
+    let has_route = has_route
+        || raw
             .headers()
-            .is_some_and(|headers| headers.get(b"CC").is_some());
-        let user = raw
-            .user_id()
-            .filter(|user| !self.may_say_who && *user != self.user.as_bytes());
-        let has_route = !delivery.exchange.is_empty()
-            || delivery.routing_key.as_bytes() != self.queue.name.as_bytes();
-        let has_route = has_route
-            || raw
-                .headers()
-                .is_some_and(|all| all.get(ORIGIN_HEADER.as_bytes()).is_some());
-        if !has_route && !again && !renamed && user.is_none() {
-            return None;
-        }
-        let mut headers = raw.decode_headers().ok()?;
-        let mut edit = PropertiesEdit::new(&delivery.content.properties);
-        if has_route {
-            let route = [&delivery.exchange, &delivery.routing_key];
-            while headers.remove(ORIGIN_HEADER).is_some() {}
-            headers.insert(
-                ORIGIN_HEADER,
-                route
-                    .map(|it| FieldValue::LongStr(it.as_bytes().to_vec()))
-                    .to_vec(),
-            );
-        }
-        if again {
-            headers.insert(AGAIN_HEADER, true);
-            self.outcome.again += 1;
-        }
-        if renamed && let Some(value) = headers.remove("CC") {
-            headers.insert(CC_HEADER, value);
-            self.outcome.renamed += 1;
-        }
-        if let Some(user) = user {
-            headers.insert(USER_HEADER, FieldValue::LongStr(user.to_vec()));
-            edit = edit.remove(Property::UserId);
-            self.outcome.anonymous += 1;
-        }
-        Some(edit.headers(&headers).to_bytes())
+            .is_some_and(|all| all.get(ORIGIN_HEADER.as_bytes()).is_some());
+    if !has_route && !again && !renamed && user.is_none() {
+        return None;
     }
+    let mut headers = raw.decode_headers().ok()?;
+    let mut edit = PropertiesEdit::new(&delivery.content.properties);
+    if has_route {
+        let route = [&delivery.exchange, &delivery.routing_key];
+        while headers.remove(ORIGIN_HEADER).is_some() {}
+        headers.insert(
+            ORIGIN_HEADER,
+            route
+                .map(|it| FieldValue::LongStr(it.as_bytes().to_vec()))
+                .to_vec(),
+        );
+    }
+    if again {
+        headers.insert(AGAIN_HEADER, true);
+        outcome.again += 1;
+    }
+    if renamed && let Some(value) = headers.remove("CC") {
+        headers.insert(CC_HEADER, value);
+        outcome.renamed += 1;
+    }
+    if let Some(user) = user {
+        headers.insert(USER_HEADER, FieldValue::LongStr(user.to_vec()));
+        edit = edit.remove(Property::UserId);
+        outcome.anonymous += 1;
+    }
+    Some(edit.headers(&headers).to_bytes())
 }
 
 impl<'a> Mover<'a> {
@@ -445,8 +465,19 @@ impl<'a> Mover<'a> {
         let (vhost, name) = (&queue.vhost, &queue.name);
         let mut silent = 0;
         let mut again = None;
+        let was_served = self.outcome.served.remove(&queue.to_string()).is_some();
         loop {
-            let waiting = waiting(source, name).await?;
+            let (mut waiting, mut consumers) = counts(source, name).await?;
+            let deadline = Instant::now() + CANCEL_TIMEOUT;
+            let may_be_own = !was_served && self.state.has_begun(vhost, name);
+            while consumers > 0 && may_be_own && Instant::now() < deadline {
+                tokio::time::sleep(CANCEL_TIMEOUT / 40).await;
+                (waiting, consumers) = counts(source, name).await?;
+            }
+            if consumers > 0 {
+                self.outcome.served.insert(queue.to_string(), waiting);
+                break;
+            }
             if waiting == 0 {
                 break;
             }
@@ -499,8 +530,8 @@ impl<'a> Mover<'a> {
     }
 }
 
-/// The number of ready messages in a source queue; 0 if it no longer exists.
-async fn waiting(source: &mut Client, name: &str) -> Result<u64, Trouble> {
+/// The ready messages and the consumers of a source queue; 0 if it no longer exists.
+async fn counts(source: &mut Client, name: &str) -> Result<(u64, u32), Trouble> {
     let to_us = |why: Closed| closed("source", why);
     let declare = QueueDeclare {
         queue: short(name).map_err(to_us)?,
@@ -508,12 +539,12 @@ async fn waiting(source: &mut Client, name: &str) -> Result<u64, Trouble> {
         ..Default::default()
     };
     match source.call(declare).await {
-        Ok(Method::QueueDeclareOk(ok)) => Ok(u64::from(ok.message_count)),
+        Ok(Method::QueueDeclareOk(ok)) => Ok((ok.message_count.into(), ok.consumer_count)),
         Ok(other) => Err(Trouble::Connection(format!("source: {}", other.name()))),
         Err(why) if is_gone(&why) => {
             // The queue was deleted meanwhile, probably by auto-delete.
             source.open_again().await.map_err(to_us)?;
-            Ok(0)
+            Ok((0, 0))
         }
         Err(why) => Err(to_us(why)),
     }
@@ -521,7 +552,7 @@ async fn waiting(source: &mut Client, name: &str) -> Result<u64, Trouble> {
 
 /// Whether the error means that the queue does not exist. RabbitMQ uses the same code when a
 /// queue's node is down or unresponsive, but then its messages still exist.
-fn is_gone(why: &Closed) -> bool {
+pub fn is_gone(why: &Closed) -> bool {
     matches!(why, Closed::Refused(_, text) if text.starts_with("NOT_FOUND - no queue "))
 }
 
@@ -625,8 +656,8 @@ mod tests {
 
     use super::*;
 
-    /// The result of `waiting` when the source replies 404 with this text.
-    async fn waiting_when(text: &str) -> Result<u64, Trouble> {
+    /// The result of `counts` when the source replies 404 with this text.
+    async fn waiting_when(text: &str) -> Result<(u64, u32), Trouble> {
         let (stream, mut peer) = tokio::io::duplex(1 << 16);
         let close = ChannelClose {
             reply_code: ReplyCode::NotFound.code(),
@@ -637,13 +668,13 @@ mod tests {
         put_method(&mut answers, 1, &close.into());
         put_method(&mut answers, 1, &ChannelOpenOk::default().into());
         peer.write_all(&answers).await.unwrap();
-        waiting(&mut Client::over(Box::new(stream)), "q").await
+        counts(&mut Client::over(Box::new(stream)), "q").await
     }
 
     #[tokio::test]
     async fn unavailable_queue_is_not_treated_as_deleted() {
         let gone = waiting_when("no queue 'q' in vhost '/'").await;
-        assert!(matches!(gone, Ok(0)));
+        assert!(matches!(gone, Ok((0, 0))));
         for text in [
             "home node 'rabbit@b' of durable queue 'q' in vhost '/' is down or inaccessible",
             "failed to perform operation on queue 'q' in vhost '/' due to timeout",

@@ -3,13 +3,35 @@
 //! The file is replaced atomically by a rename, so a crash leaves it intact. Its message counts may
 //! lag by [`SAVE`]. Only the source determines which messages remain to be moved.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
+
+/// A binding, with its arguments as JSON.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Binding {
+    pub source: String,
+    pub destination: String,
+    pub to_queue: bool,
+    pub key: String,
+    pub arguments: String,
+}
+
+/// The objects that a live migration created in one virtual host. Each is recorded before it is
+/// declared.
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Created {
+    /// Queues at the source and at the destination.
+    pub queues: [BTreeSet<String>; 2],
+    /// Exchanges at the source.
+    pub exchanges: BTreeSet<String>,
+    /// Bindings at the source.
+    pub bindings: BTreeSet<Binding>,
+}
 
 /// The interval between saves while messages move.
 const SAVE: Duration = Duration::from_secs(1);
@@ -31,6 +53,8 @@ struct Content {
     to: String,
     definitions: bool,
     queues: Vec<Entry>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    created: BTreeMap<String, Created>,
 }
 
 /// A migration's persistent progress.
@@ -41,6 +65,7 @@ pub struct State {
     to: String,
     definitions: bool,
     queues: BTreeMap<(String, String), (u64, bool)>,
+    created: BTreeMap<String, Created>,
     saved: Instant,
 }
 
@@ -81,6 +106,7 @@ impl State {
             queues: entries
                 .map(|e| ((e.vhost, e.name), (e.moved, e.open)))
                 .collect(),
+            created: content.created,
             saved: Instant::now(),
         })
     }
@@ -97,6 +123,7 @@ impl State {
             from: self.from.clone(),
             to: self.to.clone(),
             definitions: self.definitions,
+            created: self.created.clone(),
             queues: entries
                 .map(|((vhost, name), (moved, open))| Entry {
                     vhost: vhost.clone(),
@@ -129,6 +156,32 @@ impl State {
     pub fn set_definitions_done(&mut self) -> Result<(), String> {
         self.definitions = true;
         self.save()
+    }
+
+    /// The objects that a live migration created in a virtual host.
+    pub fn created(&self, vhost: &str) -> Created {
+        self.created.get(vhost).cloned().unwrap_or_default()
+    }
+
+    /// Records the objects that a live migration created or is about to create.
+    ///
+    /// # Errors
+    /// The state file cannot be written. The record is then unchanged.
+    pub fn set_created(&mut self, vhost: &str, created: &Created) -> Result<(), String> {
+        if self.created.get(vhost) == Some(created) {
+            return Ok(());
+        }
+        let before = self.created.insert(vhost.to_owned(), created.clone());
+        self.save().inspect_err(|_| {
+            self.created
+                .insert(vhost.to_owned(), before.unwrap_or_default());
+        })
+    }
+
+    /// Whether any run has consumed from a queue.
+    pub fn has_begun(&self, vhost: &str, name: &str) -> bool {
+        self.queues
+            .contains_key(&(vhost.to_owned(), name.to_owned()))
     }
 
     /// A queue that an earlier run was in the middle of.

@@ -1,0 +1,133 @@
+//! The end of a live migration: moves the backlogs, then removes the objects of the bridge.
+
+use std::collections::BTreeMap;
+use std::process::ExitCode;
+use std::rc::Rc;
+
+use leveret_client::amqp::{Closed, short};
+use leveret_protocol::ReplyCode;
+use leveret_protocol::method::ExchangeDelete;
+
+use super::bridge::Bridge;
+use super::broker::Broker;
+use super::control::Counts;
+use super::listing::{Listing, TAP_PREFIX, binding_method};
+use super::{NEW, OLD};
+use crate::migrate::progress::Progress;
+use crate::migrate::queues::{Mover, Queue};
+use crate::migrate::state::{Created, State};
+use crate::migrate::{move_all, summary};
+
+/// The links must have stopped. Nothing is removed unless all backlogs have arrived.
+pub async fn finish(
+    brokers: &[Rc<Broker>; 2],
+    bridges: &BTreeMap<String, Bridge>,
+    state: &mut State,
+) -> Result<ExitCode, String> {
+    let mut queues = Vec::new();
+    for bridge in bridges.values() {
+        let [old, new] = bridge.list().await?;
+        let created = state.created(&bridge.vhost);
+        for (name, queue) in old.queues {
+            let is_obsolete = queue.is_temporary()
+                && created.queues[OLD].contains(&name)
+                && !new.queues.contains_key(&name);
+            if !(is_obsolete
+                || queue.is_stream()
+                || queue.flag("exclusive")
+                || name.starts_with(TAP_PREFIX)
+                || name.starts_with("amq."))
+            {
+                let (vhost, auto_delete) = (bridge.vhost.clone(), queue.flag("auto_delete"));
+                if !new.queues.contains_key(&name) {
+                    let declared =
+                        async { bridge.controls[NEW].call(queue.declare_queue()?).await };
+                    declared.await.map_err(|why| bridge.error(why))?;
+                }
+                queues.push(Queue {
+                    vhost,
+                    name,
+                    messages: 0,
+                    consumers: 0,
+                    auto_delete,
+                    why_not: None,
+                });
+            }
+        }
+    }
+    let (from, to) = (
+        brokers[OLD].http().amqp().await?,
+        brokers[NEW].http().amqp().await?,
+    );
+    let mover = Mover::new(
+        from,
+        to,
+        brokers[NEW].may_impersonate.get(),
+        Progress::new(0),
+        state,
+    );
+    let (outcome, goes_on) = move_all(mover, &queues).await?;
+    if let Some(queue) = outcome.served.keys().next() {
+        return Err(format!(
+            "queue {queue:?} has a consumer at the source again; run the command again"
+        ));
+    }
+    if outcome.failures.is_empty() && !goes_on {
+        for bridge in bridges.values() {
+            let sides = bridge.list().await?;
+            remove(bridge, &sides, &state.created(&bridge.vhost))
+                .await
+                .map_err(|why| bridge.error(why))?;
+            state.set_created(&bridge.vhost, &Created::default())?;
+        }
+        println!("The objects of the bridge are removed.");
+    }
+    Ok(summary(state, (&queues, &[]), &outcome, goes_on))
+}
+
+async fn remove(bridge: &Bridge, sides: &[Listing; 2], created: &Created) -> Result<(), Closed> {
+    let [old, new] = &bridge.controls;
+    for (name, queue) in &sides[OLD].queues {
+        let stream = name.strip_prefix(TAP_PREFIX);
+        if stream.is_none() && !created.queues[OLD].contains(name) {
+            continue;
+        }
+        let is_needed = sides[NEW].queues.contains_key(stream.unwrap_or(name));
+        let allows: fn(Counts) -> bool = match is_needed && !queue.is_stream() {
+            true => |counts| counts == Counts::default(),
+            false => |_| true,
+        };
+        if !old.delete_if(name, allows).await? {
+            return Err(Closed::Lost(format!(
+                "queue {name:?} is still in use at the source; run the command again"
+            )));
+        }
+    }
+    for binding in created.bindings.intersection(&sides[OLD].bindings) {
+        if !(binding.to_queue && created.queues[OLD].contains(&binding.destination)) {
+            old.call(binding_method(binding, false)?).await?;
+        }
+    }
+    for name in &created.exchanges {
+        match old
+            .call(ExchangeDelete {
+                exchange: short(name)?,
+                if_unused: true,
+                ..Default::default()
+            })
+            .await
+        {
+            // An exchange stays if a client has bound to it since.
+            Err(why) if !why.is(ReplyCode::PreconditionFailed) => return Err(why),
+            _ => {}
+        }
+    }
+    for (name, queue) in &sides[NEW].queues {
+        if name.starts_with(TAP_PREFIX) {
+            new.delete_if(name, |_| true).await?;
+        } else if queue.is_per_process() && created.queues[NEW].contains(name) {
+            new.delete_if(name, |counts| counts.consumers == 0).await?;
+        }
+    }
+    Ok(())
+}

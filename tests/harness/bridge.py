@@ -1,0 +1,50 @@
+"""`leveret migrate --live` as a process."""
+
+import subprocess
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+from harness.management import DEADLINE_S, Managed
+
+
+def until(holds: Callable[[], object]) -> None:
+    deadline = time.monotonic() + DEADLINE_S
+    while not holds():
+        assert time.monotonic() < deadline, "timed out"
+        time.sleep(0.05)
+
+
+class Bridge:
+    def __init__(self, binary: str, old: Managed, new: Managed, folder: Path) -> None:
+        source, destination = (f"amqp+http://guest:guest@127.0.0.1:{side.api.port}" for side in (old, new))
+        self.migrate = [str(binary), "migrate", "--from", source, "--to", destination, "--state", str(folder / "state")]
+        self.log = folder / "bridge.log"
+        self.process: subprocess.Popen[bytes] | None = None
+
+    def start(self, *options: str) -> None:
+        with self.log.open("wb") as log:
+            self.process = subprocess.Popen([*self.migrate, "--live", *options], stdout=log, stderr=log)
+        self.expect("The bridge is ready")
+
+    def expect(self, text: str) -> None:
+        until(lambda: text in self.log.read_text() or self.process is None or self.process.poll() is not None)
+        assert text in self.log.read_text()
+
+    def wait(self) -> int:
+        assert self.process
+        code = self.process.wait(DEADLINE_S)
+        self.process = None
+        print(self.log.read_text())
+        return code
+
+    def stop(self) -> None:
+        assert self.process
+        self.process.terminate()
+        assert self.wait() == 0
+
+    def close(self) -> None:
+        """kill -9"""
+        if self.process:
+            self.process.kill()
+            self.wait()

@@ -1,0 +1,155 @@
+"""`leveret migrate` beside working clients, between two Leveret brokers."""
+
+import subprocess
+from contextlib import closing
+
+import pytest
+from harness.bridge import Bridge, until
+from harness.management import DEADLINE_S, Three, start
+
+pytestmark = pytest.mark.leveret_only
+
+FANOUT = "compute_fanout_" + "a" * 32
+STREAM = {"x-queue-type": "stream"}
+
+
+@pytest.fixture
+def pair(launch, tmp_path):
+    old, new = start(launch, "old"), start(launch, "new")
+    with old.server, new.server, closing(Bridge(new.server.binary, old, new, tmp_path)) as bridge:
+        yield old, new, bridge
+
+
+class Consumer:
+    def __init__(self, side, queue, exchange=None, arguments=None):
+        self.connection = side.connect()
+        self.channel = self.connection.channel()
+        self.bodies = []
+        self.channel.queue_declare(queue, durable=True, arguments=arguments)
+        if exchange:
+            self.channel.exchange_declare(exchange, "fanout")
+            self.channel.queue_bind(queue, exchange, "key")
+        self.channel.basic_qos(prefetch_count=100)
+        self.channel.basic_consume(queue, self.receive)
+
+    def receive(self, channel, method, _properties, body):
+        self.bodies.append(int(body))
+        channel.basic_ack(method.delivery_tag)
+
+    def wait_for(self, numbers):
+        until(lambda: self.connection.process_data_events(0.05) or set(numbers) <= set(self.bodies))
+        return sorted(self.bodies)
+
+
+def publish(side, exchange, key, numbers):
+    with side.connect() as connection:
+        channel = connection.channel()
+        channel.tx_select()
+        for number in numbers:
+            channel.basic_publish(exchange, key, b"%d" % number)
+        channel.tx_commit()
+
+
+def names(side, kind):
+    return {it["name"] for it in side.api.get(f"/{kind}").json}
+
+
+def bound(side, exchange):
+    return {it["destination"] for it in side.api.get("/bindings").json if it["source"] == exchange}
+
+
+def run(*command):
+    return subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE_S, check=False)
+
+
+def test_plain_migration_leaves_a_consumed_queue_alone(pair):
+    old, _, bridge = pair
+    server = Consumer(old, "conductor")
+    publish(old, "", "conductor", range(160))
+    done = run(*bridge.migrate)
+    assert "conductor has consumers at the source and was left alone, with 60 ready" in done.stdout
+    assert done.returncode == 1
+    assert "leveret.compatibility" not in done.stdout
+    server.wait_for(range(160))
+
+
+def test_messages_follow_a_consumer_that_moves_and_moves_back(pair):
+    old, new, bridge = pair
+    Consumer(old, "work", "jobs").connection.close()
+    bridge.start()
+    for side in (old, new, old):
+        publish(old, "jobs", "", range(100))
+        publish(new, "jobs", "", range(100, 200))
+        server = Consumer(side, "work")
+        assert server.wait_for(range(200)) == list(range(200))
+        server.connection.close()
+    for side in (old, new):
+        side.api.eventually("/queues/%2F/work", lambda it: (it["consumers"], it["messages"]) == (0, 0))
+    assert "is running; stop it first" in run(*bridge.migrate, "--live").stderr
+
+
+def test_new_fanout_queues_and_streams_get_each_message_once(pair):
+    old, new, bridge = pair
+    bridge.start()
+    readers = [Consumer(new, FANOUT, "all"), Consumer(old, "other", "all"), *(Consumer(side, "log", "all", STREAM) for side in (old, new))]
+    until(lambda: len(bound(old, "all")) == len(bound(new, "all")) == 4)
+    for count, side in enumerate((old, new, old, new), 1):
+        publish(side, "all", "", [count - 1])
+        for reader in readers:
+            assert reader.wait_for(range(count)) == list(range(count))
+    readers[0].channel.queue_delete(FANOUT)
+    readers[1].channel.queue_unbind("other", "all", "key")
+    until(lambda: FANOUT not in names(old, "queues") | names(new, "queues"))
+    until(lambda: "other" not in bound(old, "all") | bound(new, "all"))
+
+
+def test_queue_that_refuses_the_bridge_does_not_stop_others(pair):
+    old, new, bridge = pair
+    servers = [Consumer(new, queue) for queue in ("denied", "work")]
+    old.api.put("/permissions/%2F/guest", {"configure": ".*", "write": ".*", "read": "work"})
+    bridge.start()
+    bridge.expect("ACCESS_REFUSED")
+    publish(old, "", "work", [1])
+    servers[1].wait_for([1])
+
+
+def test_finish_after_a_kill_moves_backlogs_and_removes_the_bridge(pair):
+    old, new, bridge = pair
+    Consumer(old, "backlog").connection.close()
+    publish(old, "", "backlog", range(10))
+    last = Consumer(old, FANOUT)
+    before = names(old, "queues"), names(old, "exchanges")
+    server, _reader = Consumer(new, "work", "jobs"), Consumer(new, "log", "all", STREAM)
+    bridge.start()
+    publish(old, "jobs", "", range(3000))
+    server.wait_for([0])
+    bridge.close()
+    bridge.start("--finish")
+    bridge.expect("Clients on the old broker: 1")
+    assert len(server.wait_for(range(3000))) <= 3050
+    last.connection.close()
+    assert bridge.wait() == 0
+    assert (names(old, "queues"), names(old, "exchanges")) == before
+    until(lambda: names(new, "queues") == {"backlog", "work", "log"})
+    assert Consumer(new, "backlog").wait_for(range(10)) == list(range(10))
+
+
+@pytest.mark.parametrize("order", [1, -1], ids=["destination", "source"])
+def test_bridge_continues_on_another_node(launch, tmp_path, order):
+    single = start(launch, "single")
+    with single.server, closing(Three(single.server.binary, tmp_path / "cluster")) as three:
+        three.start()
+        three.whole()
+        with closing(Bridge(three.binary, *(single, three.managed(0))[::order], tmp_path)) as bridge:
+            here, there = Consumer(single, "here"), Consumer(three.managed(1), "there")
+            bridge.start()
+            publish(single, "", "there", range(500))
+            publish(three.managed(1), "", "here", range(500))
+            three.nodes[0].kill()
+            later = Consumer(three.managed(1), "later")
+            until(lambda: "later" in names(single, "queues"))
+            publish(single, "", "later", range(500))
+            publish(three.managed(1), "", "here", [500])
+            here.wait_for(range(501))
+            there.wait_for(range(500))
+            later.wait_for(range(500))
