@@ -88,3 +88,16 @@ def test_purge_empties_every_level(ch, prioritised):
     for priority in range(10):
         ch.put(prioritised, b"x", priority=priority)
     assert ch.call("queue.purge", queue=prioritised).message_count == 10
+
+
+def test_multiple_nack_requeues_all_before_the_next_delivery(ch, names):
+    name = ch.declare(names.queue(), arguments={"x-max-priority": 1}).queue
+    publisher = ch.wire.channel()
+    publisher.confirm()
+    ch.qos(2)
+    ch.consume(name)
+    publisher.put(name, b"low", b"acked")
+    ch.ack(ch.deliveries(2)[1].delivery_tag)
+    publisher.put(name, b"first", b"second", priority=1)
+    ch.nack(ch.expect("basic.deliver").delivery_tag, multiple=True)
+    assert [delivery.body for delivery in ch.deliveries(2)] == [b"first", b"second"]

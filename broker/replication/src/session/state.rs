@@ -394,6 +394,13 @@ impl SessionState {
                 continue;
             }
             items.iter_mut().for_each(|(number, ..)| *number |= flag);
+            // The leader delivers after each settle, so a consumer's requeues go in one.
+            if let Some(last) = settles.last_mut().filter(|_| *how == Settle::Requeue)
+                && (last.consumer, last.how) == (Some(key), *how)
+            {
+                last.items.append(&mut items);
+                continue;
+            }
             let settle = SettleSeqs {
                 queue: *queue,
                 consumer: Some(key),

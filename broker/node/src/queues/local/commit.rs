@@ -76,9 +76,7 @@ impl QueueGroup {
         for (group, part, recorded) in parts {
             let mut guard = group.state.lock_for("transaction");
             let state = &mut *guard;
-            for range in &part.settles {
-                Self::settle(state, &group.store, range, now_ms);
-            }
+            Self::settle(state, &group.store, &part.settles, now_ms);
             let mut entry = part.entry.unwrap_or_default();
             let outcome =
                 state

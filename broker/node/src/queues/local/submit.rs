@@ -57,9 +57,7 @@ impl QueueGroup {
             let settle = || self.settle_in_slices(&mut guard, settles, now_ms);
             submitted.settled = run_blocking(LONG_BYTES, settle);
         } else if !settles.is_empty() {
-            for range in settles {
-                Self::settle(&mut guard, &self.store, range, now_ms);
-            }
+            Self::settle(&mut guard, &self.store, settles, now_ms);
             submitted.settled = Self::log_settles(&mut guard);
         }
         let state = &mut *guard;
@@ -102,10 +100,28 @@ impl QueueGroup {
         }
     }
 
-    pub(super) fn settle(state: &mut State, store: &BodyStore, range: &SettleRange, now_ms: u64) {
+    /// Applies settlements. Consecutive requeues of a queue go together, because it would otherwise
+    /// deliver newer messages before the later ones are back.
+    pub(super) fn settle(
+        state: &mut State,
+        store: &BodyStore,
+        settles: &[SettleRange],
+        now_ms: u64,
+    ) {
         let (machine, effects) = (&mut state.machine, &mut state.effects);
-        let SettleRange { queue, how, range } = *range;
-        machine.settle(queue, &[range], how, now_ms, store, effects);
+        let go_together = |a: &SettleRange, b: &SettleRange| {
+            a.how == leveret_queue::Settle::Requeue && (a.how, a.queue) == (b.how, b.queue)
+        };
+        for chunk in settles.chunk_by(go_together) {
+            match chunk {
+                [one] => machine.settle(one.queue, &[one.range], one.how, now_ms, store, effects),
+                [first, ..] => {
+                    let ranges: Vec<_> = chunk.iter().map(|settle| settle.range).collect();
+                    machine.settle(first.queue, &ranges, first.how, now_ms, store, effects);
+                }
+                [] => {}
+            }
+        }
     }
 
     /// Applies and logs many settlements, and lets other threads take the lock in between. Returns
@@ -122,9 +138,7 @@ impl QueueGroup {
         let mut last = None;
         for slice in settle_slices::split(settles, is_requeue) {
             TimedGuard::yield_lock(guard);
-            for range in &slice {
-                Self::settle(guard, &self.store, range, now_ms);
-            }
+            Self::settle(guard, &self.store, &slice, now_ms);
             last = Self::log_settles(guard).or(last);
         }
         last
