@@ -376,6 +376,8 @@ pub(crate) struct Consumers {
     /// The single active consumer was active under the previous leader too, or was chosen by this
     /// one. A reattaching consumer cannot displace it.
     pub kept: bool,
+    /// A consumer has arrived whose priority may exceed that of the single active one.
+    pub has_newcomer: bool,
 }
 
 impl Consumers {
@@ -609,6 +611,7 @@ impl Consumers {
             consumer.is_some_and(|c| c.arrival <= arrival)
         };
         let at = self.order.partition_point(before);
+        self.has_newcomer = true;
         self.order.insert(at, index);
         if let Some(consumer) = self.get(index) {
             consumer.arrival = arrival;

@@ -12,6 +12,7 @@
 mod hot;
 mod level;
 mod lost;
+mod order;
 mod pack;
 mod peek;
 mod refill;
@@ -42,6 +43,8 @@ pub(crate) struct Ready {
     bytes: u64,
     /// No run that begins before it is extended.
     barrier: Location,
+    /// Set in a queue that behaves as in RabbitMQ 4.
+    order: Option<Box<order::Order>>,
 }
 
 impl Ready {
@@ -52,6 +55,7 @@ impl Ready {
             messages: 0,
             bytes: 0,
             barrier: Location::START,
+            order: None,
         }
     }
 
@@ -153,6 +157,9 @@ impl Ready {
     /// The sequence number of [`Ready::front`], without a disk read.
     #[inline]
     pub fn next_seq(&self) -> Option<Seq> {
+        if self.is_rabbitmq_4() {
+            return self.choose().map(|(seq, _)| seq);
+        }
         let mut levels = self.levels.iter().rev();
         levels.find(|level| level.len() > 0)?.next_seq()
     }
@@ -160,6 +167,9 @@ impl Ready {
     /// The next message, with its body.
     #[inline]
     pub fn front(&mut self, ctx: &Refill<'_>) -> Result<Option<&Hot>, StoreError> {
+        if self.is_rabbitmq_4() {
+            return self.front_chosen(ctx);
+        }
         for (i, level) in self.levels.iter_mut().enumerate().rev() {
             if level.len() > 0 {
                 level.fill(ctx, i as u8)?;
@@ -173,6 +183,9 @@ impl Ready {
     /// stack costs a stall per message.
     #[inline(always)]
     pub fn pop(&mut self) -> Option<Hot> {
+        if self.is_rabbitmq_4() {
+            return self.pop_chosen();
+        }
         let level = self.levels.iter_mut().rev().find(|l| l.len() > 0)?;
         let hot = level.pop()?;
         self.messages -= 1;
@@ -210,6 +223,10 @@ impl Ready {
         ctx: &Refill<'_>,
         mut expired: impl FnMut(&Hot) -> bool,
     ) -> Result<Option<Hot>, StoreError> {
+        // A requeued message can be the next one without being the first of its level.
+        if self.is_rabbitmq_4() && self.front_chosen(ctx)?.is_some_and(&mut expired) {
+            return Ok(self.pop_chosen());
+        }
         for (i, level) in self.levels.iter_mut().enumerate().rev() {
             if level.len() == 0 {
                 continue;
@@ -247,6 +264,9 @@ impl Ready {
             hot.extend(level.late.drain(..));
             tails.push(std::mem::take(&mut level.tail));
             *level = Level::default();
+        }
+        if let Some(order) = &mut self.order {
+            order.clear();
         }
         self.messages = 0;
         self.bytes = 0;

@@ -79,7 +79,69 @@ const HELD_EXPIRES_MS: u64 = u64::MAX;
 /// The `max_length_bytes` that marks a delay queue. No other settings may have this value.
 const DELAY_QUEUE_BYTES: u64 = u64::MAX;
 
+/// The top bits of a `delivery_limit` that mark [`Settings::rabbitmq_4`], and their mask.
+const RABBITMQ_4: u32 = 0b10 << 30;
+const RABBITMQ_4_MASK: u32 = 0b11 << 30;
+/// The bit of a marked limit that selects [`Priorities::Two`].
+const TWO_PRIORITIES: u32 = 1 << 29;
+/// The remaining bits hold the limit. With all of them set, there is none.
+const NO_LIMIT: u32 = TWO_PRIORITIES - 1;
+
+/// The lowest priority that [`Priorities::Two`] counts as high.
+pub(crate) const HIGH_PRIORITY: u8 = 5;
+
+/// The priorities of a queue that behaves as in RabbitMQ 4.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Priorities {
+    /// Normal and high, which share the deliveries.
+    Two,
+    /// The strict levels of `x-max-priority`.
+    Declared,
+}
+
 impl Settings {
+    /// The settings of this queue as a quorum queue of RabbitMQ 4.2. It has two priorities unless
+    /// it declares its own, redelivers in the order of the requeues, and makes a consumer of higher
+    /// priority the single active one. The choice is fixed when the queue is created.
+    ///
+    /// The mark is kept in `delivery_limit`, so other settings must have a limit below 2^31, or
+    /// `u32::MAX`.
+    #[must_use]
+    pub fn rabbitmq_4(self) -> Settings {
+        let limit = self.delivery_limit.map_or(NO_LIMIT, |n| n.min(NO_LIMIT));
+        let (max_priority, priorities) = match self.max_priority {
+            0 => (HIGH_PRIORITY, TWO_PRIORITIES),
+            declared => (declared, 0),
+        };
+        Settings {
+            max_priority,
+            delivery_limit: Some(RABBITMQ_4 | priorities | limit),
+            ..self
+        }
+    }
+
+    /// Splits the mark of [`Settings::rabbitmq_4`] from the delivery limit.
+    pub(crate) fn unmarked(self) -> (Settings, Option<Priorities>) {
+        let Some(marked) = self
+            .delivery_limit
+            .filter(|n| n & RABBITMQ_4_MASK == RABBITMQ_4)
+        else {
+            return (self, None);
+        };
+        let priorities = match marked & TWO_PRIORITIES {
+            0 => Priorities::Declared,
+            _ => Priorities::Two,
+        };
+        let delivery_limit = Some(marked & NO_LIMIT).filter(|n| *n != NO_LIMIT);
+        (
+            Settings {
+                delivery_limit,
+                ..self
+            },
+            Some(priorities),
+        )
+    }
+
     /// The settings of the queue that keeps a delayed exchange's messages. It takes those of
     /// [`crate::NewMessage::delayed`], and reports each as a dead letter when it is due or is to be
     /// enqueued again.

@@ -151,6 +151,10 @@ impl Queue {
             Some(_) => has_failed,
             None => self.settings.count_deliveries || limit.is_some(),
         };
+        let retry = retry.filter(|retry| retry.applies(has_failed));
+        if retry.is_none() {
+            self.ready.note_requeued(&held);
+        }
         let mut counted = Vec::new();
         held.sort_unstable_by_key(|hot| hot.seq);
         // Filter in place: a consumer without a prefetch limit may have held a million messages.
@@ -174,7 +178,7 @@ impl Queue {
             over
         });
         let dead: Vec<Hot> = dead.collect();
-        match retry.filter(|retry| retry.applies(has_failed)) {
+        match retry {
             Some(retry) => self.delay_retries(held, retry, &mut counted, ctx),
             None => self.ready.put_all_back(held),
         }
@@ -360,6 +364,25 @@ impl Queue {
 }
 
 impl Consumers {
+    /// Replaces the single active consumer with one of higher priority. Returns `false` while that
+    /// waits for the active one to settle its messages; nothing may be delivered meanwhile.
+    pub(super) fn yield_to_priority(&mut self) -> bool {
+        if let Some((active, best)) = self.single.zip(self.next_single())
+            && let Some(priority) = self.get(best).map(|it| it.spec.priority)
+            && let Some(active) = self.get(active).filter(|it| it.spec.priority < priority)
+        {
+            if active.unacked_len > 0 {
+                return false;
+            }
+            // A consumer whose channel is closing gets its successor when it is released.
+            if active.state != State::Holding {
+                self.make_single(Some(best));
+            }
+        }
+        self.has_newcomer = false;
+        true
+    }
+
     pub(crate) fn remove_if_empty(&mut self, slot: ConsumerSlot) {
         if self
             .find(slot)

@@ -96,6 +96,12 @@ const DELIVERY_OVERHEAD: isize = 160;
 impl Queue {
     /// Delivers ready messages. Returns `false` if the timer has to continue the work.
     pub(super) fn deliver(&mut self, ctx: &mut Ctx<'_>) -> Result<bool, StoreError> {
+        if self.ready.is_rabbitmq_4()
+            && self.consumers.has_newcomer
+            && !self.consumers.yield_to_priority()
+        {
+            return Ok(true);
+        }
         if self.pauses_for_letters(ctx) {
             return Ok(true);
         }

@@ -182,9 +182,10 @@ pub(crate) struct Ctx<'a> {
 
 impl Queue {
     pub fn new(id: QueueId, settings: Settings, now_ms: u64) -> Self {
+        let (settings, priorities) = settings.unmarked();
         Queue {
             id,
-            ready: Ready::new(settings.max_priority),
+            ready: Ready::new(settings.max_priority).with_order(priorities),
             stream: settings.stream.then(|| Box::new(Stream::new(1))),
             settings,
             ttls: Ttls::new(settings.message_ttl_ms, settings.stream),
@@ -293,6 +294,7 @@ impl Queue {
 
     /// Applies changed settings. Priority levels stay as declared.
     pub fn set(&mut self, settings: Settings, now_ms: u64) {
+        let (settings, _) = settings.unmarked();
         if settings.expires_ms != self.settings.expires_ms {
             self.used(now_ms);
         }

@@ -79,7 +79,9 @@ impl Queue {
         let taken = held.len() as u32;
         let is_mover = range.is_released && self.is_mover(range.slot);
         self.gave_up(range.slot, taken, ctx);
+        let earlier = self.ready.requeues();
         self.come_back_from(held, range.is_released, is_mover, ctx);
+        self.ready.prefer_requeues(earlier);
         if from > range.first {
             (range.end, range.count) = (from, range.count.saturating_sub(taken));
             self.returning.push(range);

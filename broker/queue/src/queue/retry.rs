@@ -63,6 +63,7 @@ impl Queue {
             None => self.parked = None,
         }
         if !due.is_empty() {
+            self.ready.note_requeued(&due);
             due.sort_unstable_by_key(|hot| hot.seq);
             self.ready.put_all_back(due);
         }

@@ -147,7 +147,7 @@ impl Level {
 
     /// Moves the head's messages from position `at` on beside the tail. A message moves there once
     /// for each time that it enters the head, so the amortized cost is logarithmic.
-    fn cut_head(&mut self, at: usize) {
+    pub fn cut_head(&mut self, at: usize) {
         for hot in self.head.drain(at..) {
             self.head_bytes -= u64::from(hot.size);
             self.beside.insert(hot.seq, hot);
