@@ -50,7 +50,10 @@ impl Connector<'_> {
             return Client::connect(&uri, self.vhost, self.name).await;
         }
         let vhost = uri.vhost.as_deref().unwrap_or(self.vhost);
-        let credentials = uri.user.is_some().then(|| uri.login());
+        let credentials = uri
+            .user
+            .as_deref()
+            .map(|user| (user, uri.password.as_deref()));
         self.in_process(vhost, credentials, uri.frame_max).await
     }
 
@@ -65,13 +68,13 @@ impl Connector<'_> {
     async fn in_process(
         &self,
         vhost: &str,
-        credentials: Option<(&str, &str)>,
+        credentials: Option<(&str, Option<&str>)>,
         frame_max: u32,
     ) -> Result<Client, Closed> {
-        let (user, password) = credentials.unwrap_or((leveret_topology::INTERNAL_USER, ""));
+        let (user, password) = credentials.unwrap_or((leveret_topology::INTERNAL_USER, None));
         let login = Login {
             user,
-            password,
+            password: password.unwrap_or_default(),
             mechanisms: &[Mechanism::Plain],
             vhost,
             name: self.name,
@@ -79,6 +82,6 @@ impl Connector<'_> {
             frame_max,
             channel_max: 1,
         };
-        Client::open(Box::new(self.host.dial(credentials.is_none())), &login).await
+        Client::open(Box::new(self.host.dial(password.is_none())), &login).await
     }
 }

@@ -6,7 +6,7 @@ use leveret_client::amqp::uri::Uri;
 use leveret_client::amqp::{Closed, Content, Delivery, short};
 use leveret_protocol::method::BasicPublish;
 use leveret_protocol::properties::{PropertiesEdit, PropertiesRef, Property};
-use leveret_protocol::{FieldTable, FieldValue, ShortStr};
+use leveret_protocol::{FieldTable, FieldValue, Method, ShortStr};
 use leveret_topology::arguments_from_json;
 use serde_json::{Map, Value};
 
@@ -18,6 +18,8 @@ const PREFETCH: u16 = 1000;
 const RECONNECT_S: f64 = 5.0;
 /// The maximum reconnect delay in seconds.
 const RECONNECT_S_MAX: f64 = 86_400.0;
+/// The shortest `src-delete-after-duration` in seconds, as in RabbitMQ.
+const LIFETIME_S_MIN: u64 = 60;
 /// The header that lists the shovels that a message has passed through.
 const FORWARD_HEADER: &str = "x-shovelled";
 /// The header with the time at which a message was shovelled.
@@ -77,7 +79,7 @@ pub enum Target {
 /// A shovel.
 #[derive(Debug, Clone)]
 pub struct Definition {
-    /// The virtual host that the parameter is in.
+    /// The virtual host that the parameter is in; empty for a static shovel.
     pub vhost: String,
     /// Its name.
     pub name: String,
@@ -104,6 +106,13 @@ pub struct Definition {
     /// Whether to add the `x-shovelled-timestamp` header.
     pub timestamp_header: bool,
     properties: Map<String, Value>,
+    /// The methods that a static shovel sends to its source after it connects.
+    pub src_declarations: Vec<Method>,
+    /// The same for its destination.
+    pub dest_declarations: Vec<Method>,
+    pub(crate) consumer_tag: String,
+    /// The time after which the shovel ends.
+    pub(crate) lifetime: Option<Duration>,
 }
 
 fn text(fields: &Map<String, Value>, name: &str) -> Option<String> {
@@ -132,6 +141,20 @@ fn uris(fields: &Map<String, Value>, name: &str) -> Result<Vec<Uri>, String> {
         }
         _ => Ok(Vec::new()),
     }
+}
+
+/// The URIs of one side. The protocol `local` means this broker, whichever host a URI names.
+fn uris_of(fields: &Map<String, Value>, side: &str) -> Result<Vec<Uri>, String> {
+    let mut uris = uris(fields, &format!("{side}-uri"))?;
+    if text(fields, &format!("{side}-protocol")).as_deref() == Some("local") {
+        for uri in uris.iter_mut().filter(|uri| uri.host.is_some()) {
+            // Validation checks access only for URIs without a host, so this one needs a password.
+            let (user, password) = uri.login();
+            (uri.user, uri.password) = (Some(user.to_owned()), Some(password.to_owned()));
+            uri.host = None;
+        }
+    }
+    Ok(uris)
 }
 
 impl Definition {
@@ -195,12 +218,21 @@ impl Definition {
         Ok(Definition {
             vhost: vhost.to_owned(),
             name: name.to_owned(),
-            src_uris: uris(fields, "src-uri")?,
+            src_uris: uris_of(fields, "src")?,
+            src_declarations: Vec::new(),
+            dest_declarations: Vec::new(),
+            consumer_tag: text(fields, "src-consumer-name")
+                .filter(|tag| !tag.is_empty())
+                .unwrap_or_else(|| "shovel".to_owned()),
+            lifetime: fields
+                .get("src-delete-after-duration")
+                .and_then(Value::as_u64)
+                .map(|seconds| Duration::from_secs(seconds.max(LIFETIME_S_MIN))),
             source,
             consumer_arguments: arguments(fields, "src-consumer-args")?,
             prefetch,
             delete_after,
-            dest_uris: uris(fields, "dest-uri")?,
+            dest_uris: uris_of(fields, "dest")?,
             target,
             ack_mode,
             reconnect: (delay > 0.0).then(|| Duration::from_secs_f64(delay)),
@@ -315,7 +347,12 @@ impl Definition {
     fn put_way(&self, headers: &mut FieldTable, way: &Way<'_>) {
         let mut table = FieldTable::new();
         table.insert("shovelled-by", way.cluster);
-        table.insert("shovel-type", "dynamic");
+        let kind = if self.vhost.is_empty() {
+            "static"
+        } else {
+            "dynamic"
+        };
+        table.insert("shovel-type", kind);
         table.insert("shovel-name", self.name.as_str());
         table.insert("shovel-vhost", self.vhost.as_str());
         table.insert("src-uri", way.src_uri);

@@ -54,11 +54,6 @@ pub fn validate(component: &str, name: &str, value: &Value) -> Vec<String> {
 
 /// Parses the URIs of an upstream, and leaves out those that the client cannot use.
 pub fn upstream_uris(value: &Value) -> Vec<Uri> {
-    let texts = match value.get("uri") {
-        Some(Value::Array(list)) => list.as_slice(),
-        Some(one) => std::slice::from_ref(one),
-        None => &[],
-    };
     let parse = |text: &Value| {
         let text = text.as_str()?;
         let mut uri = Uri::parse(text).ok()?;
@@ -68,7 +63,24 @@ pub fn upstream_uris(value: &Value) -> Vec<Uri> {
         }
         Some(uri)
     };
-    texts.iter().filter_map(parse).collect()
+    uri_texts(value).iter().filter_map(parse).collect()
+}
+
+fn uri_texts(value: &Value) -> &[Value] {
+    match value.get("uri") {
+        Some(Value::Array(list)) => list.as_slice(),
+        Some(one) => std::slice::from_ref(one),
+        None => &[],
+    }
+}
+
+/// Checks the URIs of a new upstream, without their queries. A stored one is not checked again,
+/// because its link may work with another of its URIs.
+pub(crate) fn check_addresses(value: &Value) -> Wrong {
+    let mut texts = uri_texts(value).iter().filter_map(Value::as_str);
+    let invalid = texts.find(|text| Uri::parse(text.split('?').next().unwrap_or(text)).is_err())?;
+    let shown = hidden(invalid);
+    Some(format!("{:?} not a valid URI", shown.split('?').next()?))
 }
 
 /// Checks that the user may enter the virtual hosts of this broker that an upstream names. A URI

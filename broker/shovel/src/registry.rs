@@ -109,6 +109,9 @@ pub fn check(
         COMPONENT => validate(&set.name, &set.value, may_enter),
         federation::UPSTREAM => {
             let mut errors = federation::validate(&set.component, &set.name, &set.value);
+            if errors.is_empty() {
+                errors.extend(federation::check_addresses(&set.value));
+            }
             errors.extend(federation::check_access(&set.vhost, &set.value, may_enter));
             errors
         }

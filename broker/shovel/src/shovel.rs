@@ -23,8 +23,7 @@ const TICK: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// The broker that shovels run in.
 pub trait Host: Send + Sync + 'static {
-    /// Opens an in-process connection. If `trusted`, [`leveret_topology::INTERNAL_USER`] needs no
-    /// password.
+    /// Opens an in-process connection. If `trusted`, the login needs no password.
     fn dial(&self, trusted: bool) -> DuplexStream;
     /// The cluster's name.
     fn cluster_name(&self) -> String;
@@ -247,6 +246,15 @@ impl Shovel {
     /// Moves messages until the limit is reached, or forever. The future can be dropped at any
     /// point.
     pub async fn run(&self) -> End {
+        match self.definition.lifetime {
+            Some(lifetime) => tokio::time::timeout(lifetime, self.run_with_retries())
+                .await
+                .unwrap_or(End::Done),
+            None => self.run_with_retries().await,
+        }
+    }
+
+    async fn run_with_retries(&self) -> End {
         let Definition { vhost, name, .. } = &self.definition;
         let mut attempt = 0;
         loop {
@@ -282,7 +290,7 @@ impl Shovel {
     ) -> Result<(), Failure> {
         transfer.watch().offsets.expected = position.last.filter(|_| !position.is_queue);
         let mut ticks = tokio::time::interval(TICK);
-        let (mut tag, mut passed) = (CONSUMER_TAG.to_owned(), 0);
+        let (mut tag, mut passed) = (self.definition.consumer_tag.clone(), 0);
         while !transfer.is_done() {
             let is_tick = tokio::select! {
                 stepped = transfer.step() => stepped.map(|()| false),
@@ -474,6 +482,15 @@ impl Shovel {
             .first_of(&definition.src_uris, attempt)
             .await
             .map_err(Failure::Source)?;
+        for method in &definition.src_declarations {
+            source.call(method.clone()).await.map_err(Failure::Source)?;
+        }
+        for method in &definition.dest_declarations {
+            destination
+                .call(method.clone())
+                .await
+                .map_err(Failure::Destination)?;
+        }
         if let Target::Queue(queue) = &definition.target {
             let declared = declare(&mut destination, queue).await;
             declared.map_err(Failure::Destination)?;
@@ -536,7 +553,7 @@ impl Shovel {
         };
         let mut transfer =
             Transfer::open(&mut source, &mut destination, &plan, &mut watching).await?;
-        let mut consume = transfer.consume(CONSUMER_TAG)?;
+        let mut consume = transfer.consume(&definition.consumer_tag)?;
         while !transfer.is_done()
             && let Err(closed) = transfer.source().call(consume.clone()).await
         {

@@ -103,7 +103,22 @@ fn protocol(name: &str, value: &Value) -> Wrong {
         Some("amqp10") => Some(format!(
             "{name} cannot be \"amqp10\": Leveret speaks AMQP 0-9-1 only, use \"amqp091\""
         )),
+        Some("local") => None,
         _ => one_of(name, value, &["amqp10", "amqp091"]),
+    }
+}
+
+fn consumer_name(name: &str, value: &Value) -> Wrong {
+    match value.as_str() {
+        Some(tag) if tag.len() > usize::from(u8::MAX) => should(name, "255 bytes at most", value),
+        _ => text(name, value),
+    }
+}
+
+fn seconds(name: &str, value: &Value) -> Wrong {
+    match value.as_u64() {
+        Some(1..) => None,
+        _ => should(name, "a positive integer", value),
     }
 }
 
@@ -215,6 +230,8 @@ const FIELDS: &[(&str, Option<Check>)] = &[
     ("delete-after", Some(delete_after)),
     ("src-prefetch-count", Some(number)),
     ("prefetch-count", Some(number)),
+    ("src-consumer-name", Some(consumer_name)),
+    ("src-delete-after-duration", Some(seconds)),
     ("src-consumer-args", Some(table)),
     ("src-queue-args", Some(table)),
     ("src-queue", Some(text)),
