@@ -55,10 +55,15 @@ pub fn main(words: &[String]) -> Result<ExitCode, String> {
 pub(crate) fn inspect() -> Result<(Loaded, bool), String> {
     let environment = Environment::read()?;
     let creates_cookie = environment.variable("RABBITMQ_ERLANG_COOKIE").is_some();
-    Ok((
-        configure(&environment, false, Files::Leave)?,
-        creates_cookie,
-    ))
+    let mut loaded = configure(&environment, false, Files::Leave)?;
+    for plugin in leveret_ctl::enabled_plugins::read(&environment).unwrap_or_default() {
+        if !leveret_ctl::offline::BUILT_IN_PLUGINS.contains(&plugin.as_str()) {
+            loaded
+                .warnings
+                .push(format!("enabled_plugins: Leveret does not have {plugin}"));
+        }
+    }
+    Ok((loaded, creates_cookie))
 }
 
 /// Whether reading the configuration also creates the cookie file and the directories it names.
@@ -153,6 +158,12 @@ fn settings(
             .any(|name| name == leveret_node::events::PLUGIN)
     {
         set("leveret.event_exchange", "true".to_owned());
+    }
+    if !is_given("leveret.compatibility")
+        && let Ok(value) = std::env::var(leveret_config::COMPATIBILITY_VARIABLE)
+        && !value.is_empty()
+    {
+        set("leveret.compatibility", value);
     }
     if !is_given("log.file.formatter") {
         set("log.file.formatter", "rabbitmq".to_owned());

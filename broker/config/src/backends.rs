@@ -170,7 +170,7 @@ pub(crate) fn conflicts(config: &Config, problem: &mut impl FnMut(&str, &str)) {
 /// Whether a value is a URL with a user name or a password in it.
 pub fn has_url_credentials(value: &str) -> bool {
     let after_scheme = value.split_once("://");
-    after_scheme.is_some_and(|(_, rest)| rest.contains('@'))
+    after_scheme.is_some_and(|(_, rest)| rest.contains('@') || rest.contains("password="))
 }
 
 #[cfg(test)]

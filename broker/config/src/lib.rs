@@ -10,6 +10,7 @@
 #![forbid(unsafe_code)]
 
 mod backends;
+mod behaviour;
 mod checks;
 mod clock;
 mod config;
@@ -37,6 +38,7 @@ mod values;
 mod workers;
 
 pub use backends::{BackendKind, BackendPair, has_url_credentials};
+pub use behaviour::{Behaviour, COMPATIBILITY_VARIABLE};
 pub use config::*;
 pub use erlang::Term;
 pub use error::{ConfigError, Problem};

@@ -180,6 +180,7 @@ pub(crate) struct Draft {
     pub(crate) clock_settle_ms: crate::clock::SettleMs,
     pub(crate) events: crate::EventExchangeSettings,
     pub(crate) scrub: crate::ScrubSettings,
+    pub(crate) behaviour: crate::Behaviour,
     pub(crate) never_busy_polls: bool,
     pub(crate) placement: crate::PlacementSettings,
     /// The free word of the key that is being set.

@@ -122,7 +122,7 @@ fn a_configuration_from_the_field() {
         "test.conf:13",
         "deprecated_features.permit.management_metrics_collection"
     )));
-    assert!(ignored.contains(&("test.conf:14", "default_queue_type")));
+    assert!(config.behaviour().defaults_to_quorum);
     assert!(!ignored.iter().any(|(_, key)| *key == "default_user"));
 }
 

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use leveret_topology::{HashingAlgorithm, PasswordHash, RABBITMQ_VERSION};
+use leveret_topology::{HashingAlgorithm, PasswordHash, RABBITMQ_4_VERSION, RABBITMQ_VERSION};
 use serde_json::json;
 
 use crate::args::{Invocation, parse};
@@ -189,8 +189,25 @@ fn execute(
 fn version(tool: Tool) -> &'static str {
     match tool {
         Tool::Leveret => env!("CARGO_PKG_VERSION"),
+        _ if is_rabbitmq_4() => RABBITMQ_4_VERSION,
         _ => RABBITMQ_VERSION,
     }
+}
+
+/// Whether `rabbitmq-server` would start with `leveret.compatibility = rabbitmq-4`.
+fn is_rabbitmq_4() -> bool {
+    let configured = crate::environment::Environment::read()
+        .ok()
+        .and_then(|environment| {
+            let variables = |name: &str| environment.variable(name).map(str::to_owned);
+            let directory = environment.folder("etc/rabbitmq");
+            let loaded =
+                leveret_config::Loaded::for_rabbitmq_server(&directory, &variables, &[]).ok()?;
+            let mut given = loaded.config.given.into_iter();
+            given.find_map(|(key, value)| (key == "leveret.compatibility").then_some(value))
+        });
+    let value = configured.or_else(|| std::env::var(leveret_config::COMPATIBILITY_VARIABLE).ok());
+    value.as_deref() == Some("rabbitmq-4")
 }
 
 fn hash_password(request: &Request, console: &mut Console<'_>) -> Result<(), Failure> {

@@ -34,6 +34,14 @@ pub trait Broker: Send + Sync + 'static {
     fn node_name(&self) -> &str;
     /// The cluster's name.
     fn cluster_name(&self) -> String;
+    /// The RabbitMQ version that tools see.
+    fn rabbitmq_version(&self) -> &'static str {
+        leveret_topology::RABBITMQ_VERSION
+    }
+    /// Whether `default_queue_type` is `quorum`.
+    fn defaults_to_quorum(&self) -> bool {
+        false
+    }
     /// The names of all nodes of the cluster, this one among them.
     fn member_names(&self) -> Vec<String>;
     /// Whether the node with this id is currently reachable.

@@ -37,6 +37,7 @@ pub(crate) const CLUSTER_MESSAGE_BYTES_MAX: u64 = 60 << 20;
 /// and no peer, and each field guards its own state.
 pub struct Base {
     pub(crate) config: Config,
+    pub(crate) behaviour: leveret_config::Behaviour,
     pub(crate) name: String,
     pub(crate) clock: Clock,
     pub(crate) queue_time: QueueTime,
@@ -70,6 +71,25 @@ impl Base {
     /// The node's configuration.
     pub fn config(&self) -> &Config {
         &self.config
+    }
+
+    /// The configured behaviour of new queues and published messages.
+    pub fn behaviour(&self) -> &leveret_config::Behaviour {
+        &self.behaviour
+    }
+
+    /// Whether the quorum queues that this node declares behave as in RabbitMQ 4.
+    pub fn declares_rabbitmq_4(&self) -> bool {
+        self.behaviour.rabbitmq_4 && self.cluster_version() >= leveret_cluster::version::V6
+    }
+
+    /// The RabbitMQ version that clients and tools see. It does not lock the topology.
+    pub fn rabbitmq_version(&self) -> &'static str {
+        match self.behaviour.rabbitmq_4 && self.store.data_version() >= leveret_cluster::version::V6
+        {
+            true => leveret_topology::RABBITMQ_4_VERSION,
+            false => leveret_topology::RABBITMQ_VERSION,
+        }
     }
 
     /// The node's name, `name@host`.

@@ -4,10 +4,14 @@ use leveret_cluster::name::NodeName;
 use std::path::Path;
 
 use leveret_config::Config;
-use leveret_topology::{ImportOptions, plan_import};
+use leveret_topology::{
+    Command, ImportOptions, ImportPlan, Topology, definitions_text, plan_import,
+};
 
+use crate::Rules;
 use crate::cluster_config::founders;
 use crate::cluster_config::listener::load_inter_node_tls;
+use crate::definitions::ParameterValidator;
 use crate::definitions::files as definition_files;
 
 /// Checks the restrictions, the form of the definitions, the node names, the cookie and the
@@ -46,4 +50,131 @@ fn check_definitions(path: &Path) -> Result<(), String> {
         plan_import(&text, options).map_err(|e| format!("definitions {}: {e}", file.display()))?;
     }
     Ok(())
+}
+
+/// An import of the configured definitions into metadata that exist only in memory.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct DefinitionsTrial {
+    /// The reasons why a node would not start.
+    pub errors: Vec<String>,
+    /// The objects that would not take effect as written.
+    pub warnings: Vec<String>,
+    /// RabbitMQ 4 exported one of the files.
+    pub is_from_rabbitmq_4: bool,
+}
+
+impl DefinitionsTrial {
+    /// Imports the definitions as a starting node does, but continues after a refused object.
+    pub fn run(config: &Config, validate: ParameterValidator) -> DefinitionsTrial {
+        let mut trial = DefinitionsTrial::default();
+        if let Some(path) = &config.definitions.path
+            && let Err(error) = trial.import(config, path, validate)
+        {
+            trial.errors.push(error);
+        }
+        trial
+    }
+
+    fn import(
+        &mut self,
+        config: &Config,
+        path: &Path,
+        validate: ParameterValidator,
+    ) -> Result<(), String> {
+        let rules = Rules::new(config)?;
+        let has_store = crate::data_dir::reset::has_store(&config.node.data_dir).unwrap_or(true);
+        let has_more = has_store || !rules.restrictions().default_users.is_empty();
+        let (mut topology, mut index, mut unbound) = (Topology::new(), 0, Vec::new());
+        let mut apply = |command: &Command| {
+            index += 1;
+            let delayed = match command {
+                Command::DeclareExchange(it) => {
+                    it.with_delay_group(|| 1).map(Command::DeclareExchange)
+                }
+                _ => None,
+            };
+            topology
+                .apply(index, delayed.as_ref().unwrap_or(command))
+                .map(drop)
+        };
+        for (file, bytes) in definition_files::read(path).map_err(|e| e.to_string())? {
+            let (mut errors, mut warnings, mut steps) = (Vec::new(), Vec::new(), Vec::new());
+            match self.plan(&rules, &bytes) {
+                Ok(plan) => (warnings, steps) = (plan.warnings, plan.steps),
+                Err(error) => errors.push(error),
+            }
+            for step in steps {
+                let (command, object) = (&step.command, &step.object);
+                let is_federation = matches!(command, Command::SetParameter(set) if set.component.starts_with("federation-"));
+                match validate(command).map(|()| apply(command)) {
+                    Ok(Ok(())) => {}
+                    // The reason can quote a password.
+                    Err(_) if is_federation => {
+                        warnings.push(format!("{object}: its value is invalid"))
+                    }
+                    Ok(Err(refusal)) if step.may_be_skipped(&refusal) => unbound.push(step),
+                    Ok(Err(refusal)) if has_more => warnings.push(format!(
+                        "{object} stops the start, unless it only lacks a user or virtual host \
+                         that the node has: {refusal}"
+                    )),
+                    Err(refusal) | Ok(Err(refusal)) => errors.push(format!("{object}: {refusal}")),
+                }
+            }
+            if definition_files::is_optional(path, &file) {
+                warnings.append(&mut errors);
+            }
+            let named = |line| format!("definitions {}: {line}", file.display());
+            self.errors.extend(errors.into_iter().map(named));
+            self.warnings.extend(warnings.into_iter().map(named));
+        }
+        for step in unbound {
+            if let Err(refusal) = apply(&step.command) {
+                self.warnings
+                    .push(format!("definitions: {}: skipped: {refusal}", step.object));
+            }
+        }
+        self.check_counts(&rules, &topology);
+        Ok(())
+    }
+
+    fn plan(&mut self, rules: &Rules, file: &[u8]) -> Result<ImportPlan, String> {
+        let text = definitions_text(file).map_err(|e| e.to_string())?;
+        let options = ImportOptions {
+            vhost: None,
+            user: None,
+            salt: &mut Default::default,
+        };
+        let plan = ImportPlan::new(text.as_bytes(), options, rules.password_hashing())
+            .map_err(|e| e.to_string())?;
+        if !plan.steps.is_empty() {
+            rules.check_imported_passwords(text.as_bytes())?;
+        }
+        let json: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();
+        let mut versions = ["rabbit_version", "rabbitmq_version"]
+            .into_iter()
+            .filter_map(|key| json.get(key)?.as_str());
+        self.is_from_rabbitmq_4 |= versions.any(|version| version.starts_with("4."));
+        Ok(plan)
+    }
+
+    fn check_counts(&mut self, rules: &Rules, topology: &Topology) {
+        let limits = &rules.restrictions().counts;
+        let exchanges = topology.vhosts().map(|vhost| vhost.exchanges().len());
+        for (key, limit, count) in [
+            ("vhost_max", limits.vhosts, topology.vhosts().count()),
+            (
+                "cluster_queue_limit",
+                limits.queues,
+                topology.queues().count(),
+            ),
+            ("cluster_exchange_limit", limits.exchanges, exchanges.sum()),
+        ] {
+            if limit.is_some_and(|limit| count as u64 > limit) {
+                self.warnings.push(format!(
+                    "definitions: {count} objects exceed `{key}`; a new one stops the start"
+                ));
+            }
+        }
+    }
 }

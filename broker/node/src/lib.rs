@@ -90,7 +90,7 @@ pub(crate) use base::{DISK_FULL, default_name};
 pub use blocking_wait::NoMajority;
 pub use clock::{QueueTime, wall_ms};
 pub use cluster_config::SetupError;
-pub use config_check::check_config;
+pub use config_check::{DefinitionsTrial, check_config};
 pub use connections::{ConnectionInfo, Connections, Traffic};
 pub use dedup::DuplicateChecks;
 pub use definitions::{Definitions, ImportError, Imported};

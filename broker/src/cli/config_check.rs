@@ -9,9 +9,25 @@ use std::process::ExitCode;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use leveret_config::{Config, Loaded};
 use leveret_net::tls::TlsState;
+use leveret_node::DefinitionsTrial;
 use leveret_node::data_dir::join_file;
+use leveret_shovel::registry::check_import;
 
 use crate::server::discovery;
+
+/// Prefixes of ignored settings that turn a service on, and do not only tune one.
+const SERVICES: &str = "amqp1_0. channel_interceptor. definitions.https.url \
+    incoming_message_interceptors log.exchange log.journald log.syslog management.cors. \
+    message_interceptors mqtt. rabbitmq_amqp1_0. rabbitmq_mqtt. rabbitmq_shovel.defaults \
+    rabbitmq_stomp. rabbitmq_stream. rabbitmq_web_mqtt. rabbitmq_web_stomp. stomp. \
+    stream.listeners. web_mqtt. web_stomp.";
+
+/// Prefixes of settings that RabbitMQ 3 does not have.
+const RABBITMQ_4_KEYS: &str = "anonymous_login_ cluster_exchange_limit cluster_tags. \
+    consumer_disconnected_timeout link_max_per_session node_tags. session_max_per_connection";
+
+const RABBITMQ_4_ADVICE: &str = "set `leveret.compatibility = rabbitmq-4` before queues are \
+    declared or imported. Otherwise quorum queues lack RabbitMQ 4's priorities and delivery limit";
 
 /// The definition of `leveret config`.
 pub(crate) fn command() -> Command {
@@ -45,7 +61,7 @@ pub(crate) fn main(matches: &ArgMatches) -> Result<ExitCode, String> {
     let matches = matches
         .subcommand_matches("check")
         .ok_or("expected `config check`")?;
-    let ((loaded, creates_cookie), overrides) = if matches.get_flag("rabbitmq-server") {
+    let ((mut loaded, creates_cookie), overrides) = if matches.get_flag("rabbitmq-server") {
         (
             crate::rabbitmq_server::inspect()?,
             "variable or default of rabbitmq-server",
@@ -59,6 +75,8 @@ pub(crate) fn main(matches: &ArgMatches) -> Result<ExitCode, String> {
             "command line or variable",
         )
     };
+    let trial = DefinitionsTrial::run(&loaded.config, check_import);
+    loaded.warnings.extend(warnings(&loaded.config, &trial));
     // A closed pipe must not change the exit code.
     let mut out = std::io::stdout();
     let _ = out.write_all(loaded.report(overrides).as_bytes());
@@ -71,8 +89,64 @@ pub(crate) fn main(matches: &ArgMatches) -> Result<ExitCode, String> {
         let _ = writeln!(out, "Initial members:\n  {}\n", lines.join("\n  "));
     }
     check(&config, creates_cookie)?;
+    if let Some(error) = trial.errors.first() {
+        return Err(one_line(error));
+    }
+    if !config.behaviour().rabbitmq_4 {
+        let _ = writeln!(out, "If you come from RabbitMQ 4, {RABBITMQ_4_ADVICE}.\n");
+    }
     let _ = writeln!(out, "The configuration is valid.");
     Ok(ExitCode::SUCCESS)
+}
+
+fn one_line(text: &str) -> String {
+    let parts = text.split(char::is_control).filter(|part| !part.is_empty());
+    parts.collect::<Vec<_>>().join(" ")
+}
+
+/// One line for each part of the configuration and the definitions that will not run.
+fn warnings(config: &Config, trial: &DefinitionsTrial) -> Vec<String> {
+    let is_in = |prefixes: &str, key: &str| prefixes.split(' ').any(|it| key.starts_with(it));
+    let is_off = |key: &str| {
+        config
+            .given
+            .iter()
+            .any(|(given, value)| given == key && matches!(value.as_str(), "false" | "none"))
+    };
+    let absent = config
+        .ignored
+        .iter()
+        .filter(|it| is_in(SERVICES, &it.key) && !is_off(&it.key));
+    let mut lines: Vec<_> = absent
+        .map(|it| format!("{}: `{}` will not work. {}", it.origin, it.key, it.why))
+        .collect();
+    let behaviour = config.behaviour();
+    for (name, term) in &behaviour.static_shovels {
+        if let Err(reason) = crate::shovels::configured::parse(name, term) {
+            lines.push(format!("the static shovel `{name}` will not run: {reason}"));
+        }
+    }
+    lines.extend(
+        trial
+            .errors
+            .iter()
+            .chain(&trial.warnings)
+            .map(|line| one_line(line)),
+    );
+    let has_new_key = config
+        .given
+        .iter()
+        .any(|(key, _)| is_in(RABBITMQ_4_KEYS, key));
+    let has_chosen = config
+        .given
+        .iter()
+        .any(|(key, _)| key == "leveret.compatibility");
+    if (has_new_key || trial.is_from_rabbitmq_4) && !has_chosen {
+        lines.push(format!(
+            "these files are from RabbitMQ 4: {RABBITMQ_4_ADVICE}"
+        ));
+    }
+    lines
 }
 
 /// Runs the checks of a start that need more than the configuration's own text.

@@ -57,6 +57,14 @@ impl Broker for NodeBroker {
         self.node.name()
     }
 
+    fn rabbitmq_version(&self) -> &'static str {
+        self.node.base().rabbitmq_version()
+    }
+
+    fn defaults_to_quorum(&self) -> bool {
+        self.node.base().behaviour().defaults_to_quorum
+    }
+
     fn cluster_name(&self) -> String {
         self.node.base().cluster_name()
     }

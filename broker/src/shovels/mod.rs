@@ -8,6 +8,7 @@
 //! any other. `leveret_shovel::transfer` bounds the messages that they hold.
 
 mod check;
+pub(crate) mod configured;
 mod events;
 mod host;
 mod unverified;
@@ -149,6 +150,13 @@ async fn supervise(node: Arc<Node>, host: Arc<InProcess>) {
             wanted.retain(|(vhost, name), _| now.0.is_mine(&[vhost, name]));
             seen = Some(now);
             mine = wanted.clone();
+            // As in RabbitMQ, a static shovel runs on each node that has it in its configuration.
+            for (name, term) in &node.base().behaviour().static_shovels {
+                wanted.insert(
+                    (configured::VHOST.into(), name.as_str().into()),
+                    term.as_str().into(),
+                );
+            }
             of(&node).reconcile(wanted, |(vhost, name), value| {
                 spawn_shovel(&node, &host, vhost, name, value)
             });
@@ -221,7 +229,11 @@ fn spawn_shovel(
     let now_ms = node.now_ms();
     let status = Status::new(&vhost, &name, node.name(), now_ms);
     let status = Arc::new(Mutex::new(status));
-    let task = match Definition::parse(&vhost, &name, &value) {
+    let definition = match value.as_str().filter(|_| vhost == configured::VHOST) {
+        Some(term) => configured::parse(&name, term),
+        None => Definition::parse(&vhost, &name, &value),
+    };
+    let task = match definition {
         Ok(definition) => {
             let host: Arc<InProcess> = Arc::clone(host);
             let shovel = Shovel::new(definition, Arc::clone(&status), host);
@@ -233,8 +245,9 @@ fn spawn_shovel(
                 }
             })
         }
-        // The parameter was stored without validation, or by a newer version.
+        // The shovel is static, or was stored without validation or by a newer version.
         Err(reason) => {
+            tracing::warn!(%vhost, %name, "a shovel is invalid and does not run; `shovel_status` has the reason");
             let mut status = status.lock();
             status.state = State::Terminated;
             status.reason = reason;

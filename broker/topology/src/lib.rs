@@ -55,9 +55,9 @@ pub use command::*;
 pub use dedup::{DedupBy, DedupRule};
 pub use defaults::DefaultContent;
 pub use definitions::{
-    DefinitionsError, Exported, ImportOptions, ImportPlan, ImportStep, RABBITMQ_VERSION,
-    arguments_from_json, arguments_to_json, definitions_text, hide_exported, hide_passwords,
-    keep_passwords, plan_import,
+    DefinitionsError, Exported, ImportOptions, ImportPlan, ImportStep, RABBITMQ_4_VERSION,
+    RABBITMQ_VERSION, arguments_from_json, arguments_to_json, definitions_text, hide_exported,
+    hide_passwords, keep_passwords, plan_import,
 };
 pub use delay::{DELAY_HEADER, DelayedRetry, delay_ms};
 pub use limits::VhostLimits;

@@ -114,6 +114,9 @@ struct QueueRecord {
     /// See [`VHost::kept_priority`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     max_priority: Option<u8>,
+    /// See [`QueueInfo::is_rabbitmq_4`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    rabbitmq_4: bool,
     #[serde(default)]
     arguments: Arguments,
     #[serde(default)]
@@ -323,6 +326,7 @@ impl QueueRecord {
             exclusive_owner: info.exclusive_owner,
             group: info.group,
             max_priority,
+            rabbitmq_4: info.is_rabbitmq_4(),
             arguments: info.arguments.clone(),
             declared_by: info.declared_by.clone(),
         }
@@ -426,7 +430,7 @@ impl QueueRecord {
             exclusive_owner: self.exclusive_owner,
             mirrored: false,
             group: self.group,
-            arguments: self.arguments,
+            arguments: self.arguments.with_rabbitmq_4(self.rabbitmq_4),
             declared_by: self.declared_by,
             policy: None,
             operator_policy: None,

@@ -96,7 +96,7 @@ impl Connection {
         // Clients choose their behaviour by product and version. For an unknown product Celery
         // assumes other basic.qos semantics and leaves workers idle.
         properties.insert("product", longstr("RabbitMQ"));
-        properties.insert("version", longstr(leveret_topology::RABBITMQ_VERSION));
+        properties.insert("version", longstr(self.core.client.rabbitmq_version()));
         let own = concat!("Leveret ", env!("CARGO_PKG_VERSION"));
         properties.insert("platform", longstr(own));
         properties.insert("copyright", longstr("Copyright (c) The Leveret authors"));

@@ -206,18 +206,22 @@ fn restore_policy(vhost: Name, name: &str) -> Command {
     })
 }
 
-/// Chooses a queue's group, and keeps the target's default queue type from changing its type.
+/// Chooses a queue's group, and keeps the target's defaults from changing its type or behaviour.
 fn adapt(node: &Node, declare: &mut DeclareQueue) {
     let group = node
         .queues()
         .choose_group(&declare.vhost, &declare.name, declare.durable, false);
     (declare.placement.local, declare.placement.mirrored) = (group, group);
+    if node.base().declares_rabbitmq_4() {
+        declare.choose_rabbitmq_4(false);
+    }
     let topology = node.topology();
     let vhost = topology.vhost(&declare.vhost);
     let default = vhost
         .and_then(VHost::default_queue_type)
         .unwrap_or_default();
-    if default != QueueType::Classic && !declare.arguments.contains("x-queue-type") {
+    let has_default = default != QueueType::Classic || node.base().behaviour().defaults_to_quorum;
+    if has_default && !declare.arguments.contains("x-queue-type") {
         declare.arguments.insert("x-queue-type", "classic");
     }
 }

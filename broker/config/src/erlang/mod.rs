@@ -148,6 +148,9 @@ impl Settings {
             return self.problem(origin, message);
         }
         let parameter = format!("{application}.{name}").escape_debug().to_string();
+        if parameter == "rabbitmq_shovel.shovels" {
+            return self.add_shovels(value, origin);
+        }
         let versions = Key::dotted("ssl_options.versions");
         let path = match APPLICATIONS.iter().find(|(known, _)| *known == application) {
             Some((_, Some(prefix))) => Key::dotted(prefix).child(name),
@@ -202,6 +205,21 @@ impl Settings {
             loser.retain(|set| !set.key.starts_with(&prefix));
         }
         self.all.append(&mut accepted);
+    }
+
+    /// Keeps the term of each static shovel as a setting. The shovel supervisor interprets it.
+    fn add_shovels(&mut self, shovels: &Term, origin: &str) {
+        for shovel in elements(shovels).unwrap_or(std::slice::from_ref(shovels)) {
+            match pair(shovel).filter(|(name, _)| !name.is_empty() && !name.ends_with('\\')) {
+                Some((name, term)) => {
+                    let key = Key::dotted("leveret.static_shovels").child(name);
+                    self.all.push(Setting::literal(key, term.source(), origin));
+                }
+                None => self.warnings.push(format!(
+                    "{origin}: a static shovel will not run: expected `{{name, [...]}}`"
+                )),
+            }
+        }
     }
 
     /// Returns the setting for a translated key, `None` if the key is ignored, or the reason why it

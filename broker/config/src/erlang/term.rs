@@ -27,6 +27,30 @@ pub enum Term {
     Opaque,
 }
 
+impl Term {
+    /// A line of text that parses as this term.
+    pub(crate) fn source(&self) -> String {
+        let quoted = |text: &str, quote: char| {
+            let escaped = text
+                .chars()
+                .map(|c| match c == quote || c == '\\' || c.is_control() {
+                    true => format!("\\x{{{:x}}}", u32::from(c)),
+                    false => c.to_string(),
+                });
+            format!("{quote}{}{quote}", escaped.collect::<String>())
+        };
+        let joined = |items: &[Term]| Vec::from_iter(items.iter().map(Term::source)).join(",");
+        match self {
+            Term::Atom(name) => quoted(name, '\''),
+            Term::Number(number) => number.clone(),
+            Term::Text(text) => quoted(text, '"'),
+            Term::Tuple(items) => format!("{{{}}}", joined(items)),
+            Term::List(items) => format!("[{}]", joined(items)),
+            Term::Opaque => "<<255>>".to_owned(),
+        }
+    }
+}
+
 impl std::str::FromStr for Term {
     type Err = &'static str;
 

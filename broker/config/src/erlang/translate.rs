@@ -9,6 +9,14 @@ use crate::reader::Key;
 
 /// Parameters whose key has another name, as (path, key).
 const RENAMED: &[(&str, &str)] = &[
+    (
+        "incoming_message_interceptors.set_header_timestamp",
+        "message_interceptors.incoming.set_header_timestamp.overwrite",
+    ),
+    (
+        "incoming_message_interceptors.set_header_routing_node",
+        "message_interceptors.incoming.set_header_routing_node.overwrite",
+    ),
     ("num_tcp_acceptors", "num_acceptors.tcp"),
     ("num_ssl_acceptors", "num_acceptors.ssl"),
     ("definitions.local_path", "definitions.local.path"),

@@ -90,7 +90,7 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
     "Leveret deprecates no feature." => {
         "" ["deprecated_features.permit.$name"]
     }
-    "Leveret has no interceptors." => {
+    "Leveret has only the interceptors `set_header_timestamp` and `set_header_routing_node`." => {
         "" [
             "channel_interceptor.priorities.$name" "message_interceptors.$stage.$name.$key"
             "message_interceptors.incoming.$interceptor.overwrite"

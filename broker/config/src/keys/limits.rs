@@ -135,15 +135,32 @@ pub(super) const KEYS: &[KeySpec] = &[
         }),
         "How long a delivery may stay unacknowledged before its channel is closed. A queue's own time, `x-consumer-timeout` or a policy's `consumer-timeout`, goes before it.",
     ),
-    KeySpec::accepted(
+    KeySpec::used(
         "default_queue_type",
+        "classic",
         Kind::Choice(&[
-            ("classic", |_| ()),
-            ("rabbit_classic_queue", |_| ()),
-            ("quorum", |_| ()),
-            ("rabbit_quorum_queue", |_| ()),
+            ("classic", |c| c.behaviour.defaults_to_quorum = false),
+            ("rabbit_classic_queue", |c| {
+                c.behaviour.defaults_to_quorum = false
+            }),
+            ("quorum", |c| c.behaviour.defaults_to_quorum = true),
+            ("rabbit_quorum_queue", |c| {
+                c.behaviour.defaults_to_quorum = true
+            }),
         ]),
-        "Queues without `x-queue-type` are of the type that their virtual host has as default, else classic.",
+        "The type of a new durable queue without `x-queue-type`, unless its virtual host has a default. Exclusive and auto-delete queues stay classic.",
+    ),
+    KeySpec::used(
+        "message_interceptors.incoming.set_header_timestamp.overwrite",
+        "",
+        Kind::Flag(|c, overwrite| c.behaviour.timestamp = Some(overwrite)),
+        "With either value, published messages get the `timestamp` property and the header `timestamp_in_ms`. `true` replaces those of the publisher.",
+    ),
+    KeySpec::used(
+        "message_interceptors.incoming.set_header_routing_node.overwrite",
+        "",
+        Kind::Flag(|c, overwrite| c.behaviour.routing_node = Some(overwrite)),
+        "With either value, published messages get the node's name in the header `x-routed-by`. `true` replaces that of the publisher.",
     ),
     KeySpec::used(
         "queue_master_locator",

@@ -58,6 +58,23 @@ pub(super) const KEYS: &[KeySpec] = &[
         "Threads that serve connections; half of the cores, at least one, when not given.",
     ),
     KeySpec::used(
+        "leveret.compatibility",
+        "rabbitmq-3",
+        Kind::Choice(&[
+            ("rabbitmq-3", |c| c.behaviour.rabbitmq_4 = false),
+            ("rabbitmq-4", |c| c.behaviour.rabbitmq_4 = true),
+        ]),
+        "With `rabbitmq-4`, new quorum queues behave [as in RabbitMQ 4.2](compatibility.md#rabbitmq-4), and tools see that version.",
+    ),
+    KeySpec::used(
+        "leveret.static_shovels.$name",
+        "",
+        Kind::Text(|c, term| {
+            c.behaviour.static_shovels.insert(c.name.clone(), term);
+        }),
+        "The Erlang term of a [static shovel](shovels.md#static-shovels). The shovels of `advanced.config` appear under this key.",
+    ),
+    KeySpec::used(
         "leveret.busy_poll",
         "true",
         Kind::Flag(|c, on| c.never_busy_polls = !on),

@@ -277,7 +277,8 @@ fn tuning_of_listeners_does_not_stop_the_start() {
             {incoming_message_interceptors, [{set_header_timestamp, true}]}]},
         {rabbitmq_management, [{listener, [{num_acceptors, 4}, {max_connections, 9}]}]}].";
     let config = load(&[("advanced.config", terms)], &[]).unwrap().config;
-    assert_eq!(config.ignored.len(), 5);
+    assert_eq!(config.ignored.len(), 4);
+    assert_eq!(config.behaviour().timestamp, Some(true));
     assert_eq!(config.tls.versions, [TlsVersion::V1_3]);
     assert_eq!(config.restrictions().management.connections_max, Some(9));
     assert!(advanced("{default_users, [{backlog, [{read, {a, b}}]}]}").is_err());

@@ -1,7 +1,7 @@
 //! The cluster and its nodes: overview, names, flags.
 
 use leveret_stats::{Churn, LoginReport, MessageStats, NodeReport, RETENTION_S};
-use leveret_topology::{ExchangePlugin, ExchangeType, RABBITMQ_VERSION};
+use leveret_topology::{ExchangePlugin, ExchangeType};
 use serde_json::{Map, Value, json};
 
 use super::vhosts::with_samples;
@@ -70,7 +70,10 @@ pub fn overview(call: &Call) -> Result {
     let nodes = broker.nodes();
     let mut out = Map::new();
     let mut set = |name: &str, value: Value| out.insert(name.to_owned(), value);
-    set("management_version", json!(RABBITMQ_VERSION));
+    set(
+        "management_version",
+        json!(call.broker().rabbitmq_version()),
+    );
     set("rates_mode", json!("detailed"));
     let ages = RETENTION_S.map(|(age_s, _)| age_s);
     let policies = json!({"global": ages, "basic": ages, "detailed": ages});
@@ -78,7 +81,7 @@ pub fn overview(call: &Call) -> Result {
     set("exchange_types", exchange_types());
     set("product_name", json!("Leveret"));
     set("product_version", json!(env!("CARGO_PKG_VERSION")));
-    set("rabbitmq_version", json!(RABBITMQ_VERSION));
+    set("rabbitmq_version", json!(call.broker().rabbitmq_version()));
     set("cluster_name", json!(broker.cluster_name()));
     set("erlang_version", json!(""));
     set("erlang_full_version", json!(""));
@@ -91,7 +94,11 @@ pub fn overview(call: &Call) -> Result {
     let tags = tags.filter(Value::is_object);
     set("cluster_tags", tags.unwrap_or_else(|| json!({})));
     set("node_tags", json!({}));
-    set("default_queue_type", json!("classic"));
+    let kind = match call.broker().defaults_to_quorum() {
+        true => "quorum",
+        false => "classic",
+    };
+    set("default_queue_type", json!(kind));
     set("statistics_db_event_queue", json!(0));
     set("node", json!(broker.node_name()));
     if call.caller.is_monitor() {
@@ -250,7 +257,7 @@ fn node_value(call: &Call, nodes: &[NodeReport], node: &NodeReport) -> Result<Va
         "name": "leveret", "description": "Leveret", "version": env!("CARGO_PKG_VERSION"),
     });
     set("applications", json!([application]));
-    set("rabbitmq_version", json!(RABBITMQ_VERSION));
+    set("rabbitmq_version", json!(call.broker().rabbitmq_version()));
     set("exchange_types", exchange_types());
     let mechanism = |name: &str| json!({"name": name, "description": "", "enabled": true});
     set(
@@ -452,8 +459,8 @@ pub fn extensions(_: &Call) -> Result {
     Ok(Reply::Json(json!([])))
 }
 
-pub fn version(_: &Call) -> Result {
-    Ok(Reply::Json(json!(RABBITMQ_VERSION)))
+pub fn version(call: &Call) -> Result {
+    Ok(Reply::Json(json!(call.broker().rabbitmq_version())))
 }
 
 pub fn whoami(call: &Call) -> Result {

@@ -15,7 +15,9 @@ pub fn export(call: &Call) -> Result {
         Some(name) => Topology::export_vhost_definitions(&topology, name, version),
     };
     drop(topology);
-    let found = found.ok_or_else(Failure::missing)?;
+    let found = found
+        .ok_or_else(Failure::missing)?
+        .with_rabbitmq_version(call.broker().rabbitmq_version());
     let found = Pieces::new(found.into_pieces(call.is_set("secrets")));
     match call.query("download") {
         Some(name) => Ok(Reply::Download(found, name.to_owned())),

@@ -136,6 +136,21 @@ fn put_more(
     }
 }
 
+/// Adds a quorum queue's delivery limit. NServiceBus requires the field of version 4, and fails if
+/// version 3 has it.
+fn put_delivery_limit(out: &mut Map<String, Value>, queue: &QueueInfo, version: &str) {
+    if queue.kind == leveret_topology::QueueType::Quorum
+        && version == leveret_topology::RABBITMQ_4_VERSION
+    {
+        let limit = queue.settings.delivery_limit;
+        set(
+            out,
+            "delivery_limit",
+            limit.map_or("unlimited".into(), Value::from),
+        );
+    }
+}
+
 /// Adds a queue's delayed retry, and the messages that wait for one. They count in `messages`.
 fn put_retry(
     out: &mut Map<String, Value>,
@@ -258,6 +273,7 @@ impl Items {
             set(&mut item, "effective_policy_definition", definition);
             let report = self.reports.get(&queue.id.0);
             put_more(&mut item, queue, place, report, &self.api.samples(), ranges);
+            put_delivery_limit(&mut item, queue, broker.rabbitmq_version());
             put_retry(&mut item, &broker.topology(), queue, &self.retrying);
             put_stuck(&mut item, queue, &self.stuck);
         }
@@ -295,6 +311,7 @@ pub fn get(call: &Call) -> Result {
             );
         }
         let retrying = call.broker().retry_reports(Reach::Everywhere);
+        put_delivery_limit(&mut item, &queue, call.broker().rabbitmq_version());
         put_retry(&mut item, &call.topology(), &queue, &retrying);
         let window = call.window()?;
         let (consumers, deliveries) = connections::of_queue(call, queue.id.0, window);

@@ -11,9 +11,14 @@ use crate::text::plain_time;
 const COMPONENT: &str = "shovel";
 
 fn item(report: &ShovelReport) -> Value {
+    let kind = if report.vhost.is_empty() {
+        "static"
+    } else {
+        "dynamic"
+    };
     let mut item = json!({
         "node": report.node, "timestamp": plain_time(report.changed_ms), "name": report.name, "vhost": report.vhost,
-        "type": "dynamic", "state": report.state, "messages_moved": report.moved,
+        "type": kind, "state": report.state, "messages_moved": report.moved,
     });
     let Some(fields) = item.as_object_mut() else {
         return item;
@@ -61,7 +66,11 @@ pub fn list(call: &Call) -> Result {
         Some(name) => reports.retain(|report| report.vhost == name),
         None => {}
     }
-    reports.retain(|report| call.caller.enters(&topology, &report.vhost));
+    // A static shovel has no virtual host.
+    reports.retain(|report| match report.vhost.as_str() {
+        "" => call.caller.is_admin(),
+        vhost => call.caller.enters(&topology, vhost),
+    });
     drop(topology);
     let items = reports.iter().map(item).collect();
     call.list(items, &["vhost", "name"])

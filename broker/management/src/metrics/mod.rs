@@ -22,7 +22,7 @@ mod versions;
 use std::collections::BTreeSet;
 
 use leveret_stats::NodeReport;
-use leveret_topology::{RABBITMQ_VERSION, VHost};
+use leveret_topology::VHost;
 use serde_json::Value;
 
 use crate::api::Api;
@@ -143,8 +143,8 @@ fn identity(text: &mut Text, api: &Api, endpoint: &str) {
         "RabbitMQ & Erlang/OTP version info",
     );
     let build = labels(&[
-        ("rabbitmq_version", RABBITMQ_VERSION),
-        ("prometheus_plugin_version", RABBITMQ_VERSION),
+        ("rabbitmq_version", broker.rabbitmq_version()),
+        ("prometheus_plugin_version", broker.rabbitmq_version()),
         ("prometheus_client_version", ""),
         ("erlang_version", ""),
         ("product_name", "Leveret"),

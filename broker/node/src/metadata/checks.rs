@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use leveret_cluster::version::V2;
 use leveret_storage::Location;
-use leveret_topology::{Command, Name, Pattern, Refusal, SetPolicy};
+use leveret_topology::{Command, DeclareQueue, Name, Pattern, Refusal, SetPolicy};
 
 use crate::MetadataLog;
 
@@ -48,12 +48,19 @@ impl MetadataLog {
     }
 
     /// Adds the group of its delay queue to the declare of a delayed exchange, and `verify` to the
-    /// URIs of a link where [`crate::link_tls`] needs it.
+    /// URIs of a link where [`crate::link_tls`] needs it. A queue's declare gets this node's
+    /// defaults.
     pub(super) fn completed<'c>(&self, command: &'c Command) -> Cow<'c, Command> {
         if let Command::SetParameter(set) = command {
             return Cow::Owned(Command::SetParameter(crate::link_tls::completed(
                 &self.base, set,
             )));
+        }
+        let behaviour = &self.base.behaviour;
+        if let Command::DeclareQueue(declare) = command
+            && (behaviour.rabbitmq_4 || behaviour.defaults_to_quorum)
+        {
+            return Cow::Owned(Command::DeclareQueue(self.with_defaults(declare.clone())));
         }
         let Command::DeclareExchange(declare) = command else {
             return Cow::Borrowed(command);
@@ -66,6 +73,24 @@ impl MetadataLog {
             Some(declare) => Cow::Owned(Command::DeclareExchange(declare)),
             None => Cow::Borrowed(command),
         }
+    }
+
+    /// Applies `default_queue_type` and `leveret.compatibility`.
+    fn with_defaults(&self, mut declare: DeclareQueue) -> DeclareQueue {
+        let of_vhost = self
+            .base
+            .topology()
+            .vhost(&declare.vhost)
+            .and_then(|it| it.default_queue_type());
+        let fits = declare.durable && !declare.auto_delete && declare.exclusive_owner.is_none();
+        let has_type = of_vhost.is_some() || declare.arguments.contains("x-queue-type");
+        if self.base.behaviour.defaults_to_quorum && fits && !has_type {
+            declare.arguments.insert("x-queue-type", "quorum");
+        }
+        if self.base.declares_rabbitmq_4() {
+            declare.choose_rabbitmq_4(true);
+        }
+        declare
     }
 
     /// Proposes the defaults of a virtual host that was just created. Returns the location that must

@@ -114,5 +114,12 @@ pub(super) fn add_death(
             FieldValue::LongStr(exchange.to_vec()),
         );
     }
+    for (name, value) in [
+        ("x-last-death-reason", reason),
+        ("x-last-death-queue", queue),
+        ("x-last-death-exchange", exchange),
+    ] {
+        headers.insert(name, FieldValue::LongStr(value.to_vec()));
+    }
     own
 }

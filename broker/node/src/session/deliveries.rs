@@ -39,8 +39,8 @@ impl ClientSession {
             self.take_outbox();
             self.encode_deliveries(channels, out);
         }
-        if self.tap.is_some() {
-            // Submit the firehose messages for these deliveries.
+        if std::mem::take(&mut self.has_filtered) || self.tap.is_some() {
+            // Submit the acks of filtered deliveries, and the firehose messages.
             self.flush(generations(channels));
             self.send_confirms(channels, out);
         }

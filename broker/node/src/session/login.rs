@@ -144,6 +144,8 @@ impl ClientSession {
         user: &str,
         secret: Option<&[u8]>,
     ) -> Result<(String, Result<bool, String>), Fault> {
+        // A link whose local URI has a user and no password acts with that user's permissions.
+        let secret = secret.filter(|it| !(it.is_empty() && peer.trusted && !peer.for_http));
         let known = if user == INTERNAL_USER && peer.trusted {
             // A shovel forwards messages that other users published.
             Ok((user.to_owned(), true))

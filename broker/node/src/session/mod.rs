@@ -148,6 +148,8 @@ pub struct ClientSession {
     checked_s: u32,
     /// A pause of the deliveries for lack of memory has been logged.
     is_pause_logged: bool,
+    /// The batch has acks for deliveries that a stream filter excluded.
+    has_filtered: bool,
 }
 
 impl ClientSession {
@@ -215,6 +217,7 @@ impl ClientSession {
             wakeup_at: Location::ZERO,
             checked_s: 0,
             is_pause_logged: false,
+            has_filtered: false,
         }
     }
 
@@ -358,6 +361,11 @@ impl ClientSession {
     /// The cluster's name.
     pub fn cluster_name(&self) -> String {
         self.base.cluster_name()
+    }
+
+    /// The RabbitMQ version that the client is told.
+    pub fn rabbitmq_version(&self) -> &'static str {
+        self.base.rabbitmq_version()
     }
 
     /// Whether the node is connected to a majority of its cluster, or is standalone.

@@ -135,6 +135,7 @@ pub(super) fn open(
     ));
     let (connections, readiness) = (Arc::default(), Arc::default());
     let base = Arc::new(Base {
+        behaviour: config.behaviour(),
         audit: crate::admin::audit::open(&name, &config, &store),
         blocker: Blocker::new(&name, &alarms, &connections, &events, &readiness),
         topology: SharedTopology::new(metadata, topology),

@@ -27,12 +27,17 @@ pub(crate) fn settings(queue: &QueueInfo) -> Settings {
         dead_letter: s.dead_letter_exchange.is_some(),
         sure_dead_letters: s.keeps_dead_letters(),
         max_priority: s.max_priority.unwrap_or(0),
+        // Limits from 2^31 on are reserved for `Settings::rabbitmq_4`.
         delivery_limit: s
             .delivery_limit
-            .map(|n| u32::try_from(n).unwrap_or(u32::MAX)),
+            .map(|n| i32::try_from(n).map_or(u32::MAX, i32::unsigned_abs)),
         count_deliveries: queue.kind == QueueType::Quorum,
         single_active_consumer: s.single_active_consumer,
         stream: is_stream,
+    };
+    let settings = match queue.is_rabbitmq_4() {
+        true => settings.rabbitmq_4(),
+        false => settings,
     };
     let settings = queue
         .delayed_exchange()

@@ -127,7 +127,7 @@ pub(super) fn handler(name: &str) -> Option<Handler> {
         "check_if_cluster_has_classic_queue_mirroring_policy" => {
             |node, _| policies::check_mirroring(node)
         }
-        "server_version" => |_, _| diagnostics::version(),
+        "server_version" => |node, _| diagnostics::version(node),
         "memory_breakdown" => diagnostics::memory,
         "environment" => |node, _| diagnostics::environment(node),
         "os_env" => |node, _| diagnostics::variables(node),

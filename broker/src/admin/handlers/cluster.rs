@@ -8,7 +8,7 @@ use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
 use leveret_node::admin::NodeStatus;
-use leveret_topology::{NodeState, RABBITMQ_VERSION};
+use leveret_topology::NodeState;
 use serde_json::{Map, Value, json};
 
 use super::{Handled, Result, arg, failure, node as this_node, upgrade};
@@ -112,6 +112,7 @@ fn state(state: NodeState) -> &'static str {
 
 /// `cluster_status`.
 pub fn status(node: &Node) -> Result {
+    let rabbitmq_version = node.base().rabbitmq_version();
     let (own, cluster) = (node.name(), node.base().cluster_name());
     let versions = node.upgrade().version_report();
     let version_of = |name: &str| versions.nodes.iter().find(|n| n.name == name);
@@ -148,7 +149,7 @@ pub fn status(node: &Node) -> Result {
     );
     let builds = running().map(|n| {
         format!(
-            "{}: RabbitMQ {RABBITMQ_VERSION}, as Leveret {}",
+            "{}: RabbitMQ {rabbitmq_version}, as Leveret {}",
             n.name,
             build_of(&n.name)
         )
@@ -214,7 +215,7 @@ pub fn status(node: &Node) -> Result {
         let build = build_of(name);
         json!({
             "rabbitmq_name": "Leveret",
-            "rabbitmq_version": RABBITMQ_VERSION,
+            "rabbitmq_version": rabbitmq_version,
             "product_version": build.split('+').next(),
             "erlang_version": "",
             "build": build,

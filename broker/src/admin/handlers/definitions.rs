@@ -10,7 +10,8 @@ use super::{Handled, Result};
 pub fn export(node: &Node, request: &Request) -> Result {
     let exported = node
         .topology()
-        .export_definitions(env!("CARGO_PKG_VERSION"));
+        .export_definitions(env!("CARGO_PKG_VERSION"))
+        .with_rabbitmq_version(node.base().rabbitmq_version());
     let with_secrets = request.flag("secrets");
     Ok(Handled::streamed(move |_, out| {
         write_json_report(out, || exported.clone().into_pieces(with_secrets))

@@ -6,15 +6,15 @@ use std::path::{Path, PathBuf};
 
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
-use leveret_topology::RABBITMQ_VERSION;
 use serde_json::{Map, Value, json};
 
 use super::Result;
 
 /// `server_version`.
-pub fn version() -> Result {
-    let text = format!("{RABBITMQ_VERSION}\n");
-    let value = json!({"result": "ok", "value": RABBITMQ_VERSION});
+pub fn version(node: &Node) -> Result {
+    let rabbitmq_version = node.base().rabbitmq_version();
+    let text = format!("{rabbitmq_version}\n");
+    let value = json!({"result": "ok", "value": rabbitmq_version});
     Ok(Output::Report { text, value }.into())
 }
 

@@ -7,7 +7,6 @@ use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_ctl::thresholds::{self, Threshold};
 use leveret_management::ListenerReport;
 use leveret_node::Node;
-use leveret_topology::RABBITMQ_VERSION;
 use serde_json::{Value, json};
 
 use super::{Result, arg};
@@ -207,6 +206,7 @@ pub fn restart_vhost(node: &Node, request: &Request) -> Result {
 }
 
 pub fn status(node: &Node) -> Result {
+    let rabbitmq_version = node.base().rabbitmq_version();
     let limits = node.monitor().limits();
     let memory = leveret_node::process_memory();
     let space = node.store().journal().space();
@@ -230,7 +230,7 @@ pub fn status(node: &Node) -> Result {
     let mut text = String::new();
     let runtime = format!(
         "OS PID: {pid}\nOS: Linux\nUptime (seconds): {}\nIs under maintenance?: {maintenance}\n\
-         RabbitMQ version: {RABBITMQ_VERSION}\nLeveret version: {version}\nNode name: {}\n",
+         RabbitMQ version: {rabbitmq_version}\nLeveret version: {version}\nNode name: {}\n",
         node.base().uptime_s(),
         node.name()
     );
@@ -281,7 +281,7 @@ pub fn status(node: &Node) -> Result {
         "is_under_maintenance": maintenance,
         "product_name": "Leveret",
         "product_version": version,
-        "rabbitmq_version": RABBITMQ_VERSION,
+        "rabbitmq_version": rabbitmq_version,
         "node_name": node.name(),
         "data_directory": data_dir,
         "active_plugins": active,

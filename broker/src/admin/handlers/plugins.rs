@@ -11,7 +11,7 @@ use leveret_host::sync::WaitMutex;
 use leveret_node::Node;
 use leveret_node::events::{self, EXPLICIT_PLUGINS_FILE as EXPLICIT_FILE};
 use leveret_storage::disk::{RealDisk, small};
-use leveret_topology::{Pattern, RABBITMQ_VERSION};
+use leveret_topology::Pattern;
 use serde_json::{Value, json};
 
 use super::{Handled, Result, arg, backends::is_in_use, refused};
@@ -123,7 +123,7 @@ pub fn list(node: &Node, request: &Request) -> Result {
     let only_on = request.flag("enabled") || request.flag("implicitly-enabled");
     let only_explicit = request.flag("enabled") && !request.flag("implicitly-enabled");
     let explicit = explicit(node)?;
-    let version = RABBITMQ_VERSION;
+    let version = node.base().rabbitmq_version();
     let shown: Vec<(&str, bool)> = BUILT_IN_PLUGINS
         .iter()
         .filter(|name| pattern.is_match(name))

@@ -29,7 +29,11 @@ pub fn status(node: &Node) -> Result {
         vec![
             json!(shovel.name),
             json!(shovel.vhost),
-            json!("dynamic"),
+            json!(if shovel.vhost.is_empty() {
+                "static"
+            } else {
+                "dynamic"
+            }),
             json!(if shovel.blocked {
                 "blocked"
             } else {

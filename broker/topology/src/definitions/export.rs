@@ -20,6 +20,10 @@ use crate::state::{Topology, VHost};
 /// version compatibility.
 pub const RABBITMQ_VERSION: &str = "3.13.7";
 
+/// The version that replaces [`RABBITMQ_VERSION`] with `leveret.compatibility = rabbitmq-4`.
+/// Kolla-Ansible allows an upgrade from 3.13 to 4.2, but not to 4.3.
+pub const RABBITMQ_4_VERSION: &str = "4.2.5";
+
 /// A snapshot of the definitions. Rendering many queues is slow, so it happens later, without the
 /// metadata lock.
 #[derive(Debug, Clone)]
@@ -41,6 +45,17 @@ struct Objects {
 }
 
 impl Exported {
+    /// Replaces the RabbitMQ version that the file states.
+    #[must_use]
+    pub fn with_rabbitmq_version(mut self, version: &str) -> Exported {
+        for key in ["rabbit_version", "rabbitmq_version"] {
+            if let Some(value) = self.rest.get_mut(key) {
+                *value = version.into();
+            }
+        }
+        self
+    }
+
     /// Renders the definitions in RabbitMQ's format.
     pub fn into_json(self) -> Value {
         let (mut definitions, lists) = self.into_lists();

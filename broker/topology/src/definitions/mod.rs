@@ -9,7 +9,7 @@ mod item;
 mod json;
 mod secrets;
 
-pub use export::{Exported, RABBITMQ_VERSION};
+pub use export::{Exported, RABBITMQ_4_VERSION, RABBITMQ_VERSION};
 pub use file::definitions_text;
 pub use import::{DefinitionsError, ImportOptions, ImportPlan, ImportStep, plan_import};
 pub use json::{arguments as arguments_from_json, object as arguments_to_json};

@@ -20,12 +20,17 @@ use super::plugin::PluginRecord;
 /// with that one value. The JSON therefore has a fixed depth, however deeply a client nests its
 /// tables.
 #[derive(Clone, PartialEq, Eq, Default)]
-pub struct Arguments(
-    FieldTable,
-    /// The plugin type of an exchange, which the public fields of its record cannot express. It is
-    /// not an argument, and not in the JSON.
-    Option<Box<PluginRecord>>,
-);
+pub struct Arguments(FieldTable, Option<Box<Hidden>>);
+
+/// A property that the public fields of a record cannot express. It is not an argument, and not in
+/// the JSON.
+#[derive(Clone, PartialEq, Eq)]
+enum Hidden {
+    /// The plugin type of an exchange.
+    Plugin(PluginRecord),
+    /// The queue behaves as in RabbitMQ 4.
+    RabbitMq4,
+}
 
 impl Arguments {
     /// No arguments.
@@ -63,11 +68,22 @@ impl Arguments {
 
     #[inline]
     pub(crate) fn plugin(&self) -> Option<&PluginRecord> {
-        self.1.as_deref()
+        match self.1.as_deref()? {
+            Hidden::Plugin(plugin) => Some(plugin),
+            Hidden::RabbitMq4 => None,
+        }
+    }
+
+    pub(crate) fn is_rabbitmq_4(&self) -> bool {
+        self.1.as_deref() == Some(&Hidden::RabbitMq4)
+    }
+
+    pub(crate) fn with_rabbitmq_4(self, is_on: bool) -> Arguments {
+        Arguments(self.0, is_on.then(|| Box::new(Hidden::RabbitMq4)))
     }
 
     pub(crate) fn with_plugin(self, plugin: Option<PluginRecord>) -> Arguments {
-        Arguments(self.0, plugin.map(Box::new))
+        Arguments(self.0, plugin.map(|it| Box::new(Hidden::Plugin(it))))
     }
 }
 

@@ -10,6 +10,7 @@ mod pattern_version;
 mod plugin_version;
 mod policies;
 pub(crate) mod queues;
+mod rabbitmq_4;
 mod regroup;
 mod users;
 mod vhosts;

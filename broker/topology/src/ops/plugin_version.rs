@@ -1,4 +1,4 @@
-//! Keeps the exchange types and policy keys of cluster version 5 out of older metadata.
+//! Keeps the exchange types and policy keys of cluster versions 5 and 6 out of older metadata.
 
 use leveret_protocol::ReplyCode;
 
@@ -24,30 +24,45 @@ const POLICY_KEYS: &[&str] = &[
     "x-cache-persistence",
 ];
 
+/// The first cluster version that takes a policy key.
+fn version_of_key(key: &str) -> u16 {
+    match key {
+        "consumer-disconnected-timeout" | "member-placement-tag" => 6,
+        _ if POLICY_KEYS.contains(&key) => PLUGIN_VERSION,
+        _ => 0,
+    }
+}
+
 impl Command {
     /// Checks that a cluster at `version` has the exchange type or the policy keys of this command.
     ///
     /// # Errors
     /// Refuses with the reply code of earlier releases: 503 for a type, and 406 for a key.
     pub fn check_plugin_version(&self, version: u16) -> Result<(), Refusal> {
-        if version >= PLUGIN_VERSION {
-            return Ok(());
-        }
-        let needs = || {
+        let needs = |needed: u16| {
             format!(
-                "needs cluster version {PLUGIN_VERSION}, and the cluster is at version {version}. \
+                "needs cluster version {needed}, and the cluster is at version {version}. \
                  Upgrade all nodes, then run `leveret ctl finalize_upgrade`"
             )
         };
         match self {
-            Command::DeclareExchange(it) if ExchangePlugin::from_name(&it.kind).is_some() => {
-                let text = format!("unknown exchange type '{}': it {}", it.kind, needs());
+            Command::DeclareExchange(it)
+                if version < PLUGIN_VERSION && ExchangePlugin::from_name(&it.kind).is_some() =>
+            {
+                let text = format!(
+                    "unknown exchange type '{}': it {}",
+                    it.kind,
+                    needs(PLUGIN_VERSION)
+                );
                 Err(Refusal::new(ReplyCode::CommandInvalid, text))
             }
             Command::SetPolicy(set) => {
                 let mut keys = set.definition.keys();
-                match keys.find(|key| POLICY_KEYS.contains(&key.as_str())) {
-                    Some(key) => Err(validation_failed(&format!("the key {key} {}", needs()))),
+                match keys.find(|key| version < version_of_key(key)) {
+                    Some(key) => Err(validation_failed(&format!(
+                        "the key {key} {}",
+                        needs(version_of_key(key))
+                    ))),
                     None => Ok(()),
                 }
             }

@@ -99,7 +99,8 @@ impl Topology {
             ..Outcome::default()
         };
         if outcome.queue.is_none() {
-            let (given, declare) = self.take_given(declare)?;
+            let (given, mut declare) = self.take_given(declare)?;
+            self.take_rabbitmq_4(&mut declare, given.rabbitmq_4);
             let class = self.class_of(&declare, &given);
             let placed = self.place_queue(index, &declare, class);
             let vhost = self.expect_vhost_mut(&declare.vhost)?;

@@ -1,4 +1,4 @@
-//! Keeps the two things that a declare fixes for good, the replica class and the priorities, when a
+//! Keeps what a declare fixes for good, such as the replica class and the priorities, when a
 //! restore declares the queue again and when a standalone node becomes a cluster.
 
 use std::borrow::Cow;
@@ -25,6 +25,9 @@ pub struct Given {
     /// The highest priority; 0 for a queue without priorities.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) max_priority: Option<u8>,
+    /// See [`QueueInfo::is_rabbitmq_4`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) rabbitmq_4: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,6 +69,7 @@ impl Topology {
         let given = Given {
             replicas: class.map(|class| class.map_or(Replicas::All, Replicas::Class)),
             max_priority: self.vhost(&queue.vhost)?.kept_priority(queue),
+            rabbitmq_4: queue.is_rabbitmq_4(),
         };
         (given != Given::default()).then_some(given)
     }

@@ -44,6 +44,7 @@ const OPERATOR_KEYS: &[&str] = &[
     "ha-params",
     "ha-sync-mode",
     "target-group-size",
+    "member-placement-tag",
     "delayed-retry-type",
     "delayed-retry-min",
     "delayed-retry-max",
@@ -128,7 +129,9 @@ fn validate_key(key: &str, value: &Value) -> Result<(), String> {
             value.as_u64().is_some_and(|n| n <= STREAM_SEGMENT_SIZE_MAX),
             "segment size",
         ),
-        // The next two keys have no effect. They are accepted for compatibility with RabbitMQ.
+        // The next four keys have no effect. They are accepted for compatibility with RabbitMQ.
+        "consumer-disconnected-timeout" => (value.is_u64(), "consumer disconnected timeout"),
+        "member-placement-tag" => (value.is_string(), "member placement tag"),
         "target-group-size" => (
             value.as_u64().is_some_and(|n| n > 0),
             "qq target count value",

@@ -62,7 +62,7 @@ impl<'a> Effective<'a> {
                 .and_then(|name| DeadLetterStrategy::from_name(&name))
                 .unwrap_or_default(),
             max_priority: merge.max_priority(),
-            delivery_limit: merge.smallest("delivery-limit"),
+            delivery_limit: merge.delivery_limit(),
             single_active_consumer: merge.flag("single-active-consumer"),
             consumer_timeout_ms: merge.smallest("consumer-timeout"),
             lazy: merge.text("queue-mode").is_some_and(|mode| mode == "lazy"),
@@ -128,6 +128,16 @@ impl Merge<'_> {
         match (argument, self.policies.number(key)) {
             (Some(a), Some(b)) => Some(a.min(b)),
             (a, b) => a.or(b),
+        }
+    }
+
+    fn delivery_limit(&self) -> Option<u64> {
+        const KEY: &str = "delivery-limit";
+        const RABBITMQ_4_DEFAULT: u64 = 20;
+        let is_unset = || self.argument(KEY).is_none() && self.policies.get(KEY).is_none();
+        match self.arguments.is_rabbitmq_4() && is_unset() {
+            true => Some(RABBITMQ_4_DEFAULT),
+            false => self.smallest(KEY),
         }
     }
 

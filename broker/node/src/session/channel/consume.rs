@@ -63,8 +63,8 @@ impl Consumer {
 pub struct Consumers {
     entries: Vec<Option<Consumer>>,
     by_tag: FxHashMap<Box<[u8]>, u32>,
-    /// The number of stream consumers.
-    streams: usize,
+    /// The filters of stream consumers, by index.
+    filters: FxHashMap<u32, stream::Filter>,
 }
 
 impl Consumers {
@@ -82,7 +82,6 @@ impl Consumers {
 
     fn put(&mut self, index: u32, consumer: Consumer) {
         self.by_tag.insert(consumer.tag.clone(), index);
-        self.streams += usize::from(consumer.is_stream);
         if let Some(entry) = self.entries.get_mut(index as usize) {
             *entry = Some(consumer);
         }
@@ -102,20 +101,22 @@ impl Consumers {
     pub fn remove(&mut self, index: u32) -> Option<Consumer> {
         let consumer = self.entries.get_mut(index as usize)?.take()?;
         self.by_tag.remove(&consumer.tag);
-        self.streams -= usize::from(consumer.is_stream);
+        self.filters.remove(&index);
         Some(consumer)
     }
 
     /// Removes all consumers.
     pub fn drain(&mut self) -> Vec<Consumer> {
         self.by_tag.clear();
-        self.streams = 0;
+        self.filters.clear();
         self.entries.drain(..).flatten().collect()
     }
 
-    /// Whether any consumer reads a stream.
-    pub(super) fn has_streams(&self) -> bool {
-        self.streams > 0
+    /// Whether a consumer's stream filter excludes a message.
+    pub(super) fn filters_out(&self, index: u32, properties: &[u8]) -> bool {
+        self.filters
+            .get(&index)
+            .is_some_and(|filter| !filter.matches(properties))
     }
 
     /// Iterates over the consumers.
@@ -227,6 +228,9 @@ impl SessionChannel {
             request,
             self.prefetch,
         );
+        if let Some(filter) = start.and_then(|_| stream::Filter::of(request.arguments)) {
+            self.consumers.filters.insert(index, filter);
+        }
         let subscription = Subscription { queue, slot };
         self.consumers.put(
             index,

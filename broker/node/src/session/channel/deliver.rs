@@ -1,6 +1,6 @@
 //! Assigns delivery tags and adds the headers of a delivery.
 
-use leveret_queue::Delivery;
+use leveret_queue::{Delivery, Settle, UnackedRange};
 
 use super::consume::{DELIVERY_COUNT, with_header};
 use super::settle::Unacked;
@@ -29,6 +29,20 @@ impl SessionChannel {
             return;
         };
         let Subscription { queue, slot } = &consumer.subscription;
+        let (exchange, routing_key, properties, body) = delivery.message.content();
+        if consumer.is_stream && self.consumers.filters_out(index, properties) {
+            // The ack only frees the prefetch slot.
+            let range = UnackedRange {
+                slot: *slot,
+                first: delivery.number,
+                count: 1,
+            };
+            client
+                .batch
+                .settle(queue.group, queue.id.0, Settle::Ack, range);
+            client.has_filtered = true;
+            return;
+        }
         let delivery_tag = if consumer.no_ack {
             self.tags.skip()
         } else {
@@ -40,7 +54,6 @@ impl SessionChannel {
                 at_s: client.uptime_s,
             })
         };
-        let (exchange, routing_key, properties, body) = delivery.message.content();
         let counted = match consumer.is_stream {
             true => Some((stream::OFFSET, stream::offset(delivery.seq))),
             false => delivery.delivery_count.map(|n| (DELIVERY_COUNT, n.into())),

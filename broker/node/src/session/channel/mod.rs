@@ -2,6 +2,7 @@
 
 mod consume;
 mod deliver;
+mod intercept;
 mod mover;
 mod publish;
 mod reply_to;

@@ -7,7 +7,7 @@ use leveret_protocol::{FieldTable, FieldValue, PropertiesRef, ReplyCode};
 use leveret_queue::NewMessage;
 use leveret_topology::QueueInfo;
 
-use super::{SessionChannel, reply_to};
+use super::{SessionChannel, intercept, reply_to};
 use crate::run_blocking;
 use crate::session::{ClientSession, Content, Encoder, Fault};
 use crate::{Attributes, Delayed, DuplicateChecks, Route};
@@ -73,6 +73,18 @@ impl SessionChannel {
         }
         if publish.immediate {
             return Err(Fault::new(ReplyCode::NotImplemented, "immediate=true"));
+        }
+        let (edited, intercepted);
+        let mut publish = publish;
+        if intercept::is_on(&client.base)
+            && let Some(properties) = intercept::apply(&client.base, publish.properties)
+        {
+            edited = properties;
+            intercepted = Publish {
+                properties: &edited,
+                ..*publish
+            };
+            publish = &intercepted;
         }
         let properties = PropertiesRef::new(publish.properties);
         let flags = properties.flags();

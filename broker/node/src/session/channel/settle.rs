@@ -32,9 +32,6 @@ impl SessionChannel {
         multiple: bool,
         how: Settle,
     ) -> Result<(), Fault> {
-        if how != Settle::Ack {
-            self.refuse_stream_nack(tag, multiple)?;
-        }
         if let Some(tx) = &mut self.tx {
             return tx.settle(&mut self.tags, tag, multiple, how);
         }
@@ -60,7 +57,6 @@ impl SessionChannel {
         if !client.base.bodies().retries().was_used() {
             return self.settle(client, tag, false, Settle::Requeue);
         }
-        self.refuse_stream_nack(tag, false)?;
         let mut unacked = self.tags.take(tag).ok_or_else(|| unknown_tag(tag))?;
         if client.base.bodies().retry(unacked.queue).is_some() {
             unacked.number |= FAILED;
@@ -80,7 +76,6 @@ impl SessionChannel {
 
     /// Requeues all unacknowledged deliveries, at once even in a transaction.
     pub fn recover(&mut self, client: &mut ClientSession) -> Result<(), Fault> {
-        self.refuse_stream_nack(0, true)?;
         let (number, flow) = (self.number, &mut self.flow);
         self.tags.take_up_to(0, |_, unacked| {
             add_to_batch(client, flow, number, Settle::Requeue, &unacked)

@@ -1,11 +1,10 @@
-//! Streams: a consumer's start position, message offsets, and the operations that
+//! Streams: a consumer's start position and filter, message offsets, and the operations that
 //! streams refuse. Error texts are those of RabbitMQ 3.10.
 
-use leveret_protocol::{FieldTable, FieldValue, ReplyCode};
+use leveret_protocol::{FieldTable, FieldValue, PropertiesRef, ReplyCode};
 use leveret_queue::{Seq, Start};
 use leveret_topology::{QueueInfo, QueueType, parse_max_age};
 
-use super::settle::Unacked;
 use super::{SessionChannel, Subscribe};
 use crate::session::Fault;
 
@@ -58,6 +57,40 @@ fn start(arguments: &FieldTable, now_ms: u64, at_wall: impl Fn(u64) -> u64) -> S
     }
 }
 
+/// The values of the header `x-stream-filter-value` that a consumer asks for.
+#[derive(Debug)]
+pub(super) struct Filter {
+    values: std::collections::BTreeSet<Vec<u8>>,
+    /// Messages without a value match too.
+    matches_unfiltered: bool,
+}
+
+impl Filter {
+    /// Reads `x-stream-filter`, a string or an array of them. RabbitMQ ignores other types.
+    pub(super) fn of(arguments: &FieldTable) -> Option<Filter> {
+        let values = match arguments.get("x-stream-filter")? {
+            one @ FieldValue::LongStr(_) => std::slice::from_ref(one),
+            other => other.as_array()?,
+        };
+        let values = values.iter().filter_map(FieldValue::as_longstr);
+        Some(Filter {
+            values: values.map(<[u8]>::to_vec).collect(),
+            matches_unfiltered: arguments.get("x-stream-match-unfiltered")
+                == Some(&FieldValue::Bool(true)),
+        })
+    }
+
+    pub(super) fn matches(&self, properties: &[u8]) -> bool {
+        let headers = PropertiesRef::new(properties)
+            .decode_headers()
+            .unwrap_or_default();
+        let value = headers
+            .get("x-stream-filter-value")
+            .and_then(FieldValue::as_longstr);
+        value.map_or(self.matches_unfiltered, |value| self.values.contains(value))
+    }
+}
+
 impl SessionChannel {
     /// Validates a stream consumer and returns its start position; `None` if the queue is not a
     /// stream.
@@ -85,37 +118,6 @@ impl SessionChannel {
         Ok(Some(start(request.arguments, time.now_ms(), |ms| {
             time.at_wall(ms)
         })))
-    }
-
-    /// Refuses basic.nack, basic.reject and basic.recover if they cover a delivery from a stream.
-    /// They cover `tag` and, with `multiple`, all earlier tags, or every tag if `tag` is 0.
-    pub(super) fn refuse_stream_nack(&self, tag: u64, multiple: bool) -> Result<(), Fault> {
-        if !self.consumers.has_streams() {
-            return Ok(());
-        }
-        let stream_of = |unacked: &Unacked| {
-            let mut streams = self.consumers.iter().filter(|c| c.is_stream);
-            streams.find(|c| c.subscription.queue.id.0 == unacked.queue)
-        };
-        // Look a single tag up directly, so that rejecting many deliveries one by one does not take
-        // quadratic time.
-        let found = match multiple {
-            false => self.tags.get(tag).and_then(stream_of),
-            true => {
-                let mut meant = self
-                    .tags
-                    .iter()
-                    .take_while(|(at, _)| tag == 0 || *at <= tag);
-                meant.find_map(|(_, unacked)| stream_of(unacked))
-            }
-        };
-        match found {
-            Some(consumer) => Err(not_supported(
-                "basic.nack and basic.reject",
-                &consumer.subscription.queue,
-            )),
-            None => Ok(()),
-        }
     }
 }
 

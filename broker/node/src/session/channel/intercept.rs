@@ -1,0 +1,39 @@
+//! RabbitMQ's interceptors of incoming messages: the timestamp and the routing node.
+
+use leveret_protocol::properties::{PropertiesEdit, Property};
+use leveret_protocol::{FieldValue, PropertiesRef};
+
+use crate::Base;
+
+/// Whether any interceptor is configured.
+#[inline]
+pub(super) fn is_on(base: &Base) -> bool {
+    base.behaviour.timestamp.is_some() || base.behaviour.routing_node.is_some()
+}
+
+/// Returns `properties` with the interceptors' values; `None` if the headers cannot be decoded.
+pub(super) fn apply(base: &Base, properties: &[u8]) -> Option<Vec<u8>> {
+    let given = PropertiesRef::new(properties);
+    let mut headers = given.decode_headers().ok()?;
+    let mut set = |name: &str, value: FieldValue, overwrite: bool| {
+        if overwrite || !headers.contains(name) {
+            headers.insert(name, value);
+        }
+    };
+    let mut edit = PropertiesEdit::new(properties);
+    if let Some(overwrite) = base.behaviour.timestamp {
+        let now_ms = crate::wall_ms();
+        set(
+            "timestamp_in_ms",
+            FieldValue::Long(now_ms.cast_signed()),
+            overwrite,
+        );
+        if overwrite || !given.has(Property::Timestamp) {
+            edit = edit.set(Property::Timestamp, (now_ms / 1000).to_be_bytes().to_vec());
+        }
+    }
+    if let Some(overwrite) = base.behaviour.routing_node {
+        set("x-routed-by", base.name().into(), overwrite);
+    }
+    Some(edit.headers(&headers).to_bytes())
+}
