@@ -336,6 +336,7 @@ class RabbitMQ(Server):
     """Debian's RabbitMQ as a node of its own, with an epmd of its own; `settings` become rabbitmq.conf."""
 
     name = "rabbitmq"
+    home = RABBITMQ_HOME
     # With plugins on a busy machine it takes minutes.
     start_deadline_s = 300
 
@@ -359,13 +360,14 @@ class RabbitMQ(Server):
         if self.epmd is None:
             self.epmd = subprocess.Popen(
                 ["epmd", "-address", "127.0.0.1", "-port", str(self.epmd_port)],
+                env=self.environment(),
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.DEVNULL,
             )
 
     def command(self):
-        return [str(RABBITMQ_HOME / "rabbitmq-server")]
+        return [str(self.home / "rabbitmq-server")]
 
     def environment(self):
         folder = self.data_dir
@@ -388,7 +390,7 @@ class RabbitMQ(Server):
     def ctl(self):
         """rabbitmqctl for this node, as one command line."""
         words = ["env", f"HOME={self.data_dir}", f"ERL_EPMD_PORT={self.epmd_port}"]
-        return shlex.join([*words, str(RABBITMQ_HOME / "rabbitmqctl"), "-n", f"test{self.port}@localhost"])
+        return shlex.join([*words, str(self.home / "rabbitmqctl"), "-n", f"test{self.port}@localhost"])
 
     def close(self):
         super().close()

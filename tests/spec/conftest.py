@@ -8,9 +8,10 @@ import uuid
 import pika
 import pytest
 
+import rabbitmq_4
 import support
 from admin import CtlAdmin, HttpAdmin
-from wire import Broker, Disconnected, Silence, Wire
+from wire import Broker, Disconnected, Refused, Silence, Wire
 
 DEFAULT_BROKER = "amqp://guest:guest@127.0.0.1:5672/%2F"
 
@@ -53,22 +54,25 @@ def pytest_addoption(parser):
 def pytest_configure(config):
     config.addinivalue_line("markers", "rabbitmq_only: expected of RabbitMQ, not of Leveret")
     config.addinivalue_line("markers", "leveret_only: expected of Leveret, not of RabbitMQ")
+    config.addinivalue_line("markers", "since_rabbitmq_4: expected of Leveret and RabbitMQ 4, not of 3.10")
     config.addinivalue_line("markers", "admin: needs --ctl or --http-api")
     support.record = config.getoption("--record-refusals")
-    if not config.getoption("--flavour"):
-        config.option.flavour = detected_flavour(config.getoption("--broker"))
+    if config.getoption("--flavour") != "leveret":
+        flavour, version = detected_broker(config.getoption("--broker"))
+        rabbitmq_4.is_running = flavour == "rabbitmq" and version.startswith("4.")
+        config.option.flavour = config.getoption("--flavour") or flavour
         os.environ["LEVERET_SPEC_FLAVOUR"] = (
             config.option.flavour
         )  # for the workers of pytest-xdist
 
 
-def detected_flavour(url):
+def detected_broker(url):
     try:
         wire = Wire.started(nodes_of(url)[0])
     except (OSError, Disconnected, Silence) as error:
         pytest.exit(f"no AMQP broker answers at {url}: {error}", returncode=4)
     wire.sock.close()
-    return "leveret" if "Leveret" in wire.server_properties["platform"] else "rabbitmq"
+    return "leveret" if "Leveret" in wire.server_properties["platform"] else "rabbitmq", wire.server_properties["version"]
 
 
 def pytest_collection_modifyitems(config, items):
@@ -77,6 +81,11 @@ def pytest_collection_modifyitems(config, items):
     for item in items:
         if item.get_closest_marker(other):
             item.add_marker(pytest.mark.skip(reason=f"{other} expectation"))
+        if item.get_closest_marker("since_rabbitmq_4") and other == "leveret_only" and not rabbitmq_4.is_running:
+            item.add_marker(pytest.mark.skip(reason="needs RabbitMQ 4"))
+        for start, reason in rabbitmq_4.SKIPPED.items():
+            if rabbitmq_4.is_running and item.name.startswith(start):
+                item.add_marker(pytest.mark.skip(reason=f"RabbitMQ 4 {reason}"))
         if "admin" in item.fixturenames and not has_admin:
             item.add_marker(pytest.mark.skip(reason="needs --ctl or --http-api"))
 
@@ -132,7 +141,18 @@ class Names:
 def names(request, broker):
     names = Names(request.node.name)
     yield names
-    names.delete_all(broker)
+
+    def deleted():
+        try:
+            names.delete_all(broker)
+        except Refused as refusal:
+            # RabbitMQ 4 deletes a connection's exclusive queues after its close-ok.
+            if rabbitmq_4.is_running and refusal.code == 405:
+                return False
+            raise
+        return True
+
+    support.wait_until(deleted, "the deletion of the test's queues")
 
 
 @pytest.fixture

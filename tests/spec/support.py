@@ -9,6 +9,7 @@ from contextlib import contextmanager
 import pytest
 
 import methods
+from rabbitmq_4 import reworded
 from wire import DEADLINE_S, Disconnected, Refused
 
 # Whether tests assert their wall-clock bounds. `tests/run --full` and `--long` turn this on.
@@ -45,7 +46,7 @@ def refused(code, text, method, scope="channel"):
 
 def check_refusal(refusal, code, text, method, scope="channel"):
     note(refusal)
-    seen = LINE_BREAK.sub("", refusal.text)
+    seen = reworded(LINE_BREAK.sub("", refusal.text))
     ids = methods.BY_NAME[method].ids if method else (0, 0)
     assert (refusal.scope, refusal.code, seen, refusal.ids) == (scope, code, cut(text), ids)
 

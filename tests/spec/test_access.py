@@ -5,6 +5,7 @@ import uuid
 import pytest
 
 from admin import AdminError
+from rabbitmq_4 import reworded
 from support import check_refusal, refused, wait_until
 from wire import Refused, Wire
 
@@ -57,7 +58,7 @@ def test_server_named_queue_needs_configure(limited):
     with pytest.raises(Refused) as caught:
         limited().declare("", exclusive=True)
     assert (caught.value.code, caught.value.ids) == (403, (50, 10))
-    assert caught.value.text.startswith("ACCESS_REFUSED - access to queue 'amq.gen-")
+    assert reworded(caught.value.text).startswith("ACCESS_REFUSED - access to queue 'amq.gen-")
 
 
 def test_passive_declare_needs_nothing(limited, master, names):

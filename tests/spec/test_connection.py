@@ -10,6 +10,7 @@ from contextlib import suppress
 import pytest
 
 import methods
+from rabbitmq_4 import either
 from support import TIMING, check_refusal, ends, refused
 from wire import BODY, HEADER, HEARTBEAT, METHOD, Disconnected, Refused, Silence, Wire, frame
 
@@ -286,41 +287,44 @@ def test_bad_frame_end(wire, ch):
     )
 
 
+FRAME_MIN = either(4096, 8192)
+
+
 def test_frame_larger_than_frame_max(connect):
     """The payload may be up to frame_max itself: RabbitMQ forgives the 8 octets of framing."""
-    wire = connect(frame_max=4096)
+    wire = connect(frame_max=FRAME_MIN)
     channel = wire.channel()
-    wire.send_raw(struct.pack(">BHI", BODY, channel.number, 4097))
+    wire.send_raw(struct.pack(">BHI", BODY, channel.number, FRAME_MIN + 1))
     check_refusal(
         refusal(wire),
         501,
-        "FRAME_ERROR - type 3, all octets = <<>>: {frame_too_large,4097,4088}",
+        f"FRAME_ERROR - type 3, all octets = <<>>: {{frame_too_large,{FRAME_MIN + 1},{FRAME_MIN - 8}}}",
         None,
         "connection",
     )
 
 
 def test_frame_of_exactly_frame_max_is_taken(connect, names):
-    wire = connect(frame_max=4096)
+    wire = connect(frame_max=FRAME_MIN)
     channel = wire.channel()
     name = channel.declare(names.queue()).queue
-    for payload in (4088, 4096):
+    for payload in (FRAME_MIN - 8, FRAME_MIN):
         wire.send_raw(
             frame(METHOD, 1, methods.encode("basic.publish", {"routing_key": name}))
             + frame(HEADER, 1, struct.pack(">HHQH", 60, 0, payload, 0))
             + frame(BODY, 1, b"x" * payload)
         )
     channel.call("basic.qos")
-    assert [len(body) for body in channel.bodies(name)] == [4088, 4096]
+    assert [len(body) for body in channel.bodies(name)] == [FRAME_MIN - 8, FRAME_MIN]
 
 
 def test_the_broker_keeps_to_the_negotiated_frame_max(connect, names):
-    channel = connect(frame_max=4096).channel()
+    channel = connect(frame_max=FRAME_MIN).channel()
     name = channel.declare(names.queue()).queue
     channel.confirm()
     channel.put(name, b"x" * 10000)
     message = channel.get(name)
-    assert message.body_frames == [4088, 4088, 1824]
+    assert message.body_frames == either([4088, 4088, 1824], [8184, 1816])
 
 
 def test_channel_number_is_free_up_to_channel_max(connect):

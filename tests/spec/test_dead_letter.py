@@ -4,6 +4,7 @@ import time
 
 import pytest
 
+from rabbitmq_4 import either
 from support import count, wait_count, wait_until
 
 
@@ -38,6 +39,9 @@ def check_death(message, queue, reason, exchange="", keys=None, times=1, **more)
     assert headers.pop("x-first-death-exchange") == ("S", exchange)
     assert headers.pop("x-first-death-queue") == ("S", queue)
     assert headers.pop("x-first-death-reason") == ("S", reason)
+    # RabbitMQ 3.10 lacks these headers; test_last_death requires them of Leveret.
+    for key, value in ("exchange", exchange), ("queue", queue), ("reason", reason):
+        assert headers.pop(f"x-last-death-{key}", ("S", value)) == ("S", value)
     letter, deaths = headers.pop("x-death")
     assert (letter, len(deaths)) == ("A", 1)
     letter, death = deaths[0]
@@ -370,7 +374,7 @@ def test_dead_letter_routing_key_takes_cc_out(ch, mortal, graveyard):
     ch.put(name, b"x", headers={"CC": ["carbon"], "mine": 1})
     ch.reject(ch.get(name, no_ack=False).delivery_tag, requeue=False)
     headers = check_death(fetch(ch, graveyard), name, "rejected", keys=[name, "carbon"])
-    assert headers == {"mine": ("I", 1)}
+    assert headers == {"mine": ("I", 1), **either({}, {"CC": ("A", [("S", "carbon")])})}
 
 
 def test_properties_and_body_stay(ch, mortal, graveyard):
@@ -512,4 +516,15 @@ def test_foreign_x_death_header_is_replaced(ch, mortal, graveyard):
     ch.reject(ch.get(name, no_ack=False).delivery_tag, requeue=False)
     headers = fetch(ch, graveyard).headers
     assert [(d["queue"], d["count"]) for d in headers["x-death"]] == [(name, 1)]
-    assert "x-first-death-queue" not in headers
+    assert ("x-first-death-queue" in headers) == either(False, True)
+
+
+@pytest.mark.since_rabbitmq_4
+def test_last_death(ch, mortal, graveyard):
+    last = mortal(message_ttl=0)
+    first = mortal(dead_letter_routing_key=last)
+    ch.put(first, b"x")
+    ch.reject(ch.get(first, no_ack=False).delivery_tag, requeue=False)
+    headers = fetch(ch, graveyard).headers
+    assert [headers[f"x-first-death-{key}"] for key in ("queue", "reason")] == [first, "rejected"]
+    assert [headers[f"x-last-death-{key}"] for key in ("queue", "reason", "exchange")] == [last, "expired", ""]

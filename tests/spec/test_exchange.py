@@ -5,6 +5,7 @@ How each type routes is in test_routing.py.
 
 import pytest
 
+from rabbitmq_4 import either
 from support import refused
 
 TYPES = ["direct", "fanout", "topic", "headers"]
@@ -120,18 +121,20 @@ def test_inequivalence_is_found_in_order(ch, names):
         ch.exchange(name, "topic", durable=True, auto_delete=True, internal=True)
 
 
+def refused_type(why):
+    code, name, scope = either((503, "COMMAND_INVALID", "connection"), (406, "PRECONDITION_FAILED", "channel"))
+    return refused(code, f"{name} - {why}", "exchange.declare", scope)
+
+
 def test_unknown_type(ch, names):
-    with refused(
-        503, "COMMAND_INVALID - unknown exchange type 'x-no-such'", "exchange.declare", "connection"
-    ):
+    with refused_type("unknown exchange type 'x-no-such'"):
         ch.exchange(names.unique(), "x-no-such")
 
 
 @pytest.mark.rabbitmq_only
 def test_type_that_is_another_atom(ch, names):
     """A word that Erlang happens to know gives another text."""
-    text = "COMMAND_INVALID - invalid exchange type 'true'"
-    with refused(503, text, "exchange.declare", "connection"):
+    with refused_type("invalid exchange type 'true'"):
         ch.exchange(names.unique(), "true")
 
 

@@ -7,6 +7,7 @@ from contextlib import suppress
 import pytest
 
 import methods
+from rabbitmq_4 import either
 from support import TIMING, check_refusal, ends
 from wire import (
     HEARTBEAT,
@@ -47,7 +48,7 @@ def refusal(wire):
 def test_wrong_protocol_header_is_answered_with_ours(connect, header):
     wire = connect(stage=Wire.dialled)
     wire.send_raw(header)
-    assert wire.rest() == PROTOCOL_HEADER
+    assert wire.rest() in either([PROTOCOL_HEADER], [PROTOCOL_HEADER, b"AMQP\x03\x01\x00\x00"])
 
 
 def test_protocol_header_in_pieces(connect):
@@ -231,7 +232,7 @@ def test_tune_defaults(connect):
 
 
 def test_lower_values_are_taken(connect):
-    connect(frame_max=4096, channel_max=1, heartbeat=600).channel()
+    connect(frame_max=either(4096, 8192), channel_max=1, heartbeat=600).channel()
 
 
 def test_a_higher_heartbeat_than_offered_is_taken(connect):

@@ -5,6 +5,7 @@ import struct
 import pytest
 
 import methods
+from rabbitmq_4 import either
 from support import refused
 from wire import BODY, HEADER, METHOD, Refused, frame
 
@@ -44,6 +45,8 @@ EVERY_PROPERTY = {
     "app_id": "app",
     "cluster_id": "cluster",
 }
+# RabbitMQ 4 sorts the headers by name.
+EVERY_PROPERTY["headers"] = dict(either(list, sorted)(EVERY_PROPERTY["headers"].items()))
 
 
 # -- mandatory and immediate ---------------------------------------------------------------------

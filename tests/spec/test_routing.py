@@ -2,6 +2,7 @@
 
 import pytest
 
+from rabbitmq_4 import either
 from wire import Refused
 
 
@@ -168,7 +169,7 @@ def test_headers_compare_types_and_values(route):
     targets = route("headers", [headers(a=("l", 1)), headers(a="1"), headers(a=True)])
     assert targets("", {"a": ("I", 1)}) == [0]
     assert targets("", {"a": ("b", 1)}) == [0]
-    assert targets("", {"a": ("d", 1.0)}) == [0]
+    assert targets("", {"a": ("d", 1.0)}) == either([0], [])
     assert targets("", {"a": "1"}) == [1]
     assert targets("", {"a": True}) == [2]
 

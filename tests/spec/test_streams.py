@@ -210,12 +210,36 @@ def test_purge(other, stream):
 
 @pytest.mark.parametrize("requeue", [True, False])
 @pytest.mark.parametrize("method", ["nack", "reject"])
-def test_giving_back(other, stream, method, requeue):
-    tag = read(other, stream, "last").expect("basic.deliver").delivery_tag
-    text = f"NOT_IMPLEMENTED - basic.nack and basic.reject not supported by stream queues {all_of(stream)}"
-    with refused(540, text, f"basic.{method}", scope="connection"):
-        getattr(other, method)(tag, requeue=requeue)
-        other.next()
+@pytest.mark.since_rabbitmq_4
+def test_giving_back_counts_as_an_ack(other, stream, method, requeue):
+    other.qos(1)
+    other.consume(stream, arguments={"x-stream-offset": "first"})
+    for offset in range(2):
+        delivery = other.expect("basic.deliver")
+        assert delivery.headers["x-stream-offset"] == offset
+        getattr(other, method)(delivery.delivery_tag, requeue=requeue)
+
+
+@pytest.mark.since_rabbitmq_4
+@pytest.mark.parametrize(
+    "arguments, expected",
+    [
+        ({"x-stream-filter": "a"}, b"aa"),
+        ({"x-stream-filter": ["a", "c"]}, b"caca"),
+        ({"x-stream-filter": "a", "x-stream-match-unfiltered": True}, b"-a-a"),
+    ],
+)
+def test_filter(ch, other, names, arguments, expected):
+    name = ch.declare(names.queue(), durable=True, arguments=STREAM).queue
+    ch.confirm()
+    for value in "b-cab-ca":
+        ch.put(name, value.encode(), headers={} if value == "-" else {"x-stream-filter-value": value})
+    other.qos(1)
+    other.consume(name, arguments={"x-stream-offset": "first", **arguments})
+    for letter in expected:
+        delivery = other.expect("basic.deliver")
+        assert delivery.body[0] == letter
+        other.ack(delivery.delivery_tag)
 
 
 @pytest.mark.parametrize(

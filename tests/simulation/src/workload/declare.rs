@@ -197,6 +197,10 @@ fn queue(topology: &Topology, id: QueueId) -> QueueDeclare {
         Kind::Stream => arguments.insert("x-queue-type", "stream"),
         Kind::Classic | Kind::NonDurable => {}
     }
+    if matches!(queue.kind, Kind::Quorum) && !arguments.contains("x-delivery-limit") {
+        // The checks do not expect RabbitMQ 4's default limit. A policy's limit still applies.
+        arguments.insert("x-delivery-limit", -1);
+    }
     if let Some(count) = queue.replicas {
         let key = if queue.is_stream() {
             "x-initial-cluster-size"
