@@ -17,8 +17,8 @@
 //!   transit nor delivers it again.
 
 mod consumer;
-mod flow;
 mod credit;
+mod flow;
 mod reattach;
 mod receive;
 mod state;
