@@ -35,15 +35,16 @@ use server::Server;
 /// A connection failed, or the broker broke the protocol.
 pub fn run(plan: &RpcPlan, broker: &Broker, progress: bool) -> Result<Outcome> {
     let Some(bulk) = plan.bulk_plan()? else {
-        return call(plan, broker, progress);
+        return call(plan, broker, progress, || {});
     };
     let (calls, bulk) = std::thread::scope(|scope| {
         let load = || load::run(&bulk, &Broker::default(), &mut Ledger::new(&bulk), false);
-        let load = scope.spawn(load);
-        (call(plan, broker, progress), load.join())
+        let mut thread = None;
+        let calls = call(plan, broker, progress, || thread = Some(scope.spawn(load)));
+        (calls, thread.and_then(|thread| thread.join().ok()))
     });
     let mut outcome = calls?;
-    let bulk = bulk.map_err(|_| Error::Failed("the bulk load panicked".into()))??;
+    let bulk = bulk.ok_or_else(|| Error::Failed("the bulk load panicked".into()))??;
     outcome.bulk_per_s = Some(bulk.rate_per_s);
     let faults = bulk.integrity.filter(|verdict| !verdict.is_clean());
     let failure = bulk
@@ -55,7 +56,13 @@ pub fn run(plan: &RpcPlan, broker: &Broker, progress: bool) -> Result<Outcome> {
     Ok(outcome)
 }
 
-fn call(plan: &RpcPlan, broker: &Broker, progress: bool) -> Result<Outcome> {
+/// Makes the calls. `on_start` runs once all callers and servers are connected.
+fn call(
+    plan: &RpcPlan,
+    broker: &Broker,
+    progress: bool,
+    on_start: impl FnOnce(),
+) -> Result<Outcome> {
     let mut control = Client::open(plan.uri(0))?;
     declare(plan, &mut control)?;
     let mut servers = Vec::new();
@@ -67,6 +74,7 @@ fn call(plan: &RpcPlan, broker: &Broker, progress: bool) -> Result<Outcome> {
     for n in (0..plan.callers).take_while(|_| !stop::asked()) {
         callers.push(Peer::Caller(Caller::connect(plan, n)?));
     }
+    on_start();
     let peak_is_new = broker.reset_peaks();
     let start_ns = now_ns();
     let after = |s: f64| start_ns + (s * 1e9) as u64;
