@@ -58,6 +58,7 @@ class Run:
         self.is_quorum = seed % 3 > 0
         self.arguments = self.random_arguments()
         self.is_single = "x-single-active-consumer" in self.arguments
+        self.definition: dict[str, int] = {}
         self.history: list[str] = []
         # The consumer of each unsettled delivery, and the priority of each consumer.
         self.unacked: dict[int, str | None] = {}
@@ -138,7 +139,9 @@ class Run:
         if not self.unacked:
             return
         tag, name = self.random.choice(list(self.unacked)), self.random.choice(["basic.ack", "basic.nack", "basic.reject"])
-        fields = {} if name == "basic.ack" else {"requeue": self.random.random() < 0.8}
+        # Differs: a quorum queue without a delivery limit requeues at its back.
+        limits = {self.arguments.get("x-delivery-limit"), self.definition.get("delivery-limit")} - {None}
+        fields = {} if name == "basic.ack" else {"requeue": self.random.random() < 0.8 and not (self.is_quorum and limits == {-1})}
         covered = [earlier for earlier in self.unacked if earlier <= tag]
         # Differs: the order of messages that several consumers give back at once.
         if name != "basic.reject" and len({self.unacked[it] for it in covered}) == 1 and self.unacked[tag]:
@@ -166,6 +169,7 @@ class Run:
 
     def policy(self) -> None:
         definition = self.random.choice([{"max-length": 5}, {"max-length-bytes": 20}, {"delivery-limit": 1}, {"delivery-limit": -1}])
+        self.definition = definition
         self.history.append(f"policy {definition}")
         for side in self.sides:
             side.admin.set_policy("/", "differential", f"^{self.queue}$", definition, apply_to="queues")
