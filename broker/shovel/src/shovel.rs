@@ -482,8 +482,12 @@ impl Shovel {
             .first_of(&definition.src_uris, attempt)
             .await
             .map_err(Failure::Source)?;
+        let mut last_declared = String::new();
         for method in &definition.src_declarations {
-            source.call(method.clone()).await.map_err(Failure::Source)?;
+            let answer = source.call(method.clone()).await.map_err(Failure::Source)?;
+            if let Method::QueueDeclareOk(ok) = answer {
+                last_declared = ok.queue.to_string_lossy().into_owned();
+            }
         }
         for method in &definition.dest_declarations {
             destination
@@ -498,8 +502,12 @@ impl Shovel {
         let stored = self.host.position(&definition.vhost, &definition.name);
         let (queue, length) = match &definition.source {
             Source::Queue(queue) => {
-                let length = declare(&mut source, queue).await.map_err(Failure::Source)?;
-                (queue.name.clone(), length)
+                let mut queue = queue.clone();
+                if queue.name.is_empty() {
+                    queue.name = last_declared;
+                }
+                let length = declare(&mut source, &queue).await;
+                (queue.name, length.map_err(Failure::Source)?)
             }
             Source::Exchange(exchange, key) => {
                 let name = bind(
