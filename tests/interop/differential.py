@@ -135,13 +135,18 @@ class Run:
     def get_dead(self) -> None:
         self.call("basic.get", queue=self.dead, no_ack=True)
 
+    def requeues_alike(self) -> bool:
+        if self.is_quorum:
+            # Differs: a quorum queue without a delivery limit requeues at its back.
+            return {self.arguments.get("x-delivery-limit"), self.definition.get("delivery-limit")} - {None} != {-1}
+        # Differs: a full classic queue drops a requeued message that a consumer could take.
+        return not (self.consumers and any("max-length" in key for key in [*self.arguments, *self.definition]))
+
     def settle(self) -> None:
         if not self.unacked:
             return
         tag, name = self.random.choice(list(self.unacked)), self.random.choice(["basic.ack", "basic.nack", "basic.reject"])
-        # Differs: a quorum queue without a delivery limit requeues at its back.
-        limits = {self.arguments.get("x-delivery-limit"), self.definition.get("delivery-limit")} - {None}
-        fields = {} if name == "basic.ack" else {"requeue": self.random.random() < 0.8 and not (self.is_quorum and limits == {-1})}
+        fields = {} if name == "basic.ack" else {"requeue": self.random.random() < 0.8 and self.requeues_alike()}
         covered = [earlier for earlier in self.unacked if earlier <= tag]
         # Differs: the order of messages that several consumers give back at once.
         if name != "basic.reject" and len({self.unacked[it] for it in covered}) == 1 and self.unacked[tag]:

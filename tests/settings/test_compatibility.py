@@ -107,7 +107,7 @@ def test_higher_priority_takes_over_once_the_active_consumer_has_settled(four, n
     check_takeover(*(quorum(four.server, name, **{"x-single-active-consumer": True}) for _ in range(3)), name)
 
 
-def test_queue_keeps_its_behaviour_when_the_setting_changes(launch):
+def test_queue_keeps_its_behaviour_through_setting_changes_and_a_restore(launch, pytestconfig, tmp_path):
     server = launch("changed", **FOUR).start()
     fill(quorum(server, "four"), "four")
     server.kill()
@@ -115,9 +115,12 @@ def test_queue_keeps_its_behaviour_when_the_setting_changes(launch):
     fill(quorum(server.start(), "three"), "three")
     server.stop()
     server.settings.update(FOUR)
-    channel = channel_of(server.start())
-    assert [b"".join(channel.bodies(name)) for name in ("four", "three")] == [ORDER, b"01234567"]
-    assert [deliveries_until_dropped(channel, name) for name in ("four", "three")] == [21, None]
+    restored = launch("restored", **FOUR).start()
+    for verb, node in ("backup", server.start()), ("restore", restored):
+        subprocess.run([pytestconfig.getoption("--binary"), verb, "--data-dir", node.data_dir, tmp_path / "file"], check=True)
+    for channel in map(channel_of, (server, restored)):
+        assert [b"".join(channel.bodies(name)) for name in ("four", "three")] == [ORDER, b"01234567"]
+        assert [deliveries_until_dropped(channel, name) for name in ("four", "three")] == [21, None]
 
 
 def test_nodes_without_the_setting_follow_the_declaring_node(pytestconfig, tmp_path):
