@@ -184,6 +184,10 @@ pub fn channels(node: &Node, which: &Channels, window: Option<Window>) -> Vec<Ch
 /// The number of open file descriptors and their limit. Each is 0 if `/proc` does not provide it.
 #[allow(clippy::disallowed_methods, reason = "only in a real process")]
 pub fn descriptors() -> (u64, u64) {
+    // Reports travel between nodes, so the real process's figures would change a seed's trace.
+    if leveret_host::is_simulated() {
+        return (0, 0);
+    }
     let open = std::fs::read_dir("/proc/self/fd").map_or(0, |entries| entries.count() as u64);
     let limits = std::fs::read_to_string("/proc/self/limits").unwrap_or_default();
     let line = limits
@@ -259,7 +263,11 @@ pub fn own(node: &Node) -> NodeReport {
         maintenance: view.is_under_maintenance(),
         critical: view.quorum_risk(),
         uptime_ms: u64::from(node.base().uptime_s()) * 1000,
-        os_pid: std::process::id(),
+        os_pid: if leveret_host::is_simulated() {
+            1
+        } else {
+            std::process::id()
+        },
         mem_used: process_memory().anonymous_bytes,
         mem_limit: limits.memory_bytes(),
         disk_free: space.map_or(0, |space| space.available_bytes),
