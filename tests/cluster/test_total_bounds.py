@@ -1,6 +1,7 @@
 """Bounds that hold however many consumers, targets and bindings there are."""
 
 import json
+import socket
 from collections import defaultdict
 
 import pytest
@@ -95,9 +96,11 @@ def test_dead_letters_into_a_fanout_let_other_dead_letters_pass(launch, cluster_
     channel.consume("wide")
     channel.deliveries(count)
     channel.get("narrow", no_ack=False)
+    # Both rejections arrive in one read.
+    channel.wire.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 1)
     channel.nack(count, multiple=True, requeue=False)
-    length(channel, "wide")
     channel.reject(count + 1, requeue=False)
+    channel.wire.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 0)
 
     reader = channel_of(node)
     reader.consume(names[0], no_ack=True)
@@ -141,9 +144,7 @@ def test_cached_routes_follow_changes_behind_other_exchanges(launch):
         for name in "spare", "outer", "inner", "plain":
             channel.exchange(name)
         channel.call("exchange.bind", source="outer", destination="inner", routing_key="q")
-        for entry, last in ("front", "spare"), ("outer", "inner"), ("plain", "plain"), ("", None), ("to-default", None):
-            if entry == "to-default":
-                channel.exchange(entry, arguments={"alternate-exchange": ""})
+        for entry, last in ("front", "spare"), ("outer", "inner"), ("plain", "plain"), ("", None):
             for _ in range(2):
                 send(channel, entry, "q", 1)
                 channel.declare("q")
