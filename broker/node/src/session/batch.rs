@@ -80,7 +80,7 @@ impl ClientSession {
         if queues.len() > 1 || checks.is_some() {
             self.places += queues.len();
             if self.parts.queues.is_replicated() {
-                self.batch.bytes += queues.len().saturating_sub(1) * TARGET_BYTES;
+                self.fanout_bytes += queues.len().saturating_sub(1) * TARGET_BYTES;
             }
         }
         enqueue_route(
@@ -169,6 +169,9 @@ impl ClientSession {
             Ok(receipt) => {
                 self.crowded |= receipt.congested;
                 self.batch.record(receipt, bytes, marks);
+                if bytes > 0 {
+                    self.batch.bytes += std::mem::take(&mut self.fanout_bytes);
+                }
             }
             Err(_) => self.batch.failed = true,
         }

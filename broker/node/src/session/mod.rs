@@ -98,6 +98,8 @@ pub struct ClientSession {
     /// The connection published faster than consumers receive, and should be throttled.
     pub crowded: bool,
     pacing: Pacing,
+    /// What the targets of fanouts add to the bytes in flight at the next submit.
+    fanout_bytes: usize,
     /// Fan-out of the current read: the sum of the destination queues of its messages. Messages
     /// with a single destination are not counted.
     pub places: usize,
@@ -196,6 +198,7 @@ impl ClientSession {
             now_ms,
             crowded: false,
             pacing: Pacing::default(),
+            fanout_bytes: 0,
             places: 0,
             uptime_s: 0,
             counts: Counts::default(),
