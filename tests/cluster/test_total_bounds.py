@@ -104,7 +104,9 @@ def test_dead_letters_into_a_fanout_let_other_dead_letters_pass(launch, cluster_
 
     reader = channel_of(node)
     reader.consume(names[0], no_ack=True)
-    bodies = [message.body for message in reader.deliveries(count // 8, timeout=60)]
+    bodies = []
+    while b"0 \0" not in bodies:
+        bodies.append(reader.deliveries(1, timeout=60)[0].body)
     # The letters that still wait must survive their source.
     channel_of(node).delete("wide")
     bodies += [message.body for message in reader.deliveries(count + 1 - len(bodies), timeout=60)]

@@ -50,7 +50,7 @@ impl Pacer {
     pub(super) fn admit(&self, letter: Letter) -> Option<Letter> {
         let used = self.recent.load(SeqCst).max(self.uncommitted.load(SeqCst));
         let mut waiting = self.waiting.lock();
-        let waits = used >= FANOUT_MAX || waiting.contains_key(&letter.1.queue);
+        let waits = used >= FANOUT_MAX || !waiting.is_empty();
         if !waits || !self.is_running.load(SeqCst) {
             return Some(letter);
         }
@@ -81,6 +81,10 @@ impl Pacer {
 
     /// Returns whether it routed a letter. `next` is the lowest id of the source whose turn it is.
     fn run_slice(&self, next: &mut QueueId, route: &impl Fn(Letter)) -> bool {
+        // A caller on another worker would never reach a budget that is renewed while it routes.
+        if self.waiting.lock().is_empty() {
+            return false;
+        }
         self.recent.store(0, SeqCst);
         let mut letters = 0;
         while letters < SLICE_LETTERS
