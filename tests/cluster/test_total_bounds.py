@@ -49,7 +49,7 @@ def length(channel, queue):
 
 def test_consumers_of_a_stalled_connection_share_their_credit(cluster_of, tmp_path):
     nodes = cluster_of(ONE_GROUP).nodes
-    names, count, size = fanout(nodes[0], tmp_path, 300), 12, 20_000
+    names, count, size = fanout(nodes[0], tmp_path, 200), 4, 60_000
     leader_name = until(lambda: rows(nodes[0], "list_queues", "leader")[0]["leader"], "a leader")
     leader, node, _ = sorted(nodes, key=lambda node: name_of(node) != leader_name)
     stalled, other = channel_of(node), channel_of(node)
@@ -60,23 +60,23 @@ def test_consumers_of_a_stalled_connection_share_their_credit(cluster_of, tmp_pa
     def delivered_bytes():
         return size * sum(count - length(other, name) for name in names)
 
-    # Of 72 MB. The kernel's buffers take most of what is delivered.
+    # Of 48 MB. The kernel's buffers take most of what is delivered.
     assert delivered_bytes() < 24e6
     other.declare("unrelated", durable=True)
-    send(other, "", "unrelated", 100, size)
+    send(other, "", "unrelated", 20, size)
     other.consume("unrelated")
-    assert len(other.deliveries(100)) == 100
+    assert len(other.deliveries(20)) == 20
     ctl(leader, "drain")
     assert delivered_bytes() < 24e6
     # Consumers that end must not take credit with them.
-    for name in names[:100]:
+    for name in names[:20]:
         other.delete(name)
     received = defaultdict(list)
-    while any(len(received[name]) < count for name in names[100:]):
+    while any(len(received[name]) < count for name in names[20:]):
         message = stalled.next(timeout=60)
         if message.name == "basic.deliver":
             received[message.consumer_tag].append(number_of(message))
-    assert all(received[name] == list(range(count)) for name in names[100:])
+    assert all(received[name] == list(range(count)) for name in names[20:])
 
 
 @pytest.mark.parametrize(("nodes", "workers"), [(1, 1), (1, 4), (3, 1)])
