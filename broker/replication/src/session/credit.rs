@@ -14,7 +14,7 @@ use crate::message::{ConsumerKey, ToLeader};
 
 /// The smallest amount of credit that one consumer returns by itself. Returning it per delivery
 /// would wake the leader's node each time.
-const CREDIT_MIN_BYTES: u32 = CONSUMER_CREDIT_BYTES / 8;
+pub(super) const CREDIT_MIN_BYTES: u32 = CONSUMER_CREDIT_BYTES / 8;
 
 /// The [pools](crate::credit) of a session, by the address of their connection's link.
 #[derive(Default)]

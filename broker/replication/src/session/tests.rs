@@ -5,6 +5,7 @@ use std::sync::{OnceLock, Weak};
 use leveret_queue::entry::EntryReader;
 use leveret_queue::{EntryBuf, Message, NewMessage, Settle, Start, UnackedRange};
 
+use super::credit::CREDIT_MIN_BYTES;
 use super::*;
 use crate::message::{FromLeader, Item};
 
