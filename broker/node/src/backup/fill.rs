@@ -10,7 +10,6 @@ use std::sync::Arc;
 use leveret_cluster::GroupId;
 use leveret_protocol::ReplyCode;
 use leveret_queue::{EntryBuilder, NewMessage};
-use leveret_storage::AppendError;
 use leveret_topology::{QueueInfo, Refusal, Topology, VHost, is_restore_policy};
 
 use super::BackupError;
@@ -81,9 +80,7 @@ impl Backup {
             }
         }
         let journal = self.base.store.journal();
-        journal
-            .wait_durable(journal.end())
-            .map_err(AppendError::from)?;
+        journal.wait_durable(journal.end())?;
         let mut last = in_flight.into_iter();
         last.try_fold(true, |all, entry| Ok(is_accepted(entry)? && all))
     }
