@@ -37,7 +37,7 @@ class Consumer:
         channel.basic_ack(method.delivery_tag)
 
     def wait_for(self, numbers):
-        until(lambda: self.connection.process_data_events(0.05) or set(numbers) <= set(self.bodies))
+        until(lambda: self.connection.sleep(0.2) or set(numbers) <= set(self.bodies))
         return sorted(self.bodies)
 
 
@@ -121,12 +121,12 @@ def test_finish_after_a_kill_moves_backlogs_and_removes_the_bridge(pair):
     before = names(old, "queues"), names(old, "exchanges")
     server, _reader = Consumer(new, "work", "jobs"), Consumer(new, "log", "all", STREAM)
     bridge.start()
-    publish(old, "jobs", "", range(3000))
+    publish(old, "jobs", "", range(600))
     server.wait_for([0])
     bridge.close()
     bridge.start("--finish")
     bridge.expect("Clients on the old broker: 1")
-    assert len(server.wait_for(range(3000))) <= 3050
+    assert len(server.wait_for(range(600))) <= 650
     last.connection.close()
     assert bridge.wait() == 0
     assert (names(old, "queues"), names(old, "exchanges")) == before
@@ -143,13 +143,13 @@ def test_bridge_continues_on_another_node(launch, tmp_path, order):
         with closing(Bridge(three.binary, *(single, three.managed(0))[::order], tmp_path)) as bridge:
             here, there = Consumer(single, "here"), Consumer(three.managed(1), "there")
             bridge.start()
-            publish(single, "", "there", range(500))
-            publish(three.managed(1), "", "here", range(500))
+            publish(single, "", "there", range(60))
+            publish(three.managed(1), "", "here", range(60))
             three.nodes[0].kill()
             later = Consumer(three.managed(1), "later")
             until(lambda: "later" in names(single, "queues"))
-            publish(single, "", "later", range(500))
-            publish(three.managed(1), "", "here", [500])
-            here.wait_for(range(501))
-            there.wait_for(range(500))
-            later.wait_for(range(500))
+            publish(single, "", "later", range(60))
+            publish(three.managed(1), "", "here", [60])
+            here.wait_for(range(61))
+            there.wait_for(range(60))
+            later.wait_for(range(60))

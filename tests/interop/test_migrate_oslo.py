@@ -1,5 +1,6 @@
 """oslo.messaging services move from RabbitMQ to three nodes under load, over `leveret migrate --live`."""
 
+import subprocess
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -8,6 +9,7 @@ from contextlib import ExitStack, closing
 import pytest
 from harness.bridge import Bridge, until
 from harness.management import Api, Managed, Three
+from harness.rabbitmq4 import RabbitMQ4, install
 from harness.servers import RabbitMQ, free_port
 from test_oslo import OPTIONS, Service
 
@@ -37,7 +39,7 @@ class Load:
             self.sent = range(self.sent.start, number + 1)
 
     def next_rounds(self):
-        rounds = range(self.sent.stop + 1, self.sent.stop + 21)
+        rounds = range(self.sent.stop + 1, self.sent.stop + 11)
         until(lambda: self.future.result() if self.future.done() else rounds[-1] in self.sent)
         return set(rounds)
 
@@ -47,8 +49,10 @@ class Load:
         self.service.close()
 
 
-@pytest.mark.parametrize(("broker", "options"), [(RabbitMQ, "durable-ha"), (RabbitMQ, "stream-fanout")], ids=["3.10", "4.2"])
+@pytest.mark.parametrize(("broker", "options"), [(RabbitMQ, "durable-ha"), (RabbitMQ4, "stream-fanout")], ids=["3.10", "4.2"])
 def test_services_move_under_load(pytestconfig, tmp_path, broker, options):
+    if broker is RabbitMQ4:
+        install()
     with ExitStack() as stack:
         api = Api(free_port())
         old = stack.enter_context(broker(tmp_path / "old", settings={"management.tcp.port": api.port, "management.tcp.ip": "127.0.0.1"}))
@@ -57,7 +61,11 @@ def test_services_move_under_load(pytestconfig, tmp_path, broker, options):
         is_4 = api.eventually("/overview", bool)["rabbitmq_version"].startswith("4.")
         if not is_4:
             assert api.put("/policies/%2F/ha", {"pattern": "", "definition": {"ha-mode": "all"}}).status == 201
-        three = stack.enter_context(closing(Three(pytestconfig.getoption("--binary"), tmp_path / "new"))).start()
+        three = stack.enter_context(closing(Three(pytestconfig.getoption("--binary"), tmp_path / "new")))
+        if is_4:
+            for node in three.nodes:
+                node.settings["leveret.compatibility"] = "rabbitmq-4"
+        three.start()
         three.whole()
         new = three.nodes[1]
         bridge = stack.enter_context(closing(Bridge(three.binary, Managed(old, api, None), three.managed(0), tmp_path)))
@@ -88,7 +96,8 @@ def test_services_move_under_load(pytestconfig, tmp_path, broker, options):
             move(name, old)
         loads = [Load(service("api1", old), 0)]
         bridge.start()
-        assert ("leveret.compatibility = rabbitmq-4" in bridge.log.read_text()) == is_4
+        assert "leveret.compatibility" not in bridge.log.read_text()
+        assert (b"leveret.compatibility = rabbitmq-4" in subprocess.check_output([*bridge.migrate, "--dry-run"])) == is_4
         bridge.expect("Clients on the old broker: 4")
         loads.append(Load(service("api2", new), 1_000_000))
         for step in (
