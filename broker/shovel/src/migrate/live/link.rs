@@ -195,6 +195,9 @@ impl Forwarder {
             patience: None,
         };
         let shared = self.shared.clone();
+        // This message routes nowhere. Without write permission it closes the channel before any
+        // consumer starts, so the retries do not use up the source's delivery limits.
+        destination.publish(BasicPublish::default(), &[0, 0], &[]);
         let mut transfer = Transfer::open(source, destination, &plan, self).await?;
         shared.changed.notify_one();
         while !shared.stops.get()

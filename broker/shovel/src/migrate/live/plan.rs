@@ -114,7 +114,7 @@ impl View<'_> {
             let queue = match (here.queues.get(name), there.queues.get(name)) {
                 (Some(twin), None)
                     if !served[side]
-                        && twin.is_temporary()
+                        && (twin.flag("auto_delete") || twin.is_per_process())
                         && created.queues[side].contains(name) =>
                 {
                     changes.push(Change::Delete(name.clone()));
