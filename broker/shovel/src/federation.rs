@@ -74,9 +74,12 @@ fn uri_texts(value: &Value) -> &[Value] {
     }
 }
 
-/// Checks the URIs of a new upstream, without their queries. A stored one is not checked again,
-/// because its link may work with another of its URIs.
+/// Checks the URIs of a new upstream, without their queries. One usable URI is enough, because
+/// the link works with it.
 pub(crate) fn check_addresses(value: &Value) -> Wrong {
+    if !upstream_uris(value).is_empty() {
+        return None;
+    }
     let mut texts = uri_texts(value).iter().filter_map(Value::as_str);
     let invalid = texts.find(|text| Uri::parse(text.split('?').next().unwrap_or(text)).is_err())?;
     let shown = hidden(invalid);
