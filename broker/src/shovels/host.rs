@@ -28,19 +28,29 @@ pub(super) fn position_name(vhost: &str, name: &str) -> String {
     format!("{SHOVEL_POSITION}{}", serde_json::json!([vhost, name]))
 }
 
+impl InProcess {
+    /// A static shovel has no virtual host. Every node runs its own, with its own position.
+    fn position_of(&self, vhost: &str, name: &str) -> String {
+        match vhost.is_empty() {
+            true => position_name(vhost, &format!("{name} {}", self.node.name())),
+            false => position_name(vhost, name),
+        }
+    }
+}
+
 impl Host for InProcess {
     fn position(&self, vhost: &str, name: &str) -> Option<Value> {
         let stored = self
             .node
             .topology()
-            .global_parameter(&position_name(vhost, name))
+            .global_parameter(&self.position_of(vhost, name))
             .cloned();
         (self.node.base().cluster_version() >= leveret_cluster::version::V6)
             .then(|| stored.unwrap_or_default())
     }
 
     fn store_position(&self, vhost: &str, name: &str, value: Value) -> bool {
-        let name = position_name(vhost, name).as_str().into();
+        let name = self.position_of(vhost, name).as_str().into();
         self.node
             .metadata()
             .propose_and_wait(&Command::SetGlobalParameter(SetGlobalParameter {
