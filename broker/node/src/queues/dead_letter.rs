@@ -95,7 +95,7 @@ impl DeadLetters {
             if groups.group(letter.0.group).is_some() {
                 let now_ms = self.base.now_ms();
                 groups.run_follow_up(self.move_local(groups, letter, now_ms), now_ms);
-            } else if !letter.1.held || Self::is_still_in_flight(groups, &letter) {
+            } else if Self::is_still_in_flight(groups, &letter) {
                 self.move_replicated(groups, letter);
             }
         };

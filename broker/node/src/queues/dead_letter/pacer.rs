@@ -51,7 +51,8 @@ impl Pacer {
         let used = self.recent.load(SeqCst).max(self.uncommitted.load(SeqCst));
         let mut waiting = self.waiting.lock();
         let waits = used >= FANOUT_MAX || !waiting.is_empty();
-        if !waits || !self.is_running.load(SeqCst) {
+        // No queue holds a rejected publish, so nothing would bound or recover it while it waits.
+        if !waits || !letter.1.held || !self.is_running.load(SeqCst) {
             return Some(letter);
         }
         waiting.entry(letter.1.queue).or_default().push_back(letter);
