@@ -215,7 +215,7 @@ pub(super) fn configure(socket: &TcpStream, inner: &Inner, purpose: Purpose) -> 
         socket.configure(|it| it.set_send_buffer_size(SEND_BUFFER_BYTES))?;
     }
     #[cfg(target_os = "linux")]
-    if matches!(purpose, Purpose::Raft | Purpose::Session) {
+    if purpose == Purpose::Raft {
         /// A frame cannot overtake data that the kernel has taken.
         const UNSENT_BYTES_MAX: u32 = 256 << 10;
         // Some sandboxes lack the option, and the connection works without it.
