@@ -1,5 +1,6 @@
 //! The simulated machine, and the [`Host`] through which a process sees it.
 
+use std::cell::Cell;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -64,6 +65,7 @@ struct SimHost {
 
 impl Host for SimHost {
     fn origin(&self) -> Instant {
+        charge_timer();
         self.origin
     }
 
@@ -115,5 +117,25 @@ impl Host for SimHost {
             memory_bytes: MEMORY_BYTES,
             used_memory_bytes: BASE_MEMORY_BYTES + hardware.extra_memory_bytes,
         }
+    }
+}
+
+/// Lets a millisecond pass when tasks keep setting timers at one instant.
+///
+/// A Raft timer that is due within a microsecond fires at once. openraft sets its tick again until
+/// that microsecond has passed, and the simulated clock stands still during a poll.
+fn charge_timer() {
+    const TIMERS_PER_INSTANT: u32 = 4000;
+    thread_local! {
+        static SET: Cell<Option<(Instant, u32)>> = const { Cell::new(None) };
+    }
+    let now = leveret_host::now();
+    let count = match SET.get() {
+        Some((at, count)) if at == now => count + 1,
+        _ => 1,
+    };
+    SET.set(Some((now, count)));
+    if count > TIMERS_PER_INSTANT {
+        leveret_host::thread::sleep(Duration::from_millis(1));
     }
 }
