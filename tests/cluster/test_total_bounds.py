@@ -79,14 +79,10 @@ def test_consumers_of_a_stalled_connection_share_their_credit(cluster_of, tmp_pa
     assert all(received[name] == list(range(count)) for name in names[20:])
 
 
-@pytest.mark.parametrize(("nodes", "workers"), [(1, 1), (1, 4), (3, 1)])
-def test_dead_letters_into_a_fanout_let_other_dead_letters_pass(launch, cluster_of, tmp_path, request, nodes, workers):
-    settings = {"leveret.worker_threads": workers}
-    if nodes == 1:
-        node = launch("node", **settings).start()
-        request.addfinalizer(node.close)
-    else:
-        node = cluster_of(ONE_GROUP | settings).nodes[0]
+@pytest.mark.parametrize("workers", [1, 4])
+def test_dead_letters_into_a_fanout_let_other_dead_letters_pass(launch, tmp_path, request, workers):
+    node = launch("node", **{"leveret.worker_threads": workers}).start()
+    request.addfinalizer(node.close)
     names, count = fanout(node, tmp_path, 200), 400
     channel = channel_of(node)
     channel.declare("wide", durable=True, arguments={"x-dead-letter-exchange": "amq.fanout"})

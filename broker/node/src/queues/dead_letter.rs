@@ -62,29 +62,30 @@ impl DeadLetters {
         self.unroutable.load(Ordering::Relaxed)
     }
 
-    /// Returns a letter that is to be routed now. A deleted source has nothing to settle, and
+    /// Returns the letter with its source. A deleted source has nothing to settle, and
     /// RabbitMQ does not dead-letter its messages.
-    fn admit(&self, dead: DeadLetter) -> Option<Letter> {
+    fn with_source(&self, dead: DeadLetter) -> Option<Letter> {
         let source = self
             .base
             .topology()
             .queue_by_id(QueueId(dead.queue))
             .cloned()?;
-        self.pacer.admit((source, dead))
+        Some((source, dead))
     }
 
     /// Publishes a local queue's dead letter to its targets, then settles it at its source.
     pub(super) fn dead_letter(&self, groups: &Queues, dead: DeadLetter, now_ms: u64) -> FollowUp {
         let moved = self
-            .admit(dead)
+            .with_source(dead)
+            .and_then(|letter| self.pacer.admit(letter))
             .map(|letter| self.move_local(groups, letter, now_ms));
         moved.unwrap_or_default()
     }
 
     /// Publishes a replicated queue's dead letter. The source settles it once every target has
-    /// committed it.
+    /// committed it. It is not paced: a source that was deleted meanwhile could not retry it.
     pub(super) fn dead_letter_replicated(&self, groups: &Arc<Queues>, dead: DeadLetter) {
-        if let Some(letter) = self.admit(dead) {
+        if let Some(letter) = self.with_source(dead) {
             self.move_replicated(groups, letter);
         }
     }
@@ -92,24 +93,10 @@ impl DeadLetters {
     /// Moves the letters that the pacer has kept. It never returns.
     pub(super) async fn run(&self, groups: &Arc<Queues>) {
         let route = |letter: Letter| {
-            if groups.group(letter.0.group).is_some() {
-                let now_ms = self.base.now_ms();
-                groups.run_follow_up(self.move_local(groups, letter, now_ms), now_ms);
-            } else if Self::is_still_in_flight(groups, &letter) {
-                self.move_replicated(groups, letter);
-            }
+            let now_ms = self.base.now_ms();
+            groups.run_follow_up(self.move_local(groups, letter, now_ms), now_ms);
         };
         self.pacer.run(route).await;
-    }
-
-    /// Whether this node still has to move a letter. After a change of leader, the new one has it.
-    fn is_still_in_flight(groups: &Queues, (source, dead): &Letter) -> bool {
-        let ask = |machine: &mut leveret_queue::Machine| {
-            machine.queue(dead.queue).is_none()
-                || machine.dead_letter_state(dead.queue, dead.seq).is_some()
-        };
-        let group = groups.group_handle(source.group);
-        group.and_then(|it| it.with_machine(ask)) == Some(true)
     }
 
     fn move_replicated(&self, groups: &Arc<Queues>, (source, mut dead): Letter) {

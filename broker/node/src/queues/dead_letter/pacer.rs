@@ -1,4 +1,4 @@
-//! Paces dead letters and due messages by the number of their targets.
+//! Paces a standalone node's dead letters and due messages by the number of their targets.
 //!
 //! A queue limits its letters in flight, but only routing shows that each goes to a thousand
 //! queues. The *fanout* of a letter is the number of its targets after the first. Once the node has
