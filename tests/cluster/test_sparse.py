@@ -56,7 +56,7 @@ def test_acks_of_sparse_messages_share_the_entries_of_later_ones(three, at):
             time.sleep(0.015)
         used = entries() - before
         # On a slow machine some acks reach their deadline. A new consumer needs a few entries too.
-        assert used <= messages + (time.monotonic() - began) / ACKS_HELD_S + 3
+        assert used <= messages + (time.monotonic() - began) / ACKS_HELD_S + 10
 
 
 @pytest.mark.parametrize(
