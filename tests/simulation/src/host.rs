@@ -123,7 +123,7 @@ impl Host for SimHost {
 /// Lets a millisecond pass when tasks keep setting timers at one instant.
 ///
 /// A Raft timer that is due within a microsecond fires at once. openraft sets its tick again until
-/// that microsecond has passed, and the simulated clock stands still during a poll.
+/// that microsecond has passed, and the simulated clock does not advance during a poll.
 fn charge_timer() {
     const TIMERS_PER_INSTANT: u32 = 4000;
     thread_local! {
