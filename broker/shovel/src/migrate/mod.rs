@@ -9,11 +9,15 @@
 
 mod address;
 mod definitions;
+mod headers;
 mod http;
 mod live;
+mod mover;
+mod pair;
 mod progress;
 mod queues;
 mod state;
+mod trouble;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -25,8 +29,9 @@ pub use address::Address;
 
 use definitions::Definitions;
 use http::Http;
+use mover::{Mover, Outcome};
 use progress::Progress;
-use queues::{Mover, Outcome, Queue};
+use queues::Queue;
 use state::State;
 
 /// Limit on the passes over all queues, so that the migration ends even if clients keep publishing
@@ -143,8 +148,8 @@ async fn migrate(options: &Options) -> Result<ExitCode, String> {
     if let Some(open) = state.open_queue() {
         println!(
             "The run before ended in the middle of queue {open}: up to {} of its messages may come twice, the second one with the header {}.",
-            queues::WINDOW,
-            queues::AGAIN_HEADER
+            mover::WINDOW,
+            headers::AGAIN_HEADER
         );
     }
     let progress = Progress::new(queues.iter().map(|queue| queue.messages).sum());
@@ -211,7 +216,7 @@ fn summary(
         skipped.len()
     );
     if outcomes.again > 0 {
-        let header = queues::AGAIN_HEADER;
+        let header = headers::AGAIN_HEADER;
         println!(
             "{} messages may be here twice; they have the header {header}.",
             outcomes.again
@@ -221,14 +226,14 @@ fn summary(
         println!(
             "{} messages had the header CC, which would have routed them a second time: it is called {} now.",
             outcomes.renamed,
-            queues::CC_HEADER
+            headers::CC_HEADER
         );
     }
     if outcomes.anonymous > 0 {
         println!(
             "{} messages said which user published them, which only a user with the tag impersonator may pass on: it is in the header {} now.",
             outcomes.anonymous,
-            queues::USER_HEADER
+            headers::USER_HEADER
         );
     }
     for (queue, messages) in &outcomes.served {

@@ -1,6 +1,10 @@
+use leveret_client::amqp::{Closed, Content, Delivery};
+use leveret_protocol::FieldTable;
 use tokio::io::AsyncReadExt;
 
+use super::in_flight::State;
 use super::*;
+use crate::definition::Forward;
 
 fn in_flight(count: u64) -> InFlight {
     InFlight {

@@ -10,7 +10,7 @@ use serde_json::Value;
 use tokio::time::timeout;
 
 use crate::migrate::http::Http;
-use crate::migrate::queues::NAME;
+use crate::migrate::pair::NAME;
 use crate::migrate::{Address, count, text};
 
 /// The time after which the next node is tried.

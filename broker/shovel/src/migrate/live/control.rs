@@ -10,7 +10,7 @@ use leveret_protocol::method::{QueueDeclare, QueueDelete};
 use tokio::sync::{mpsc, oneshot};
 
 use super::broker::Broker;
-use crate::migrate::queues::is_gone;
+use crate::migrate::pair::is_gone;
 
 type Request = (Method, oneshot::Sender<Result<Method, Closed>>);
 

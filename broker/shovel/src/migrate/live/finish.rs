@@ -13,8 +13,9 @@ use super::broker::Broker;
 use super::control::Counts;
 use super::listing::{Listing, TAP_PREFIX, binding_method};
 use super::{NEW, OLD};
+use crate::migrate::mover::Mover;
 use crate::migrate::progress::Progress;
-use crate::migrate::queues::{Mover, Queue};
+use crate::migrate::queues::Queue;
 use crate::migrate::state::{Created, State};
 use crate::migrate::{move_all, summary};
 

@@ -16,7 +16,8 @@ use super::broker::Broker;
 use super::listing::TAP_PREFIX;
 use super::report::Report;
 use crate::definition::{AckMode, Forward};
-use crate::migrate::queues::{Outcome, properties};
+use crate::migrate::headers::properties;
+use crate::migrate::mover::Outcome;
 use crate::transfer::{Failure, Plan, Transfer, Watch};
 
 /// The limit on one queue's messages in flight, and so on its duplicates after a failure.

@@ -1,0 +1,72 @@
+//! Sorts the errors of a migration by how much of it they stop.
+
+use std::time::Duration;
+
+use leveret_client::amqp::Closed;
+use leveret_protocol::ReplyCode;
+
+use crate::transfer::Failure;
+
+/// Timeout for a source queue that has messages but delivers none.
+pub const PATIENCE: Duration = Duration::from_secs(3);
+/// The limit on consecutive rounds without progress.
+pub const SILENT_MAX: u32 = 10;
+
+/// An error while moving a queue, by scope.
+pub enum Trouble {
+    /// Only this queue is affected.
+    Queue(String),
+    /// A connection was lost; a retry may succeed.
+    Connection(String),
+    /// The migration cannot continue.
+    All(String),
+}
+
+pub fn closed(side: &str, closed: Closed) -> Trouble {
+    match closed {
+        // The node is stopping or an operator closed the connection, so the queue is not at fault.
+        _ if closed.is(ReplyCode::ConnectionForced) => {
+            Trouble::Connection(format!("{side}: {closed}"))
+        }
+        Closed::Refused(..) => Trouble::Queue(format!("{side}: {closed}")),
+        Closed::Lost(why) => Trouble::Connection(format!("{side}: {why}")),
+    }
+}
+
+impl From<Failure> for Trouble {
+    fn from(failure: Failure) -> Trouble {
+        match failure {
+            Failure::Source(why) => closed("source", why),
+            Failure::Destination(why) => closed("destination", why),
+            Failure::Cancelled => Trouble::Connection(failure.to_string()),
+            Failure::Refused => Trouble::Queue(
+                "the destination refuses a message: the queue has reached its length limit"
+                    .to_owned(),
+            ),
+            Failure::Silent => Trouble::Queue(format!(
+                "the source has messages and gave none out for {} s: a single active consumer has them, most likely",
+                PATIENCE.as_secs() * u64::from(SILENT_MAX)
+            )),
+            Failure::Unroutable(_) => Trouble::Queue(failure.to_string()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn forced_close_is_a_connection_error() {
+        let refused =
+            |code: ReplyCode| closed("source", Closed::Refused(code.code(), "why".into()));
+        assert!(matches!(
+            refused(ReplyCode::ConnectionForced),
+            Trouble::Connection(_)
+        ));
+        assert!(matches!(
+            refused(ReplyCode::AccessRefused),
+            Trouble::Queue(_)
+        ));
+    }
+}

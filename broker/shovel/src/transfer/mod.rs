@@ -1,0 +1,293 @@
+//! Moves messages from one client to another, in order.
+//!
+//! With [`AckMode::OnConfirm`], a message is acked at the source once the destination confirms it,
+//! so at least one side always has it. After an interruption, the source redelivers the messages in
+//! flight. With [`AckMode::OnPublish`], a message is acked once written to the destination's
+//! connection, and may be lost with that connection.
+//!
+//! Messages in flight are bounded by the prefetch count, [`UNCONFIRMED_MAX`], and the destination's
+//! write backlog.
+
+mod confirms;
+mod in_flight;
+mod plan;
+mod publish;
+mod retry;
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use leveret_client::amqp::{BACKLOG_BYTES, Client, short};
+use leveret_protocol::method::{BasicConsume, BasicQos, ConfirmSelect};
+use tokio::time::{Instant, sleep_until};
+
+use self::in_flight::{InFlight, Kept, Stall};
+pub use self::plan::{Failure, Plan, Watch};
+use crate::definition::AckMode;
+
+/// The limit on unconfirmed messages.
+pub const UNCONFIRMED_MAX: usize = 65_536;
+/// The pause in consuming after the destination nacks a message.
+const REFUSED_PAUSE: Duration = Duration::from_secs(1);
+/// The pause doubles up to this for an exchange, whose other queues get a copy with each retry.
+const REFUSED_PAUSE_MAX: Duration = Duration::from_secs(32);
+/// Bytes of unacknowledged messages from which no more are taken.
+const KEPT_BYTES_MAX: usize = 64 << 20;
+/// The time without progress after which a destination is reported as stalled.
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The consumer's tag.
+pub(crate) const CONSUMER_TAG: &str = "shovel";
+
+/// A transfer that its owner drives step by step, and whose consumer the owner starts and cancels.
+pub struct Transfer<'a, W> {
+    source: &'a mut Client,
+    destination: &'a mut Client,
+    plan: &'a Plan<'a>,
+    watch: &'a mut W,
+    in_flight: InFlight,
+    /// With [`AckMode::OnPublish`]: the last message that is not acknowledged yet, and how many there are.
+    published: Option<(u64, u64)>,
+    /// Messages that may still be taken.
+    to_take: Option<u64>,
+    /// Consuming is paused until this time.
+    pause: Option<Instant>,
+    heard: Instant,
+    was_blocked: bool,
+}
+
+/// Moves messages until [`Plan::limit`] is reached. On return all are confirmed, and their acks are
+/// in flight to the source. Both channels must be fresh. The future is safe to drop: unacked
+/// messages stay at the source.
+///
+/// # Errors
+/// See [`Failure`].
+pub async fn transfer(
+    source: &mut Client,
+    destination: &mut Client,
+    plan: &Plan<'_>,
+    watch: &mut impl Watch,
+) -> Result<(), Failure> {
+    let mut transfer = Transfer::open(source, destination, plan, watch).await?;
+    if plan.limit == Some(0) {
+        return Ok(());
+    }
+    let consume = transfer.consume(CONSUMER_TAG)?;
+    transfer
+        .source
+        .call(consume)
+        .await
+        .map_err(Failure::Source)?;
+    transfer.heard = Instant::now();
+    transfer.finish().await
+}
+
+impl<'a, W: Watch> Transfer<'a, W> {
+    /// Turns on confirms and sets the prefetch count. The destination's channel must be fresh.
+    ///
+    /// # Errors
+    /// A connection or a channel is closed.
+    pub async fn open(
+        source: &'a mut Client,
+        destination: &'a mut Client,
+        plan: &'a Plan<'a>,
+        watch: &'a mut W,
+    ) -> Result<Self, Failure> {
+        if plan.ack_mode == AckMode::OnConfirm {
+            let select = destination.call(ConfirmSelect { no_wait: false }).await;
+            select.map_err(Failure::Destination)?;
+        }
+        if plan.ack_mode != AckMode::NoAck {
+            let qos = BasicQos {
+                prefetch_count: plan.prefetch,
+                ..Default::default()
+            };
+            source.call(qos).await.map_err(Failure::Source)?;
+        }
+        Ok(Transfer {
+            source,
+            destination,
+            plan,
+            watch,
+            in_flight: InFlight {
+                messages: VecDeque::new(),
+                first: 1,
+                kept: Kept::default(),
+                stall: Stall::default(),
+            },
+            published: None,
+            to_take: plan.limit,
+            pause: None,
+            heard: Instant::now(),
+            was_blocked: false,
+        })
+    }
+
+    /// The method that starts the plan's consumer. The caller sends it to the source.
+    ///
+    /// # Errors
+    /// The queue's name or the tag is too long.
+    pub fn consume(&self, tag: &str) -> Result<BasicConsume, Failure> {
+        Ok(BasicConsume {
+            queue: short(self.plan.queue).map_err(Failure::Source)?,
+            consumer_tag: short(tag).map_err(Failure::Source)?,
+            no_ack: self.plan.ack_mode == AckMode::NoAck,
+            arguments: self.plan.arguments.clone(),
+            ..Default::default()
+        })
+    }
+
+    /// The source's connection, for further methods. [`Transfer::step`] ignores their replies.
+    pub fn source(&mut self) -> &mut Client {
+        self.source
+    }
+
+    /// The transfer's observer.
+    pub fn watch(&mut self) -> &mut W {
+        self.watch
+    }
+
+    /// Whether the transfer can accept another delivery.
+    fn takes(&self) -> bool {
+        self.to_take != Some(0)
+            && self.pause.is_none()
+            && self.in_flight.kept.unsent.is_empty()
+            && self.in_flight.kept.bytes < KEPT_BYTES_MAX
+            && self.set_aside_count() < UNCONFIRMED_MAX
+            && !self.destination.is_blocked()
+            && self.destination.backlog() < BACKLOG_BYTES
+            && self.source.backlog() < BACKLOG_BYTES
+            && self.in_flight.messages.len() < UNCONFIRMED_MAX
+    }
+
+    /// The deadline for the next delivery. There is none while messages are in flight, since they
+    /// may fill the prefetch window while the destination is slow.
+    fn patient_until(&self, takes: bool) -> Option<Instant> {
+        let patience = self.plan.patience?;
+        let can_come = takes && self.in_flight.messages.is_empty();
+        can_come.then(|| self.heard + patience)
+    }
+
+    /// Handles one event of either connection. Cancel-safe.
+    ///
+    /// # Errors
+    /// See [`Failure`].
+    pub async fn step(&mut self) -> Result<(), Failure> {
+        let takes = self.takes();
+        let wake = self.pause.or_else(|| self.patient_until(takes));
+        let InFlight { kept, stall, .. } = &self.in_flight;
+        let (reroute_at, stall_at) = (
+            kept.reroute_at,
+            stall.deadline.filter(|_| !stall.is_overdue),
+        );
+        let timer = |at| async move {
+            match at {
+                Some(at) => sleep_until(at).await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            biased;
+            event = self.destination.step(true) => {
+                let event = event.or_else(|closed| self.recover(closed).map(|()| None))?;
+                self.destination_says(event)?;
+            }
+            () = timer(reroute_at) => self.reroute(),
+            event = self.source.step(takes) => {
+                let event = event.map_err(Failure::Source)?;
+                self.source_says(event)?;
+            }
+            () = timer(stall_at) => self.in_flight.stall.is_overdue = true,
+            () = timer(wake) => match self.pause.take() {
+                Some(_) => self.heard = Instant::now(),
+                None => return Err(self.set_aside_failure().unwrap_or(Failure::Silent)),
+            },
+        }
+        self.send_kept();
+        self.ack_written();
+        let blocked = self.destination.is_blocked();
+        if blocked != self.was_blocked {
+            self.was_blocked = blocked;
+            self.watch.blocked(blocked);
+            if let Some(reason) = self
+                .in_flight
+                .stall
+                .reported
+                .as_deref()
+                .filter(|_| !blocked)
+            {
+                self.watch.stalled(Some(reason));
+            }
+        }
+        self.report_stall();
+        Ok(())
+    }
+
+    /// Reports why messages do not arrive, if that has changed.
+    fn report_stall(&mut self) {
+        let InFlight {
+            messages,
+            kept,
+            stall,
+            ..
+        } = &mut self.in_flight;
+        if self.was_blocked || messages.is_empty() && self.destination.is_written() {
+            (stall.deadline, stall.is_overdue) = (None, false);
+        } else if stall.deadline.is_none() {
+            (stall.deadline, stall.is_overdue) = (Some(Instant::now() + STALL_TIMEOUT), false);
+        }
+        let reason = if stall.is_overdue {
+            Some("the destination does not answer: messages have waited for 10 s")
+        } else if kept.is_refused {
+            Some("the destination refuses messages: a queue is full or has a duplicate")
+        } else if !kept.unrouted.is_empty() {
+            Some(kept.no_route.as_str())
+        } else {
+            kept.set_aside.as_deref()
+        };
+        if !self.was_blocked && reason != stall.reported.as_deref() {
+            stall.reported = reason.map(str::to_owned);
+            self.watch.stalled(reason);
+        }
+    }
+
+    /// Whether a published message awaits its confirm.
+    pub(crate) fn awaits_confirms(&self) -> bool {
+        !self.in_flight.messages.is_empty()
+    }
+
+    /// Whether the plan's limit is reached, and all messages are acknowledged.
+    pub(crate) fn is_done(&self) -> bool {
+        self.to_take == Some(0) && self.in_flight.kept.messages.is_empty()
+    }
+
+    pub(crate) async fn finish(mut self) -> Result<(), Failure> {
+        while !self.is_done() {
+            let is_idle =
+                self.in_flight.messages.is_empty() && self.in_flight.kept.unsent.is_empty();
+            let ends = self.plan.refusal_fails && self.to_take == Some(0) && is_idle;
+            let stepped = match self.set_aside_failure().filter(|_| ends) {
+                Some(failure) => Err(failure),
+                None => self.step().await,
+            };
+            if stepped.is_err() {
+                // Closing the channel makes the acknowledgements count, so no message comes twice.
+                let _ = tokio::time::timeout(REFUSED_PAUSE, self.source.reopen()).await;
+                return stepped;
+            }
+        }
+        // Flush the publishes, then their acks. The caller waits for the rest when it closes the
+        // connections.
+        while !self.destination.is_written() {
+            let event = self.destination.step(true).await;
+            event.map_err(Failure::Destination)?;
+        }
+        self.ack_written();
+        while self.source.backlog() > 0 {
+            self.source.step(false).await.map_err(Failure::Source)?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

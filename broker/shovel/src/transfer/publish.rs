@@ -1,0 +1,115 @@
+//! Takes deliveries from the source, and publishes them at the destination.
+
+use leveret_client::amqp::{Content, Delivery, Event};
+use leveret_protocol::Method;
+use leveret_protocol::method::{BasicAck, BasicPublish};
+use tokio::time::Instant;
+
+use super::in_flight::{InFlight, State};
+use super::{Failure, Transfer, Watch};
+use crate::definition::AckMode;
+
+impl<W: Watch> Transfer<'_, W> {
+    pub(super) fn source_says(&mut self, event: Option<Event>) -> Result<(), Failure> {
+        match event {
+            Some(Event::Delivery(delivery)) => {
+                self.watch
+                    .delivered_to(self.source.consumer_tag().as_bytes());
+                self.publish(&delivery)
+            }
+            Some(Event::Method(method)) if self.watch.handles(&method) => Ok(()),
+            Some(Event::Method(Method::BasicCancel(_))) => Err(Failure::Cancelled),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn publish(&mut self, delivery: &Delivery) -> Result<(), Failure> {
+        self.heard = Instant::now();
+        if self.watch.skips(delivery) {
+            if self.plan.ack_mode != AckMode::NoAck {
+                // Earlier messages may still await their confirms.
+                self.source.put(BasicAck {
+                    delivery_tag: delivery.tag,
+                    multiple: false,
+                });
+            }
+            return Ok(());
+        }
+        let (publish, properties) = self.watch.forward(delivery).map_err(Failure::Source)?;
+        let properties = properties
+            .as_deref()
+            .unwrap_or(&delivery.content.properties);
+        let body = &delivery.content.body;
+        if self.plan.ack_mode != AckMode::OnConfirm {
+            self.destination.publish(publish.clone(), properties, body);
+            self.in_flight.stall.deadline = None;
+        }
+        if let Some(left) = &mut self.to_take {
+            *left -= 1;
+        }
+        match self.plan.ack_mode {
+            AckMode::OnConfirm => {
+                let kept = &mut self.in_flight.kept;
+                kept.needs_route = publish.mandatory;
+                // A message keeps its place behind the last one that waits for the same route.
+                let last = kept.unrouted.last().and_then(|tag| kept.messages.get(tag));
+                let waits = kept.reroute_at.is_some()
+                    && last.is_some_and(|(last, _)| {
+                        last.exchange == publish.exchange
+                            && (!last.exchange.is_empty()
+                                || last.routing_key == publish.routing_key)
+                    });
+                kept.bytes += properties.len() + body.len();
+                let content = Content {
+                    properties: properties.to_vec(),
+                    body: body.clone(),
+                };
+                kept.messages.insert(
+                    delivery.tag,
+                    (
+                        BasicPublish {
+                            mandatory: true,
+                            ..publish
+                        },
+                        content,
+                    ),
+                );
+                match self.destination.fits_header(properties) {
+                    true if waits => {
+                        kept.unrouted.insert(delivery.tag);
+                    }
+                    true => kept.unsent.push_back(delivery.tag),
+                    false => self.set_aside(
+                        delivery.tag,
+                        "its headers exceed the destination's frame_max",
+                    ),
+                }
+            }
+            AckMode::OnPublish => {
+                let before = self.published.map_or(0, |(_, count)| count);
+                self.published = Some((delivery.tag, before + 1));
+            }
+            AckMode::NoAck => self.watch.moved(1),
+        }
+        Ok(())
+    }
+
+    /// Publishes the kept messages that are due.
+    pub(super) fn send_kept(&mut self) {
+        let InFlight { messages, kept, .. } = &mut self.in_flight;
+        while self.pause.is_none()
+            && let Some(&tag) = kept.unsent.front()
+            && let Some((publish, content)) = kept.messages.get(&tag)
+        {
+            let is_alone = kept.suspects > 0 || content.body.len() > kept.proven_bytes;
+            if (is_alone || kept.is_alone) && !messages.is_empty() {
+                return;
+            }
+            (kept.is_alone, kept.suspects) = (is_alone, kept.suspects.saturating_sub(1));
+            kept.unsent.pop_front();
+            self.destination
+                .publish(publish.clone(), &content.properties, &content.body);
+            messages.push_back((tag, State::Waits));
+        }
+    }
+}
