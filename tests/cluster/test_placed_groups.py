@@ -8,7 +8,7 @@ from harness.servers import serves
 from test_membership import go_on_alone
 from test_nodes import PERSISTENT, bodies, connect, until
 from test_power import cut_power, opened
-from test_repair import await_loss, check, flip_byte, overwrite, wait_for_log
+from test_repair import await_loss, check, find, flip_byte, overwrite, wait_for_log
 from test_repair import body as numbered
 
 # Two base groups keep five unoptimised nodes cheap.
@@ -224,6 +224,31 @@ def test_only_replica_without_its_log_is_reported_as_lost_and_its_queue_works_ag
     _, channel = opened(outsider)
     channel.basic_publish("", name, b"new", PERSISTENT, mandatory=True)
     assert bodies(channel, name, 1) == [b"new"]
+
+
+def test_only_replica_without_its_last_entry_reports_the_loss(cluster_of, name):
+    cluster = cluster_of({**FEW_GROUPS, "journal.checkpoint_interval_ms": 3_600_000})
+    connection, channel = opened(cluster.nodes[0])
+    channel.queue_declare(name, durable=True, arguments=quorum(1))
+    (holder,), (outsider, _) = split(cluster, DURABLE, replicas=1)
+    for number in range(2):
+        channel.basic_publish("", name, numbered(number), PERSISTENT, mandatory=True)
+    # The journal continues after the damage, so the peers cannot tell that it has lost anything.
+    channel.exchange_declare(name, durable=True)
+    connection.close()
+    until(lambda: name in ctl(holder, "list_exchanges"), "the holder has a later record")
+    holder.kill()
+    segment, offset = find(holder, 1)
+    content, group = segment.read_bytes(), DURABLE.to_bytes(4, "little")
+    # The last two bytes before a record's group are zero.
+    headers = [at for at in range(0, len(content), 8) if content[at + 14 : at + 20] == bytes(2) + group]
+    for header in headers[sum(at < offset for at in headers) - 1 :]:
+        overwrite(segment, header, b"damage")
+    holder.start()
+    await_loss(outsider, f"messages of group {DURABLE}")
+    _, channel = opened(outsider)
+    channel.basic_publish("", name, b"new", PERSISTENT, mandatory=True)
+    assert bodies(channel, name, 2) == [numbered(0), b"new"]
 
 
 @pytest.mark.parametrize("damaged", ["entry", "checkpoint"])

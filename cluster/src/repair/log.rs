@@ -47,6 +47,8 @@ pub(super) struct PiecedLog {
     pub(super) was_cut: bool,
     /// The entries after the checkpoint may have made this member the only voter.
     may_have_shrunk: bool,
+    /// Unknown records are lost after the last entry that was found.
+    pub(super) has_unknown_tail: bool,
     pieces: BTreeMap<LogId, Piece>,
     /// The last entry of the log during replay, unless damage came after it.
     tail: Option<LogId>,
@@ -90,6 +92,7 @@ impl PiecedLog {
                 // elect a leader, whose log then permits the cut.
                 self.may_have_shrunk |= is_placed(header.group) && !self.lacks_checkpoint
                     || payload.is_some_and(|payload| self.leaves_only_self(payload));
+                self.has_unknown_tail = false;
                 let follows = |tail: &LogId| tail.index + 1 == id.index && *tail < id;
                 let previous = self.tail.replace(id).filter(follows);
                 let piece = self.pieces.entry(id).or_default();

@@ -2,10 +2,11 @@
 //!
 //! ```text
 //! version u8 = 1 | recovering u8 | disk id u64 | count u16 | of each: boot number u64, end u64 |
-//! count u16 | of each: node id u64, mark | CRC-32C of all before u32          little-endian
+//! count u16 | of each: node id u64, mark | any number of: group u16 |
+//! CRC-32C of all before u32                                                   little-endian
 //! ```
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 
@@ -14,6 +15,7 @@ use leveret_storage::Location;
 use leveret_storage::disk::{Disk, small};
 
 use super::message::{Mark, put_mark, take_mark};
+use crate::GroupId;
 use crate::raft::codec::{Malformed, Reader};
 use crate::wire::hello::NodeId;
 
@@ -38,6 +40,8 @@ pub(super) struct Progress {
     pub(super) boots: Vec<(u64, Location)>,
     /// The last mark of each peer.
     pub(super) marks: BTreeMap<NodeId, Mark>,
+    /// While the node is recovering: the groups whose last entries damage may have destroyed.
+    pub(super) unknown_tails: BTreeSet<GroupId>,
 }
 
 impl Progress {
@@ -119,6 +123,9 @@ impl Progress {
             out.put_u64_le(*node);
             put_mark(&mut out, Some(mark));
         }
+        for group in &self.unknown_tails {
+            out.put_u16_le(*group as u16);
+        }
         out.put_u32_le(crc32c::crc32c(&out));
         out
     }
@@ -141,6 +148,9 @@ impl Progress {
         for _ in 0..reader.u16(FILE)? {
             let (node, mark) = (reader.u64(FILE)?, take_mark(reader)?);
             progress.marks.extend(mark.map(|mark| (node, mark)));
+        }
+        while let Ok(group) = reader.u16(FILE) {
+            progress.unknown_tails.insert(group.into());
         }
         Ok(progress)
     }

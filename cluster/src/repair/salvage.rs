@@ -34,6 +34,7 @@ use crate::identity::Identity;
 use crate::peers::{Handler, Inbound};
 use crate::raft::checkpoint::Head;
 use crate::raft::types::{LogId, log_id, member_id};
+use crate::version::{self, V6};
 use crate::{GroupId, LogStoreConfig, OpenError, is_placed, is_raft};
 
 /// Limit on the bytes of copied entries that wait in memory for the disk.
@@ -206,7 +207,11 @@ impl Replay {
             None if is_segment_header || !survey.blocks_replay(range) => {}
             None => {
                 self.has_unknown_loss = true;
-                self.logs.values_mut().for_each(PiecedLog::interrupt);
+                let end = Location::new(range.start.segment(), range.end);
+                for log in self.logs.values_mut() {
+                    log.interrupt();
+                    log.has_unknown_tail |= log.from < end;
+                }
             }
         }
     }
@@ -431,6 +436,12 @@ impl Salvage {
         let mut progress = Progress::read(disk, &cluster_dir, self.identity.incarnation);
         progress.end_boot(survey.records_end());
         progress.is_recovering |= self.has_unknown_loss || logs.values().any(|log| log.was_cut);
+        if version::read(disk, &self.config.dir).is_ok_and(|version| version >= V6) {
+            let unknown = logs.iter().filter(|(_, log)| log.has_unknown_tail);
+            progress
+                .unknown_tails
+                .extend(unknown.map(|(group, _)| *group));
+        }
         progress.write(disk, &cluster_dir)?;
 
         let from = survey.resume(self.config.segment_size_bytes)?;

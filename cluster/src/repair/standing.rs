@@ -226,6 +226,11 @@ impl Standing {
         self.state.read().is_older_copy
     }
 
+    /// Whether this node is recovering from damage that may have destroyed a group's last entries.
+    pub fn has_unknown_tail(&self, group: GroupId) -> bool {
+        self.state.read().progress.unknown_tails.contains(&group)
+    }
+
     /// Restricts a member of a group, or releases it. Call [`Standing::review`] afterwards.
     pub fn set_hold(&self, key: (GroupId, MemberId), hold: Option<Hold>) {
         let holds = &mut self.state.write().holds;
@@ -419,6 +424,7 @@ impl Standing {
             return false;
         }
         state.progress.is_recovering = false;
+        state.progress.unknown_tails.clear();
         state.is_older_copy = false;
         // This recovery covers all that earlier boots lost, whichever peer remembers it.
         state.progress.keep_boots(1);

@@ -33,7 +33,8 @@ struct Facts {
     others: Nodes,
     /// The group is placed, and no other node holds it.
     is_only_replica: bool,
-    is_older_copy: bool,
+    /// The log is an older copy, or damage may have destroyed its last entries.
+    may_lack_entries: bool,
     /// While this node is recovering: the voters according to each peer that has reported.
     reported: Option<BTreeMap<u64, Nodes>>,
     /// The peer with the most recent log, if that is more recent than this node's.
@@ -75,7 +76,7 @@ impl Facts {
             },
             others,
             is_only_replica,
-            is_older_copy: standing.is_older_copy(),
+            may_lack_entries: standing.is_older_copy() || standing.has_unknown_tail(group),
             reported: standing
                 .is_recovering()
                 .then(|| standing.reported_voters(group)),
@@ -87,7 +88,7 @@ impl Facts {
 
     fn verdict(&self) -> Verdict {
         let is_alone = |voters: &Nodes| voters.iter().eq([&self.own]);
-        if self.is_only_replica && (self.is_older_copy || !is_alone(&self.logged)) {
+        if self.is_only_replica && (self.may_lack_entries || !is_alone(&self.logged)) {
             return Verdict::WentBack { heir: self.own };
         }
         if let Some(reported) = &self.reported {
@@ -103,7 +104,7 @@ impl Facts {
                 .ahead
                 .map_or(Some(&self.logged), |peer| reported.get(&peer));
             let is_only_voter = has_all && is_alone(&self.voters) && latest.is_some_and(is_alone);
-            let has_lost = self.is_older_copy || self.ahead.is_some();
+            let has_lost = self.may_lack_entries || self.ahead.is_some();
             if is_only_voter && has_lost && self.started.contains(&self.own) {
                 let heir = self.ahead.unwrap_or(self.own);
                 return match self.started.contains(&heir) {
@@ -189,7 +190,7 @@ impl Repair {
                 }
                 // Sessions have seen terms and sequence numbers that this replica would use again.
                 // The next generation has higher ones.
-                Verdict::WentBack { heir } if self.note_older_copy(check, key).await => {
+                Verdict::WentBack { heir } if self.note_loss(check, key).await => {
                     self.holders.report_placement(PlacementChange::Inherit {
                         group,
                         revision,
@@ -202,14 +203,15 @@ impl Repair {
     }
 
     /// Records once that a member went back. Returns whether that is on disk.
-    async fn note_older_copy(&self, check: &mut VoterCheck, key: (GroupId, MemberId)) -> bool {
+    async fn note_loss(&self, check: &mut VoterCheck, key: (GroupId, MemberId)) -> bool {
         let (group, damage) = (key.0, Arc::clone(&self.damage));
         let queues = self.base.topology().queues_in(group);
         if queues == 0 || check.noted.contains(&key) {
             return true;
         }
-        let cause =
-            format!("any later messages of group {group}: its only replica is an older copy");
+        let cause = format!(
+            "any later messages of group {group}: its only replica is an older copy or damaged"
+        );
         let noted = leveret_host::spawn_blocking(move || damage.note_loss(cause)).await;
         if !matches!(noted, Ok(Ok(()))) {
             return false;
@@ -217,8 +219,8 @@ impl Repair {
         tracing::error!(
             group,
             queues,
-            "the only replica of a group is an older copy; its queues continue from that copy or \
-             from a replica that was being added, and later messages are lost. \
+            "the only replica of a group is an older copy or damaged; its queues continue from what \
+             it has or from a replica that was being added, and any later messages are lost. \
              Run `leveret ctl check_damage`"
         );
         check.noted.insert(key)
@@ -257,7 +259,7 @@ mod tests {
     fn only_voter_that_went_back_leaves_the_group_to_the_most_recent_log() {
         let mut copy = facts(&[1], &[1, 2]);
         (copy.voters, copy.started) = ([1].into(), [1].into());
-        (copy.is_older_copy, copy.reported) = (true, Some([(2, [1].into())].into()));
+        (copy.may_lack_entries, copy.reported) = (true, Some([(2, [1].into())].into()));
         assert_eq!(copy.verdict(), Verdict::WentBack { heir: 1 });
         copy.ahead = Some(2);
         assert_eq!(copy.verdict(), Verdict::Held(Hold::Votes));
