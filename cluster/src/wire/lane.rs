@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 
 use super::frame::OutFrame;
+use super::sender::BARRIER_GROUP;
 
 /// The queued bytes from which frames may overtake.
 const BACKLOG_BYTES: usize = 128 << 10;
@@ -42,6 +43,7 @@ impl Queue {
             self.backlog.resize(group + 1, 0);
         }
         let overtakes = self.bytes >= BACKLOG_BYTES
+            && frame.group() != BARRIER_GROUP
             && self.backlog[group] == 0
             && self.overtaking_bytes + bytes <= OVERTAKING_BYTES_MAX;
         self.bytes += bytes;
@@ -99,6 +101,14 @@ mod tests {
         }
         let sizes = std::iter::from_fn(|| Some(queue.pop()?.len() - HEADER_BYTES));
         assert_eq!(sizes.collect::<Vec<_>>(), [2, 3, 5, 900_000, 1, 100_000, 4]);
+    }
+
+    #[test]
+    fn barrier_overtakes_no_group() {
+        let mut queue = Queue::default();
+        queue.push(frame(1, 900_000));
+        queue.push(frame(BARRIER_GROUP, 1));
+        assert_eq!(queue.pop().map(|first| first.group()), Some(1));
     }
 
     #[test]

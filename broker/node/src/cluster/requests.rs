@@ -45,6 +45,7 @@ pub(super) fn handle(parts: &Parts, from: u64, id: u64, kind: Option<RequestKind
             let in_use = names.map(|(user, vhost)| connections.in_use(&user, &vhost));
             urgently(serde_json::to_vec(&in_use.unwrap_or_default()).unwrap_or_default());
         }
+        RequestKind::Owner if body.is_empty() => rpc.respond_last(from, id),
         RequestKind::Owner => {
             let owner = body.first_chunk::<16>().map(|id| u128::from_le_bytes(*id));
             let open = owner.is_some_and(|owner| connections.is_open(OwnerId(owner)));

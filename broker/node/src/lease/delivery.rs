@@ -4,8 +4,8 @@
 //! detector's timeout. The lease ends earlier: `METADATA_LEASE` after the last poll that a majority answered.
 //! From then on, every delivery that is not yet in a socket is marked as redelivered.
 //!
-//! An expired lease is restored once every reachable peer has answered a later poll. An answer
-//! follows the peer's earlier deliveries on the same connection, so none of those is still in flight.
+//! An expired lease is restored once every reachable peer has answered a later poll. An answer can
+//! overtake queued deliveries, so the marking continues until a barrier has followed those.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -18,6 +18,7 @@
 //!
 //! The lease reads all its inputs from a [`ClusterView`].
 
+mod barrier;
 pub mod delivery;
 mod renewal;
 

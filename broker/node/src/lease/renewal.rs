@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use crate::Base;
 use crate::failure_detector::FailureDetector;
 use crate::groups::Groups;
+use crate::lease::barrier::Barrier;
 use crate::lease::delivery::DeliveryLease;
 use crate::lease::delivery::Peers;
 use crate::lease::{ClusterView, MetadataLease, PollResponse, PollRound};
@@ -32,6 +33,7 @@ pub struct Leases {
     lease: MetadataLease,
     /// Allows this node to write deliveries without the redelivered flag.
     delivery_lease: DeliveryLease,
+    barrier: Barrier,
     /// When each peer last polled this node.
     polled_ms: Mutex<BTreeMap<u64, u64>>,
 }
@@ -52,6 +54,7 @@ impl Leases {
             clocks,
             lease: MetadataLease::default(),
             delivery_lease: DeliveryLease::default(),
+            barrier: Barrier::default(),
             polled_ms: Mutex::default(),
         })
     }
@@ -60,7 +63,7 @@ impl Leases {
     /// may have given the messages to their consumers.
     #[inline]
     pub fn has_lost_deliveries(&self) -> bool {
-        self.delivery_lease.has_expired(self.base.now_ms())
+        self.delivery_lease.has_expired(self.base.now_ms()) || self.barrier.is_pending()
     }
 
     /// Records that the metadata is applied up to `index`, and notifies the lease, the queue groups
@@ -121,27 +124,50 @@ impl Leases {
         }
     }
 
-    /// Renews the delivery lease. Deliveries that waited while it was expired are marked first.
-    fn renew_delivery_lease(&self, peer: u64, asked_ms: u64) {
-        let mut reachable = self.others();
-        reachable.retain(|peer| self.hears(*peer));
+    fn reachable(&self) -> Vec<u64> {
+        let mut peers = self.others();
+        peers.retain(|peer| self.hears(*peer));
+        peers
+    }
+
+    fn renew_delivery_lease(self: &Arc<Self>, peer: u64, asked_ms: u64) {
+        let reachable = &self.reachable();
         let peers = Peers {
             voters: &self.groups.voters(),
-            reachable: &reachable,
+            reachable,
         };
         self.delivery_lease.renew(
             &peers,
             (peer, asked_ms),
             || self.base.now_ms(),
-            || {
-                for connection in self.base.connections().list() {
-                    connection.outbox.mark_redelivered();
-                }
-            },
+            || self.barrier.begin(reachable),
         );
+        if self.barrier.is_pending() {
+            self.advance_barrier();
+        }
     }
 
-    fn handle_lease_response(&self, node: u64, round: PollRound, answer: &[u8]) {
+    /// Sends the barrier's requests. Before it ends, the deliveries that wait here are marked.
+    fn advance_barrier(self: &Arc<Self>) {
+        let mark = || {
+            for connection in self.base.connections().list() {
+                connection.outbox.mark_redelivered();
+            }
+        };
+        for request @ (peer, _) in self.barrier.advance(&self.reachable(), mark) {
+            let leases = Arc::clone(self);
+            let on_response = move |answer: Option<bytes::Bytes>| {
+                leases.barrier.record(request, answer.is_some());
+                if answer.is_some() {
+                    leases.advance_barrier();
+                }
+            };
+            self.rpc
+                .request(peer, RequestKind::Owner, &[], Box::new(on_response));
+        }
+    }
+
+    fn handle_lease_response(self: &Arc<Self>, node: u64, round: PollRound, answer: &[u8]) {
         let Some((index, [leads, memory, disk])) = answer.split_first_chunk::<8>() else {
             return;
         };
@@ -153,7 +179,7 @@ impl Leases {
             leads: *leads == 1,
         };
         self.renew_delivery_lease(node, round.asked_ms);
-        self.lease.record_response(self, round, node, response);
+        self.lease.record_response(&**self, round, node, response);
     }
 }
 

@@ -36,7 +36,7 @@ pub enum RequestKind {
     /// the response is an `InUse` in JSON.
     InUse = 12,
     /// Whether a connection is open. The body is its 16-byte id; the response is one byte, 1 if it
-    /// is.
+    /// is. Without a body it is a barrier: every release responds after all that it has queued.
     Owner = 13,
     /// Announces that the sender is being forced standalone. The response is one byte, 1 if the
     /// receiver is too.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use leveret_cluster::METADATA_GROUP;
 use leveret_cluster::peers::PeerState;
-use leveret_cluster::wire::sender::Lane;
+use leveret_cluster::wire::sender::{BARRIER_GROUP, Lane};
 use parking_lot::Mutex;
 
 use crate::rpc::{PeerRpc, RequestKind, kind};
@@ -200,6 +200,12 @@ impl PeerRpc {
         head.push(u8::from(answer.is_some()));
         let tail = answer.map(Bytes::from);
         self.push(to, kind::RESPONSE, METADATA_GROUP, head, tail);
+    }
+
+    /// Sends a response that follows the queued frames of all groups.
+    pub(crate) fn respond_last(&self, to: u64, id: u64) {
+        let body = [&id.to_le_bytes()[..], &[1, 0]].concat();
+        self.push(to, kind::RESPONSE, BARRIER_GROUP.into(), body, None);
     }
 
     /// Sends a response that overtakes queued publishes.
