@@ -70,6 +70,9 @@ pub(super) fn dispatch(
         kind::APPLIED => groups
             .proposals()
             .peer_applied(from, input.u64().or(Err(SHORT))?),
+        kind::POLLED => parts
+            .leases
+            .record_reported_poll(input.u64().or(Err(SHORT))?),
         kind::LEADS => {
             let leader = Leader {
                 node: from,

@@ -140,6 +140,11 @@ impl FailureDetector {
         ids.map(|id| id & !RELAYED).collect()
     }
 
+    /// Whether `peer` reports `node` as reachable.
+    pub(crate) fn reaches(&self, peer: u64, node: u64) -> bool {
+        self.reported_ids(peer).any(|id| id & !RELAYED == node)
+    }
+
     /// The nodes that a peer reports as reachable without a relay.
     pub(crate) fn direct_reach(&self, node: u64) -> BTreeSet<u64> {
         let ids = self.reported_ids(node);

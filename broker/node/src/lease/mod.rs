@@ -20,6 +20,7 @@
 
 mod barrier;
 pub mod delivery;
+mod polls;
 mod renewal;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -63,6 +64,12 @@ pub trait ClusterView {
     /// When this node last answered a peer's poll.
     fn polled_ms(&self, _node: u64) -> Option<u64> {
         None
+    }
+
+    /// The nodes that may hold a lease although no heartbeat shows it: a peer has just answered
+    /// their poll, or they have just been removed.
+    fn other_lease_holders(&self) -> BTreeSet<u64> {
+        BTreeSet::new()
     }
 
     /// The nodes that a peer reports as reachable.
@@ -329,7 +336,9 @@ fn is_returning(view: &impl ClusterView, node: u64) -> bool {
 /// Whether metadata changes may stop waiting for a lost node at once. A node that only timed out is
 /// left to [`AppliedHistory`].
 pub fn is_given_up(view: &impl ClusterView, node: u64) -> bool {
-    view.state(node) != PeerState::Silent && !is_reachable_only_by_peers(view, node)
+    view.state(node) != PeerState::Silent
+        && !is_reachable_only_by_peers(view, node)
+        && !view.other_lease_holders().contains(&node)
 }
 
 /// A peer's boot number and the nodes that it reports as reachable.
@@ -375,10 +384,16 @@ impl AppliedHistory {
     pub fn advance(&mut self, view: &impl ClusterView) {
         let (mut nodes, now_ms) = (reachable_only_by_peers(view), view.now_ms());
         nodes.extend(self.left(view, now_ms));
+        let holders = view.other_lease_holders().into_iter();
+        nodes.extend(holders.filter(|node| !view.hears(*node)));
         // Stop waiting for all other nodes: a late frame may have registered one again after it was
-        // given up.
-        let is_awaited =
-            |node| nodes.contains(&node) || view.hears(node) || is_returning(view, node);
+        // given up. A poll may have been reported since `nodes` was read.
+        let is_awaited = |node| {
+            nodes.contains(&node)
+                || view.hears(node)
+                || is_returning(view, node)
+                || view.other_lease_holders().contains(&node)
+        };
         view.proposals().retain_peers(is_awaited);
         if nodes.is_empty() {
             return self.applied.clear();

@@ -1,12 +1,13 @@
 //! Renews the metadata lease and the delivery lease: polls the peers and answers their polls.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use leveret_cluster::METADATA_GROUP;
 use leveret_cluster::peers::PeerState;
 use leveret_cluster::timeouts::LEADER_LEASE;
+use leveret_cluster::version::V6;
 use leveret_queue::Link;
 use leveret_replication::proposals::Proposals;
 use parking_lot::Mutex;
@@ -17,6 +18,7 @@ use crate::groups::Groups;
 use crate::lease::barrier::Barrier;
 use crate::lease::delivery::DeliveryLease;
 use crate::lease::delivery::Peers;
+use crate::lease::polls::Polls;
 use crate::lease::{ClusterView, MetadataLease, PollResponse, PollRound};
 use crate::peer_clocks::PeerClocks;
 use crate::pending_reply::{Answer, PendingReply};
@@ -34,8 +36,7 @@ pub struct Leases {
     /// Allows this node to write deliveries without the redelivered flag.
     delivery_lease: DeliveryLease,
     barrier: Barrier,
-    /// When each peer last polled this node.
-    polled_ms: Mutex<BTreeMap<u64, u64>>,
+    polls: Mutex<Polls>,
 }
 
 impl Leases {
@@ -55,7 +56,7 @@ impl Leases {
             lease: MetadataLease::default(),
             delivery_lease: DeliveryLease::default(),
             barrier: Barrier::default(),
-            polled_ms: Mutex::default(),
+            polls: Mutex::default(),
         })
     }
 
@@ -96,13 +97,34 @@ impl Leases {
     /// Encodes the response to a lease poll: `index u64, leads u8, memory u8, disk u8`. The last
     /// two are this node's alarms, which a peer clears while it cannot reach this node.
     pub(crate) fn encode_lease_response(&self, from: u64) -> Vec<u8> {
-        self.polled_ms.lock().insert(from, self.base.now_ms());
+        self.record_poll(from);
         let response = PollResponse::to(from, self);
         let mut out = response.index.to_le_bytes().to_vec();
         out.push(u8::from(response.leads));
         let alarms = self.base.alarms();
         out.extend([alarms.memory(), alarms.disk()].map(u8::from));
         out
+    }
+
+    /// Records a poll, and reports it to the peers that may not wait for `from`. The report precedes
+    /// each later index that this node sends them, so they acknowledge no later change without it.
+    fn record_poll(&self, from: u64) {
+        let has_returned = self.polls.lock().record(from, self.base.now_ms());
+        if self.base.store().data_version() < V6 {
+            return;
+        }
+        for peer in self.others() {
+            if peer != from && (has_returned || !self.detector.reaches(peer, from)) {
+                self.rpc
+                    .push_urgently(peer, kind::POLLED, from.to_le_bytes().to_vec());
+            }
+        }
+    }
+
+    /// Makes metadata changes wait for `node`, whose poll a peer has answered.
+    pub(crate) fn record_reported_poll(&self, node: u64) {
+        self.polls.lock().record_report(node, self.base.now_ms());
+        self.proposals().peer_applied(node, 0);
     }
 
     /// Polls the peers to renew the metadata lease.
@@ -205,7 +227,12 @@ impl ClusterView for Leases {
     }
 
     fn polled_ms(&self, node: u64) -> Option<u64> {
-        self.polled_ms.lock().get(&node).copied()
+        self.polls.lock().last_ms(node)
+    }
+
+    fn other_lease_holders(&self) -> BTreeSet<u64> {
+        let members = self.others();
+        self.polls.lock().holders(&members, self.base.now_ms())
     }
 
     fn reach(&self, node: u64) -> BTreeSet<u64> {

@@ -55,6 +55,16 @@ impl PeerRpc {
         }
     }
 
+    /// Sends a frame that overtakes queued publishes.
+    pub(crate) fn push_urgently(&self, to: u64, kind: u8, body: Vec<u8>) {
+        if let Some(link) = self.link(to) {
+            abort_on_error(
+                &link,
+                link.push(Lane::Urgent, kind, METADATA_GROUP as u16, body),
+            );
+        }
+    }
+
     /// Sends a frame whose body is the concatenation of `parts`.
     pub(crate) fn push_parts(&self, to: u64, kind: u8, group: GroupId, parts: Vec<Bytes>) {
         if let Some(link) = self.link(to) {

@@ -20,6 +20,8 @@ pub const LACKS_LOG: u8 = 8;
 pub const LEADS_MAJORITY: u8 = 9;
 /// A member of a group that the sender leads lags far behind: `member u64`.
 pub const IS_LAGGING: u8 = 10;
+/// The sender answers a lease poll of `node u64`, from cluster version 6 on.
+pub const POLLED: u8 = 11;
 /// The sender's disk latency and what is slow on it, from cluster version 3 on: `sync_us u64,
 /// slow u64`. Bit 0 of `slow` is the disk, and bit 1 the link.
 pub const LATENCY: u8 = 24;
