@@ -23,12 +23,6 @@ pub(crate) fn conflicts(config: &Config, mut problem: impl FnMut(&str, &str)) {
         let mut given = config.given.iter();
         given.any(|(key, value)| key.starts_with(prefix) && wanted.is_none_or(|w| w == value))
     };
-    if has("auth_mechanisms.", Some("ANONYMOUS")) && !has("anonymous_login_user", None) {
-        problem(
-            "auth_mechanisms",
-            "`auth_mechanisms`: Leveret has no anonymous login. Remove `ANONYMOUS`, or set `anonymous_login_user = none`",
-        );
-    }
     let backend = "credential_validator.validation_backend";
     if has(backend, Some(PATTERN_VALIDATOR)) && !has("credential_validator.regexp", None) {
         let text = format!("`{backend} = {PATTERN_VALIDATOR}` needs `credential_validator.regexp`");

@@ -26,6 +26,7 @@ mod kind;
 mod load;
 mod page;
 mod placement;
+mod protocols;
 pub mod reader;
 mod report;
 mod restrictions;
@@ -45,6 +46,9 @@ pub use error::{ConfigError, Problem};
 pub use events::EventExchangeSettings;
 pub use page::reference;
 pub use placement::PlacementSettings;
+pub use protocols::{
+    Amqp10Settings, MqttSettings, Protocol, Protocols, ServiceSettings, StompSettings,
+};
 pub use restrictions::{
     ApiRestrictions, CountLimits, DefaultLimits, DefaultPolicy, DefaultUser, HttpLimits,
     PasswordRules, Restrictions,

@@ -7,11 +7,11 @@ use std::path::Path;
 use crate::config::{Config, IgnoredSetting};
 use crate::error::{ConfigError, escape};
 use crate::files::{Setting, Settings};
-use crate::keys::{Effect, KeySpec, find, is_tolerated, similar};
+use crate::keys::{Effect, KeySpec, find, is_tolerated, may_restrict, similar};
 use crate::kind::Kind;
 use crate::restrictions::Draft;
 use crate::sources::{Loaded, Variables};
-use crate::{backends, checks, values};
+use crate::{backends, checks, protocols, values};
 
 /// Unknown keys of one configuration that get a warning. Each costs a search for a similar key.
 const UNKNOWN_WARNINGS_MAX: usize = 20;
@@ -98,6 +98,16 @@ pub(crate) fn apply(mut settings: Settings, variables: Variables) -> Result<Load
             None if is_external && backends::is_backend_key(&setting.key) => {
                 settings.problem(origin, unknown(&setting));
             }
+            None if protocols::is_optional(&setting.key)
+                && (unknown_count >= UNKNOWN_WARNINGS_MAX || may_restrict(&setting.key)) =>
+            {
+                unknown_count += 1;
+                let message = match unknown_count <= UNKNOWN_WARNINGS_MAX {
+                    true => unknown(&setting),
+                    false => format!("unknown key `{}`", setting.key),
+                };
+                settings.refuse(&setting.key, origin, message);
+            }
             None if is_tolerated(&setting.key) => {
                 ignore("Neither RabbitMQ nor Leveret has this key.");
                 unknown_count += 1;
@@ -112,7 +122,6 @@ pub(crate) fn apply(mut settings: Settings, variables: Variables) -> Result<Load
             break;
         }
     }
-    draft.ignored.append(&mut settings.ignored);
     known.sort_by_key(|(place, ..)| *place);
     let given = known.iter();
     draft.given = given
@@ -126,9 +135,10 @@ pub(crate) fn apply(mut settings: Settings, variables: Variables) -> Result<Load
         last_place = Some(*place);
         let name = spec.free_word(&setting.key);
         if spec.kind.set(&mut draft, name, &setting.value).is_err() {
-            settings.problem(&setting.origin, refused(spec, setting));
+            settings.refuse(&setting.key, &setting.origin, refused(spec, setting));
         }
     }
+    draft.ignored.append(&mut settings.ignored);
     if settings.problems.is_empty() {
         checks::conflicts(&draft, |key, message| {
             let named = |exactly: bool| {

@@ -64,7 +64,7 @@ fn line(spec: &KeySpec, key: &str, value: &str) -> String {
 
 fn listeners(config: &Config) -> Vec<String> {
     let (net, api, metrics) = (&config.net, &config.management, &config.prometheus);
-    let all = [
+    let mut all = vec![
         ("amqp", net.tcp_listeners.clone()),
         ("amqp/ssl", net.tls_listeners.clone()),
         ("http", Vec::from_iter(api.tcp_listener())),
@@ -72,6 +72,13 @@ fn listeners(config: &Config) -> Vec<String> {
         ("http/prometheus", Vec::from_iter(metrics.tcp_listener())),
         ("https/prometheus", Vec::from_iter(metrics.tls_listener())),
     ];
+    let protocols = config.protocols();
+    for protocol in crate::Protocol::OPTIONAL {
+        if let Some((Config { net, .. }, _)) = protocols.listener(protocol, config) {
+            all.push((protocol.listener(false), net.tcp_listeners));
+            all.push((protocol.listener(true), net.tls_listeners));
+        }
+    }
     let mut lines = Vec::new();
     for (protocol, addresses) in all {
         lines.extend(addresses.iter().map(|address| match address.host {
@@ -93,6 +100,7 @@ fn defaults(config: &Config) -> Vec<String> {
         behaviour: config.behaviour(),
         never_busy_polls: !config.busy_polls(),
         placement: config.placement(),
+        protocols: Draft::of_given(config).protocols,
         name: String::new(),
     };
     let given = config.given.iter();

@@ -183,6 +183,7 @@ pub(crate) struct Draft {
     pub(crate) behaviour: crate::Behaviour,
     pub(crate) never_busy_polls: bool,
     pub(crate) placement: crate::PlacementSettings,
+    pub(crate) protocols: crate::Protocols,
     /// The free word of the key that is being set.
     pub(crate) name: String,
 }

@@ -50,9 +50,11 @@ pub(crate) fn resolve(
                     .ignored
                     .push(crate::IgnoredSetting { key, origin, why });
             }
-            Err(reason) => {
-                settings.problem(&setting.origin, format!("`{}`: {reason}", setting.key))
-            }
+            Err(reason) => settings.refuse(
+                &setting.key,
+                &setting.origin,
+                format!("`{}`: {reason}", setting.key),
+            ),
         }
     }
     resolved

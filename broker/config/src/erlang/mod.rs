@@ -22,15 +22,20 @@ use translate::{Translation, elements, pair};
 const APPLICATIONS: &[(&str, Option<&str>)] = &[
     ("amqp_client", Some("amqp_client")),
     ("rabbit", None),
+    ("rabbitmq_amqp1_0", Some("amqp1_0")),
     ("rabbitmq_auth_backend_cache", Some("auth_cache")),
     ("rabbitmq_auth_backend_http", Some("auth_http")),
     ("rabbitmq_auth_backend_ldap", Some("auth_ldap")),
     ("rabbitmq_auth_backend_oauth2", Some("auth_oauth2")),
     ("rabbitmq_event_exchange", Some("event_exchange")),
     ("rabbitmq_management", Some("management")),
+    ("rabbitmq_mqtt", Some("mqtt")),
     ("rabbitmq_prometheus", Some("prometheus")),
+    ("rabbitmq_stomp", Some("stomp")),
     ("rabbitmq_trust_store", Some("trust_store")),
     ("rabbitmq_web_dispatch", Some("http_dispatch")),
+    ("rabbitmq_web_mqtt", Some("web_mqtt")),
+    ("rabbitmq_web_stomp", Some("web_stomp")),
 ];
 
 /// Words that mark a parameter as concerning who may connect or what they may do.
@@ -130,7 +135,8 @@ impl Settings {
                         "the value of `{application}.{name}` is not an Erlang term, so the \
                          parameters after it cannot be read. Correct or remove it"
                     );
-                    self.problem(origin, message);
+                    let family = Key::single(application.trim_start_matches("rabbitmq_"));
+                    self.refuse(&family, origin, message);
                 }
                 match is_translated(application) || (application, *name) == DIST_INTERFACE {
                     true => self.add_parameter(application, name, &value, origin),
@@ -253,13 +259,19 @@ impl Settings {
 
     /// Stops the start if `key` concerns access, and warns otherwise.
     fn reject(&mut self, key: &Key, failure: &str, parameter: &str, origin: &str) {
-        if concerns_access(key) {
+        if crate::protocols::is_optional(key) {
+            self.refuse(
+                key,
+                origin,
+                format!("`{parameter}` cannot be followed: {failure}"),
+            );
+        } else if concerns_access(key) {
             let message = format!(
                 "`{parameter}` controls access and cannot be followed: {failure}. Change or remove it"
             );
             match crate::backends::is_backend_key(key) {
                 true => self.backend_problems.push((origin.to_owned(), message)),
-                false => self.problem(origin, message),
+                false => self.refuse(key, origin, message),
             }
         } else {
             let warning = format!("{origin}: `{parameter}` has no effect: {failure}");

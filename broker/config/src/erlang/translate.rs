@@ -54,6 +54,14 @@ const RENAMED: &[(&str, &str)] = &[
     ("prometheus.tcp_config", "prometheus.tcp"),
     ("prometheus.ssl_config", "prometheus.ssl"),
     ("prometheus.ssl.ssl_opts", "prometheus.ssl"),
+    ("mqtt.num_ssl_acceptors", "mqtt.num_acceptors.ssl"),
+    ("stomp.num_ssl_acceptors", "stomp.num_acceptors.ssl"),
+    ("stomp.default_user.login", "stomp.default_user"),
+    ("stomp.default_user.passcode", "stomp.default_pass"),
+    ("web_mqtt.tcp_config", "web_mqtt.tcp"),
+    ("web_mqtt.ssl_config", "web_mqtt.ssl"),
+    ("web_stomp.tcp_config", "web_stomp.tcp"),
+    ("web_stomp.ssl_config", "web_stomp.ssl"),
 ];
 
 /// The keys that one parameter stands for.
@@ -88,6 +96,17 @@ impl Translation {
             _ if self.add_backend_parameter(path, term) => Some(()),
             ("tcp_listeners", _) => self.listeners("listeners.tcp", term),
             ("ssl_listeners", _) => self.listeners("listeners.ssl", term),
+            ("mqtt.tcp_listeners", _) => self.listeners("mqtt.listeners.tcp", term),
+            ("mqtt.ssl_listeners", _) => self.listeners("mqtt.listeners.ssl", term),
+            ("stomp.tcp_listeners", _) => self.listeners("stomp.listeners.tcp", term),
+            ("stomp.ssl_listeners", _) => self.listeners("stomp.listeners.ssl", term),
+            ("stomp.default_user", Term::List(items)) if items.is_empty() => {
+                self.set(path.clone(), "none")
+            }
+            ("mqtt.subscription_ttl", Term::Atom(off)) if off == "undefined" => self.set(
+                Key::dotted("mqtt.max_session_expiry_interval_seconds"),
+                "infinity",
+            ),
             ("loopback_users", _) => self.names(path, term, "guest"),
             ("default_user_tags", _) => self.names(path, term, "administrator"),
             ("default_permissions", _) => self.permissions(path, term),

@@ -338,44 +338,10 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
         ]
         "amqp1_0." [
             "convert_amqp091_headers_to_app_props" "convert_app_props_to_amqp091_headers"
-            "default_user" "default_vhost" "protocol_strict_mode"
+            "protocol_strict_mode"
         ]
-        "" [
-            "aws.prefer_imdsv2" "event_exchange.protocol"
-            "link_max_per_session" "session_max_per_connection"
-        ]
-        "mqtt." [
-            "allow_anonymous" "default_pass" "default_user" "disconnect_on_unauthorized"
-            "durable_queue_type" "exchange" "login_timeout" "mailbox_soft_limit" "max_connections"
-            "max_packet_size_authenticated" "max_packet_size_unauthenticated"
-            "max_session_expiry_interval_seconds" "message_interceptors.$stage.$name.$key"
-            "num_acceptors.ssl" "num_acceptors.tcp" "prefetch" "proxy_protocol"
-            "retained_message_store" "retained_message_store.max_messages"
-            "retained_message_store.max_size_bytes" "retained_message_store_dets_sync_interval"
-            "sparkplug" "ssl_cert_client_id_from" "ssl_cert_login" "ssl_cert_login_san_index"
-            "ssl_cert_login_san_type" "subscription_ttl" "tcp_listen_options" "topic_alias_maximum"
-            "vhost"
-        ]
-        "mqtt.listeners." ["ssl" "ssl.$name" "tcp" "tcp.$name"]
-        "mqtt.tcp_listen_options." [
-            "backlog" "buffer" "delay_send" "dontroute" "exit_on_close" "fd" "high_msgq_watermark"
-            "high_watermark" "keepalive" "linger.on" "linger.timeout" "low_msgq_watermark"
-            "low_watermark" "nodelay" "port" "priority" "recbuf" "send_timeout" "send_timeout_close"
-            "sndbuf" "tos"
-        ]
-        "stomp." [
-            "default_nack_requeue" "default_pass" "default_topic_exchange" "default_user"
-            "default_vhost" "hide_server_info" "implicit_connect" "login_timeout" "max_connections"
-            "max_frame_size" "max_frame_size_unauthenticated" "num_acceptors.ssl"
-            "num_acceptors.tcp" "proxy_protocol" "ssl_cert_login" "tcp_listen_options"
-        ]
-        "stomp.listeners." ["ssl" "ssl.$name" "tcp" "tcp.$name"]
-        "stomp.tcp_listen_options." [
-            "backlog" "buffer" "delay_send" "dontroute" "exit_on_close" "fd" "high_msgq_watermark"
-            "high_watermark" "keepalive" "linger.on" "linger.timeout" "low_msgq_watermark"
-            "low_watermark" "nodelay" "port" "priority" "recbuf" "send_timeout" "send_timeout_close"
-            "sndbuf" "tos"
-        ]
+        "" ["aws.prefer_imdsv2" "event_exchange.protocol"]
+        "mqtt." ["message_interceptors.$stage.$name.$key" "sparkplug"]
         "stream." [
             "advertised_host" "advertised_port" "advertised_tls_host" "advertised_tls_port"
             "credits_required_for_unblocking" "data_dir" "frame_max" "heartbeat" "initial_credits"
@@ -392,36 +358,46 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
             "low_watermark" "nodelay" "port" "priority" "recbuf" "send_timeout" "send_timeout_close"
             "sndbuf" "tos"
         ]
+    }
+    "Retained messages are always stored and replicated." => {
+        "mqtt." ["retained_message_store" "retained_message_store_dets_sync_interval"]
+    }
+    "Tunes the sockets or the web server of RabbitMQ's plugin." => {
+        "mqtt." ["num_acceptors.ssl" "num_acceptors.tcp" "tcp_listen_options"]
+        "mqtt.tcp_listen_options." [
+            "buffer" "delay_send" "dontroute" "exit_on_close" "fd" "high_msgq_watermark"
+            "high_watermark" "linger.on" "linger.timeout" "low_msgq_watermark" "low_watermark"
+            "port" "priority" "send_timeout" "send_timeout_close" "tos"
+        ]
         "web_mqtt." [
-            "allow_origins" "allow_origins.$name" "hsts.policy" "max_connections"
-            "num_acceptors.ssl" "num_acceptors.tcp" "proxy_protocol" "use_file_handle_cache"
-            "ws_opts.compress" "ws_opts.idle_timeout" "ws_opts.max_frame_size" "ws_path"
+            "hsts.policy" "num_acceptors.ssl" "num_acceptors.tcp" "use_file_handle_cache"
+            "ws_opts.compress" "ws_opts.idle_timeout"
         ]
         "web_mqtt.cowboy_opts." [
             "idle_timeout" "max_empty_lines" "max_header_name_length" "max_header_value_length"
             "max_headers" "max_keepalive" "max_request_line_length" "timeout"
         ]
         "web_mqtt.ssl." [
-            "backlog" "cacertfile" "certfile" "ciphers.$cipher" "client_renegotiation" "crl_check"
-            "depth" "honor_cipher_order" "honor_ecc_order" "ip" "keyfile" "listener" "password"
-            "port" "reuse_sessions" "secure_renegotiate" "versions.$version"
+            "client_renegotiation" "honor_cipher_order" "honor_ecc_order" "reuse_sessions"
+            "secure_renegotiate"
         ]
-        "web_mqtt.tcp." ["backlog" "ip" "listener" "port"]
+        "stomp." ["num_acceptors.ssl" "num_acceptors.tcp" "tcp_listen_options"]
+        "stomp.tcp_listen_options." [
+            "buffer" "delay_send" "dontroute" "exit_on_close" "fd" "high_msgq_watermark"
+            "high_watermark" "linger.on" "linger.timeout" "low_msgq_watermark" "low_watermark"
+            "port" "priority" "send_timeout" "send_timeout_close" "tos"
+        ]
         "web_stomp." [
-            "allow_origins" "allow_origins.$name" "hsts.policy" "max_connections"
-            "num_acceptors.ssl" "num_acceptors.tcp" "port" "proxy_protocol" "use_file_handle_cache"
-            "use_http_auth" "ws_frame" "ws_opts.compress" "ws_opts.idle_timeout"
-            "ws_opts.max_frame_size" "ws_path"
+            "hsts.policy" "num_acceptors.ssl" "num_acceptors.tcp" "use_file_handle_cache"
+            "ws_opts.compress" "ws_opts.idle_timeout"
         ]
         "web_stomp.cowboy_opts." [
             "idle_timeout" "max_empty_lines" "max_header_name_length" "max_header_value_length"
             "max_headers" "max_keepalive" "max_request_line_length" "timeout"
         ]
         "web_stomp.ssl." [
-            "backlog" "cacertfile" "certfile" "ciphers.$cipher" "client_renegotiation" "crl_check"
-            "depth" "honor_cipher_order" "honor_ecc_order" "ip" "keyfile" "listener" "password"
-            "port" "reuse_sessions" "secure_renegotiate" "versions.$version"
+            "client_renegotiation" "honor_cipher_order" "honor_ecc_order" "reuse_sessions"
+            "secure_renegotiate"
         ]
-        "web_stomp.tcp." ["backlog" "ip" "listener" "port"]
     }
 };

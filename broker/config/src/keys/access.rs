@@ -25,17 +25,7 @@ pub(super) const KEYS: &[KeySpec] = &[
                 ("ANONYMOUS", |_| ()),
             ]),
         ),
-        "SASL mechanisms, in the order they are offered. `ANONYMOUS` is never offered, and needs `anonymous_login_user = none`.",
-    ),
-    KeySpec::absent(
-        "anonymous_login_user",
-        &["none"],
-        "Leveret has no anonymous login.",
-    ),
-    KeySpec::accepted(
-        "anonymous_login_pass",
-        Kind::Text(|_, _| ()),
-        "Leveret has no anonymous login.",
+        "SASL mechanisms, in the order they are offered. `ANONYMOUS` is offered only over AMQP 1.0, also when no mechanism is given.",
     ),
     KeySpec::list(
         "loopback_users.$user",

@@ -12,6 +12,7 @@ mod limits;
 mod log;
 mod net;
 mod own;
+mod protocols;
 mod restrictions;
 mod unknown;
 
@@ -21,7 +22,7 @@ use crate::kind::Kind;
 use crate::reader::Key;
 use crate::restrictions::Draft;
 pub(crate) use restrictions::PATTERN_VALIDATOR;
-pub(crate) use unknown::is_tolerated;
+pub(crate) use unknown::{is_tolerated, may_restrict};
 
 /// What is known of a key.
 #[derive(Clone, Copy)]
@@ -143,8 +144,10 @@ pub fn sections() -> [(&'static str, &'static [KeySpec]); 8] {
         LazyLock::new(|| [access::KEYS, restrictions::KEYS, &backends::TABLES.concat()].concat());
     static SERVICES: LazyLock<Vec<KeySpec>> =
         LazyLock::new(|| [cluster::KEYS, http::KEYS].concat());
+    static LISTENERS: LazyLock<Vec<KeySpec>> =
+        LazyLock::new(|| [net::KEYS, &protocols::TABLES.concat()].concat());
     [
-        ("Listeners and sockets", net::KEYS),
+        ("Listeners and sockets", LISTENERS.as_slice()),
         ("TLS", net::TLS_KEYS),
         ("Users and access", ACCESS.as_slice()),
         ("Limits and alarms", limits::KEYS),

@@ -17,6 +17,8 @@ const PASSIVE: &[&str] = &[
     "trust_store.directory",
     "trust_store.providers.$name",
     "trust_store.url",
+    "web_mqtt.allow_origins",
+    "web_stomp.allow_origins",
 ];
 
 /// The name with words at its free places.

@@ -7,7 +7,7 @@ use super::{Effect, find, rank, similar};
 use crate::erlang::concerns_access;
 use crate::reader::Key;
 
-/// Families that hold no restriction on Leveret's listeners.
+/// Families that hold no restriction on the listeners of AMQP and HTTP.
 const HARMLESS: &str = "amqp1_0 auth_cache auth_http auth_ldap auth_oauth2 aws \
     channel_interceptor cluster_formation cluster_partition_handling definitions.tls erlang \
     event_exchange log.$category.rotation log.console.color_esc_seqs log.console.formatter \
@@ -24,9 +24,11 @@ fn is_in(families: &str, key: &Key) -> bool {
 
 /// Whether a node may start although `key` is not in the table.
 pub(crate) fn is_tolerated(key: &Key) -> bool {
-    let resembles_used_key = || {
-        let meant = similar(key).and_then(|meant| find(&Key::from_shown(&meant)));
-        meant.is_some_and(|(_, spec)| spec.effect == Effect::Used)
-    };
-    is_in(HARMLESS, key) || is_in(MIXED, key) && !concerns_access(key) && !resembles_used_key()
+    is_in(HARMLESS, key) || is_in(MIXED, key) && !may_restrict(key)
+}
+
+/// Whether an unknown key may be a restriction, or a misspelled one.
+pub(crate) fn may_restrict(key: &Key) -> bool {
+    let meant = || similar(key).and_then(|meant| find(&Key::from_shown(&meant)));
+    concerns_access(key) || meant().is_some_and(|(_, spec)| spec.effect == Effect::Used)
 }

@@ -236,7 +236,7 @@ fn report_has_origins_and_no_secrets() {
         "heartbeat = 7  # advanced.config",
         "channel_max = 2047",
         "loopback_users.* = guest",
-        "mqtt.default_pass  # a.conf:3: Belongs to",
+        "mqtt.default_pass = ********  # a.conf:3",
     ] {
         assert!(report.contains(&format!("\n  {line}")), "{line}\n{report}");
     }

@@ -365,12 +365,7 @@ fn values_that_rabbitmq_takes_are_taken() {
         Limit::Absolute(1_000_000_000_000)
     );
     assert_eq!(config.access.mechanisms, [Mechanism::Plain]);
-    assert!(
-        conf(anonymous, &[])
-            .unwrap_err()
-            .contains("anonymous_login_user = none")
-    );
-    assert!(conf("anonymous_login_user = guest", &[]).is_err());
+    assert!(conf(anonymous, &[]).is_ok());
 }
 
 #[test]

@@ -1,0 +1,371 @@
+//! The settings of AMQP 1.0, MQTT, STOMP and WebSockets.
+//!
+//! Earlier releases ignored these keys, so a bad one must not stop the start. It may be a
+//! restriction, so it keeps its protocol's ports closed instead.
+
+use std::net::{IpAddr, Ipv4Addr};
+
+use crate::config::{Config, IgnoredSetting, ListenAddr, ListenHost, TcpOptions, TlsConfig};
+use crate::files::Settings;
+use crate::reader::Key;
+use crate::restrictions::Draft;
+use crate::{CertLogin, SanKind, TlsLimits};
+
+const PORTS_CLOSED: &str = "The ports of this protocol stay closed until the setting is corrected.";
+const NO_ANONYMOUS: &str = "Anonymous logins are refused until the setting is corrected.";
+const DEFAULT_APPLIES: &str = "The default applies until the setting is corrected.";
+
+/// What a client listener speaks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Protocol {
+    /// AMQP 0-9-1 or 1.0, as the client's protocol header says.
+    Amqp,
+    /// MQTT.
+    Mqtt,
+    /// STOMP.
+    Stomp,
+    /// MQTT over WebSockets.
+    WebMqtt,
+    /// STOMP over WebSockets.
+    WebStomp,
+}
+
+impl Protocol {
+    /// The protocols that listen only if a plugin or a key asks for it.
+    pub const OPTIONAL: [Self; 4] = [Self::Mqtt, Self::Stomp, Self::WebMqtt, Self::WebStomp];
+
+    /// The plugin, the names of a listener without and with TLS, and the default port.
+    const fn facts(self) -> (&'static str, &'static str, &'static str, u16) {
+        match self {
+            Self::Amqp => ("rabbitmq_amqp1_0", "amqp", "amqp/ssl", 5672),
+            Self::Mqtt => ("rabbitmq_mqtt", "mqtt", "mqtt/ssl", 1883),
+            Self::Stomp => ("rabbitmq_stomp", "stomp", "stomp/ssl", 61613),
+            Self::WebMqtt => (
+                "rabbitmq_web_mqtt",
+                "http/web-mqtt",
+                "https/web-mqtt",
+                15675,
+            ),
+            Self::WebStomp => (
+                "rabbitmq_web_stomp",
+                "http/web-stomp",
+                "https/web-stomp",
+                15674,
+            ),
+        }
+    }
+
+    /// The name of RabbitMQ's plugin.
+    pub fn plugin(self) -> &'static str {
+        self.facts().0
+    }
+
+    /// The optional protocol of a plugin.
+    pub fn of_plugin(name: &str) -> Option<Self> {
+        Self::OPTIONAL.into_iter().find(|it| it.plugin() == name)
+    }
+
+    /// The first word of the protocol's keys.
+    pub fn key(self) -> &'static str {
+        self.plugin().trim_start_matches("rabbitmq_")
+    }
+
+    /// RabbitMQ's name for a listener.
+    pub fn listener(self, tls: bool) -> &'static str {
+        if tls { self.facts().2 } else { self.facts().1 }
+    }
+
+    /// The protocol of the listener with this name, if it serves clients of queues.
+    pub fn of_listener(name: &str) -> Option<Self> {
+        let mut all = Self::OPTIONAL.into_iter().chain([Self::Amqp]);
+        all.find(|it| it.listener(false) == name || it.listener(true) == name)
+    }
+
+    /// The protocol without WebSockets.
+    pub fn carried(self) -> Self {
+        match self {
+            Self::WebMqtt => Self::Mqtt,
+            Self::WebStomp => Self::Stomp,
+            other => other,
+        }
+    }
+
+    /// Whether the protocol runs over WebSockets.
+    pub fn is_web(self) -> bool {
+        self.carried() != self
+    }
+}
+
+/// Defines a struct of settings together with its defaults.
+macro_rules! settings {
+    ($($(#[$about:meta])* struct $name:ident {
+        $($(#[$doc:meta])* $vis:vis $field:ident: $kind:ty $(= $default:expr)?,)*
+    })*) => {$(
+        $(#[$about])*
+        #[derive(Debug, Clone, PartialEq, Eq)]
+        #[non_exhaustive]
+        pub struct $name {
+            $($(#[$doc])* $vis $field: $kind,)*
+        }
+
+        impl Default for $name {
+            fn default() -> Self {
+                Self { $($field: settings!(@default $($default)?),)* }
+            }
+        }
+    )*};
+    (@default) => { Default::default() };
+    (@default $value:expr) => { $value };
+}
+
+settings! {
+    /// The settings of all protocols beside AMQP 0-9-1.
+    struct Protocols {
+        /// AMQP 1.0.
+        pub amqp10: Amqp10Settings,
+        /// MQTT.
+        pub mqtt: MqttSettings,
+        /// STOMP.
+        pub stomp: StompSettings,
+        pub(crate) anonymous_user: String = "guest".into(),
+        pub(crate) anonymous_password: String = "guest".into(),
+        services: [ServiceSettings; 5],
+    }
+
+    /// The settings of AMQP 1.0.
+    struct Amqp10Settings {
+        /// Maximum sessions of a connection.
+        pub session_max: u16 = 64,
+        /// Maximum links of a session.
+        pub link_max: u32 = 256,
+        /// The virtual host of a client that names none, in place of `default_vhost`.
+        pub default_vhost: Option<String>,
+        /// The addresses of RabbitMQ 3 are accepted.
+        pub permits_v1_addresses: bool = true,
+        /// The credit of a publisher's link.
+        pub link_credit: u32 = 170,
+        /// The transfers that a session may have in flight.
+        pub incoming_window: u32 = 400,
+    }
+
+    /// The settings of MQTT.
+    struct MqttSettings {
+        /// The virtual host of a client that names none.
+        pub vhost: String = "/".into(),
+        /// The topic exchange.
+        pub exchange: String = "amq.topic".into(),
+        /// Maximum unacknowledged deliveries of a client.
+        pub prefetch: u16 = 10,
+        /// A client with a certificate logs in with it.
+        pub ssl_cert_login: bool,
+        /// A refused operation ends the connection.
+        pub disconnect_on_unauthorized: bool = true,
+        /// Lasting sessions use quorum queues.
+        pub quorum_queues: bool,
+        /// The longest session expiry; `u32::MAX` is unlimited.
+        pub max_session_expiry_s: u32 = 86_400,
+        /// The messages that may wait for a clean QoS 0 subscriber; 0 is unlimited.
+        pub mailbox_soft_limit: u32 = 200,
+        /// The largest packet before the login.
+        pub max_packet_size_unauthenticated: u32 = 64 << 10,
+        /// The largest packet after the login.
+        pub max_packet_size_authenticated: u32 = 16 << 20,
+        /// Maximum topic aliases of a client.
+        pub topic_alias_maximum: u16 = 16,
+        /// Maximum number of retained messages.
+        pub retained_max_messages: u64 = 100_000,
+        /// Maximum bytes of retained messages.
+        pub retained_max_bytes: u64 = 64 << 20,
+        /// The client id must be a name in the client's certificate.
+        pub client_id_from_certificate: bool,
+        /// That name: its field, and the kind and index of an alternative name.
+        pub client_id_name: (CertLogin, SanKind, usize),
+    }
+
+    /// The settings of STOMP.
+    struct StompSettings {
+        /// The virtual host of a client that names none.
+        pub default_vhost: String = "/".into(),
+        /// The exchange of `/topic/` destinations.
+        pub topic_exchange: String = "amq.topic".into(),
+        /// NACK requeues unless its frame says otherwise.
+        pub nack_requeues: bool = true,
+        /// CONNECTED has no `server` header.
+        pub hide_server_info: bool,
+        /// A first frame other than CONNECT logs in without credentials.
+        pub implicit_connect: bool,
+        /// A client with a certificate logs in with it.
+        pub ssl_cert_login: bool,
+        /// The largest frame before the login.
+        pub max_frame_size_unauthenticated: u32 = 64 << 10,
+        /// The largest frame after the login.
+        pub max_frame_size: u32 = 4 << 20,
+        /// WebSocket messages are binary, not text.
+        pub binary_frames: bool,
+        /// The WebSocket request's `Authorization` header stands in for missing credentials.
+        pub use_http_auth: bool,
+    }
+
+    /// The listeners and logins of one protocol.
+    struct ServiceSettings {
+        /// The protocol's plugin is enabled.
+        pub is_enabled: bool,
+        /// The time for a login, in place of `handshake_timeout`.
+        pub login_timeout_ms: Option<u64>,
+        /// The path of the WebSocket.
+        pub path: String = "/ws".into(),
+        /// The origins from which browsers may open a WebSocket. Empty allows all.
+        pub origins: Vec<String>,
+        /// The largest WebSocket frame.
+        pub frame_bytes_max: Option<u64>,
+        /// Without and with TLS.
+        pub(crate) endpoints: [Endpoint; 2],
+        pub(crate) proxy_protocol: bool,
+        pub(crate) connections_max: Option<u64>,
+        pub(crate) tcp: TcpOptions = Config::default().net.tcp,
+        pub(crate) tls: TlsConfig = Config::default().tls,
+        pub(crate) tls_limits: TlsLimits,
+        pub(crate) allows_anonymous: bool = true,
+        pub(crate) anonymous_user: Option<String>,
+        pub(crate) anonymous_password: Option<String>,
+    }
+}
+
+/// Addresses, given as a list or as an interface and a port.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Endpoint {
+    pub(crate) listed: Option<Vec<ListenAddr>>,
+    pub(crate) ip: Option<IpAddr>,
+    pub(crate) port: Option<u16>,
+}
+
+impl Endpoint {
+    fn addresses(&self, default_port: Option<u16>) -> Vec<ListenAddr> {
+        let host = ListenHost::Ip(self.ip.unwrap_or(Ipv4Addr::LOCALHOST.into()));
+        let single = self
+            .port
+            .or(default_port)
+            .map(|port| ListenAddr { host, port });
+        self.listed.clone().unwrap_or(Vec::from_iter(single))
+    }
+}
+
+impl Protocols {
+    /// The listeners and logins of `protocol`.
+    pub fn service(&self, protocol: Protocol) -> &ServiceSettings {
+        &self.services[protocol as usize]
+    }
+
+    pub(crate) fn service_mut(&mut self, protocol: Protocol) -> &mut ServiceSettings {
+        &mut self.services[protocol as usize]
+    }
+
+    /// The user and the password of a client without credentials, if it may log in.
+    pub fn anonymous_login(&self, protocol: Protocol) -> Option<(&str, &str)> {
+        let service = self.service(protocol.carried());
+        let user = service
+            .anonymous_user
+            .as_ref()
+            .unwrap_or(&self.anonymous_user);
+        let password = service
+            .anonymous_password
+            .as_ref()
+            .unwrap_or(&self.anonymous_password);
+        (service.allows_anonymous && user != "none").then_some((user, password))
+    }
+
+    /// Enables the plugin of `protocol` and, as RabbitMQ does, that of the protocol it carries.
+    pub fn enable(&mut self, protocol: Protocol) {
+        self.service_mut(protocol).is_enabled = true;
+        self.service_mut(protocol.carried()).is_enabled = true;
+    }
+
+    /// `config` with the listeners of an optional protocol in place of AMQP's, if it has any.
+    pub fn listener(&self, protocol: Protocol, config: &Config) -> Option<(Config, TlsLimits)> {
+        let service = self.service(protocol);
+        let [plain, secure] = &service.endpoints;
+        let has_default = service.is_enabled || plain.ip.is_some();
+        let plain = plain.addresses(has_default.then_some(protocol.facts().3));
+        let secure = secure.addresses(None);
+        let closes = |it: &IgnoredSetting| {
+            let family = it.key.split('.').next().unwrap_or_default();
+            it.why == PORTS_CLOSED && [protocol.key(), protocol.carried().key()].contains(&family)
+        };
+        if plain.is_empty() && secure.is_empty() || config.ignored.iter().any(closes) {
+            return None;
+        }
+        let (own, keys) = (&service.tls, config.section(protocol.key()).section("ssl"));
+        let has_certificate = own.cert_file.is_some() || own.key_file.is_some();
+        let mut limits = service.tls_limits.clone();
+        limits.files = keys.tls_file_options();
+        limits.inherit(&config.restrictions().amqp_tls, has_certificate);
+        let mut config = config.clone();
+        let (net, tls) = (&mut config.net, &mut config.tls);
+        (net.tcp_listeners, net.tls_listeners) = (plain, secure);
+        net.proxy_protocol = service.proxy_protocol;
+        net.connection_max = service.connections_max;
+        net.tcp = service.tcp.clone();
+        // The limits decide the versions.
+        tls.versions.clear();
+        if has_certificate {
+            (tls.cert_file, tls.key_file) = (own.cert_file.clone(), own.key_file.clone());
+        }
+        if has_certificate || keys.get("verify").is_some() {
+            (tls.verify_peer, tls.require_peer_cert) = (own.verify_peer, false);
+        }
+        tls.require_peer_cert |= own.require_peer_cert;
+        tls.verify_peer |= own.require_peer_cert;
+        tls.ca_file = own.ca_file.clone().or(tls.ca_file.take());
+        Some((config, limits))
+    }
+}
+
+impl Config {
+    /// Derives the settings of the protocols. Call it once and keep the result.
+    pub fn protocols(&self) -> Protocols {
+        let mut all = Draft::of_given(self).protocols;
+        let mechanisms = self.section("auth_mechanisms").list("");
+        all.service_mut(Protocol::Amqp).allows_anonymous =
+            mechanisms.is_empty() || mechanisms.iter().any(|it| it == "ANONYMOUS");
+        let is_refused = self.ignored.iter().any(|it| it.why == NO_ANONYMOUS);
+        for service in &mut all.services {
+            service.allows_anonymous &= !is_refused;
+        }
+        all
+    }
+}
+
+impl Settings {
+    /// Reports a setting that cannot be followed. It stops the start unless it is a protocol's.
+    pub(crate) fn refuse(&mut self, key: &Key, origin: &str, message: String) {
+        let Some(why) = consequence(key) else {
+            return self.problem(origin, message);
+        };
+        self.warnings.push(format!("{origin}: {message}. {why}"));
+        let (key, origin) = (key.to_string(), origin.to_owned());
+        self.ignored.push(IgnoredSetting { key, origin, why });
+    }
+}
+
+/// Whether `key` belongs to a protocol with ports of its own.
+pub(crate) fn is_optional(key: &Key) -> bool {
+    consequence(key) == Some(PORTS_CLOSED)
+}
+
+/// What follows from a bad value of `key`, if the node still starts.
+fn consequence(key: &Key) -> Option<&'static str> {
+    match key.words().first()?.as_str() {
+        "mqtt" | "stomp" | "web_mqtt" | "web_stomp" => Some(PORTS_CLOSED),
+        "anonymous_login_pass" | "amqp1_0" => Some(NO_ANONYMOUS),
+        "deprecated_features"
+        | "link_max_per_session"
+        | "max_incoming_window"
+        | "max_link_credit"
+        | "session_max_per_connection" => Some(DEFAULT_APPLIES),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,89 @@
+use super::*;
+
+fn ports(config: &Config) -> Vec<String> {
+    let of = |protocol: Protocol| {
+        let net = config.protocols().listener(protocol, config)?.0.net;
+        let all = net.tcp_listeners.into_iter().chain(net.tls_listeners);
+        Some(all.map(move |address| format!("{} {address}", protocol.key())))
+    };
+    Protocol::OPTIONAL
+        .into_iter()
+        .filter_map(of)
+        .flatten()
+        .collect()
+}
+
+fn conf(text: &str) -> Config {
+    Config::from_text(text, "a.conf").unwrap()
+}
+
+#[test]
+fn only_a_plugin_or_a_listener_key_opens_a_port() {
+    for (text, expected) in [
+        ("mqtt.prefetch = 5\nweb_stomp.ws_frame = binary", ""),
+        ("leveret.plugins.mqtt = true", "mqtt 127.0.0.1:1883"),
+        ("leveret.plugins.mqtt = true\nmqtt.listeners.tcp = none", ""),
+        (
+            "leveret.plugins.web_stomp = true",
+            "stomp 127.0.0.1:61613, web_stomp 127.0.0.1:15674",
+        ),
+        ("stomp.listeners.ssl.1 = 7", "stomp 7"),
+        ("web_mqtt.tcp.port = 7", "web_mqtt 127.0.0.1:7"),
+        ("web_mqtt.tcp.ip = 0.0.0.0", "web_mqtt 0.0.0.0:15675"),
+    ] {
+        assert_eq!(ports(&conf(text)).join(", "), expected, "{text}");
+    }
+}
+
+#[test]
+fn bad_setting_closes_only_its_protocol() {
+    for bad in [
+        "mqtt.allow_anonymous = no",
+        "mqtt.allow_anonymus = false",
+        "mqtt.default_pass = $(UNSET)",
+        "mqtt.default_pass = encrypted:AAAA",
+        "mqtt.listeners.tcp.2 = nowhere",
+    ] {
+        let text = format!("leveret.plugins.web_mqtt = true\nstomp.listeners.tcp.1 = 7\n{bad}");
+        assert_eq!(ports(&conf(&text)), ["stomp 7"], "{bad}");
+    }
+    assert_eq!(
+        conf("link_max_per_session = x").protocols().amqp10.link_max,
+        256
+    );
+}
+
+#[test]
+fn erlang_terms_configure_the_protocols() {
+    let mut settings = Settings::text_only();
+    let terms = r#"[{rabbitmq_mqtt, [{tcp_listeners, [7]}, {allow_anonymous, 3}]},
+        {rabbitmq_stomp, [{tcp_listeners, [8]}, {default_user, [{login, "a"}, {passcode, "b"}]}]},
+        {rabbitmq_web_stomp, [{tcp_config, [{port, 9}]}]}]."#;
+    settings.add_terms(terms, "advanced.config");
+    let config = crate::load::apply(settings, &|_| None).unwrap().config;
+    assert_eq!(ports(&config), ["stomp 8", "web_stomp 127.0.0.1:9"]);
+    assert_eq!(
+        config.protocols().anonymous_login(Protocol::WebStomp),
+        Some(("a", "b"))
+    );
+}
+
+#[test]
+fn anonymous_logins_follow_their_keys() {
+    for (text, expected) in [
+        ("", [true; 3]),
+        ("anonymous_login_user = none", [false; 3]),
+        ("anonymous_login_pass = $(UNSET)", [false; 3]),
+        ("auth_mechanisms.1 = PLAIN", [false, true, true]),
+        ("amqp1_0.default_user = none", [false, true, true]),
+        ("mqtt.allow_anonymous = false", [true, false, true]),
+    ] {
+        let all = conf(text).protocols();
+        let protocols = [Protocol::Amqp, Protocol::WebMqtt, Protocol::Stomp];
+        assert_eq!(
+            protocols.map(|it| all.anonymous_login(it).is_some()),
+            expected,
+            "{text}"
+        );
+    }
+}
