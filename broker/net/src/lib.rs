@@ -25,5 +25,5 @@ pub mod worker;
 
 pub use bind::{BindError, bind, listen};
 pub use listeners::{Accepted, ListenError, Listeners, LocalAddr, Serving, Stopped};
-pub use stats::{ConnectionSlot, Counters};
+pub use stats::{ConnectionLimit, ConnectionSlot, Counters};
 pub use stream::Stream;

@@ -4,8 +4,8 @@ use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use leveret_config::{Config, NetConfig, TlsLimits};
@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use crate::bind::{BindError, listen, set_options};
 use crate::descriptors;
 use crate::proxy;
-use crate::stats::{ConnectionSlot, Counters, Stats};
+use crate::stats::{ConnectionLimit, ConnectionSlot, Counters, Stats};
 use crate::stream::Stream;
 use crate::tls::{Handshakes, TlsError, TlsInfo, TlsState, info};
 
@@ -88,6 +88,8 @@ struct Shared {
     /// File descriptors from this number on are not for connections.
     descriptors: u64,
     stats: Arc<Stats>,
+    /// The limit that these listeners share with others.
+    outer_limit: OnceLock<ConnectionLimit>,
 }
 
 impl Listeners {
@@ -114,6 +116,7 @@ impl Listeners {
             handshakes: Handshakes::new(),
             descriptors: descriptors::for_connections(),
             stats: Arc::default(),
+            outer_limit: OnceLock::new(),
         };
         Ok(Self::listen(Arc::new(shared)).await?)
     }
@@ -148,6 +151,21 @@ impl Listeners {
             })
         };
         self.sockets.iter().filter_map(local).collect()
+    }
+
+    /// The limit on the connections of these listeners.
+    pub fn limit(&self) -> ConnectionLimit {
+        ConnectionLimit(
+            Arc::clone(&self.shared.stats),
+            self.shared.net.connection_max,
+        )
+    }
+
+    /// Makes the connections count towards `limit` too. Reopened listeners keep their first one.
+    #[must_use]
+    pub fn within(self, limit: ConnectionLimit) -> Self {
+        self.shared.outer_limit.get_or_init(|| limit);
+        self
     }
 
     /// Begins to accept. `handler` is called once for every connection that AMQP can begin on, and
@@ -312,7 +330,8 @@ fn begin<S: Transport, H, F>(
     if matches!(&stream, TcpStream::Os(it) if it.as_raw_fd() as u64 >= shared.descriptors) {
         max = Some(max.unwrap_or(u64::MAX).min(descriptors::SHARE));
     }
-    let Some(slot) = shared.stats.open(max) else {
+    let slot = shared.stats.open(max);
+    let Some(slot) = slot.and_then(|it| it.within(shared.outer_limit.get())) else {
         tracing::warn!(
             %peer,
             "connection refused because connection_max or the open-file limit is reached. Raise \

@@ -45,13 +45,27 @@ impl Stats {
             self.over_limit.fetch_add(1, Ordering::Relaxed);
             return None;
         }
-        Some(ConnectionSlot(Arc::clone(self)))
+        Some(ConnectionSlot(Arc::clone(self), None))
     }
 }
 
 /// A place among the `connection_max` open connections; given back when it is dropped.
 #[derive(Debug)]
-pub struct ConnectionSlot(Arc<Stats>);
+pub struct ConnectionSlot(Arc<Stats>, Option<Box<ConnectionSlot>>);
+
+/// The `connection_max` of some listeners, for others to share.
+#[derive(Debug, Clone)]
+pub struct ConnectionLimit(pub(crate) Arc<Stats>, pub(crate) Option<u64>);
+
+impl ConnectionSlot {
+    /// Also takes a slot of `limit`, if one is free.
+    pub(crate) fn within(mut self, limit: Option<&ConnectionLimit>) -> Option<Self> {
+        if let Some(ConnectionLimit(stats, max @ Some(_))) = limit {
+            self.1 = Some(Box::new(stats.open(*max)?));
+        }
+        Some(self)
+    }
+}
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {

@@ -1,13 +1,13 @@
-//! Accepts AMQP clients while the node may serve them, and disconnects them when it may not.
+//! Accepts clients while the node may serve them, and disconnects them when it may not.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_config::PartitionHandling;
+use leveret_config::{PartitionHandling, Protocol};
 use leveret_net::{Listeners, Serving};
 use leveret_node::{ConnectionInfo, Node, Presence, STOPPED};
 
-use crate::transport::task;
+use crate::transport::{self, optional};
 
 /// The connection.close text when a node pauses in a minority.
 const MINORITY_REASON: &str = "broker forced connection closure with reason 'partition: this node hears no majority of the cluster'";
@@ -64,6 +64,7 @@ pub(super) async fn follow_serving_state(node: &Arc<Node>, serving: &mut Option<
                     "listeners are suspended; open connections stay, and new ones are refused. \
                      Run `leveret ctl resume_listeners` to accept them"
                 );
+                optional::close(node).await;
                 stopped = Some(open.stop().await);
             }
             (open, Some(reason)) => {
@@ -82,6 +83,7 @@ pub(super) async fn follow_serving_state(node: &Arc<Node>, serving: &mut Option<
                         "closing all client connections (clients are sent away): {reason}; their \
                          unacknowledged messages are requeued. {advice}"
                     );
+                    optional::close(node).await;
                     stopped = Some(open.stop().await);
                     since_ms = 0;
                 }
@@ -109,7 +111,7 @@ pub(super) async fn follow_serving_state(node: &Arc<Node>, serving: &mut Option<
                     Ok(listeners) => {
                         tracing::info!("listening again; the node accepts clients");
                         failed = None;
-                        *serving = Some(serve_listeners(listeners, node));
+                        *serving = Some(serve_listeners(listeners, node).await);
                     }
                     // After a network failure, an address or DNS may come back later than the
                     // peers.
@@ -131,10 +133,9 @@ pub(super) async fn follow_serving_state(node: &Arc<Node>, serving: &mut Option<
     }
 }
 
-pub(super) fn serve_listeners(listeners: Listeners, node: &Arc<Node>) -> Serving {
+/// Accepts clients of all protocols. AMQP comes last, because scripts wait for its port.
+pub(super) async fn serve_listeners(listeners: Listeners, node: &Arc<Node>) -> Serving {
+    optional::open(node, listeners.limit()).await;
     let node = Arc::clone(node);
-    listeners.accept(move |accepted| {
-        let node = Arc::clone(&node);
-        async move { task::serve(node, accepted).await }
-    })
+    listeners.accept(move |accepted| transport::serve(Arc::clone(&node), accepted, Protocol::Amqp))
 }

@@ -81,7 +81,10 @@ pub(super) async fn serve(
     // Accept clients last, so that they find all services running. A node that was reset waits for
     // `start_app`.
     let accepts_clients = node.serving_state().presence() != Presence::Stopped;
-    let mut serving = accepts_clients.then(|| serve_listeners(listeners, &node));
+    let mut serving = match accepts_clients.then_some(listeners) {
+        Some(listeners) => Some(serve_listeners(listeners, &node).await),
+        None => None,
+    };
     node.serving_state().set_listening(accepts_clients);
     node.base().readiness().set_not_ready_reason(None);
     super::announce::started(&node, accepts_clients);
@@ -151,6 +154,7 @@ pub(super) async fn serve(
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     drop((ctl, management, shovels));
+    crate::transport::optional::close(&node).await;
     if let Some(serving) = serving {
         serving.stop().await;
     }

@@ -79,6 +79,7 @@ pub fn connections(node: &Node, samples: Option<&Samples>) -> Vec<ConnectionRepo
             channels: c.channels.load(Ordering::Relaxed),
             connected_at_ms: node.queue_time().steady_to_wall(c.opened_ms),
         }
+        .with_protocol(c.protocol())
     };
     node.connections().sorted().iter().map(of).collect()
 }
@@ -208,7 +209,7 @@ pub(crate) fn histogram(from: &leveret_storage::Histogram, unit: f64) -> Histogr
     }
 }
 
-/// This node's listeners, including AMQP listeners that are currently closed.
+/// This node's listeners, including client listeners that are currently closed.
 pub fn listeners(node: &Node) -> Vec<ListenerReport> {
     let amqp = node
         .admin()
@@ -219,7 +220,9 @@ pub fn listeners(node: &Node) -> Vec<ListenerReport> {
             let protocol = if tls { "amqp/ssl" } else { "amqp" };
             (address, protocol.to_owned())
         });
+    let optional = crate::transport::optional::addresses(node).into_iter();
     let mut listeners: Vec<ListenerReport> = amqp
+        .chain(optional.map(|(protocol, at)| (at.address, protocol.listener(at.tls).to_owned())))
         .chain(node.admin().addresses().http_listeners())
         .map(|(address, protocol)| ListenerReport { address, protocol })
         .collect();
@@ -249,7 +252,8 @@ pub fn own(node: &Node) -> NodeReport {
     let mut listeners = listeners(node);
     // A node that is drained, stopped, suspended or in a minority has no AMQP listeners.
     let takes_clients = node.serving_state().is_listening();
-    listeners.retain(|l| takes_clients || !l.protocol.starts_with("amqp"));
+    listeners
+        .retain(|l| takes_clients || leveret_config::Protocol::of_listener(&l.protocol).is_none());
     let view = node.admin().overview();
     let (groups, commit_us) = view.group_reports();
     let (failovers, pauses_ms) = view.leader_changes();

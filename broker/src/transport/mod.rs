@@ -1,7 +1,10 @@
-//! Drives AMQP connections over sockets and in-process pipes.
+//! Drives client connections over sockets and in-process pipes.
 
 mod in_process;
-pub(crate) mod task;
+pub(crate) mod optional;
+mod protocols;
+mod task;
 
 pub use in_process::dial;
-pub use task::serve_stream;
+pub(crate) use protocols::serve;
+pub use protocols::serve_stream;

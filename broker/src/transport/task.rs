@@ -1,22 +1,24 @@
-//! The task of one AMQP connection, and the only code that touches its socket.
+//! The task of one client connection, and the only code that touches its socket.
 //!
 //! One task both reads and writes. Each iteration reads from the socket, feeds the connection,
 //! processes its outbox and writes the output. The task sleeps when the socket is not readable, no
 //! output can be written and the outbox is empty.
+
+mod timeouts;
 
 use std::cell::Cell;
 use std::future::poll_fn;
 use std::io::IoSlice;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use leveret_amqp::connection::{Connection, Peer, Reading};
-use leveret_net::{Accepted, worker};
+use leveret_config::Protocol;
+use leveret_net::worker;
 use leveret_node::Node;
-use leveret_protocol::encode::put_heartbeat;
-use leveret_protocol::frame::frame_size;
+use leveret_node::session::{Flow, Lifecycle, ProtocolConnection, Reading};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 
@@ -33,17 +35,12 @@ const ITERATIONS_MAX: usize = 16;
 const TIME_SLICE: Duration = Duration::from_micros(250);
 /// Traffic below this size costs more in system calls and wakeups than in bytes.
 const SMALL_BYTES: u64 = 8 << 10;
-/// Timeout for the peer to answer connection.close, to read more of the output before close-ok, and
-/// to disconnect afterwards.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a publisher is throttled when its queue's consumers lag behind.
 ///
 /// Without this the backlog grows until bodies must be evicted from memory, which costs more than
 /// all other work together. The publisher wins easily when clients and broker share processors,
 /// because it has the lighter work.
 const THROTTLE: Duration = Duration::from_millis(1);
-/// Interval between timeout checks of a connection without heartbeats.
-const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 thread_local! {
     /// The read buffer shared by the connections of a thread. It holds nothing between polls.
@@ -65,12 +62,14 @@ enum Stage {
     Open,
     /// All output is sent, and further input is discarded.
     Draining,
+    /// The peer is gone, and the connection finishes its work without the socket.
+    Detached,
 }
 
-struct Task<S> {
+struct Task<S, C: ProtocolConnection + ?Sized> {
     node: Arc<Node>,
     stream: S,
-    connection: Connection,
+    connection: Box<C>,
     /// An incomplete frame, or input that was read while the connection was waiting.
     partial: Vec<u8>,
     /// Part of `partial` has not been passed to the connection yet.
@@ -92,7 +91,7 @@ struct Task<S> {
     /// The time of the last input, in milliseconds on the node's clock.
     last_read_ms: u64,
     last_write_ms: u64,
-    opened_ms: u64,
+    login_by_ms: u64,
     closing_since_ms: Option<u64>,
     /// Bytes received and number of reads.
     received: (u64, u64),
@@ -100,35 +99,45 @@ struct Task<S> {
     sent: (u64, u64),
 }
 
-/// Serves an accepted connection until it closes.
-pub async fn serve(node: Arc<Node>, accepted: Accepted<leveret_host::net::TcpStream>) {
-    let peer = Peer {
-        peer: accepted.peer,
-        local: accepted.local,
-        tls: accepted.tls.is_some(),
-        certificate_name: accepted
-            .tls
-            .as_ref()
-            .and_then(|tls| tls.peer.as_ref()?.login_name.clone()),
-        trusted: false,
-        within: false,
-        for_http: false,
-    };
-    let _slot = accepted.slot;
-    serve_stream(node, accepted.stream, peer).await;
+/// What a connection has before its task starts.
+pub(super) struct Start {
+    /// The deadline of the handshake, on the node's clock.
+    pub login_by_ms: u64,
+    /// The bytes that were already read.
+    pub input: Vec<u8>,
 }
 
-/// Serves an AMQP connection on any byte stream.
-pub async fn serve_stream<S>(node: Arc<Node>, stream: S, peer: Peer)
+impl Start {
+    pub fn now(node: &Node, protocol: Protocol) -> Start {
+        let service = node.sessions().protocols().service(protocol.carried());
+        let timeout = service
+            .login_timeout_ms
+            .or(node.config().net.handshake_timeout_ms);
+        Start {
+            login_by_ms: timeout.map_or(u64::MAX, |ms| node.now_ms() + ms),
+            input: Vec::new(),
+        }
+    }
+}
+
+/// Serves a connection on any byte stream until it closes.
+pub(super) fn drive<S, C>(
+    node: Arc<Node>,
+    stream: S,
+    connection: Box<C>,
+    start: Start,
+) -> impl Future<Output = ()>
 where
     S: AsyncRead + AsyncWrite + Unpin,
+    C: ProtocolConnection + ?Sized,
 {
     let now_ms = node.now_ms();
     let mut task = Task {
-        connection: Connection::new(Arc::clone(&node), peer),
+        connection,
         stream,
-        partial: Vec::new(),
-        has_unprocessed: false,
+        has_unprocessed: !start.input.is_empty(),
+        received: (start.input.len() as u64, u64::from(!start.input.is_empty())),
+        partial: start.input,
         peer_closed: false,
         unflushed: false,
         is_standalone: node.cluster().is_none(),
@@ -139,30 +148,29 @@ where
         throttle: None,
         last_read_ms: now_ms,
         last_write_ms: now_ms,
-        opened_ms: now_ms,
+        login_by_ms: start.login_by_ms,
         closing_since_ms: None,
-        received: (0, 0),
         sent: (0, 0),
         node,
     };
-    poll_fn(|cx| task.poll(cx)).await;
+    poll_fn(move |cx| task.poll(cx))
 }
 
-impl<S> Drop for Task<S> {
+impl<S, C: ProtocolConnection + ?Sized> Drop for Task<S, C> {
     fn drop(&mut self) {
         // Release consumers and exclusive queues even if the task is cancelled.
         self.connection.release();
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin, C: ProtocolConnection + ?Sized> Task<S, C> {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if self.awaits_slice(cx) {
             return Poll::Pending;
         }
         self.node.base().scheduler().note_activity();
         let may_yield = self.is_standalone && !std::mem::take(&mut self.has_yielded);
-        let queued = self.connection.outbox().queued_bytes() as u64;
+        let queued = self.connection.client().outbox().queued_bytes() as u64;
         if may_yield && worker::is_busy() && (1..SMALL_BYTES).contains(&queued) {
             // The publishers that are ready go first, so that their deliveries share one write.
             self.has_yielded = true;
@@ -174,7 +182,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
         let mut ticked = false;
         for iteration in 0..ITERATIONS_MAX {
             let is_first = iteration == 0;
-            let outbox = self.connection.outbox();
+            let outbox = self.connection.client().outbox();
             let was_woken = outbox.is_pending() && outbox.take_pending();
             let before = self.connection.reading();
             let mut progress = !self.is_throttled(cx) && self.read(cx);
@@ -189,8 +197,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
                     return Poll::Pending;
                 }
             }
-            if self.stage == Stage::Open {
-                let has_news = was_woken || ticked || self.connection.outbox().is_pending();
+            if self.stage != Stage::Draining {
+                let has_news =
+                    was_woken || ticked || self.connection.client().outbox().is_pending();
                 match has_news || is_first && !progress {
                     true => self.connection.poll(),
                     false => self.connection.poll_unwoken(),
@@ -205,9 +214,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
                 return Poll::Ready(());
             }
             if !progress {
-                self.connection.outbox().register(cx.waker());
-                if !self.connection.outbox().is_pending() {
-                    self.connection.set_traffic(self.received, self.sent);
+                self.connection.client().outbox().register(cx.waker());
+                if !self.connection.client().outbox().is_pending() {
+                    self.set_traffic();
                     self.connection.account(self.partial.capacity());
                     return Poll::Pending;
                 }
@@ -219,7 +228,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
                 break;
             }
         }
-        self.connection.set_traffic(self.received, self.sent);
+        self.set_traffic();
         // A connection with little traffic and no input left was only preempted.
         let traffic = (self.received.0 - received) + (self.sent.0 - sent);
         if traffic >= SMALL_BYTES || !self.partial.is_empty() {
@@ -232,6 +241,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
         Poll::Pending
     }
 
+    /// Publishes the socket's totals for the listings.
+    fn set_traffic(&self) {
+        let client = self.connection.client();
+        if let Some(info) = client.info() {
+            let flow = self.connection.flow();
+            info.traffic
+                .set(self.received, self.sent, flow, client.polled_ms());
+        }
+    }
+
     /// Whether the connection is busy, and other connections go first.
     fn awaits_slice(&mut self, cx: &mut Context<'_>) -> bool {
         self.next_slice
@@ -241,7 +260,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
 
     /// Whether the publisher is throttled. Starts the throttle if a queue reported congestion.
     fn is_throttled(&mut self, cx: &mut Context<'_>) -> bool {
-        if self.connection.take_congested() {
+        if self.connection.client_mut().take_congested() {
             self.throttle = Some(Box::pin(sleep(THROTTLE)));
         }
         let is_throttled = self
@@ -265,8 +284,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
     /// A waiting connection is still read, up to a limit, so that heartbeats and a disconnect are
     /// noticed.
     fn read(&mut self, cx: &mut Context<'_>) -> bool {
-        if self.stage == Stage::Draining {
-            return self.drain(cx);
+        match self.stage {
+            Stage::Open => {}
+            Stage::Draining => return self.drain(cx),
+            Stage::Detached => return false,
         }
         let accepts_input = match self.connection.reading() {
             Reading::Yes => true,
@@ -291,8 +312,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
             && !has_backlog
             && !self.peer_closed
             // Before the connection is open, input is the protocol header or a small frame.
-            && self.connection.is_open()
-            && let Some(size) = frame_size(&self.partial)
+            && self.connection.lifecycle() != Lifecycle::Handshake
+            && let Some(size) = self.connection.frame_size(&self.partial)
             && size > LARGE_FRAME_BYTES.max(self.partial.len())
         {
             return self.read_large(cx, size);
@@ -316,7 +337,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
                 Poll::Pending if start == 0 || !has_backlog => return false,
                 Poll::Pending => {}
                 Poll::Ready(Ok(()))
-                    if read == 0 && (accepts_input || self.connection.is_blocked()) =>
+                    if read == 0 && (accepts_input || self.connection.flow() == Flow::Blocked) =>
                 {
                     if !has_backlog {
                         self.hung_up("client unexpectedly closed TCP connection");
@@ -332,8 +353,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
                     return true;
                 }
             }
-            if self.peer_closed {
-                self.connection.set_hung_up();
+            if self.peer_closed
+                && let Some(info) = self.connection.client().info()
+            {
+                // A client that wants one of its exclusive queues now waits for their deletion.
+                info.hung_up.store(true, Ordering::Relaxed);
             }
             if !accepts_input {
                 self.partial.extend_from_slice(buf.filled());
@@ -345,7 +369,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
             let bytes = scratch.get(..start + read).unwrap_or_default();
             let used = self.connection.input(bytes);
             if read > 0 {
-                self.last_read_ms = self.connection.polled_ms();
+                self.last_read_ms = self.connection.client().polled_ms();
             }
             let rest = bytes.get(used..).unwrap_or_default();
             self.partial.extend_from_slice(rest);
@@ -421,12 +445,24 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
     fn hung_up(&mut self, why: &str) {
         self.connection.abort(why);
         self.connection.discard_output();
-        self.stage = Stage::Draining;
-        self.closing_since_ms = Some(0);
+        self.unflushed = false;
+        if self.connection.lifecycle() == Lifecycle::Finishing {
+            self.stage = Stage::Detached;
+            self.closing_since_ms = Some(self.node.now_ms());
+            self.timer.as_mut().reset(Instant::now());
+            self.connection.client().outbox().wake();
+        } else {
+            self.stage = Stage::Draining;
+            self.closing_since_ms = Some(0);
+        }
     }
 
     /// Writes pending output. Returns whether there was progress.
     fn write(&mut self, cx: &mut Context<'_>) -> bool {
+        if self.stage == Stage::Detached {
+            self.connection.discard_output();
+            return false;
+        }
         let mut progress = false;
         loop {
             self.connection.mark_lost_deliveries();
@@ -445,7 +481,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
                 Poll::Ready(Ok(n)) if n > 0 => {
                     self.connection.advance_output(n);
                     self.sent = (self.sent.0 + n as u64, self.sent.1 + 1);
-                    self.last_write_ms = self.connection.polled_ms();
+                    self.last_write_ms = self.connection.client().polled_ms();
                     progress = true;
                 }
                 Poll::Ready(_) => {
@@ -466,138 +502,5 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
             }
         }
         progress
-    }
-
-    /// Handles heartbeats and timeouts. Returns whether there was progress. The timer needs only
-    /// one poll for each poll of the task, which `is_first` marks.
-    fn tick(&mut self, cx: &mut Context<'_>, is_first: bool) -> bool {
-        let mut progress = false;
-        let connection = &self.connection;
-        let ends =
-            connection.is_closing() || connection.is_closing_by_client() || connection.is_closed();
-        if ends && self.closing_since_ms.is_none() {
-            // The close timeout starts now.
-            self.closing_since_ms = Some(self.node.now_ms());
-            self.timer.as_mut().reset(Instant::now() + CLOSE_TIMEOUT);
-        } else if !is_first {
-            return false;
-        }
-        while self.timer.as_mut().poll(cx).is_ready() {
-            progress |= self.check_timeouts();
-            let next = self.tick_interval();
-            self.timer.as_mut().reset(Instant::now() + next);
-        }
-        progress
-    }
-
-    fn tick_interval(&self) -> Duration {
-        if !self.connection.is_open()
-            || self.connection.is_closing()
-            || self.closing_since_ms.is_some()
-        {
-            return Duration::from_secs(1);
-        }
-        let mut interval = TIMEOUT_CHECK_INTERVAL;
-        if self.connection.heartbeat_s() > 0 {
-            interval = interval.min(Duration::from_millis(
-                u64::from(self.connection.heartbeat_s()) * 500,
-            ));
-        }
-        if let Some(ms) = self.node.config().queues.consumer_timeout_ms {
-            interval = interval.min(Duration::from_millis((ms / 2).max(500)));
-        }
-        interval
-    }
-
-    fn check_timeouts(&mut self) -> bool {
-        let now_ms = self.node.now_ms();
-        let idle_ms = now_ms.saturating_sub(self.last_read_ms);
-        if !self.connection.is_open() {
-            let timeout = self
-                .node
-                .config()
-                .net
-                .handshake_timeout_ms
-                .unwrap_or(u64::MAX);
-            if now_ms.saturating_sub(self.opened_ms) >= timeout {
-                self.hung_up("handshake timeout");
-                return true;
-            }
-            return false;
-        }
-        if self.connection.is_closing() {
-            let since = *self.closing_since_ms.get_or_insert(now_ms);
-            if now_ms.saturating_sub(since) >= CLOSE_TIMEOUT.as_millis() as u64 {
-                self.hung_up("no close-ok");
-                return true;
-            }
-            return false;
-        }
-        if self.connection.is_closed() && self.stage == Stage::Open {
-            // A client that has closed may send no heartbeats, so time out on write progress
-            // instead.
-            let is_stuck =
-                now_ms.saturating_sub(self.last_write_ms) >= CLOSE_TIMEOUT.as_millis() as u64;
-            if is_stuck {
-                self.hung_up("the client does not take what was sent");
-            }
-            return is_stuck;
-        }
-        if self.connection.finish_close_without_quorum() {
-            return true;
-        }
-        self.connection.tick();
-        self.connection.free_buffers();
-        let heartbeat_ms = u64::from(self.connection.heartbeat_s()) * 1000;
-        if heartbeat_ms == 0 || self.stage == Stage::Draining {
-            return false;
-        }
-        // Under backpressure the client's heartbeats cannot be read. RabbitMQ also expects none
-        // from a publisher blocked by an alarm, and some clients send none while blocked. Closing
-        // the connection would lose their unconfirmed publishes.
-        if self.connection.reading() != Reading::Yes && self.backlog_is_full()
-            || self.connection.is_blocked_and_idle()
-        {
-            self.last_read_ms = now_ms;
-        } else if idle_ms >= heartbeat_ms * 2 {
-            self.hung_up(&format!(
-                "missed heartbeats from client, timeout: {}s",
-                heartbeat_ms / 1000
-            ));
-            return true;
-        }
-        if now_ms.saturating_sub(self.last_write_ms) >= heartbeat_ms / 2
-            && !self.connection.has_output()
-        {
-            put_heartbeat(self.connection.output());
-            return true;
-        }
-        false
-    }
-
-    /// Once all output is written, shuts down the write side and waits for the peer to close.
-    /// Returns whether the task is finished.
-    fn poll_finished(&mut self, cx: &mut Context<'_>) -> bool {
-        if self.connection.reading() != Reading::Over || self.connection.has_output() {
-            return false;
-        }
-        if self.closing_since_ms == Some(0) {
-            return true;
-        }
-        let now_ms = self.node.now_ms();
-        if self.stage == Stage::Open {
-            self.stage = Stage::Draining;
-            self.closing_since_ms = Some(now_ms);
-            let _ = Pin::new(&mut self.stream).poll_shutdown(cx);
-            self.timer.as_mut().reset(Instant::now() + CLOSE_TIMEOUT);
-            // Read once more to register the waker for remaining input.
-            self.drain(cx);
-            return self.closing_since_ms == Some(0) || {
-                let _ = self.timer.as_mut().poll(cx);
-                false
-            };
-        }
-        let since = self.closing_since_ms.unwrap_or(now_ms);
-        now_ms.saturating_sub(since) >= CLOSE_TIMEOUT.as_millis() as u64
     }
 }

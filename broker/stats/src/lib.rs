@@ -15,6 +15,7 @@ mod federation;
 mod groups;
 mod login_throttle;
 mod logins;
+mod protocol;
 mod reports;
 mod retries;
 mod series;
@@ -31,6 +32,7 @@ pub use federation::{LinkReport, LinkState};
 pub use groups::GroupCondition;
 pub use login_throttle::Guesses;
 pub use logins::{Attempts, LoginReport, Logins};
+pub use protocol::ProtocolName;
 pub use reports::{
     AlarmReport, ChannelReport, Channels, ConnectionReport, ConsumerReport, ExchangeReport,
     Exchanges, Flow, GroupReport, Histogram, ListenerReport, NodeReport, Numbers, Place,

@@ -3,6 +3,7 @@
 //! In-process connections (those of the HTTP API and of shovels) are not counted. Throttling is
 //! done by [`Guesses`].
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use parking_lot::Mutex;
@@ -34,7 +35,7 @@ impl Counts {
 /// Login counts of one protocol on one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoginReport {
-    /// RabbitMQ's name for the protocol: `amqp091` or `http`.
+    /// RabbitMQ's name for the protocol: `amqp091`, `amqp10`, `mqtt`, `stomp` or `http`.
     pub protocol: String,
     /// The address and the user, in a report by source.
     pub from: Option<(IpAddr, String)>,
@@ -63,13 +64,26 @@ impl Logins {
     /// Reports the counts per protocol: as totals, or by address and user.
     pub fn report(&self, by_source: bool) -> Vec<LoginReport> {
         let mut all = Vec::new();
-        for (protocol, attempts) in self.both() {
+        let others = self.amqp.others.lock();
+        let others = others.iter().map(|(protocol, it)| (*protocol, it));
+        for (protocol, attempts) in self.both().into_iter().chain(others) {
             match by_source {
                 true => attempts.add_sources(protocol, &mut all),
                 false => all.push(attempts.all.lock().report(protocol, None)),
             }
         }
         all
+    }
+
+    /// Counts the login attempt of a messaging client.
+    pub fn tried(&self, protocol: crate::ProtocolName, from: IpAddr, user: &str, ok: bool) {
+        match protocol.family() {
+            "amqp091" => self.amqp.tried(from, user, ok),
+            other => {
+                let mut others = self.amqp.others.lock();
+                others.entry(other).or_default().tried(from, user, ok);
+            }
+        }
     }
 
     /// Resets all counts. The throttle is not reset.
@@ -85,6 +99,8 @@ impl Logins {
 pub struct Attempts {
     sources: Mutex<FxHashMap<(IpAddr, String), Counts>>,
     all: Mutex<Counts>,
+    /// The counters of further protocols, for which [`Logins`] cannot gain a field.
+    others: Mutex<BTreeMap<&'static str, Attempts>>,
 }
 
 impl Attempts {
@@ -114,6 +130,7 @@ impl Attempts {
     fn reset(&self) {
         *self.all.lock() = Counts::default();
         self.sources.lock().clear();
+        self.others.lock().clear();
     }
 }
 

@@ -7,6 +7,7 @@
 
 mod core;
 mod dispatch;
+mod driven;
 mod frames;
 mod handshake;
 mod memory;
@@ -28,7 +29,7 @@ use leveret_topology::Name;
 use crate::channel::Channel;
 
 pub use self::core::{Core, Hold};
-pub use leveret_node::session::{Fault, Peer, RouteCache};
+pub use leveret_node::session::{Fault, Peer, Reading, RouteCache};
 
 /// Unwritten output bytes at which the broker stops reading from the socket.
 pub const OUTPUT_BYTES_MAX: usize = 4 << 20;
@@ -55,18 +56,6 @@ enum Phase {
     Closing,
     /// The task writes the remaining output and closes the socket.
     Closed,
-}
-
-/// Whether the server's task should read from the socket.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reading {
-    /// Read the socket.
-    Yes,
-    /// Backpressure: the connection waits for output to drain, a commit, an answer or the end of an
-    /// alarm.
-    No,
-    /// The connection has ended: write the remaining output and close the socket.
-    Over,
 }
 
 /// One client connection: turns input bytes into session requests, and deliveries and replies into
@@ -100,7 +89,7 @@ pub struct Connection {
 impl Connection {
     /// Creates the state machine for an accepted socket.
     pub fn new(node: Arc<Node>, peer: Peer) -> Connection {
-        let client = ClientSession::new(node.sessions(), "{0,9,1}", peer);
+        let client = ClientSession::new(node.sessions(), "AMQP 0-9-1", peer);
         let frame_max = handshake::initial_frame_max(&client);
         let core = Core::of(node, client, frame_max);
         Connection {
@@ -201,6 +190,7 @@ impl Connection {
     }
 
     /// The flow-control state that the management API reports.
+    #[inline]
     fn flow(&self) -> Flow {
         let held_back =
             self.core.client.is_in_flight_full() || self.core.output_bytes() >= OUTPUT_BYTES_MAX;

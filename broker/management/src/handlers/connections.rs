@@ -17,13 +17,13 @@ fn connection_value(c: &ConnectionReport, window: Option<Window>) -> Value {
         "user_who_performed_action": c.user,
         "peer_host": c.peer.ip(), "peer_port": c.peer.port(),
         "host": c.local.ip(), "port": c.local.port(),
-        "ssl": c.tls, "protocol": "AMQP 0-9-1", "type": "network",
+        "ssl": c.tls, "protocol": c.protocol(), "type": "network",
         "state": c.flow.as_str(),
         "auth_mechanism": c.auth_mechanism,
         "recv_oct": c.received_bytes.count, "recv_oct_details": c.received_bytes.details(window), "recv_cnt": c.reads,
         "send_oct": c.sent_bytes.count, "send_oct_details": c.sent_bytes.details(window), "send_cnt": c.writes, "send_pend": 0,
         "channels": c.channels, "channel_max": c.channel_max, "frame_max": c.frame_max,
-        "timeout": c.heartbeat_s, "connected_at": c.connected_at_ms, "client_properties": c.client_properties,
+        "timeout": c.heartbeat_s, "connected_at": c.connected_at_ms, "client_properties": c.own_properties(),
     });
     if let (Some(fields), Some(name)) = (out.as_object_mut(), &c.client_name) {
         fields.insert("user_provided_name".to_owned(), json!(name));

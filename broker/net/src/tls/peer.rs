@@ -74,13 +74,14 @@ fn peer(certificate: &X509Certificate<'_>, config: &TlsConfig) -> PeerCertificat
     let validity = certificate.validity();
     let subject = distinguished_name(certificate.subject());
     PeerCertificate {
-        login_name: match config.login_from {
-            CertLogin::DistinguishedName => Some(subject.clone()),
-            CertLogin::CommonName => common_names(certificate.subject()),
-            CertLogin::SubjectAltName => {
-                alternative_name(certificate, config.login_san_kind, config.login_san_index)
-            }
-        },
+        login_name: name(
+            certificate,
+            (
+                config.login_from,
+                config.login_san_kind,
+                config.login_san_index,
+            ),
+        ),
         subject,
         issuer: distinguished_name(certificate.issuer()),
         validity: format!(
@@ -88,6 +89,25 @@ fn peer(certificate: &X509Certificate<'_>, config: &TlsConfig) -> PeerCertificat
             time(&validity.not_before),
             time(&validity.not_after)
         ),
+    }
+}
+
+fn name(certificate: &X509Certificate<'_>, which: (CertLogin, SanKind, usize)) -> Option<String> {
+    match which {
+        (CertLogin::DistinguishedName, ..) => Some(distinguished_name(certificate.subject())),
+        (CertLogin::CommonName, ..) => common_names(certificate.subject()),
+        (CertLogin::SubjectAltName, kind, index) => alternative_name(certificate, kind, index),
+    }
+}
+
+impl<S> crate::Stream<S> {
+    /// A name in the client's certificate: a field, with the kind and index of an alternative name.
+    pub fn certificate_name(&self, which: (CertLogin, SanKind, usize)) -> Option<String> {
+        let Self::Tls(stream) = self else {
+            return None;
+        };
+        let leaf = stream.get_ref().1.peer_certificates()?.first()?;
+        name(&X509Certificate::from_der(leaf).ok()?.1, which)
     }
 }
 

@@ -8,7 +8,8 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64, AtomicUsize,
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
-use leveret_stats::{Counted, Flow, Look, Series, VhostReport, Window};
+use leveret_config::Protocol;
+use leveret_stats::{Counted, Flow, Look, ProtocolName, Series, VhostReport, Window};
 use leveret_topology::{Name, OwnerId, Topology};
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
@@ -73,10 +74,33 @@ pub struct ConnectionInfo {
     pub outbox: Arc<Outbox>,
 }
 
+impl ConnectionInfo {
+    /// The connection's protocol and version.
+    pub fn protocol(&self) -> ProtocolName {
+        self.traffic.protocol
+    }
+
+    /// The kind of listener that accepted the connection.
+    pub fn listener(&self) -> Protocol {
+        listener_of(self.protocol())
+    }
+}
+
+pub(crate) fn listener_of(protocol: ProtocolName) -> Protocol {
+    match (protocol.family(), protocol.0.starts_with("Web ")) {
+        ("mqtt", false) => Protocol::Mqtt,
+        ("mqtt", true) => Protocol::WebMqtt,
+        ("stomp", false) => Protocol::Stomp,
+        ("stomp", true) => Protocol::WebStomp,
+        _ => Protocol::Amqp,
+    }
+}
+
 /// A connection's socket counters and flow state. Only its task writes them, except for the samples
 /// that [`Traffic::sample`] takes.
 #[derive(Debug, Default)]
 pub struct Traffic {
+    protocol: ProtocolName,
     received_bytes: AtomicU64,
     sent_bytes: AtomicU64,
     reads: AtomicU64,
@@ -105,6 +129,13 @@ pub struct TrafficSnapshot {
 }
 
 impl Traffic {
+    pub(crate) fn of(protocol: ProtocolName) -> Traffic {
+        Traffic {
+            protocol,
+            ..Traffic::default()
+        }
+    }
+
     /// Stores the totals since the connection was accepted. `received` is (bytes, reads) and `sent`
     /// is (bytes, writes).
     pub fn set(&self, received: (u64, u64), sent: (u64, u64), flow: Flow, now_ms: u64) {

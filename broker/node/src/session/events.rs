@@ -4,6 +4,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use leveret_stats::ProtocolName;
 use leveret_topology::{QueueInfo, arguments_from_json};
 use serde_json::{Value, json};
 
@@ -29,7 +30,7 @@ fn client_properties(info: &ConnectionInfo) -> Option<Value> {
 pub(super) fn login(
     base: &Base,
     peer: &Peer,
-    (protocol, mechanism): (&str, &str),
+    (protocol, mechanism): (ProtocolName, &str),
     user: &str,
     error: Option<&str>,
 ) {
@@ -41,7 +42,7 @@ pub(super) fn login(
     base.events().emit(key, || {
         json!({
             "name": user, "error": error, "auth_mechanism": mechanism, "ssl": peer.tls,
-            "connection_name": peer.name(), "protocol": protocol, "host": host(peer.local),
+            "connection_name": peer.name(), "protocol": protocol.term().0, "host": host(peer.local),
             "connection_type": if peer.within { "direct" } else { "network" },
             "peer_host": host(peer.peer), "peer_port": peer.peer.port(),
         })
@@ -54,13 +55,14 @@ fn emit(base: &Base, info: &ConnectionInfo, key: &'static str, headers: impl FnO
     }
 }
 
-pub(super) fn connection_created(base: &Base, protocol: &str, info: &ConnectionInfo) {
+pub(super) fn connection_created(base: &Base, info: &ConnectionInfo) {
     emit(base, info, "connection.created", || {
         json!({
             "name": info.name, "node": base.name(), "pid": pid(base.name(), info.id, 0),
             "user": info.user, BY: info.user, "vhost": info.vhost, "type": "network",
             "host": host(info.local), "port": info.local.port(), "ssl": info.tls,
-            "peer_host": host(info.peer), "peer_port": info.peer.port(), "protocol": protocol,
+            "peer_host": host(info.peer), "peer_port": info.peer.port(),
+            "protocol": info.protocol().term().0,
             "auth_mechanism": info.auth_mechanism, "connected_at": info.opened_ms,
             "channel_max": info.channel_max, "frame_max": info.frame_max,
             "timeout": info.heartbeat_s, "user_provided_name": info.client_name,

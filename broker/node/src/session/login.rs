@@ -4,9 +4,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use leveret_protocol::ReplyCode;
+use leveret_stats::ProtocolName;
 use leveret_topology::{INTERNAL_USER, Name, Topology};
 
 use super::{ClientSession, Fault, events};
+use crate::connections::{Traffic, listener_of};
 use crate::{ConnectionInfo, InUse};
 
 /// What the transport knows about the client.
@@ -43,6 +45,8 @@ pub enum Credentials {
     Secret(String, Vec<u8>),
     /// The name in the client's certificate.
     Certificate,
+    /// The client gave none, and logs in as the configured anonymous user.
+    Anonymous,
     /// The protocol could not read the credentials. This counts as a failed login.
     Malformed,
 }
@@ -68,11 +72,25 @@ pub struct Negotiated<'a> {
     pub blocked_notify: bool,
 }
 
+impl Negotiated<'_> {
+    /// The client's properties with its id, where RabbitMQ lists that.
+    fn listed_properties(&self) -> Box<str> {
+        let given = self.client_properties.unwrap_or("{}");
+        let Some(id) = self.client_id else {
+            return given.into();
+        };
+        let mut fields: serde_json::Map<_, _> = serde_json::from_str(given).unwrap_or_default();
+        fields.insert("client_id".to_owned(), id.into());
+        serde_json::Value::Object(fields).to_string().into()
+    }
+}
+
 /// The state of a session that is not open yet.
 #[derive(Debug)]
 pub(super) struct Opening {
     pub peer: Peer,
-    pub protocol: &'static str,
+    pub protocol: ProtocolName,
+    pub certificate_client_id: Option<String>,
     /// The user that has logged in, and the mechanism.
     pub login: Option<(Name, &'static str)>,
 }
@@ -81,6 +99,50 @@ impl ClientSession {
     /// The client's transport details, until the session is open.
     pub fn peer(&self) -> Option<&Peer> {
         Some(&self.opening.as_ref()?.peer)
+    }
+
+    /// Names the protocol's version once the client has chosen it, before the login.
+    pub fn set_protocol(&mut self, name: &'static str) {
+        if let Some(opening) = &mut self.opening {
+            opening.protocol = ProtocolName(name);
+        }
+    }
+
+    /// The client id that the client's certificate prescribes, until the session is open.
+    pub fn certificate_client_id(&self) -> Option<&str> {
+        self.opening.as_ref()?.certificate_client_id.as_deref()
+    }
+
+    /// Sets [`ClientSession::certificate_client_id`]. The transport calls this.
+    pub fn set_certificate_client_id(&mut self, name: Option<String>) {
+        if let Some(opening) = &mut self.opening {
+            opening.certificate_client_id = name;
+        }
+    }
+
+    /// Whether this client may try [`Credentials::Anonymous`].
+    pub fn allows_anonymous(&self) -> bool {
+        self.anonymous_login().is_ok()
+    }
+
+    /// The anonymous user and its password, or why the client cannot have them. Whichever user is
+    /// configured, an anonymous client connects only from where `guest` may.
+    fn anonymous_login(&self) -> Result<(String, String), &'static str> {
+        let opening = self.opening.as_ref().ok_or("second login")?;
+        let login = self
+            .protocols()
+            .anonymous_login(listener_of(opening.protocol));
+        let (user, password) = login.ok_or("anonymous logins are turned off")?;
+        let is_confined = self
+            .config()
+            .access
+            .loopback_users
+            .iter()
+            .any(|it| it == "guest");
+        if is_confined && !opening.peer.peer.ip().is_loopback() {
+            return Err("anonymous clients, like user 'guest', can only connect via localhost");
+        }
+        Ok((user.to_owned(), password.to_owned()))
     }
 
     /// Whether the login may carry a token, which is much longer than a password.
@@ -113,6 +175,10 @@ impl ClientSession {
                 String::new(),
                 Err("no user name in a client certificate".into()),
             ),
+            (Credentials::Anonymous, _) => match self.anonymous_login() {
+                Ok((user, password)) => self.identify(&peer, &user, Some(password.as_bytes()))?,
+                Err(why) => (String::new(), Err(why.into())),
+            },
             (Credentials::Malformed, _) => (String::new(), Err("malformed SASL response".into())),
         };
         let error = outcome.as_ref().err().map(String::as_str);
@@ -120,8 +186,7 @@ impl ClientSession {
         if !peer.within {
             self.base
                 .logins()
-                .amqp
-                .tried(peer.peer.ip(), &user, error.is_none());
+                .tried(protocol, peer.peer.ip(), &user, error.is_none());
         }
         self.session.impersonator = outcome.map_err(|why| {
             tracing::warn!(connection = peer.name(), mechanism, "login refused: {why}");
@@ -210,6 +275,7 @@ impl ClientSession {
             peer,
             protocol,
             login: Some(login),
+            ..
         }) = self.opening.as_deref()
         else {
             return Err(Fault::hard(ReplyCode::NotAllowed, "expected a login"));
@@ -226,14 +292,14 @@ impl ClientSession {
             tls: peer.tls,
             for_http: peer.for_http,
             client_name: negotiated.client_name.map(Box::from),
-            client_properties: negotiated.client_properties.unwrap_or("{}").into(),
+            client_properties: negotiated.listed_properties(),
             auth_mechanism,
             channel_max: negotiated.channel_max,
             frame_max: negotiated.frame_max,
             heartbeat_s: negotiated.heartbeat_s,
             channels: Default::default(),
             hung_up: Default::default(),
-            traffic: Default::default(),
+            traffic: Traffic::of(protocol),
             flows: Default::default(),
             outbox: Arc::clone(&self.outbox),
         });
@@ -245,7 +311,7 @@ impl ClientSession {
             self.is_migration = client == "leveret migrate";
         }
         tracing::info!(connection = %info.name, %user, %vhost, client, "connection opened");
-        events::connection_created(&self.base, protocol, &info);
+        events::connection_created(&self.base, &info);
         self.session.user = user;
         self.session.vhost = vhost;
         self.session.client_id = negotiated.client_id.map(String::from);

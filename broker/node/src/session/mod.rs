@@ -28,6 +28,7 @@ mod audit;
 mod batch;
 mod channel;
 mod channels;
+mod connection;
 mod declare;
 mod deliveries;
 mod encoder;
@@ -35,6 +36,7 @@ mod events;
 mod external;
 mod fault;
 mod login;
+mod output;
 mod parts;
 pub(crate) mod peers;
 mod replies;
@@ -56,6 +58,7 @@ use crate::{Alarms, Base, ConnectionInfo, Counts, Publisher, Reservation};
 
 pub use channel::{PSEUDO_QUEUE, Publish, SessionChannel, Subscribe};
 pub use channels::{Channels, generations};
+pub use connection::{Flow, Heartbeats, Lifecycle, ProtocolConnection, Reading};
 pub use declare::{BindingSpec, DeclaredQueue, ExchangeSpec, QueueSpec};
 pub use encoder::{Content, Encoder, Outgoing, Recipient};
 pub use fault::Fault;
@@ -63,6 +66,7 @@ pub use leveret_queue::memory::{Area, Charge};
 pub use leveret_queue::{Delivery, Message, NewMessage, Settle};
 pub use leveret_storage::Location;
 pub use login::{Credentials, Negotiated, Peer};
+pub use output::Output;
 pub use parts::Sessions;
 #[doc(hidden)]
 pub use routes::RouteCache;
@@ -155,7 +159,8 @@ pub struct ClientSession {
 }
 
 impl ClientSession {
-    /// Creates the session of a client that has just connected. Events name its `protocol`.
+    /// Creates the session of a client that has just connected. `protocol` is its name in
+    /// listings, such as `AMQP 0-9-1`.
     pub fn new(parts: &Arc<Sessions>, protocol: &'static str, peer: Peer) -> ClientSession {
         let budget = Arc::clone(parts.base.bodies().memory_budget());
         let outbox = Arc::new(Outbox::within_budget(budget));
@@ -166,8 +171,9 @@ impl ClientSession {
                 .map(|auth| external::External::new(auth, &peer)),
             opening: Some(Box::new(login::Opening {
                 peer,
-                protocol,
+                protocol: leveret_stats::ProtocolName(protocol),
                 login: None,
+                certificate_client_id: None,
             })),
             ..Self::with_principal(parts, outbox, parts.new_owner(), Principal::default())
         }
@@ -359,6 +365,11 @@ impl ClientSession {
     /// The node's configuration.
     pub fn config(&self) -> &Config {
         self.base.config()
+    }
+
+    /// The settings of AMQP 1.0, MQTT and STOMP.
+    pub fn protocols(&self) -> &Arc<leveret_config::Protocols> {
+        self.parts.protocols()
     }
 
     /// The cluster's name.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use leveret_config::Protocols;
 use leveret_topology::OwnerId;
 
 use super::peers::Peers;
@@ -20,6 +21,7 @@ pub struct Sessions {
     pub(crate) reply_routes: Arc<ReplyRoutes>,
     pub(crate) in_flight_budget: InFlightBudget,
     pub(crate) next_id: AtomicU64,
+    protocols: Arc<Protocols>,
 }
 
 impl std::fmt::Debug for Sessions {
@@ -48,8 +50,14 @@ impl Sessions {
                 crate::scaling::worker_threads(base.config()),
                 base.alarms().limits().memory_bytes(),
             ),
+            protocols: Arc::new(base.config().protocols()),
             next_id: AtomicU64::new(base.now_ms()),
         }
+    }
+
+    /// The settings of AMQP 1.0, MQTT and STOMP.
+    pub fn protocols(&self) -> &Arc<Protocols> {
+        &self.protocols
     }
 
     /// Allocates the id of a new connection.

@@ -34,7 +34,10 @@ pub fn list(node: &Node, request: &Request) -> Result {
             "send_oct" => json!(connection.traffic.snapshot(0, None).sent_bytes.count),
             "send_cnt" => json!(connection.traffic.snapshot(0, None).writes),
             "send_pend" => json!(0),
-            "protocol" => cell("{0,9,1}", json!([0, 9, 1])),
+            "protocol" => {
+                let (text, value) = connection.protocol().term();
+                cell(&text, value)
+            }
             "channels" => json!(connection.channels.load(Ordering::Relaxed)),
             "channel_max" => json!(connection.channel_max),
             "frame_max" => json!(connection.frame_max),

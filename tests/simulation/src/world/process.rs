@@ -31,10 +31,12 @@ const RESTART_MS: u64 = 500;
 const STOP_TIMEOUT_MS: u64 = 90_000;
 
 const NODE_LIST: &str = "cluster_formation.classic_config.nodes";
-const SETTINGS: [(&str, &str); 7] = [
+const SETTINGS: [(&str, &str); 9] = [
     ("leveret.data_dir", DATA_DIR),
     ("leveret.busy_poll", "false"),
     ("listeners.tcp.default", "0.0.0.0:5672"),
+    ("mqtt.listeners.tcp.default", "0.0.0.0:1883"),
+    ("stomp.listeners.tcp.default", "0.0.0.0:61613"),
     ("loopback_users", "none"),
     ("management.tcp", "none"),
     ("prometheus.tcp", "none"),

@@ -1,0 +1,220 @@
+//! A protocol's unwritten bytes, with large bodies shared instead of copied.
+
+use std::collections::VecDeque;
+use std::io::IoSlice;
+use std::ops::Range;
+
+use super::{ClientSession, Message};
+
+/// Parts of bodies of this size and larger are shared. A smaller one is cheaper to copy.
+const SHARED_BYTES_MIN: usize = 16 << 10;
+/// Unwritten bytes at which deliveries wait: enough for one write.
+const DELIVER_BYTES_MAX: usize = 128 << 10;
+/// Unwritten bytes at which the broker stops reading from the socket.
+const BACKLOG_BYTES_MAX: usize = 4 << 20;
+/// A buffer with more capacity than this is freed when it is empty.
+const KEEP_BYTES: usize = 256 << 10;
+
+/// The unwritten part of a body, and its offset in the buffer.
+#[derive(Debug)]
+struct SharedBody {
+    at: usize,
+    message: Message,
+    range: Range<usize>,
+}
+
+/// The output of a [`ProtocolConnection`](super::ProtocolConnection). A message for many slow
+/// consumers is in memory once.
+#[derive(Debug, Default)]
+pub struct Output {
+    buffer: Vec<u8>,
+    /// The bytes at the front of the buffer that are written.
+    written: usize,
+    bodies: VecDeque<SharedBody>,
+    /// The unwritten bytes of `bodies`.
+    shared_bytes: usize,
+    /// The offsets that `note_first_delivery` was given.
+    first_deliveries: Vec<usize>,
+}
+
+impl Output {
+    /// The buffer to append to. Its earlier bytes must stay as they are.
+    #[inline]
+    pub fn buffer(&mut self) -> &mut Vec<u8> {
+        &mut self.buffer
+    }
+
+    /// Appends `part`. A large slice of the body of `message` is not copied.
+    #[inline]
+    pub fn put_body(&mut self, message: &Message, part: &[u8]) {
+        if part.len() >= SHARED_BYTES_MIN
+            && let body = message.body()
+            && let Some(start) = part.as_ptr().addr().checked_sub(body.as_ptr().addr())
+            && start + part.len() <= body.len()
+        {
+            self.shared_bytes += part.len();
+            return self.bodies.push_back(SharedBody {
+                at: self.buffer.len(),
+                message: message.clone(),
+                range: start..start + part.len(),
+            });
+        }
+        self.buffer.extend_from_slice(part);
+    }
+
+    /// The number of unwritten bytes.
+    #[inline]
+    pub fn len(&self) -> usize {
+        self.buffer.len() - self.written + self.shared_bytes
+    }
+
+    /// Whether everything is written.
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Whether deliveries should wait: see [`Encoder::is_full`](super::Encoder::is_full).
+    #[inline]
+    pub fn is_full(&self) -> bool {
+        self.len() >= DELIVER_BYTES_MAX
+    }
+
+    /// Whether the client leaves so much unread that its input should wait.
+    #[inline]
+    pub fn is_backlogged(&self) -> bool {
+        self.len() >= BACKLOG_BYTES_MAX
+    }
+
+    /// Notes the offset in the buffer at which a leased delivery says that it is a first one.
+    #[inline]
+    pub fn note_first_delivery(&mut self, at: usize) {
+        self.first_deliveries.push(at);
+    }
+
+    /// If the node has lost its hold on the deliveries, calls `mark` with the buffer from each
+    /// noted offset that is still unwritten.
+    #[inline]
+    pub fn mark_lost_deliveries(&mut self, client: &mut ClientSession, mark: impl Fn(&mut [u8])) {
+        if client.take_lost_deliveries(!self.first_deliveries.is_empty()) {
+            for at in self.first_deliveries.drain(..) {
+                mark(self.buffer.get_mut(at..).unwrap_or_default());
+            }
+        }
+    }
+
+    /// Fills `slices` with the next unwritten bytes, and returns how many it filled.
+    pub fn slices<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
+        let mut from = self.written;
+        let last = self.bodies.back().map_or(from, |shared| shared.at);
+        let parts = self.bodies.iter().flat_map(|shared| {
+            let before = std::mem::replace(&mut from, shared.at)..shared.at;
+            let body = shared.message.body().get(shared.range.clone());
+            [self.buffer.get(before), body]
+        });
+        let parts = parts.chain([self.buffer.get(last..)]).flatten();
+        let mut filled = 0;
+        for (slot, part) in slices.iter_mut().zip(parts.filter(|it| !it.is_empty())) {
+            *slot = IoSlice::new(part);
+            filled += 1;
+        }
+        filled
+    }
+
+    /// Records that `count` more bytes are written, and releases them.
+    pub fn advance(&mut self, mut count: usize) {
+        while count > 0
+            && let Some(shared) = self.bodies.front_mut()
+        {
+            let before = count.min(shared.at - self.written);
+            let of_body = (count - before).min(shared.range.len());
+            self.written += before;
+            shared.range.start += of_body;
+            self.shared_bytes -= of_body;
+            count -= before + of_body;
+            if shared.range.is_empty() {
+                self.bodies.pop_front();
+            }
+        }
+        let written = self.buffer.len().min(self.written + count);
+        self.written = written;
+        self.first_deliveries.retain(|at| *at >= written);
+        // Dropping the written prefix moves the remainder, so it waits until half is written.
+        if written == self.buffer.len() || written > KEEP_BYTES.max(self.buffer.len() / 2) {
+            self.buffer.drain(..written);
+            self.written = 0;
+            let bodies = self.bodies.iter_mut().map(|shared| &mut shared.at);
+            for at in bodies.chain(&mut self.first_deliveries) {
+                *at -= written;
+            }
+        }
+        if self.buffer.capacity() > KEEP_BYTES {
+            self.free();
+        }
+    }
+
+    /// Drops everything that is not written.
+    pub fn discard(&mut self) {
+        *self = Output::default();
+    }
+
+    /// Frees the buffers if they are empty.
+    pub fn free(&mut self) {
+        if self.is_empty() {
+            self.discard();
+        }
+    }
+
+    /// The allocated bytes, without shared bodies.
+    pub fn capacity(&self) -> usize {
+        self.buffer.capacity()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use leveret_queue::{EntryBuilder, NewMessage};
+
+    use super::*;
+
+    #[test]
+    fn shared_parts_are_written_in_order_for_any_write_size() {
+        let body: Vec<u8> = (0..70_000).map(|at| (at % 251) as u8).collect();
+        let message = EntryBuilder::single(&NewMessage {
+            exchange: b"e",
+            routing_key: b"k",
+            properties: &[0, 0],
+            body: &[&body],
+            persistent: false,
+            expiration_ms: None,
+            priority: 0,
+            time_ms: 0,
+        })
+        .unwrap();
+        let stored = message.body();
+        for step in [7, 4096, 50_000, usize::MAX] {
+            let (mut output, mut expected, mut sent) = (Output::default(), Vec::new(), Vec::new());
+            let mut parts = [stored, &stored[5..9], &body, &stored[3..20_000], stored].into_iter();
+            loop {
+                if let Some(part) = parts.next() {
+                    output.buffer().push(b'>');
+                    output.put_body(&message, part);
+                    expected.extend([b">", part].concat());
+                    assert!(output.buffer.len() < 71_000, "a stored body was copied");
+                } else if output.is_empty() {
+                    break;
+                }
+                let mut slices = [IoSlice::new(&[]); 3];
+                let (filled, before) = (output.slices(&mut slices), sent.len());
+                sent.extend(
+                    slices[..filled]
+                        .iter()
+                        .flat_map(|it| it.iter().copied())
+                        .take(step),
+                );
+                output.advance(sent.len() - before);
+            }
+            assert!(sent == expected, "step {step}");
+        }
+    }
+}

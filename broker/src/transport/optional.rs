@@ -1,0 +1,127 @@
+//! The listeners of MQTT, STOMP and WebSockets. They open and close with those of AMQP, and when
+//! an operator switches their plugins.
+//!
+//! A listener that cannot open is logged and left out, because earlier releases started with its
+//! settings.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock, Weak};
+
+use leveret_config::Protocol;
+use leveret_net::{ConnectionLimit, Listeners, LocalAddr, Serving, Stopped};
+use leveret_node::Node;
+use leveret_node::events::explicit_plugins;
+use tokio::runtime::Handle;
+
+/// The state of the optional listeners, as an extension of the node.
+#[derive(Default)]
+struct OptionalListeners {
+    server: OnceLock<(Weak<Node>, Handle)>,
+    sockets: tokio::sync::Mutex<Sockets>,
+    /// The bound addresses. They remain while the node accepts no clients.
+    addresses: parking_lot::Mutex<BTreeMap<Protocol, Vec<LocalAddr>>>,
+}
+
+#[derive(Default)]
+struct Sockets {
+    /// The node's limit on connections, while it accepts clients.
+    limit: Option<ConnectionLimit>,
+    open: BTreeMap<Protocol, Serving>,
+    stopped: BTreeMap<Protocol, Stopped>,
+}
+
+/// The addresses of the optional listeners.
+pub(crate) fn addresses(node: &Node) -> Vec<(Protocol, LocalAddr)> {
+    let all = node.extension::<OptionalListeners>().addresses.lock();
+    let each = all
+        .iter()
+        .map(|(protocol, all)| all.iter().map(|at| (*protocol, *at)));
+    each.flatten().collect()
+}
+
+/// Opens the listeners. Their connections count towards `limit`.
+pub(crate) async fn open(node: &Arc<Node>, limit: ConnectionLimit) {
+    let state = node.extension::<OptionalListeners>();
+    state
+        .server
+        .get_or_init(|| (Arc::downgrade(node), Handle::current()));
+    state.sockets.lock().await.limit = Some(limit);
+    reconcile(node).await;
+}
+
+/// Closes the listeners. Their connections stay open.
+pub(crate) async fn close(node: &Node) {
+    let mut sockets = node.extension::<OptionalListeners>().sockets.lock().await;
+    sockets.limit = None;
+    while let Some((protocol, open)) = sockets.open.pop_first() {
+        let stopped = open.stop().await;
+        sockets.stopped.insert(protocol, stopped);
+    }
+}
+
+/// Applies a change of the enabled plugins. Blocks.
+pub(crate) fn follow_plugins(node: &Node) {
+    let server = node.extension::<OptionalListeners>().server.get();
+    if let Some((node, runtime)) = server.and_then(|(node, it)| Some((node.upgrade()?, it))) {
+        let done = leveret_host::spawn_on(runtime, async move { reconcile(&node).await });
+        // The task is cancelled only when the node stops.
+        let _ = leveret_host::block_on(runtime, done);
+    }
+}
+
+/// Opens the listeners that the settings and the plugins ask for, and closes the others.
+async fn reconcile(node: &Arc<Node>) {
+    let state = node.extension::<OptionalListeners>();
+    let mut sockets = state.sockets.lock().await;
+    let mut settings = node.sessions().protocols().as_ref().clone();
+    let plugins = explicit_plugins(&node.config().node.data_dir).unwrap_or_default();
+    for protocol in plugins.iter().filter_map(|name| Protocol::of_plugin(name)) {
+        settings.enable(protocol);
+    }
+    for protocol in Protocol::OPTIONAL {
+        let Some((config, tls)) = settings.listener(protocol, node.config()) else {
+            if let Some(open) = sockets.open.remove(&protocol) {
+                open.stop().await;
+            }
+            state.addresses.lock().remove(&protocol);
+            let reason = "broker forced connection closure with reason 'plugin disabled'";
+            node.connections()
+                .close_where(|it| it.listener() == protocol, reason);
+            continue;
+        };
+        let Some(limit) = sockets
+            .limit
+            .clone()
+            .filter(|_| !sockets.open.contains_key(&protocol))
+        else {
+            continue;
+        };
+        let bound = match sockets.stopped.get(&protocol) {
+            Some(stopped) => Listeners::again(stopped).await,
+            None => Listeners::bind_with(&config, &tls).await,
+        };
+        let addresses = bound
+            .as_ref()
+            .map(Listeners::local_addrs)
+            .unwrap_or_default();
+        for at in &addresses {
+            tracing::info!(address = %at.address, "listening for {}", protocol.listener(at.tls));
+        }
+        state.addresses.lock().insert(protocol, addresses);
+        match bound {
+            Ok(listeners) => {
+                let node = Arc::clone(node);
+                let serve = move |accepted| super::serve(Arc::clone(&node), accepted, protocol);
+                sockets
+                    .open
+                    .insert(protocol, listeners.within(limit).accept(serve));
+            }
+            Err(error) => tracing::error!(
+                plugin = protocol.plugin(),
+                %error,
+                "cannot open the listeners of a protocol; continuing without them. Free the port \
+                 or correct the settings, then restart the node"
+            ),
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! Chooses the state machine for an accepted socket.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leveret_config::Protocol;
+use leveret_host::net::TcpStream;
+use leveret_net::Accepted;
+use leveret_node::Node;
+use leveret_node::session::{Peer, ProtocolConnection};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
+
+use super::task::{Start, drive};
+
+/// The size of AMQP's protocol header.
+const HEADER_BYTES: usize = 8;
+
+/// The state machine of a protocol other than AMQP 0-9-1.
+fn connect(node: &Arc<Node>, peer: Peer, protocol: Protocol) -> Box<dyn ProtocolConnection> {
+    match protocol.carried() {
+        _ => Box::new(leveret_amqp::connection::Connection::new(
+            Arc::clone(node),
+            peer,
+        )),
+    }
+}
+
+/// Serves an accepted connection until it closes.
+pub(crate) async fn serve(node: Arc<Node>, accepted: Accepted<TcpStream>, protocol: Protocol) {
+    let certificate = accepted.tls.as_ref().and_then(|tls| tls.peer.as_ref());
+    let peer = Peer {
+        peer: accepted.peer,
+        local: accepted.local,
+        tls: accepted.tls.is_some(),
+        certificate_name: certificate.and_then(|it| it.login_name.clone()),
+        trusted: false,
+        within: false,
+        for_http: false,
+    };
+    let (_slot, mut stream) = (accepted.slot, accepted.stream);
+    let mut start = Start::now(&node, protocol);
+    let limit = Duration::from_millis(start.login_by_ms.saturating_sub(node.now_ms()));
+    if protocol == Protocol::Amqp {
+        let Ok(Some(header)) = tokio::time::timeout(limit, read_header(&mut stream)).await else {
+            return;
+        };
+        start.input = header;
+        if !matches!(start.input[..], [b'A', b'M', b'Q', b'P', _, 1, 0, 0]) {
+            // Only AMQP 0-9-1 has a task of its own type, which calls it without indirection.
+            let connection = leveret_amqp::connection::Connection::new(Arc::clone(&node), peer);
+            return drive(node, stream, Box::new(connection), start).await;
+        }
+    }
+    let mut connection = connect(&node, peer, protocol);
+    let mqtt = &node.sessions().protocols().mqtt;
+    if protocol.carried() == Protocol::Mqtt && mqtt.client_id_from_certificate {
+        let name = stream.certificate_name(mqtt.client_id_name);
+        connection.client_mut().set_certificate_client_id(name);
+    }
+    drive(node, stream, connection, start).await;
+}
+
+/// Reads the protocol header.
+async fn read_header(stream: &mut (impl AsyncRead + Unpin)) -> Option<Vec<u8>> {
+    let mut header = Vec::with_capacity(HEADER_BYTES);
+    while header.len() < HEADER_BYTES {
+        stream
+            .read_buf(&mut header)
+            .await
+            .ok()
+            .filter(|read| *read > 0)?;
+    }
+    Some(header)
+}
+
+/// Serves an AMQP 0-9-1 connection on any byte stream.
+pub async fn serve_stream<S>(node: Arc<Node>, stream: S, peer: Peer)
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
+    let connection = Box::new(leveret_amqp::connection::Connection::new(
+        Arc::clone(&node),
+        peer,
+    ));
+    let start = Start::now(&node, Protocol::Amqp);
+    drive(node, stream, connection, start).await;
+}
