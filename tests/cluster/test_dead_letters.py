@@ -140,6 +140,8 @@ def test_unavailable_target_holds_back_only_its_own_dead_letters(cluster_of, fau
     # The frozen node stays the target's leader, so dead letters are sent to it.
     cluster = cluster_of({"cluster.queue_groups": 1, "cluster.silence_ms": 5000})
     nodes, sources = cluster.nodes, [f"source{at}" for at in range(5)]
+    # Otherwise the sources' leader could move to the node that fails, and a failover may repeat letters.
+    ctl(nodes[0], "rebalance", "all")
     channel = channel_of(nodes[0])
     channel.declare("arrived", durable=True)
     node = leader_of(nodes, "arrived")

@@ -234,6 +234,8 @@ async fn group_commits_again_after_a_transfer_to_an_unreachable_member() {
     other.raft().runtime_config().elect(false);
     cluster.router.cut(member_id(target, 0), true);
     old.transfer_leader(member_id(target, 0)).await.unwrap();
+    let has_lease = old.quorum_age().is_some();
+    assert!(!has_lease || cluster.leader(0).is_some_and(|l| l.1 > term));
     until("a later term", || cluster.leader(0).filter(|l| l.1 > term)).await;
     cluster.propose(0, "b").await;
 }

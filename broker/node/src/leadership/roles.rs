@@ -10,6 +10,7 @@ use leveret_cluster::peers::Link;
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::ticks::{next_tick, on_beat};
+use leveret_cluster::timeouts::LEADER_LEASE;
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_replication::leader::LeaderInit;
 use leveret_replication::session::Leader;
@@ -165,10 +166,12 @@ impl Roles {
             match role {
                 _ if !mirrored.raft.is(raft) => return,
                 // Start another era in the same term only with a valid leader lease: each new era
-                // makes all sessions resend everything that is not committed.
+                // makes all sessions resend everything that is not committed, and repeats dead
+                // letters. The cached lease would outlast the start of a transfer.
                 Role::Leading { term, .. }
                     if mirrored.group.leader_term() != global_term(raft, term)
-                        && (began != term || self.groups.has_leader_lease(mirrored))
+                        && (began != term
+                            || raft.quorum_age().is_some_and(|age| age < LEADER_LEASE))
                         && self.may_begin_era(raft) =>
                 {
                     if mirrored.group.leader_term() > 0 {

@@ -190,7 +190,7 @@ pub(super) async fn pace_heartbeats<R: AsyncRuntime, M: Machine>(
                 _ => continue,
             }
         }
-        let age = group.quorum_age().unwrap_or_else(|| elected.1.elapsed());
+        let age = group.reply_age().unwrap_or_else(|| elected.1.elapsed());
         let lease = Duration::from_millis(group.config.timing.election_max_ms);
         let timings = group.elections.timings();
         let sends = !withholds_heartbeats(age, lease, &timings);

@@ -203,9 +203,16 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
     }
 
     /// The time since this leader sent the latest request that a majority answered. `None` if it is
-    /// not the leader or has no such reply. No other leader can exist while this is below the
-    /// election timeout. It is zero for a sole voter.
+    /// not the leader, has no such reply, or has begun a transfer, whose target waits for no lease.
+    /// No other leader can exist while this is below the election timeout. It is zero for a sole voter.
     pub fn quorum_age(&self) -> Option<Duration> {
+        let vote = self.raft.server_metrics().borrow_watched().vote;
+        self.reply_age()
+            .filter(|_| self.elections.ended() != Some(vote))
+    }
+
+    /// As [`Self::quorum_age`], but also during a transfer.
+    pub(super) fn reply_age(&self) -> Option<Duration> {
         let leads = matches!(self.role(), Role::Elected { .. } | Role::Leading { .. });
         let own = self.config.member;
         if leads && self.membership().voter_ids().all(|id| id == own) {
