@@ -180,19 +180,14 @@ impl Board {
         self.known.lock().remove(&node);
     }
 
-    fn present(&self) -> Vec<PeerEvent> {
-        let known = self.known.lock();
-        let states = known.values().filter_map(|known| known.state.as_ref());
-        states
-            .filter_map(|(state, peer)| PeerEvent::new(*state, peer))
-            .collect()
-    }
-
     pub(super) fn subscribe(self: &Arc<Self>) -> PeerEvents {
-        // Subscribe first, so that an event may be duplicated but not missed.
+        // Events are sent under this lock, so none is missed or repeated.
+        let known = self.known.lock();
         let receiver = self.events.subscribe();
-        let mut first = self.present();
-        first.reverse();
+        let states = known.values().rev().filter_map(|it| it.state.as_ref());
+        let first = states
+            .filter_map(|(state, peer)| PeerEvent::new(*state, peer))
+            .collect();
         PeerEvents {
             board: Arc::clone(self),
             receiver,
@@ -210,7 +205,7 @@ pub struct PeerEvents {
 }
 
 impl PeerEvents {
-    /// The next event. A state may be reported twice. Cancel safe.
+    /// The next event. Only a lagging subscriber sees a state twice. Cancel safe.
     pub async fn next(&mut self) -> PeerEvent {
         loop {
             if let Some(event) = self.first.pop() {
@@ -218,10 +213,7 @@ impl PeerEvents {
             }
             match self.receiver.recv().await {
                 Ok(event) => return event,
-                Err(broadcast::error::RecvError::Lagged(_)) => {
-                    self.first = self.board.present();
-                    self.first.reverse();
-                }
+                Err(broadcast::error::RecvError::Lagged(_)) => *self = self.board.subscribe(),
                 // The board holds a sender.
                 Err(broadcast::error::RecvError::Closed) => std::future::pending().await,
             }
