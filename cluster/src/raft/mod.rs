@@ -19,6 +19,7 @@
 pub mod checkpoint;
 pub mod codec;
 pub mod deadline;
+mod driver;
 pub(crate) mod fetched;
 pub mod figures;
 pub mod flush;

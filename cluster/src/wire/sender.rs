@@ -104,6 +104,11 @@ impl Looks {
     const FRUITLESS_MAX: u32 = 8;
     const PROBE_INTERVAL: u32 = 8;
 
+    /// Makes the next wakeup yield, however many yields were fruitless.
+    fn insist(&mut self) {
+        self.fruitless = self.fruitless.min(Looks::FRUITLESS_MAX - 1);
+    }
+
     /// Lets the other tasks run if that may pay. `waiting` counts the frames that wait.
     async fn look(&mut self, waiting: impl Fn() -> usize) {
         self.fruitless = self.fruitless.wrapping_add(1);
@@ -133,6 +138,8 @@ struct State {
     bulk: Queue,
     /// The writer waits for frames.
     idle: bool,
+    /// More frames follow the next one, so the writer yields before it writes.
+    expects_more: bool,
     /// The write deadline, while all queued frames are deferred.
     later: Option<time::Instant>,
     /// New frames are rejected, but queued ones are still written.
@@ -204,6 +211,11 @@ impl FrameSender {
     /// As [`FrameSender::try_send`].
     pub fn try_send_later(&self, lane: Lane, frame: OutFrame) -> Result<(), SendError> {
         self.put(lane, frame, Some(time::Instant::now() + LATER))
+    }
+
+    /// Announces that other ready tasks will send too. Their frames then share one write.
+    pub(crate) fn expect_more(&self) {
+        self.0.state.lock().expects_more = true;
     }
 
     fn put(
@@ -359,6 +371,9 @@ impl FrameSender {
                 let state = self.0.state.lock();
                 state.urgent.len() + state.bulk.len()
             };
+            if std::mem::take(&mut self.0.state.lock().expects_more) {
+                looks.insist();
+            }
             looks.look(waiting).await;
         }
     }

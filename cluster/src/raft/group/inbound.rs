@@ -38,6 +38,12 @@ pub trait Inbound<R: AsyncRuntime>: Send + Sync {
     /// Handles a replication stream and replies in order. Each connection of a leader has one.
     fn append(&self, requests: BoxStream<'static, AppendEntriesRequest<Types<R>>>) -> Appended<R>;
 
+    /// Announces entries that its stream is about to get. Returns whether other groups of the node
+    /// get some too, so that their replies can share a write.
+    fn expect_entries(&self) -> bool {
+        false
+    }
+
     /// The reply to a single append from the leader's heartbeat.
     fn heartbeat(
         &self,
@@ -117,6 +123,10 @@ impl<R: AsyncRuntime, M: Machine> Inbound<R> for RaftGroup<R, M> {
             }
             Ok(reply)
         })
+    }
+
+    fn expect_entries(&self) -> bool {
+        self.log.expect_append()
     }
 
     fn extend_lease(&self, offer: LeaseOffer) -> bool {

@@ -170,6 +170,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         backlog.waiting.extend(self.wake_to_propose());
         // Fast path: the channel usually has capacity, so one poll completes the send.
         if !backlog.busy && backlog.waiting.is_empty() {
+            self.log.expect_append();
             let mut context = Context::from_waker(Waker::noop());
             if send.as_mut().poll(&mut context).is_ready() {
                 return Ok(());

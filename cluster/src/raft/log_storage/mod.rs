@@ -28,6 +28,7 @@ use leveret_storage::{Journal, Location, NewRecord, RecordKind, Wait};
 use parking_lot::Mutex;
 
 use super::codec;
+use super::driver::Driver;
 use super::fetched::{self, Fetched};
 use super::flush::FlushQueue;
 use super::log_index::LogIndex;
@@ -72,6 +73,7 @@ pub struct RaftLog {
     journal: Arc<Journal>,
     flushes: Arc<FlushQueue>,
     keeper: OnceLock<Arc<dyn Keeper>>,
+    driver: OnceLock<Arc<Driver>>,
     fetched: Fetched,
     inner: Mutex<Inner>,
 }
@@ -123,6 +125,7 @@ impl RaftLog {
             journal,
             flushes,
             keeper: OnceLock::new(),
+            driver: OnceLock::new(),
             fetched: Fetched::default(),
             inner: Mutex::new(Inner {
                 index,
@@ -141,6 +144,16 @@ impl RaftLog {
     /// Routes flush notifications through `keeper`. Only the first call has an effect.
     pub fn keep_with(&self, keeper: Arc<dyn Keeper>) {
         let _ = self.keeper.set(keeper);
+    }
+
+    /// Makes the group share its journal writes with the others of `driver`.
+    pub(crate) fn drive_with(&self, driver: Arc<Driver>) {
+        let _ = self.driver.set(driver);
+    }
+
+    /// Announces an append to the driver. Returns whether it shares its round with another group.
+    pub(crate) fn expect_append(&self) -> bool {
+        self.driver.get().is_some_and(|it| it.expect(self.group))
     }
 
     /// The peers' copies of the entries that this node cannot read.
@@ -279,10 +292,12 @@ impl RaftLog {
         let hints = usize::from(hint.is_some());
         let records = hint.into_iter().chain(entries.iter().map(record));
         let mut locations = Vec::with_capacity(entries.len() + 1);
-        // A non-durable group requests its write below, outside the lock.
-        let wait = match self.wait {
-            Wait::Written => Wait::Nobody,
-            wait => wait,
+        let driver = self.driver.get().filter(|_| !entries.is_empty());
+        let flush = driver.map_or(Some(self.wait), |it| it.arrive(self.group, self.wait));
+        // A write without a sync is requested below, outside the lock.
+        let wait = match flush {
+            Some(Wait::Durable) => Wait::Durable,
+            _ => Wait::Nobody,
         };
         // This never waits for the disk: the threads that append send heartbeats, too. Groups
         // commit by other nodes while this one's disk stalls, and the memory alarm bounds what
@@ -299,8 +314,10 @@ impl RaftLog {
             inner.recent.push(entry.body);
         }
         drop(inner);
-        if self.wait == Wait::Written {
-            self.journal.write_soon();
+        match (flush, driver) {
+            (Some(Wait::Written), _) => self.journal.write_soon(),
+            (None, Some(driver)) => driver.defer(&self.journal, self.wait),
+            _ => {}
         }
         Ok(locations.last().copied())
     }

@@ -38,6 +38,7 @@ use tokio::time::Instant;
 use crate::GroupId;
 use crate::pace::TimingSource;
 use crate::peers::Peers;
+use crate::raft::driver::Driver;
 use crate::raft::group::RaftGroup;
 use crate::raft::runtime::NodeRuntime;
 use crate::raft::state_machine::Machine;
@@ -92,6 +93,7 @@ struct Shared {
     streams: AtomicU64,
     /// The earliest time to send the next snapshot chunk.
     next_chunk: Mutex<Instant>,
+    driver: Arc<Driver>,
     /// The groups that may go quiet.
     leased: Mutex<BTreeMap<u16, Weak<dyn leases::Leased>>>,
 }
@@ -108,6 +110,7 @@ impl Network {
             config,
             streams: AtomicU64::new(0),
             leased: Mutex::default(),
+            driver: Arc::default(),
             next_chunk: Mutex::new(Instant::now()),
         }))
     }
@@ -141,6 +144,7 @@ impl GroupNetwork {
     pub fn follow_members<M: Machine>(&self, group: &RaftGroup<NodeRuntime, M>) {
         let quorum = Arc::clone(&self.quorum);
         group.log().keep_with(quorum.clone());
+        group.log().drive_with(Arc::clone(&self.shared.driver));
         let mut metrics = group.raft().server_metrics();
         leveret_host::spawn(async move {
             loop {

@@ -293,6 +293,11 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
         let parts = rpc::encode_append(self.client.target, self.stream, request);
         let bytes = parts.iter().map(Bytes::len).sum();
         let group = self.client.network.group;
+        // The spare copies of sparse groups are due at the same time.
+        let is_round = self.round.is_some() && request.entries.len() > 1;
+        if is_round || self.client.network.shared.driver.expects_more() {
+            self.link.sender().expect_more();
+        }
         let answer = self.link.begin(Lane::Bulk, kind::APPEND, group, parts)?;
         let now = Instant::now();
         if self.window.is_empty() {

@@ -177,6 +177,9 @@ impl RaftService {
             let streaming = Streaming::begin(number, &group, answers.clone());
             streams.insert(frame.header.group, streaming);
         }
+        if !request.entries.is_empty() && group.expect_entries() {
+            answers.sender().expect_more();
+        }
         match streams.get(&frame.header.group) {
             Some(streaming) => streaming
                 .input

@@ -1,0 +1,123 @@
+//! The replication driver: one journal write for all groups of a node in a round.
+//!
+//! Each group appends on its own task. A group is *expected* from the moment that it is given a
+//! proposal or a leader's entries until it appends them. It leaves its write to the round while
+//! another group is expected, and the last group requests the write and the sync for all.
+//!
+//! An expected group may never append, so a task ends the round once the ready tasks have run.
+//! The driver only decides when the journal is asked to flush. A group still learns from the
+//! journal's watermarks that its entries are written or durable.
+
+use std::sync::Arc;
+
+use leveret_storage::{Journal, Wait};
+use parking_lot::Mutex;
+
+use crate::GroupId;
+
+/// The current round of a node's queue groups.
+#[derive(Default)]
+pub(crate) struct Driver(Mutex<Round>);
+
+#[derive(Default)]
+struct Round {
+    expected: Vec<GroupId>,
+    /// The flush that earlier appends have left to this round.
+    owed: Option<Wait>,
+}
+
+impl Round {
+    /// Takes the flush that covers the earlier appends and one that needs `wait`.
+    fn take_flush(&mut self, wait: Wait) -> Wait {
+        match self.owed.take() {
+            Some(Wait::Durable) => Wait::Durable,
+            _ => wait,
+        }
+    }
+}
+
+impl Driver {
+    /// Records that `group` is about to append. Returns whether another group is too.
+    pub(crate) fn expect(&self, group: GroupId) -> bool {
+        let mut round = self.0.lock();
+        if !round.expected.contains(&group) {
+            round.expected.push(group);
+        }
+        round.expected.len() > 1
+    }
+
+    /// Whether a group has yet to append, and so to send its entries.
+    pub(crate) fn expects_more(&self) -> bool {
+        !self.0.lock().expected.is_empty()
+    }
+
+    /// Returns the flush that an append of `group` must request instead of `wait`. After `None`,
+    /// the group appends without one and then calls [`Driver::defer`].
+    pub(crate) fn arrive(&self, group: GroupId, wait: Wait) -> Option<Wait> {
+        let mut round = self.0.lock();
+        round.expected.retain(|other| *other != group);
+        round.expected.is_empty().then(|| round.take_flush(wait))
+    }
+
+    /// Leaves the flush of appended records to the round.
+    pub(crate) fn defer(self: &Arc<Self>, journal: &Arc<Journal>, wait: Wait) {
+        if !self.owe(wait) {
+            return;
+        }
+        leveret_host::reached("groups share a journal write");
+        let (driver, journal) = (Arc::clone(self), Arc::clone(journal));
+        leveret_host::spawn(async move {
+            tokio::task::yield_now().await;
+            match driver.end_round() {
+                Some(Wait::Durable) => journal.request_sync(),
+                Some(_) => journal.write_soon(),
+                None => {}
+            }
+        });
+    }
+
+    /// Returns whether the round owed no flush before.
+    fn owe(&self, wait: Wait) -> bool {
+        let mut round = self.0.lock();
+        let is_first = round.owed.is_none();
+        round.owed = Some(round.take_flush(wait));
+        is_first
+    }
+
+    /// Stops waiting for the expected groups if a flush is owed, and returns that flush.
+    fn end_round(&self) -> Option<Wait> {
+        let mut round = self.0.lock();
+        round.owed.take().inspect(|_| round.expected.clear())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn last_group_of_a_round_requests_the_strongest_flush() {
+        let driver = Driver::default();
+        assert_eq!(
+            [256, 512, 513].map(|it| driver.expect(it)),
+            [false, true, true]
+        );
+        assert_eq!(driver.arrive(256, Wait::Durable), None);
+        assert!(driver.owe(Wait::Durable));
+        assert_eq!(driver.arrive(513, Wait::Written), None);
+        assert!(!driver.owe(Wait::Written));
+        assert_eq!(driver.arrive(512, Wait::Written), Some(Wait::Durable));
+        assert_eq!(driver.end_round(), None);
+        assert_eq!(driver.arrive(512, Wait::Written), Some(Wait::Written));
+    }
+
+    #[test]
+    fn group_that_never_appends_delays_one_round() {
+        let driver = Driver::default();
+        driver.expect(257);
+        assert_eq!(driver.arrive(256, Wait::Durable), None);
+        assert!(driver.owe(Wait::Durable));
+        assert_eq!(driver.end_round(), Some(Wait::Durable));
+        assert_eq!(driver.arrive(256, Wait::Durable), Some(Wait::Durable));
+    }
+}
