@@ -185,6 +185,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
 
     /// Runs on every beat. An idle leader returns its offer, and the members to send it to.
     pub(crate) fn beat(&self) -> Option<(LeaseOffer, Vec<MemberId>)> {
+        self.log.release_if_idle();
         self.review_extension();
         let own = self.config.member;
         let offer = matches!(self.role(), Role::Leading { .. })

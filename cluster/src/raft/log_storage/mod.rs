@@ -43,6 +43,8 @@ pub const READ_BYTES_MAX: u64 = 1 << 20;
 /// Bytes of bodies that a group holds in memory for its readers; the others are read from the
 /// journal.
 pub const RECENT_BYTES_MAX: usize = 4 << 20;
+/// Bytes of applied bodies that a leader keeps, because spare followers get them later.
+const SPARE_BYTES_MAX: usize = 128 << 10;
 /// Minimum number of entries between two commit hints.
 pub const COMMIT_HINT_ENTRIES: u64 = 1024;
 
@@ -53,12 +55,19 @@ struct Inner {
     hinted: Option<LogId>,
     /// The index of the last applied entry, which is committed and cannot be truncated.
     applied: u64,
+    /// `applied` at the last call of [`RaftLog::release_if_idle`].
+    applied_before: u64,
 }
 
 /// Intercepts a group's flush notifications and decides when to pass them to Raft.
 pub trait Keeper: Send + Sync {
     /// The log has grown up to `last`.
     fn appended(&self, _last: LogId) {}
+
+    /// Whether followers may still need entries that are applied here.
+    fn has_followers(&self) -> bool {
+        false
+    }
 
     /// The local log is flushed up to `last`. `tell` notifies Raft, and may be dropped in favour of
     /// a later entry's callback.
@@ -132,6 +141,7 @@ impl RaftLog {
                 recent,
                 hinted,
                 applied: 0,
+                applied_before: 0,
             }),
         })
     }
@@ -228,12 +238,25 @@ impl RaftLog {
         self.inner.lock().applied
     }
 
-    /// Marks the entries up to `applied` as final, and evicts their cached bodies.
+    /// Marks the entries up to `applied` as final, and evicts their cached bodies. A leader keeps
+    /// the last few.
     pub fn applied(&self, applied: u64) {
+        let leads = self.keeper.get().is_some_and(|it| it.has_followers());
         let mut inner = self.inner.lock();
         inner.applied = inner.applied.max(applied);
         let left = inner.index.next_index().saturating_sub(applied + 1);
-        inner.recent.keep(left);
+        inner
+            .recent
+            .keep_at_least(left, if leads { SPARE_BYTES_MAX } else { 0 });
+    }
+
+    /// Evicts all applied bodies if no entry was applied since the last call.
+    pub(crate) fn release_if_idle(&self) {
+        let inner = &mut *self.inner.lock();
+        if std::mem::replace(&mut inner.applied_before, inner.applied) == inner.applied {
+            let left = inner.index.next_index().saturating_sub(inner.applied + 1);
+            inner.recent.keep(left);
+        }
     }
 
     fn append_record(

@@ -53,7 +53,12 @@ impl Recent {
 
     /// Keeps the last `count`.
     pub(super) fn keep(&mut self, count: u64) {
-        while self.bodies.len() as u64 > count {
+        self.keep_at_least(count, 0);
+    }
+
+    /// Keeps the last `count`, or the last `bytes` if that is more.
+    pub(super) fn keep_at_least(&mut self, count: u64, bytes: usize) {
+        while self.bodies.len() as u64 > count && self.bytes >= bytes {
             self.pop_front();
         }
         if self.bodies.is_empty() {

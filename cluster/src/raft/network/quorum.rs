@@ -250,6 +250,10 @@ impl Keeper for Quorum {
         self.grown.notify_waiters();
     }
 
+    fn has_followers(&self) -> bool {
+        !self.state.lock().streams.is_empty()
+    }
+
     fn flushed(&self, last: LogId, tell: Tell) {
         let mut state = self.state.lock();
         if state.kept.as_ref().is_some_and(|(kept, _)| *kept > last) {
