@@ -27,6 +27,9 @@ const WRITE_BEHIND_BYTES: u64 = 256 << 10;
 /// The largest batch that a caller writes inline, with one write to the page cache.
 const IN_LINE_BYTES_MAX: u64 = 16 << 10;
 
+/// The longest sync interval for which the writer lingers after a sync.
+const LINGER_MAX: Duration = Duration::from_secs(1);
+
 /// The largest batch whose vector is kept.
 const RECYCLED_RECORDS_MAX: usize = 4 << 10;
 
@@ -107,6 +110,9 @@ pub(crate) struct Tail {
     write_wanted: Location,
     /// When the writer first saw the current unsynced records.
     oldest: Option<Instant>,
+    /// When the writer found all records synced, if that was within the sync interval. It lingers
+    /// for that interval, so that a record which no caller waits for need not wake it.
+    synced_at: Option<Instant>,
     /// The durable watermark at the last call of `next_work`.
     durable_seen: Location,
     writer: WriterState,
@@ -133,6 +139,7 @@ impl Tail {
             sync_wanted: Location::ZERO,
             write_wanted: Location::ZERO,
             oldest: None,
+            synced_at: None,
             durable_seen: Location::ZERO,
             writer: WriterState::Running,
             failed: None,
@@ -296,16 +303,20 @@ impl Tail {
         force: bool,
     ) -> Work {
         let unsynced = self.end > durable;
+        if !unsynced && self.durable_seen < durable && interval <= LINGER_MAX {
+            self.synced_at = now;
+        }
         if !unsynced || self.durable_seen < durable {
             self.oldest = None;
             self.durable_seen = durable;
         }
         if unsynced {
-            self.oldest = self.oldest.or(now);
+            self.oldest = self.oldest.or(self.synced_at.take()).or(now);
         }
         let waited = self.sync_wanted > durable;
         let age = self
             .oldest
+            .or(self.synced_at)
             .zip(now)
             .map(|(oldest, now)| now.saturating_duration_since(oldest));
         let due = force || self.closing || age.is_some_and(|age| age >= interval);
@@ -329,7 +340,9 @@ impl Tail {
                 closing: self.closing,
             };
         }
-        self.writer = if unsynced {
+        let age = age.filter(|age| *age < interval);
+        self.synced_at.take_if(|_| age.is_none());
+        self.writer = if unsynced || age.is_some() {
             WriterState::Lingering
         } else {
             WriterState::Idle
