@@ -57,12 +57,14 @@ impl Node {
         let handlers = Handlers {
             raft: service.clone(),
             stream: service.clone(),
+            session: Arc::new(quiet::AnswerOffers(service.clone())),
             ..Handlers::default()
         };
         let peers = Peers::new(config(id), handlers);
         peers.listen(listener);
         peers.set_peers((1..).zip(ports).map(|(id, port)| peer(id, *port)));
         let network = Network::new(peers.clone(), network);
+        tokio::spawn(quiet::send_offers(peers.clone(), network.clone()));
         let disk = SimDisk::new();
         let (store, mut recovered) = open(&sim(&disk), &PathBuf::from("data"), false);
         let mut groups = Vec::new();

@@ -14,6 +14,7 @@ mod attributes;
 pub mod auth;
 pub mod backup;
 mod base;
+mod beat;
 mod blocking_wait;
 mod checkpoints;
 mod clock;

@@ -196,22 +196,27 @@ impl PeerClocks {
     pub(crate) fn request_clock(self: &Arc<Self>, node: u64) {
         let (this, asked_ms) = (Arc::clone(self), self.base.now_ms());
         let on_response = move |answer: Option<Bytes>| {
-            let Some(response) = answer.as_deref().and_then(Response::decode) else {
-                return;
-            };
-            let round_trip = (asked_ms, this.base.now_ms());
-            if let Some(ahead_ms) = this.clocks.record(node, response, round_trip, wall_ms()) {
-                tracing::warn!(
-                    peer = %this.rpc.peer_name(node),
-                    ahead_ms,
-                    "clock skew between this node and a peer; timestamps and the validity of \
-                     certificates and tokens differ between them. Synchronise the hosts' clocks"
-                );
-            }
-            this.agree_on_time();
+            this.record_response(node, asked_ms, &answer.unwrap_or_default());
         };
         self.rpc
             .request(node, RequestKind::Clock, &[], Box::new(on_response));
+    }
+
+    /// Records the clock of a peer that was asked at `asked_ms`.
+    pub(crate) fn record_response(&self, node: u64, asked_ms: u64, answer: &[u8]) {
+        let Some(response) = Response::decode(answer) else {
+            return;
+        };
+        let round_trip = (asked_ms, self.base.now_ms());
+        if let Some(ahead_ms) = self.clocks.record(node, response, round_trip, wall_ms()) {
+            tracing::warn!(
+                peer = %self.rpc.peer_name(node),
+                ahead_ms,
+                "clock skew between this node and a peer; timestamps and the validity of \
+                 certificates and tokens differ between them. Synchronise the hosts' clocks"
+            );
+        }
+        self.agree_on_time();
     }
 }
 

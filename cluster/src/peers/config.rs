@@ -82,7 +82,7 @@ pub struct Timing {
     pub handshake: Duration,
     /// The TCP user timeout: a connection closes if sent data stays unacknowledged for this long.
     pub unacknowledged: Duration,
-    /// The idle timeout of incoming connections. The dialler sends a frame at least once a second.
+    /// The idle timeout of incoming connections. The dialler sends a frame at least every 4 s.
     pub idle: Duration,
     /// How often a direct connection to a relayed peer is retried.
     pub straight: Duration,

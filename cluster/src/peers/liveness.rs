@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, MissedTickBehavior};
 
+use super::pulse::KEEPALIVE_BEATS;
 use super::{Entry, Inner, PeerId, PeerState, STATUS_BYTES_MAX, Status, kind};
 use crate::pace::ROUND_TRIP_MAX;
 use crate::ticks::{BEAT, next_beat, next_tick};
@@ -94,35 +95,42 @@ pub(super) fn heartbeat(status: Bytes) -> Option<OutFrame> {
     OutFrame::new(header, status).ok()
 }
 
-/// Sends heartbeats on `raft` connections and keepalives on the others.
+/// Sends heartbeats on `raft` connections and keepalives on the others. A peer that answers the
+/// node's beats gets only keepalives and changes of the status.
 pub(super) async fn heartbeats(inner: Arc<Inner>) {
     // Align with the Raft groups' heartbeats.
     let first = next_beat();
     let mut ticks = tokio::time::interval_at(first, inner.timing.heartbeat);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-    let mut count = 0u32;
+    let (mut count, mut changed_at) = (0u32, 0);
     loop {
         tokio::select! {
             _ = ticks.tick() => count = count.wrapping_add(1),
-            () = inner.status_changed.notified() => {}
+            () = inner.status_changed.notified() => changed_at = count,
         }
         let status = inner.status.read().clone();
         let Some(full) = heartbeat(status) else {
             continue;
         };
         let entries: Vec<_> = inner.entries.read().values().cloned().collect();
-        for link in entries.iter().flat_map(|entry| entry.links()) {
-            let frame = match link.purpose() {
-                Purpose::Raft => Some(full.clone()),
-                // Pulses keep this connection alive.
-                Purpose::Stream if inner.own.runtime.get().is_some() => None,
-                _ if count.is_multiple_of(KEEPALIVE_HEARTBEATS) => heartbeat(Bytes::new()),
-                _ => None,
-            };
-            if let Some(frame) = frame {
-                // A full lane already has traffic that shows liveness. The frame is deferred to
-                // share a write with the beat's other frames.
-                let _ = link.sender().try_send_later(Lane::Urgent, frame);
+        // A new status is repeated, because a connection may have been opening.
+        let is_status_due = count.wrapping_sub(changed_at) < KEEPALIVE_HEARTBEATS
+            || count.is_multiple_of(KEEPALIVE_BEATS);
+        for entry in entries {
+            let answers = entry.measured.lock().answers_beats(inner.clock());
+            for link in entry.links() {
+                let frame = match link.purpose() {
+                    Purpose::Raft => (is_status_due || !answers).then(|| full.clone()),
+                    Purpose::Session if answers => None,
+                    // Pulses keep this connection alive.
+                    Purpose::Stream if inner.own.runtime.get().is_some() => None,
+                    _ if count.is_multiple_of(KEEPALIVE_HEARTBEATS) => heartbeat(Bytes::new()),
+                    _ => None,
+                };
+                if let Some(frame) = frame {
+                    // A full lane already has traffic that shows liveness.
+                    let _ = link.sender().try_send(Lane::Urgent, frame);
+                }
             }
         }
     }
@@ -166,7 +174,8 @@ pub(super) async fn watch(inner: Arc<Inner>) {
             let timeout = silent + 2 * round_trip.as_millis() as u64;
             let unheard = now.saturating_sub(entry.heard_ms.load(Ordering::Relaxed));
             let quiet = unheard > timeout;
-            if state != PeerState::Up || unheard + BEAT.as_millis() as u64 > timeout {
+            let is_late = state == PeerState::Up && unheard + BEAT.as_millis() as u64 > timeout;
+            if is_late || state == PeerState::Silent {
                 due = next_tick();
             }
             match (state, peer) {

@@ -36,6 +36,8 @@ pub(super) const INTERVAL: Duration = BEAT;
 const PROMPT: Duration = Duration::from_millis(10);
 /// The pulses that are skipped after a prompt echo, while this node has nothing to report.
 const SKIPPED_PULSES: u8 = 3;
+/// The beats after which a connection gets a frame although the peer answers every beat.
+pub(super) const KEEPALIVE_BEATS: u32 = 15;
 /// The workers are busy if the watch over the peers, counted from 50 ms before it is due, pauses
 /// for longer.
 const BUSY_GAP_MS: u64 = 150;
@@ -102,14 +104,34 @@ pub(super) struct Measured {
     round_trips: VecDeque<Duration>,
     /// The pulses that may still be skipped.
     skips: u8,
+    /// The pulses that were skipped in a row.
+    skipped: u32,
+    /// When this node sent the last beat that the peer answered, by [`Inner::clock`].
+    beat_ms: Option<u64>,
 }
 
 impl Measured {
     /// Whether the peer gets this pulse. Heartbeats from the workers replace most routine ones.
     fn takes_pulse(&mut self, is_routine: bool) -> bool {
-        let left = self.skips.checked_sub(1).filter(|_| is_routine);
+        let may_skip = is_routine && self.skipped < KEEPALIVE_BEATS;
+        let left = self.skips.checked_sub(1).filter(|_| may_skip);
+        self.skipped = left.map_or(0, |_| self.skipped + 1);
         self.skips = left.unwrap_or(0);
         left.is_none()
+    }
+
+    /// A prompt reply to a beat stands for the echo of a routine pulse.
+    fn record_beat(&mut self, round_trip: Duration, now_ms: u64) {
+        self.beat_ms = Some(now_ms.saturating_sub(round_trip.as_millis() as u64));
+        if round_trip < PROMPT && self.skips > 0 {
+            self.skips = SKIPPED_PULSES;
+        }
+    }
+
+    /// Whether the peer has answered the previous beat.
+    pub(super) fn answers_beats(&self, now_ms: u64) -> bool {
+        self.beat_ms
+            .is_some_and(|at| now_ms < at + BEAT.as_millis() as u64 * 3 / 2)
     }
 
     pub(super) fn round_trip(&self) -> Duration {
@@ -342,6 +364,17 @@ impl Peers {
         Ok(())
     }
 
+    /// Records that `node` has answered this node's beat. While it answers each one, the beat
+    /// replaces the heartbeats and the routine pulses.
+    pub fn beat_answered(&self, node: u64, round_trip: Duration) {
+        if let Some(entry) = self.0.entry(node) {
+            entry
+                .measured
+                .lock()
+                .record_beat(round_trip, self.0.clock());
+        }
+    }
+
     /// The measurements of this node and of its reachable peers.
     pub fn timings(&self) -> Timings {
         self.0.timings().0
@@ -394,6 +427,25 @@ mod tests {
         measured.record_pulse(&pulse);
         assert_eq!(measured.reported, busy);
         assert!((0..2 * SAMPLES).all(|_| echo(&mut measured, 3000) == 200));
+    }
+
+    #[test]
+    fn prompt_beats_replace_routine_pulses_and_heartbeats() {
+        let pulses = |is_routine, round_trip| {
+            let mut measured = Measured::default();
+            let takes = |_: &u32| {
+                let takes = measured.takes_pulse(is_routine);
+                if takes {
+                    measured.record_echo(&[0; 8], round_trip);
+                }
+                measured.record_beat(round_trip, 1000);
+                assert!(measured.answers_beats(1200) && !measured.answers_beats(1400));
+                takes
+            };
+            (0..32).filter(takes).count()
+        };
+        assert_eq!(pulses(true, PROMPT / 2), 2);
+        assert_eq!((pulses(false, PROMPT / 2), pulses(true, PROMPT)), (32, 32));
     }
 
     #[test]

@@ -48,8 +48,6 @@ pub mod kind {
     pub const TRANSFER: u8 = 5;
     /// The status of [`crate::repair::Standing`], from version 3 on.
     pub const STATUS: u8 = 6;
-    /// The lease offers of idle groups, from version 6 on.
-    pub const LEASES: u8 = 7;
     /// A snapshot offer, on a `stream` connection.
     pub const SNAPSHOT: u8 = 16;
     /// A snapshot chunk.

@@ -1,12 +1,48 @@
 //! Idle groups, whose leases the nodes extend. The tests drive the clock.
 
+use leveret_cluster::peers::{Handler, Inbound};
 use leveret_cluster::raft::group::{Inbound as _, LeaseOffer};
+use leveret_cluster::ticks::next_beat;
 use leveret_cluster::timeouts::LEADER_LEASE;
 use leveret_cluster::version::{V5, V6, Version};
+use leveret_cluster::wire::hello::Purpose;
+use leveret_cluster::wire::sender::Lane;
 use openraft::raft::VoteRequest;
 use openraft::rt::WatchReceiver;
 
 use super::*;
+
+/// Carries the lease offers, as a node's beat does.
+pub async fn send_offers(peers: Peers, network: Network) {
+    loop {
+        tokio::time::sleep_until(next_beat()).await;
+        for (node, offers) in network.beat() {
+            let link = peers.link(node, Purpose::Session);
+            let body = offers.body().to_vec();
+            let reply = async { link?.begin(Lane::Urgent, 1, 0, body).ok()?.await.ok() };
+            tokio::spawn(async {
+                let reply = reply.await.map(|it| it.body);
+                offers.answered(&reply.unwrap_or_default())
+            });
+        }
+    }
+}
+
+pub struct AnswerOffers(pub Arc<RaftService>);
+
+impl Handler for AnswerOffers {
+    fn serve(
+        self: Arc<Self>,
+        mut inbound: Inbound,
+    ) -> futures_util::future::BoxFuture<'static, ()> {
+        Box::pin(async move {
+            while let Ok(Some(frame)) = inbound.next().await {
+                let reply = self.0.extend_leases(&frame.body);
+                let _ = inbound.answers().answer(Lane::Urgent, &frame.header, reply);
+            }
+        })
+    }
+}
 
 /// Three nodes whose clock advances only in [`pass`].
 struct Idle {

@@ -98,6 +98,7 @@ impl ClusterNode {
         self.groups.spawn_rounds(&parts.base);
         leveret_host::spawn(Arc::clone(&parts.roles).follow_metadata_role());
         leveret_host::spawn(Arc::clone(&parts.failover).follow_peers());
+        leveret_host::spawn(tick::send_beats(Arc::clone(self)));
         leveret_host::spawn(tick::run(Arc::clone(self)));
         leveret_host::spawn(Arc::clone(&parts.upgrade).follow_versions());
         leveret_host::spawn(Arc::clone(&parts.health).watch_health());

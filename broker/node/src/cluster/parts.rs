@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use leveret_replication::message::ReceivedBodies;
 
+use crate::beat::Beats;
 use crate::checkpoints::Checkpoints;
 use crate::cluster::{ClusterNode, Responders};
 use crate::damage::Damage;
@@ -36,6 +37,7 @@ pub(crate) struct Parts {
     pub(crate) detector: Arc<FailureDetector>,
     pub(crate) majorities: Arc<Majorities>,
     pub(crate) clocks: Arc<PeerClocks>,
+    pub(super) beats: Arc<Beats>,
     pub(crate) leases: Arc<Leases>,
     pub(crate) roles: Arc<Roles>,
     pub(crate) leadership: Arc<Leadership>,
@@ -79,7 +81,8 @@ impl ClusterNode {
         let detector = build!(FailureDetector: base, groups, rpc);
         let majorities = build!(Majorities: base, groups, holders, rpc, detector);
         let clocks = build!(PeerClocks: base, groups, rpc);
-        let leases = build!(Leases: base, groups, rpc, detector, clocks);
+        let beats = build!(Beats: base, groups, rpc, clocks);
+        let leases = build!(Leases: base, groups, rpc, detector, clocks, beats);
         let roles = build!(Roles: base, groups, holders, rpc, detector, clocks);
         let leadership = build!(Leadership: base, groups, holders, rpc, detector);
         let health = build!(Health: base, groups, holders, rpc, detector, majorities, leadership);
@@ -131,6 +134,7 @@ impl ClusterNode {
             detector,
             majorities,
             clocks,
+            beats,
             leases,
             roles,
             leadership,

@@ -38,7 +38,10 @@ pub(super) fn handle(parts: &Parts, from: u64, id: u64, kind: Option<RequestKind
         return respond(None);
     };
     match kind {
-        RequestKind::HowFar => urgently(parts.leases.encode_lease_response(from)),
+        RequestKind::HowFar => {
+            let lease = parts.leases.encode_lease_response(from);
+            urgently(parts.beats.answer(&body, lease));
+        }
         RequestKind::Clock => urgently(parts.clocks.encode_clock()),
         RequestKind::InUse => {
             let names = serde_json::from_slice::<(String, String)>(&body);

@@ -1,4 +1,4 @@
-//! The periodic task of the cluster runtime.
+//! The periodic tasks of the cluster runtime.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -51,6 +51,16 @@ async fn wait(parts: &Parts, events: Option<&mut PeerEvents>, beat: tokio::time:
     tokio::time::sleep_until(next_tick()).await;
 }
 
+/// Sends the beats. It has a task of its own, because the checks can wait for a transfer.
+pub(super) async fn send_beats(cluster: Arc<ClusterNode>) {
+    let parts = cluster.parts();
+    loop {
+        tokio::time::sleep_until(next_beat()).await;
+        parts.beats.collect_offers();
+        parts.leases.renew_lease();
+    }
+}
+
 /// Runs the periodic checks: lease, majority, group retries, relays, disk and leader balance.
 pub(super) async fn run(cluster: Arc<ClusterNode>) {
     let parts = cluster.parts();
@@ -69,7 +79,7 @@ pub(super) async fn run(cluster: Arc<ClusterNode>) {
         if is_beat {
             beat = next_beat();
         }
-        if is_beat || !parts.leases.has_metadata_lease(parts.base.now_ms()) {
+        if !is_beat && !parts.leases.has_metadata_lease(parts.base.now_ms()) {
             parts.leases.renew_lease();
         }
         history.advance(&*parts.leases);

@@ -13,6 +13,7 @@ use leveret_replication::proposals::Proposals;
 use parking_lot::Mutex;
 
 use crate::Base;
+use crate::beat::Beats;
 use crate::failure_detector::FailureDetector;
 use crate::groups::Groups;
 use crate::lease::barrier::Barrier;
@@ -31,6 +32,7 @@ pub struct Leases {
     rpc: Arc<PeerRpc>,
     detector: Arc<FailureDetector>,
     clocks: Arc<PeerClocks>,
+    beats: Arc<Beats>,
     /// Allows this node to route by its own metadata.
     lease: MetadataLease,
     /// Allows this node to write deliveries without the redelivered flag.
@@ -46,6 +48,7 @@ impl Leases {
         rpc: Arc<PeerRpc>,
         detector: Arc<FailureDetector>,
         clocks: Arc<PeerClocks>,
+        beats: Arc<Beats>,
     ) -> Arc<Self> {
         Arc::new(Self {
             base,
@@ -53,6 +56,7 @@ impl Leases {
             rpc,
             detector,
             clocks,
+            beats,
             lease: MetadataLease::default(),
             delivery_lease: DeliveryLease::default(),
             barrier: Barrier::default(),
@@ -134,15 +138,13 @@ impl Leases {
         let (round, nodes) = self.lease.start_poll(&**self);
         self.renew_delivery_lease(self.groups.id(), round.asked_ms);
         for node in nodes {
-            self.clocks.request_clock(node);
             let leases = Arc::clone(self);
             let on_response = move |answer: Option<bytes::Bytes>| {
                 if let Some(answer) = answer {
                     leases.handle_lease_response(node, round, &answer);
                 }
             };
-            self.rpc
-                .request(node, RequestKind::HowFar, &[], Box::new(on_response));
+            self.beats.send(node, Box::new(on_response));
         }
     }
 

@@ -1,4 +1,4 @@
-//! Extends the leases of a node's idle groups, with one request to each peer on every beat.
+//! Extends the leases of a node's idle groups. The offers travel in the node's beat.
 //!
 //! ```text
 //! request   of each group: group u16 | target u64 | vote | log id, last
@@ -10,19 +10,13 @@ use std::sync::{Arc, Weak};
 
 use openraft_rt_tokio::TokioInstant;
 
-use super::{GroupNetwork, Shared};
-use crate::peers::Link;
+use super::{GroupNetwork, Network};
 use crate::raft::codec::{Malformed, Reader, put_log_id, put_vote, take_log_id, take_vote};
-use crate::raft::deadline::HEARTBEAT_TIMEOUT;
 use crate::raft::group::{LeaseOffer, RaftGroup};
-use crate::raft::rpc::kind;
 use crate::raft::runtime::NodeRuntime;
 use crate::raft::state_machine::Machine;
 use crate::raft::types::{MemberId, node_of};
-use crate::ticks::next_beat;
 use crate::version::V6;
-use crate::wire::hello::Purpose;
-use crate::wire::sender::Lane;
 
 /// A group, with its state machine's type erased.
 pub(super) trait Leased: Send + Sync {
@@ -40,61 +34,61 @@ impl<M: Machine> Leased for RaftGroup<NodeRuntime, M> {
     }
 }
 
-/// The offers to one peer.
-#[derive(Default)]
-struct Request {
+/// The lease offers of one beat to one peer.
+pub struct LeaseOffers {
     body: Vec<u8>,
     offers: Vec<(Weak<dyn Leased>, MemberId, LeaseOffer)>,
+    /// The leases count from here, which is before the offers are sent.
+    made: TokioInstant,
+}
+
+impl LeaseOffers {
+    /// The request for the peer's [`RaftService::extend_leases`](super::RaftService::extend_leases).
+    pub fn body(&self) -> &[u8] {
+        &self.body
+    }
+
+    /// Passes the peer's reply to the groups. An empty one stands for a failed request.
+    pub fn answered(self, reply: &[u8]) {
+        for (at, (group, member, offer)) in self.offers.into_iter().enumerate() {
+            if let Some(group) = group.upgrade() {
+                group.answered((offer, self.made), member, reply.get(at) == Some(&1));
+            }
+        }
+    }
 }
 
 impl GroupNetwork {
     /// Lets the group go quiet while it is idle, from data version 6 on. Call this on every member.
     pub fn share_leases<M: Machine>(&self, group: &Arc<RaftGroup<NodeRuntime, M>>) {
         let mut groups = self.shared.leased.lock();
-        if groups.is_empty() {
-            leveret_host::spawn(run(Arc::downgrade(&self.shared)));
-        }
         groups.insert(self.group, Arc::<RaftGroup<_, M>>::downgrade(group));
     }
 }
 
-async fn run(shared: Weak<Shared>) {
-    loop {
-        tokio::time::sleep_until(next_beat()).await;
-        let Some(shared) = shared.upgrade() else {
-            return;
-        };
-        let mut requests: BTreeMap<u64, Request> = BTreeMap::new();
-        for (number, group) in shared.leased.lock().iter() {
-            let Some((offer, members)) = group.upgrade().and_then(|group| group.beat()) else {
+impl Network {
+    /// Returns the offers of the idle groups that this node leads, by peer. Call this once on every
+    /// beat, also on a node that leads nothing.
+    pub fn beat(&self) -> BTreeMap<u64, LeaseOffers> {
+        let made = <TokioInstant as openraft::Instant>::now();
+        let may_offer = self.0.peers.data_version() >= V6;
+        let mut requests = BTreeMap::new();
+        for (number, group) in self.0.leased.lock().iter() {
+            let offer = group.upgrade().and_then(|group| group.beat());
+            let Some((offer, members)) = offer.filter(|_| may_offer) else {
                 continue;
             };
             for member in members {
-                let request = requests.entry(node_of(member)).or_default();
+                let request = requests.entry(node_of(member)).or_insert(LeaseOffers {
+                    body: Vec::new(),
+                    offers: Vec::new(),
+                    made,
+                });
                 put_offer(&mut request.body, *number, member, offer);
                 request.offers.push((group.clone(), member, offer));
             }
         }
-        if shared.peers.data_version() >= V6 {
-            for (node, request) in requests {
-                leveret_host::spawn(send(shared.peers.link(node, Purpose::Raft), request));
-            }
-        }
-    }
-}
-
-async fn send(link: Option<Link>, Request { body, offers }: Request) {
-    let sent = <TokioInstant as openraft::Instant>::now();
-    let reply = async {
-        let link = link?;
-        let reply = link.request(Lane::Urgent, kind::LEASES, 0, body, HEARTBEAT_TIMEOUT);
-        Some(reply.await.ok()?.body)
-    };
-    let reply = reply.await.unwrap_or_default();
-    for (at, (group, member, offer)) in offers.into_iter().enumerate() {
-        if let Some(group) = group.upgrade() {
-            group.answered((offer, sent), member, reply.get(at) == Some(&1));
-        }
+        requests
     }
 }
 

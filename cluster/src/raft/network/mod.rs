@@ -45,6 +45,7 @@ use crate::raft::state_machine::Machine;
 use crate::raft::types::{MemberId, TokioTypes};
 
 pub use client::Client;
+pub use leases::LeaseOffers;
 use quorum::Quorum;
 pub use service::{RaftService, StatusHandler};
 

@@ -104,14 +104,14 @@ impl RaftService {
         Ok(())
     }
 
-    fn extend_leases(&self, answers: &Answers, frame: &Frame) -> Result<(), String> {
-        let reply = leases::answer(&frame.body, |number, target, offer| {
+    /// Answers a peer's [lease offers](super::LeaseOffers). Malformed ones get an empty reply,
+    /// which refuses all.
+    pub fn extend_leases(&self, offers: &[u8]) -> Vec<u8> {
+        let reply = leases::answer(offers, |number, target, offer| {
             let group = self.group(number, target);
             group.is_ok_and(|group| group.extend_lease(offer))
         });
-        // The leaders send heartbeats if the reply is dropped.
-        let _ = answers.answer(Lane::Urgent, &frame.header, reply.map_err(text)?);
-        Ok(())
+        reply.unwrap_or_default()
     }
 
     /// Unregisters a group.
@@ -150,7 +150,6 @@ impl RaftService {
             let taken = match header.kind {
                 kind::APPEND => self.stream(&mut streams, &answers, &frame),
                 kind::STATUS => self.answer_status(inbound.peer().node, &answers, &frame),
-                kind::LEASES => self.extend_leases(&answers, &frame),
                 _ => self.single(&answers, &frame),
             };
             if let Err(reason) = taken {

@@ -1,0 +1,130 @@
+//! The beat: the one periodic request of a node to each peer, from data version 6 on.
+//!
+//! It is the lease poll, with the clock poll and the lease offers of idle groups added. While a peer
+//! answers it, that peer gets no separate heartbeats and routine pulses.
+//!
+//! ```text
+//! request    1 u8 | lease offers
+//! response   length u16 | clock | length u16 | replies to the offers | response to the lease poll
+//! ```
+//!
+//! A request without a body is the plain lease poll of earlier releases.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use leveret_cluster::raft::network::LeaseOffers;
+use leveret_cluster::version::V6;
+use leveret_host::Age;
+use parking_lot::Mutex;
+
+use crate::Base;
+use crate::groups::Groups;
+use crate::peer_clocks::PeerClocks;
+use crate::rpc::{OnResponse, PeerRpc, RequestKind};
+
+/// The first byte of a request.
+const LAYOUT: u8 = 1;
+
+/// Sends and answers beats.
+pub(crate) struct Beats {
+    base: Arc<Base>,
+    groups: Arc<Groups>,
+    rpc: Arc<PeerRpc>,
+    clocks: Arc<PeerClocks>,
+    /// The offers for the next request to each peer.
+    offers: Mutex<BTreeMap<u64, LeaseOffers>>,
+}
+
+impl Beats {
+    pub(crate) fn new(
+        base: Arc<Base>,
+        groups: Arc<Groups>,
+        rpc: Arc<PeerRpc>,
+        clocks: Arc<PeerClocks>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            base,
+            groups,
+            rpc,
+            clocks,
+            offers: Mutex::default(),
+        })
+    }
+
+    /// Collects the groups' offers. Call this once on every beat, before the lease polls.
+    pub(crate) fn collect_offers(&self) {
+        if let Some((network, _)) = self.groups.generations().network() {
+            *self.offers.lock() = network.beat();
+        }
+    }
+
+    /// Sends a beat to `node`. `on_lease` gets the response to the lease poll.
+    pub(crate) fn send(self: &Arc<Self>, node: u64, on_lease: OnResponse) {
+        if self.base.store().data_version() < V6 {
+            self.clocks.request_clock(node);
+            return self.rpc.request(node, RequestKind::HowFar, &[], on_lease);
+        }
+        let offers = self.offers.lock().remove(&node);
+        let mut request = vec![LAYOUT];
+        request.extend(offers.iter().flat_map(LeaseOffers::body));
+        let (this, asked_ms, sent) = (Arc::clone(self), self.base.now_ms(), leveret_host::now());
+        let on_response = move |response: Option<Bytes>| {
+            let parts = response.and_then(decode_response);
+            if let (Some([clock, ..]), Some(peers)) = (&parts, this.rpc.peers()) {
+                peers.beat_answered(node, sent.age());
+                this.clocks.record_response(node, asked_ms, clock);
+            }
+            if let Some(offers) = offers {
+                offers.answered(parts.as_ref().map_or(&[], |[_, replies, _]| replies));
+            }
+            on_lease(parts.map(|[.., lease]| lease));
+        };
+        self.rpc
+            .request(node, RequestKind::HowFar, &request, Box::new(on_response));
+    }
+
+    /// Builds the response to `request` around `lease`, the response to the lease poll.
+    pub(crate) fn answer(&self, request: &[u8], lease: Vec<u8>) -> Vec<u8> {
+        let [LAYOUT, offers @ ..] = request else {
+            return lease;
+        };
+        let network = self.groups.generations().network();
+        let replies = network.map(|(_, service)| service.extend_leases(offers));
+        encode_response(
+            &self.clocks.encode_clock(),
+            &replies.unwrap_or_default(),
+            &lease,
+        )
+    }
+}
+
+fn encode_response(clock: &[u8], replies: &[u8], lease: &[u8]) -> Vec<u8> {
+    // A reply has one byte, and group ids have 16 bits.
+    let length = |part: &[u8]| (part.len() as u16).to_le_bytes();
+    [&length(clock), clock, &length(replies), replies, lease].concat()
+}
+
+fn decode_response(mut rest: Bytes) -> Option<[Bytes; 3]> {
+    let mut part = || {
+        let end = 2 + usize::from(u16::from_le_bytes(*rest.first_chunk()?));
+        (end <= rest.len()).then(|| rest.split_to(end).slice(2..))
+    };
+    Some([part()?, part()?, rest])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn response_has_three_parts_and_a_truncated_one_has_none() {
+        let response = Bytes::from(encode_response(b"clock", b"ok", b"lease"));
+        assert_eq!(
+            decode_response(response.clone()).unwrap(),
+            ["clock", "ok", "lease"]
+        );
+        assert!((0..11).all(|end| decode_response(response.slice(..end)).is_none()));
+    }
+}
