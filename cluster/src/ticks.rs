@@ -1,8 +1,7 @@
 //! Coalesces imprecise timers onto shared ticks.
 //!
-//! A node has about fifty polling timers, for its Raft groups, their leaders and its peer
-//! connections. Unaligned, they would wake an idle node a thousand times a second. Aligned, they
-//! cause one wakeup, and their messages leave in one write per peer.
+//! Periodic work runs on *beats*. The finer *ticks* are a grid for retries and for the timers of
+//! active groups. Aligned timers cause one wakeup, and their messages leave in one write per peer.
 
 use std::time::Duration;
 
@@ -49,6 +48,14 @@ pub fn on_beat(at: Instant) -> Instant {
 /// The next beat after now.
 pub fn next_beat() -> Instant {
     on_beat(Instant::now() + Duration::from_nanos(1))
+}
+
+/// The last beat within `interval` from now. A shorter interval than a beat is not aligned.
+pub fn beat_within(interval: Duration) -> Instant {
+    match interval.checked_sub(BEAT) {
+        Some(rest) => on_beat(Instant::now() + rest + Duration::from_nanos(1)),
+        None => Instant::now() + interval,
+    }
 }
 
 #[cfg(test)]

@@ -25,7 +25,7 @@ use crate::plan::{Downstream, LinkKey, LinkSpec, Plan, plan};
 
 /// The interval between checks while the cluster has links. It bounds the delay of a new binding.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The interval between checks while the cluster has none.
+/// The shortest interval between checks while the cluster has none.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a removed link's objects stay on the upstream. A link whose policy, parameter or
 /// exchange is replaced within this time misses no message.
@@ -58,6 +58,10 @@ pub async fn supervise(node: Arc<Node>, host: Arc<dyn Host>) {
             false => POLL_INTERVAL,
         };
         tokio::time::sleep(interval).await;
+        let is_idle = supervisor.plan.is_empty() && supervisor.removed.is_empty();
+        if let Some(index) = supervisor.planned_at.filter(|_| is_idle) {
+            supervisor.node.base().metadata_changed(index).await;
+        }
     }
 }
 

@@ -125,6 +125,14 @@ impl Base {
         self.topology.metadata_index()
     }
 
+    /// Waits until the topology may differ from that at [`Base::metadata_index`] `index`.
+    pub async fn metadata_changed(&self, index: u64) {
+        let changed = self.topology.changed.notified();
+        if self.metadata_index() == index {
+            changed.await;
+        }
+    }
+
     /// The log store.
     pub fn store(&self) -> &Arc<LogStore> {
         &self.store

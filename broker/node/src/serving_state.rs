@@ -56,7 +56,12 @@ impl ServingState {
         self.wakeup.notify_one();
     }
 
-    /// Waits until the requested state or the suspension changes.
+    /// Wakes the server, because the cluster has drained this node or it lacks a majority.
+    pub(crate) fn review(&self) {
+        self.wakeup.notify_one();
+    }
+
+    /// Waits until the server may have to open or close its listeners.
     pub async fn changed(&self) {
         self.wakeup.notified().await;
     }

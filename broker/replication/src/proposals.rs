@@ -290,6 +290,11 @@ impl Proposals {
         self.send(&mut self.inner.lock(), usize::MAX);
     }
 
+    /// Whether further commands may be waiting for [`Proposals::flush`].
+    pub fn has_entries_in_flight(&self) -> bool {
+        !self.inner.lock().entries.is_empty()
+    }
+
     /// Lets commands share entries from now on. The cluster version must be at least 3.
     pub fn allow_batches(&self) {
         self.inner.lock().is_batching = true;

@@ -34,14 +34,16 @@ pub(super) async fn follow_serving_state(node: &Arc<Node>, serving: &mut Option<
     let mut failed = None;
     loop {
         node.serving_state().set_listening(serving.is_some());
-        let polls = node.cluster().is_some() || serving.is_none();
+        let may_close = node.cluster().is_some_and(|it| {
+            !it.detector().without_majority().is_zero() || it.leadership().is_drained()
+        });
+        let polls = may_close || serving.is_none();
         let tick = polls.then(|| tokio::time::sleep(POLL_INTERVAL));
         match tick {
             Some(tick) => tokio::select! {
                 () = tick => {}
                 () = node.serving_state().changed() => {}
             },
-            // On a standalone node only an operator changes the state.
             None => node.serving_state().changed().await,
         }
         let cluster = node.cluster();

@@ -138,10 +138,13 @@ fn all(node: &Node) -> BTreeMap<Key, Value> {
 async fn supervise(node: Arc<Node>, host: Arc<InProcess>) {
     let mut seen = None;
     let mut mine: BTreeMap<Key, Value> = BTreeMap::new();
+    // The metadata index at which the cluster had no shovel to assign.
+    let mut empty_at = None;
     loop {
         let now = (node.assignment(), node.base().metadata_index());
         if seen.as_ref() != Some(&now) {
             let mut wanted = all(&node);
+            empty_at = wanted.is_empty().then_some(now.1);
             for (key, old) in mine {
                 if wanted.get(&key) != Some(&old) {
                     leveret_host::spawn(clean_up(node.clone(), host.clone(), key, old));
@@ -161,9 +164,16 @@ async fn supervise(node: Arc<Node>, host: Arc<InProcess>) {
                 spawn_shovel(&node, &host, vhost, name, value)
             });
         }
-        let restart = of(&node).restart_requested();
-        if tokio::time::timeout(POLL_INTERVAL, restart).await.is_ok() {
-            seen = None;
+        let due = async {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            if let Some(index) = empty_at {
+                node.base().metadata_changed(index).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = of(&node).restart_requested() => seen = None,
+            () = due => {}
         }
     }
 }

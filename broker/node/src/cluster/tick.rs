@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use leveret_cluster::peers::{PeerEvents, Peers};
 use leveret_cluster::ticks::{BEAT, next_beat, next_tick};
@@ -19,28 +19,34 @@ use crate::lease::AppliedHistory;
 /// Interval between checks of the leader balance.
 const BALANCE_INTERVAL: Duration = Duration::from_secs(1);
 
+/// How long the checks are retried between beats after the reachable nodes have changed.
+const FAILOVER_PERIOD: Duration = Duration::from_secs(3);
+
 // Disconnected clients move to other nodes. By then their requests must not still be in a socket,
 // from where they would arrive once the partition heals.
 const _: () =
     assert!(BEAT.as_millis() + CONNECTION_ENDS_AFTER.as_millis() < CUT_OFF_TIMEOUT.as_millis());
 
-/// Whether nothing needs attention before the next beat: the metadata are idle and leased, all
-/// groups have leaders, and all nodes reach each other.
-fn is_calm(parts: &Parts) -> bool {
+/// Whether nothing needs a retry before the next beat: the metadata are idle and leased, all groups
+/// have leaders, and the nodes agree on who is reachable. `seen` is that set, and when it changed.
+fn is_calm(parts: &Parts, seen: &mut (BTreeSet<u64>, Instant)) -> bool {
     let (groups, detector) = (&parts.groups, &parts.detector);
-    if !groups.metadata_raft().is_some_and(|raft| raft.is_quiet()) {
+    let up = detector.up_nodes();
+    if up != seen.0 {
+        *seen = (up, leveret_host::now());
         return false;
     }
-    let up = detector.up_nodes();
-    let reaches_all = |node: &u64| up.contains(node) && detector.direct_reach(*node) == up;
-    parts.leases.has_metadata_lease(parts.base.now_ms())
+    let agrees = |node: &u64| *node == groups.id() || detector.direct_reach(*node) == up;
+    seen.1.age() >= FAILOVER_PERIOD
+        && !groups.proposals().has_entries_in_flight()
+        && parts.leases.has_metadata_lease(parts.base.now_ms())
         && groups.knows_all_leaders()
-        && parts.rpc.others().iter().all(reaches_all)
+        && up.iter().all(agrees)
 }
 
-/// Waits for the next tick. A calm node skips the ticks before `beat`, until an event occurs.
+/// Waits for the next retry. With `events`, it waits for `beat` instead, unless an event occurs.
 async fn wait(parts: &Parts, events: Option<&mut PeerEvents>, beat: tokio::time::Instant) {
-    if let Some(events) = events.filter(|_| is_calm(parts)) {
+    if let Some(events) = events {
         tokio::select! {
             biased;
             () = tokio::time::sleep_until(beat) => return,
@@ -73,8 +79,10 @@ pub(super) async fn run(cluster: Arc<ClusterNode>) {
     let mut events = parts.rpc.peers().map(Peers::subscribe);
     let mut history = AppliedHistory::default();
     let mut lagging = BTreeSet::new();
+    let mut seen = (BTreeSet::new(), leveret_host::now());
     loop {
-        wait(parts, events.as_mut(), beat).await;
+        let awaited = events.as_mut().filter(|_| is_calm(parts, &mut seen));
+        wait(parts, awaited, beat).await;
         let is_beat = tokio::time::Instant::now() >= beat;
         if is_beat {
             beat = next_beat();
@@ -86,6 +94,8 @@ pub(super) async fn run(cluster: Arc<ClusterNode>) {
         parts.groups.proposals().flush();
         if parts.detector.review_majority() {
             parts.failover.release_unreachable(&mut lost);
+        } else if parts.base.serving_state.is_listening() {
+            parts.base.serving_state.review();
         }
         parts.groups.tick();
         parts.leadership.review_reachability();

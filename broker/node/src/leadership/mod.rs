@@ -79,7 +79,9 @@ impl Leadership {
     /// Reads from the metadata whether this node is drained.
     pub(crate) fn refresh_drained(&self) {
         let drained = self.holders.is_drained_node(self.groups.id());
-        self.drained.store(drained, Ordering::Release);
+        if self.drained.swap(drained, Ordering::AcqRel) != drained {
+            self.base.serving_state.review();
+        }
     }
 
     /// Sets whether this node declines leaderships because of its health.

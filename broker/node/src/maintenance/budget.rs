@@ -26,7 +26,7 @@ const RELEASE_INTERVAL: Duration = Duration::from_secs(5);
 /// The upper bound on the interval between checks of a raised alarm.
 const RAISED_INTERVAL_MAX: Duration = Duration::from_millis(500);
 /// The interval at which queues free unused capacity.
-const SHRINK_INTERVAL: Duration = Duration::from_secs(5);
+pub(super) const SHRINK_INTERVAL: Duration = Duration::from_secs(5);
 /// The pause after an eviction pass that evicted messages, and after one that found none.
 const EVICT_INTERVAL: Duration = Duration::from_millis(50);
 const FRUITLESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -107,19 +107,24 @@ impl Evictor {
         }
     }
 
-    /// Makes one pass over the queues if one is needed. Returns the time until the next call.
-    pub(super) fn run(&mut self, storage: &Storage, is_stopped: &dyn Fn() -> bool) -> Duration {
+    /// Makes one pass over the queues if one is needed. Returns the time until the next call, or
+    /// `None` within the budget.
+    pub(super) fn run(
+        &mut self,
+        storage: &Storage,
+        is_stopped: &dyn Fn() -> bool,
+    ) -> Option<Duration> {
         if storage.base.bodies().memory_tight() {
             return match shed(storage, Shed::Messages, is_stopped) {
-                0 => FRUITLESS_INTERVAL,
-                _ => EVICT_INTERVAL,
+                0 => Some(FRUITLESS_INTERVAL),
+                _ => Some(EVICT_INTERVAL),
             };
         }
         if self.shrunk.age() >= SHRINK_INTERVAL {
             shed(storage, Shed::Capacity, is_stopped);
             self.shrunk = leveret_host::now();
         }
-        STEADY_INTERVAL
+        None
     }
 }
 

@@ -13,9 +13,10 @@ use std::time::Duration;
 
 use leveret_host::sync::Condvar;
 use leveret_host::thread::JoinHandle;
+use leveret_queue::Store;
 use parking_lot::Mutex;
 
-use self::budget::{Evictor, Sampler};
+use self::budget::{Evictor, SHRINK_INTERVAL, Sampler};
 use self::locators::LocatorWriter;
 use self::reclaim::Reclaimer;
 use crate::damage::{Damage, Scrubber};
@@ -36,15 +37,21 @@ struct Shared {
     stop: AtomicBool,
     lock: Mutex<()>,
     wakeup: Condvar,
+    /// Wakes the eviction thread while it waits for the memory budget to be exceeded.
+    over_budget: Condvar,
 }
 
 impl Shared {
     /// Sleeps for `time`, or until the threads are stopped.
     fn sleep(&self, time: Duration) {
+        self.wait(&self.wakeup, time);
+    }
+
+    fn wait(&self, wakeup: &Condvar, time: Duration) {
         release_thread_pages();
         let mut guard = self.lock.lock();
         if !self.stop.load(Ordering::Acquire) {
-            self.wakeup.wait_for(&mut guard, time);
+            wakeup.wait_for(&mut guard, time);
         }
     }
 
@@ -54,6 +61,7 @@ impl Shared {
         self.stop.store(true, Ordering::Release);
         drop(guard);
         self.wakeup.notify_all();
+        self.over_budget.notify_all();
     }
 }
 
@@ -93,7 +101,14 @@ impl Maintenance {
         // disk check, and memory fills meanwhile.
         let (base, memory) = (Arc::clone(&storage.base), Arc::clone(monitor));
         let (mut sampler, incoming) = (Sampler::new(interval), Arc::clone(incoming));
-        started.repeat("memory", move |_| sampler.run(&base, &memory, &incoming))?;
+        let shared = Arc::clone(&started.shared);
+        started.repeat("memory", move |_| {
+            let pause = sampler.run(&base, &memory, &incoming);
+            if base.bodies().memory_tight() {
+                shared.over_budget.notify_all();
+            }
+            pause
+        })?;
         let disk = Arc::clone(monitor);
         started.repeat("disk", move |_| {
             disk.check_disk();
@@ -101,7 +116,15 @@ impl Maintenance {
         })?;
 
         let (mut evictor, evicted) = (Evictor::new(), Arc::clone(storage));
-        started.repeat("evict", move |is_stopped| evictor.run(&evicted, is_stopped))?;
+        started.spawn("evict", move |shared| {
+            let is_stopped = || shared.stop.load(Ordering::Acquire);
+            while !is_stopped() {
+                match evictor.run(&evicted, &is_stopped) {
+                    Some(pause) => shared.sleep(pause),
+                    None => shared.wait(&shared.over_budget, SHRINK_INTERVAL),
+                }
+            }
+        })?;
         let mut writer = LocatorWriter::new(storage);
         started.repeat("locator", move |is_stopped| writer.run(is_stopped))?;
         let scrubber = Arc::clone(scrubber);

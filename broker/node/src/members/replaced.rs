@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use leveret_cluster::bootstrap::standalone::{self, Replaced};
 use leveret_cluster::peers::{Peer, PeerState, Peers};
+use leveret_cluster::ticks::beat_within;
 use leveret_replication::proposals::no_op;
 use leveret_topology::NodeState;
 
@@ -25,7 +26,7 @@ impl Membership {
             return;
         };
         while !self.groups.is_stopping() {
-            tokio::time::sleep(PROBE_INTERVAL).await;
+            tokio::time::sleep_until(beat_within(PROBE_INTERVAL)).await;
             let members = self.directory.peers(&self.base.topology());
             let absent = members.iter().filter(|peer| {
                 peer.node != self.groups.id() && connections.state(peer.node).0 != PeerState::Up

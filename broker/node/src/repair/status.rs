@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 use leveret_cluster::peers::Link;
 use leveret_cluster::raft::rpc::kind;
 use leveret_cluster::repair::message::Report;
+use leveret_cluster::ticks::beat_within;
 use leveret_cluster::version::V3;
 use leveret_cluster::wire::hello::Purpose;
 use leveret_cluster::wire::sender::Lane;
@@ -124,7 +125,8 @@ impl Repair {
                     }));
                 }
             }
-            let _ = tokio::time::timeout(interval, state.review_due.notified()).await;
+            let _ =
+                tokio::time::timeout_at(beat_within(interval), state.review_due.notified()).await;
         }
     }
 

@@ -55,6 +55,8 @@ pub(crate) struct SharedTopology {
     /// replaced by a snapshot.
     version_epoch: AtomicU64,
     latest_command: AtomicU64,
+    /// Notifies all waiters of each command, under the metadata lock.
+    pub(crate) changed: tokio::sync::Notify,
 }
 
 impl SharedTopology {
@@ -66,6 +68,7 @@ impl SharedTopology {
             version: AtomicU64::new(1),
             version_epoch: AtomicU64::new(0),
             latest_command: AtomicU64::new(0),
+            changed: Default::default(),
         }
     }
 
@@ -134,6 +137,7 @@ impl SharedTopology {
     pub(crate) fn store_version(&self, topology: &Topology) {
         self.version
             .store(self.version_of(topology), Ordering::Release);
+        self.changed.notify_waiters();
     }
 
     fn version_of(&self, topology: &Topology) -> u64 {

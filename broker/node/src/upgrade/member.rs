@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use leveret_cluster::name::NodeAddress;
 use leveret_cluster::peers::{PeerState, Peers};
-use leveret_cluster::ticks::next_tick;
+use leveret_cluster::ticks::{next_beat, next_tick};
 use leveret_cluster::version::{
     NEWEST, Version, VersionRange, required_data_version, stored_by_all, supported_by_all,
 };
@@ -92,7 +92,14 @@ impl Upgrade {
         };
         let Some(peers) = rpc.peers() else { return };
         while !groups.is_stopping() {
-            tokio::time::sleep_until(next_tick()).await;
+            // A cluster can run for weeks before its upgrade is finalized.
+            let is_finalizing = !groups.is_ready() || self.base.store().data_version() == NEWEST;
+            tokio::time::sleep_until(if is_finalizing {
+                next_tick()
+            } else {
+                next_beat()
+            })
+            .await;
             let is_last_step = self.base.cluster_version() == NEWEST;
             match self.advance_version(groups, peers).await {
                 Ok(()) if is_last_step => return,

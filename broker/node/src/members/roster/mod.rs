@@ -16,6 +16,7 @@ use leveret_cluster::is_durable;
 use leveret_cluster::name::{NodeAddress, NodeName};
 use leveret_cluster::peers::PeerState;
 use leveret_cluster::raft::types::{Membership as Members, node_of};
+use leveret_cluster::ticks::beat_within;
 use leveret_cluster::version::V6;
 
 use self::message::{Finding, Receiver};
@@ -183,7 +184,7 @@ impl Membership {
                     leveret_host::spawn(Arc::clone(&self).repeat_roster(address.name))
                 });
             }
-            let _ = tokio::time::timeout(INTERVAL, changes.next()).await;
+            let _ = tokio::time::timeout_at(beat_within(INTERVAL), changes.next()).await;
         }
     }
 
