@@ -24,6 +24,7 @@ use self::pacer::{Letter, Pacer};
 use super::delayed::Delayed;
 use super::route_own_checked;
 use super::x_death::{add_death, is_cycle, original_keys};
+use crate::groups::Groups;
 use crate::{Attributes, Base, Counts, FollowUp, Queues};
 
 /// Moves dead letters and due messages into their target queues.
@@ -70,44 +71,85 @@ impl DeadLetters {
             .topology()
             .queue_by_id(QueueId(dead.queue))
             .cloned()?;
-        Some((source, dead))
+        Some(Letter {
+            source,
+            dead,
+            leader: None,
+            is_admitted: false,
+        })
     }
 
     /// Publishes a local queue's dead letter to its targets, then settles it at its source.
     pub(super) fn dead_letter(&self, groups: &Queues, dead: DeadLetter, now_ms: u64) -> FollowUp {
         let moved = self
             .with_source(dead)
-            .and_then(|letter| self.pacer.admit(letter))
+            .and_then(|letter| self.pacer.admit(letter, |_| ()))
             .map(|letter| self.move_local(groups, letter, now_ms));
         moved.unwrap_or_default()
     }
 
     /// Publishes a replicated queue's dead letter. The source settles it once every target has
-    /// committed it. It is not paced: a source that was deleted meanwhile could not retry it.
+    /// committed it.
     pub(super) fn dead_letter_replicated(&self, groups: &Arc<Queues>, dead: DeadLetter) {
-        if let Some(letter) = self.with_source(dead) {
-            self.move_replicated(groups, letter);
+        let before_wait = |letter: &mut Letter| {
+            if let Some(cluster) = groups.cluster() {
+                letter.leader = cluster.groups.own_leader(letter.source.group);
+                letter.is_admitted =
+                    !self.in_flight.has_stalled() && cluster.groups.knows_all_leaders();
+            }
+        };
+        let letter = self.with_source(dead);
+        if let Some(letter) = letter.and_then(|letter| self.pacer.admit(letter, before_wait)) {
+            self.move_replicated(groups, letter, self.has_lease(groups));
         }
+    }
+
+    /// Without the metadata lease, a binding may be missing here.
+    fn has_lease(&self, groups: &Queues) -> bool {
+        groups
+            .cluster()
+            .is_none_or(|it| it.leases.has_metadata_lease(self.base.now_ms()))
     }
 
     /// Moves the letters that the pacer has kept. It never returns.
     pub(super) async fn run(&self, groups: &Arc<Queues>) {
-        let route = |letter: Letter| {
-            let now_ms = self.base.now_ms();
-            groups.run_follow_up(self.move_local(groups, letter, now_ms), now_ms);
+        let route = |letter: Letter| match groups.cluster() {
+            Some(cluster) => self.resume_replicated(groups, &cluster.groups, letter),
+            None => {
+                let now_ms = self.base.now_ms();
+                groups.run_follow_up(self.move_local(groups, letter, now_ms), now_ms);
+            }
         };
-        self.pacer.run(route).await;
+        self.pacer.run(|| self.has_lease(groups), route).await;
     }
 
-    fn move_replicated(&self, groups: &Arc<Queues>, (source, mut dead): Letter) {
-        let attempt = self.begin_attempt(groups, source, &mut dead, self.base.now_ms());
-        self.in_flight.submit(groups, attempt, dead.share);
+    /// Moves a letter that has waited, unless a later leader of its source has the message.
+    fn resume_replicated(&self, queues: &Arc<Queues>, groups: &Groups, mut letter: Letter) {
+        leveret_host::reached("a replicated dead letter waits for a fanout");
+        let is_deleted = self.base.topology().queue_by_id(letter.source.id).is_none();
+        let led = groups
+            .mirrored(letter.source.group)
+            .filter(|it| letter.leader.is_some() && it.group.leader() == letter.leader);
+        if led.is_some() || is_deleted {
+            // A deleted source cannot retry it.
+            letter.is_admitted |= is_deleted;
+            letter.dead.again |= !led.is_some_and(|it| groups.has_leader_lease(it));
+            self.move_replicated(queues, letter, true);
+        }
     }
 
-    fn move_local(&self, groups: &Queues, (source, mut dead): Letter, now_ms: u64) -> FollowUp {
+    fn move_replicated(&self, groups: &Arc<Queues>, mut letter: Letter, has_lease: bool) {
+        let attempt = self.begin_attempt(groups, &mut letter, has_lease, self.base.now_ms());
+        self.in_flight.submit(groups, attempt, letter.dead.share);
+    }
+
+    fn move_local(&self, groups: &Queues, mut letter: Letter, now_ms: u64) -> FollowUp {
         let _moving = self.moving.read();
         let mut follow_up = FollowUp::default();
-        let mut attempt = self.begin_attempt(groups, source, &mut dead, now_ms);
+        let (message, journal) = (&letter.dead.message, self.base.store.journal());
+        let fits = !message.is_persistent() || journal.has_room(message.encoded_len() as u64);
+        let mut attempt = self.begin_attempt(groups, &mut letter, fits, now_ms);
+        let dead = letter.dead;
         for (target, entry) in attempt.take_entries() {
             let group = groups
                 .group(target.group)
@@ -134,35 +176,25 @@ impl DeadLetters {
         follow_up
     }
 
-    /// Routes a dead letter or a due message.
+    /// Routes a dead letter or a due message. It stays in its source unless the node `is_ready`.
     fn begin_attempt(
         &self,
         groups: &Queues,
-        source: Arc<QueueInfo>,
-        dead: &mut DeadLetter,
+        letter: &mut Letter,
+        is_ready: bool,
         now_ms: u64,
     ) -> Attempt {
-        let mut attempt = Attempt::new(groups, Arc::clone(&source), dead);
-        let is_ready = match groups.cluster() {
-            // Without the lease, a binding may be missing here.
-            Some(cluster) => cluster.leases.has_metadata_lease(now_ms),
-            None => {
-                !dead.message.is_persistent()
-                    || self
-                        .base
-                        .store
-                        .journal()
-                        .has_room(dead.message.encoded_len() as u64)
-            }
-        };
+        let (source, dead) = (&letter.source, &mut letter.dead);
+        let mut attempt = Attempt::new(groups, Arc::clone(source), dead);
+        attempt.is_admitted = letter.is_admitted;
         if dead.held && (!is_ready || attempt.is_behind(Obstacle::Node)) {
             attempt.postpone(Obstacle::Node, &[]);
         }
         match source.delayed_exchange() {
             Some(exchange) => {
-                self.route_due(groups, (&source, exchange), dead, &mut attempt, now_ms)
+                self.route_due(groups, (source, exchange), dead, &mut attempt, now_ms)
             }
-            None => self.route_dead(groups, &source, dead, &mut attempt, now_ms),
+            None => self.route_dead(groups, source, dead, &mut attempt, now_ms),
         }
         attempt.charge = self.pacer.charge(attempt.routed);
         attempt

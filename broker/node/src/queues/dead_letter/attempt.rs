@@ -24,6 +24,8 @@ pub(crate) struct Attempt {
     pub(super) reason: DeadReason,
     /// The source keeps the message until the outcome is known.
     pub(super) is_held: bool,
+    /// The message does not wait for a group that has stalled or has no leader.
+    pub(super) is_admitted: bool,
     is_at_least_once: bool,
     may_be_repeat: bool,
     /// The obstacles at which older letters of the source wait, sorted.
@@ -86,6 +88,7 @@ impl Attempt {
             seq: dead.seq,
             reason: dead.reason,
             is_held: dead.held,
+            is_admitted: false,
             is_at_least_once: dead.sure,
             may_be_repeat: dead.again,
             ahead,
@@ -192,7 +195,8 @@ impl Attempt {
             let obstacle = Obstacle::Unavailable(group);
             let in_flight = &groups.dead_letters.in_flight;
             let session = groups.session(group).filter(|_| !self.is_behind(obstacle));
-            if !session.is_some_and(|session| in_flight.admits(group, session, self.is_held)) {
+            let can_wait = self.is_held && !self.is_admitted;
+            if !session.is_some_and(|session| in_flight.admits(group, session, can_wait)) {
                 for queue in route.extract_if(.., |queue| queue.group == group) {
                     self.postpone(obstacle, &[queue.id.0]);
                 }

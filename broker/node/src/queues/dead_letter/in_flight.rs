@@ -62,6 +62,11 @@ impl InFlight {
         })
     }
 
+    /// Whether any group has stalled.
+    pub(super) fn has_stalled(&self) -> bool {
+        self.0.lock().values().any(|backlog| backlog.is_stalled)
+    }
+
     /// Submits the entries of an attempt. The source learns the outcome when all have committed.
     pub(crate) fn submit(&self, queues: &Arc<Queues>, mut attempt: Attempt, share: Share) {
         let pending = Arc::new(Pending {
@@ -88,6 +93,7 @@ impl InFlight {
                 target,
                 number,
                 refused,
+                is_stalled: backlog.is_stalled,
             });
         }
         if attempt.is_held {
@@ -131,6 +137,8 @@ struct Sent {
     number: u64,
     /// Collects the refusal of a target that must accept the message.
     refused: Option<Refused>,
+    /// The group had stalled before this entry.
+    is_stalled: bool,
 }
 
 /// A letter that waits for its targets to commit.
@@ -148,10 +156,17 @@ impl Notify for Pending {
             return;
         };
         let is_committed = |sent: &Sent| queues.committed(sent.target.group) >= sent.number;
-        let state = self
-            .state
-            .lock()
-            .take_if(|it| it.1.iter().all(is_committed));
+        let mut guard = self.state.lock();
+        // A stalled group must not hold up the pacer once more for each letter.
+        let is_uncharged = |sent: &Sent| sent.is_stalled || is_committed(sent);
+        if guard
+            .as_ref()
+            .is_some_and(|it| it.1.iter().all(is_uncharged))
+        {
+            self.share.lock().1 = None;
+        }
+        let state = guard.take_if(|it| it.1.iter().all(is_committed));
+        drop(guard);
         let Some((mut attempt, sent)) = state else {
             return;
         };

@@ -1,16 +1,22 @@
-//! Paces a standalone node's dead letters and due messages by the number of their targets.
+//! Paces dead letters and due messages by the number of their targets.
 //!
 //! A queue limits its letters in flight, but only routing shows that each goes to a thousand
 //! queues. The *fanout* of a letter is the number of its targets after the first. Once the node has
 //! used its budget of fanout, further letters wait here, in order for each source. A task routes
 //! them in slices, and takes the sources in turn. They still count as in flight for their queues,
 //! which bounds their number.
+//!
+//! Waiting must not change a letter's outcome, and its source may be deleted meanwhile. A cluster
+//! node therefore routes no waiting letter without the metadata lease, and records with each one
+//! whether its targets would have taken it when it arrived.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 
+use leveret_cluster::ticks::next_tick;
 use leveret_queue::{DeadLetter, QueueId};
+use leveret_replication::session::Leader;
 use leveret_topology::QueueInfo;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -22,7 +28,14 @@ const SLICE_FANOUT: usize = 1024;
 const SLICE_LETTERS: usize = 128;
 
 /// A letter with its source, which may be deleted while the letter waits.
-pub(crate) type Letter = (Arc<QueueInfo>, DeadLetter);
+pub(super) struct Letter {
+    pub(super) source: Arc<QueueInfo>,
+    pub(super) dead: DeadLetter,
+    /// The leadership of the source's group that emitted it; `None` on a standalone node.
+    pub(super) leader: Option<Leader>,
+    /// The letter is submitted even to a group that has stalled or lost its leader.
+    pub(super) is_admitted: bool,
+}
 
 #[derive(Default)]
 pub(crate) struct Pacer {
@@ -46,16 +59,25 @@ impl Drop for Charge {
 }
 
 impl Pacer {
-    /// Returns the letter if the caller is to route it now, and keeps it otherwise.
-    pub(super) fn admit(&self, letter: Letter) -> Option<Letter> {
+    /// Returns the letter if the caller is to route it now, and keeps it otherwise. `before_wait`
+    /// completes a letter that is kept.
+    pub(super) fn admit(
+        &self,
+        mut letter: Letter,
+        before_wait: impl FnOnce(&mut Letter),
+    ) -> Option<Letter> {
         let used = self.recent.load(SeqCst).max(self.uncommitted.load(SeqCst));
-        let mut waiting = self.waiting.lock();
-        let waits = used >= FANOUT_MAX || !waiting.is_empty();
+        let waits = used >= FANOUT_MAX || !self.waiting.lock().is_empty();
         // No queue holds a rejected publish, so nothing would bound or recover it while it waits.
-        if !waits || !letter.1.held || !self.is_running.load(SeqCst) {
+        if !waits || !letter.dead.held || !self.is_running.load(SeqCst) {
             return Some(letter);
         }
-        waiting.entry(letter.1.queue).or_default().push_back(letter);
+        before_wait(&mut letter);
+        self.waiting
+            .lock()
+            .entry(letter.dead.queue)
+            .or_default()
+            .push_back(letter);
         self.wakeup.notify_one();
         None
     }
@@ -68,24 +90,28 @@ impl Pacer {
         Some(Charge(Arc::clone(self), fanout))
     }
 
-    /// Passes the waiting letters to `route`. It never returns.
-    pub(crate) async fn run(&self, route: impl Fn(Letter)) {
+    /// Passes the waiting letters to `route`, while the node `may_route`. It never returns.
+    pub(super) async fn run(&self, may_route: impl Fn() -> bool, route: impl Fn(Letter)) {
         self.is_running.store(true, SeqCst);
         let mut next = 0;
         loop {
             self.wakeup.notified().await;
-            while self.run_slice(&mut next, &route) {
-                tokio::task::yield_now().await;
+            while !self.waiting.lock().is_empty() {
+                if !may_route() {
+                    tokio::time::sleep_until(next_tick()).await;
+                } else if self.run_slice(&mut next, &route) {
+                    tokio::task::yield_now().await;
+                } else {
+                    break;
+                }
             }
         }
     }
 
     /// Returns whether it routed a letter. `next` is the lowest id of the source whose turn it is.
     fn run_slice(&self, next: &mut QueueId, route: &impl Fn(Letter)) -> bool {
-        // A caller on another worker would never reach a budget that is renewed while it routes.
-        if self.waiting.lock().is_empty() {
-            return false;
-        }
+        // Only while letters wait: a caller on another worker would never reach a budget that is
+        // renewed while it routes.
         self.recent.store(0, SeqCst);
         let mut letters = 0;
         while letters < SLICE_LETTERS
@@ -93,7 +119,7 @@ impl Pacer {
             && self.uncommitted.load(SeqCst) < FANOUT_MAX
             && let Some(letter) = self.take(*next)
         {
-            let source = letter.1.queue;
+            let source = letter.dead.queue;
             route(letter);
             let mut waiting = self.waiting.lock();
             if waiting.get(&source).is_some_and(VecDeque::is_empty) {
