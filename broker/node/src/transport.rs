@@ -12,7 +12,7 @@ use leveret_queue::{DeadLetter, QueueId, SessionId};
 use leveret_replication::leader::{Flow, GroupHost};
 use leveret_replication::message::{FromLeader, ToLeader};
 use leveret_replication::proposals::Carrier;
-use leveret_replication::session::{Leader, Transport};
+use leveret_replication::session::{EARLY_ACKS, Leader, Transport};
 
 use crate::groups::member_ids::global_term;
 use crate::groups::{GroupTransport, Groups};
@@ -29,6 +29,12 @@ pub(crate) struct Endpoints {
     pub(crate) queues: Arc<Queues>,
 }
 
+// The sequences within a group. A small frame passes a large one of another sequence. A queue's
+// deliveries are the sequence of its id, and all other frames keep their order with every sequence.
+const BATCHES: u64 = u64::MAX;
+const FLOW_CONTROL: u64 = u64::MAX - 1;
+const COMMITS: u64 = u64::MAX - 2;
+
 /// Implements the replication crate's transport and host traits. The groups own it, so it refers to
 /// them weakly.
 #[derive(Default)]
@@ -43,6 +49,64 @@ impl ClusterTransport {
     fn ends(&self) -> Option<Arc<Endpoints>> {
         self.0.get()?.upgrade()
     }
+
+    fn send_to_leader(
+        &self,
+        to: Leader,
+        group: GroupId,
+        from: SessionId,
+        up: ToLeader,
+        may_delay: bool,
+    ) {
+        let Some(ends) = self.ends() else { return };
+        if to.node == ends.groups.id() {
+            if let Some(mirrored) = ends.groups.mirrored(group) {
+                mirrored.group.receive(from, to, up, ends.base.now_ms());
+            }
+            return;
+        }
+        let sequence = match up {
+            ToLeader::Batch {
+                number: EARLY_ACKS, ..
+            }
+            | ToLeader::Credit { .. } => Some(FLOW_CONTROL),
+            ToLeader::Batch { .. } => Some(BATCHES),
+            _ => None,
+        };
+        let mut head = encode_epoch(to);
+        let tail = up.encode(&mut head);
+        let parts = std::iter::once(head.into()).chain(tail).collect();
+        ends.rpc.push_in_sequence(
+            to.node,
+            kind::TO_LEADER,
+            (group, sequence),
+            parts,
+            may_delay,
+        );
+    }
+
+    fn send_to_session(
+        &self,
+        to: SessionId,
+        (group, sequence): (GroupId, Option<u64>),
+        from: Leader,
+        down: FromLeader,
+    ) {
+        let Some(ends) = self.ends() else { return };
+        if to.node == ends.groups.id() {
+            if to == ends.groups.session_id()
+                && let Some(mirrored) = ends.groups.mirrored(group)
+            {
+                mirrored.session.receive(from, down);
+            }
+            return;
+        }
+        let mut head = encode_epoch(from);
+        head.extend_from_slice(&to.incarnation.to_le_bytes());
+        let parts = down.encode_parts(head);
+        ends.rpc
+            .push_in_sequence(to.node, kind::FROM_LEADER, (group, sequence), parts, false);
+    }
 }
 
 impl GroupTransport for ClusterTransport {}
@@ -54,28 +118,16 @@ impl Transport for ClusterTransport {
             .is_some_and(|ends| ends.base.store().data_version() >= leveret_cluster::version::V6)
     }
 
+    fn takes_early_acks(&self) -> bool {
+        self.has_credit_pools()
+    }
+
     fn send(&self, to: Leader, group: GroupId, from: SessionId, up: ToLeader) {
-        let Some(ends) = self.ends() else { return };
-        if to.node == ends.groups.id() {
-            if let Some(mirrored) = ends.groups.mirrored(group) {
-                mirrored.group.receive(from, to, up, ends.base.now_ms());
-            }
-            return;
-        }
-        let mut head = encode_epoch(to);
-        let tail = up.encode(&mut head);
-        ends.rpc.push(to.node, kind::TO_LEADER, group, head, tail);
+        self.send_to_leader(to, group, from, up, false);
     }
 
     fn send_later(&self, to: Leader, group: GroupId, from: SessionId, up: ToLeader) {
-        let Some(ends) = self.ends() else { return };
-        if to.node == ends.groups.id() {
-            return self.send(to, group, from, up);
-        }
-        let mut head = encode_epoch(to);
-        let tail = up.encode(&mut head);
-        ends.rpc
-            .push_later(to.node, kind::TO_LEADER, group, head, tail);
+        self.send_to_leader(to, group, from, up, true);
     }
 
     fn wake(&self, waiters: Vec<leveret_queue::Waiter>) {
@@ -155,19 +207,19 @@ impl GroupHost for ClusterTransport {
     }
 
     fn tell(&self, to: SessionId, group: GroupId, from: Leader, down: FromLeader) {
-        let Some(ends) = self.ends() else { return };
-        if to.node == ends.groups.id() {
-            if to == ends.groups.session_id()
-                && let Some(mirrored) = ends.groups.mirrored(group)
-            {
-                mirrored.session.receive(from, down);
-            }
-            return;
-        }
-        let mut head = encode_epoch(from);
-        head.extend_from_slice(&to.incarnation.to_le_bytes());
-        ends.rpc
-            .push_parts(to.node, kind::FROM_LEADER, group, down.encode_parts(head));
+        let sequence = matches!(down, FromLeader::Committed { .. }).then_some(COMMITS);
+        self.send_to_session(to, (group, sequence), from, down);
+    }
+
+    fn deliver(
+        &self,
+        to: SessionId,
+        group: GroupId,
+        from: Leader,
+        queue: QueueId,
+        down: FromLeader,
+    ) {
+        self.send_to_session(to, (group, Some(queue)), from, down);
     }
 
     fn pause_publishers(&self, node: u64, group: GroupId, queue: QueueId, pause_ms: u8) {

@@ -157,6 +157,25 @@ impl Link {
         Ok(self.0.sender.try_send_later(lane, frame)?)
     }
 
+    /// Queues a one-way frame in the bulk lane. Frames of one group but of different sequences may
+    /// change places. `may_delay` is as for [`Link::push_later`].
+    ///
+    /// # Errors
+    /// As [`Link::push`].
+    pub fn push_in_sequence(
+        &self,
+        kind: u8,
+        (group, sequence): (u16, Option<u64>),
+        body: impl Into<Body>,
+        may_delay: bool,
+    ) -> Result<(), RequestError> {
+        let frame = told(kind, group, body)?.in_sequence(sequence);
+        Ok(match may_delay {
+            true => self.0.sender.try_send_later(Lane::Bulk, frame),
+            false => self.0.sender.try_send(Lane::Bulk, frame),
+        }?)
+    }
+
     /// Queues a request and returns a future for its reply.
     ///
     /// # Errors

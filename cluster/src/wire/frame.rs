@@ -149,6 +149,7 @@ pub struct OutFrame {
     bytes: usize,
     /// The remaining fragments.
     more: Vec<OutFrame>,
+    pub(super) sequence: Option<u64>,
 }
 
 impl OutFrame {
@@ -210,7 +211,18 @@ impl OutFrame {
             body,
             bytes: HEADER_BYTES + length,
             more: Vec::new(),
+            sequence: None,
         }
+    }
+
+    /// Lets the frame change places with those of its group that are in another sequence. It keeps
+    /// its order with frames that are in none. The peer does not see the sequence.
+    pub(crate) fn in_sequence(mut self, sequence: Option<u64>) -> OutFrame {
+        self.sequence = sequence;
+        self.more
+            .iter_mut()
+            .for_each(|piece| piece.sequence = sequence);
+        self
     }
 
     pub(super) fn group(&self) -> u16 {

@@ -1,5 +1,5 @@
 //! The frames that wait in one lane. Each group's frames keep their order, but a small frame
-//! overtakes a backlog that belongs to other groups.
+//! overtakes a backlog that belongs to other groups, or to other sequences of its group.
 
 use std::collections::VecDeque;
 
@@ -11,6 +11,8 @@ const BACKLOG_BYTES: usize = 128 << 10;
 /// The bytes that may overtake before the backlog advances by a frame. It is less than a fragment,
 /// so the fragments of two bodies never mix.
 const OVERTAKING_BYTES_MAX: usize = 64 << 10;
+/// The longest backlog that is searched for the frames of a sequence.
+const SEARCHED_FRAMES_MAX: usize = 1024;
 
 #[derive(Default)]
 pub(super) struct Queue {
@@ -44,8 +46,8 @@ impl Queue {
         }
         let overtakes = self.bytes >= BACKLOG_BYTES
             && frame.group() != BARRIER_GROUP
-            && self.backlog[group] == 0
-            && self.overtaking_bytes + bytes <= OVERTAKING_BYTES_MAX;
+            && self.overtaking_bytes + bytes <= OVERTAKING_BYTES_MAX
+            && (self.backlog[group] == 0 || self.is_first_of_sequence(&frame));
         self.bytes += bytes;
         if overtakes {
             self.frames.insert(self.ahead, frame);
@@ -57,6 +59,17 @@ impl Queue {
             self.frames.push_back(piece);
             self.backlog[group] += 1;
         }
+    }
+
+    /// Whether all frames of its group in the backlog are in other sequences than `frame`.
+    fn is_first_of_sequence(&self, frame: &OutFrame) -> bool {
+        let may_pass = |queued: &OutFrame| {
+            queued.group() != frame.group()
+                || queued.sequence.is_some() && queued.sequence != frame.sequence
+        };
+        frame.sequence.is_some()
+            && self.frames.len() - self.ahead <= SEARCHED_FRAMES_MAX
+            && self.frames.range(self.ahead..).rev().all(may_pass)
     }
 
     /// Takes the next frame. It counts in `bytes` until the caller has written it.
@@ -109,6 +122,23 @@ mod tests {
         queue.push(frame(1, 900_000));
         queue.push(frame(BARRIER_GROUP, 1));
         assert_eq!(queue.pop().map(|first| first.group()), Some(1));
+    }
+
+    #[test]
+    fn small_frame_overtakes_other_sequences_of_its_group() {
+        let mut queue = Queue::default();
+        queue.push(frame(1, 3 << 20).in_sequence(Some(7)));
+        queue.pop();
+        for (sequence, bytes) in [Some(7), Some(8), Some(8), None, Some(8)]
+            .into_iter()
+            .zip(1..)
+        {
+            queue.push(frame(1, bytes).in_sequence(sequence));
+        }
+        let mut sizes: Vec<_> =
+            std::iter::from_fn(|| Some(queue.pop()?.len() - HEADER_BYTES)).collect();
+        sizes.dedup();
+        assert_eq!(sizes, [2, 3, 256 << 10, 1, 4, 5]);
     }
 
     #[test]

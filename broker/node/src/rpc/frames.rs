@@ -65,24 +65,17 @@ impl PeerRpc {
         }
     }
 
-    /// Sends a frame whose body is the concatenation of `parts`.
-    pub(crate) fn push_parts(&self, to: u64, kind: u8, group: GroupId, parts: Vec<Bytes>) {
-        if let Some(link) = self.link(to) {
-            abort_on_error(&link, link.push(Lane::Bulk, kind, group as u16, parts));
-        }
-    }
-
-    /// Sends a frame that may be delayed briefly, so that it can share a write with later frames.
-    pub(crate) fn push_later(
+    /// Sends a frame whose body is the concatenation of `parts`; see [`Link::push_in_sequence`].
+    pub(crate) fn push_in_sequence(
         &self,
         to: u64,
         kind: u8,
-        group: GroupId,
-        head: Vec<u8>,
-        tail: Option<Bytes>,
+        (group, sequence): (GroupId, Option<u64>),
+        parts: Vec<Bytes>,
+        may_delay: bool,
     ) {
         if let Some(link) = self.link(to) {
-            let pushed = link.push_later(Lane::Bulk, kind, group as u16, parts(head, tail));
+            let pushed = link.push_in_sequence(kind, (group as u16, sequence), parts, may_delay);
             abort_on_error(&link, pushed);
         }
     }

@@ -193,8 +193,9 @@ impl ReplicatedGroup {
                     }
                     Action::Deliver(run) => {
                         let (from, session) = (self.leader_of(run.epoch), run.session);
+                        let queue = run.queue;
                         for reply in run.messages() {
-                            self.host.tell(session, self.id, from, reply);
+                            self.host.deliver(session, self.id, from, queue, reply);
                         }
                     }
                     Action::Propose(term, payload) => {

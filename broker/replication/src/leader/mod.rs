@@ -95,6 +95,18 @@ pub trait GroupHost: Send + Sync {
     fn propose(&self, group: GroupId, term: u64, payload: Bytes);
     /// Sends a message to a session, preserving call order.
     fn tell(&self, to: SessionId, group: GroupId, from: Leader, reply: FromLeader);
+    /// Like `tell`, for deliveries from `queue`. They may change places with those of other queues
+    /// and with reports of commits.
+    fn deliver(
+        &self,
+        to: SessionId,
+        group: GroupId,
+        from: Leader,
+        _queue: QueueId,
+        deliveries: FromLeader,
+    ) {
+        self.tell(to, group, from, deliveries);
+    }
     /// Routes a dead letter to its target queues.
     fn dead_letter(&self, group: GroupId, dead: DeadLetter);
     /// Deletes a queue if [`ReplicatedGroup::should_delete`] still returns `true`. The host must

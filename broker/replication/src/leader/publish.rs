@@ -8,7 +8,11 @@ use super::actions::Action;
 use super::refusals::ByBatch;
 use super::state::{Batch, LeaderState};
 use super::{BATCH_BYTES_MAX, LeaderEpoch, ReplicatedGroup};
-use crate::message::{FromLeader, SessionId};
+use crate::message::{FromLeader, SessionId, SettleSeqs};
+use crate::session::EARLY_ACKS;
+
+/// The copies of one session's acks that may wait for their batches. Further ones are ignored.
+const EARLY_ACKS_MAX: usize = 1024;
 
 impl ReplicatedGroup {
     /// Runs a session's next batch on the queue machine and adds it to the next Raft entry. A
@@ -29,11 +33,22 @@ impl ReplicatedGroup {
         let Some(peer) = leading.peers.get_mut(&session) else {
             return;
         };
+        if number == EARLY_ACKS && peer.is_reattached && peer.early_acks.len() < EARLY_ACKS_MAX {
+            peer.early_acks.push_back(settles.clone());
+            for ack in &settles {
+                leading.settle(session, ack, now_ms, &self.store);
+            }
+            return self.collect_effects(leading, now_ms);
+        }
         if number != peer.received + 1 {
             // A reconnect lost an earlier batch. The session will reattach and resend.
             return;
         }
         peer.received = number;
+        // Copies before the matching one came after their batches, and settled nothing.
+        let acks = settles.strip_suffix(&[SettleSeqs::UNAWAITED]);
+        let copy = acks.and_then(|acks| peer.early_acks.iter().position(|it| it == acks));
+        peer.early_acks.drain(..copy.map_or(0, |at| at + 1));
         if is_duplicate {
             let known = self.refusals.lock().of(session, number);
             // Unknown if the batch predates this replica's checkpoint or snapshot. If any of its
@@ -73,7 +88,7 @@ impl ReplicatedGroup {
             builder.dated_by(ahead_ms);
         }
         let held_until_ms = leading.hold_acks(&settles, now_ms);
-        for settle in &settles {
+        for settle in settles.iter().filter(|_| copy.is_none()) {
             leading.settle(session, settle, now_ms, &self.store);
         }
         if builder.ops() > 0

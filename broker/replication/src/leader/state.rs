@@ -46,6 +46,8 @@ pub(super) struct PeerSession {
     pub(super) loading: VecDeque<(QueueId, std::ops::Range<leveret_queue::Seq>)>,
     /// Number of the last resent batch whose settles were added to `loading`.
     pub(super) loaded_batch: u64,
+    /// Acks that were applied ahead of their batches, oldest first.
+    pub(super) early_acks: VecDeque<Vec<SettleSeqs>>,
     /// Number of the last batch that contained publishes.
     pub(super) published: u64,
     /// Requests that must see the session's earlier publishes, each with the number of the batch

@@ -18,6 +18,7 @@
 
 mod consumer;
 mod credit;
+mod early_acks;
 mod flow;
 mod reattach;
 mod receive;
@@ -39,6 +40,7 @@ use leveret_queue::{
 use parking_lot::{Mutex, MutexGuard};
 
 use self::consumer::{Consumer, State};
+pub use self::early_acks::EARLY_ACKS;
 pub use self::flow::BULK_BYTES;
 pub(crate) use self::flow::PAUSED_QUEUES_MAX;
 use self::state::{Batch, SessionState};
@@ -65,8 +67,9 @@ pub struct Leader {
     pub era: u64,
 }
 
-/// Carries a session's messages to its leader. Messages arrive in call order; after a loss, the
-/// session is soon told to reattach.
+/// Carries a session's messages to its leader. Messages arrive in call order, except that credit
+/// and early acks may change places with batches. After a loss, the session
+/// is soon told to reattach.
 pub trait Transport: Send + Sync {
     /// Sends a message, or drops it if the leader is unreachable. The next reattach resends what
     /// matters.
@@ -78,6 +81,10 @@ pub trait Transport: Send + Sync {
     }
     /// Whether every node that may lead can limit the credit of a connection's consumers together.
     fn has_credit_pools(&self) -> bool {
+        false
+    }
+    /// Whether every node that may lead applies a batch with the number [`EARLY_ACKS`].
+    fn takes_early_acks(&self) -> bool {
         false
     }
     /// Resumes local consumers that waited for a slot in their channel's shared prefetch window.
@@ -225,6 +232,14 @@ impl Session {
         let settles = inner.resolve(settles, &mut emptied);
         let is_unawaited = may_delay && entry.is_empty() && inner.are_client_acks(&settles);
         let may_delay = may_delay && entry.is_empty() && inner.may_delay(&settles);
+        if is_unawaited
+            && inner.has_large_batch()
+            && inner.leader.is_some_and(|it| it.node != self.id.node)
+            && self.transport.takes_early_acks()
+            && let Some(connection) = &notify
+        {
+            inner.send_early(&settles, connection);
+        }
         let number = match entry.is_empty() && settles.is_empty() {
             true => 0,
             false => inner.submit(

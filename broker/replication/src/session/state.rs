@@ -14,6 +14,7 @@ use leveret_queue::{
 use rustc_hash::FxHashSet;
 
 use super::consumer::{Consumer, State, Unacked};
+use super::early_acks::LARGE_BYTES;
 use super::flow::{BULK_BATCHES, BULK_BYTES, CommitTimer};
 use super::{Leader, Refused};
 use crate::message::{ConsumerKey, SettleSeqs, ToLeader};
@@ -99,6 +100,8 @@ pub(super) struct SessionState {
     pub(super) last_leader: Option<Leader>,
     /// Number of the last batch submitted.
     pub(super) last: u64,
+    /// Number of the last batch with a large message.
+    pub(super) last_large: u64,
     pub(super) uncommitted: VecDeque<Batch>,
     pub(super) timer: CommitTimer,
     pub(super) consumers: Vec<Option<Consumer>>,
@@ -296,6 +299,9 @@ impl SessionState {
         batch.number = self.last;
         self.enqueue(batch.to_message(), may_delay);
         let bytes = batch.entry.len();
+        if bytes >= LARGE_BYTES {
+            self.last_large = self.last;
+        }
         self.uncommitted.push_back(batch);
         let is_bulk = bytes >= BULK_BYTES || bytes > 0 && self.uncommitted.len() >= BULK_BATCHES;
         if is_bulk && self.timer.is_idle() {

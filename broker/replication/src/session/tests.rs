@@ -68,6 +68,10 @@ struct Sent {
 }
 
 impl Transport for Sent {
+    fn takes_early_acks(&self) -> bool {
+        true
+    }
+
     fn send(&self, _: Leader, _: GroupId, _: SessionId, msg: ToLeader) {
         self.messages.lock().push(msg);
     }
@@ -201,6 +205,40 @@ fn entry() -> EntryBuilder {
     let mut entry = EntryBuilder::default();
     entry.enqueue(&[QUEUE], &with_body(&[b"body"]), true);
     entry
+}
+
+#[test]
+fn acks_pass_only_the_large_message_of_another_connection() {
+    struct Connection;
+    impl Notify for Connection {
+        fn notify(&self) {}
+    }
+    for (bytes, acker, passes) in [(3 << 20, 1, true), (3 << 20, 0, false), (9, 1, false)] {
+        let (session, sent) = with_leader();
+        let connections = [Arc::new(Connection), Arc::new(Connection)];
+        let slot = consumes(&session, &sent, None);
+        delivers(&session, slot, (1, 1), 1);
+        let mut entry = EntryBuilder::default();
+        entry.enqueue(&[QUEUE], &with_body(&[&vec![0; bytes]]), true);
+        session.submit(Some(entry), &[], Some(connections[0].clone()), None);
+        session.submit_for_client(
+            None,
+            &[ack(slot, 1)],
+            Some(connections[acker].clone()),
+            None,
+            false,
+        );
+        let is_copy = |it: &ToLeader| {
+            matches!(
+                it,
+                ToLeader::Batch {
+                    number: EARLY_ACKS,
+                    ..
+                }
+            )
+        };
+        assert_eq!(sent.messages.lock().iter().any(is_copy), passes);
+    }
 }
 
 /// A node can return from a long partition with messages that were republished elsewhere.

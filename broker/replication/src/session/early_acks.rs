@@ -1,0 +1,52 @@
+//! Lets acks pass another connection's large message on the way to the leader.
+//!
+//! Batches must arrive in order, so the session also sends a copy of the acks without a number.
+//! That copy may overtake. The leader applies it, which opens the consumers' prefetch windows, and
+//! skips the same acks in their numbered batch. A copy that is lost or late changes nothing.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use leveret_cluster::Notify;
+use leveret_queue::Settle;
+
+use super::state::{Batch, SessionState, same_target};
+use crate::message::{SettleSeqs, ToLeader};
+
+/// The number of a batch that is a copy of later acks. Real batches count from 1.
+pub const EARLY_ACKS: u64 = 0;
+/// An entry of this size holds a large message.
+pub(super) const LARGE_BYTES: usize = 2 << 20;
+/// With more uncommitted batches, acks wait for their turn.
+const BATCHES_MAX: usize = 1024;
+
+impl SessionState {
+    /// Whether a large message may still be on its way to the leader.
+    pub(super) fn has_large_batch(&self) -> bool {
+        self.uncommitted
+            .front()
+            .is_some_and(|first| first.number <= self.last_large)
+    }
+
+    /// Sends the copy of a connection's `acks`, unless it would pass a publish, reject or requeue
+    /// of that connection.
+    pub(super) fn send_early(&mut self, acks: &[SettleSeqs], connection: &Arc<dyn Notify>) {
+        let may_pass = |batch: &Batch| {
+            batch
+                .notify
+                .as_ref()
+                .is_some_and(|it| !same_target(it, connection))
+                || batch.entry.is_empty() && batch.settles.iter().all(|it| it.how == Settle::Ack)
+        };
+        if !acks.is_empty()
+            && self.uncommitted.len() <= BATCHES_MAX
+            && self.uncommitted.iter().all(may_pass)
+        {
+            self.send(ToLeader::Batch {
+                number: EARLY_ACKS,
+                settles: acks.to_vec(),
+                entry: Bytes::new(),
+            });
+        }
+    }
+}
