@@ -2,10 +2,12 @@
 
 use std::any::Any;
 use std::io;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, LazyLock, Weak};
 
 use bytes::Bytes;
-use leveret_cluster::raft::snapshot::{MemorySink, SnapshotSink, SnapshotSource, memory_source};
+use leveret_cluster::raft::snapshot::{
+    MemorySink, SnapshotChunks, SnapshotSink, SnapshotSource, memory_source,
+};
 use leveret_cluster::raft::state_machine::{Committed, Machine, PendingCheckpoint, Unapplied};
 use leveret_cluster::version::{NEWEST, Version};
 use leveret_queue::SessionId;
@@ -103,6 +105,15 @@ impl PendingCheckpoint for FrozenState {
                 .unwrap_or_default(),
         );
         state
+    }
+}
+
+/// A snapshot that is encoded when it is first sent, on a thread that may block.
+struct LazySource(LazyLock<Bytes, Box<dyn FnOnce() -> Bytes + Send>>);
+
+impl SnapshotSource for LazySource {
+    fn open(&self, have: &[u8]) -> io::Result<Box<dyn SnapshotChunks>> {
+        memory_source(Bytes::clone(&self.0)).open(have)
     }
 }
 
@@ -313,7 +324,10 @@ impl Machine for MetadataMachine {
     }
 
     fn snapshot(&mut self) -> Arc<dyn SnapshotSource> {
-        memory_source(Bytes::from(self.encode_state()))
+        let mut state = self.begin_checkpoint();
+        Arc::new(LazySource(LazyLock::new(Box::new(move || {
+            state.encode().into()
+        }))))
     }
 
     fn sink(&mut self) -> Box<dyn SnapshotSink> {
