@@ -20,6 +20,8 @@ use crate::wire::{Cursor, FieldValue, Properties, id};
 const MESSAGE_OVERHEAD: u64 = 128;
 /// The stored bytes of a message for each queue that holds it, at most.
 const TARGET_BYTES: u64 = 26;
+/// The most dead letters of one episode, counted once for each target.
+const FANOUT_COPIES_MAX: u64 = 1_000_000;
 /// Pacing counts this many bytes of a body as one more message.
 const BYTES_PER_MESSAGE: u64 = 256;
 const BATCH_MESSAGES: u64 = 500;
@@ -50,6 +52,20 @@ const EPISODES: [(&str, Play, bool); 13] = [
     ("policy change", policy_change, true),
 ];
 
+/// The episodes that `--only` names and that the broker's interfaces allow.
+fn selected(soak: &Soak) -> impl Iterator<Item = &'static (&'static str, Play, bool)> {
+    EPISODES.iter().filter(|(name, _, needs_http)| {
+        (soak.http.is_some() || !needs_http) && soak.only.split(',').any(|part| name.contains(part))
+    })
+}
+
+/// Refuses a selection without any episode.
+pub(super) fn check_selection(soak: &Soak) -> Result<()> {
+    let names = EPISODES.map(|(name, ..)| name).join(", ");
+    let error = Error::Usage(format!("--only selects no episode that can run: {names}"));
+    selected(soak).next().map(drop).ok_or(error)
+}
+
 /// Plays one episode after another. The seed decides their order and sizes.
 pub(super) struct Actor<'a> {
     soak: &'a Soak,
@@ -72,11 +88,7 @@ impl<'a> Actor<'a> {
         let (mut completed, mut left) = (Vec::new(), Vec::new());
         for turn in (0..).take_while(|_| !soak.is_over()) {
             if left.is_empty() {
-                left.extend(
-                    EPISODES
-                        .iter()
-                        .filter(|(.., needs_http)| soak.http.is_some() || !needs_http),
-                );
+                left.extend(selected(soak));
                 self.rng.shuffle(&mut left);
             }
             let Some(&(name, play, _)) = left.pop() else {
@@ -144,6 +156,11 @@ impl<'a> Episode<'a> {
     fn count(&mut self, divisor: u64) -> u64 {
         let most = (self.soak.backlog / divisor).max(10);
         self.rng.u64(most / 10..=most)
+    }
+
+    /// The number of consumers, targets or bindings of a wide episode.
+    fn width(&self) -> u64 {
+        (self.soak.backlog / 30).min(10_000)
     }
 
     fn queue(&mut self, arguments: &[(&str, FieldValue)]) -> Result<String> {
@@ -340,7 +357,8 @@ fn ttl(episode: &mut Episode<'_>) -> Result<()> {
 }
 
 fn dead_letter_fanout(episode: &mut Episode<'_>) -> Result<()> {
-    let (width, count) = (episode.count(300).min(1000), episode.count(300).min(1000));
+    let width = episode.width();
+    let count = episode.count(300).min(FANOUT_COPIES_MAX / width);
     let targets = episode.fanout(width as usize)?;
     let exchange = FieldValue::Text(episode.prefix.clone());
     let source = episode.queue(&[
@@ -359,7 +377,7 @@ fn dead_letter_fanout(episode: &mut Episode<'_>) -> Result<()> {
 }
 
 fn stuck_connection(episode: &mut Episode<'_>) -> Result<()> {
-    let (width, count) = (episode.count(150).min(2000), 100);
+    let (width, count) = (episode.width(), 100);
     let queues = episode.fanout(width as usize)?;
     let mut stuck = Client::open(episode.node()?)?;
     for queue in &queues {
@@ -376,7 +394,7 @@ fn stuck_connection(episode: &mut Episode<'_>) -> Result<()> {
 
 /// Makes the metadata large while the other episodes cause checkpoints.
 fn many_bindings(episode: &mut Episode<'_>) -> Result<()> {
-    let (queues, bindings) = (episode.fanout(10)?, episode.count(30).min(10_000));
+    let (queues, bindings) = (episode.fanout(10)?, episode.width());
     for (key, queue) in (0..bindings).zip(queues.iter().cycle()) {
         episode
             .client

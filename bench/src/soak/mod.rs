@@ -32,6 +32,8 @@ struct Soak {
     /// The management API; without it the mix has no listings and no policy changes.
     http: Option<Http>,
     prefix: String,
+    /// Parts of the names of the episodes to play, separated by commas; empty for all.
+    only: String,
     /// Messages per second of each actor.
     rate: u64,
     /// The most messages of one episode.
@@ -97,6 +99,7 @@ pub(crate) fn soak(mut flags: Flags) -> Result<bool> {
     let about = flags.text("about")?.unwrap_or_default();
     let soak = Soak {
         prefix: flags.text("prefix")?.unwrap_or_else(|| "soak".into()),
+        only: flags.text("only")?.unwrap_or_default(),
         rate: (flags.count("rate", 40_000)? / actors).max(1),
         backlog: flags.count("backlog", 300_000)?.clamp(1000, 100_000_000),
         hold: Duration::from_secs_f64((seconds / 20.0).min(60.0)),
@@ -110,6 +113,7 @@ pub(crate) fn soak(mut flags: Flags) -> Result<bool> {
         faults: Mutex::default(),
     };
     flags.finish()?;
+    episodes::check_selection(&soak)?;
 
     let mut watch = Watch::new(&soak, data_dirs, metrics)?;
     let mut outcome = Outcome::new(watch.sample());
