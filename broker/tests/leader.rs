@@ -20,7 +20,7 @@ use leveret_replication::leader::{
     ACKS_HELD_MS, Flow, GroupHost, LeaderInit, ReplicatedGroup, SETTLES_HELD_BYTES, SETTLES_HELD_MS,
 };
 use leveret_replication::message::{Attach, Claim, FromLeader, SettleSeqs, ToLeader};
-use leveret_replication::session::{Leader, Refused, Session, Transport};
+use leveret_replication::session::{EARLY_ACKS, Leader, Refused, Session, Transport};
 use leveret_storage::disk::sim::SimDisk;
 use leveret_storage::{Journal, JournalConfig};
 use parking_lot::Mutex;
@@ -650,6 +650,46 @@ fn awaited_settles_and_ending_consumers_release_held_acks() {
         unawaited_ack(&group.group, session, if is_release { 2 } else { 3 });
         assert_eq!(group.group.next_timer_ms(), NOW_MS + SETTLES_HELD_MS);
     }
+}
+
+#[test]
+fn early_ack_opens_the_window_before_its_batch_and_counts_once() {
+    let (group, session) = claimed();
+    let attach = Attach {
+        prefetch: 1,
+        ..consumer(7)
+    };
+    group.hears(session, ToLeader::Attach { request: 1, attach });
+    group.publishes_many(3, QUEUE, session, 1);
+    group.commit();
+    let first = group.delivered()[0].1;
+    let ack = SettleSeqs {
+        queue: QUEUE,
+        consumer: Some(7),
+        how: leveret_queue::Settle::Ack,
+        items: vec![(1, first, 1)],
+    };
+    // The last copy comes after its batch.
+    for (number, deliveries) in [(EARLY_ACKS, 1), (2, 0), (EARLY_ACKS, 0)] {
+        let mut settles = vec![ack.clone()];
+        settles.extend((number != EARLY_ACKS).then(|| SettleSeqs {
+            queue: 0,
+            consumer: None,
+            items: Vec::new(),
+            ..ack.clone()
+        }));
+        group.hears(
+            session,
+            ToLeader::Batch {
+                number,
+                settles,
+                entry: Bytes::new(),
+            },
+        );
+        group.commit();
+        assert_eq!((group.delivered().len(), group.messages()), (deliveries, 2));
+    }
+    assert_eq!(group.last_number(session), 2);
 }
 
 #[test]

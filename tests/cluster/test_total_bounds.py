@@ -79,10 +79,14 @@ def test_consumers_of_a_stalled_connection_share_their_credit(cluster_of, tmp_pa
     assert all(received[name] == list(range(count)) for name in names[20:])
 
 
-@pytest.mark.parametrize("workers", [1, 4])
-def test_dead_letters_into_a_fanout_let_other_dead_letters_pass(launch, tmp_path, request, workers):
-    node = launch("node", **{"leveret.worker_threads": workers}).start()
-    request.addfinalizer(node.close)
+@pytest.mark.parametrize(("nodes", "workers"), [(1, 1), (1, 4), (3, 4)])
+def test_dead_letters_into_a_fanout_let_other_dead_letters_pass(launch, cluster_of, tmp_path, request, nodes, workers):
+    settings = {"leveret.worker_threads": workers}
+    if nodes == 1:
+        node = launch("node", **settings).start()
+        request.addfinalizer(node.close)
+    else:
+        node = cluster_of(ONE_GROUP | settings).nodes[0]
     names, count = fanout(node, tmp_path, 200), 400
     channel = channel_of(node)
     channel.declare("wide", durable=True, arguments={"x-dead-letter-exchange": "amq.fanout"})
@@ -101,7 +105,7 @@ def test_dead_letters_into_a_fanout_let_other_dead_letters_pass(launch, tmp_path
     reader = channel_of(node)
     reader.consume(names[0], no_ack=True)
     bodies = []
-    while b"0 \0" not in bodies:
+    while b"0 \0" not in bodies or len(bodies) < 50:
         bodies.append(reader.deliveries(1, timeout=60)[0].body)
     # The letters that still wait must survive their source.
     channel_of(node).delete("wide")
@@ -110,6 +114,55 @@ def test_dead_letters_into_a_fanout_let_other_dead_letters_pass(launch, tmp_path
     bodies.remove(b"0 \0")
     assert bodies == [b"%d " % number for number in range(count)]
     until(lambda: all(length(reader, name) == count for name in names[1:]), "every target has every letter")
+
+
+def test_dead_letters_that_wait_for_a_fanout_survive_their_leader(cluster_of, tmp_path):
+    nodes = cluster_of(ONE_GROUP).nodes
+    names, count = fanout(nodes[0], tmp_path, 200), 200
+    leader_name = until(lambda: rows(nodes[0], "list_queues", "leader")[0]["leader"], "a leader")
+    leader, node, _ = sorted(nodes, key=lambda node: name_of(node) != leader_name)
+    channel = channel_of(node)
+    channel.declare("wide", durable=True, arguments={"x-dead-letter-exchange": "amq.fanout", "x-message-ttl": 1})
+    send(channel, "", "wide", count)
+    channel.consume(names[-1], no_ack=True)
+    seen = {number_of(channel.deliveries(1, timeout=60)[0])}
+    leader.kill()
+    while len(seen) < count:
+        seen.add(number_of(channel.deliveries(1, timeout=60)[0]))
+
+
+def test_refused_publishes_reach_a_fanout_before_their_nacks(launch, tmp_path):
+    """No queue holds these dead letters, so they must not wait."""
+    with launch("node").start() as node:
+        names, count = fanout(node, tmp_path, 200), 200
+        channel = channel_of(node)
+        channel.declare("full", arguments={"x-dead-letter-exchange": "amq.fanout", "x-max-length": 0, "x-overflow": "reject-publish-dlx"})
+        for _ in range(count):
+            channel.publish("", "full", b"refused")
+        while channel.next(timeout=60).delivery_tag < count:
+            pass
+        assert length(channel, names[-1]) == count
+
+
+def test_acks_beside_a_large_message_settle_each_message_once(cluster_of):
+    nodes, count = cluster_of(ONE_GROUP).nodes, 300
+    setup = channel_of(nodes[0])
+    for name in "small", "large":
+        setup.declare(name, durable=True)
+    send(setup, "", "small", count)
+    leader_name = until(lambda: rows(nodes[0], "list_queues", "leader")[0]["leader"], "a leader")
+    node = next(node for node in nodes if name_of(node) != leader_name)
+    consumer, publisher, receiver = (channel_of(node) for _ in range(3))
+    receiver.consume("large", no_ack=True)
+    consumer.qos(1)
+    consumer.consume("small")
+    publisher.publish("", "large", bytes(12 << 20), delivery_mode=2)
+    for number in range(count):
+        (message,) = consumer.deliveries(1, timeout=60)
+        assert number_of(message) == number
+        consumer.ack(message.delivery_tag)
+    assert receiver.deliveries(1, timeout=60)[0].body == bytes(12 << 20)
+    until(lambda: [row["messages"] for row in rows(node, "list_queues", "messages")] == [0, 0], "the queues are empty")
 
 
 def test_small_changes_do_not_rewrite_large_metadata(launch, tmp_path):

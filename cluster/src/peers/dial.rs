@@ -527,6 +527,24 @@ mod tests {
         (peers, address)
     }
 
+    /// A peer of 0.2.0 takes the reply to its lease poll as the end of earlier deliveries, and that
+    /// reply overtakes the frames that the kernel has not taken.
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn only_raft_connections_limit_their_unsent_bytes() {
+        let (peers, address) = node("a@h").await;
+        for (purpose, is_limited) in [(Purpose::Raft, true), (Purpose::Session, false)] {
+            let socket = tokio::net::TcpStream::connect(("127.0.0.1", address.port)).await;
+            let socket = TcpStream::Os(socket.expect("a connection"));
+            configure(&socket, &peers.0, purpose).expect("options");
+            let checked = socket.configure(|it| {
+                assert_eq!(it.tcp_notsent_lowat()? > 0, is_limited, "{purpose:?}");
+                Ok(())
+            });
+            checked.expect("the option");
+        }
+    }
+
     /// Restarted containers may swap addresses.
     #[tokio::test]
     async fn cached_address_is_dropped_when_another_node_has_it() {
