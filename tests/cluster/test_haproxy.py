@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pika
 import pytest
-from harness.cluster import rows
+from harness.cluster import rows, status, wait_for_voters
 from harness.servers import free_port
 from harness.servers import serves as answers
 from harness.switches import missing_tool
@@ -22,8 +22,8 @@ class Proxy:
     def __init__(self, nodes, folder):
         self.port = free_port()
         text = EXAMPLE.read_text().replace("bind :5670", f"bind 127.0.0.1:{self.port}")
-        # As many descriptors as the example wants are not given to everybody.
-        text = text.replace("maxconn 20000", "maxconn 200")
+        # Not every user may open as many descriptors as the example needs. Older HAProxy releases have races between threads in shutdown-sessions.
+        text = text.replace("maxconn 20000", "maxconn 200\n    nbthread 1")
         for at, node in enumerate(nodes, 1):
             text = text.replace(f"10.0.0.1{at}:5672", f"127.0.0.1:{node.port}")
         assert "10.0.0." not in text
@@ -102,14 +102,18 @@ def test_clients_go_on_through_haproxy_when_a_node_is_killed(proxied, name):
 
 def test_haproxy_disconnects_the_clients_of_a_hung_node(proxied):
     cluster, proxy = proxied
+    # A node serves with one peer. The two that remain must know each other.
+    for node in cluster.nodes:
+        wait_for_voters(node, 3)
+    until(lambda: all(len(status(node)["running_nodes"]) == 3 for node in cluster.nodes), "the nodes are not all connected")
     until(lambda: answers(proxy.port), "nobody is served through haproxy")
     client = pika.BlockingConnection(pika.URLParameters(proxy.url() + "?heartbeat=0"))
-    (row,) = rows(cluster.nodes[0], "list_connections", "port")
-    (hung,) = [node for node in cluster.nodes if node.port == row["port"]]
+    (hung,) = [node for node in cluster.nodes if {"port": node.port} in rows(node, "list_connections", "port")]
     hung.signal(signal.SIGSTOP)
     try:
         with pytest.raises(pika.exceptions.AMQPConnectionError):
             client.sleep(DEADLINE_S)
+        until(lambda: answers(proxy.port), "the other nodes do not serve")
         connect(proxy).close()
     finally:
         hung.signal(signal.SIGCONT)
