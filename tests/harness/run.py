@@ -336,7 +336,9 @@ def read_junit(path, part):
         kinds = {child.tag for child in case}
         name = f"{part}: {case.get('classname')}::{case.get('name')}"
         if kinds & {"failure", "error"}:
-            count.add(Count(failed=1, names=[name]))
+            # A CI service may show only the end of the output.
+            reason = " ".join(" ".join(child.get("message", "") for child in case).split())[:300]
+            count.add(Count(failed=1, names=[f"{name} {reason}".rstrip()]))
         elif "skipped" in kinds:
             count.skipped += 1
         else:
