@@ -24,10 +24,15 @@ const POLICY_KEYS: &[&str] = &[
     "x-cache-persistence",
 ];
 
-/// The first cluster version that takes a policy key.
-fn version_of_key(key: &str) -> u16 {
+/// The first cluster version that takes a policy key with this value.
+fn version_of_key(key: &str, value: Option<&str>, operator: bool) -> u16 {
     match key {
         "consumer-disconnected-timeout" | "member-placement-tag" => 6,
+        "queue-master-locator"
+            if operator || matches!(value, Some("balanced" | "least-leaders")) =>
+        {
+            6
+        }
         _ if POLICY_KEYS.contains(&key) => PLUGIN_VERSION,
         _ => 0,
     }
@@ -57,11 +62,14 @@ impl Command {
                 Err(Refusal::new(ReplyCode::CommandInvalid, text))
             }
             Command::SetPolicy(set) => {
-                let mut keys = set.definition.keys();
-                match keys.find(|key| version < version_of_key(key)) {
-                    Some(key) => Err(validation_failed(&format!(
+                let mut keys = set
+                    .definition
+                    .iter()
+                    .map(|(key, value)| (key, version_of_key(key, value.as_str(), set.operator)));
+                match keys.find(|(_, needed)| version < *needed) {
+                    Some((key, needed)) => Err(validation_failed(&format!(
                         "the key {key} {}",
-                        needs(version_of_key(key))
+                        needs(needed)
                     ))),
                     None => Ok(()),
                 }

@@ -45,6 +45,7 @@ const OPERATOR_KEYS: &[&str] = &[
     "ha-sync-mode",
     "target-group-size",
     "member-placement-tag",
+    "queue-master-locator",
     "delayed-retry-type",
     "delayed-retry-min",
     "delayed-retry-max",
@@ -121,7 +122,16 @@ fn validate_key(key: &str, value: &Value) -> Result<(), String> {
             "queue leader locator value",
         ),
         "queue-master-locator" => (
-            is_one_of(value, &["min-masters", "client-local", "random"]),
+            is_one_of(
+                value,
+                &[
+                    "min-masters",
+                    "client-local",
+                    "random",
+                    "balanced",
+                    "least-leaders",
+                ],
+            ),
             "queue-master-locator",
         ),
         "initial-cluster-size" => (value.is_u64(), "cluster size"),
