@@ -22,10 +22,10 @@ class Bridge:
         self.log = folder / "bridge.log"
         self.process: subprocess.Popen[bytes] | None = None
 
-    def start(self, *options: str) -> None:
+    def start(self, *options: str, awaited: str = "The bridge is ready") -> None:
         with self.log.open("wb") as log:
             self.process = subprocess.Popen([*self.migrate, "--live", *options], stdout=log, stderr=log)
-        self.expect("The bridge is ready")
+        self.expect(awaited)
 
     def expect(self, text: str) -> None:
         until(lambda: text in self.log.read_text() or self.process is None or self.process.poll() is not None)

@@ -2,6 +2,7 @@
 
 import subprocess
 from contextlib import closing
+from urllib.parse import quote
 
 import pytest
 from harness.bridge import Bridge, until
@@ -21,11 +22,11 @@ def pair(launch, tmp_path):
 
 
 class Consumer:
-    def __init__(self, side, queue, exchange=None, arguments=None):
+    def __init__(self, side, queue, exchange=None, arguments=None, auto_delete=False):
         self.connection = side.connect()
         self.channel = self.connection.channel()
         self.bodies = []
-        self.channel.queue_declare(queue, durable=True, arguments=arguments)
+        self.channel.queue_declare(queue, durable=True, auto_delete=auto_delete, arguments=arguments)
         if exchange:
             self.channel.exchange_declare(exchange, "fanout")
             self.channel.queue_bind(queue, exchange, "key")
@@ -111,6 +112,67 @@ def test_queue_that_refuses_the_bridge_does_not_stop_others(pair):
     bridge.expect("ACCESS_REFUSED")
     publish(old, "", "work", [1])
     servers[1].wait_for([1])
+
+
+def disconnect_bridge(side):
+    for it in side.api.get("/connections").json:
+        if it.get("client_properties", {}).get("connection_name") == "leveret migrate":
+            side.api.delete(f"/connections/{quote(it['name'], safe='')}")
+
+
+def permit(side, write):
+    assert side.api.put("/permissions/%2F/guest", {"configure": ".*", "write": write, "read": ".*"}).status < 300
+
+
+def test_auto_delete_copies_outlast_the_bridge_and_its_connections(pair):
+    old, new, bridge = pair
+    readers = [Consumer(side, name, "all", auto_delete=True) for side, name in ((old, "a"), (new, "b"))]
+    bridge.start()
+    sent = 0
+    for interrupt in lambda: None, bridge.stop, bridge.close, lambda: [disconnect_bridge(side) for side in (old, new)]:
+        interrupt()
+        for side in old, new:
+            publish(side, "all", "", range(sent, sent := sent + 70))
+        if bridge.process is None:
+            bridge.start()
+        for reader in readers:
+            reader.wait_for(range(sent))
+    readers[0].connection.close()
+    until(lambda: "a" not in names(old, "queues") | names(new, "queues"))
+
+
+def test_expiring_copy_keeps_its_messages_when_its_original_is_gone(pair):
+    old, new, bridge = pair
+    Consumer(old, "a-expiring", arguments={"x-expires": 3_600_000}).connection.close()
+    marker = Consumer(old, FANOUT)
+    bridge.start()
+    publish(new, "", "a-expiring", [1])
+    for name in "a-expiring", FANOUT:
+        marker.channel.queue_delete(name)
+    # The bridge deletes copies in the order of their names.
+    until(lambda: FANOUT not in names(new, "queues"))
+    with new.connect() as connection:
+        assert connection.channel().basic_get("a-expiring")[2] == b"1"
+
+
+@pytest.mark.parametrize(("write", "taken"), [("^work$", 0), ("^(work|amq.default)$", 3)], ids=["default-exchange", "original-exchange"])
+def test_missing_write_permission_requeues_nothing(pair, write, taken):
+    """RabbitMQ counts each requeue towards the delivery limit, and then drops the message."""
+    old, new, bridge = pair
+    server = Consumer(new, "work", "jobs")
+    bridge.start()
+    bridge.stop()
+    publish(old, "jobs", "", range(3))
+    permit(new, write)
+    bridge.start(awaited="ACCESS_REFUSED")
+    bridge.expect("Clients on the old broker")
+    attempts = new.server.log().count("ACCESS_REFUSED")
+    until(lambda: new.server.log().count("ACCESS_REFUSED") > attempts + 3)
+    old.api.eventually("/queues/%2F/work", lambda it: it["messages_unacknowledged"] == taken)
+    permit(new, ".*")
+    assert server.wait_for(range(3)) == [0, 1, 2]
+    queue = old.api.eventually("/queues/%2F/work", lambda it: it.get("message_stats", {}).get("ack") == 3)
+    assert queue["message_stats"]["deliver"] == 3
 
 
 def test_finish_after_a_kill_moves_backlogs_and_removes_the_bridge(pair):

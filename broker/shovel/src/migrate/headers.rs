@@ -68,3 +68,10 @@ pub fn properties(
     }
     Some(edit.headers(&headers).to_bytes())
 }
+
+/// Adds [`AGAIN_HEADER`] to the properties, unless their headers are malformed.
+pub fn mark_again(properties: &[u8]) -> Option<Vec<u8>> {
+    let mut headers = PropertiesRef::new(properties).decode_headers().ok()?;
+    headers.insert(AGAIN_HEADER, true);
+    Some(PropertiesEdit::new(properties).headers(&headers).to_bytes())
+}

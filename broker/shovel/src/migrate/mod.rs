@@ -21,9 +21,12 @@ mod trouble;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::pin::pin;
 use std::process::ExitCode;
 
 use serde_json::Value;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::task::LocalSet;
 
 pub use address::Address;
 
@@ -67,7 +70,31 @@ pub fn run(options: &Options) -> Result<ExitCode, String> {
 /// # Errors
 /// The bridge could not start or finish. It is safe to run again.
 pub fn run_live(options: &Options, finish: bool) -> Result<ExitCode, String> {
-    block_on(live::run(options, finish))
+    block_on(run_live_until(options, finish, async {
+        let listen = |kind| signal(kind).map_err(|e| format!("cannot handle signals: {e}"));
+        let (mut interrupt, mut terminate) = (
+            listen(SignalKind::interrupt())?,
+            listen(SignalKind::terminate())?,
+        );
+        tokio::select! {
+            _ = interrupt.recv() => Ok(()),
+            _ = terminate.recv() => Ok(()),
+        }
+    }))
+}
+
+/// Like [`run_live`], on the caller's runtime and with `stop` in place of the signals.
+///
+/// # Errors
+/// As [`run_live`], or the error of `stop`.
+pub async fn run_live_until(
+    options: &Options,
+    finish: bool,
+    stop: impl Future<Output = Result<(), String>>,
+) -> Result<ExitCode, String> {
+    LocalSet::new()
+        .run_until(live::run(options, finish, pin!(stop)))
+        .await
 }
 
 fn block_on(work: impl Future<Output = Result<ExitCode, String>>) -> Result<ExitCode, String> {
@@ -75,7 +102,7 @@ fn block_on(work: impl Future<Output = Result<ExitCode, String>>) -> Result<Exit
         .enable_all()
         .build()
         .map_err(|e| format!("cannot start a runtime: {e}"))?;
-    tokio::task::LocalSet::new().block_on(&runtime, work)
+    runtime.block_on(work)
 }
 
 /// Returns the only virtual host to migrate, if one is named, and the state of earlier runs.

@@ -1,7 +1,9 @@
 //! Progress output: a bar on a terminal, plain lines otherwise.
 
 use std::io::{IsTerminal, Write};
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 /// How often the bar is drawn.
 const DRAW: Duration = Duration::from_millis(200);

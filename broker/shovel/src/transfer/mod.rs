@@ -250,6 +250,12 @@ impl<'a, W: Watch> Transfer<'a, W> {
         }
     }
 
+    /// The routing key at the destination of each unacknowledged message.
+    pub(crate) fn held(&self) -> impl Iterator<Item = &[u8]> {
+        let messages = self.in_flight.kept.messages.values();
+        messages.map(|(publish, _)| publish.routing_key.as_bytes())
+    }
+
     /// Whether a published message awaits its confirm.
     pub(crate) fn awaits_confirms(&self) -> bool {
         !self.in_flight.messages.is_empty()

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use leveret_client::amqp::Closed;
+use leveret_client::amqp::{Client, Closed};
 use leveret_protocol::ReplyCode;
 use leveret_protocol::method::{BasicReject, ChannelOpen, ConfirmSelect};
 
@@ -70,7 +70,7 @@ impl<W: Watch> Transfer<'_, W> {
     pub(crate) fn requeue_waiting(&mut self, is_obsolete: impl Fn(&[u8]) -> bool) {
         let InFlight { messages, kept, .. } = &mut self.in_flight;
         let mut waiting = kept.unrouted.clone();
-        if kept.is_refused {
+        if kept.is_refused || kept.suspects > 0 {
             waiting.extend(&kept.unsent);
         }
         for (tag, _) in messages.iter() {
@@ -119,24 +119,67 @@ impl<W: Watch> Transfer<'_, W> {
 
     /// Reopens a channel that the destination has closed because of one message.
     pub(super) fn recover(&mut self, closed: Closed) -> Result<(), Failure> {
-        let way = &mut self.in_flight;
-        if !closed.is(ReplyCode::PreconditionFailed) || way.messages.is_empty() {
+        if !closed.is(ReplyCode::PreconditionFailed) || self.in_flight.messages.is_empty() {
             return Err(Failure::Destination(closed));
         }
         self.destination.put(ChannelOpen::default());
-        self.destination.put(ConfirmSelect { no_wait: false });
-        way.first = 1;
-        let open = std::mem::take(&mut way.messages);
-        for (tag, _) in &open {
-            way.kept.unrouted.remove(tag);
-        }
-        if let (1, Some((tag, _))) = (open.len(), open.front()) {
-            self.set_aside(*tag, &closed.to_string());
-        } else {
-            way.kept.unsent.extend(open.iter().map(|(tag, _)| tag));
-            way.kept.unsent.make_contiguous().sort_unstable();
-            way.kept.suspects = way.kept.unsent.len();
+        match self.restart_confirms()[..] {
+            [tag] => self.set_aside(tag, &closed.to_string()),
+            ref tags => self.send_again(tags, true),
         }
         Ok(())
+    }
+
+    /// Continues on a new connection after the destination's has `closed`. The source keeps its
+    /// channel, so it counts no further delivery. `mark` rewrites the properties of each message
+    /// that the destination may already have.
+    pub(crate) fn resume(
+        &mut self,
+        destination: Client,
+        closed: &Closed,
+        mark: fn(&[u8]) -> Option<Vec<u8>>,
+    ) {
+        *self.destination = destination;
+        let tags = self.restart_confirms();
+        let kept = &mut self.in_flight.kept;
+        for tag in &tags {
+            if let Some((_, content)) = kept.messages.get_mut(tag)
+                && let Some(marked) = mark(&content.properties)
+                && self.destination.fits_header(&marked)
+            {
+                kept.bytes = kept.bytes + marked.len() - content.properties.len();
+                content.properties = marked;
+            }
+        }
+        let is_refusal =
+            matches!(closed, Closed::Refused(..)) && !closed.is(ReplyCode::ConnectionForced);
+        self.send_again(&tags, is_refusal);
+    }
+
+    /// Turns on confirms for a new channel. Returns the tags that were in flight on the old one.
+    fn restart_confirms(&mut self) -> Vec<u64> {
+        self.destination.put(ConfirmSelect { no_wait: false });
+        let InFlight {
+            messages,
+            first,
+            kept,
+            stall,
+        } = &mut self.in_flight;
+        (*first, stall.deadline, stall.is_overdue) = (1, None, false);
+        let tags = Vec::from_iter(messages.drain(..).map(|(tag, _)| tag));
+        for tag in &tags {
+            kept.unrouted.remove(tag);
+        }
+        tags
+    }
+
+    /// Queues messages for another publish. Suspects of a refusal go one at a time.
+    fn send_again(&mut self, tags: &[u64], are_suspects: bool) {
+        let kept = &mut self.in_flight.kept;
+        kept.unsent.extend(tags);
+        kept.unsent.make_contiguous().sort_unstable();
+        if are_suspects {
+            kept.suspects = kept.unsent.len();
+        }
     }
 }

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::broker::Broker;
 use super::control::Control;
-use super::link::Link;
+use super::link::{Forwarded, Link};
 use super::listing::{Listing, Object, binding_method};
 use super::plan::{Change, Paired, Served, View, record};
 use super::report::Report;
@@ -126,7 +126,7 @@ impl Bridge {
     pub async fn round(&mut self, state: &mut State, finishes: bool) -> Result<bool, String> {
         if !self.lock().await? {
             for link in &self.links {
-                link.forward(BTreeSet::new());
+                link.forward(Forwarded::default());
             }
             return Err(self.error("another connection holds the lock of the bridge"));
         }
@@ -216,6 +216,17 @@ impl Bridge {
                             .warn(self.error(format!("queue {name} is unavailable: {why}")));
                     }
                 }
+            }
+            if served == [true; 2]
+                && queues
+                    .into_iter()
+                    .flatten()
+                    .any(|it| it.flag("auto_delete"))
+            {
+                self.report.warn(self.error(format!(
+                    "auto-delete queue {name} has consumers on both brokers; a broker that loses its last \
+                     one deletes its messages, so move the queue's publishers first"
+                )));
             }
             self.served.insert(name.clone(), served);
         }

@@ -3,21 +3,44 @@
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::rc::Rc;
+use std::time::Duration;
 
 use leveret_client::amqp::{Closed, short};
 use leveret_protocol::ReplyCode;
 use leveret_protocol::method::ExchangeDelete;
+use tokio::time::{Instant, sleep};
 
 use super::bridge::Bridge;
 use super::broker::Broker;
 use super::control::Counts;
 use super::listing::{Listing, TAP_PREFIX, binding_method};
-use super::{NEW, OLD};
+use super::{NEW, OLD, PAUSE};
 use crate::migrate::mover::Mover;
 use crate::migrate::progress::Progress;
 use crate::migrate::queues::Queue;
 use crate::migrate::state::{Created, State};
 use crate::migrate::{move_all, summary};
+
+/// The time that the source may take to notice a dead connection of the bridge, and to report that.
+const REQUEUE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Lists both sides once the source has no unacked messages. A dead connection of the bridge may
+/// still hold some, and the counts of AMQP do not include them.
+async fn list_settled(bridge: &Bridge) -> Result<[Listing; 2], String> {
+    let deadline = Instant::now() + REQUEUE_TIMEOUT;
+    loop {
+        let sides = bridge.list().await?;
+        let Some((name, _)) = sides[OLD].queues.iter().find(|(_, it)| it.has_unacked()) else {
+            return Ok(sides);
+        };
+        if Instant::now() >= deadline {
+            return Err(bridge.error(format!(
+                "queue {name:?} has unacked messages at the source; run the command again"
+            )));
+        }
+        sleep(PAUSE[0]).await;
+    }
+}
 
 /// The links must have stopped. Nothing is removed unless all backlogs have arrived.
 pub async fn finish(
@@ -27,7 +50,7 @@ pub async fn finish(
 ) -> Result<ExitCode, String> {
     let mut queues = Vec::new();
     for bridge in bridges.values() {
-        let [old, new] = bridge.list().await?;
+        let [old, new] = list_settled(bridge).await?;
         let created = state.created(&bridge.vhost);
         for (name, queue) in old.queues {
             let is_obsolete = queue.is_temporary()
@@ -124,9 +147,10 @@ async fn remove(bridge: &Bridge, sides: &[Listing; 2], created: &Created) -> Res
         }
     }
     for (name, queue) in &sides[NEW].queues {
+        let is_orphan = queue.flag("auto_delete") && !sides[OLD].queues.contains_key(name);
         if name.starts_with(TAP_PREFIX) {
             new.delete_if(name, |_| true).await?;
-        } else if queue.is_per_process() && created.queues[NEW].contains(name) {
+        } else if (is_orphan || queue.is_per_process()) && created.queues[NEW].contains(name) {
             new.delete_if(name, |counts| counts.consumers == 0).await?;
         }
     }

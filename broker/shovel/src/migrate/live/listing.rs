@@ -27,7 +27,9 @@ pub struct Object(Value);
 impl Object {
     pub fn tap(stream: &str) -> Object {
         let name = format!("{TAP_PREFIX}{stream}");
-        Object(json!({"name": name, "durable": true, "arguments": {"x-queue-type": "quorum"}}))
+        // RabbitMQ 4 drops a message after 20 requeues by default, and 3.10 refuses a limit of -1.
+        let arguments = json!({"x-queue-type": "quorum", "x-delivery-limit": 1_000_000});
+        Object(json!({"name": name, "durable": true, "arguments": arguments}))
     }
 
     pub fn name(&self) -> &str {
@@ -41,6 +43,11 @@ impl Object {
     /// The consumer count of the statistics, which may be late or missing.
     pub fn consumers(&self) -> Option<u64> {
         self.0["consumers"].as_u64()
+    }
+
+    /// Whether the statistics show deliveries that may yet be requeued.
+    pub fn has_unacked(&self) -> bool {
+        !self.is_stream() && self.0["messages_unacknowledged"].as_u64() > Some(0)
     }
 
     pub fn is_stream(&self) -> bool {
@@ -176,7 +183,7 @@ impl Listing {
         Ok(Listing {
             bindings: bindings.filter(|it| !it.source.is_empty()).collect(),
             exchanges: objects("exchanges", "internal&disable_stats=true").await?,
-            queues: objects("queues", "exclusive,consumers").await?,
+            queues: objects("queues", "exclusive,consumers,messages_unacknowledged").await?,
         })
     }
 }

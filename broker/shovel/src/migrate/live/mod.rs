@@ -14,17 +14,19 @@ mod bridge;
 mod broker;
 mod control;
 mod finish;
+mod forwarder;
 mod link;
 mod listing;
 mod plan;
+mod polls;
 mod report;
 
 use std::collections::BTreeMap;
+use std::pin::Pin;
 use std::process::ExitCode;
 use std::rc::Rc;
 use std::time::Duration;
 
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep};
 
 use self::bridge::Bridge;
@@ -52,7 +54,11 @@ struct Migration {
     report: Rc<Report>,
 }
 
-pub async fn run(options: &Options, finish: bool) -> Result<ExitCode, String> {
+pub async fn run(
+    options: &Options,
+    finish: bool,
+    stop: Pin<&mut dyn Future<Output = Result<(), String>>>,
+) -> Result<ExitCode, String> {
     let old = Broker::parse("source", &options.from).map_err(|e| format!("--from: {e}"))?;
     let new = Broker::parse("destination", &options.to).map_err(|e| format!("--to: {e}"))?;
     let (vhost, mut state) = open(options, &old.first, &new.first)?;
@@ -93,15 +99,10 @@ pub async fn run(options: &Options, finish: bool) -> Result<ExitCode, String> {
         bridges: BTreeMap::new(),
         report,
     };
-    let listen = |kind| signal(kind).map_err(|e| format!("cannot handle signals: {e}"));
-    let (mut interrupt, mut terminate) = (
-        listen(SignalKind::interrupt())?,
-        listen(SignalKind::terminate())?,
-    );
     tokio::select! {
+        biased;
+        stopped = stop => stopped?,
         result = migration.run(finish) => return result,
-        _ = interrupt.recv() => {}
-        _ = terminate.recv() => {}
     }
     migration.stop().await;
     report::line("The bridge has stopped. Messages for the other side wait until it runs again.");

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::link::Forwarded;
 use super::listing::{Listing, Object};
 use super::{NEW, OLD};
 use crate::migrate::state::{Binding, Created};
@@ -91,17 +92,19 @@ impl View<'_> {
     }
 
     /// The queues whose messages go from `side` to the other side.
-    pub fn forwarded(&self, side: usize) -> BTreeSet<String> {
+    pub fn forwarded(&self, side: usize) -> Forwarded {
         let (here, there) = (&self.sides[side], &self.sides[1 - side]);
         let source = |name: &String| match there.queues.get(name)?.is_stream() {
             true => Some(Object::tap(name).name().to_owned()),
             false => self.is_served_only_at(1 - side, name).then(|| name.clone()),
         };
-        self.served
+        let (polled, consumed) = self
+            .served
             .keys()
             .filter_map(source)
             .filter(|it| here.queues.contains_key(it))
-            .collect()
+            .partition(|it: &String| here.queues[it].flag("auto_delete"));
+        Forwarded { consumed, polled }
     }
 
     /// The changes that `side` needs, in the order in which they can be made.
