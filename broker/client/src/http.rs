@@ -1,7 +1,5 @@
 //! A client for management APIs and authentication services: one request per connection.
 
-#![allow(clippy::disallowed_methods, reason = "HTTP is not simulated")]
-
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
@@ -13,8 +11,8 @@ use hyper::Request;
 use hyper::client::conn::http1;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use hyper_util::rt::TokioIo;
+use leveret_host::net::{TcpStream, lookup};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 
 pub use hyper::Method;
@@ -153,6 +151,7 @@ impl Server {
             let Some(tls) = &self.tls else {
                 return exchange(socket, request, limits.body_bytes_max).await;
             };
+            let socket = socket.into_os().map_err(Error::Unreachable)?;
             let stream = tls.handshake(socket, &self.host).await;
             let stream = stream.map_err(Error::Unreachable)?;
             exchange(stream, request, limits.body_bytes_max).await
@@ -165,6 +164,7 @@ impl Server {
     ///
     /// # Errors
     /// As [`Server::send`].
+    #[allow(clippy::disallowed_methods, reason = "only in a real process")]
     pub fn send_blocking(
         &self,
         method: Method,
@@ -185,12 +185,16 @@ impl Server {
     /// Tries each address of the host in turn.
     async fn connect(&self, limit: Duration) -> io::Result<TcpStream> {
         let timed_out = |_| io::Error::new(ErrorKind::TimedOut, "timed out connecting");
-        let addresses = timeout(limit, lookup_host((self.host.as_str(), self.port))).await;
+        let addresses = timeout(limit, lookup(&self.host, self.port)).await;
         let mut last_error = io::Error::new(ErrorKind::NotFound, "the host has no address");
         for address in addresses.map_err(timed_out)?? {
             let attempt = timeout(limit, TcpStream::connect(address)).await;
             match attempt.map_err(timed_out).flatten() {
-                Ok(socket) => return socket.set_nodelay(true).map(|()| socket),
+                Ok(socket) => {
+                    return socket
+                        .configure(|it| it.set_tcp_nodelay(true))
+                        .map(|()| socket);
+                }
                 Err(error) => last_error = error,
             }
         }

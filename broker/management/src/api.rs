@@ -94,7 +94,7 @@ impl Api {
                 let seen = Samples::look(api.broker());
                 api.samples().take(seen);
             };
-            if tokio::task::spawn_blocking(take_sample).await.is_err() {
+            if leveret_host::spawn_blocking(take_sample).await.is_err() {
                 tracing::warn!(
                     "cannot sample statistics; the rates lack one sample. Report a bug if this \
                      repeats"

@@ -209,7 +209,7 @@ impl Call {
     /// The errors of `work`, 401 if the user cannot access the virtual host, and 503 on a timeout.
     pub fn channel<T>(&self, work: impl AsyncFnOnce(&mut Channel) -> Result<T>) -> Result<T> {
         let login = Login::User(&self.caller.login_name, &self.caller.password);
-        self.runtime.block_on(async {
+        leveret_host::block_on(&self.runtime, async {
             let caller = Some(self.caller.peer);
             let opened = Channel::open(self.broker(), caller, login, self.vhost()).await;
             let mut channel = opened.map_err(|closed| match closed {

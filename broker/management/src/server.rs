@@ -147,6 +147,8 @@ impl Http {
         });
         let served = http1::Builder::new()
             .timer(TokioTimer::new())
+            // hyper reads the date from the operating system.
+            .auto_date_header(!leveret_host::is_simulated())
             .header_read_timeout(HEAD_TIMEOUT)
             .max_buf_size(HEAD_BYTES_MAX)
             .serve_connection(TokioIo::new(io), service)
@@ -473,7 +475,7 @@ async fn enter(
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, Failure> {
-    match tokio::task::spawn_blocking(work).await {
+    match leveret_host::spawn_blocking(work).await {
         Ok(result) => result,
         Err(_) => Err(Failure::new(500, "internal_server_error", "see the log")),
     }

@@ -63,7 +63,7 @@ impl Pieces {
             return Body::from(first);
         }
         let (sender, chunks) = mpsc::channel(1);
-        tokio::spawn(async move {
+        leveret_host::spawn(async move {
             let _permit = permit;
             let mut next = (first, false);
             loop {
@@ -72,7 +72,7 @@ impl Pieces {
                 if is_last || !matches!(sent, Ok(Ok(()))) {
                     return;
                 }
-                match tokio::task::spawn_blocking(move || (self.chunk(), self)).await {
+                match leveret_host::spawn_blocking(move || (self.chunk(), self)).await {
                     Ok(rendered) => (next, self) = rendered,
                     Err(_) => return,
                 }

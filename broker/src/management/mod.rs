@@ -3,8 +3,6 @@
 //! Both run on a separate runtime with one worker and a few blocking threads, so that no HTTP
 //! request delays an AMQP connection. `broker` gives the API access to the node.
 
-#![allow(clippy::disallowed_methods, reason = "HTTP is not simulated")]
-
 mod broker;
 
 use std::net::SocketAddr;
@@ -38,7 +36,7 @@ const THREAD_KEEP_ALIVE: Duration = Duration::from_millis(250);
 /// The HTTP API and metrics endpoint of a running node. Dropping it stops them.
 #[derive(Debug)]
 pub struct Management {
-    /// Always `Some` until the drop.
+    /// `None` in the simulation, which runs all tasks itself.
     runtime: Option<Runtime>,
     /// Dropping these closes the listeners.
     serving: Vec<Serving>,
@@ -70,12 +68,9 @@ pub(crate) fn listener(config: &Config, http: &HttpConfig, connections_max: Opti
     config
 }
 
-/// Starts the configured HTTP listeners. `amqp` is the runtime that serves AMQP connections.
-///
-/// # Errors
-/// Fails if an address cannot be bound or a certificate cannot be used.
-pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
-    let runtime = Builder::new_multi_thread()
+#[allow(clippy::disallowed_methods, reason = "only in a real process")]
+fn new_runtime() -> Result<Runtime, String> {
+    Builder::new_multi_thread()
         .worker_threads(1)
         .max_blocking_threads(THREADS_MAX)
         .thread_keep_alive(THREAD_KEEP_ALIVE)
@@ -83,14 +78,24 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
         .on_thread_park(leveret_node::release_thread_pages)
         .enable_all()
         .build()
-        .map_err(|e| format!("cannot start the runtime of the HTTP API: {e}"))?;
-    let handle = runtime.handle().clone();
+        .map_err(|e| format!("cannot start the runtime of the HTTP API: {e}"))
+}
+
+/// Starts the configured HTTP listeners. `amqp` is the runtime that serves AMQP connections.
+///
+/// # Errors
+/// Fails if an address cannot be bound or a certificate cannot be used.
+pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
+    let runtime = (!leveret_host::is_simulated())
+        .then(new_runtime)
+        .transpose()?;
+    let handle = runtime.as_ref().map_or(amqp, Runtime::handle).clone();
     let api = Api::new(Arc::new(NodeBroker::new(Arc::clone(node), amqp.clone())));
     node.extension::<leveret_management::ApiSlot>().set(&api);
     // From here on an early return shuts the runtime down in the background. A plain drop would
     // block, which is not allowed on a thread of another runtime.
     let mut management = Management {
-        runtime: Some(runtime),
+        runtime,
         serving: Vec::new(),
         _api: Arc::clone(&api),
     };
@@ -109,7 +114,7 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
             "http/prometheus",
         ),
     ];
-    let _entered = handle.enter();
+    let _entered = management.runtime.is_some().then(|| handle.enter());
     let mut addresses: Vec<(SocketAddr, String)> = Vec::new();
     for (http, limits, service, protocol) in both {
         let config = listener(config, http, limits.connections_max);
@@ -121,12 +126,11 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
         // Bind in a task of the HTTP runtime, and block until it is done.
         let (sender, receiver) = std::sync::mpsc::channel();
         let tls = limits.tls.clone();
-        handle.spawn(async move {
+        leveret_host::spawn_on(&handle, async move {
             // The receiver waits below, so the send cannot fail.
             let _ = sender.send(Listeners::bind_with(&config, &tls).await);
         });
-        let listeners = receiver
-            .recv()
+        let listeners = leveret_host::sync::recv_timeout(&receiver, Duration::MAX)
             .map_err(|_| "the runtime of the HTTP API ended".to_owned())?;
         let listeners = match listeners {
             Ok(listeners) => listeners,
@@ -161,8 +165,11 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
     }
     node.admin().addresses().set_http_listeners(addresses);
     // `doctor` and the other nodes need the samples even if this node has no HTTP listener.
-    handle.spawn(api.sample());
-    handle.spawn(Arc::clone(node.admin().audit()).copy_to_peers());
-    handle.spawn(Arc::clone(node.event_exchange()).enable_when_possible());
+    leveret_host::spawn_on(&handle, api.sample());
+    leveret_host::spawn_on(&handle, Arc::clone(node.admin().audit()).copy_to_peers());
+    leveret_host::spawn_on(
+        &handle,
+        Arc::clone(node.event_exchange()).enable_when_possible(),
+    );
     Ok(management)
 }

@@ -28,7 +28,7 @@ const QUEUES: [(&str, &str, Option<usize>); 4] = [
 /// The queue whose messages are purged.
 const BALLAST: &str = "ballast";
 /// Encoded properties with only `delivery_mode = 2`.
-const PERSISTENT: [u8; 3] = [0x10, 0, 2];
+pub(super) const PERSISTENT: [u8; 3] = [0x10, 0, 2];
 const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The numbers of the published messages.
@@ -67,7 +67,7 @@ async fn next_event(client: &mut Client) -> Result<Option<Event>, Closed> {
 }
 
 /// Waits for the confirm of the publish with this tag.
-async fn confirmed(client: &mut Client, tag: u64) -> Result<(), Closed> {
+pub(super) async fn confirmed(client: &mut Client, tag: u64) -> Result<(), Closed> {
     loop {
         match next_event(client).await? {
             Some(Event::Method(Method::BasicAck(ack))) if ack.delivery_tag >= tag => return Ok(()),
@@ -194,10 +194,8 @@ impl Procedure {
     pub(super) async fn verify_archive(&self, node: NodeId, expected: &[u64]) {
         let read = async || self.read_archive(node).await.map_err(|it| it.to_string());
         let queues = self.insist("read its queues", read).await;
-        let mut settings = self.world.plan().settings.iter();
-        let default = settings.rfind(|(key, _)| key == "cluster.default_replicas");
         for ((name, _, replicas), found) in QUEUES.into_iter().zip(queues) {
-            let replicas = replicas.or(default.and_then(|(_, count)| count.parse().ok()));
+            let replicas = replicas.or(self.world.plan().default_replicas());
             let fail = |check| {
                 self.world.fail(
                     check,

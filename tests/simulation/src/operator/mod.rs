@@ -7,6 +7,7 @@
 mod archive;
 mod backup;
 mod commands;
+mod migration;
 mod nodes;
 mod upkeep;
 
@@ -16,9 +17,10 @@ use std::rc::Rc;
 use leveret_cluster::version::{self, NEWEST};
 
 use crate::random::Random;
-use crate::world::{DisturbanceKind, NodeId, Plan, Role, World};
+use crate::world::{DisturbanceKind, HTTP_IP, NodeId, Plan, Role, World};
 use archive::Archive;
 pub(crate) use commands::ctl;
+use migration::Migration;
 
 const NODES_MAX: usize = 7;
 /// The time within which a repeated step must succeed after the faults have ended.
@@ -50,7 +52,13 @@ const LANES: [&[Operation]; 3] = [
 
 /// The coverage names that a long run must reach.
 pub(crate) fn expected() -> Vec<String> {
-    let names = [&nodes::OUTCOMES[..], &backup::OUTCOMES, &upkeep::OUTCOMES].concat();
+    let names = [
+        &nodes::OUTCOMES[..],
+        &backup::OUTCOMES,
+        &upkeep::OUTCOMES,
+        &migration::OUTCOMES,
+    ]
+    .concat();
     names
         .iter()
         .map(|name| format!("operation: {name}"))
@@ -63,6 +71,9 @@ pub(crate) struct Operator {
     archive: Archive,
     /// The last complete backup of all virtual hosts.
     backup: RefCell<Option<backup::Backup>>,
+    /// Whether a live migration runs beside the operations.
+    migrates: bool,
+    migration: RefCell<Option<Migration>>,
 }
 
 impl Operator {
@@ -82,10 +93,16 @@ impl Operator {
             plan.version = (NEWEST - 1).into();
             version::set_initial(NEWEST - 1);
         }
+        let migrates = random.one_in(6);
+        if migrates {
+            plan.set(HTTP_IP, "0.0.0.0");
+        }
         let operator = Operator {
             operations,
             archive: Archive::default(),
             backup: RefCell::default(),
+            migrates,
+            migration: RefCell::default(),
         };
         plan.has_single_replicas |=
             operator.has_archive() || operator.operations.contains(&Replicas);
@@ -111,12 +128,20 @@ impl Operator {
         if self.has_archive() {
             self.procedure(world).create_archive().await;
         }
+        if self.migrates {
+            let migration = Box::pin(Migration::prepare(self.procedure(world))).await;
+            self.migration.replace(Some(migration));
+        }
     }
 
     /// Starts operations until the faults end, and returns when all are complete.
     pub(crate) async fn run(self: &Rc<Self>, world: &World) {
+        let migration = self.migration.take().map(|it| world.spawn(it.run()));
         for lane in LANES.map(|lane| world.spawn(self.procedure(world).run_lane(lane))) {
             lane.await;
+        }
+        if let Some(migration) = migration {
+            migration.await;
         }
     }
 

@@ -1,6 +1,7 @@
 //! The machines of a run, as the clients, the operator and the faults see them.
 
 mod history;
+mod outside;
 mod plan;
 mod process;
 
@@ -21,9 +22,10 @@ use crate::kernel::{self, Process, Task};
 use crate::random::Random;
 use crate::{network, trace};
 pub(crate) use history::{Disturbance, DisturbanceKind, Disturbing, Event, Stored};
+pub(crate) use outside::OUTSIDE;
 pub(crate) use plan::Plan;
 use process::Machine;
-pub(crate) use process::{DATA_DIR, Outage};
+pub(crate) use process::{DATA_DIR, HTTP_IP, Outage};
 
 /// The number of a node and its machine, from 1.
 pub(crate) type NodeId = usize;

@@ -71,6 +71,15 @@ impl Plan {
         self.version == LATEST_VERSION
     }
 
+    pub(crate) fn default_replicas(&self) -> Option<usize> {
+        let mut settings = self.settings.iter();
+        settings
+            .rfind(|(key, _)| key == "cluster.default_replicas")?
+            .1
+            .parse()
+            .ok()
+    }
+
     pub(crate) fn set(&mut self, key: &str, value: impl ToString) {
         self.settings.push((key.to_owned(), value.to_string()));
     }

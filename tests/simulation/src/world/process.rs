@@ -10,6 +10,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use leveret::admin::{Control, CtlServer};
+use leveret::management::{self, Management};
 use leveret::server::{Exit, Frontend, run_node};
 use leveret_config::Config;
 use leveret_node::{Node, Presence};
@@ -30,6 +31,8 @@ const RESTART_MS: u64 = 500;
 /// systemd's default timeout of a stop.
 const STOP_TIMEOUT_MS: u64 = 90_000;
 
+/// The setting by which a plan turns on the HTTP API.
+pub(crate) const HTTP_IP: &str = "management.tcp.ip";
 const NODE_LIST: &str = "cluster_formation.classic_config.nodes";
 const SETTINGS: [(&str, &str); 9] = [
     ("leveret.data_dir", DATA_DIR),
@@ -65,13 +68,20 @@ struct Server {
 }
 
 #[derive(Default)]
-struct ControlSlot(Mutex<Option<Control>>);
+pub(super) struct ControlSlot(Mutex<Option<Control>>);
 
 impl Frontend for ControlSlot {
     fn control(&self, node: &Arc<Node>) -> Result<CtlServer, String> {
         let (server, control) = CtlServer::without_socket(node);
         *self.0.lock() = Some(control);
         Ok(server)
+    }
+
+    fn http(&self, node: &Arc<Node>) -> Result<Option<Management>, String> {
+        let listener = node.config().management.tcp_listener();
+        listener
+            .map(|_| management::start(node, &Handle::current()))
+            .transpose()
     }
 }
 
@@ -94,6 +104,9 @@ impl Machine {
         }
 
         settings.extend(plan.settings.iter().cloned());
+        if settings.contains_key(HTTP_IP) {
+            settings.remove("management.tcp");
+        }
         Machine {
             role: Cell::new(if is_initial {
                 Role::Member
