@@ -107,6 +107,15 @@ class Peer:
         self.server.wait()
         self.server = None
 
+    def stop_server_without_acking(self):
+        self.server.stop()
+        for consumer in self.server.listener._poll_style_listener.conn._consumers:
+            consumer.callback = lambda _message: None
+        self.stop_server()
+
+    def pause_server(self):
+        self.server.stop()
+
     def client(self, timeout=CALL_TIMEOUT_S, **target):
         target = oslo_messaging.Target(topic="compute", **target)
         return oslo_messaging.get_rpc_client(self.rpc, target, timeout=timeout)

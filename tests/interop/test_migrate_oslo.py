@@ -49,6 +49,23 @@ class Load:
         self.service.close()
 
 
+def test_stopping_server_drops_requests_without_a_bridge(tmp_path):
+    """A stopping server deletes its fanout queue. While it waits for the reply, it acks the requests in its socket, and never handles them.
+
+    That is the cost of a restart on any broker. The migration test turns these acks off, so that it can demand that no call fails.
+    """
+    with RabbitMQ(tmp_path / "old") as old, closing(Service(old.start(), "nova", OPTIONS["durable-ha"], tmp_path / "nova.log")) as nova:
+        for number, stop in enumerate(("stop_server", "stop_server_without_acking")):
+            nova.ask("start_server")
+            nova.ask("call", to="nova", first=0, count=1)
+            nova.ask("pause_server")
+            nova.ask("cast", to="nova", first=number, count=1)
+            nova.ask(stop)
+        nova.ask("start_server")
+        until(lambda: 1 in nova.ask("seen", kind="cast"))
+        assert nova.ask("seen", kind="cast") == [1]
+
+
 @pytest.mark.parametrize(("broker", "options"), [(RabbitMQ, "durable-ha"), (RabbitMQ4, "stream-fanout")], ids=["3.10", "4.2"])
 def test_services_move_under_load(pytestconfig, tmp_path, broker, options):
     if broker is RabbitMQ4:
@@ -81,7 +98,8 @@ def test_services_move_under_load(pytestconfig, tmp_path, broker, options):
         def move(name, side):
             role = "listener" if name == "ceilometer" else "server"
             if name in running:
-                running[name].ask(f"stop_{role}")
+                # See test_stopping_server_drops_requests_without_a_bridge.
+                running[name].ask("stop_server_without_acking" if role == "server" else "stop_listener")
                 retired[name] = seen(name)
                 running[name].close()
             running[name] = service(name, side)
