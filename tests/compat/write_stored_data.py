@@ -3,7 +3,7 @@
     PYTHONPATH=tests:tests/spec python tests/compat/write_stored_data.py BINARY tests/compat/data/vN
 
 Each fixture is NAME.tar.xz (the data folders) and NAME.json (what they must hold). The nodes run
-twice. The first run ends in checkpoints, after segments were reclaimed. The second run writes no
+twice, after a short start with RabbitMQ 4's behaviour, which the second run has too. The first run ends in checkpoints, after segments were reclaimed. The second run writes no
 checkpoint until it ends, so after a kill its changes are in the journal only.
 
 The expected messages come from what this script published and settled. The expected definitions
@@ -21,6 +21,7 @@ from typing import Any
 
 import methods
 import stored_delays
+import stored_rabbitmq_4
 from harness.cluster import ctl, equal_mirrors, name_of
 from stored_data import BOOT_ID, Json, Nodes, digest
 from stored_keys import write_keys
@@ -84,7 +85,7 @@ ROUTES = [
 LOGINS = [
     {"user": "nova", "password": "nova-2", "vhost": "openstack", "may_declare": "nova.q", "may_not_declare": "other"},
 ]
-# The deduplication key of each run.
+# The deduplication key of each run, and the name of its queue with RabbitMQ 4's behaviour.
 KEYS = ["in-a-checkpoint", "in-the-journal"]
 # Routes of the HTTP API that list stored definitions and no statistics.
 LISTINGS = ("/definitions", "/operator-policies", "/vhost-limits", "/user-limits", "/cluster-name", "/events?search=rabbitmq_event_exchange")
@@ -368,6 +369,7 @@ class Writer:
         self.second_definitions()
         self.federation(2)
         write_keys(self.nodes, KEYS[1])
+        stored_rabbitmq_4.write(self.nodes, KEYS[1])
         stored_delays.write(self.nodes)
         # It is larger than a segment.
         self.publish("large", 1_200_000)
@@ -396,6 +398,7 @@ class Writer:
             "logins": LOGINS,
             "routes": ROUTES,
             "deduplication_keys": KEYS,
+            "rabbitmq_4_queues": KEYS,
             "delays": stored_delays.expected(self.started_s),
             "members": {queue: self.members(queue) for queue in ("one-replica", "three-replicas") if self.clustered},
             "queues": queues,
@@ -417,18 +420,23 @@ def write_folders(binary: str, folder: Path, count: int, killed: bool) -> Json:
             node.settings.update({**founders, "cluster.listen": f"127.0.0.1:{port}", "cluster.log_keep_bytes": 0})
             node.settings["cluster.zone"] = f"zone-{port}"
 
-    def start(checkpoint_interval_ms: int) -> None:
+    def start(checkpoint_interval_ms: int, compatibility: str) -> None:
         for node in nodes.nodes:
             node.settings["journal.checkpoint_interval_ms"] = checkpoint_interval_ms
+            node.settings["leveret.compatibility"] = compatibility
         nodes.start()
 
     try:
         writer = Writer(nodes)
-        start(100)
+        start(100, "rabbitmq-4")
+        stored_rabbitmq_4.write(nodes, KEYS[0])
+        nodes.stop()
+
+        start(100, "rabbitmq-3")
         writer.first_run()
         nodes.stop()
 
-        start(86_400_000)
+        start(86_400_000, "rabbitmq-4")
         # The node that stopped first may lack entries that the others have purged. It serves clients
         # while it receives a snapshot, which becomes its checkpoint.
         assert count == 1 or equal_mirrors(nodes.nodes)
