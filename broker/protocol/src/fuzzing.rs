@@ -84,6 +84,8 @@ pub fn table(bytes: &[u8]) {
 
 /// Property flags and list.
 pub fn properties(raw: &[u8]) {
+    let plain = PropertiesRef::new(raw).without_original();
+    let raw = plain.as_deref().unwrap_or(raw);
     let view = PropertiesRef::new(raw);
     let listed: Vec<_> = view.iter().collect();
     for property in Property::ALL {

@@ -235,7 +235,9 @@ impl<R: Read> Reader<R> {
         let message = message.ok_or_else(|| frames.damaged("its message is malformed"))?;
         // The headers are not judged: the firehose nests them deeper than a publisher may.
         use PropertiesError::{Trailing, Truncated, UnknownFlags};
-        let properties = PropertiesRef::new(message.properties).validate();
+        let plain = PropertiesRef::new(message.properties).without_original();
+        let properties =
+            PropertiesRef::new(plain.as_deref().unwrap_or(message.properties)).validate();
         if matches!(properties, Err(Trailing | Truncated | UnknownFlags(_))) {
             return Err(frames.damaged("its message has malformed properties"));
         }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use leveret_bytes::ByteReader;
+use leveret_cluster::version::V6;
 use leveret_node::{GroupId, Node};
 use leveret_protocol::PropertiesRef;
 use leveret_queue::{EntryBuilder, NewMessage, QueueId};
@@ -34,6 +35,7 @@ pub(super) fn entries(
     let time = node.queue_time();
     let (now_ms, from_wall_ms) = (time.now_ms(), time.wall_offset_ms().saturating_neg());
     let by_id: BTreeMap<QueueId, &QueueInfo> = queues.iter().map(|q| (q.id.0, &**q)).collect();
+    let keeps_originals = node.base().cluster_version() >= V6;
     let mut full = Vec::new();
     let mut open: BTreeMap<GroupId, EntryBuilder> = BTreeMap::new();
     let mut batch = ByteReader::new(batch);
@@ -41,11 +43,14 @@ pub(super) fn entries(
         let payload = batch.count(1).and_then(|len| batch.bytes(len)).ok()?;
         let mut record = MessageRecord::decode(payload)?;
         record.time_ms = record.time_ms.saturating_add_signed(from_wall_ms);
+        let plain = (!keeps_originals)
+            .then(|| PropertiesRef::new(record.properties).without_original())
+            .flatten();
         for (sharing, positions) in copies(&record, queues, now_ms)? {
             let message = NewMessage {
                 exchange: record.exchange,
                 routing_key: record.routing_key,
-                properties: record.properties,
+                properties: plain.as_deref().unwrap_or(record.properties),
                 body: &[record.body],
                 // A restart must leave a prefix of each durable queue, or a resume could not tell
                 // from its length which messages are missing. The properties stay as they are.

@@ -108,6 +108,10 @@ impl<'a> PropertiesEdit<'a> {
                 Layout::Octet | Layout::LongLong => out.extend_from_slice(value),
             }
         }
+        if let Some(original) = view.original() {
+            flags |= super::original::FLAG_ORIGINAL;
+            put_long(out, original);
+        }
         if let Some(slot) = out.get_mut(start..start + 2) {
             slot.copy_from_slice(&flags.to_be_bytes());
         }

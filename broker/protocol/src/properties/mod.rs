@@ -11,10 +11,12 @@
 //! publishes and for tests.
 
 mod edit;
+mod original;
 mod owned;
 mod raw;
 
 pub use edit::PropertiesEdit;
+pub use original::append_original;
 pub use owned::BasicProperties;
 pub use raw::PropertiesRef;
 

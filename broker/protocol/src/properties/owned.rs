@@ -38,12 +38,13 @@ pub struct BasicProperties {
 }
 
 impl BasicProperties {
-    /// Decodes flags and list.
+    /// Decodes flags and list. Skips the [original](PropertiesRef::original) of a stored message.
     ///
     /// # Errors
     /// See [`PropertiesError`].
     pub fn decode(raw: &[u8]) -> Result<BasicProperties, PropertiesError> {
-        let view = PropertiesRef::new(raw);
+        let plain = PropertiesRef::new(raw).without_original();
+        let view = PropertiesRef::new(plain.as_deref().unwrap_or(raw));
         view.validate()?;
         let text = |property| view.get(property).map(ShortStr::truncated);
         Ok(BasicProperties {

@@ -60,6 +60,15 @@ impl<'a> PropertiesRef<'a> {
         Some((flags, cursor))
     }
 
+    /// The input that follows the property list.
+    pub(super) fn after_list(&self) -> Option<Cursor<'a>> {
+        let (flags, mut cursor) = self.open()?;
+        for property in set_in(flags) {
+            take(&mut cursor, property)?;
+        }
+        Some(cursor)
+    }
+
     /// The flags; 0 when there are none.
     #[inline]
     pub fn flags(&self) -> u16 {
