@@ -82,6 +82,15 @@ pub(crate) fn set_limiter(queues: &Queues, consumer: &Subscription, limiter: &Ar
     }
 }
 
+/// Asks how many messages the consumer could get. Any answer but `Counts` means none. A cluster needs
+/// version 6.
+pub(crate) fn backlog(queues: &Queues, consumer: &Subscription, reply: &Arc<PendingReply>) {
+    match queues.group_handle(consumer.queue.group) {
+        Some(group) => group.backlog(consumer.queue.id.0, consumer.slot, reply),
+        None => reply.set(Answer::Ended),
+    }
+}
+
 /// Whether [`get`] needs a passive consumer to hold the message.
 ///
 /// A cluster needs one even with `no_ack`: a message in flight from the leader has not reached

@@ -418,6 +418,11 @@ impl Consumers {
         (index, ConsumerSlot { index, generation })
     }
 
+    pub fn peek(&self, slot: ConsumerSlot) -> Option<&Consumer> {
+        let consumer = self.slots.get(slot.index as usize)?.as_deref();
+        consumer.filter(|c| c.generation == slot.generation)
+    }
+
     pub fn find(&mut self, slot: ConsumerSlot) -> Option<&mut Consumer> {
         self.get(slot.index)
             .filter(|c| c.generation == slot.generation)

@@ -1,6 +1,6 @@
 //! The machine's two interfaces: `Link` takes deliveries, and `Store` supplies bodies.
 
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 
 use crate::{ConsumerSlot, Message, QueueId, Run, Seq, Standing, UnderWay};
@@ -272,12 +272,22 @@ pub struct Limiter {
     used: AtomicU32,
     waiters: Mutex<Vec<Waiter>>,
     wanted: Option<Wanted>,
+    /// The link credit, which replaces `limit` and `used`.
+    credit: Option<AtomicI64>,
 }
 
 impl std::fmt::Debug for Limiter {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Limiter({:?} of {:?})", self.used, self.limit)
     }
+}
+
+/// Takes up to `max` credits, and returns their number.
+fn take_credit(credit: &AtomicI64, max: u32) -> u32 {
+    let share = |left: i64| left.clamp(0, max.into());
+    let take = |left| Some(left - share(left));
+    let before = credit.fetch_update(Ordering::SeqCst, Ordering::SeqCst, take);
+    before.map_or(0, |left| share(left) as u32)
 }
 
 impl Limiter {
@@ -288,6 +298,7 @@ impl Limiter {
             used: AtomicU32::new(0),
             waiters: Mutex::default(),
             wanted: None,
+            credit: None,
         }
     }
 
@@ -296,6 +307,34 @@ impl Limiter {
         Limiter {
             wanted: Some(wanted),
             ..Limiter::new(0)
+        }
+    }
+
+    /// A consumer's link credit, which starts at 0. Each delivery uses one, and settling does not
+    /// return it.
+    pub fn with_credit() -> Self {
+        Limiter {
+            credit: Some(AtomicI64::new(0)),
+            ..Limiter::new(0)
+        }
+    }
+
+    /// Whether this is link credit and not a window.
+    pub fn is_credit(&self) -> bool {
+        self.credit.is_some()
+    }
+
+    /// The link credit. It is negative after more was withdrawn than was left.
+    pub fn credit(&self) -> i64 {
+        self.credit
+            .as_ref()
+            .map_or(0, |it| it.load(Ordering::SeqCst))
+    }
+
+    /// Adds or withdraws link credit; the caller resumes [`Limiter::take_waiters`].
+    pub fn add_credit(&self, change: i64) {
+        if let Some(credit) = &self.credit {
+            credit.fetch_add(change, Ordering::SeqCst);
         }
     }
 
@@ -319,6 +358,9 @@ impl Limiter {
     pub fn take_some(&self, max: u32, waiter: Waiter) -> u32 {
         if max == 0 || !self.try_take(waiter) {
             return 0;
+        }
+        if let Some(credit) = &self.credit {
+            return 1 + take_credit(credit, max - 1);
         }
         let more = (1..max).take_while(|_| self.take()).count();
         1 + more as u32
@@ -356,6 +398,9 @@ impl Limiter {
     }
 
     fn take(&self) -> bool {
+        if let Some(credit) = &self.credit {
+            return take_credit(credit, 1) == 1;
+        }
         if self.wanted.is_some() {
             let one_less = |left: u32| left.checked_sub(1);
             let taken = self
@@ -373,11 +418,13 @@ impl Limiter {
 
     /// Takes `n` slots regardless of the limit, for deliveries made before it was set.
     pub fn occupy(&self, n: u32) {
+        self.add_credit(-i64::from(n));
         self.used.fetch_add(n, Ordering::SeqCst);
     }
 
     /// Frees `n` slots.
     pub fn release(&self, n: u32) {
+        self.add_credit(n.into());
         let _ = self
             .used
             .fetch_update(Ordering::SeqCst, Ordering::SeqCst, |used| {
@@ -386,9 +433,9 @@ impl Limiter {
     }
 
     /// Frees the slots of `n` settled deliveries and returns the waiters. Does nothing in a granted
-    /// window, whose grantor counts the settles.
+    /// window, whose grantor counts the settles, or for link credit.
     pub(crate) fn settled(&self, n: u32) -> Vec<Waiter> {
-        if self.wanted.is_some() {
+        if self.wanted.is_some() || self.is_credit() {
             return Vec::new();
         }
         self.release(n);

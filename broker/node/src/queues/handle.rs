@@ -133,6 +133,17 @@ impl GroupHandle<'_> {
         }
     }
 
+    /// Counts the messages that a consumer could get.
+    pub(crate) fn backlog(self, queue: QueueId, slot: ConsumerSlot, reply: &Arc<PendingReply>) {
+        match self {
+            Self::Local(_, group) => {
+                let backlog = group.with_machine(|machine| machine.queue(queue)?.backlog(slot));
+                reply.set(Answer::Counts(backlog.unwrap_or(0), 1));
+            }
+            Self::Replicated(group) => group.session().get(queue, Some(slot), reply),
+        }
+    }
+
     /// Fetches one message.
     pub(crate) fn get(
         self,

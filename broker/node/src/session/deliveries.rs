@@ -43,6 +43,7 @@ impl ClientSession {
             // Submit the acks of filtered deliveries, and the firehose messages.
             self.flush(generations(channels));
             self.send_confirms(channels, out);
+            each(channels).for_each(|channel| channel.resume_filtered(self));
         }
         true
     }
@@ -161,6 +162,15 @@ impl ClientSession {
         let is_stale =
             |event: &Event| matches!(event, Event::ConsumerCancelled { handle } if *handle == of);
         self.events.retain(|event| !is_stale(event));
+    }
+
+    /// Drops the deliveries and events of a released consumer, whose handle may be used again.
+    pub(super) fn forget_consumer(&mut self, handle: u64) {
+        self.take_outbox();
+        self.forget_cancelled(handle);
+        let dropped = self.deliveries.extract_if(.., |it| it.handle == handle);
+        let bytes = dropped.map(|delivery| Outbox::weight(&delivery)).sum();
+        self.return_credit(bytes);
     }
 
     /// Returns `bytes` of credit to the outbox, and resumes consumers that waited for it.

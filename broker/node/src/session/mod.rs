@@ -36,6 +36,7 @@ mod events;
 mod external;
 mod fault;
 mod login;
+mod lookup;
 mod output;
 mod parts;
 pub(crate) mod peers;
@@ -56,7 +57,7 @@ use crate::pending_reply::Asked;
 use crate::publisher::{Batch, Confirms, Pacing};
 use crate::{Alarms, Base, ConnectionInfo, Counts, Publisher, Reservation};
 
-pub use channel::{PSEUDO_QUEUE, Publish, SessionChannel, Subscribe};
+pub use channel::{MessageFilter, PSEUDO_QUEUE, Publish, SessionChannel, Subscribe};
 pub use channels::{Channels, generations};
 pub use connection::{Flow, Heartbeats, Lifecycle, ProtocolConnection, Reading};
 pub use declare::{BindingSpec, DeclaredQueue, ExchangeSpec, QueueSpec};

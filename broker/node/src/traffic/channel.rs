@@ -212,6 +212,8 @@ pub struct Flow {
     /// In confirm mode, the exchanges of the unconfirmed publishes in tag order, as (exchange,
     /// count). The exchange is `None` if it has no statistics of its own.
     unconfirmed: Option<VecDeque<(Option<Arc<ToExchange>>, u64)>>,
+    /// The current publishes get no confirm, even in confirm mode.
+    skips_confirms: bool,
     exchanges: FxHashMap<Box<[u8]>, Arc<ToExchange>>,
     queues: FxHashMap<QueueId, Arc<OfQueue>>,
     /// Something was counted since the last flush.
@@ -311,12 +313,21 @@ impl Flow {
         if let Some(tracked) = &last.tracked {
             tracked.tally.add([count, 0, 0, 0]);
         }
-        if let Some(unconfirmed) = &mut self.unconfirmed {
+        if let Some(unconfirmed) = self.unconfirmed.as_mut().filter(|_| !self.skips_confirms) {
             let of = |tracked: &Option<Arc<ToExchange>>| tracked.as_ref().map(Arc::as_ptr);
             match unconfirmed.back_mut() {
                 Some((tracked, sum)) if of(tracked) == of(&last.tracked) => *sum += count,
                 _ => unconfirmed.push_back((last.tracked.clone(), count)),
             }
+        }
+    }
+
+    /// Records whether the next publishes get no confirm.
+    #[inline]
+    pub(crate) fn skip_confirms(&mut self, skips: bool) {
+        if skips != self.skips_confirms {
+            self.end_publishes();
+            self.skips_confirms = skips;
         }
     }
 

@@ -197,6 +197,12 @@ impl QueueRef<'_> {
         self.0.depth()
     }
 
+    /// The number of messages that a consumer could get if it had the credit. `None` if the
+    /// consumer is passive or gone.
+    pub fn backlog(&self, slot: crate::ConsumerSlot) -> Option<u64> {
+        self.0.backlog(slot)
+    }
+
     /// Its message account since this machine began.
     pub fn account(&self) -> Account {
         self.0.account()

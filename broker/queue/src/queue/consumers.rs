@@ -349,6 +349,18 @@ impl Queue {
         window.take_unused()
     }
 
+    /// See [`crate::QueueRef::backlog`].
+    pub fn backlog(&self, slot: ConsumerSlot) -> Option<u64> {
+        let consumer = self.consumers.peek(slot).filter(|it| !it.spec.passive)?;
+        let is_yielding = self.ready.is_rabbitmq_4() && self.consumers.has_newcomer;
+        Some(match consumer.state {
+            State::Standby | State::Holding => 0,
+            _ if is_yielding || self.settings.is_held() => 0,
+            _ if self.stream.is_some() => self.unread(slot.index),
+            _ => self.ready.messages() + self.returning_messages(),
+        })
+    }
+
     /// Resumes a waiting consumer.
     pub fn resume(&mut self, slot: ConsumerSlot) {
         if let Some(consumer) = self.consumers.find(slot)

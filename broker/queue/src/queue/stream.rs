@@ -310,6 +310,16 @@ impl Queue {
         self.stream.as_ref()?.cursor(index)
     }
 
+    /// An upper bound on the messages that a stream consumer has not had, and 0 if it has had all.
+    pub(super) fn unread(&self, index: u32) -> u64 {
+        let unread = match self.cursor(index).zip(self.ready.last_seq()) {
+            Some((cursor, _)) if cursor.since_ms.is_some() => u64::MAX,
+            Some((cursor, last)) => last.saturating_add(1).saturating_sub(cursor.next),
+            None => 0,
+        };
+        unread.min(self.ready.messages())
+    }
+
     /// The number that a consumer of a stream goes on with. `None`: it is none of a stream, or the
     /// search for its start time continues in later slices.
     pub fn goes_on_with(
@@ -404,7 +414,10 @@ impl Queue {
             match self.read(index, cursor, ctx) {
                 Ok(Some(stored)) => self.pass_on(index, stored, ctx),
                 // Retention has removed all the remaining messages.
-                Ok(None) => self.consumers.deactivate(index, State::AtEnd),
+                Ok(None) => {
+                    self.give_back_place(index);
+                    self.consumers.deactivate(index, State::AtEnd);
+                }
                 Err(error) => {
                     self.give_back_place(index);
                     self.postpone(index, error)?;

@@ -227,6 +227,15 @@ impl ReplicatedGroup {
                     let peer = leading.peers.get(&session)?;
                     peer.consumers.get(&key).map(|c| c.slot)
                 });
+                let backlog = |slot| leading.machine.queue(queue)?.backlog(slot);
+                if let Some(ready) = held.flatten().and_then(backlog) {
+                    let reply = FromLeader::Counts {
+                        request,
+                        ready,
+                        consumers: 1,
+                    };
+                    return self.send(leading, session, reply);
+                }
                 let got = match held {
                     // The holder is released, so the channel that asked is closed.
                     Some(None) => None,

@@ -162,6 +162,9 @@ pub enum ToLeader {
         key: ConsumerKey,
     },
     /// `basic.get`. The reply is [`FromLeader::Got`].
+    ///
+    /// From cluster version 6 on, a holder that is not passive asks for its backlog instead, and
+    /// the reply is [`FromLeader::Counts`].
     Get {
         /// The request id.
         request: u64,

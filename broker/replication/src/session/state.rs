@@ -211,7 +211,13 @@ impl SessionState {
         let Some(limiter) = &consumer.spec.limiter else {
             return;
         };
-        let places = limiter.take_some(PLACES_MAX, waiter);
+        // Link credit belongs to one consumer, so a grant need not leave any for others.
+        let max = if limiter.is_credit() {
+            u32::from(u16::MAX)
+        } else {
+            PLACES_MAX
+        };
+        let places = limiter.take_some(max, waiter);
         if places > 0 {
             consumer.wanted = false;
             consumer.granted += places;
@@ -259,7 +265,8 @@ impl SessionState {
                 let spec = &consumer.spec;
                 let is_wide =
                     spec.prefetch == 0 || taken * WINDOW_DIVISOR <= spec.prefetch as usize;
-                let may_delay = settle.how == Settle::Ack && spec.limiter.is_none() && is_wide;
+                let has_window = spec.limiter.as_ref().is_some_and(|it| !it.is_credit());
+                let may_delay = settle.how == Settle::Ack && !has_window && is_wide;
                 if may_delay {
                     (consumer.delayed, consumer.delayed_in) = (delayed, next);
                 }
@@ -391,7 +398,7 @@ impl SessionState {
             };
             let over = consumer.state == State::Cancelled && consumer.held.is_empty();
             let is_stream = consumer.spec.start.is_some();
-            let limiter = consumer.spec.limiter.clone();
+            let limiter = consumer.spec.limiter.clone().filter(|it| !it.is_credit());
             if over {
                 emptied.push(key);
             }

@@ -8,6 +8,7 @@ use leveret_queue::{ConsumerSlot, ConsumerSpec, Limiter, Link};
 use leveret_topology::{Name, QueueInfo, Refusal};
 use rustc_hash::FxHashMap;
 
+use super::credit::Credit;
 use super::settle::Unacked;
 use super::tap::{self, SentMessage};
 use super::{Getter, SessionChannel, stream};
@@ -65,6 +66,8 @@ pub struct Consumers {
     by_tag: FxHashMap<Box<[u8]>, u32>,
     /// The filters of stream consumers, by index.
     filters: FxHashMap<u32, stream::Filter>,
+    /// The link credit of the consumers that have one, by index.
+    pub(super) credits: FxHashMap<u32, Credit>,
 }
 
 impl Consumers {
@@ -97,11 +100,18 @@ impl Consumers {
         self.by_tag.get(tag).copied()
     }
 
+    pub(super) fn with_credit(&mut self, tag: &[u8]) -> Option<(&Consumer, &mut Credit)> {
+        let index = self.by_tag(tag)?;
+        let consumer = self.entries.get(index as usize)?.as_ref();
+        consumer.zip(self.credits.get_mut(&index))
+    }
+
     /// Removes a consumer.
     pub fn remove(&mut self, index: u32) -> Option<Consumer> {
         let consumer = self.entries.get_mut(index as usize)?.take()?;
         self.by_tag.remove(&consumer.tag);
         self.filters.remove(&index);
+        self.credits.remove(&index);
         Some(consumer)
     }
 
@@ -109,14 +119,18 @@ impl Consumers {
     pub fn drain(&mut self) -> Vec<Consumer> {
         self.by_tag.clear();
         self.filters.clear();
+        self.credits.clear();
         self.entries.drain(..).flatten().collect()
     }
 
     /// Whether a consumer's stream filter excludes a message.
     pub(super) fn filters_out(&self, index: u32, properties: &[u8]) -> bool {
-        self.filters
-            .get(&index)
-            .is_some_and(|filter| !filter.matches(properties))
+        let own = self.credits.get(&index).and_then(|it| it.filter.as_ref());
+        own.is_some_and(|filter| !filter.matches(properties))
+            || self
+                .filters
+                .get(&index)
+                .is_some_and(|filter| !filter.matches(properties))
     }
 
     /// Iterates over the consumers.
@@ -145,7 +159,7 @@ impl SessionChannel {
         tag: &[u8],
     ) -> Result<Box<[u8]>, Fault> {
         client.await_metadata()?;
-        let open = self.consumers.by_tag.len() + usize::from(self.reply_to.is_some());
+        let open = self.consumers.by_tag.len() + self.reply_to.len();
         let limit = client.parts.rules.restrictions().counts.consumers;
         if let Some(limit) = limit.filter(|limit| open as u64 >= *limit) {
             let text = format!("reached maximum ({limit}) of consumers per channel");
@@ -166,6 +180,16 @@ impl SessionChannel {
         client: &mut ClientSession,
         request: &Subscribe<'_>,
     ) -> Result<Box<[u8]>, Fault> {
+        self.attach(client, request, None)
+    }
+
+    /// Starts a consumer. Link `credit` replaces the channel's shared window.
+    pub(super) fn attach(
+        &mut self,
+        client: &mut ClientSession,
+        request: &Subscribe<'_>,
+        credit: Option<&Arc<Limiter>>,
+    ) -> Result<Box<[u8]>, Fault> {
         let (tag, name) = (self.admit_consumer(client, request.tag)?, &request.queue);
         // A rerun keeps the index and the queue of the first run, because the name may refer to
         // another queue by now.
@@ -181,7 +205,8 @@ impl SessionChannel {
         leveret_topology::check_consume_arguments(&queue, request.arguments)?;
         let priority = priority(request.arguments);
         let failover = cancel_on_failover(request.arguments);
-        let start = self.start(&queue, request, client.base.queue_time())?;
+        let start = self.start(&queue, request, client.base.queue_time(), credit.is_some())?;
+        let window = self.limiter.as_ref().filter(|_| start.is_none());
         let spec = ConsumerSpec {
             link: client.outbox.clone() as Arc<dyn Link>,
             handle: self.handle_of(index),
@@ -190,7 +215,7 @@ impl SessionChannel {
             exclusive: request.exclusive && start.is_none(),
             priority,
             prefetch: self.prefetch,
-            limiter: self.limiter.clone().filter(|_| start.is_none()),
+            limiter: credit.or(window).cloned(),
             passive: false,
             start,
         };
@@ -208,7 +233,7 @@ impl SessionChannel {
             // The queue is gone and may have been redeclared. Start over; this repeats until the
             // local metadata shows the deletion.
             client.asked.clear();
-            return self.subscribe(client, request);
+            return self.attach(client, request, credit);
         }
         let Some(slot) = slot_of(attached?)? else {
             // Report 404 instead if the queue was deleted in the meantime.
@@ -265,10 +290,8 @@ impl SessionChannel {
             if let Some(consumer) = self.consumers.remove(index) {
                 consumer.emit_deleted(client, self.number);
             }
-        } else if self.is_reply_consumer(tag)
-            && let Some(reply_to) = self.reply_to.take()
-        {
-            client.parts.reply_routes.remove(reply_to.token());
+        } else {
+            self.cancel_replies(client, tag);
         }
         Ok(())
     }
@@ -339,6 +362,8 @@ impl SessionChannel {
             }),
         };
         let (exchange, routing_key, properties, body) = got.message.content();
+        let plain = PropertiesRef::new(properties).without_original();
+        let properties = plain.as_deref().unwrap_or(properties);
         let counted = got
             .delivery_count
             .map(|n| with_header(properties, DELIVERY_COUNT, n.into()));

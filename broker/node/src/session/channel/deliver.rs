@@ -1,5 +1,6 @@
 //! Assigns delivery tags and adds the headers of a delivery.
 
+use leveret_protocol::PropertiesRef;
 use leveret_queue::{Delivery, Settle, UnackedRange};
 
 use super::consume::{DELIVERY_COUNT, with_header};
@@ -41,8 +42,13 @@ impl SessionChannel {
                 .batch
                 .settle(queue.group, queue.id.0, Settle::Ack, range);
             client.has_filtered = true;
+            if let Some(credit) = self.consumers.credits.get(&index) {
+                credit.limiter.add_credit(1);
+            }
             return;
         }
+        let plain = PropertiesRef::new(properties).without_original();
+        let properties = plain.as_deref().unwrap_or(properties);
         let delivery_tag = if consumer.no_ack {
             self.tags.skip()
         } else {
@@ -94,6 +100,9 @@ impl SessionChannel {
                 properties,
             };
             tap::delivered(client, self.number, &sent);
+        }
+        if let Some(credit) = self.consumers.credits.get_mut(&index) {
+            credit.left -= 1;
         }
     }
 

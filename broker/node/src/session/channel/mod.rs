@@ -1,6 +1,7 @@
 //! A session's channel: the scope of consumers, delivery tags, prefetch, confirms and a transaction.
 
 mod consume;
+mod credit;
 mod deliver;
 mod intercept;
 mod mover;
@@ -24,6 +25,7 @@ use consume::Consumers;
 use settle::Unacked;
 
 pub use consume::Subscribe;
+pub use credit::MessageFilter;
 pub use publish::Publish;
 pub use reply_to::PSEUDO_QUEUE;
 
@@ -53,9 +55,11 @@ pub struct SessionChannel {
     prefetch: u32,
     /// The prefetch window that all consumers share (basic.qos with global=true).
     limiter: Option<Arc<Limiter>>,
-    reply_to: Option<reply_to::ReplyTo>,
+    reply_to: Vec<reply_to::ReplyTo>,
     /// The reserved index and the queue of a basic.consume that waits for an answer.
     attaching: Option<(u32, Arc<QueueInfo>)>,
+    /// The link credit of the consumer in `attaching`.
+    attaching_credit: Option<Box<credit::Credit>>,
     /// The queue of a basic.get that waits for an answer.
     fetching: Option<Arc<QueueInfo>>,
     /// The route that was computed last may have delay queues.
@@ -77,8 +81,9 @@ impl SessionChannel {
             getters: FxHashMap::default(),
             prefetch: 0,
             limiter: None,
-            reply_to: None,
+            reply_to: Vec::new(),
             attaching: None,
+            attaching_credit: None,
             fetching: None,
             may_delay: false,
             flow: Flow::default(),
@@ -197,7 +202,7 @@ impl SessionChannel {
             tx.restore_settled(&mut self.tags);
         }
         self.flow.flush();
-        if let Some(reply_to) = self.reply_to.take() {
+        for reply_to in self.reply_to.drain(..) {
             client.parts.reply_routes.remove(reply_to.token());
         }
         self.pause_consumers(client);

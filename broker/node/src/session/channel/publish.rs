@@ -121,6 +121,21 @@ impl SessionChannel {
         Ok(())
     }
 
+    /// Like [`SessionChannel::publish`], but the message gets no number and no confirm, even in
+    /// confirm mode.
+    #[inline]
+    pub fn publish_unconfirmed(
+        &mut self,
+        client: &mut ClientSession,
+        publish: &Publish<'_>,
+        out: &mut dyn Encoder,
+    ) -> Result<(), Fault> {
+        let confirm = self.confirm.take();
+        let published = self.publish(client, publish, out);
+        self.confirm = confirm;
+        published
+    }
+
     /// Publishes a message that has one of the `SPECIAL` properties.
     fn publish_special<'a>(
         &mut self,
@@ -317,6 +332,7 @@ impl SessionChannel {
         route: &Route,
     ) {
         client.counts.sized(publish.body.len());
+        self.flow.skip_confirms(self.confirm.is_none());
         let (vhost, exchange) = (client.session.vhost.as_str(), publish.exchange);
         let first = self
             .flow

@@ -108,7 +108,13 @@ impl ClientSession {
 
 impl SessionChannel {
     pub(super) fn is_reply_consumer(&self, tag: &[u8]) -> bool {
-        self.reply_to.as_ref().is_some_and(|r| *r.tag == *tag)
+        self.reply_to.iter().any(|r| *r.tag == *tag)
+    }
+
+    pub(super) fn cancel_replies(&mut self, client: &ClientSession, tag: &[u8]) {
+        for reply_to in self.reply_to.extract_if(.., |it| *it.tag == *tag) {
+            client.parts.reply_routes.remove(reply_to.token());
+        }
     }
 
     /// Starts the channel's consumer of direct replies, and returns its tag.
@@ -119,27 +125,35 @@ impl SessionChannel {
         no_ack: bool,
     ) -> Result<Box<[u8]>, Fault> {
         let tag = self.admit_consumer(client, tag)?;
-        if self.reply_to.is_some() {
+        if !self.reply_to.is_empty() {
             return Err(Fault::precondition("reply consumer already set"));
         }
         if !no_ack {
             return Err(Fault::precondition("reply consumer cannot acknowledge"));
         }
+        self.add_reply_consumer(client, &tag);
+        Ok(tag)
+    }
+
+    /// Starts one of several consumers of direct replies, under a tag from
+    /// [`SessionChannel::admit_consumer`]. Returns its address.
+    pub fn add_reply_consumer(&mut self, client: &ClientSession, tag: &[u8]) -> Vec<u8> {
         let token = client.parts.peers.new_reply_token();
         let (outbox, handle) = (Arc::clone(&client.outbox), self.handle_of(REPLY_INDEX));
         client.parts.reply_routes.insert(&token, outbox, handle);
-        self.reply_to = Some(ReplyTo {
+        let address = [PSEUDO_QUEUE, b".", token.as_bytes()].concat();
+        self.reply_to.push(ReplyTo {
             token,
-            tag: tag.clone(),
+            tag: tag.into(),
         });
-        Ok(tag)
+        address
     }
 
     /// The address that replaces the pseudo-queue's name in `reply_to`.
     pub fn reply_address(&self) -> Result<Vec<u8>, Fault> {
         let reply_to = self
             .reply_to
-            .as_ref()
+            .first()
             .ok_or_else(|| Fault::precondition("fast reply consumer does not exist"))?;
         Ok([PSEUDO_QUEUE, b".", reply_to.token.as_bytes()].concat())
     }
@@ -239,14 +253,14 @@ impl SessionChannel {
         delivery: &Delivery,
         out: &mut impl Encoder,
     ) {
-        let Some(reply_to) = &self.reply_to else {
-            return;
-        };
         let (exchange, routing_key, properties, body) = delivery.message.content();
-        if token(exchange, routing_key) != Some(reply_to.token()) {
+        let token = token(exchange, routing_key);
+        let Some(reply_to) = self.reply_to.iter().find(|it| Some(it.token()) == token) else {
             // The reply was in flight to a consumer that has been cancelled.
             return;
-        }
+        };
+        let plain = PropertiesRef::new(properties).without_original();
+        let properties = plain.as_deref().unwrap_or(properties);
         // As in RabbitMQ, a reply carries the next delivery tag without consuming it.
         let delivery_tag = self.tags.given() + 1;
         out.deliver(&Outgoing {

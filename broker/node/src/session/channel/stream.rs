@@ -99,12 +99,13 @@ impl SessionChannel {
         queue: &QueueInfo,
         request: &Subscribe<'_>,
         time: &crate::QueueTime,
+        has_credit: bool,
     ) -> Result<Option<Start>, Fault> {
         if !is_stream(queue) {
             return Ok(None);
         }
         let stream = queue.resource();
-        if self.prefetch == 0 {
+        if self.prefetch == 0 && !has_credit {
             let text = format!("consumer prefetch count is not set for '{stream}'");
             return Err(Fault::precondition(text));
         }

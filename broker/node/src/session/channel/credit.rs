@@ -1,0 +1,186 @@
+//! Consumers with link credit, as in AMQP 1.0. Each delivery uses one credit, and only the client
+//! grants more: unlike a prefetch slot, a credit does not return with the settlement.
+//!
+//! The queue takes the credit from a [`Limiter`]; in a cluster, its leader borrows it in grants.
+//! Credit that the queue has taken is *in flight* until its delivery is encoded or it is returned.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leveret_queue::Limiter;
+
+use super::{SessionChannel, Subscribe};
+use crate::pending_reply::{Answer, PendingReply, Question};
+use crate::session::{ClientSession, Fault};
+
+/// The interval at which a drain checks again. No event reports that another consumer has taken the
+/// messages that the drain waits for.
+const RETRY_MS: u64 = 10;
+
+/// Selects the messages that a stream consumer gets.
+pub trait MessageFilter: std::fmt::Debug + Send + Sync {
+    /// Whether the consumer gets the message with these stored properties.
+    fn matches(&self, properties: &[u8]) -> bool;
+}
+
+/// The credit of one consumer.
+#[derive(Debug)]
+pub(super) struct Credit {
+    pub limiter: Arc<Limiter>,
+    /// The limiter's credit plus that in flight. It is negative if the client has withdrawn credit
+    /// that was in flight.
+    pub left: i64,
+    pub filter: Option<Box<dyn MessageFilter>>,
+    /// The pending query for the consumer's backlog.
+    query: Option<Arc<PendingReply>>,
+    retry_ms: u64,
+}
+
+impl Credit {
+    pub fn new() -> Credit {
+        Credit {
+            limiter: Arc::new(Limiter::with_credit()),
+            left: 0,
+            filter: None,
+            query: None,
+            retry_ms: 0,
+        }
+    }
+
+    fn set(&mut self, credit: i64) {
+        self.limiter.add_credit(credit - self.left);
+        self.left = credit;
+    }
+
+    fn retry_later(&mut self, client: &ClientSession) {
+        self.retry_ms = client.now_ms + RETRY_MS;
+        let outbox = Arc::clone(&client.outbox);
+        leveret_host::spawn(async move {
+            tokio::time::sleep(Duration::from_millis(RETRY_MS + 1)).await;
+            outbox.wake();
+        });
+    }
+}
+
+impl SessionChannel {
+    /// Starts a consumer that has no credit yet, and returns its tag. `request.no_ack` must be
+    /// false. `filter` applies to a stream only.
+    pub fn subscribe_with_credit(
+        &mut self,
+        client: &mut ClientSession,
+        request: &Subscribe<'_>,
+        filter: Option<Box<dyn MessageFilter>>,
+    ) -> Result<Box<[u8]>, Fault> {
+        // A rerun keeps the limiter that the first run gave to the queue.
+        let mut credit = self
+            .attaching_credit
+            .take()
+            .unwrap_or_else(|| Box::new(Credit::new()));
+        let subscribed = self.attach(client, request, Some(&credit.limiter));
+        match &subscribed {
+            Ok(tag) => {
+                credit.filter = filter;
+                let index = self.consumers.by_tag(tag);
+                self.consumers
+                    .credits
+                    .extend(index.map(|index| (index, *credit)));
+            }
+            Err(fault) if fault.waits => self.attaching_credit = Some(credit),
+            Err(_) => {}
+        }
+        subscribed
+    }
+
+    /// Allows a consumer `credit` deliveries after those that are encoded. If this lowers its
+    /// credit, the deliveries in flight still follow.
+    pub fn set_credit(&mut self, client: &ClientSession, tag: &[u8], credit: u32) {
+        let index = self.consumers.by_tag(tag);
+        if let Some(own) = index.and_then(|index| self.consumers.credits.get_mut(&index)) {
+            own.set(credit.into());
+            (own.query, own.retry_ms) = (None, 0);
+            if credit > 0 {
+                client
+                    .parts
+                    .queues
+                    .resume(own.limiter.take_waiters(), client.now_ms);
+            }
+        }
+    }
+
+    /// Returns the number of messages that wait for a consumer. After `None`, the outbox wakes the
+    /// protocol to call this again.
+    ///
+    /// With `drain`, the answer comes when the credit is used up or no message is left, and the
+    /// rest of the credit is withdrawn. No delivery follows an answer that leaves no credit.
+    pub fn poll_credit(&mut self, client: &ClientSession, tag: &[u8], drain: bool) -> Option<u64> {
+        let Some((consumer, credit)) = self.consumers.with_credit(tag) else {
+            return Some(0);
+        };
+        if credit.left > 0 && client.now_ms < credit.retry_ms {
+            return None;
+        }
+        let query = credit.query.get_or_insert_with(|| {
+            let reply = PendingReply::new(Question::Counts, Arc::clone(&client.outbox));
+            crate::subscription::backlog(&client.parts.queues, &consumer.subscription, &reply);
+            reply
+        });
+        let backlog = match query.get()? {
+            Answer::Counts(messages, _) => messages,
+            _ => 0,
+        };
+        if drain && backlog == 0 {
+            credit.set(0);
+        }
+        let is_done = match credit.left {
+            1.. => !drain,
+            left => left == credit.limiter.credit(),
+        };
+        if is_done || credit.left > 0 {
+            credit.query = None;
+        }
+        if !is_done && client.now_ms >= credit.retry_ms {
+            credit.retry_later(client);
+        }
+        is_done.then_some(backlog)
+    }
+
+    /// Resumes the consumers whose filters have returned credit.
+    pub(in crate::session) fn resume_filtered(&self, client: &ClientSession) {
+        let credits = self.consumers.credits.values();
+        for credit in credits.filter(|it| it.limiter.credit() > 0) {
+            client
+                .parts
+                .queues
+                .resume(credit.limiter.take_waiters(), client.now_ms);
+        }
+    }
+
+    /// The tag of the consumer with the index from [`SessionChannel::split_handle`].
+    pub fn consumer_tag(&self, index: u32) -> Option<&[u8]> {
+        Some(&self.consumers.get(index)?.tag)
+    }
+
+    /// Removes a consumer if it exists, and requeues its unacknowledged deliveries. The session must
+    /// be flushed. Unlike [`SessionChannel::cancel`], this never waits.
+    pub fn release_consumer(&mut self, client: &mut ClientSession, tag: &[u8]) {
+        let Some(index) = self.consumers.by_tag(tag) else {
+            return self.cancel_replies(client, tag);
+        };
+        let Some(consumer) = self.consumers.remove(index) else {
+            return;
+        };
+        let own = &consumer.subscription;
+        consumer.emit_deleted(client, self.number);
+        crate::subscription::release(&client.parts.queues, own, client.now_ms);
+        client.forget_consumer(self.handle_of(index));
+        let held = self
+            .tags
+            .iter()
+            .filter(|(_, it)| (it.queue, it.slot) == (own.queue.id.0, own.slot));
+        for tag in held.map(|(tag, _)| tag).collect::<Vec<_>>() {
+            if let Some(unacked) = self.tags.take(tag).filter(|_| client.tap.is_some()) {
+                super::tap::settled(client, self.number, "returned", &unacked);
+            }
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! Reads the metadata for a protocol that checks a link in advance, or describes objects to its
+//! client.
+
+use std::sync::Arc;
+
+use leveret_cluster::version::V6;
+use leveret_topology::{Actor, Binding, Destination, Permission, QueueInfo, Refusal, Resource};
+
+use super::{ClientSession, Fault};
+use crate::QueueReports;
+
+impl ClientSession {
+    /// Checks that the cluster has version 6, which `feature` needs.
+    pub fn require_v6(&self, feature: &str) -> Result<(), Fault> {
+        Ok(self.base.require_version(V6, feature)?)
+    }
+
+    /// The name of this node.
+    pub fn own_node(&self) -> &str {
+        self.base.name()
+    }
+
+    /// The size of the largest body that a client may publish.
+    pub fn body_bytes_max(&self) -> u64 {
+        self.parts.queues.message_bytes_max()
+    }
+
+    /// Checks that the client may publish to an exchange. Each publish checks its own routing key.
+    pub fn check_exchange(&mut self, name: &str) -> Result<(), Fault> {
+        self.await_metadata()?;
+        self.authorized(|client| {
+            let (topology, vhost) = (client.base.topology(), &client.session.vhost);
+            let actor = Actor::new(&client.session.user, client.id);
+            let exchange = Resource::exchange(vhost, name);
+            topology.check_permission(&actor, exchange, Permission::Write)?;
+            match topology.expect_exchange(vhost, name)?.internal {
+                true => Err(Refusal::access(format!(
+                    "cannot publish to internal {exchange}"
+                ))),
+                false => Ok(()),
+            }
+        })
+    }
+
+    /// Returns a queue's metadata. Like a passive declare, this needs no permission.
+    pub fn queue_info(&mut self, name: &str) -> Result<Arc<QueueInfo>, Fault> {
+        self.await_metadata()?;
+        Ok(Arc::clone(
+            self.base
+                .topology()
+                .expect_queue(&self.session.vhost, name)?,
+        ))
+    }
+
+    /// The names of a queue's leader, if it is known, and of all nodes with a replica.
+    pub fn queue_nodes(&self, queue: &QueueInfo) -> (Option<String>, Vec<String>) {
+        let reports = QueueReports::new(&self.base, &self.parts.queues);
+        (reports.leader_of(queue), reports.members_of(queue).0)
+    }
+
+    /// The bindings from the exchange `source` to a destination.
+    pub fn bindings_between(
+        &mut self,
+        source: &str,
+        destination: &Destination,
+    ) -> Result<Vec<Arc<Binding>>, Fault> {
+        self.await_metadata()?;
+        let topology = self.base.topology();
+        let mut bindings = topology
+            .expect_vhost(&self.session.vhost)?
+            .bindings_to(destination);
+        bindings.retain(|binding| binding.id.source.as_str() == source);
+        Ok(bindings)
+    }
+}
