@@ -15,7 +15,7 @@ pub(crate) fn bytes<const N: usize>() -> [u8; N] {
 }
 
 /// `prefix` followed by 128 random bits as 22 characters of URL-safe base64.
-pub(crate) fn name(prefix: &str) -> String {
+pub fn name(prefix: &str) -> String {
     let mut name = String::with_capacity(prefix.len() + 22);
     name.push_str(prefix);
     URL_SAFE_NO_PAD.encode_string(bytes::<16>(), &mut name);

@@ -152,6 +152,16 @@ impl ClientSession {
         }
     }
 
+    /// Whether a queue exists. This asks no other node.
+    pub fn has_queue(&mut self, name: &str) -> Result<bool, Fault> {
+        self.await_metadata()?;
+        Ok(self
+            .base
+            .topology()
+            .queue(&self.session.vhost, name)
+            .is_some())
+    }
+
     /// Looks a queue up, and restarts its `x-expires` timer.
     pub fn find_queue(&mut self, name: &Name) -> Result<DeclaredQueue, Fault> {
         self.await_metadata()?;

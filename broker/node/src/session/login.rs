@@ -318,6 +318,9 @@ impl ClientSession {
         self.session.cancel_notify = negotiated.cancel_notify;
         self.session.blocked_notify = negotiated.blocked_notify;
         self.session.ignores_alarms = info.for_http;
+        if protocol != ProtocolName::AMQP_0_9_1 {
+            self.counters = Some(self.base.counters().of_protocol(protocol.label()));
+        }
         self.opening = None;
         self.info = Some(info);
         self.counts.connections_opened += 1;

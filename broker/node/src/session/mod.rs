@@ -57,6 +57,7 @@ use crate::pending_reply::Asked;
 use crate::publisher::{Batch, Confirms, Pacing};
 use crate::{Alarms, Base, ConnectionInfo, Counts, Publisher, Reservation};
 
+pub use crate::random::name as random_name;
 pub use channel::{MessageFilter, PSEUDO_QUEUE, Publish, SessionChannel, Subscribe};
 pub use channels::{Channels, generations};
 pub use connection::{Flow, Heartbeats, Lifecycle, ProtocolConnection, Reading};
@@ -145,6 +146,8 @@ pub struct ClientSession {
     opening: Option<Box<login::Opening>>,
     /// The connection's entry in the registry, while the session is open.
     info: Option<Arc<ConnectionInfo>>,
+    /// The counters of a protocol other than AMQP 0-9-1.
+    counters: Option<Arc<crate::Counters>>,
     /// The generated name of a queue whose declare waits for an answer.
     declaring: Option<Name>,
     /// The audit entry of a purge or delete that waits for an answer.
@@ -222,6 +225,7 @@ impl ClientSession {
             generation: 0,
             opening: None,
             info: None,
+            counters: None,
             declaring: None,
             discarding: None,
             wakeup_at: Location::ZERO,
@@ -261,7 +265,8 @@ impl ClientSession {
             }
         }
         if self.counts != Counts::default() {
-            self.base.counters().add(&mut self.counts);
+            let counters = self.counters.as_deref().unwrap_or(self.base.counters());
+            counters.add(&mut self.counts);
         }
     }
 

@@ -105,6 +105,11 @@ impl Output {
 
     /// Fills `slices` with the next unwritten bytes, and returns how many it filled.
     pub fn slices<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
+        self.slices_up_to(usize::MAX, slices)
+    }
+
+    /// Like [`Output::slices`], for at most `left` bytes.
+    pub fn slices_up_to<'a>(&'a self, mut left: usize, slices: &mut [IoSlice<'a>]) -> usize {
         let mut from = self.written;
         let last = self.bodies.back().map_or(from, |shared| shared.at);
         let parts = self.bodies.iter().flat_map(|shared| {
@@ -113,6 +118,11 @@ impl Output {
             [self.buffer.get(before), body]
         });
         let parts = parts.chain([self.buffer.get(last..)]).flatten();
+        let parts = parts.map(|part| {
+            let part = part.get(..left).unwrap_or(part);
+            left -= part.len();
+            part
+        });
         let mut filled = 0;
         for (slot, part) in slices.iter_mut().zip(parts.filter(|it| !it.is_empty())) {
             *slot = IoSlice::new(part);

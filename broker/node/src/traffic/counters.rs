@@ -3,7 +3,11 @@
 //! A connection counts in plain fields ([`Counts`]) and adds them to the node's atomics once per
 //! poll, so counting touches no shared memory on the hot path.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::Mutex;
 
 macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident,)*) => {
@@ -18,6 +22,8 @@ macro_rules! counters {
         #[derive(Debug, Default)]
         pub struct Counters {
             $($name: AtomicU64,)*
+            /// The counters of the protocols other than AMQP 0-9-1, by label.
+            protocols: Mutex<BTreeMap<&'static str, Arc<Counters>>>,
         }
 
         impl Counters {
@@ -31,6 +37,14 @@ macro_rules! counters {
 
             /// Reads all counters.
             pub fn read(&self) -> Counts {
+                let mut sum = self.read_own();
+                for other in self.protocols.lock().values() {
+                    $(sum.$name += other.$name.load(Ordering::Relaxed);)*
+                }
+                sum
+            }
+
+            fn read_own(&self) -> Counts {
                 Counts { $($name: self.$name.load(Ordering::Relaxed),)* }
             }
         }
@@ -106,6 +120,23 @@ counters! {
     queues_created,
     /// Queues deleted.
     queues_deleted,
+}
+
+impl Counters {
+    pub(crate) fn of_protocol(&self, label: &'static str) -> Arc<Counters> {
+        Arc::clone(self.protocols.lock().entry(label).or_default())
+    }
+
+    /// The counts of AMQP 0-9-1, and of each other protocol that has had a client.
+    pub fn by_protocol(&self) -> Vec<(&'static str, Counts)> {
+        let own = (
+            leveret_stats::ProtocolName::AMQP_0_9_1.label(),
+            self.read_own(),
+        );
+        let others = self.protocols.lock();
+        let others = others.iter().map(|(label, it)| (*label, it.read_own()));
+        [own].into_iter().chain(others).collect()
+    }
 }
 
 impl Counts {

@@ -61,9 +61,7 @@ impl Tx {
         self.bytes += body + message.properties.len() + 16 * queues.len() + MESSAGE_OVERHEAD;
         self.bytes += checks.map_or(0, DuplicateChecks::bytes_max);
         if self.bytes > bytes_max {
-            return Err(Fault::precondition(format!(
-                "transaction is larger than {bytes_max} bytes"
-            )));
+            return Err(too_large(bytes_max));
         }
         if queues.is_empty() {
             self.dropped += u64::from(!mandatory);
@@ -94,12 +92,7 @@ impl Tx {
             .charge
             .get_or_insert_with(|| Charge::new(Area::Transactions, 0));
         charge.set(bytes);
-        queues.check_open_transactions(bytes).map_err(|limit| {
-            Fault::precondition(format!(
-                "the open transactions of this node are larger than {limit} bytes together; \
-                 commit more often, or raise the memory watermark"
-            ))
-        })
+        check_open(queues, bytes)
     }
 
     /// Returns the numbers of uncommitted publishes and settlements.
@@ -142,7 +135,38 @@ impl Tx {
     }
 }
 
+fn too_large(bytes_max: usize) -> Fault {
+    Fault::precondition(format!("transaction is larger than {bytes_max} bytes"))
+}
+
+fn check_open(queues: &Queues, bytes: usize) -> Result<(), Fault> {
+    queues.check_open_transactions(bytes).map_err(|limit| {
+        Fault::precondition(format!(
+            "the open transactions of this node are larger than {limit} bytes together; commit \
+             more often, or raise the memory watermark"
+        ))
+    })
+}
+
+impl ClientSession {
+    /// Checks a transaction that the protocol collects itself, and charges to [`Area::Transactions`].
+    pub fn check_transaction_size(&self, bytes: usize) -> Result<(), Fault> {
+        match self.parts.queues.transaction_bytes_max() {
+            max if bytes > max => Err(too_large(max)),
+            _ => check_open(&self.parts.queues, bytes),
+        }
+    }
+}
+
 impl SessionChannel {
+    /// Enters or leaves transaction mode, even on a channel with confirms. Uncommitted work is
+    /// rolled back.
+    pub fn set_transactional(&mut self, on: bool) {
+        if let Some(tx) = std::mem::replace(&mut self.tx, on.then(Box::default)) {
+            tx.restore_settled(&mut self.tags);
+        }
+    }
+
     /// Makes all later publishes and settlements part of a transaction.
     pub fn tx_select(&mut self) -> Result<(), Fault> {
         if self.confirm.is_some() {

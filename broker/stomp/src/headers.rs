@@ -1,0 +1,184 @@
+//! Converts between headers and the properties and arguments of AMQP 0-9-1.
+
+use leveret_protocol::properties::{
+    DELIVERY_MODE_PERSISTENT, NO_PROPERTIES, PropertiesEdit, Property,
+};
+use leveret_protocol::{FieldTable, FieldValue, PropertiesRef, ShortStr};
+
+use crate::destination::reply_destination;
+use crate::error::{Result, invalid_header, shown};
+use crate::frame::{Frame, parse};
+
+/// The headers that are properties with a text value.
+const TEXTS: [(&str, Property); 9] = [
+    ("content-type", Property::ContentType),
+    ("content-encoding", Property::ContentEncoding),
+    ("correlation-id", Property::CorrelationId),
+    ("reply-to", Property::ReplyTo),
+    ("expiration", Property::Expiration),
+    ("amqp-message-id", Property::MessageId),
+    ("type", Property::Type),
+    ("user-id", Property::UserId),
+    ("app-id", Property::AppId),
+];
+
+/// The headers that a publisher cannot pass to a consumer as its own.
+const RESERVED: [&str; 10] = [
+    "ack",
+    "content-length",
+    "destination",
+    "message-id",
+    "persistent",
+    "receipt",
+    "redelivered",
+    "subscription",
+    "transaction",
+    "user-id",
+];
+
+const NUMBER_ARGUMENTS: [&str; 8] = [
+    "x-delivery-limit",
+    "x-expires",
+    "x-max-length",
+    "x-max-length-bytes",
+    "x-max-priority",
+    "x-message-ttl",
+    "x-stream-filter-size-bytes",
+    "x-stream-max-segment-size-bytes",
+];
+
+const TEXT_ARGUMENTS: [&str; 5] = [
+    "x-dead-letter-exchange",
+    "x-dead-letter-routing-key",
+    "x-max-age",
+    "x-overflow",
+    "x-queue-type",
+];
+
+fn is_reserved(name: &[u8]) -> bool {
+    RESERVED.iter().any(|it| it.as_bytes() == name)
+}
+
+fn text_property(name: &[u8]) -> Option<Property> {
+    TEXTS
+        .iter()
+        .find(|it| it.0.as_bytes() == name)
+        .map(|it| it.1)
+}
+
+/// The encoded properties of a SEND frame. `reply_to` replaces that header.
+pub(crate) fn properties(frame: &Frame, reply_to: Option<&[u8]>) -> Result<Vec<u8>> {
+    let (mut edit, mut own) = (PropertiesEdit::new(&NO_PROPERTIES), Vec::new());
+    for (name, value) in frame.headers() {
+        let too_long = || invalid_header(&shown(name), "at most 255 bytes long");
+        if let Some(property) = text_property(name) {
+            let value = reply_to
+                .filter(|_| property == Property::ReplyTo)
+                .unwrap_or(value);
+            if value.len() > ShortStr::LEN_MAX {
+                return Err(too_long());
+            }
+            edit = edit.set(property, value);
+        } else if name == b"priority"
+            && let Some(priority) = parse::<u8>(value)
+        {
+            edit = edit.set(Property::Priority, vec![priority]);
+        } else if name == b"timestamp"
+            && let Some(time) = parse::<u64>(value)
+        {
+            edit = edit.set(Property::Timestamp, time.to_be_bytes().to_vec());
+        } else if !is_reserved(name) {
+            let name = ShortStr::new(name).map_err(|_| too_long())?;
+            own.push((name, FieldValue::LongStr(value.to_vec())));
+        }
+    }
+    if frame.flag("persistent")? == Some(true) {
+        edit = edit.delivery_mode(DELIVERY_MODE_PERSISTENT);
+    }
+    if !own.is_empty() {
+        edit = edit.headers(&own.into());
+    }
+    Ok(edit.to_bytes())
+}
+
+/// Calls `put` with each header of a delivered message. Tables and arrays are left out.
+pub(crate) fn of_properties(properties: &[u8], mut put: impl FnMut(&[u8], &[u8])) {
+    let properties = PropertiesRef::new(properties);
+    for (name, property) in TEXTS {
+        match (property, properties.get(property)) {
+            (_, None) => {}
+            (Property::ReplyTo, Some(value)) => put(name.as_bytes(), &reply_destination(value)),
+            (_, Some(value)) => put(name.as_bytes(), value),
+        }
+    }
+    if properties.is_persistent() {
+        put(b"persistent", b"true");
+    }
+    if let Some(priority) = properties.priority() {
+        put(b"priority", priority.to_string().as_bytes());
+    }
+    if let Some(time) = properties.timestamp() {
+        put(b"timestamp", time.to_string().as_bytes());
+    }
+    for (name, value) in properties.decode_headers().unwrap_or_default() {
+        let name = name.as_bytes();
+        let is_taken =
+            is_reserved(name) || text_property(name).is_some_and(|it| properties.has(it));
+        let text = match value {
+            _ if is_taken => None,
+            FieldValue::LongStr(bytes) => String::from_utf8(bytes).ok(),
+            FieldValue::Bool(flag) => Some(flag.to_string()),
+            FieldValue::Float(number) => Some(number.to_string()),
+            FieldValue::Double(number) => Some(number.to_string()),
+            FieldValue::Timestamp(time) => Some(time.to_string()),
+            other => other.as_integer().map(|number| number.to_string()),
+        };
+        if let Some(text) = text {
+            put(name, text.as_bytes());
+        }
+    }
+}
+
+pub(crate) fn queue_arguments(frame: &Frame) -> Result<FieldTable> {
+    let mut arguments = FieldTable::new();
+    for name in NUMBER_ARGUMENTS {
+        if let Some(number) = frame.number::<i64>(name)? {
+            arguments.insert(name, number);
+        }
+    }
+    for name in TEXT_ARGUMENTS {
+        if let Some(text) = frame.get(name) {
+            arguments.insert(name, FieldValue::LongStr(text.trim_ascii().to_vec()));
+        }
+    }
+    Ok(arguments)
+}
+
+pub(crate) fn consumer_arguments(frame: &Frame) -> Result<FieldTable> {
+    let mut arguments = FieldTable::new();
+    if let Some(offset) = frame.get("x-stream-offset") {
+        let number = offset
+            .strip_prefix(b"offset=")
+            .and_then(parse)
+            .map(FieldValue::Long);
+        let time = offset
+            .strip_prefix(b"timestamp=")
+            .and_then(parse)
+            .map(FieldValue::Timestamp);
+        let word = || FieldValue::LongStr(offset.to_vec());
+        arguments.insert("x-stream-offset", number.or(time).unwrap_or_else(word));
+    }
+    if let Some(values) = frame.get("x-stream-filter") {
+        let values = values
+            .split(|it| *it == b',')
+            .map(|it| FieldValue::LongStr(it.to_vec()));
+        arguments.insert("x-stream-filter", Vec::from_iter(values));
+    }
+    if let Some(flag) = frame.flag("x-stream-match-unfiltered")? {
+        arguments.insert("x-stream-match-unfiltered", flag);
+    }
+    if let Some(priority) = frame.number::<i32>("x-priority")? {
+        arguments.insert("x-priority", priority);
+    }
+    Ok(arguments)
+}
