@@ -4,6 +4,7 @@ mod in_process;
 pub(crate) mod optional;
 mod protocols;
 mod task;
+mod websocket;
 
 pub use in_process::dial;
 pub(crate) use protocols::serve;

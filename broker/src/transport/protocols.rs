@@ -11,6 +11,12 @@ use leveret_node::session::{Peer, ProtocolConnection};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 
 use super::task::{Start, drive};
+use super::websocket;
+
+/// A socket or a WebSocket.
+trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for S {}
 
 /// The size of AMQP's protocol header.
 const HEADER_BYTES: usize = 8;
@@ -51,12 +57,40 @@ pub(crate) async fn serve(node: Arc<Node>, accepted: Accepted<TcpStream>, protoc
             return drive(node, stream, Box::new(connection), start).await;
         }
     }
-    let mut connection = connect(&node, peer, protocol);
     let mqtt = &node.sessions().protocols().mqtt;
-    if protocol.carried() == Protocol::Mqtt && mqtt.client_id_from_certificate {
-        let name = stream.certificate_name(mqtt.client_id_name);
-        connection.client_mut().set_certificate_client_id(name);
-    }
+    let has_id = protocol.carried() == Protocol::Mqtt && mqtt.client_id_from_certificate;
+    let client_id = has_id.then(|| stream.certificate_name(mqtt.client_id_name));
+    let (stream, http_login): (Box<dyn ByteStream>, _) = if protocol.is_web() {
+        // Boxed, so that the task of an open connection does not keep this memory.
+        let request = Box::pin(websocket::accept(
+            stream,
+            protocol,
+            node.sessions().protocols(),
+        ));
+        match tokio::time::timeout(limit, request)
+            .await
+            .unwrap_or_else(|late| Err(late.into()))
+        {
+            Ok((socket, login)) => (Box::new(socket), login),
+            Err(error) => {
+                return tracing::info!(peer = %peer.peer, %error, "refused a WebSocket request");
+            }
+        }
+    } else {
+        (Box::new(stream), None)
+    };
+    let mut connection = match protocol.carried() {
+        Protocol::Stomp => Box::new(leveret_stomp::Connection::new(
+            node.sessions(),
+            peer,
+            protocol,
+            http_login,
+        )),
+        _ => connect(&node, peer, protocol),
+    };
+    connection
+        .client_mut()
+        .set_certificate_client_id(client_id.flatten());
     drive(node, stream, connection, start).await;
 }
 

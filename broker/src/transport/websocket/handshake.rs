@@ -1,0 +1,133 @@
+//! The HTTP request that opens a WebSocket.
+
+use std::io;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use leveret_config::{Protocol, Protocols, ServiceSettings};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tungstenite::handshake::machine::TryParse;
+use tungstenite::handshake::server::{Request, Response, create_response, write_response};
+use tungstenite::http::header::{AUTHORIZATION, ORIGIN, SEC_WEBSOCKET_PROTOCOL};
+use tungstenite::http::{HeaderValue, StatusCode};
+
+use super::{Decoder, WebSocket};
+
+/// The largest request. Browsers add the cookies of the host.
+const REQUEST_BYTES_MAX: u64 = 32 << 10;
+
+type Refusal = (StatusCode, String);
+
+fn bad_request(why: impl ToString) -> Refusal {
+    (StatusCode::BAD_REQUEST, why.to_string())
+}
+
+/// Answers the request. Returns the WebSocket, and the request's user and password.
+pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
+    mut stream: S,
+    protocol: Protocol,
+    settings: &Protocols,
+) -> io::Result<(WebSocket<S>, Option<(String, Vec<u8>)>)> {
+    let (service, is_stomp) = (settings.service(protocol), protocol == Protocol::WebStomp);
+    let request = read_request(&mut stream).await;
+    let checked = request.and_then(|it| Ok((respond(&it, service, is_stomp)?, basic_login(&it))));
+    let (response, login) = match checked {
+        Ok(checked) => checked,
+        Err((status, why)) => {
+            let response = format!(
+                "HTTP/1.1 {status}\r\nConnection: close\r\nSec-WebSocket-Version: 13\r\n\
+                 Content-Type: text/plain\r\nContent-Length: {}\r\n\r\n{why}",
+                why.len()
+            );
+            stream.write_all(response.as_bytes()).await?;
+            stream.shutdown().await?;
+            return Err(io::Error::other(why));
+        }
+    };
+    let mut bytes = Vec::new();
+    write_response(&mut bytes, &response).map_err(io::Error::other)?;
+    stream.write_all(&bytes).await?;
+    stream.flush().await?;
+    let socket = WebSocket {
+        stream,
+        decoder: Decoder::new(is_stomp, service.frame_bytes_max),
+        prefers_text: is_stomp && !settings.stomp.binary_frames,
+        prefix: Vec::new(),
+        owed: 0,
+        has_sent_close: false,
+    };
+    Ok((socket, login))
+}
+
+async fn read_request(stream: &mut (impl AsyncRead + Unpin)) -> Result<Request, Refusal> {
+    let (mut stream, mut bytes) = (stream.take(REQUEST_BYTES_MAX), Vec::with_capacity(1024));
+    while stream.read_buf(&mut bytes).await.map_err(bad_request)? > 0 {
+        match Request::try_parse(&bytes).map_err(bad_request)? {
+            Some((size, request)) if size == bytes.len() => return Ok(request),
+            Some(_) => return Err(bad_request("the client sent data before the response")),
+            None => {}
+        }
+    }
+    Err(bad_request("the request is incomplete or too large"))
+}
+
+fn respond(
+    request: &Request,
+    service: &ServiceSettings,
+    is_stomp: bool,
+) -> Result<Response, Refusal> {
+    if request.uri().path() != service.path {
+        return Err((
+            StatusCode::NOT_FOUND,
+            "there is no WebSocket at this path".into(),
+        ));
+    }
+    // Only browsers send an origin, and other clients could claim any.
+    if let Some(origin) = request
+        .headers()
+        .get(ORIGIN)
+        .filter(|_| !service.origins.is_empty())
+    {
+        let allows =
+            |it: &String| it == "*" || it.as_bytes().eq_ignore_ascii_case(origin.as_bytes());
+        if !service.origins.iter().any(allows) {
+            return Err((
+                StatusCode::FORBIDDEN,
+                "the origin is not in allow_origins".into(),
+            ));
+        }
+    }
+    let mut response = create_response(request).map_err(bad_request)?;
+    let known: &[&str] = match is_stomp {
+        true => &["v12.stomp", "v11.stomp", "v10.stomp"],
+        false => &["mqtt", "mqttv3.1"],
+    };
+    let lists = request.headers().get_all(SEC_WEBSOCKET_PROTOCOL).iter();
+    let lists = lists.filter_map(|list| list.to_str().ok());
+    let offered: Vec<&str> = lists
+        .flat_map(|list| list.split(','))
+        .map(str::trim)
+        .collect();
+    if let Some(name) = known.iter().find(|name| offered.contains(name)) {
+        response
+            .headers_mut()
+            .insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(name));
+    } else if !is_stomp {
+        return Err(bad_request("the client must offer the subprotocol mqtt"));
+    }
+    Ok(response)
+}
+
+fn basic_login(request: &Request) -> Option<(String, Vec<u8>)> {
+    let (scheme, encoded) = request
+        .headers()
+        .get(AUTHORIZATION)?
+        .to_str()
+        .ok()?
+        .split_once(' ')?;
+    let decoded = String::from_utf8(STANDARD.decode(encoded.trim()).ok()?).ok()?;
+    let (user, password) = decoded.split_once(':')?;
+    scheme
+        .eq_ignore_ascii_case("basic")
+        .then(|| (user.to_owned(), password.into()))
+}
