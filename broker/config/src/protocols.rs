@@ -144,9 +144,9 @@ settings! {
         /// The addresses of RabbitMQ 3 are accepted.
         pub permits_v1_addresses: bool = true,
         /// The credit of a publisher's link.
-        pub link_credit: u32 = 170,
+        pub link_credit: u32 = 2048,
         /// The transfers that a session may have in flight.
-        pub incoming_window: u32 = 400,
+        pub incoming_window: u32 = 4096,
     }
 
     /// The settings of MQTT.

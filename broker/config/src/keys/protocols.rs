@@ -160,10 +160,10 @@ const AMQP: &[KeySpec] = keys! {
     "link_max_per_session" = "256",
         Int(1, U32, "links", |c, n| c.protocols.amqp10.link_max = n as u32),
         "Links of an AMQP 1.0 session.";
-    "max_link_credit" = "170",
+    "max_link_credit" = "2048",
         Int(1, I32, "messages", |c, n| c.protocols.amqp10.link_credit = n as u32),
         "The credit of an AMQP 1.0 publisher.";
-    "max_incoming_window" = "400",
+    "max_incoming_window" = "4096",
         Int(1, I32, "frames", |c, n| c.protocols.amqp10.incoming_window = n as u32),
         "The incoming window of an AMQP 1.0 session.";
     "deprecated_features.permit.amqp_address_v1" = "true",
