@@ -5,14 +5,18 @@ use std::time::Duration;
 
 use leveret_client::amqp::uri::Mechanism;
 use leveret_client::amqp::{Client, Closed, Content, Incoming, Login};
-use leveret_protocol::method::{BasicPublish, ConfirmSelect, QueueDeclare, QueueDeclareOk};
+use leveret_protocol::method::{
+    BasicPublish, ConfirmSelect, ConnectionClose, ConnectionOpen, QueueDeclare, QueueDeclareOk,
+};
 use leveret_protocol::{Method, ReplyCode};
 use tokio::time::timeout;
 
+use super::dialect::{Dialect, Translated};
 use super::methods::short;
 use super::topology::Address;
 use super::{Context, content};
 use crate::checks::{ConnectionId, ConnectionRecord};
+use crate::network;
 use crate::world::NodeId;
 
 pub(super) type Result<T> = std::result::Result<T, Closed>;
@@ -21,11 +25,16 @@ pub(super) type Result<T> = std::result::Result<T, Closed>;
 pub(super) const REPLY_TIMEOUT_MS: u64 = 8000;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
+enum Link {
+    Amqp(Box<Client>),
+    Other(Translated),
+}
+
 pub(super) struct Connection {
     pub(super) id: ConnectionId,
     pub(super) node: NodeId,
     cx: Context,
-    client: Client,
+    client: Link,
     /// Deliveries and cancels that arrived during a call, with their times of arrival.
     pub(super) deferred: VecDeque<(u64, Incoming)>,
     has_confirms: bool,
@@ -33,6 +42,16 @@ pub(super) struct Connection {
 
 impl Connection {
     pub(super) async fn open(cx: &Context, node: NodeId, vhost: &str) -> Result<Connection> {
+        Self::open_with(cx, node, vhost, None).await
+    }
+
+    /// Opens a connection in `dialect`, or else in AMQP 0-9-1.
+    pub(super) async fn open_with(
+        cx: &Context,
+        node: NodeId,
+        vhost: &str,
+        dialect: Option<Box<dyn Dialect>>,
+    ) -> Result<Connection> {
         let login = Login {
             user: "guest",
             password: "guest",
@@ -44,12 +63,29 @@ impl Connection {
             channel_max: 0,
         };
         let open = async {
-            let stream = cx
-                .world
-                .connect(node)
-                .await
-                .map_err(|error| Closed::Lost(error.to_string()))?;
-            Client::open(Box::new(stream), &login).await
+            let lost = |error: std::io::Error| Closed::Lost(error.to_string());
+            let Some(mut dialect) = dialect else {
+                let stream = cx.world.connect(node).await.map_err(lost)?;
+                let client = Client::open(Box::new(stream), &login).await?;
+                return Ok(Link::Amqp(Box::new(client)));
+            };
+            let address = std::net::SocketAddr::new(network::ip(node), dialect.port());
+            cx.world
+                .note(format_args!("a client connects to {address}"));
+            let stream = network::connect(address).await.map_err(lost)?;
+            let (input, mut output) = (Vec::new(), Vec::new());
+            let open = ConnectionOpen {
+                virtual_host: short(vhost),
+                ..Default::default()
+            };
+            dialect.send(open.into(), &mut output);
+            let mut client = Translated {
+                dialect,
+                stream,
+                input,
+                output,
+            };
+            client.receive().await.map(|_| Link::Other(client))
         };
         let opened_ms = cx.now();
         let client = timeout(CONNECT_TIMEOUT, open)
@@ -73,8 +109,15 @@ impl Connection {
         })
     }
 
+    pub(super) fn is_translated(&self) -> bool {
+        matches!(self.client, Link::Other(_))
+    }
+
     pub(super) fn send(&mut self, method: impl Into<Method>) {
-        self.client.put(method);
+        match &mut self.client {
+            Link::Amqp(client) => client.put(method),
+            Link::Other(it) => it.dialect.send(method.into(), &mut it.output),
+        }
     }
 
     pub(super) fn publish(&mut self, to: &Address, content: &Content, mandatory: bool) {
@@ -84,8 +127,10 @@ impl Connection {
             mandatory,
             ..Default::default()
         };
-        self.client
-            .publish(publish, &content.properties, &content.body);
+        match &mut self.client {
+            Link::Amqp(client) => client.publish(publish, &content.properties, &content.body),
+            Link::Other(it) => it.dialect.publish(to, content, &mut it.output),
+        }
     }
 
     /// Records that the broker ended the connection or did not reply. The callers judge 404 and 406.
@@ -103,7 +148,13 @@ impl Connection {
     /// Writes the queued output, and returns the next method that arrives before `until_ms`.
     pub(super) async fn receive(&mut self, until_ms: u64) -> Result<Option<Incoming>> {
         let wait = Duration::from_millis(until_ms.saturating_sub(self.cx.now()));
-        let received = timeout(wait, self.client.receive()).await.ok().transpose();
+        let next = async {
+            match &mut self.client {
+                Link::Amqp(client) => client.receive().await,
+                Link::Other(it) => it.receive().await,
+            }
+        };
+        let received = timeout(wait, next).await.ok().transpose();
         received.map_err(|error| self.failed(error))
     }
 
@@ -184,8 +235,14 @@ impl Connection {
     /// Closes the connection in order, which proves that the node has read all acks.
     pub(super) async fn close(&mut self) -> Result<()> {
         self.record_end();
-        let client =
-            std::mem::replace(&mut self.client, Client::over(Box::new(tokio::io::empty())));
+        let Link::Amqp(client) = &mut self.client else {
+            let kept = self.deferred.len();
+            let closed = self.call(ConnectionClose::default()).await;
+            self.deferred.truncate(kept);
+            self.cx.history().connections[self.id].is_closed_in_order = closed.is_ok();
+            return closed.map(drop);
+        };
+        let client = std::mem::replace(&mut **client, Client::over(Box::new(tokio::io::empty())));
         let closed = client
             .close_within(Duration::from_millis(REPLY_TIMEOUT_MS))
             .await;

@@ -12,6 +12,7 @@ use leveret_protocol::{FieldTable, Method, ReplyCode};
 use super::connection::{Connection, Result};
 use super::features::Feature;
 use super::methods::short;
+use super::stomp::Stomp;
 use super::topology::{Outlet, Queue, QueueId, VHOST, queue_name};
 use super::{Context, content};
 use crate::checks::{Delivery, Gap, Settlement, Subscription, Verdict};
@@ -84,8 +85,11 @@ pub(super) async fn run(cx: Context, id: QueueId, drains: bool) {
 
 async fn use_connection(cx: &Context, id: QueueId, drains: bool) -> Result<()> {
     let queue = &cx.topology().queues[id];
-    let connection = Connection::open(cx, cx.any_node(), VHOST).await?;
     let habits = Habits::draw(cx, queue, drains);
+    let needs_amqp =
+        drains || habits.gets || habits.cancels_on_failover || queue.outlet == Some(Outlet::Worker);
+    let dialect = (!needs_amqp && cx.uses(Feature::Stomp, 3)).then(|| Box::<Stomp>::default() as _);
+    let connection = Connection::open_with(cx, cx.any_node(), VHOST, dialect).await?;
     cx.world.note(format_args!(
         "connection {} reads q{id} with {habits:?}",
         connection.id

@@ -67,6 +67,7 @@ features! {
     Resends = "resends",
     Shovels = "shovels",
     SingleActiveConsumer = "single active consumer",
+    Stomp = "STOMP clients",
     Streams = "streams",
     Transactions = "transactions",
     TransientMessages = "transient messages",

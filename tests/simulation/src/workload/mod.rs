@@ -1,4 +1,4 @@
-//! The clients of a run. They speak AMQP over the simulated network, reconnect after failures, and
+//! The clients of a run. They speak over the simulated network, reconnect after failures, and
 //! record what they see in a history, which [`crate::checks`] judges.
 
 mod changes;
@@ -7,6 +7,7 @@ mod consumer;
 mod content;
 mod context;
 mod declare;
+mod dialect;
 mod draw;
 mod features;
 mod metadata;
@@ -14,6 +15,7 @@ mod methods;
 mod publisher;
 mod recovery;
 mod replies;
+mod stomp;
 pub(crate) mod topology;
 
 use std::cell::RefCell;

@@ -8,6 +8,7 @@ use leveret_protocol::{Method, ReplyCode};
 
 use super::connection::{Connection, REPLY_TIMEOUT_MS, Result};
 use super::features::Feature;
+use super::stomp::Stomp;
 use super::topology::{Entry, Inlet, LONG_MS, Queue};
 use super::{Context, content};
 use crate::checks::{Message, MessageId, Outcome, Publish};
@@ -29,6 +30,7 @@ pub(super) struct Publisher {
     cx: Context,
     route: usize,
     mode: Mode,
+    prefers_stomp: bool,
     pause_ms: u64,
     published: Vec<MessageId>,
     /// The publishes that await a reply: the message, and the index among its publishes.
@@ -44,6 +46,7 @@ impl Publisher {
             cx,
             route,
             mode: Mode::Confirms,
+            prefers_stomp: false,
             pause_ms,
             published: Vec::new(),
             in_flight: VecDeque::new(),
@@ -58,6 +61,9 @@ impl Publisher {
         } else if self.cx.uses(Feature::NoConfirms, 8) {
             self.mode = Mode::NoConfirms;
         }
+        // A refusal ends a STOMP connection.
+        let may_refuse = self.cx.topology().heads(self.route).any(Queue::may_refuse);
+        self.prefers_stomp = !may_refuse && self.cx.uses(Feature::Stomp, 3);
         while self.is_active() {
             let result = self.use_connection().await;
             self.cx.recover(self.route, result).await;
@@ -79,7 +85,9 @@ impl Publisher {
 
     async fn connect(&mut self, node: NodeId) -> Result<Connection> {
         let vhost = self.cx.topology().routes[self.route].vhost();
-        let mut connection = Connection::open(&self.cx, node, vhost).await?;
+        let is_stomp = self.prefers_stomp && !self.cx.may_have_lost_metadata(false);
+        let dialect = is_stomp.then(|| Box::<Stomp>::default() as _);
+        let mut connection = Connection::open_with(&self.cx, node, vhost, dialect).await?;
         match self.mode {
             Mode::Confirms => drop(connection.call(ConfirmSelect::default()).await?),
             Mode::Transactions => drop(connection.call(TxSelect {}).await?),
@@ -153,7 +161,7 @@ impl Publisher {
                 true => cx.skewed(10_000, 1_500_000),
                 false => cx.skewed(1, 2000) - 1,
             } as usize,
-            has_large_header: cx.uses(Feature::LargeHeaders, 80),
+            has_large_header: !self.prefers_stomp && cx.uses(Feature::LargeHeaders, 80),
             is_transient: cx.uses(Feature::TransientMessages, 4),
             priority: cx.between(0, 3) as u8,
             ..Message::default()
@@ -249,6 +257,10 @@ impl Publisher {
                 false => Ok(false),
             };
         };
+        if connection.is_translated() && self.cx.may_have_lost_metadata(false) {
+            // Without mandatory publishes, a confirm does not show that the queue still exists.
+            return Err(Closed::Lost("the route may be gone".to_owned()));
+        }
         let (tag, multiple, outcome) = match incoming.method {
             Method::BasicAck(ack) => (ack.delivery_tag, ack.multiple, Outcome::Confirmed),
             Method::BasicNack(nack) => (nack.delivery_tag, nack.multiple, Outcome::Refused),
