@@ -152,12 +152,10 @@ fn settings(
         set("log.file", shown(log));
     }
     let plugins = leveret_ctl::enabled_plugins::read(environment).unwrap_or_default();
-    if !is_given("leveret.event_exchange")
-        && plugins
-            .iter()
-            .any(|name| name == leveret_node::events::PLUGIN)
-    {
-        set("leveret.event_exchange", "true".to_owned());
+    for (plugin, key) in leveret_ctl::enabled_plugins::SWITCHED {
+        if !is_given(key) && plugins.iter().any(|name| name == plugin) {
+            set(key, "true".to_owned());
+        }
     }
     if !is_given("leveret.compatibility")
         && let Ok(value) = std::env::var(leveret_config::COMPATIBILITY_VARIABLE)

@@ -22,7 +22,7 @@ CHECKS = {
     "docs": [["env", "RUSTDOCFLAGS=-D warnings", "cargo", "doc", *WORKSPACE, "--no-deps", "--lib", "--bin", "leveret-bench", "--examples"]],
 }
 # Parts that start brokers.
-BROKER_PARTS = ("cargo", "crash", "spec", "settings", "interop", "compat", "cluster", "http", "mirrored", "partition", "abuse")
+BROKER_PARTS = ("cargo", "crash", "spec", "settings", "interop", "protocols", "compat", "cluster", "http", "mirrored", "partition", "abuse")
 PARTS = (*CHECKS, "runner", *BROKER_PARTS)
 # The gate runs these checks and Rust test binaries at idle priority beside the other parts, which mostly wait.
 # The binaries only compute: they have no timeout that a busy machine could expire.
@@ -40,6 +40,7 @@ BROKER_WORKERS = 4
 GATE_PROGRAMS = {
     "settings": ["openssl"],
     "crash": ["strace"],
+    "protocols": ["openssl", "chromium", "slapd"],
     "cluster": ["openssl", "ip", "curl", "faketime"],
     "http": ["openssl", "chromium", "slapd"],
     "partition": ["ip"],

@@ -177,6 +177,9 @@ class Run:
             count.add(self.pytest("oslo-one-node", TESTS / "interop", [*options, "-k", "test_oslo_suite"], workers=1))
         return count
 
+    def protocols(self):
+        return self.pytest("protocols", TESTS / "protocols", self.server_options(), workers=1)
+
     def crash(self):
         # Alone on the machine: a crash test that has no processor time tests little.
         return self.pytest("crash", TESTS / "crash", self.server_options())

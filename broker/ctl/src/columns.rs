@@ -56,6 +56,7 @@ const CONNECTION_COLUMNS: &[&str] = &[
     "auth_mechanism",
     "channel_max",
     "channels",
+    "client_id",
     "client_properties",
     "connected_at",
     "frame_max",

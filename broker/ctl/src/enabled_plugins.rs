@@ -8,8 +8,14 @@ use crate::environment::Environment;
 use crate::protocol::{Failure, Request, exit};
 use crate::transport::has_explicit_target;
 
-/// The only built-in plugin that is off until it is enabled.
-const EVENT_PLUGIN: &str = "rabbitmq_event_exchange";
+/// The built-in plugins that are off until they are enabled, each with the key that enables it.
+pub const SWITCHED: [(&str, &str); 5] = [
+    ("rabbitmq_event_exchange", "leveret.event_exchange"),
+    ("rabbitmq_mqtt", "leveret.plugins.mqtt"),
+    ("rabbitmq_stomp", "leveret.plugins.stomp"),
+    ("rabbitmq_web_mqtt", "leveret.plugins.web_mqtt"),
+    ("rabbitmq_web_stomp", "leveret.plugins.web_stomp"),
+];
 
 fn path(environment: &Environment) -> PathBuf {
     let given = environment.get("ENABLED_PLUGINS_FILE").map(PathBuf::from);
@@ -40,14 +46,17 @@ pub(crate) fn enable_offline(
     request: &Request,
     invocation: &Invocation,
 ) -> Result<String, Failure> {
-    if !request.args.iter().any(|name| name == EVENT_PLUGIN) {
+    let named = SWITCHED
+        .into_iter()
+        .filter(|it| request.args.iter().any(|name| name == it.0));
+    let (plugins, keys): (Vec<_>, Vec<_>) = named.unzip();
+    let (list, keys) = (plugins.join(", "), keys.join(" = true, "));
+    if plugins.is_empty() {
         return Ok("Plugin configuration unchanged.\n".to_owned());
     }
     let failed = |why: String| {
-        let text = format!(
-            "cannot enable {EVENT_PLUGIN}: {why}. Start the node first, or set \
-             leveret.event_exchange = true"
-        );
+        let text =
+            format!("cannot enable {list}: {why}. Start the node first, or set {keys} = true");
         Failure::new(exit::UNAVAILABLE, text)
     };
     if has_explicit_target(invocation) {
@@ -56,14 +65,14 @@ pub(crate) fn enable_offline(
     let environment = Environment::read().map_err(failed)?;
     let path = path(&environment);
     let written = read(&environment).and_then(|mut names| {
-        names.retain(|name| name != EVENT_PLUGIN);
-        names.push(EVENT_PLUGIN.to_owned());
+        names.retain(|name| !plugins.contains(&name.as_str()));
+        names.extend(plugins.iter().map(|name| (*name).to_owned()));
         std::fs::write(&path, format!("[{}].\n", names.join(",")))
     });
     written.map_err(|error| failed(format!("{}: {error}", path.display())))?;
     Ok(format!(
-        "{} now lists {EVENT_PLUGIN}, for the next start of rabbitmq-server. For `leveret server`, \
-         set leveret.event_exchange = true.\n",
+        "{} now lists {list}, for the next start of rabbitmq-server. For `leveret server`, \
+         set {keys} = true.\n",
         path.display()
     ))
 }

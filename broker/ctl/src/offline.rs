@@ -40,6 +40,7 @@ pub fn salt() -> [u8; 4] {
 
 /// RabbitMQ's plugins that are built in.
 pub const BUILT_IN_PLUGINS: &[&str] = &[
+    "rabbitmq_amqp1_0",
     "rabbitmq_auth_backend_cache",
     "rabbitmq_auth_backend_http",
     "rabbitmq_auth_backend_ldap",
@@ -56,6 +57,7 @@ pub const BUILT_IN_PLUGINS: &[&str] = &[
     "rabbitmq_management",
     "rabbitmq_management_agent",
     "rabbitmq_message_deduplication",
+    "rabbitmq_mqtt",
     "rabbitmq_peer_discovery_common",
     "rabbitmq_peer_discovery_k8s",
     "rabbitmq_prometheus",
@@ -63,8 +65,11 @@ pub const BUILT_IN_PLUGINS: &[&str] = &[
     "rabbitmq_random_exchange",
     "rabbitmq_shovel",
     "rabbitmq_shovel_management",
+    "rabbitmq_stomp",
     "rabbitmq_tracing",
     "rabbitmq_web_dispatch",
+    "rabbitmq_web_mqtt",
+    "rabbitmq_web_stomp",
 ];
 
 fn plugins_not_found(verb: &str, names: &[String]) -> Failure {

@@ -102,6 +102,11 @@ pub trait Broker: Send + Sync + 'static {
     fn auth(&self) -> Option<&std::sync::Arc<leveret_auth::Auth>> {
         None
     }
+    /// This node's message counters and publishers, by the label of their protocol. Without any,
+    /// all count for AMQP 0-9-1.
+    fn protocol_reports(&self) -> Vec<(&'static str, NodeReport)> {
+        Vec::new()
+    }
     /// The enabled plugins of this node, by RabbitMQ's names.
     fn enabled_plugins(&self) -> Vec<&'static str> {
         vec![

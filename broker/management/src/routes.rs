@@ -224,7 +224,7 @@ routes! {
         delete(Any, connections::close_of_user, "Closes the connections of a user"),
     ],
     "/connections/{connection}/channels" => [get(Any, connections::channels_of, "Channels of a connection")],
-    "/connections/{connection}/sessions" => [get(Any, absent::sessions, "Sessions of AMQP 1.0: no connection has any")],
+    "/connections/{connection}/sessions" => [get(Any, connections::sessions, "Sessions of an AMQP 1.0 connection, in the form of channels")],
     "/channels" => [get(Any, connections::channels, "Open channels")],
     "/channels/{channel}" => [get(Any, connections::channel, "An open channel")],
     "/consumers" => [get(Any, connections::consumers, "Consumers")],

@@ -16,11 +16,10 @@ use leveret_shovel::registry::check_import;
 use crate::server::discovery;
 
 /// Prefixes of ignored settings that turn a service on, and do not only tune one.
-const SERVICES: &str = "amqp1_0. channel_interceptor. definitions.https.url \
+const SERVICES: &str = "channel_interceptor. definitions.https.url \
     incoming_message_interceptors log.exchange log.journald log.syslog management.cors. \
-    message_interceptors mqtt. rabbitmq_amqp1_0. rabbitmq_mqtt. rabbitmq_shovel.defaults \
-    rabbitmq_stomp. rabbitmq_stream. rabbitmq_web_mqtt. rabbitmq_web_stomp. stomp. \
-    stream.listeners. web_mqtt. web_stomp.";
+    message_interceptors mqtt.message_interceptors mqtt.sparkplug rabbitmq_shovel.defaults \
+    rabbitmq_stream. stream.listeners.";
 
 /// Prefixes of settings that RabbitMQ 3 does not have.
 const RABBITMQ_4_KEYS: &str = "anonymous_login_ cluster_exchange_limit cluster_tags. \
@@ -120,6 +119,7 @@ fn warnings(config: &Config, trial: &DefinitionsTrial) -> Vec<String> {
     let mut lines: Vec<_> = absent
         .map(|it| format!("{}: `{}` will not work. {}", it.origin, it.key, it.why))
         .collect();
+    lines.extend(protocol_warnings(config));
     let behaviour = config.behaviour();
     for (name, term) in &behaviour.static_shovels {
         if let Err(reason) = crate::shovels::configured::parse(name, term) {
@@ -147,6 +147,35 @@ fn warnings(config: &Config, trial: &DefinitionsTrial) -> Vec<String> {
         ));
     }
     lines
+}
+
+/// One line for each protocol whose listeners will not open, or only for this host.
+fn protocol_warnings(config: &Config) -> impl Iterator<Item = String> {
+    let protocols = config.protocols();
+    leveret_config::Protocol::OPTIONAL
+        .into_iter()
+        .filter_map(move |protocol| {
+            let ((own, limits), key) = (protocols.listener(protocol, config)?, protocol.key());
+            if !own.net.tls_listeners.is_empty()
+                && let Err(error) = TlsState::load_with(&own.tls, &limits)
+            {
+                return Some(format!("the listeners of `{key}` will not open: {error}"));
+            }
+            let address = if protocol.is_web() {
+                "tcp.ip"
+            } else {
+                "listeners.tcp"
+            };
+            let is_chosen = [address, "tcp.listener"]
+                .iter()
+                .any(|it| !config.section(key).section(it).is_empty());
+            let name = if protocol.is_web() { "" } else { ".default" };
+            (!is_chosen && !own.net.tcp_listeners.is_empty()).then(|| {
+                format!(
+                    "`{key}` listens on loopback only. Set `{key}.{address}{name}` for other hosts"
+                )
+            })
+        })
 }
 
 /// Runs the checks of a start that need more than the configuration's own text.

@@ -171,6 +171,10 @@ impl Broker for NodeBroker {
         self.node.rules().auth()
     }
 
+    fn protocol_reports(&self) -> Vec<(&'static str, NodeReport)> {
+        report::by_protocol(&self.node)
+    }
+
     fn enabled_plugins(&self) -> Vec<&'static str> {
         crate::admin::enabled_plugins(&self.node)
     }

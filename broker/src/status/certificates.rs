@@ -39,6 +39,13 @@ pub fn tls_files(node: &Node) -> Vec<TlsFiles> {
     let mut all: Vec<_> = amqp
         .filter_map(|(address, _)| of(address.port(), &config.tls))
         .collect();
+    for (protocol, at) in crate::transport::optional::addresses(node)
+        .into_iter()
+        .filter(|it| it.1.tls)
+    {
+        let listener = node.sessions().protocols().listener(protocol, config);
+        all.extend(listener.and_then(|(own, _)| of(at.address.port(), &own.tls)));
+    }
     let http = [&config.management, &config.prometheus];
     all.extend(
         http.into_iter()

@@ -237,6 +237,45 @@ fn publishers(connection: &ConnectionInfo) -> u64 {
     publish.count() as u64
 }
 
+fn message_stats(counts: &leveret_node::Counts) -> MessageStats {
+    let (got, got_no_ack) = (counts.messages_got_manual_ack, counts.messages_got_auto_ack);
+    let delivered = counts.messages_delivered_manual_ack;
+    let delivered_no_ack = counts.messages_delivered_auto_ack;
+    MessageStats {
+        ack: counts.messages_acknowledged,
+        confirm: counts.messages_confirmed,
+        deliver: delivered,
+        deliver_no_ack: delivered_no_ack,
+        deliver_get: delivered + delivered_no_ack + got + got_no_ack,
+        drop_unroutable: counts.messages_unroutable_dropped,
+        get: got,
+        get_no_ack: got_no_ack,
+        get_empty: counts.messages_get_empty,
+        publish: counts.messages_received,
+        redeliver: counts.messages_redelivered,
+        return_unroutable: counts.messages_unroutable_returned,
+    }
+}
+
+/// The message counters and the publishers of each protocol, by its label.
+pub(crate) fn by_protocol(node: &Node) -> Vec<(&'static str, NodeReport)> {
+    let connections = node.connections().list();
+    let one = |(label, counts)| {
+        let own = connections
+            .iter()
+            .filter(|it| it.protocol().label() == label);
+        let report = NodeReport {
+            stats: message_stats(&counts),
+            routed: counts.messages_routed,
+            received_confirm: counts.messages_received_confirm,
+            publishers: own.map(|it| publishers(it)).sum(),
+            ..NodeReport::default()
+        };
+        (label, report)
+    };
+    node.counters().by_protocol().into_iter().map(one).collect()
+}
+
 /// This node's status report.
 pub fn own(node: &Node) -> NodeReport {
     let counts = node.counters().read();
@@ -250,16 +289,13 @@ pub fn own(node: &Node) -> NodeReport {
         .iter()
         .map(|c| c.channels.load(Ordering::Relaxed));
     let mut listeners = listeners(node);
-    // A node that is drained, stopped, suspended or in a minority has no AMQP listeners.
+    // A node that is drained, stopped, suspended or in a minority has no client listeners.
     let takes_clients = node.serving_state().is_listening();
     listeners
         .retain(|l| takes_clients || leveret_config::Protocol::of_listener(&l.protocol).is_none());
     let view = node.admin().overview();
     let (groups, commit_us) = view.group_reports();
     let (failovers, pauses_ms) = view.leader_changes();
-    let (got, got_no_ack) = (counts.messages_got_manual_ack, counts.messages_got_auto_ack);
-    let delivered = counts.messages_delivered_manual_ack;
-    let delivered_no_ack = counts.messages_delivered_auto_ack;
     NodeReport {
         name: node.name().to_owned(),
         running: true,
@@ -291,20 +327,7 @@ pub fn own(node: &Node) -> NodeReport {
         connection_max: node.config().net.connection_max,
         channels: channels.map(|n| n as u64).sum(),
         publishers: connections.iter().map(|c| publishers(c)).sum(),
-        stats: MessageStats {
-            ack: counts.messages_acknowledged,
-            confirm: counts.messages_confirmed,
-            deliver: delivered,
-            deliver_no_ack: delivered_no_ack,
-            deliver_get: delivered + delivered_no_ack + got + got_no_ack,
-            drop_unroutable: counts.messages_unroutable_dropped,
-            get: got,
-            get_no_ack: got_no_ack,
-            get_empty: counts.messages_get_empty,
-            publish: counts.messages_received,
-            redeliver: counts.messages_redelivered,
-            return_unroutable: counts.messages_unroutable_returned,
-        },
+        stats: message_stats(&counts),
         routed: counts.messages_routed,
         received_confirm: counts.messages_received_confirm,
         message_bytes: Histogram {

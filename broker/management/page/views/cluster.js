@@ -128,6 +128,8 @@ const MEMORY = {
 const PROTOCOLS = {
   amqp: "AMQP", "amqp/ssl": "AMQP over TLS", http: "HTTP API and this page", https: "HTTP API and this page over TLS",
   "http/prometheus": "Prometheus metrics", "https/prometheus": "Prometheus metrics over TLS",
+  "mqtt": "MQTT", "mqtt/ssl": "MQTT over TLS", "http/web-mqtt": "MQTT over WebSockets", "https/web-mqtt": "MQTT over WebSockets with TLS",
+  "stomp": "STOMP", "stomp/ssl": "STOMP over TLS", "http/web-stomp": "STOMP over WebSockets", "https/web-stomp": "STOMP over WebSockets with TLS",
 };
 
 export function node(name) {

@@ -13,12 +13,13 @@ export function connections() {
     caption: "Connections", key: "connections", where: () => listIn("connections"),
     columns: [
       { name: "Name", sort: "name", class: "name", cell: (c) => [
-        h("a", { href: view("connections", c.name), "data-key": c.name }, c.user_provided_name || c.name),
-        c.user_provided_name && h("div.quiet", {}, c.name)] },
+        h("a", { href: view("connections", c.name), "data-key": c.name }, c.user_provided_name || c.client_id || c.name),
+        (c.user_provided_name || c.client_id) && h("div.quiet", {}, c.name)] },
       { name: "User", sort: "user", cell: (c) => c.user },
       { name: "Virtual host", sort: "vhost", cell: (c) => c.vhost },
       { name: "Node", sort: "node", cell: (c) => c.node },
       { name: "State", cell: (c) => h(c.state === "blocked" || c.state === "blocking" ? "span.warn" : "span", {}, c.state) },
+      { name: "Protocol", sort: "protocol", cell: (c) => c.protocol },
       { name: "TLS", cell: (c) => c.ssl ? "yes" : "no" },
       { name: "Channels", sort: "channels", number: true, cell: (c) => count(c.channels) },
       { name: "From client", number: true, cell: (c) => c.recv_oct_details && `${bytes(Math.round(c.recv_oct_details.rate))}/s` },
@@ -43,7 +44,7 @@ export function connection(name) {
   async function refresh() {
     const [c, channels] = await Promise.all([get(`${where}?${samplesOf("data_rates")}`), get(`${where}/channels`)]);
     const lines = [["Node", c.node], ["User", c.user], ["Virtual host", c.vhost], ["Client", `${c.peer_host}:${c.peer_port}`],
-      ["TLS", c.ssl ? "yes" : "no"], ["State", c.state], ["Connected", when(c.connected_at)],
+      ["Protocol", c.protocol], ["TLS", c.ssl ? "yes" : "no"], ["State", c.state], ["Connected", when(c.connected_at)],
       ["Heartbeat", c.timeout ? `${c.timeout} s` : "none"], ["Frame size", bytes(c.frame_max)], ["Channels at most", count(c.channel_max)]];
     for (const [key, value] of Object.entries(c.client_properties || {})) {
       if (typeof value !== "object") lines.push([`Client: ${key}`, value]);

@@ -73,12 +73,6 @@ pub fn super_stream(call: &Call) -> Result {
     Err(Failure::bad_request(reason))
 }
 
-/// Refuses to list sessions, which exist only in AMQP 1.0.
-pub fn sessions(call: &Call) -> Result {
-    connections::find(call)?;
-    Err(Failure::bad_request("connection does not use AMQP 1.0"))
-}
-
 fn top(call: &Call, what: &str) -> Result {
     let node = find_node(call)?;
     let rows = call.query("row_count").and_then(|rows| rows.parse().ok());

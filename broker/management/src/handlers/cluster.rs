@@ -49,7 +49,7 @@ fn contexts(nodes: &[NodeReport]) -> Value {
         let http = node
             .listeners
             .iter()
-            .filter(|l| l.protocol.starts_with("http"));
+            .filter(|l| l.protocol.starts_with("http") && !l.protocol.contains("/web-"));
         all.extend(http.map(|l| {
             let about = match l.protocol.ends_with("prometheus") {
                 true => "RabbitMQ Prometheus",

@@ -28,6 +28,13 @@ fn connection_value(c: &ConnectionReport, window: Option<Window>) -> Value {
     if let (Some(fields), Some(name)) = (out.as_object_mut(), &c.client_name) {
         fields.insert("user_provided_name".to_owned(), json!(name));
     }
+    if let Some(id) = c
+        .client_properties
+        .get("client_id")
+        .filter(|it| it.is_string())
+    {
+        out["client_id"] = id.clone();
+    }
     out
 }
 
@@ -253,6 +260,13 @@ pub fn channels_of(call: &Call) -> Result {
         .iter()
         .map(|c| Value::Object(channel_value(c, &names, window)));
     call.list(items.collect(), &["name"])
+}
+
+pub fn sessions(call: &Call) -> Result {
+    match find(call)?.protocol() {
+        "AMQP 1-0" => channels_of(call),
+        _ => Err(Failure::bad_request("connection does not use AMQP 1.0")),
+    }
 }
 
 pub fn channel(call: &Call) -> Result {

@@ -209,12 +209,16 @@ pub fn ready(call: &Call) -> Result {
 }
 
 fn is_ready(node: &NodeReport) -> Result {
-    let is_amqp = |listener: &ListenerReport| listener.protocol.starts_with("amqp");
+    let serves_clients = |it: &ListenerReport| {
+        ["amqp", "mqtt", "stomp"]
+            .iter()
+            .any(|name| it.protocol.contains(name))
+    };
     match is_in_service(node)? {
         failed @ Reply::Status(..) => Ok(failed),
         // The listeners are suspended, or the node has just regained a majority and is about to
         // listen.
-        _ if !node.listeners.iter().any(is_amqp) => {
+        _ if !node.listeners.iter().any(serves_clients) => {
             failed("the node does not listen for clients", Value::Null)
         }
         _ => has_room(node),

@@ -111,7 +111,7 @@ pub(crate) fn pieces(api: &Api, scope: Scope, query: &[(String, String)]) -> Pie
 /// Writes the node metrics that the aggregated and per-object scopes share.
 fn of_node(text: &mut Text, api: &Api, node: &NodeReport, queues: &[Named]) {
     node::whole(text, api, node, queues);
-    node::global(text, node, queues);
+    node::global(text, api, node, queues);
     logs::raft(text, node);
     logs::journal(text, node);
     memory(text, api);

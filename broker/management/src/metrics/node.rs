@@ -214,52 +214,52 @@ pub(super) fn logins(text: &mut Text, api: &Api) {
     }
 }
 
-const PROTOCOL: &str = "protocol=\"amqp091\"";
+const UNTYPED: &str = "";
 /// These counters are not split by queue type, so all queues count as classic.
-const TYPED: &str = "protocol=\"amqp091\",queue_type=\"rabbit_classic_queue\"";
+const TYPED: &str = ",queue_type=\"rabbit_classic_queue\"";
 
 fn consumers(queue: &QueueReport) -> u64 {
     u64::from(queue.consumers)
 }
 
-/// Counters since the start.
-pub(super) fn global(text: &mut Text, node: &NodeReport, queues: &[Named]) {
+/// The name, the help, the further labels and the value of each counter of a protocol.
+fn protocol_counters(node: &NodeReport) -> Vec<(&'static str, &'static str, &'static str, u64)> {
     let s: &MessageStats = &node.stats;
-    for (name, help, labels, value) in [
+    vec![
         (
             "messages_received_total",
             "Total number of messages received from publishers",
-            PROTOCOL,
+            UNTYPED,
             s.publish,
         ),
         (
             "messages_received_confirm_total",
             "Total number of messages received from publishers using publisher confirms",
-            PROTOCOL,
+            UNTYPED,
             node.received_confirm,
         ),
         (
             "messages_confirmed_total",
             "Total number of messages confirmed to publishers",
-            PROTOCOL,
+            UNTYPED,
             s.confirm,
         ),
         (
             "messages_routed_total",
             "Total number of messages routed to queues or streams",
-            PROTOCOL,
+            UNTYPED,
             node.routed,
         ),
         (
             "messages_unroutable_dropped_total",
             "Total number of messages published as non-mandatory into an exchange and dropped as unroutable",
-            PROTOCOL,
+            UNTYPED,
             s.drop_unroutable,
         ),
         (
             "messages_unroutable_returned_total",
             "Total number of messages published as mandatory into an exchange and returned to the publisher as unroutable",
-            PROTOCOL,
+            UNTYPED,
             s.return_unroutable,
         ),
         (
@@ -310,10 +310,26 @@ pub(super) fn global(text: &mut Text, node: &NodeReport, queues: &[Named]) {
             TYPED,
             s.ack,
         ),
-    ] {
+    ]
+}
+
+/// Counters since the start.
+pub(super) fn global(text: &mut Text, api: &Api, node: &NodeReport, queues: &[Named]) {
+    let mut protocols = api.broker().protocol_reports();
+    if protocols.is_empty() {
+        protocols.push(("amqp091", node.clone()));
+    }
+    let label = |protocol: &str| format!("protocol=\"{protocol}\"");
+    for (at, (name, help, more, _)) in protocol_counters(node).into_iter().enumerate() {
         let name = format!("global_{name}");
         text.head(&name, "counter", help);
-        text.line(&name, labels, value);
+        for (protocol, report) in &protocols {
+            text.line(
+                &name,
+                &(label(protocol) + more),
+                protocol_counters(report)[at].3,
+            );
+        }
     }
     for ((name, help), count) in [
         (
@@ -347,9 +363,15 @@ pub(super) fn global(text: &mut Text, node: &NodeReport, queues: &[Named]) {
     );
     text.histogram(name, help, &node.message_bytes);
     text.head("global_consumers", "gauge", "Current number of consumers");
-    text.line("global_consumers", PROTOCOL, sum(queues, consumers));
+    text.line(
+        "global_consumers",
+        &label("amqp091"),
+        sum(queues, consumers),
+    );
     text.head("global_publishers", "gauge", "Current number of publishers");
-    text.line("global_publishers", PROTOCOL, node.publishers);
+    for (protocol, report) in &protocols {
+        text.line("global_publishers", &label(protocol), report.publishers);
+    }
 }
 
 /// Writes channel totals under the names that older dashboards use. Unlike RabbitMQ's, the counters

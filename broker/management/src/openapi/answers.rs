@@ -141,7 +141,6 @@ mod tests {
     /// Paths whose GET never succeeds.
     const NOTHING: &[&str] = &[
         "/process/{pid}",
-        "/connections/{connection}/sessions",
         "/stream/connections/{vhost}/{connection}",
         "/stream/{vhost}/{queue}/tracking",
     ];

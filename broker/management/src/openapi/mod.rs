@@ -14,6 +14,7 @@ const LISTS: &[&str] = &[
     "/channels",
     "/connections",
     "/connections/{connection}/channels",
+    "/connections/{connection}/sessions",
     "/consumers",
     "/consumers/{vhost}",
     "/exchanges",

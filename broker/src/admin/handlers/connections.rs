@@ -44,6 +44,11 @@ pub fn list(node: &Node, request: &Request) -> Result {
             "timeout" => json!(connection.heartbeat_s),
             "connected_at" => json!(node.queue_time().steady_to_wall(connection.opened_ms)),
             "user_provided_name" => json!(connection.client_name.as_deref().unwrap_or("")),
+            "client_id" => {
+                let all: Value =
+                    serde_json::from_str(&connection.client_properties).unwrap_or_default();
+                json!(all["client_id"].as_str().unwrap_or_default())
+            }
             "client_properties" => client_properties(&connection.client_properties),
             _ => json!(""),
         },

@@ -138,8 +138,16 @@ fn describe_listener(listener: &ListenerReport) -> (String, u16, &'static str) {
         std::net::IpAddr::V4(ip) => ip.to_string(),
     };
     let purpose = match listener.protocol.as_str() {
-        "amqp" => "AMQP 0-9-1",
-        "amqp/ssl" => "AMQP 0-9-1 over TLS",
+        "amqp" => "AMQP 0-9-1 and AMQP 1.0",
+        "amqp/ssl" => "AMQP 0-9-1 and AMQP 1.0 over TLS",
+        "mqtt" => "MQTT",
+        "mqtt/ssl" => "MQTT over TLS",
+        "http/web-mqtt" => "MQTT over WebSockets",
+        "https/web-mqtt" => "MQTT over WebSockets with TLS",
+        "stomp" => "STOMP",
+        "stomp/ssl" => "STOMP over TLS",
+        "http/web-stomp" => "STOMP over WebSockets",
+        "https/web-stomp" => "STOMP over WebSockets with TLS",
         "http" => "HTTP API",
         "https" => "HTTP API over TLS (HTTPS)",
         "http/prometheus" => "Prometheus exporter API over HTTP",

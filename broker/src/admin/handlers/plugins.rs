@@ -1,11 +1,12 @@
 //! `rabbitmq-plugins` commands. The supported plugins are built in and enabled unless settings
-//! disable them. Only the event exchange is switched by these commands. No others can be added.
+//! disable them. These commands switch only the event exchange and the optional protocols.
 //!
 //! A plugin counts as implicitly enabled until `enable` or `set` names it. Ansible disables every
 //! explicitly enabled plugin that a task does not name, and enables each one that is not listed.
 
 use std::collections::BTreeSet;
 
+use leveret_config::Protocol;
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_host::sync::WaitMutex;
 use leveret_node::Node;
@@ -15,6 +16,7 @@ use leveret_topology::Pattern;
 use serde_json::{Value, json};
 
 use super::{Handled, Result, arg, backends::is_in_use, refused};
+use crate::transport::optional;
 use leveret_ctl::offline::{BUILT_IN_PLUGINS, check_plugins_exist};
 
 fn file_error(error: std::io::Error) -> Failure {
@@ -37,7 +39,7 @@ fn change_explicit(
     static WRITER: WaitMutex<()> = WaitMutex::new(());
     let _writer = WRITER.lock();
     let before = explicit(node)?;
-    let was_on = node.events().is_on();
+    let were_on = enabled(node);
     let durable = match events_on {
         Some(true) => node.event_exchange().enable().map_err(refused)?,
         Some(false) => node.event_exchange().disable().map_err(refused)?,
@@ -50,16 +52,28 @@ fn change_explicit(
         let text: String = names.iter().map(|name| format!("{name}\n")).collect();
         small::replace(&RealDisk, &path, text.as_bytes()).map_err(file_error)?;
     }
-    let mut text = match events_on.filter(|on| *on != was_on) {
-        Some(true) => format!(
-            "The following plugins have been enabled:\n  {}",
-            events::PLUGIN
-        ),
-        Some(false) => format!(
-            "The following plugins have been disabled:\n  {}",
-            events::PLUGIN
-        ),
-        None => "Plugin configuration unchanged.".to_owned(),
+    optional::follow_plugins(node);
+    let mut are_on = enabled(node);
+    if let Some(on) = events_on {
+        are_on.retain(|name| *name != events::PLUGIN);
+        are_on.extend(on.then_some(events::PLUGIN));
+    }
+    let mut lines = Vec::new();
+    for (verb, with, without) in [
+        ("enabled", &are_on, &were_on),
+        ("disabled", &were_on, &are_on),
+    ] {
+        let changed = with
+            .iter()
+            .filter(|name| is_switched(name) && !without.contains(name));
+        let changed: String = changed.flat_map(|name| ["\n  ", name]).collect();
+        if !changed.is_empty() {
+            lines.push(format!("The following plugins have been {verb}:{changed}"));
+        }
+    }
+    let mut text = match lines.is_empty() {
+        true => "Plugin configuration unchanged.".to_owned(),
+        false => lines.join("\n"),
     };
     if events_on == Some(false) && node.config().event_exchange().enabled {
         text.push_str(
@@ -67,10 +81,7 @@ fn change_explicit(
              enabled_plugins, or unset leveret.event_exchange.",
         );
     }
-    for name in before
-        .difference(&names)
-        .filter(|name| *name != events::PLUGIN)
-    {
+    for name in before.difference(&names).filter(|name| !is_switched(name)) {
         text.push_str(&format!(
             "\n{name} is built in, and stays implicitly enabled."
         ));
@@ -79,6 +90,12 @@ fn change_explicit(
         durable,
         ..Output::Message(text).into()
     })
+}
+
+fn is_switched(name: &str) -> bool {
+    leveret_ctl::enabled_plugins::SWITCHED
+        .iter()
+        .any(|it| it.0 == name)
 }
 
 fn names_events(request: &Request) -> bool {
@@ -101,6 +118,11 @@ fn plugin_is_enabled(node: &Node, name: &str) -> bool {
             protocol == plain || protocol.strip_prefix("https") == plain.strip_prefix("http")
         })
     };
+    if let Some(protocol) = Protocol::of_plugin(name) {
+        return optional::addresses(node)
+            .iter()
+            .any(|it| protocol == it.0 || protocol == it.0.carried());
+    }
     match name {
         _ if name.ends_with("_management") => serves("http"),
         events::PLUGIN => node.events().is_on(),
@@ -202,13 +224,29 @@ pub fn is_enabled(node: &Node, request: &Request) -> Result {
     Err(Failure::new(exit::UNAVAILABLE, text).with_value(value))
 }
 
-/// `enable NAME...`: starts the event exchange. Any other plugin must be enabled already.
+/// `enable NAME...`: starts the event exchange or a protocol. Any other must be enabled already.
 pub fn enable(node: &Node, request: &Request) -> Result {
     arg(request, 0)?;
     check_enabled(node, request)?;
     change_explicit(node, names_events(request).then_some(true), |names| {
         names.extend(request.args.iter().cloned())
     })
+    .and_then(|done| check_listening(node, request).map(|()| done))
+}
+
+/// Checks that the protocols which a request has enabled have a listener.
+fn check_listening(node: &Node, request: &Request) -> Result<()> {
+    let mut protocols = request
+        .args
+        .iter()
+        .filter(|name| Protocol::of_plugin(name).is_some());
+    match protocols.find(|name| !plugin_is_enabled(node, name)) {
+        Some(name) if node.serving_state().is_listening() => {
+            let text = format!("{name} is enabled, but has no listener. See the node's log");
+            Err(Failure::new(exit::UNAVAILABLE, text))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Checks that the plugins that a request names are built in and running.
@@ -218,7 +256,7 @@ fn check_enabled(node: &Node, request: &Request) -> Result<()> {
         .args
         .iter()
         .map(String::as_str)
-        .filter(|name| *name != events::PLUGIN)
+        .filter(|name| !is_switched(name))
         .filter(|name| !plugin_is_enabled(node, name) && !name.contains("_auth_backend_"))
         .collect();
     if off.is_empty() {
@@ -238,21 +276,48 @@ fn check_enabled(node: &Node, request: &Request) -> Result<()> {
 pub fn disable(node: &Node, request: &Request) -> Result {
     arg(request, 0)?;
     let explicit = explicit(node)?;
+    // As in RabbitMQ, a protocol takes its WebSocket plugin with it.
+    let is_named = |it: Protocol| {
+        request
+            .args
+            .iter()
+            .any(|name| name == it.plugin() || name == it.carried().plugin())
+    };
+    let is_configured = |it| {
+        node.sessions()
+            .protocols()
+            .listener(it, node.config())
+            .is_some()
+    };
+    if let Some(kept) = Protocol::OPTIONAL
+        .into_iter()
+        .find(|it| is_named(*it) && is_configured(*it))
+    {
+        let text = format!(
+            "nothing was done: the configuration or enabled_plugins turns {} on. Remove it there, \
+             and restart the node",
+            kept.plugin()
+        );
+        return Err(Failure::new(exit::UNAVAILABLE, text));
+    }
     let is_refused = |name: &&String| {
         let admits_clients = matches!(
             name.as_str(),
-            "rabbitmq_auth_mechanism_ssl"
+            "rabbitmq_amqp1_0"
+                | "rabbitmq_auth_mechanism_ssl"
                 | "rabbitmq_management"
                 | "rabbitmq_prometheus"
                 | "rabbitmq_web_dispatch"
         ) || is_in_use(node, name);
-        *name != events::PLUGIN
+        !is_switched(name)
             && enabled(node).contains(&name.as_str())
             && (admits_clients || !explicit.contains(*name))
     };
     match request.args.iter().find(is_refused) {
         None => change_explicit(node, names_events(request).then_some(false), |names| {
-            names.retain(|name| !request.args.contains(name))
+            names.retain(|name| {
+                !request.args.contains(name) && !Protocol::of_plugin(name).is_some_and(is_named)
+            })
         }),
         Some(on) => Err(Failure::new(
             exit::UNAVAILABLE,
@@ -264,7 +329,7 @@ pub fn disable(node: &Node, request: &Request) -> Result {
 }
 
 /// `set NAME...`: like `enable`. Unlike in RabbitMQ, the other plugins stay enabled, except for the
-/// event exchange.
+/// event exchange and the protocols that a command enabled.
 pub fn set(node: &Node, request: &Request) -> Result {
     match request.args.is_empty() {
         false => {
@@ -272,6 +337,7 @@ pub fn set(node: &Node, request: &Request) -> Result {
             change_explicit(node, Some(names_events(request)), |names| {
                 *names = request.args.iter().cloned().collect()
             })
+            .and_then(|done| check_listening(node, request).map(|()| done))
         }
         true => Err(Failure::new(
             exit::UNAVAILABLE,
