@@ -24,10 +24,7 @@ const HEADER_BYTES: usize = 8;
 /// The state machine of a protocol other than AMQP 0-9-1.
 fn connect(node: &Arc<Node>, peer: Peer, protocol: Protocol) -> Box<dyn ProtocolConnection> {
     match protocol.carried() {
-        _ => Box::new(leveret_amqp::connection::Connection::new(
-            Arc::clone(node),
-            peer,
-        )),
+        _ => Box::new(leveret_amqp10::Connection::new(node.sessions(), peer)),
     }
 }
 

@@ -1,0 +1,18 @@
+//! The type system and the frames of AMQP 1.0 (OASIS standard, parts 1 and 2.3).
+//!
+//! A [`Value`] borrows from its input, and a list, map or array is decoded only when it is iterated.
+//! Decoding therefore allocates nothing, and recurses only in [`Value::check`], to a bounded depth.
+//!
+//! The available libraries build owned trees, which costs several allocations for each message, and
+//! have no nesting limit. `serde_amqp` 0.18 allocates the length that a string claims, and
+//! `ntex-amqp-codec` 3.0 needs Rust 1.95. A check that made either safe would be most of this crate.
+
+#![forbid(unsafe_code)]
+
+pub mod descriptor;
+pub mod encode;
+mod frame;
+mod value;
+
+pub use frame::{AMQP_HEADER, Frame, HEARTBEAT, SASL_HEADER, begin_frame, end_frame, put_frame};
+pub use value::{Items, Malformed, Value};

@@ -1,0 +1,421 @@
+//! Attaches links: resolves their addresses, declares their queues, and starts their consumers.
+
+use leveret_amqp10_codec::Value::{self, Bool, Encoded, Null, Symbol, Ubyte, Uint, Ulong};
+use leveret_amqp10_codec::descriptor::{ATTACH, COORDINATOR, DELETE_ON_CLOSE, SOURCE, TARGET};
+use leveret_amqp10_codec::encode::{self, SYMBOL};
+use leveret_node::session::{BindingSpec, QueueSpec, Subscribe};
+use leveret_topology::{Destination, Name, QueueType};
+
+use super::{Connection, channel_of};
+use crate::address::{self, Address, MANAGEMENT};
+use crate::error::{
+    Error, FRAMING_ERROR, HANDLE_IN_USE, INVALID_FIELD, NOT_IMPLEMENTED, Result, Scope,
+};
+use crate::filter::Filters;
+use crate::link::{Incoming, Link, Outgoing, Source, Target, consumer_tag};
+use crate::session::RELEASED;
+
+/// The capability of a source for direct reply-to.
+const VOLATILE_QUEUE: &str = "rabbitmq:volatile-queue";
+const TEMPORARY_QUEUE: &str = "temporary-queue";
+const OUTCOMES: [&str; 4] = [
+    "amqp:accepted:list",
+    "amqp:rejected:list",
+    "amqp:released:list",
+    "amqp:modified:list",
+];
+/// The limit on a link's name.
+const NAME_BYTES_MAX: usize = 4096;
+
+/// The sender's settle modes.
+const SETTLED: u8 = 1;
+const MIXED: u8 = 2;
+
+/// The fields of an attach that decide what the link does.
+struct Attach<'a> {
+    channel: u16,
+    handle: u32,
+    name: &'a [u8],
+    is_presettled: bool,
+    delivery_count: u32,
+    size_max: u64,
+    properties: Value<'a>,
+}
+
+/// The fields of the broker's terminus.
+fn terminus<const N: usize>(value: Value<'_>, expected: u64) -> Result<[Value<'_>; N]> {
+    match value.composite() {
+        Some((code, fields)) if code == expected => Ok(fields.fields()?),
+        Some((COORDINATOR, _)) => Err(Error::link(
+            NOT_IMPLEMENTED,
+            "AMQP 1.0 transactions are not supported",
+        )),
+        _ => Err(Error::link(
+            INVALID_FIELD,
+            "a receiver needs a source, and a sender a target",
+        )),
+    }
+}
+
+/// Encodes a source or target. `created` is the address of a node that the link has created.
+fn encode_terminus(
+    code: u64,
+    address: Value<'_>,
+    created: Option<&str>,
+    further: &[Value<'_>],
+) -> Vec<u8> {
+    let policy = encode::composite(DELETE_ON_CLOSE, &[]);
+    let properties = encode::map([(Symbol(b"lifetime-policy"), Encoded(&policy))]);
+    let common = match created {
+        Some(address) => [
+            address.into(),
+            Uint(0),
+            Symbol(b"link-detach"),
+            Uint(0),
+            Bool(true),
+            Encoded(&properties),
+        ],
+        None => [address, Null, Null, Null, Null, Null],
+    };
+    encode::composite(code, &[&common, further].concat())
+}
+
+fn has_capability(capabilities: Value<'_>, wanted: &str) -> bool {
+    match capabilities {
+        Value::Array(mut all) | Value::List(mut all) => all.any(|it| it.text() == Some(wanted)),
+        one => one.text() == Some(wanted),
+    }
+}
+
+impl Connection {
+    pub(super) fn attach(&mut self, channel: u16, performative: Value<'_>) -> Result {
+        let [
+            name,
+            handle,
+            role,
+            send_mode,
+            receive_mode,
+            source,
+            target,
+            _,
+            _,
+            count,
+            size_max,
+            _,
+            _,
+            properties,
+        ] = performative.fields()?;
+        let (handle, is_outgoing, mut send_mode) =
+            (handle.number()?, role.flag()?, send_mode.number_or(MIXED)?);
+        let invalid_name =
+            || Error::connection(INVALID_FIELD, "a link needs a name of up to 4096 bytes");
+        let attach = Attach {
+            channel,
+            handle,
+            name: name
+                .bytes()
+                .filter(|it| it.len() <= NAME_BYTES_MAX)
+                .ok_or_else(invalid_name)?,
+            is_presettled: send_mode == SETTLED,
+            delivery_count: count.number_or(0)?,
+            size_max: size_max.number_or(0)?,
+            properties,
+        };
+        self.check_handle(&attach)?;
+        let resolved = match is_outgoing {
+            true => self.attach_source(&attach, source),
+            false => self.attach_target(&attach, target),
+        };
+        let (link, own) = match resolved {
+            Ok((link, own)) => (Ok(link), Some(own)),
+            Err(error) if error.scope == Scope::Link => (Err(error), None),
+            Err(error) => return Err(error),
+        };
+        // A null terminus refuses the link, and a detach gives the reason.
+        let own = own.as_deref().map_or(Null, Encoded);
+        let (mut size_max, mut is_paired) = (Null, false);
+        match &link {
+            Ok(Link::Outgoing(link)) => {
+                send_mode = link.is_presettled.into();
+                is_paired = matches!(link.source, Source::Management(_));
+            }
+            Ok(Link::Incoming(link)) => {
+                size_max = Ulong(link.size_max);
+                is_paired = matches!(link.target, Target::Management(_));
+            }
+            _ => {}
+        }
+        let [receive_mode, source, target, count] = match is_outgoing {
+            true => [receive_mode, own, target, Uint(0)],
+            false => [Ubyte(0), source, own, Null],
+        };
+        let paired = encode::map([(Symbol(b"paired"), Bool(true))]);
+        let properties = if is_paired { Encoded(&paired) } else { Null };
+        let first = [
+            name,
+            Uint(handle),
+            Bool(!is_outgoing),
+            Ubyte(send_mode),
+            receive_mode,
+            source,
+            target,
+        ];
+        let rest = [Null, Null, count, size_max, Null, Null, properties];
+        self.wire.send(channel, ATTACH, &[first, rest].concat());
+        self.add_link(&attach, link)
+    }
+
+    fn check_handle(
+        &mut self,
+        &Attach {
+            channel, handle, ..
+        }: &Attach<'_>,
+    ) -> Result {
+        let limit = self.client.protocols().amqp10.link_max;
+        if handle >= limit {
+            return Err(Error::connection(
+                FRAMING_ERROR,
+                format!("handle {handle} exceeds the limit of {limit} links"),
+            ));
+        }
+        match self.wire.session(channel)?.0.links.contains_key(&handle) {
+            true => Err(Error::session(
+                HANDLE_IN_USE,
+                format!("handle {handle} is in use"),
+            )),
+            false => Ok(()),
+        }
+    }
+
+    fn add_link(
+        &mut self,
+        &Attach {
+            channel, handle, ..
+        }: &Attach<'_>,
+        link: Result<Link>,
+    ) -> Result {
+        let (session, out) = self.wire.session(channel)?;
+        let temporary = self
+            .steps
+            .take()
+            .filter(|it| it.is_temporary)
+            .and_then(|it| it.queue);
+        session
+            .temporary
+            .extend(temporary.map(|queue| (handle, queue)));
+        match link {
+            Ok(link) => {
+                let credit = self.intake.credit_for(&self.client, &link);
+                session.links.insert(handle, link);
+                session.grant(out, handle, credit);
+            }
+            Err(error) => self.detach_link(channel, handle, &error),
+        }
+        Ok(())
+    }
+
+    fn parse_address<'a>(&self, address: Value<'a>) -> Result<Address<'a>> {
+        Address::parse(
+            address.text().unwrap_or_default(),
+            self.client.protocols().amqp10.permits_v1_addresses,
+        )
+    }
+
+    /// Declares the queue of an address unless it exists, or without a name a temporary queue.
+    fn ensure_queue(&mut self, name: Option<&str>, durable: bool) -> Result<Name> {
+        if let Some(queue) = &self.steps().queue {
+            return Ok(queue.clone());
+        }
+        let (queue, at) = match name {
+            Some(name) if !self.steps().is_declaring && self.client.has_queue(name)? => {
+                (name.into(), None)
+            }
+            _ => {
+                self.steps().is_declaring = true;
+                let spec = QueueSpec {
+                    name: name.map(Name::from),
+                    durable,
+                    exclusive: name.is_none(),
+                    ..QueueSpec::default()
+                };
+                let declared = self.client.declare_queue(spec)?;
+                (declared.name, declared.at)
+            }
+        };
+        self.steps().is_temporary = name.is_none();
+        self.steps().queue = Some(queue.clone());
+        self.end_step(at).map(|()| queue)
+    }
+
+    /// Returns an incoming link and its encoded target.
+    fn attach_target(&mut self, attach: &Attach<'_>, target: Value<'_>) -> Result<(Link, Vec<u8>)> {
+        let [given, durable, _, _, dynamic] = terminus(target, TARGET)?;
+        let created = dynamic
+            .flag()?
+            .then(|| self.ensure_queue(None, false))
+            .transpose()?;
+        let created = created.map(|queue| address::of_queue(queue.as_bytes()));
+        let mut size_max = self.client.body_bytes_max();
+        let target = match created.as_deref().map_or(given, Value::from) {
+            Null | Value::Str(b"") => Target::Anonymous,
+            address if address.text() == Some(MANAGEMENT) => {
+                size_max = crate::management::REQUEST_BYTES_MAX;
+                Target::Management(attach.name.into())
+            }
+            address => {
+                let address = self.parse_address(address)?;
+                let queue = address
+                    .queue()
+                    .filter(|it| !address::is_reply_queue(it.as_bytes()));
+                if queue.is_some() && address.declares {
+                    self.ensure_queue(queue, durable.number_or(0_u32)? > 0)?;
+                }
+                self.client.check_exchange(&address.exchange)?;
+                if let Some(queue) = queue {
+                    self.client.queue_info(queue)?;
+                }
+                Target::Fixed(address.into_owned())
+            }
+        };
+        let capabilities = created
+            .as_ref()
+            .map(|_| encode::array(SYMBOL, &[TEMPORARY_QUEUE]));
+        let own = encode_terminus(
+            TARGET,
+            given,
+            created.as_deref(),
+            &[capabilities.as_deref().map_or(Null, Encoded)],
+        );
+        let link = Incoming {
+            target,
+            size_max,
+            delivery_count: attach.delivery_count,
+            credit: 0,
+            partial: None,
+        };
+        Ok((Link::Incoming(link), own))
+    }
+
+    /// Returns an outgoing link and its encoded source.
+    fn attach_source(&mut self, attach: &Attach<'_>, source: Value<'_>) -> Result<(Link, Vec<u8>)> {
+        let [
+            given,
+            durable,
+            _,
+            _,
+            dynamic,
+            _,
+            mode,
+            filters,
+            _,
+            _,
+            capabilities,
+        ] = terminus(source, SOURCE)?;
+        let (is_dynamic, mut parsed) = (dynamic.flag()?, Filters::parse(filters)?);
+        let (mut created, mut is_stream) = (None, false);
+        let source = if given.text() == Some(MANAGEMENT) {
+            Source::Management(attach.name.into())
+        } else if is_dynamic && has_capability(capabilities, VOLATILE_QUEUE) {
+            let open = channel_of(&mut self.channels, attach.channel)?;
+            let tag = open.admit_consumer(&mut self.client, &consumer_tag(attach.handle))?;
+            created = Some((
+                address::of_queue(&open.add_reply_consumer(&self.client, &tag)),
+                VOLATILE_QUEUE,
+            ));
+            Source::Replies
+        } else {
+            let queue = match is_dynamic {
+                true => self.ensure_queue(None, false)?,
+                false => self.source_queue(given, durable.number_or(0_u32)? > 0)?,
+            };
+            created = is_dynamic.then(|| (address::of_queue(queue.as_bytes()), TEMPORARY_QUEUE));
+            is_stream = self.subscribe(attach, queue, &mut parsed, mode.text() == Some("copy"))?;
+            Source::Queue
+        };
+        let (created, capability) = created.unzip();
+        let capabilities = capability.map(|it| encode::array(SYMBOL, &[it]));
+        let outcomes = encode::array(SYMBOL, &OUTCOMES);
+        let further = [
+            Symbol(if is_stream { b"copy" } else { b"move" }),
+            if is_stream && !filters.is_null() {
+                Encoded(&parsed.effective)
+            } else {
+                Null
+            },
+            Encoded(RELEASED),
+            Encoded(&outcomes),
+            capabilities.as_deref().map_or(Null, Encoded),
+        ];
+        let link = Outgoing::new(source, attach.is_presettled, attach.size_max);
+        Ok((
+            Link::Outgoing(link),
+            encode_terminus(SOURCE, given, created.as_deref(), &further),
+        ))
+    }
+
+    /// The queue of a source. An exchange in the older format gets a temporary one.
+    fn source_queue(&mut self, given: Value<'_>, durable: bool) -> Result<Name> {
+        let address = self.parse_address(given)?;
+        match (address.queue(), address.declares) {
+            (Some(queue), false) => Ok(queue.into()),
+            (Some(queue), true) => self.ensure_queue(Some(queue), durable),
+            (None, false) => Err(address::invalid(given.text().unwrap_or_default())),
+            (None, true) => {
+                let queue = self.ensure_queue(None, false)?;
+                if !self.steps().is_bound {
+                    let at = self.client.bind(BindingSpec {
+                        source: Name::from(&*address.exchange),
+                        destination: Destination::Queue(queue.clone()),
+                        key: address.key.as_deref().unwrap_or_default().into(),
+                        arguments: Default::default(),
+                    })?;
+                    self.steps().is_bound = true;
+                    self.end_step(at)?;
+                }
+                Ok(queue)
+            }
+        }
+    }
+
+    /// Starts a link's consumer, and returns whether its queue is a stream.
+    fn subscribe(
+        &mut self,
+        attach: &Attach<'_>,
+        queue: Name,
+        filters: &mut Filters,
+        browses: bool,
+    ) -> Result<bool> {
+        // A rerun must reach the consumer's pending request, even if the queue is gone by now.
+        let is_stream = match self.steps().is_stream {
+            Some(known) => known,
+            None => self.client.queue_info(&queue)?.kind == QueueType::Stream,
+        };
+        self.steps().is_stream = Some(is_stream);
+        if !is_stream && (browses || filters.conditions.is_some()) {
+            return Err(Error::link(
+                NOT_IMPLEMENTED,
+                "only a stream can be filtered or browsed",
+            ));
+        }
+        if let Some(priority) = attach
+            .properties
+            .get("rabbitmq:priority")
+            .filter(|_| !is_stream)
+        {
+            filters
+                .arguments
+                .insert("x-priority", priority.number::<i64>()?);
+        }
+        let tag = consumer_tag(attach.handle);
+        let request = Subscribe {
+            queue,
+            tag: &tag,
+            no_ack: false,
+            exclusive: false,
+            arguments: &filters.arguments,
+        };
+        let open = channel_of(&mut self.channels, attach.channel)?;
+        open.subscribe_with_credit(&mut self.client, &request, filters.conditions.take())?;
+        Ok(is_stream)
+    }
+}

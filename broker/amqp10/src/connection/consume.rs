@@ -1,0 +1,238 @@
+//! Flow control and settlement of outgoing links (parts 2.6.7 and 3.4).
+
+use leveret_amqp10_codec::Value::{self, Bool, Uint};
+use leveret_amqp10_codec::descriptor::{
+    ACCEPTED, DISPOSITION, MODIFIED, RECEIVED, REJECTED, RELEASED,
+};
+use leveret_node::session::{ClientSession, Output, SessionChannel, Settle};
+
+use super::{Connection, channel_of};
+use crate::error::{Error, NOT_IMPLEMENTED, Result};
+use crate::link::{Link, consumer_tag};
+use crate::session::Session;
+
+/// What is left of a window or credit that the client `granted` when it had `seen` so many of the
+/// frames or deliveries that the broker has `sent`.
+fn remaining(granted: u32, seen: u32, sent: u32) -> u32 {
+    granted.saturating_add_signed(seen.wrapping_sub(sent).cast_signed())
+}
+
+impl Connection {
+    /// Handles the client's flow.
+    pub(super) fn update_flow(&mut self, channel: u16, performative: Value<'_>) -> Result {
+        let [
+            next_incoming_id,
+            window,
+            _,
+            _,
+            handle,
+            count,
+            credit,
+            _,
+            drain,
+            echo,
+        ] = performative.fields()?;
+        let (drain, echo) = (drain.flag()?, echo.flag()?);
+        // New credit must find the messages that the client has released before.
+        if std::mem::take(&mut self.has_requeued) {
+            self.flush();
+        }
+        let (session, out) = self.wire.session(channel)?;
+        session.remote_window = remaining(
+            window.number()?,
+            next_incoming_id.number_or(0)?,
+            session.next_outgoing_id,
+        );
+        if handle.is_null() {
+            session.send_backlog(out);
+            if echo {
+                session.put_flow(out, &[]);
+            }
+            return Ok(());
+        }
+        let (handle, is_stalled) = (handle.number()?, session.is_stalled);
+        match session.link(handle)? {
+            Link::Outgoing(link) => {
+                if !credit.is_null() {
+                    link.credit =
+                        remaining(credit.number()?, count.number_or(0)?, link.delivery_count);
+                }
+                link.drains = drain;
+                link.owes_flow |= drain || echo;
+                let ready = link.waiting.len().min(link.credit as usize);
+                link.use_credit(ready as u32);
+                if !is_stalled {
+                    channel_of(&mut self.channels, channel)?.set_credit(
+                        &self.client,
+                        &consumer_tag(handle),
+                        link.credit,
+                    );
+                }
+                let ready = Vec::from_iter(link.waiting.drain(..ready));
+                session.backlog.extend(ready);
+                session.has_link_work |= drain || echo;
+            }
+            Link::Incoming(link) if echo => {
+                let credit = link.credit;
+                session.grant(out, handle, credit);
+            }
+            _ => {}
+        }
+        session.send_backlog(out);
+        Ok(())
+    }
+
+    /// Handles the client's disposition.
+    pub(super) fn disposition(&mut self, channel: u16, performative: Value<'_>) -> Result {
+        let [role, first, last, settled, state] = performative.fields()?;
+        let (first, is_settled) = (first.number()?, settled.flag()?);
+        let last = last.number_or(first)?;
+        if !role.flag()? {
+            // The broker settles a client's delivery itself, with its outcome.
+            return Ok(());
+        }
+        let (how, has_failed) = match state
+            .composite()
+            .or(state.is_null().then_some((RECEIVED, state)))
+        {
+            Some((ACCEPTED, _)) => (Settle::Ack, false),
+            Some((REJECTED, _)) => (Settle::Drop, false),
+            Some((RECEIVED, _)) if !is_settled => return Ok(()),
+            // A settlement without an outcome gets the source's default.
+            Some((RELEASED | RECEIVED, _)) => (Settle::Requeue, false),
+            Some((MODIFIED, fields)) => match fields.fields()? {
+                [_, Bool(true)] => (Settle::Drop, false),
+                [failed, _] => (Settle::Requeue, failed.flag()?),
+            },
+            _ => {
+                return Err(Error::session(
+                    NOT_IMPLEMENTED,
+                    "unsupported delivery state",
+                ));
+            }
+        };
+        self.has_requeued |= how == Settle::Requeue;
+        let (session, _) = self.wire.session(channel)?;
+        let open = channel_of(&mut self.channels, channel)?;
+        while let Some(tag) = session.take_unsettled(first, last) {
+            match has_failed {
+                true => open.requeue_failed(&mut self.client, tag)?,
+                false => open.settle(&mut self.client, tag, false, how)?,
+            }
+        }
+        if !is_settled {
+            state.check()?;
+            self.wire.send(
+                channel,
+                DISPOSITION,
+                &[Bool(false), Uint(first), Uint(last), Bool(true), state],
+            );
+        }
+        Ok(())
+    }
+
+    /// Adds the acks of sent pre-settled deliveries to the batch. Returns whether there were any.
+    pub(super) fn acknowledge_presettled(&mut self) -> bool {
+        let mut has_any = false;
+        for session in self
+            .wire
+            .sessions
+            .iter_mut()
+            .flatten()
+            .filter(|it| !it.presettled.is_empty())
+        {
+            if let Ok(open) = channel_of(&mut self.channels, session.channel) {
+                for tag in session.presettled.drain(..) {
+                    has_any |= open
+                        .settle(&mut self.client, tag, false, Settle::Ack)
+                        .is_ok();
+                }
+            }
+        }
+        has_any
+    }
+
+    /// Follows the sessions' windows, answers drains and echoes, and detaches failed links.
+    pub(super) fn serve_links(&mut self) {
+        let mut failed = Vec::new();
+        for session in self.wire.sessions.iter_mut().flatten() {
+            let has_work =
+                session.has_link_work || session.is_stalled == session.backlog.is_empty();
+            if !has_work {
+                continue;
+            }
+            if let Ok(open) = channel_of(&mut self.channels, session.channel) {
+                follow_window(session, open, &self.client);
+                session.has_link_work = true;
+                if !self.is_suspended {
+                    answer_flows(session, open, &self.client, &mut self.wire.output);
+                    failed.extend(session.links.iter_mut().filter_map(
+                        |(handle, link)| match link {
+                            Link::Outgoing(link) => {
+                                Some((session.channel, *handle, link.failure.take()?))
+                            }
+                            _ => None,
+                        },
+                    ));
+                }
+            }
+        }
+        for (channel, handle, error) in failed {
+            self.detach_link(channel, handle, &error);
+        }
+    }
+}
+
+/// Withholds the links' credit from their queues while the session has a backlog. That bounds the
+/// backlog, and leaves the messages to other consumers.
+fn follow_window(session: &mut Session, open: &mut SessionChannel, client: &ClientSession) {
+    let is_stalled = !session.backlog.is_empty();
+    if std::mem::replace(&mut session.is_stalled, is_stalled) == is_stalled {
+        return;
+    }
+    for (handle, link) in &session.links {
+        if let Link::Outgoing(link) = link {
+            open.set_credit(
+                client,
+                &consumer_tag(*handle),
+                if is_stalled { 0 } else { link.credit },
+            );
+        }
+    }
+}
+
+/// Sends the flows that the links owe, each after the deliveries that it counts.
+fn answer_flows(
+    session: &mut Session,
+    open: &mut SessionChannel,
+    client: &ClientSession,
+    out: &mut Output,
+) {
+    let mut flows = Vec::new();
+    session.has_link_work = false;
+    for (&handle, link) in &mut session.links {
+        let Link::Outgoing(link) = link else { continue };
+        if !link.owes_flow || session.is_stalled {
+            continue;
+        }
+        let Some(backlog) = open.poll_credit(client, &consumer_tag(handle), link.drains) else {
+            session.has_link_work = true;
+            continue;
+        };
+        if link.drains {
+            link.use_credit(link.credit);
+        }
+        link.owes_flow = false;
+        let available = u32::try_from(backlog + link.waiting.len() as u64).unwrap_or(u32::MAX);
+        flows.push([
+            Uint(handle),
+            Uint(link.delivery_count),
+            Uint(link.credit),
+            Uint(available),
+            Bool(link.drains),
+        ]);
+    }
+    for fields in flows {
+        session.put_flow(out, &fields);
+    }
+}

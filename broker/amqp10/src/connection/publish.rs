@@ -1,0 +1,429 @@
+//! Incoming transfers: collects a delivery's frames, publishes it, and renews the client's credit.
+//!
+//! Credit is renewed when a message arrives, not when it is confirmed: the session's backpressure
+//! on the socket bounds the bytes in flight. An alarm withdraws the credit, so that the connection's
+//! consumers and management requests continue.
+
+use leveret_amqp10_codec::Value::{Bool, Encoded};
+use leveret_amqp10_codec::descriptor::REJECTED;
+use leveret_amqp10_codec::{Frame, Malformed, encode};
+use leveret_node::Reservation;
+use leveret_node::session::{ClientSession, Publish};
+
+use super::{Connection, channel_of};
+use crate::address::{Address, is_reply_queue};
+use crate::error::{
+    DECODE_ERROR, Error, ILLEGAL_STATE, LIMIT_EXCEEDED, NOT_IMPLEMENTED, RESOURCE_DELETED, Result,
+    SIZE_EXCEEDED, Scope,
+};
+use crate::link::{Incoming, Link, Partial, Progress, Source, Target, Transfer};
+use crate::message::{Sections, inbound};
+use crate::session::{ACCEPTED, RELEASED};
+use crate::wire::Returns;
+
+/// The bytes that a client may publish after the start of an alarm, because they were in flight.
+const ALARM_ALLOWANCE: usize = 256 << 10;
+/// Incomplete deliveries of this total size need a reservation.
+const UNRESERVED_BYTES_MAX: usize = 256 << 10;
+/// The size of one reservation. A transfer does not announce the size of its message.
+const RESERVATION_BYTES: usize = 4 << 20;
+/// The limit on a connection's incomplete deliveries, unless two messages can be larger.
+const PARTIAL_BYTES_MAX: u64 = 32 << 20;
+
+/// The admission state of a connection's incoming links.
+#[derive(Debug, Default)]
+pub struct Intake {
+    /// During an alarm, the bytes that the client may still publish.
+    pub alarm_allowance: Option<usize>,
+    /// The input waits for the end of the alarm.
+    pub is_blocked: bool,
+    /// The size of all incomplete deliveries.
+    partial_bytes: usize,
+    reservations: Vec<Reservation>,
+    awaits_reservation: bool,
+    /// The stored properties of the message that is being published.
+    pub properties: Vec<u8>,
+}
+
+fn is_management(link: &Link) -> bool {
+    matches!(
+        link,
+        Link::Incoming(Incoming {
+            target: Target::Management(_),
+            ..
+        })
+    )
+}
+
+impl Intake {
+    #[inline]
+    pub fn is_stopped(&self) -> bool {
+        self.is_blocked || self.awaits_reservation
+    }
+
+    /// The credit that an incoming link gets at each renewal.
+    #[inline]
+    pub fn credit_for(&self, client: &ClientSession, link: &Link) -> u32 {
+        match self.alarm_allowance.is_some() && !is_management(link) {
+            true => 0,
+            false => client.protocols().amqp10.link_credit,
+        }
+    }
+
+    pub fn partial_bytes(&self) -> usize {
+        self.partial_bytes
+    }
+
+    /// Counts further bytes of an incomplete delivery, and reserves memory ahead of the next.
+    fn grow(&mut self, client: &ClientSession, bytes: usize) {
+        self.partial_bytes += bytes;
+        if self.partial_bytes
+            > UNRESERVED_BYTES_MAX.max(self.reservations.len() * RESERVATION_BYTES)
+        {
+            // A connection that holds a reservation must not wait: only its own input releases that.
+            let reservation =
+                client.reserve_body(RESERVATION_BYTES as u64, self.reservations.is_empty());
+            self.awaits_reservation = reservation.is_none();
+            self.reservations.extend(reservation);
+        }
+    }
+
+    pub fn shrink(&mut self, bytes: usize) {
+        self.partial_bytes -= bytes;
+        self.reservations
+            .truncate(self.partial_bytes.div_ceil(RESERVATION_BYTES));
+    }
+
+    #[inline]
+    pub fn retry_reservation(&mut self, client: &ClientSession) {
+        if std::mem::take(&mut self.awaits_reservation) {
+            self.grow(client, 0);
+            if !self.awaits_reservation {
+                client.outbox().wake();
+            }
+        }
+    }
+}
+
+/// The identity of an incoming delivery.
+#[derive(Clone, Copy)]
+struct Delivery {
+    channel: u16,
+    handle: u32,
+    /// The delivery id, unless the client has settled the delivery.
+    unsettled_id: Option<u32>,
+}
+
+impl Connection {
+    /// Handles the start or end of a resource alarm.
+    pub(super) fn set_alarm(&mut self, is_on: bool) {
+        if is_on == self.intake.alarm_allowance.is_some() {
+            // The alarm may be of another kind now.
+            self.intake.is_blocked = false;
+            return;
+        }
+        (self.intake.alarm_allowance, self.intake.is_blocked) =
+            (is_on.then_some(ALARM_ALLOWANCE), false);
+        for session in self.wire.sessions.iter_mut().flatten() {
+            let credits = session
+                .links
+                .iter()
+                .map(|(handle, link)| (*handle, self.intake.credit_for(&self.client, link)));
+            for (handle, credit) in Vec::from_iter(credits) {
+                session.grant(&mut self.wire.output, handle, credit);
+            }
+        }
+    }
+
+    /// Whether a transfer may be handled now. A malformed one passes, and its handler refuses it.
+    #[inline]
+    pub(super) fn admit_transfer(&mut self, frame: &Frame<'_>) -> bool {
+        let Some(allowance) = &mut self.intake.alarm_allowance else {
+            return true;
+        };
+        let handle = frame
+            .performative
+            .fields()
+            .and_then(|[handle]| handle.number());
+        let session = self.wire.session(frame.channel);
+        let Ok(link) = session.and_then(|(session, _)| session.link(handle?)) else {
+            return true;
+        };
+        // Only the completion of a reserved message can free its memory.
+        let is_reserved = link.partial_bytes() > 0
+            && self
+                .intake
+                .reservations
+                .first()
+                .is_some_and(Reservation::is_within_limit);
+        if !(is_management(link) || is_reserved && !self.client.alarms().disk()) {
+            self.intake.is_blocked = *allowance == 0;
+            *allowance = allowance.saturating_sub(frame.size);
+        }
+        !self.intake.is_blocked
+    }
+
+    #[inline]
+    pub(super) fn transfer(&mut self, frame: &Frame<'_>) -> Result {
+        let [handle, id, _, format, settled, more, _, _, _, aborted] =
+            frame.performative.fields()?;
+        let (channel, handle) = (frame.channel, handle.number()?);
+        let link = match self.wire.session(channel)?.0.link(handle)? {
+            Link::Incoming(link) => link,
+            Link::Outgoing(_) => {
+                return Err(Error::session(ILLEGAL_STATE, "a receiver sent a transfer"));
+            }
+            Link::Detached | Link::Detaching => return self.count_transfer(channel, handle, false),
+        };
+        let (unsettled_id, before) = match &link.partial {
+            Some(partial) => (partial.unsettled_id, partial.bytes.len()),
+            None => (Some(id.number()?), 0),
+        };
+        let is_aborted = matches!(aborted, Bool(true));
+        let (is_last, is_settled) = (!more.flag()? || is_aborted, settled.flag()?);
+        let delivery = Delivery {
+            channel,
+            handle,
+            unsettled_id: unsettled_id.filter(|_| !is_settled),
+        };
+        let result = if is_aborted {
+            link.partial = None;
+            self.intake.shrink(before);
+            Ok(())
+        } else if (before + frame.payload.len()) as u64 > link.size_max {
+            Err(Error::link(
+                SIZE_EXCEEDED,
+                format!("a message exceeds the limit of {} bytes", link.size_max),
+            ))
+        } else if format.number_or(0_u32)? != 0 {
+            Err(Error::link(
+                NOT_IMPLEMENTED,
+                "only message format 0 is supported",
+            ))
+        } else if is_last && link.partial.is_none() {
+            self.receive(delivery, frame.payload)
+        } else {
+            let bytes = link.partial.take().map(|it| it.bytes).unwrap_or_default();
+            self.collect(delivery, bytes, frame.payload, is_last)
+        };
+        match result {
+            Err(error) if error.scope == Scope::Link => {
+                self.reject(delivery, &error)?;
+                self.detach_link(channel, handle, &error);
+            }
+            other => other?,
+        }
+        self.count_transfer(channel, handle, is_last)
+    }
+
+    /// Adds a frame to the earlier `bytes` of its delivery.
+    fn collect(
+        &mut self,
+        delivery: Delivery,
+        mut bytes: Vec<u8>,
+        payload: &[u8],
+        is_last: bool,
+    ) -> Result {
+        let before = bytes.len();
+        bytes.extend_from_slice(payload);
+        let mut result = Ok(());
+        if is_last {
+            result = self.receive(delivery, &bytes);
+            if !result
+                .as_ref()
+                .is_err_and(|error| error.scope == Scope::Wait)
+            {
+                self.intake.shrink(before);
+                return result;
+            }
+            bytes.truncate(before);
+        } else {
+            self.intake.grow(&self.client, payload.len());
+            if self.intake.partial_bytes as u64
+                > PARTIAL_BYTES_MAX.max(2 * self.client.body_bytes_max())
+            {
+                result = Err(Error::link(
+                    LIMIT_EXCEEDED,
+                    "too many large messages arrive at once",
+                ));
+            }
+        }
+        if let Link::Incoming(link) = self
+            .wire
+            .session(delivery.channel)?
+            .0
+            .link(delivery.handle)?
+        {
+            link.partial = Some(Partial {
+                unsettled_id: delivery.unsettled_id,
+                bytes,
+            });
+        }
+        result
+    }
+
+    /// Counts a frame, and renews the link's credit or the session's window when half is used.
+    #[inline]
+    fn count_transfer(&mut self, channel: u16, handle: u32, is_last: bool) -> Result {
+        let (session, out) = self.wire.session(channel)?;
+        session.next_incoming_id = session.next_incoming_id.wrapping_add(1);
+        session.window_used += 1;
+        if let Some(link) = session.links.get_mut(&handle).filter(|_| is_last)
+            && let full = self.intake.credit_for(&self.client, link)
+            && let Link::Incoming(link) = link
+        {
+            link.delivery_count = link.delivery_count.wrapping_add(1);
+            link.credit = link.credit.saturating_sub(1);
+            if link.credit < full.div_ceil(2) {
+                session.grant(out, handle, full);
+            }
+        }
+        if session.window_used > session.window / 2 && !session.is_ended {
+            session.put_flow(out, &[]);
+        }
+        Ok(())
+    }
+
+    /// Sends an outcome that waits for no confirm.
+    fn settle_now(&mut self, delivery: Delivery, outcome: &[u8]) -> Result {
+        let (session, out) = self.wire.session(delivery.channel)?;
+        if let Some(id) = delivery.unsettled_id {
+            session.put_outcome(out, (id, id), outcome);
+        }
+        Ok(())
+    }
+
+    fn reject(&mut self, delivery: Delivery, error: &Error) -> Result {
+        self.settle_now(
+            delivery,
+            &encode::composite(REJECTED, &[Encoded(&error.encode())]),
+        )
+    }
+
+    /// Handles a complete message.
+    #[inline]
+    fn receive(&mut self, delivery: Delivery, message: &[u8]) -> Result {
+        let (session, _) = self.wire.session(delivery.channel)?;
+        let fixed = match session.link(delivery.handle)? {
+            Link::Incoming(Incoming {
+                target: Target::Fixed(address),
+                ..
+            }) => Some(&*address),
+            Link::Incoming(Incoming {
+                target: Target::Management(name),
+                ..
+            }) => {
+                let source = Source::Management(name.clone());
+                return self.manage(delivery, &source, message);
+            }
+            _ => None,
+        };
+        let open = channel_of(&mut self.channels, delivery.channel)?;
+        let mut returns = Returns::default();
+        let published = with_publish(fixed, message, &mut self.intake.properties, |publish| {
+            Ok(match delivery.unsettled_id {
+                Some(_) => open.publish(&mut self.client, publish, &mut returns),
+                None => open.publish_unconfirmed(&mut self.client, publish, &mut returns),
+            }?)
+        });
+        match published {
+            // A link without an address goes on to serve the other addresses.
+            Err(error)
+                if error.scope == Scope::Link
+                    && fixed.is_none()
+                    && delivery.unsettled_id.is_some() =>
+            {
+                return self.reject(delivery, &error);
+            }
+            other => other?,
+        }
+        let is_for_queue = fixed.is_some_and(|it| it.queue().is_some());
+        if let Some(id) = delivery.unsettled_id {
+            session
+                .unconfirmed
+                .push_back((!returns.is_unroutable).then_some(id));
+        }
+        if returns.is_unroutable {
+            self.settle_now(delivery, RELEASED)?;
+            if is_for_queue {
+                let error = Error::link(RESOURCE_DELETED, "the link's queue was deleted");
+                self.detach_link(delivery.channel, delivery.handle, &error);
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs a request to the management node, and responds on the link with `source`.
+    fn manage(&mut self, delivery: Delivery, source: &Source, message: &[u8]) -> Result {
+        self.flush();
+        let mut links = self.wire.session(delivery.channel)?.0.links.iter();
+        let Some((&handle, _)) =
+            links.find(|(_, link)| matches!(link, Link::Outgoing(it) if it.source == *source))
+        else {
+            return Err(Error::link(
+                ILLEGAL_STATE,
+                "a management link needs a receiver of the same name",
+            ));
+        };
+        let steps = self.steps.get_or_insert_default();
+        if steps.response.is_none() {
+            steps.response = Some(
+                steps
+                    .request
+                    .run(&mut self.client, &self.channels, message)?,
+            );
+            let at = steps.request.durable_at;
+            self.end_step(at)?;
+        }
+        let steps = self.steps.take().unwrap_or_default();
+        self.settle_now(delivery, ACCEPTED)?;
+        let (session, out) = self.wire.session(delivery.channel)?;
+        let progress = Progress {
+            handle,
+            ..Progress::default()
+        };
+        let head = steps.response.as_deref().unwrap_or_default();
+        session.send(
+            out,
+            Transfer {
+                progress,
+                head,
+                ..Transfer::default()
+            },
+        );
+        self.end_sessions(steps.request.unauthorized);
+        Ok(())
+    }
+}
+
+/// Converts a message for the `fixed` address, or for its own, and passes it to `publish`.
+#[inline]
+fn with_publish(
+    fixed: Option<&Address<'_>>,
+    message: &[u8],
+    properties: &mut Vec<u8>,
+    publish: impl FnOnce(&Publish<'_>) -> Result,
+) -> Result {
+    let malformed = |why: Malformed| Error::link(DECODE_ERROR, why.0);
+    let sections = Sections::parse(message).map_err(malformed)?;
+    let body = inbound::convert(&sections, properties).map_err(malformed)?;
+    let [_, _, to, subject] = sections.properties.fields()?;
+    let address = match fixed {
+        Some(address) => address,
+        None => &Address::parse(to.text().unwrap_or_default(), false)?,
+    };
+    let routing_key = address
+        .key
+        .as_deref()
+        .map(str::as_bytes)
+        .or(subject.bytes())
+        .unwrap_or_default();
+    publish(&Publish {
+        exchange: address.exchange.as_bytes(),
+        routing_key,
+        mandatory: !(address.exchange.is_empty() && is_reply_queue(routing_key)),
+        immediate: false,
+        properties,
+        body: &body,
+    })
+}

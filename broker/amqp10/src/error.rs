@@ -1,0 +1,111 @@
+//! Errors, and the endpoint that each one ends.
+
+use leveret_amqp10_codec::{Malformed, Value, descriptor, encode};
+use leveret_node::session::Fault;
+use leveret_protocol::ReplyCode;
+
+pub const DECODE_ERROR: &str = "amqp:decode-error";
+pub const FORCED: &str = "amqp:connection:forced";
+pub const FRAMING_ERROR: &str = "amqp:connection:framing-error";
+pub const HANDLE_IN_USE: &str = "amqp:session:handle-in-use";
+pub const ILLEGAL_STATE: &str = "amqp:illegal-state";
+pub const INVALID_FIELD: &str = "amqp:invalid-field";
+pub const LIMIT_EXCEEDED: &str = "amqp:resource-limit-exceeded";
+pub const NOT_IMPLEMENTED: &str = "amqp:not-implemented";
+pub const RESOURCE_DELETED: &str = "amqp:resource-deleted";
+pub const SIZE_EXCEEDED: &str = "amqp:link:message-size-exceeded";
+pub const UNATTACHED_HANDLE: &str = "amqp:session:unattached-handle";
+pub const UNAUTHORIZED: &str = "amqp:unauthorized-access";
+
+/// A description of this size fits into the smallest frame that a client may ask for.
+const TEXT_BYTES_MAX: usize = 400;
+
+pub type Result<T = ()> = std::result::Result<T, Error>;
+
+/// The endpoint that an error ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// None: the frame waits for the node, and is then handled again.
+    Wait,
+    Link,
+    Session,
+    Connection,
+}
+
+#[derive(Debug)]
+pub struct Error {
+    pub scope: Scope,
+    pub condition: &'static str,
+    pub text: String,
+}
+
+impl Error {
+    pub fn link(condition: &'static str, text: impl Into<String>) -> Error {
+        let mut text = text.into();
+        let end = (0..=TEXT_BYTES_MAX).rfind(|at| text.is_char_boundary(*at));
+        text.truncate(end.unwrap_or(0));
+        Error {
+            scope: Scope::Link,
+            condition,
+            text,
+        }
+    }
+
+    pub fn session(condition: &'static str, text: impl Into<String>) -> Error {
+        Error::link(condition, text).ending(Scope::Session)
+    }
+
+    pub fn connection(condition: &'static str, text: impl Into<String>) -> Error {
+        Error::link(condition, text).ending(Scope::Connection)
+    }
+
+    pub fn wait() -> Error {
+        Error {
+            scope: Scope::Wait,
+            condition: "",
+            text: String::new(),
+        }
+    }
+
+    /// Changes the scope of an error that does not wait.
+    pub fn ending(self, scope: Scope) -> Error {
+        if self.scope == Scope::Wait {
+            self
+        } else {
+            Error { scope, ..self }
+        }
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        let fields = [
+            Value::Symbol(self.condition.as_bytes()),
+            self.text.as_str().into(),
+        ];
+        encode::composite(descriptor::ERROR, &fields)
+    }
+}
+
+impl From<Malformed> for Error {
+    fn from(malformed: Malformed) -> Error {
+        Error::connection(DECODE_ERROR, malformed.0)
+    }
+}
+
+impl From<Fault> for Error {
+    fn from(fault: Fault) -> Error {
+        let condition = match fault.code {
+            _ if fault.waits => return Error::wait(),
+            ReplyCode::ConnectionForced => return Error::connection(FORCED, fault.text),
+            ReplyCode::InternalError => {
+                return Error::connection("amqp:internal-error", fault.text);
+            }
+            ReplyCode::AccessRefused => UNAUTHORIZED,
+            ReplyCode::NotFound => "amqp:not-found",
+            ReplyCode::ResourceLocked => "amqp:resource-locked",
+            ReplyCode::NotAllowed => "amqp:not-allowed",
+            ReplyCode::NotImplemented => NOT_IMPLEMENTED,
+            _ => "amqp:precondition-failed",
+        };
+        Error::link(condition, fault.text)
+    }
+}

@@ -1,0 +1,99 @@
+//! The filter set of a source: stream offsets, filter values, and the property and SQL filters of
+//! AMQP Filter Expressions 1.0.
+
+mod expression;
+mod sql;
+
+use leveret_amqp10_codec::descriptor::{
+    APPLICATION_PROPERTIES_FILTER, PROPERTIES_FILTER, SQL_FILTER, code_of,
+};
+use leveret_amqp10_codec::{Value, encode};
+use leveret_node::session::MessageFilter;
+use leveret_protocol::FieldTable;
+
+use crate::error::{Error, INVALID_FIELD, Result};
+use crate::message::table::to_table;
+use expression::{Conditions, Expression, Operator, Scalar};
+
+/// The limit on the filters of a source, and on the fields of a property filter.
+const ENTRIES_MAX: usize = 16;
+
+/// The filters that the broker applies.
+pub struct Filters {
+    /// The encoded filter set, without the filters that the broker does not know.
+    pub effective: Vec<u8>,
+    /// The consumer's arguments.
+    pub arguments: FieldTable,
+    pub conditions: Option<Box<dyn MessageFilter>>,
+}
+
+fn invalid(text: impl std::fmt::Display) -> Error {
+    Error::link(INVALID_FIELD, format!("invalid filter: {text}"))
+}
+
+impl Filters {
+    pub fn parse(set: Value<'_>) -> Result<Filters> {
+        if set.pairs().count() > ENTRIES_MAX {
+            return Err(invalid(format!(
+                "a source has at most {ENTRIES_MAX} filters"
+            )));
+        }
+        let (mut effective, mut arguments, mut conditions) = (Vec::new(), Vec::new(), Vec::new());
+        for (name, filter) in set.pairs() {
+            // Some clients leave out the descriptor, and rely on the name.
+            let (descriptor, value) = filter.described().unwrap_or((name, filter));
+            let mut argument = |name: &'static str| arguments.push((name.into(), value));
+            match (code_of(descriptor), descriptor.text()) {
+                (_, Some("rabbitmq:stream-offset-spec")) => argument("x-stream-offset"),
+                (_, Some("rabbitmq:stream-filter")) => argument("x-stream-filter"),
+                (_, Some("rabbitmq:stream-match-unfiltered")) => {
+                    argument("x-stream-match-unfiltered")
+                }
+                (Some(SQL_FILTER), _) => {
+                    conditions.push(sql::parse(value.text().unwrap_or_default()).map_err(invalid)?);
+                }
+                (Some(code @ (PROPERTIES_FILTER | APPLICATION_PROPERTIES_FILTER)), _) => {
+                    if !(1..=ENTRIES_MAX).contains(&value.pairs().count()) {
+                        return Err(invalid(format!(
+                            "a property filter has 1 to {ENTRIES_MAX} fields"
+                        )));
+                    }
+                    for (field, reference) in value.pairs() {
+                        conditions.push(property_condition(code, field, reference)?);
+                    }
+                }
+                _ => continue,
+            }
+            effective.push((name, filter));
+        }
+        Ok(Filters {
+            effective: encode::map(effective),
+            arguments: to_table(Value::read(&mut &encode::map(arguments)[..])?)?,
+            conditions: (!conditions.is_empty()).then(|| Box::new(Conditions(conditions)) as _),
+        })
+    }
+}
+
+fn property_condition(filter: u64, field: Value<'_>, reference: Value<'_>) -> Result<Expression> {
+    let name = field
+        .text()
+        .ok_or_else(|| invalid("a field name is no string"))?;
+    let field = match filter {
+        PROPERTIES_FILTER => Expression::property(name).map_err(invalid)?,
+        _ => Expression::Application(name.to_owned()),
+    };
+    let (operator, reference) = match reference {
+        Value::Null => return Ok(Expression::IsNull(field.into()).negated()),
+        Value::Str([b'&', rest @ ..]) => match rest {
+            [b'p', b':', prefix @ ..] => (Operator::StartsWith, Value::Str(prefix)),
+            [b's', b':', suffix @ ..] => (Operator::EndsWith, Value::Str(suffix)),
+            [b'&', ..] => (Operator::Equal, Value::Str(rest)),
+            _ => return Err(invalid("a string that starts with & needs &p:, &s: or &&")),
+        },
+        _ => (Operator::Equal, reference),
+    };
+    Ok(field.with(
+        operator,
+        Expression::Literal(Scalar::of(reference).into_owned()),
+    ))
+}

@@ -1,0 +1,114 @@
+//! Encodes the deliveries and confirms of the client's session.
+
+use leveret_amqp10_codec::{Value, put_frame};
+use leveret_node::session::{Content, Encoder, Outgoing, Output, Recipient};
+
+use crate::error::{Error, ILLEGAL_STATE, Result};
+use crate::link::{Progress, Transfer, handle_of};
+use crate::message::outbound;
+use crate::session::{ACCEPTED, REJECTED, Session};
+
+/// A scratch buffer with more capacity is freed after use.
+const SCRATCH_BYTES_MAX: usize = 256 << 10;
+
+/// The output of a connection, and the sessions that write to it.
+#[derive(Debug, Default)]
+pub struct Wire {
+    pub output: Output,
+    /// The sessions, by channel.
+    pub sessions: Vec<Option<Box<Session>>>,
+    /// The start of the message that is being delivered.
+    pub scratch: Vec<u8>,
+}
+
+impl Wire {
+    #[inline]
+    pub fn session(&mut self, channel: u16) -> Result<(&mut Session, &mut Output)> {
+        match self.sessions.get_mut(usize::from(channel)) {
+            Some(Some(session)) => Ok((session, &mut self.output)),
+            _ => Err(Error::connection(
+                ILLEGAL_STATE,
+                format!("channel {channel} has no session"),
+            )),
+        }
+    }
+
+    pub fn send(&mut self, channel: u16, code: u64, fields: &[Value<'_>]) {
+        put_frame(self.output.buffer(), channel, code, fields);
+    }
+}
+
+impl Encoder for Wire {
+    #[inline]
+    fn is_full(&self) -> bool {
+        self.output.is_full()
+    }
+
+    fn deliver(&mut self, outgoing: &Outgoing<'_>) {
+        let session = self.sessions.get_mut(usize::from(outgoing.channel - 1));
+        let (Some(Some(session)), Recipient::Consumer(consumer)) = (session, outgoing.recipient)
+        else {
+            return;
+        };
+        self.scratch.clear();
+        let stored = outgoing.message.properties();
+        let rest = outbound::convert(
+            outgoing.content,
+            stored,
+            outgoing.redelivered,
+            &mut self.scratch,
+        );
+        let transfer = Transfer {
+            progress: Progress {
+                handle: handle_of(consumer),
+                tag: Some(outgoing.delivery_tag),
+                ..Progress::default()
+            },
+            head: &self.scratch,
+            body: (!rest.body.is_empty()).then_some(outgoing.message),
+            footer: rest.footer,
+            leased_at: rest.first_acquirer_at.filter(|_| outgoing.is_leased),
+        };
+        session.send(&mut self.output, transfer);
+        if self.scratch.capacity() > SCRATCH_BYTES_MAX {
+            self.scratch = Vec::new();
+        }
+    }
+
+    fn confirm(&mut self, number: u16, first: u64, last: u64) {
+        if let Ok((session, out)) = self.session(number - 1) {
+            session.confirm(out, last - first + 1, ACCEPTED);
+        }
+    }
+
+    fn reject(&mut self, number: u16, first: u64, last: u64) {
+        if let Ok((session, out)) = self.session(number - 1) {
+            session.confirm(out, last - first + 1, REJECTED);
+        }
+    }
+
+    /// A message returns only to the [`Returns`] of its publish, as direct replies are not mandatory.
+    fn unroutable(&mut self, _: u16, _: &str, _: Content<'_>) {}
+}
+
+/// The output of one publish, which sends nothing but the return of its message.
+#[derive(Default)]
+pub struct Returns {
+    pub is_unroutable: bool,
+}
+
+impl Encoder for Returns {
+    fn is_full(&self) -> bool {
+        true
+    }
+
+    fn deliver(&mut self, _: &Outgoing<'_>) {}
+
+    fn confirm(&mut self, _: u16, _: u64, _: u64) {}
+
+    fn reject(&mut self, _: u16, _: u64, _: u64) {}
+
+    fn unroutable(&mut self, _: u16, _: &str, _: Content<'_>) {
+        self.is_unroutable = true;
+    }
+}
