@@ -117,6 +117,8 @@ struct QueueRecord {
     /// See [`QueueInfo::is_rabbitmq_4`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     rabbitmq_4: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    paused: bool,
     #[serde(default)]
     arguments: Arguments,
     #[serde(default)]
@@ -327,6 +329,7 @@ impl QueueRecord {
             group: info.group,
             max_priority,
             rabbitmq_4: info.is_rabbitmq_4(),
+            paused: info.is_paused(),
             arguments: info.arguments.clone(),
             declared_by: info.declared_by.clone(),
         }
@@ -430,7 +433,7 @@ impl QueueRecord {
             exclusive_owner: self.exclusive_owner,
             mirrored: false,
             group: self.group,
-            arguments: self.arguments.with_rabbitmq_4(self.rabbitmq_4),
+            arguments: self.arguments.with_marks(self.rabbitmq_4, self.paused),
             declared_by: self.declared_by,
             policy: None,
             operator_policy: None,

@@ -28,8 +28,11 @@ pub struct Arguments(FieldTable, Option<Box<Hidden>>);
 enum Hidden {
     /// The plugin type of an exchange.
     Plugin(PluginRecord),
-    /// The queue behaves as in RabbitMQ 4.
-    RabbitMq4,
+    /// The marks of a queue, of which at least one is set.
+    Queue {
+        is_rabbitmq_4: bool,
+        is_paused: bool,
+    },
 }
 
 impl Arguments {
@@ -70,16 +73,43 @@ impl Arguments {
     pub(crate) fn plugin(&self) -> Option<&PluginRecord> {
         match self.1.as_deref()? {
             Hidden::Plugin(plugin) => Some(plugin),
-            Hidden::RabbitMq4 => None,
+            Hidden::Queue { .. } => None,
         }
     }
 
     pub(crate) fn is_rabbitmq_4(&self) -> bool {
-        self.1.as_deref() == Some(&Hidden::RabbitMq4)
+        matches!(
+            self.1.as_deref(),
+            Some(Hidden::Queue {
+                is_rabbitmq_4: true,
+                ..
+            })
+        )
+    }
+
+    pub(crate) fn is_paused(&self) -> bool {
+        matches!(
+            self.1.as_deref(),
+            Some(Hidden::Queue {
+                is_paused: true,
+                ..
+            })
+        )
     }
 
     pub(crate) fn with_rabbitmq_4(self, is_on: bool) -> Arguments {
-        Arguments(self.0, is_on.then(|| Box::new(Hidden::RabbitMq4)))
+        self.with_marks(is_on, false)
+    }
+
+    pub(crate) fn with_marks(self, is_rabbitmq_4: bool, is_paused: bool) -> Arguments {
+        let marks = Hidden::Queue {
+            is_rabbitmq_4,
+            is_paused,
+        };
+        Arguments(
+            self.0,
+            (is_rabbitmq_4 || is_paused).then(|| Box::new(marks)),
+        )
     }
 
     pub(crate) fn with_plugin(self, plugin: Option<PluginRecord>) -> Arguments {

@@ -45,7 +45,7 @@ impl Command {
             Command::ClearGlobalParameter(clear) => &clear.name,
             _ => return Ok(()),
         };
-        if *name == crate::placement::PARAMETER {
+        if *name == crate::placement::PARAMETER || *name == super::pause::PARAMETER {
             let text = format!("the global parameter {name} is reserved");
             return Err(Refusal::precondition(text));
         }

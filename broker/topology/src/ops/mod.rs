@@ -7,6 +7,7 @@ pub(crate) mod exchanges;
 pub(crate) mod nodes;
 mod parameters;
 mod pattern_version;
+mod pause;
 mod plugin_version;
 mod policies;
 pub(crate) mod queues;
@@ -62,6 +63,11 @@ impl Topology {
                 if command.is_placement_change() && self.has_placement() =>
             {
                 self.apply_placement_change(index, set)
+            }
+            Command::SetGlobalParameter(set)
+                if set.name == pause::PARAMETER && self.keeps_given() =>
+            {
+                self.apply_set_paused(set)
             }
             Command::SetGlobalParameter(command) => self.apply_set_global_parameter(command),
             Command::ClearGlobalParameter(command) => self.apply_clear_global_parameter(command),
