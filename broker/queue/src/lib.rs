@@ -24,6 +24,7 @@ pub mod entry;
 #[doc(hidden)]
 pub mod fuzzing;
 mod link;
+pub mod listing;
 mod machine;
 pub mod memory;
 mod queue;

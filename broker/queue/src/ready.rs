@@ -15,6 +15,7 @@ mod lost;
 mod order;
 mod pack;
 mod peek;
+mod pick;
 mod refill;
 mod relocate;
 mod seek;

@@ -87,6 +87,11 @@ const TWO_PRIORITIES: u32 = 1 << 29;
 /// The remaining bits hold the limit. With all of them set, there is none.
 const NO_LIMIT: u32 = TWO_PRIORITIES - 1;
 
+/// The top bits of a `max_length` that mark [`Settings::with_pause`].
+const PAUSE: u64 = 0b10 << 62;
+/// The remaining bits hold the limit. With all of them set, there is none.
+const NO_LENGTH: u64 = (1 << 62) - 1;
+
 /// The lowest priority that [`Priorities::Two`] counts as high.
 pub(crate) const HIGH_PRIORITY: u8 = 5;
 
@@ -140,6 +145,26 @@ impl Settings {
             },
             Some(priorities),
         )
+    }
+
+    /// These settings with deliveries paused or not. A paused queue still accepts, expires and drops
+    /// messages. The mark is kept in `max_length`, which is capped below 2^62.
+    #[must_use]
+    pub fn with_pause(mut self, is_paused: bool) -> Settings {
+        self.max_length = self.max_length.map(|n| n.min(NO_LENGTH - 1));
+        if is_paused {
+            self.max_length = Some(PAUSE | self.max_length.unwrap_or(NO_LENGTH));
+        }
+        self
+    }
+
+    /// Splits the mark of [`Settings::with_pause`] from the length limit.
+    pub(crate) fn split_pause(mut self) -> (Settings, bool) {
+        let marked = self.max_length.filter(|n| n & !NO_LENGTH == PAUSE);
+        if let Some(marked) = marked {
+            self.max_length = Some(marked & NO_LENGTH).filter(|n| *n != NO_LENGTH);
+        }
+        (self, marked.is_some())
     }
 
     /// The settings of the queue that keeps a delayed exchange's messages. It takes those of

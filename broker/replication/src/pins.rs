@@ -32,7 +32,9 @@ impl Pins {
 
     fn add(&self, segments: Segments) -> SegmentPin {
         let segments = Arc::new(segments);
-        self.0.lock().push(Arc::downgrade(&segments));
+        let mut pins = self.0.lock();
+        pins.retain(|pin| pin.strong_count() > 0);
+        pins.push(Arc::downgrade(&segments));
         SegmentPin {
             _segments: segments,
         }

@@ -45,6 +45,6 @@ pub(crate) fn settings(queue: &QueueInfo) -> Settings {
     match queue.operator_policy.as_deref() {
         Some(HOLD_POLICY) => settings.held(),
         Some(PAUSE_POLICY) => settings.paused(),
-        _ => settings,
+        _ => settings.with_pause(queue.is_paused()),
     }
 }

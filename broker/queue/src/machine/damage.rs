@@ -172,6 +172,7 @@ fn drop_tracked(queue: &mut Queue, run: &Run, ctx: &mut Ctx<'_>) {
             .and_then(|dead| dead.take_unread(run.first)),
     );
     taken.extend(queue.parked.as_mut().and_then(|it| it.remove(run.first)));
+    taken.extend(queue.reserved.as_mut().and_then(|it| it.remove(run.first)));
     for hot in &taken {
         queue.leave(hot, Reason::Damaged, ctx);
     }

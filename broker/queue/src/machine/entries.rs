@@ -156,7 +156,7 @@ impl Machine {
                 if queue.settings.overflow == Overflow::DropHead {
                     return None;
                 }
-                let mut takes = if queue.ready.is_empty() && !armed {
+                let mut takes = if queue.ready.is_empty() && !armed && !queue.is_paused {
                     queue.consumers.takes()
                 } else {
                     0

@@ -14,6 +14,7 @@ mod export;
 mod lead;
 mod leader;
 mod paging;
+mod picks;
 mod recovery;
 mod shed;
 
@@ -220,7 +221,7 @@ impl QueueRef<'_> {
 
     /// Whether the queue is empty and a consumer of priority 0 or higher could take a message.
     pub fn has_demand(&self) -> bool {
-        self.depth().ready == 0 && self.0.consumers.is_any_ready()
+        self.depth().ready == 0 && !self.0.is_paused && self.0.consumers.is_any_ready()
     }
 
     /// Its consumers, for listings.

@@ -189,6 +189,23 @@ impl Dead {
         stuck.into_iter().map(|letter| &letter.hot)
     }
 
+    pub fn unsorted_stuck(&self) -> impl Iterator<Item = &Hot> {
+        let stuck = self.letters.values().filter(|it| it.stuck.is_some());
+        stuck
+            .take(self.stuck().0 as usize)
+            .map(|letter| &letter.hot)
+    }
+
+    pub(super) fn is_stuck(&self, seq: Seq) -> bool {
+        self.letters.get(&seq).is_some_and(|it| it.stuck.is_some())
+    }
+
+    pub(super) fn is_in_flight(&self, seq: Seq) -> bool {
+        self.letters
+            .get(&seq)
+            .is_some_and(|it| it.attempt.is_some())
+    }
+
     /// See [`crate::Machine::dead_letter_state`].
     pub fn state_of(&self, seq: Seq) -> Option<(Vec<Obstacle>, TargetFilter)> {
         let letter = self.letters.get(&seq)?;

@@ -56,7 +56,8 @@ impl Queue {
         let parked = self.parked.as_ref().map_or(0, |parked| parked.len());
         let letters = self.dead.as_ref().map_or(0, |dead| dead.len());
         let mut account = self.tally.account();
-        account.waiting = self.ready.messages() + unacked + parked + letters;
+        account.waiting =
+            self.ready.messages() + unacked + parked + letters + self.reserved_depth().0;
         account
     }
 }

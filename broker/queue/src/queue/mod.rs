@@ -4,7 +4,7 @@
 //! `dead`: pending dead letters; `consumers`: attach, release and requeue; `stream`:
 //! non-destructive reads; `reading`: reads that do not wait for the disk; `requeue`: large requeues
 //! in slices; `purge`: dropping all ready messages; `parked`: messages that wait for a time, in a
-//! `delay_queue` or for a `retry`.
+//! `delay_queue` or for a `retry`; `reserved`: messages that an operator moves.
 
 mod ahead;
 mod consumers;
@@ -18,6 +18,7 @@ mod parked;
 mod purge;
 mod reading;
 mod requeue;
+mod reserved;
 mod retry;
 mod stream;
 
@@ -127,6 +128,8 @@ pub(crate) struct Queue {
     pub had_consumer: bool,
     /// The replica records that the queue has had a consumer.
     pub use_noted: bool,
+    /// An operator has paused the deliveries.
+    pub is_paused: bool,
     /// The additional state of a stream.
     pub stream: Option<Box<Stream>>,
     /// Its deduplication keys, once it has had one.
@@ -135,6 +138,7 @@ pub(crate) struct Queue {
     reading: Option<Box<Reading>>,
     /// Messages that wait for a time.
     pub parked: Option<Box<Parked>>,
+    pub reserved: Option<Box<reserved::Reserved>>,
     /// Unacked messages that are being requeued in slices.
     returning: Vec<Returning>,
     ttls: Ttls,
@@ -183,6 +187,7 @@ pub(crate) struct Ctx<'a> {
 impl Queue {
     pub fn new(id: QueueId, settings: Settings, now_ms: u64) -> Self {
         let (settings, priorities) = settings.unmarked();
+        let (settings, is_paused) = settings.split_pause();
         Queue {
             id,
             ready: Ready::new(settings.max_priority).with_order(priorities),
@@ -192,6 +197,8 @@ impl Queue {
             keys: None,
             reading: None,
             parked: None,
+            reserved: None,
+            is_paused,
             returning: Vec::new(),
             next_seq: 1,
             admitted: (0, 0),
@@ -237,10 +244,11 @@ impl Queue {
         };
         let returning = self.returning_messages().min(unacked);
         let (parked, parked_bytes) = self.parked_ready();
+        let (reserved, reserved_bytes) = self.reserved_depth();
         Depth {
-            ready: self.ready.messages() + returning + parked,
+            ready: self.ready.messages() + returning + parked + reserved,
             unacked: unacked - returning,
-            ready_bytes: self.ready.bytes() + parked_bytes,
+            ready_bytes: self.ready.bytes() + parked_bytes + reserved_bytes,
             unacked_bytes,
             consumers: self.consumers.attached,
         }
@@ -295,6 +303,8 @@ impl Queue {
     /// Applies changed settings. Priority levels stay as declared.
     pub fn set(&mut self, settings: Settings, now_ms: u64) {
         let (settings, _) = settings.unmarked();
+        let (settings, is_paused) = settings.split_pause();
+        self.is_paused = is_paused;
         if settings.expires_ms != self.settings.expires_ms {
             self.used(now_ms);
         }
@@ -341,6 +351,9 @@ impl Queue {
     }
 
     fn try_run(&mut self, ctx: &mut Ctx<'_>) -> Result<(), StoreError> {
+        if self.reserved.is_some() {
+            self.expire_reservations(ctx.now_ms, ctx);
+        }
         self.send_waiting(ctx)?;
         if self.settings.is_delay_queue() {
             return self.run_delay_queue(ctx);
@@ -349,6 +362,7 @@ impl Queue {
             return Ok(());
         }
         let mut finished = match self.stream {
+            _ if self.is_paused => true,
             Some(_) => self.read_out(ctx)?,
             None => self.deliver(ctx)?,
         };
@@ -475,6 +489,10 @@ impl Queue {
             return Ok(None);
         }
         self.used(ctx.now_ms);
+        if self.is_paused {
+            self.counters.got_empty += 1;
+            return Ok(None);
+        }
         let is_at_front = self.returning.is_empty()
             && match self.bounded(ctx, Queue::load_front).0 {
                 Err(error) if error.is_deferred() => false,
@@ -554,8 +572,13 @@ impl Queue {
         dead.chain(self.parked_hot())
     }
 
+    /// The parked and the reserved messages.
     pub fn parked_hot(&self) -> impl Iterator<Item = &Hot> {
-        self.parked.iter().flat_map(|parked| parked.hot())
+        let reserved = self.reserved.iter().flat_map(|reserved| reserved.hot());
+        self.parked
+            .iter()
+            .flat_map(|parked| parked.hot())
+            .chain(reserved)
     }
 
     /// Recounts the journaled messages, to verify `journaled_messages`.
@@ -577,6 +600,7 @@ impl Queue {
         self.ready.relocate(seq, to)
             || self.dead.as_mut().is_some_and(|d| d.relocate(seq, to))
             || self.parked.as_mut().is_some_and(|p| p.relocate(seq, to))
+            || self.reserved.as_mut().is_some_and(|r| r.relocate(seq, to))
     }
 
     /// Updates the locations of unacked messages. `seqs` must be sorted.

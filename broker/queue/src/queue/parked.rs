@@ -115,6 +115,14 @@ impl Parked {
         self.items.values().map(|item| &item.hot)
     }
 
+    pub(super) fn range(&self, seqs: Range<Seq>) -> impl Iterator<Item = &Hot> {
+        self.items.range(seqs).map(|(_, item)| &item.hot)
+    }
+
+    pub(super) fn due_ms(&self, seq: Seq) -> Option<u64> {
+        self.items.get(&seq).map(|item| item.due_ms)
+    }
+
     pub fn hot_mut(&mut self) -> impl Iterator<Item = &mut Hot> {
         self.items.values_mut().map(|item| &mut item.hot)
     }

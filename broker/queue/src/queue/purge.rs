@@ -64,6 +64,7 @@ impl Queue {
     /// settled messages have left. Its size therefore does not depend on the backlog.
     pub fn purge(&mut self, ctx: &mut Ctx<'_>) -> u64 {
         self.finish_requeue(ctx);
+        self.expire_reservations(u64::MAX, ctx);
         self.put_back_due();
         self.unpark_all();
         let count = self.ready.messages();

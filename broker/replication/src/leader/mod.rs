@@ -22,6 +22,7 @@
 mod accounts;
 mod actions;
 mod capture;
+mod change;
 mod check;
 mod checkpoint;
 mod damage;
@@ -47,6 +48,7 @@ mod throttle;
 mod views;
 mod window;
 
+pub use self::change::PendingChange;
 pub use handover::DeadLetterPause;
 pub use repair::Copies;
 pub use rounds::{CONCURRENT_FLOWS, Flow};

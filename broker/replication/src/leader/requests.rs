@@ -356,7 +356,7 @@ impl ReplicatedGroup {
     }
 
     /// Runs `then` once everything that the queue machine has done so far is committed.
-    fn when_committed(
+    pub(super) fn when_committed(
         &self,
         leading: &mut LeaderState,
         session: SessionId,

@@ -199,6 +199,13 @@ impl Session {
         self.submit_batch(entry, settles, notify, refused, false, false)
     }
 
+    /// The sequence number of a consumer's unacked delivery, unless the consumer has lost it.
+    pub fn unacked_seq(&self, slot: ConsumerSlot, number: u64) -> Option<leveret_queue::Seq> {
+        let mut inner = self.inner.lock();
+        let held = inner.consumer(slot.key())?.held.get(number)?;
+        (held.number != 0).then_some(held.seq)
+    }
+
     /// Like [`Session::submit`], on behalf of a client.
     ///
     /// `is_awaited` means that the client waits for confirms: of all messages in `entry`, or of

@@ -1,0 +1,138 @@
+//! The machine's part in the message tools: listing messages, and reserving and removing listed ones.
+
+use std::ops::Range;
+
+use super::{Effects, Machine, QueueRef};
+use crate::account::Reason;
+use crate::listing::{Listing, Pick, State};
+use crate::queue::{Ctx, Queue};
+use crate::{ConsumerSlot, Message, QueueId, Seq, Store};
+
+impl QueueRef<'_> {
+    /// A number above those of all its messages.
+    pub fn next_seq(&self) -> Seq {
+        self.0.next_seq
+    }
+
+    /// The number of the oldest message, and its time if it is in memory. Of a consumer's unacked
+    /// messages, only the first delivery counts.
+    pub fn oldest(&self) -> Option<(Seq, Option<u64>)> {
+        let queue = self.0;
+        let holders = queue.consumers.iter().filter(|_| queue.stream.is_none());
+        let others = holders
+            .filter_map(|(_, consumer)| consumer.held().next())
+            .chain(queue.parked.iter().filter_map(|it| it.hot().next()))
+            .chain(queue.reserved.iter().filter_map(|it| it.hot().next()))
+            .chain(queue.dead.iter().flat_map(|it| it.unsorted_stuck()));
+        let all = queue
+            .ready
+            .firsts()
+            .chain(others.map(|hot| (hot.seq, Some(hot))));
+        let (seq, hot) = all.min_by_key(|(seq, _)| *seq)?;
+        Some((
+            seq,
+            hot.and_then(|hot| hot.message.as_ref())
+                .map(Message::time_ms),
+        ))
+    }
+}
+
+impl Machine {
+    fn listable(&self, id: QueueId) -> Option<&Queue> {
+        let queue = self.queues.get(&id)?;
+        (!self.is_armed() && !queue.is_rearranging()).then_some(queue)
+    }
+
+    /// Lists the waiting messages at the start of `seqs`, in up to twice `pieces_max` single messages
+    /// or runs. The ascending numbers in `unacked` are also listed if a consumer has them.
+    ///
+    /// Returns `None` if the queue is unknown, or while it is unsettled which messages wait.
+    pub fn list(
+        &self,
+        id: QueueId,
+        seqs: Range<Seq>,
+        pieces_max: usize,
+        unacked: &[Seq],
+    ) -> Option<Listing> {
+        let queue = self.listable(id)?;
+        let mut listing = Listing::new(id, seqs, pieces_max, queue.redelivered_below);
+        queue.list(&mut listing);
+        if !unacked.is_empty() && queue.stream.is_none() {
+            let held = queue
+                .consumers
+                .iter()
+                .flat_map(|(_, consumer)| consumer.held());
+            for hot in held
+                .filter(|hot| unacked.binary_search(&hot.seq).is_ok())
+                .take(unacked.len())
+            {
+                listing.add_hot(hot, State::Unacked);
+            }
+        }
+        Some(listing)
+    }
+
+    /// The sequence number of a consumer's unacked delivery.
+    pub fn unacked_seq(&mut self, id: QueueId, slot: ConsumerSlot, number: u64) -> Option<Seq> {
+        let consumer = self.queues.get_mut(&id)?.consumers.find(slot)?;
+        consumer
+            .held_in(number, number.checked_add(1)?)
+            .next()
+            .map(|hot| hot.seq)
+    }
+
+    /// Keeps the ascending `picks` from consumers until `until_ms`, in place of the earlier ones of
+    /// `job`. Returns the numbers of those that still waited.
+    ///
+    /// Returns `None` if the caller must list them again: another job has one, or it was relocated.
+    pub fn reserve(
+        &mut self,
+        (id, job): (QueueId, u64),
+        picks: &[Pick],
+        until_ms: u64,
+        now_ms: u64,
+        store: &dyn Store,
+        effects: &mut Effects,
+    ) -> Option<Vec<Seq>> {
+        self.with_picks(id, picks, now_ms, store, effects, |queue, ctx| {
+            queue.reserve(job, picks, until_ms, ctx)
+        })?
+    }
+
+    /// Removes those of the ascending `picks` that wait, reserved or not, and ends the reservations
+    /// of `job`. Returns `false` if the call must be repeated.
+    pub fn remove_picks(
+        &mut self,
+        (id, job): (QueueId, u64),
+        picks: &[Pick],
+        reason: Reason,
+        now_ms: u64,
+        store: &dyn Store,
+        effects: &mut Effects,
+    ) -> bool {
+        let is_done = self.with_picks(id, picks, now_ms, store, effects, |queue, ctx| {
+            queue.remove_picks(job, picks, reason, ctx)
+        });
+        is_done == Some(true)
+    }
+
+    fn with_picks<R>(
+        &mut self,
+        id: QueueId,
+        picks: &[Pick],
+        now_ms: u64,
+        store: &dyn Store,
+        effects: &mut Effects,
+        change: impl FnOnce(&mut Queue, &mut Ctx<'_>) -> R,
+    ) -> Option<R> {
+        if self.listable(id)?.stream.is_some() || !picks.is_sorted_by(|a, b| a.seq < b.seq) {
+            return None;
+        }
+        self.with(id, now_ms, store, effects, |queue, ctx| {
+            let result = change(queue, ctx);
+            queue.used(now_ms);
+            queue.run(ctx);
+            result
+        })
+    }
+}

@@ -1,0 +1,195 @@
+//! Messages that are kept from consumers while an operator's job copies them.
+//!
+//! A reservation is not logged. It ends with the job's next step, at its deadline or with the leader,
+//! and a message that is not removed then has its position, flag and count as before.
+
+use std::collections::BTreeMap;
+
+use super::{Ctx, Queue};
+use crate::account::Reason;
+use crate::listing::{Listing, Pick, State};
+use crate::ready::Hot;
+use crate::{Location, Seq};
+
+#[derive(Debug)]
+struct Item {
+    hot: Hot,
+    job: u64,
+    until_ms: u64,
+    /// The due time of a message that was parked.
+    due_ms: Option<u64>,
+}
+
+/// The reserved messages of a queue. They count as ready.
+#[derive(Debug, Default)]
+pub(crate) struct Reserved {
+    items: BTreeMap<Seq, Item>,
+    bytes: u64,
+    /// No reservation ends before this time.
+    next_ms: u64,
+}
+
+impl Reserved {
+    pub fn hot(&self) -> impl Iterator<Item = &Hot> {
+        self.items.values().map(|item| &item.hot)
+    }
+
+    pub fn remove(&mut self, seq: Seq) -> Option<Hot> {
+        let hot = self.items.remove(&seq)?.hot;
+        self.bytes -= u64::from(hot.size);
+        Some(hot)
+    }
+
+    /// Points to where a message is now. Returns `false` if it is not reserved.
+    pub(super) fn relocate(&mut self, seq: Seq, to: Location) -> bool {
+        self.items
+            .get_mut(&seq)
+            .map(|item| item.hot.moved(to))
+            .is_some()
+    }
+}
+
+impl Queue {
+    /// The number and the body bytes of the reserved messages.
+    pub(super) fn reserved_depth(&self) -> (u64, u64) {
+        self.reserved
+            .as_ref()
+            .map_or((0, 0), |it| (it.items.len() as u64, it.bytes))
+    }
+
+    /// Whether messages are between two lists, so that a listing would be wrong.
+    pub fn is_rearranging(&self) -> bool {
+        let is_parking = self
+            .parked
+            .as_ref()
+            .is_some_and(|it| !it.restored.is_empty());
+        is_parking || !self.returning.is_empty() || self.has_marks()
+    }
+
+    /// Adds the messages that no consumer has.
+    pub fn list(&self, listing: &mut Listing) {
+        self.ready.list(listing);
+        if let Some(parked) = &self.parked {
+            let state = match self.settings.is_delay_queue() {
+                true => State::Ready,
+                false => State::Retrying,
+            };
+            listing.add_ascending(parked.range(listing.seqs()), state);
+        }
+        if let Some(reserved) = &self.reserved {
+            let items = reserved.items.range(listing.seqs());
+            listing.add_ascending(items.map(|(_, item)| &item.hot), State::Ready);
+        }
+        for hot in self.dead.iter().flat_map(|dead| dead.unsorted_stuck()) {
+            listing.add_hot(hot, State::Stuck);
+        }
+    }
+
+    /// See [`crate::Machine::reserve`].
+    pub fn reserve(
+        &mut self,
+        job: u64,
+        picks: &[Pick],
+        until_ms: u64,
+        ctx: &mut Ctx<'_>,
+    ) -> Option<Vec<Seq>> {
+        self.unreserve(|item| item.job == job, ctx);
+        let is_taken = |it: &Reserved| picks.iter().any(|pick| it.items.contains_key(&pick.seq));
+        if self.reserved.as_deref().is_some_and(is_taken) || self.ready.has_relocated(picks) {
+            return None;
+        }
+        let ready = self.ready.take_picks(picks, &self.returns);
+        let parked = picks.iter().filter_map(|pick| {
+            let parked = self.parked.as_mut()?;
+            let due_ms = parked.due_ms(pick.seq);
+            Some((parked.remove(pick.seq)?, due_ms))
+        });
+        let reserved = self.reserved.get_or_insert_default();
+        for (hot, due_ms) in ready.into_iter().map(|hot| (hot, None)).chain(parked) {
+            reserved.bytes += u64::from(hot.size);
+            reserved.items.insert(
+                hot.seq,
+                Item {
+                    hot,
+                    job,
+                    until_ms,
+                    due_ms,
+                },
+            );
+        }
+        // A stuck letter keeps its place in its line, where no consumer gets it.
+        let is_stuck = |seq| self.dead.as_ref().is_some_and(|dead| dead.is_stuck(seq));
+        let seqs = picks.iter().map(|pick| pick.seq);
+        Some(
+            seqs.filter(|seq| reserved.items.contains_key(seq) || is_stuck(*seq))
+                .collect(),
+        )
+    }
+
+    /// See [`crate::Machine::remove_picks`].
+    pub fn remove_picks(
+        &mut self,
+        job: u64,
+        picks: &[Pick],
+        reason: Reason,
+        ctx: &mut Ctx<'_>,
+    ) -> bool {
+        let (mut taken, mut is_done) = (self.ready.take_picks(picks, &self.returns), true);
+        for &Pick { seq, .. } in picks {
+            taken.extend(self.reserved.as_mut().and_then(|it| it.remove(seq)));
+            taken.extend(self.parked.as_mut().and_then(|it| it.remove(seq)));
+            if let Some(dead) = &mut self.dead {
+                match dead.is_in_flight(seq) {
+                    true => is_done &= !dead.is_stuck(seq),
+                    false => taken.extend(dead.take_unread(seq)),
+                }
+            }
+        }
+        taken.sort_unstable_by_key(|hot| hot.seq);
+        for hot in &taken {
+            self.leave(hot, reason, ctx);
+        }
+        self.unreserve(|item| item.job == job, ctx);
+        is_done
+    }
+
+    /// Ends the reservations whose deadline is `now_ms` or earlier, and sets the timer for the others.
+    pub(super) fn expire_reservations(&mut self, now_ms: u64, ctx: &mut Ctx<'_>) {
+        if self
+            .reserved
+            .as_ref()
+            .is_some_and(|it| it.next_ms <= now_ms)
+        {
+            self.unreserve(|item| item.until_ms <= now_ms, ctx);
+        }
+        if let Some(reserved) = &self.reserved {
+            self.ring(reserved.next_ms, ctx);
+        }
+    }
+
+    fn unreserve(&mut self, ends: impl Fn(&Item) -> bool, ctx: &Ctx<'_>) {
+        let Some(mut reserved) = self.reserved.take() else {
+            return;
+        };
+        let mut back = Vec::new();
+        for (seq, item) in std::mem::take(&mut reserved.items) {
+            if !ends(&item) {
+                reserved.items.insert(seq, item);
+                continue;
+            }
+            reserved.bytes -= u64::from(item.hot.size);
+            match item.due_ms {
+                Some(due_ms) => self
+                    .parked
+                    .get_or_insert_default()
+                    .insert(item.hot, due_ms, ctx.store),
+                None => back.push(item.hot),
+            }
+        }
+        self.ready.return_picks(back);
+        if let Some(next_ms) = reserved.items.values().map(|item| item.until_ms).min() {
+            reserved.next_ms = next_ms;
+            self.reserved = Some(reserved);
+        }
+    }
+}
