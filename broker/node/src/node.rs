@@ -40,6 +40,7 @@ pub struct Node {
     pub(crate) queue_reports: Arc<QueueReports>,
     pub(crate) definitions: Arc<Definitions>,
     pub(crate) backup: Arc<Backup>,
+    pub(crate) messages: Arc<crate::messages::Messages>,
     pub(crate) event_exchange: Arc<EventExchange>,
     pub(crate) sessions: Arc<Sessions>,
     pub(crate) incoming: Arc<crate::resources::incoming::IncomingBodies>,
@@ -100,6 +101,11 @@ impl Node {
     #[inline]
     pub fn definitions(&self) -> &Arc<Definitions> {
         &self.definitions
+    }
+
+    /// The tools that search, move and delete messages.
+    pub fn messages(&self) -> &Arc<crate::messages::Messages> {
+        &self.messages
     }
 
     /// The node's part in backup and restore.

@@ -1,5 +1,6 @@
 //! The registry of this node's open connections, and their traffic counters.
 
+pub(crate) mod unacked;
 mod vhost;
 
 use std::net::{Ipv4Addr, SocketAddr};
@@ -196,6 +197,7 @@ pub struct Connections {
     closing: AtomicBool,
     /// Counts in-process connections, to give each a port number.
     in_process: AtomicU16,
+    pub(crate) unacked: unacked::UnackedQueries,
 }
 
 impl Connections {

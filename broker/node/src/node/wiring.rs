@@ -8,6 +8,7 @@ use crate::admin::{Admin, Controlled, Observed};
 use crate::cluster::ClusterNode;
 use crate::damage::{Damage, Scrubber};
 use crate::formation::Formation;
+use crate::messages::Messages;
 use crate::placement::ReplicaCommands;
 use crate::queues::local::QueueGroup;
 use crate::session::Sessions;
@@ -43,6 +44,7 @@ impl Node {
         );
         Node {
             queue_reports: Arc::new(QueueReports::new(&base, &queues)),
+            messages: Arc::new(Messages::new(&base, &rules, &queues, &metadata)),
             backup: Arc::new(Backup::new(&base, &queues, &metadata)),
             event_exchange: Arc::new(EventExchange::new(&base, &queues, &metadata, &definitions)),
             sessions: Arc::new(Sessions::new(&base, &rules, &queues, &metadata, &incoming)),

@@ -271,16 +271,7 @@ impl GroupHandle<'_> {
 
     /// Runs [`leveret_queue::Machine::clock_changed`], if this node serves the queues.
     pub(crate) fn clock_changed(self, now_ms: u64) {
-        match self {
-            Self::Local(queues, group) => {
-                let ((), follow_up) = group.with(|machine, _, _| machine.clock_changed(now_ms));
-                queues.run_follow_up(follow_up, now_ms);
-            }
-            Self::Replicated(group) => {
-                let replica = group.replica();
-                replica.with_leading_machine(now_ms, |machine, _| machine.clock_changed(now_ms));
-            }
-        }
+        self.change(now_ms, |machine, _| machine.clock_changed(now_ms));
     }
 
     /// Runs [`leveret_queue::Machine::sweep_keys`], if this node serves the queues.
@@ -295,6 +286,22 @@ impl GroupHandle<'_> {
                 has_more
             }
             Self::Replicated(group) => group.replica().sweep_keys(is_deleted, now_ms),
+        }
+    }
+
+    /// Like [`Self::with_machine`], for work that has effects. The caller must hold no lock.
+    pub(crate) fn change<R>(
+        self,
+        now_ms: u64,
+        work: impl FnOnce(&mut leveret_queue::Machine, &mut leveret_queue::Effects) -> R,
+    ) -> Option<R> {
+        match self {
+            Self::Local(queues, group) => {
+                let (result, follow_up) = group.with(|machine, _, effects| work(machine, effects));
+                queues.run_follow_up(follow_up, now_ms);
+                Some(result)
+            }
+            Self::Replicated(group) => group.replica().with_leading_machine(now_ms, work),
         }
     }
 

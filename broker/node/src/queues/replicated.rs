@@ -143,6 +143,35 @@ impl Queues {
         Some(GroupMember { cluster, member })
     }
 
+    /// Calls `ask` with the peer that leads a queue, or with `None` if this node serves it, until it
+    /// returns an answer. A change of leader therefore only delays an operator's request.
+    ///
+    /// Gives up after `timeout`, and at once if the queue is deleted or lacks a majority. Blocks, so
+    /// runtime threads must not call it.
+    pub fn ask_leader<T>(
+        &self,
+        queue: &leveret_topology::QueueInfo,
+        timeout: Duration,
+        mut ask: impl FnMut(Option<u64>) -> Option<T>,
+    ) -> Option<T> {
+        let (deadline, mut pause) = (leveret_host::now() + timeout, Duration::from_millis(1));
+        loop {
+            let answer = match self.replicated_group(queue.group) {
+                Some(group) if group.is_cut_off() => return None,
+                Some(group) => group
+                    .leader()
+                    .and_then(|id| ask((id != group.cluster.groups.id()).then_some(id))),
+                None => ask(None),
+            };
+            let is_late = leveret_host::now() >= deadline || self.base.stop().is_requested();
+            if answer.is_some() || is_late || self.base.topology().queue_by_id(queue.id).is_none() {
+                return answer;
+            }
+            leveret_host::thread::sleep(pause);
+            pause = (2 * pause).min(Duration::from_millis(50));
+        }
+    }
+
     /// This node's session with a replicated group. `None` for a local group.
     #[inline]
     pub fn session(&self, group: GroupId) -> Option<&Arc<Session>> {

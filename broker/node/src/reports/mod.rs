@@ -1,5 +1,6 @@
 //! Read-only queries on queues for operators: statistics, leaders, replicas and peeks.
 
+mod ages;
 mod codec;
 mod dedup;
 mod retries;
@@ -21,6 +22,8 @@ use crate::{Base, Queues};
 
 /// Timeout for a leader's answer to a request for one queue's stats.
 const VIEW_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time for which such a request waits for a new leader, before the queue is shown as down.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The body of a `Views` request that asks for stuck dead letters. It needs cluster version 6.
 const STUCK_REQUEST: &[u8] = b"stuck";
@@ -29,6 +32,7 @@ const STUCK_REQUEST: &[u8] = b"stuck";
 pub struct QueueReports {
     base: Arc<Base>,
     queues: Arc<Queues>,
+    oldest: ages::OldestMessages,
 }
 
 impl QueueReports {
@@ -36,6 +40,7 @@ impl QueueReports {
         QueueReports {
             base: Arc::clone(base),
             queues: Arc::clone(queues),
+            oldest: Default::default(),
         }
     }
 
@@ -70,17 +75,16 @@ impl QueueReports {
             GroupHandle::Local(_, group) => return group.view(id),
             GroupHandle::Replicated(group) => group,
         };
-        let (cluster, leader) = (group.cluster, group.leader()?);
-        if leader == cluster.groups.id() {
-            return group.replica().view(id);
-        }
         let mut request = id.to_le_bytes().to_vec();
         request.extend_from_slice(&queue.group.to_le_bytes());
-        let answer =
-            cluster
-                .rpc
-                .request_blocking(leader, RequestKind::View, &request, VIEW_TIMEOUT)?;
-        decode_views(&answer).pop()
+        self.queues.ask_leader(queue, ELECTION_TIMEOUT, |peer| {
+            let Some(peer) = peer else {
+                return group.replica().view(id);
+            };
+            let rpc = &group.cluster.rpc;
+            decode_views(&rpc.request_blocking(peer, RequestKind::View, &request, VIEW_TIMEOUT)?)
+                .pop()
+        })
     }
 
     /// Answers a peer's request (`queue u64, group u32`) for the stats of a queue that this node
@@ -185,6 +189,7 @@ impl QueueReports {
     pub(crate) fn answer_views(&self, request: &[u8]) -> Vec<u8> {
         match request {
             retries::RETRY_REPORTS_REQUEST => self.encode_retry_reports(),
+            _ if request.starts_with(ages::AGES_REQUEST) => self.answer_ages(request),
             STUCK_REQUEST => serde_json::to_vec(&self.stuck_reports()).unwrap_or_default(),
             _ => self.encode_views(),
         }

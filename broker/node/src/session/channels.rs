@@ -110,6 +110,9 @@ impl ClientSession {
         channels: &Channels<C>,
         requester: &Sender<(OwnerId, Vec<ChannelReport>)>,
     ) {
+        for query in self.base.connections().unacked.open() {
+            each(channels).for_each(|channel| channel.report_unacked(self.id, &query));
+        }
         let open = each(channels).filter(|channel| !channel.is_closing());
         let reports =
             open.map(|it| it.report(self.confirms.unconfirmed(it.number(), it.generation())));

@@ -8,6 +8,7 @@ use leveret_topology::OwnerId;
 
 use super::peers::Peers;
 use crate::resources::incoming::IncomingBodies;
+use crate::search::Finder;
 use crate::{Base, InFlightBudget, MetadataLog, Queues, ReplyRoutes, Rules};
 
 /// All that a protocol needs of a node to create a [`ClientSession`](super::ClientSession).
@@ -17,6 +18,7 @@ pub struct Sessions {
     pub(super) queues: Arc<Queues>,
     pub(super) metadata: Arc<MetadataLog>,
     pub(super) incoming: Arc<IncomingBodies>,
+    pub(super) finder: Arc<Finder>,
     pub(crate) peers: Peers,
     pub(crate) reply_routes: Arc<ReplyRoutes>,
     pub(crate) in_flight_budget: InFlightBudget,
@@ -44,6 +46,7 @@ impl Sessions {
             queues: Arc::clone(queues),
             metadata: Arc::clone(metadata),
             incoming: Arc::clone(incoming),
+            finder: Arc::new(Finder::new(base, queues)),
             peers: Peers::new(base),
             reply_routes: Arc::default(),
             in_flight_budget: InFlightBudget::new(

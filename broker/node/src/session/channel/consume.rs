@@ -313,6 +313,12 @@ impl SessionChannel {
         out: &mut dyn Encoder,
     ) -> Result<bool, Fault> {
         client.await_metadata()?;
+        if let Some(name) = name
+            .strip_prefix(super::inspect::PEEK_PREFIX)
+            .filter(|_| no_ack)
+        {
+            return self.peek(client, name, out);
+        }
         // A rerun keeps the queue of the first run, because the name may refer to another queue by
         // now.
         let queue = match &self.fetching {

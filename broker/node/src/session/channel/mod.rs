@@ -3,6 +3,7 @@
 mod consume;
 mod credit;
 mod deliver;
+mod inspect;
 mod intercept;
 mod mover;
 mod publish;
@@ -62,6 +63,8 @@ pub struct SessionChannel {
     attaching_credit: Option<Box<credit::Credit>>,
     /// The queue of a basic.get that waits for an answer.
     fetching: Option<Arc<QueueInfo>>,
+    /// The queue of the last peek, and the sequence number at which the next one starts.
+    peeked: (QueueId, u64),
     /// The route that was computed last may have delay queues.
     may_delay: bool,
     flow: Flow,
@@ -85,6 +88,7 @@ impl SessionChannel {
             attaching: None,
             attaching_credit: None,
             fetching: None,
+            peeked: (0, 0),
             may_delay: false,
             flow: Flow::default(),
         }

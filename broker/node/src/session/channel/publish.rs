@@ -241,7 +241,7 @@ impl SessionChannel {
     }
 
     /// Parses the `expiration` property: milliseconds in decimal digits.
-    fn expiration(text: &[u8]) -> Result<u64, Fault> {
+    pub(crate) fn expiration(text: &[u8]) -> Result<u64, Fault> {
         let invalid = |why: String| {
             Fault::precondition(format!(
                 "invalid expiration '{}': {why}",

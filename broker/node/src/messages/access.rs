@@ -1,0 +1,159 @@
+//! The permissions of the message tools, which are those of consuming and publishing.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leveret_auth::Identity;
+use leveret_topology::{Actor, INTERNAL_USER, Permission, QueueInfo, Refusal, Resource, Topology};
+
+use super::{Messages, Result};
+use crate::search::unavailable;
+
+const BACKEND_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The user on whose behalf a message tool runs.
+#[derive(Clone, Debug)]
+pub struct Caller {
+    name: String,
+    pub(super) may_impersonate: bool,
+    identity: Option<Arc<Identity>>,
+}
+
+impl Caller {
+    /// The user of the CLI, who may do everything.
+    pub fn operator() -> Caller {
+        Caller {
+            name: INTERNAL_USER.to_owned(),
+            may_impersonate: true,
+            identity: None,
+        }
+    }
+
+    /// A user who has logged in. With an `identity`, an external backend decides the permissions.
+    pub fn user(name: &str, tags: &[String], identity: Option<Arc<Identity>>) -> Caller {
+        let may_impersonate = tags
+            .iter()
+            .any(|tag| tag == "impersonator" || tag == "administrator");
+        Caller {
+            name: name.to_owned(),
+            may_impersonate,
+            identity,
+        }
+    }
+
+    /// Only the operator may take messages from the queue of another connection.
+    pub(super) fn check_not_exclusive(&self, queue: &QueueInfo) -> Result<()> {
+        match queue.is_exclusive() && self.name != INTERNAL_USER {
+            true => Err(Refusal::locked(queue.resource())),
+            false => Ok(()),
+        }
+    }
+
+    pub(super) fn check_user_id(&self, user_id: Option<&[u8]>) -> Result<()> {
+        match user_id.is_none_or(|id| self.may_impersonate || id == self.name.as_bytes()) {
+            true => Ok(()),
+            false => Err(Refusal::access(format!(
+                "user '{}' may not publish the user_id of another user",
+                self.name
+            ))),
+        }
+    }
+}
+
+impl Messages {
+    pub(super) fn check_read(&self, caller: &Caller, vhost: &str, queue: &str) -> Result<()> {
+        self.authorize(caller, vhost, &|topology, actor| {
+            topology.check_permission(actor, Resource::queue(vhost, queue), Permission::Read)
+        })
+    }
+
+    pub(super) fn check_write(&self, caller: &Caller, vhost: &str, exchange: &str) -> Result<()> {
+        self.authorize(caller, vhost, &|topology, actor| {
+            topology.check_permission(
+                actor,
+                Resource::exchange(vhost, exchange),
+                Permission::Write,
+            )
+        })
+    }
+
+    pub(super) fn check_publish(
+        &self,
+        caller: &Caller,
+        vhost: &str,
+        exchange: &str,
+        key: &[u8],
+    ) -> Result<()> {
+        self.authorize(caller, vhost, &|topology, actor| {
+            topology
+                .check_publish(actor, vhost, exchange, key)
+                .map(drop)
+        })
+    }
+
+    /// Whether a message of the caller may name this exchange and key. The exchange need not exist.
+    pub(super) fn may_name(
+        &self,
+        caller: &Caller,
+        vhost: &str,
+        exchange: &str,
+        key: &[u8],
+    ) -> Result<bool> {
+        let checked = self.authorize(caller, vhost, &|topology, actor| {
+            topology.check_permission(
+                actor,
+                Resource::exchange(vhost, exchange),
+                Permission::Write,
+            )?;
+            let info = topology.exchange(vhost, exchange);
+            info.map_or(Ok(()), |info| {
+                topology.check_topic_permission(actor, info, key, Permission::Write)
+            })
+        });
+        match checked {
+            Err(refusal) if refusal.reply_code == leveret_protocol::ReplyCode::AccessRefused => {
+                Ok(false)
+            }
+            other => other.map(|()| true),
+        }
+    }
+
+    /// Runs a check, again after each decision that it has lacked from an external backend.
+    fn authorize(
+        &self,
+        caller: &Caller,
+        vhost: &str,
+        check: &dyn Fn(&Topology, &Actor<'_>) -> Result<()>,
+    ) -> Result<()> {
+        let check = || {
+            let topology = self.base.topology();
+            topology
+                .check_vhost_access(&caller.name, vhost)
+                .map_err(|it| Refusal::access(it.text))?;
+            check(
+                &topology,
+                &Actor {
+                    user: &caller.name,
+                    connection: None,
+                    variables: &[],
+                },
+            )
+        };
+        let Some((identity, auth)) = caller.identity.as_ref().zip(self.rules.auth()) else {
+            return check();
+        };
+        loop {
+            let result = identity.scope(check);
+            if !identity.has_unresolved() {
+                return result;
+            }
+            let (identity, (sender, answers)) =
+                (Arc::clone(identity), crossbeam_channel::bounded(1));
+            let _task =
+                auth.spawn(async move { sender.send(identity.resolve().await.is_ok()).is_ok() });
+            if leveret_host::sync::receive(&answers, BACKEND_TIMEOUT) != Some(true) {
+                return Err(unavailable("an authentication backend failed; see the log"));
+            }
+        }
+    }
+}

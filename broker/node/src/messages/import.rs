@@ -1,0 +1,116 @@
+//! Imports JSON Lines into a queue. A request with a bad line imports nothing.
+
+use std::sync::Arc;
+
+use leveret_protocol::PropertiesRef;
+use leveret_topology::{QueueInfo, Refusal};
+use serde::Deserialize;
+use serde_json::json;
+
+use super::publish::{Destination, Publisher};
+use super::{Caller, Messages, Result, lines};
+use crate::search::Content;
+
+/// The limit on the messages of one request.
+const MESSAGES_MAX: usize = 100_000;
+/// The bytes of a content header frame besides the properties.
+const HEADER_FRAME_BYTES: usize = 20;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Import {
+    lines: String,
+    /// The number of the first line in its file.
+    first_line: Option<u32>,
+    #[serde(default)]
+    dry_run: bool,
+}
+
+impl Messages {
+    pub(super) fn import(
+        &self,
+        caller: &Caller,
+        queue: &Arc<QueueInfo>,
+        import: &Import,
+    ) -> Result {
+        let destination = Destination::Queue(queue.name.to_string());
+        let publisher = Publisher {
+            tools: self,
+            caller,
+            source: queue,
+            destination: &destination,
+        };
+        publisher.check_destination()?;
+        let (mut numbers, mut contents) = (Vec::new(), Vec::new());
+        for (number, line) in
+            (u64::from(import.first_line.unwrap_or(1))..).zip(import.lines.lines())
+        {
+            let line = line.trim_start_matches('\u{feff}');
+            if line.trim().is_empty() {
+                continue;
+            }
+            if contents.len() == MESSAGES_MAX {
+                return Err(Refusal::precondition(format!(
+                    "one request may import at most {MESSAGES_MAX} messages"
+                )));
+            }
+            let content = self.check_line(&publisher, line);
+            contents.push(content.map_err(|it| {
+                Refusal::new(it.reply_code, format!("line {number}: {}", it.text))
+            })?);
+            numbers.push(number);
+        }
+        if import.dry_run {
+            // The import itself is recorded, and so is a refusal.
+            leveret_audit::recorded_elsewhere();
+            return Ok(json!({"messages": contents.len()}));
+        }
+        let mut stored = Vec::new();
+        let result = publisher.publish(&Vec::from_iter(&contents), &mut stored);
+        leveret_audit::note(&format!("messages={}", stored.len()));
+        result.map_err(|it| {
+            let missing = (0..)
+                .zip(&numbers)
+                .find(|(at, _)| stored.get(*at) != Some(at));
+            let (at, number) = missing.unwrap_or((0, &0));
+            let later = stored.len() - at;
+            Refusal::new(
+                it.reply_code,
+                format!(
+                    "line {number}: {}. The earlier lines and {later} later ones are imported",
+                    it.text
+                ),
+            )
+        })?;
+        Ok(json!({"messages": stored.len()}))
+    }
+
+    /// Refuses a message that a client could not publish.
+    fn check_line(&self, publisher: &Publisher<'_>, line: &str) -> Result<Content> {
+        let content = lines::decode(line, &publisher.source.name).map_err(Refusal::precondition)?;
+        let (body_max, frame_max) = (
+            self.queues.message_bytes_max(),
+            self.base.config().limits.frame_max,
+        );
+        if content.body.len() as u64 > body_max {
+            return Err(Refusal::precondition(format!(
+                "the payload exceeds max_message_size, {body_max} bytes"
+            )));
+        }
+        let plain = PropertiesRef::new(&content.properties).without_original();
+        // Nothing validates an original, which can name any user.
+        if plain.is_some() && !publisher.caller.may_impersonate {
+            return Err(Refusal::access(
+                "only an administrator or impersonator may import the field 'original'",
+            ));
+        }
+        let properties = plain.as_deref().unwrap_or(&content.properties);
+        if frame_max > 0 && properties.len() + HEADER_FRAME_BYTES > frame_max as usize {
+            return Err(Refusal::precondition(format!(
+                "the properties exceed frame_max, {frame_max} bytes"
+            )));
+        }
+        publisher.route(&content)?;
+        Ok(content)
+    }
+}

@@ -1,0 +1,189 @@
+//! Runs one replay, move, copy or delete.
+//!
+//! The first pass checks every match and changes nothing. The second reserves a batch, publishes
+//! its copies, and removes the messages whose copies are committed.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use leveret_audit::Pending;
+use leveret_host::Age;
+use leveret_topology::{QueueInfo, QueueType, Refusal};
+use parking_lot::Mutex;
+
+use super::jobs::{Order, Status};
+use super::publish::{Destination, Publisher};
+use super::{Caller, Messages, Result, record};
+use crate::search::{Mode, Page, Removal, Scan, unavailable};
+
+/// The limit on the queues that a status names.
+const DESTINATIONS_MAX: usize = 100;
+/// The batches a second of a job with a rate limit.
+const BATCHES_A_SECOND: u64 = 10;
+
+pub(super) struct Job {
+    pub tools: Arc<Messages>,
+    pub caller: Caller,
+    pub status: Arc<Mutex<Status>>,
+    pub started: Instant,
+    /// Identifies the job's reservations.
+    pub number: u64,
+    pub queue: Arc<QueueInfo>,
+    pub order: Order,
+    pub destination: Option<Destination>,
+}
+
+impl Job {
+    pub fn publisher(&self) -> Option<Publisher<'_>> {
+        let destination = self.destination.as_ref()?;
+        Some(Publisher {
+            tools: &self.tools,
+            caller: &self.caller,
+            source: &self.queue,
+            destination,
+        })
+    }
+
+    pub fn run(self, audit: Option<Pending>) {
+        let result = self.check().and_then(|scan| match self.order.dry_run {
+            true => Ok(()),
+            false => self.execute(scan),
+        });
+        let state = match result {
+            Err(_) => "failed",
+            Ok(()) if self.is_cancelled() => "cancelled",
+            Ok(()) => "done",
+        };
+        if let Some(mut pending) = audit {
+            let status = self.status.lock();
+            pending.note(&format!(
+                "job={} messages={} state={state}",
+                status.id, status.done
+            ));
+            drop(status);
+            record(pending, &result);
+        }
+        let mut status = self.status.lock();
+        status.state = state;
+        status.error = result.err().map(|refusal| refusal.text);
+        status.ended_at = Some(self.tools.wall_ms());
+    }
+
+    fn is_cancelled(&self) -> bool {
+        self.status.lock().is_cancelled
+    }
+
+    fn next_page(&self, scan: &mut Scan) -> Result<Page> {
+        if self.tools.base.stop().is_requested() {
+            return Err(unavailable("the node is stopping"));
+        }
+        self.tools
+            .check_read(&self.caller, &self.queue.vhost, &self.queue.name)?;
+        scan.elapsed_ms = self.started.age().as_millis() as u64;
+        self.tools.finder.next_page(&self.queue, scan)
+    }
+
+    /// Counts and routes the matches. Returns a scan from the first of them to the last.
+    fn check(&self) -> Result<Scan> {
+        let mut scan = Scan::new(self.order.filter.clone(), 0);
+        scan.limit = self.order.limit.map_or(u64::MAX, u64::from);
+        let (mut first, mut end, mut matched) = (u64::MAX, 0, 0);
+        while !scan.is_finished() && !self.is_cancelled() {
+            let page = self.next_page(&mut scan)?;
+            for found in &page.found {
+                (first, end, matched) = (first.min(found.seq), found.seq + 1, matched + 1);
+                let Some(publisher) = self.publisher() else {
+                    continue;
+                };
+                let routed = publisher.route(&found.content).map_err(|it| {
+                    let text = format!(
+                        "cannot {} message {}: {}. Nothing was changed",
+                        self.order.action, found.seq, it.text
+                    );
+                    Refusal::new(it.reply_code, text)
+                })?;
+                let destinations = &mut self.status.lock().destinations;
+                for queue in routed.queues {
+                    if let Some(count) = destinations.get_mut(&*queue.name) {
+                        *count += 1;
+                    } else if destinations.len() < DESTINATIONS_MAX {
+                        destinations.insert(queue.name.to_string(), 1);
+                    }
+                }
+            }
+            let mut status = self.status.lock();
+            status.scanned += page.scanned;
+            (status.total, status.matched) = (page.total, matched);
+        }
+        Ok(Scan {
+            seqs: first..end,
+            limit: matched,
+            ..scan
+        })
+    }
+
+    fn execute(&self, mut scan: Scan) -> Result<()> {
+        self.status.lock().state = "running";
+        let (rate, mut left) = (self.order.rate.map_or(u64::MAX, u64::from), scan.limit);
+        // A stream keeps the messages that are replayed from it.
+        let removes = self.order.action != "copy" && self.queue.kind != QueueType::Stream;
+        if removes {
+            scan.mode = Mode::Reserve(self.number);
+        }
+        if self.destination.is_some() {
+            scan.body.end = u32::MAX;
+        }
+        let mut next_batch = leveret_host::now();
+        while left > 0 && !scan.seqs.is_empty() {
+            let pause = next_batch.saturating_duration_since(leveret_host::now());
+            if self.tools.finder.wait(pause, || self.is_cancelled()) {
+                break;
+            }
+            let began = leveret_host::now();
+            scan.limit = left.min(rate.div_ceil(BATCHES_A_SECOND));
+            let found = self.next_page(&mut scan)?.found;
+            let (mut stored, mut published) = (Vec::new(), Ok(()));
+            match self.publisher() {
+                Some(publisher) => {
+                    published = publisher.publish(
+                        &Vec::from_iter(found.iter().map(|it| &it.content)),
+                        &mut stored,
+                    )
+                }
+                None => stored.extend(0..found.len()),
+            }
+            if removes && !found.is_empty() {
+                let messages = stored.iter().map(|at| (found[*at].seq, found[*at].size));
+                self.remove(messages.collect())?;
+            }
+            self.status.lock().done += stored.len() as u64;
+            published?;
+            left -= found.len() as u64;
+            next_batch = began + Duration::from_secs_f64(found.len() as f64 / rate as f64);
+        }
+        Ok(())
+    }
+
+    fn remove(&self, messages: Vec<(u64, u32)>) -> Result<()> {
+        let (count, is_move) = (messages.len(), self.destination.is_some());
+        let removed = self.tools.finder.remove(
+            &self.queue,
+            Removal {
+                job: self.number,
+                messages,
+                is_move,
+            },
+        );
+        removed.map_err(|it| {
+            let outcome = if is_move {
+                "were copied, and may also be left in the queue"
+            } else {
+                "may have been deleted"
+            };
+            Refusal::new(
+                it.reply_code,
+                format!("{}. Another {count} messages {outcome}", it.text),
+            )
+        })
+    }
+}

@@ -1,0 +1,254 @@
+//! The message tools of the CLI and the HTTP API: search, replay, move, copy, delete, export, import
+//! and pause.
+//!
+//! Both interfaces pass the same JSON to [`Messages::run`], which checks the permissions and writes
+//! the audit trail. Everything here blocks, so runtime threads must not call it. See
+//! `docs/internals/message-tools.md`.
+
+mod access;
+mod import;
+mod job;
+mod jobs;
+mod lines;
+mod publish;
+mod read;
+mod show;
+mod unacked;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leveret_audit::{Action, Origin, Pending, Verdict, Via};
+use leveret_cluster::version::V6;
+use leveret_protocol::ReplyCode;
+use leveret_topology::{Command, QueueId, QueueInfo, Refusal};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+pub use self::access::Caller;
+use crate::rpc::RequestKind;
+use crate::search::{Finder, unavailable};
+use crate::{Base, MetadataLog, Queues, Rules};
+
+type Result<T = Value> = std::result::Result<T, Refusal>;
+
+/// The start of a `Command` request that carries a [`PeerQuery`]. It needs cluster version 6.
+const QUERY_TAG: &[u8] = b"messages\n";
+/// The limit on the JSON of a request other than an import.
+const REQUEST_BYTES_MAX: usize = 1 << 20;
+/// The time for which a request waits for a metadata lease.
+const METADATA_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A question about one queue that every node answers for itself.
+#[derive(Serialize, Deserialize)]
+enum PeerQuery {
+    Jobs { cancel: Option<String> },
+    Unacked { limit: usize },
+}
+
+/// The message tools of a node.
+pub struct Messages {
+    base: Arc<Base>,
+    rules: Arc<Rules>,
+    queues: Arc<Queues>,
+    metadata: Arc<MetadataLog>,
+    finder: Finder,
+    jobs: jobs::Jobs,
+}
+
+impl Messages {
+    pub(crate) fn new(
+        base: &Arc<Base>,
+        rules: &Arc<Rules>,
+        queues: &Arc<Queues>,
+        metadata: &Arc<MetadataLog>,
+    ) -> Messages {
+        Messages {
+            base: Arc::clone(base),
+            rules: Arc::clone(rules),
+            queues: Arc::clone(queues),
+            metadata: Arc::clone(metadata),
+            finder: Finder::new(base, queues),
+            jobs: jobs::Jobs::default(),
+        }
+    }
+
+    /// Whether an operation is left out of the audit trail. None of these changes anything.
+    pub fn is_query(operation: &str) -> bool {
+        matches!(operation, "search" | "summary" | "unacked" | "jobs" | "job")
+    }
+
+    /// Runs an operation on a queue. `request` and the result are the JSON of the HTTP API.
+    ///
+    /// # Errors
+    /// Refuses with 403 or 404 as AMQP does, with 406 for invalid input, and with 541 if a later
+    /// attempt may succeed.
+    pub fn run(
+        self: &Arc<Self>,
+        caller: &Caller,
+        (vhost, name): (&str, &str),
+        operation: &str,
+        request: &[u8],
+    ) -> Result {
+        let run = || {
+            let queue = self.find_queue(caller, vhost, name, operation)?;
+            match operation {
+                "import" => self.import(caller, &queue, &parse(request)?),
+                _ if request.len() > REQUEST_BYTES_MAX => {
+                    Err(Refusal::precondition("the request is longer than 1 MiB"))
+                }
+                "search" => self.search(&queue, &parse(request)?),
+                "summary" => self.summarize(&queue, &parse(request)?),
+                "export" => self.export(&queue, &parse(request)?),
+                "unacked" => self.list_unacked(&queue, &parse(request)?),
+                "start" => self.start_job(caller, queue, parse(request)?),
+                "jobs" => Ok(self.list_jobs(&queue, None).into()),
+                "job" | "cancel" => {
+                    self.find_job(&queue, &parse::<String>(request)?, operation == "cancel")
+                }
+                "pause" | "resume" => self.set_paused(caller, &queue, operation == "pause"),
+                _ => Err(Refusal::precondition(format!(
+                    "unknown operation '{operation}'"
+                ))),
+            }
+        };
+        if Self::is_query(operation) {
+            return run();
+        }
+        let mut pending = self.audit(operation, vhost, name);
+        let result = pending.run(run);
+        record(pending, &result);
+        result
+    }
+
+    /// Starts an entry of the audit trail for the request that this thread runs.
+    fn audit(&self, operation: &str, vhost: &str, queue: &str) -> Pending {
+        let origin =
+            leveret_audit::current_origin().unwrap_or_else(|| Origin::new(Via::Cli, "", ""));
+        Pending::new(
+            self.base.audit(),
+            origin,
+            Action::on_queue(&format!("messages.{operation}"), vhost, queue),
+        )
+    }
+
+    fn find_queue(
+        &self,
+        caller: &Caller,
+        vhost: &str,
+        name: &str,
+        operation: &str,
+    ) -> Result<Arc<QueueInfo>> {
+        self.finder.check_version()?;
+        self.await_metadata()?;
+        if self.base.topology().vhost(vhost).is_none() {
+            return Err(Refusal::new(
+                ReplyCode::NotFound,
+                format!("no vhost '{vhost}'"),
+            ));
+        }
+        match operation {
+            "import" => self.check_publish(caller, vhost, "", name.as_bytes())?,
+            _ => self.check_read(caller, vhost, name)?,
+        }
+        let topology = self.base.topology();
+        crate::backup::check_not_held(&topology, vhost).map_err(|it| unavailable(it.text))?;
+        topology.expect_queue(vhost, name).cloned()
+    }
+
+    fn await_metadata(&self) -> Result<()> {
+        let is_current = || self.metadata.metadata_is_current(self.base.now_ms());
+        let is_cut_off = || {
+            self.queues
+                .cluster()
+                .is_some_and(|it| it.detector.is_cut_off())
+        };
+        match self
+            .finder
+            .wait(METADATA_TIMEOUT, || is_current() || is_cut_off())
+            && !is_cut_off()
+        {
+            true => Ok(()),
+            false => Err(unavailable(
+                "this node cannot reach a majority of the cluster",
+            )),
+        }
+    }
+
+    fn set_paused(&self, caller: &Caller, queue: &QueueInfo, is_paused: bool) -> Result {
+        self.base.require_version(V6, "pausing a queue")?;
+        caller.check_not_exclusive(queue)?;
+        if queue.delayed_exchange().is_some() {
+            return Err(Refusal::precondition(
+                "a delay queue has no deliveries to pause",
+            ));
+        }
+        for proposed in self
+            .metadata
+            .propose_chain(&[&Command::set_paused(queue.id, is_paused)])
+        {
+            if proposed?.1.is_some() {
+                let journal = self.base.store.journal();
+                journal
+                    .wait_durable(journal.end())
+                    .map_err(|it| unavailable(it.to_string()))?;
+            }
+        }
+        self.metadata.wait_for_propagation().map(|()| Value::Null)
+    }
+
+    /// The answers of this node and of the reachable peers.
+    fn ask_everywhere(&self, queue: &QueueInfo, query: &PeerQuery) -> Vec<Value> {
+        let request = [
+            QUERY_TAG,
+            &serde_json::to_vec(&(queue.id.0, query)).unwrap_or_default(),
+        ]
+        .concat();
+        let peers = self
+            .queues
+            .cluster()
+            .map(|it| it.rpc.request_all(RequestKind::Command, &request));
+        let answers = peers
+            .into_iter()
+            .flatten()
+            .filter_map(|(_, json)| serde_json::from_slice(&json).ok());
+        answers.chain([self.answer_here(queue, query)]).collect()
+    }
+
+    fn answer_here(&self, queue: &QueueInfo, query: &PeerQuery) -> Value {
+        match query {
+            PeerQuery::Jobs { cancel } => self.jobs.report(queue.id, cancel.as_deref()).into(),
+            PeerQuery::Unacked { limit } => self.unacked_here(queue, *limit),
+        }
+    }
+
+    /// Answers a peer's request of the kind `Command`, if the message tools have sent it.
+    pub fn answer_peer(&self, request: &[u8]) -> Option<Vec<u8>> {
+        let Some(json) = request.strip_prefix(QUERY_TAG) else {
+            return self.finder.answer(request);
+        };
+        let (id, query) = serde_json::from_slice(json).ok()?;
+        let queue = self.base.topology().queue_by_id(QueueId(id)).cloned()?;
+        serde_json::to_vec(&self.answer_here(&queue, &query)).ok()
+    }
+}
+
+fn parse<T: DeserializeOwned>(request: &[u8]) -> Result<T> {
+    let json = if request.is_empty() { b"{}" } else { request };
+    serde_json::from_slice(json)
+        .map_err(|error| Refusal::precondition(format!("the request is invalid: {error}")))
+}
+
+/// Ends an entry of the audit trail. The part of an error after a colon may quote a message.
+fn record<T>(pending: Pending, result: &Result<T>) {
+    let (verdict, reason) = match result {
+        Ok(_) => (Verdict::Ok, ""),
+        Err(it) if it.reply_code == ReplyCode::AccessRefused => (Verdict::Refused, &*it.text),
+        Err(it) => (
+            Verdict::Failed,
+            it.text.split(": ").next().unwrap_or_default(),
+        ),
+    };
+    pending.finish_and_wait(verdict, reason);
+}

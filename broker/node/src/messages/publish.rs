@@ -1,0 +1,320 @@
+//! Routes the copies of a job or an import, submits them, and waits until they are committed.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use leveret_protocol::PropertiesRef;
+use leveret_protocol::properties::PropertiesEdit;
+use leveret_queue::{EntryBuilder, NewMessage, QueueId};
+use leveret_topology::{DedupBy, Publication, QueueInfo, Refusal};
+
+use super::{Caller, Messages, Result};
+use crate::publisher::ENTRY_BYTES_MAX;
+use crate::search::{Content, Death, unavailable};
+use crate::{Attributes, Delayed, DuplicateChecks, EntrySink, GroupId, Submission, enqueue_route};
+
+/// The time for which a batch waits for its commit, and for the end of an alarm.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(60);
+const ALARM_TIMEOUT: Duration = Duration::from_secs(5);
+/// A batch ends at this sum of its messages' queues.
+const FAN_OUT_MAX: usize = 4096;
+
+#[derive(Debug)]
+pub(super) enum Destination {
+    /// The queue in which each message last died.
+    Origin,
+    Queue(String),
+    /// An exchange, and a routing key in place of each message's own.
+    Exchange(String, Option<String>),
+}
+
+/// A copy and its queues, of which there is at least one.
+pub(super) struct Routed {
+    pub queues: Vec<Arc<QueueInfo>>,
+    checks: Option<Arc<DuplicateChecks>>,
+    content: Content,
+    expiration_ms: Option<u64>,
+}
+
+/// Publishes on behalf of one user.
+pub(super) struct Publisher<'a> {
+    pub tools: &'a Messages,
+    pub caller: &'a Caller,
+    pub source: &'a QueueInfo,
+    pub destination: &'a Destination,
+}
+
+/// The entries of a batch, each with the position of the message of each of its operations.
+#[derive(Default)]
+struct Batch {
+    entries: BTreeMap<GroupId, Vec<(EntryBuilder, Vec<usize>)>>,
+    routes: Vec<Vec<Arc<QueueInfo>>>,
+    fan_out: usize,
+    bytes: usize,
+}
+
+impl EntrySink for Batch {
+    fn entry_for(&mut self, group: GroupId, queues: &[QueueId]) -> &mut EntryBuilder {
+        let entries = self.entries.entry(group).or_default();
+        if entries
+            .last()
+            .is_none_or(|(entry, _)| !entry.has_slots(queues.len()))
+        {
+            entries.push(Default::default());
+        }
+        let last = entries.len() - 1;
+        entries[last].1.push(self.routes.len());
+        &mut entries[last].0
+    }
+}
+
+impl Batch {
+    fn add(&mut self, routed: Routed, now_ms: u64) {
+        let (content, checks) = (&routed.content, routed.checks.as_deref());
+        let properties = PropertiesRef::new(&content.properties);
+        let message = NewMessage {
+            exchange: &content.exchange,
+            routing_key: &content.routing_key,
+            properties: &content.properties,
+            body: &[&content.body],
+            persistent: properties.is_persistent(),
+            expiration_ms: routed.expiration_ms,
+            priority: properties.priority().unwrap_or(0),
+            time_ms: now_ms,
+        };
+        let delayed = Delayed::split(&routed.queues, message.properties, &[]);
+        if let Some(delayed) = &delayed {
+            enqueue_route(
+                self,
+                &delayed.queues,
+                checks,
+                &delayed.message(&message, now_ms),
+            );
+        }
+        enqueue_route(
+            self,
+            delayed.as_ref().map_or(&routed.queues, |it| &it.others),
+            checks,
+            &message,
+        );
+        self.fan_out += routed.queues.len();
+        self.bytes += content.len();
+        self.routes.push(routed.queues);
+    }
+}
+
+impl Publisher<'_> {
+    /// Checks what does not depend on a message.
+    pub fn check_destination(&self) -> Result<()> {
+        let vhost = &self.source.vhost;
+        let exchange = match self.destination {
+            Destination::Exchange(name, _) => name,
+            _ => "",
+        };
+        self.tools.check_write(self.caller, vhost, exchange)?;
+        let topology = self.tools.base.topology();
+        let exists = match self.destination {
+            Destination::Queue(name) => topology
+                .expect_queue(vhost, name)
+                .and_then(|it| it.check_consumable()),
+            _ => topology.expect_exchange(vhost, exchange).map(drop),
+        };
+        exists
+            .map_err(|it| Refusal::precondition(format!("the destination is refused: {}", it.text)))
+    }
+
+    /// Checks the permissions for one message, and finds its queues.
+    pub fn route(&self, original: &Content) -> Result<Routed> {
+        let (tools, vhost, mut content) = (self.tools, &self.source.vhost, original.clone());
+        let properties = PropertiesRef::new(&original.properties);
+        self.caller.check_user_id(properties.user_id())?;
+        let (exchange, key) = match self.destination {
+            Destination::Queue(name) => ("", name.as_bytes()),
+            Destination::Exchange(name, key) => (
+                &**name,
+                key.as_ref()
+                    .map_or(&*original.routing_key, String::as_bytes),
+            ),
+            Destination::Origin => {
+                let text = |name| Death::of(&original.properties)?.text(name);
+                if let Some((exchange, key)) = text("exchange").zip(text("routing-keys")) {
+                    (content.exchange, content.routing_key) = (
+                        Bytes::copy_from_slice(exchange),
+                        Bytes::copy_from_slice(key),
+                    );
+                }
+                (
+                    "",
+                    text("queue").ok_or_else(|| {
+                        Refusal::precondition("it has no x-death header that names a queue")
+                    })?,
+                )
+            }
+        };
+        tools.check_publish(self.caller, vhost, exchange, key)?;
+        // A copy that goes straight to a queue keeps its exchange and key, as far as permitted.
+        if matches!(self.destination, Destination::Exchange(..))
+            || !tools.may_name(
+                self.caller,
+                vhost,
+                &String::from_utf8_lossy(&content.exchange),
+                &content.routing_key,
+            )?
+        {
+            (content.exchange, content.routing_key) = (
+                Bytes::copy_from_slice(exchange.as_bytes()),
+                Bytes::copy_from_slice(key),
+            );
+        }
+        // A delay queue stores this header, which no consumer may see.
+        if properties
+            .headers()
+            .is_some_and(|all| all.get(b"BCC").is_some())
+        {
+            let mut headers = properties.decode_headers().unwrap_or_default();
+            headers.remove("BCC");
+            content.properties = PropertiesEdit::new(&original.properties)
+                .headers(&headers)
+                .to_bytes()
+                .into();
+        }
+        let (mut queues, mut rules) = (Vec::new(), Vec::new());
+        let publication = Publication {
+            routing_keys: &[key],
+            attributes: &Attributes::new(&properties),
+        };
+        tools.base.topology().route_with_rules(
+            vhost,
+            exchange,
+            &publication,
+            &mut queues,
+            &mut rules,
+        )?;
+        if queues.is_empty() {
+            let key = String::from_utf8_lossy(key);
+            return Err(Refusal::precondition(match exchange {
+                "" => format!("queue '{key}' does not exist"),
+                _ => format!("exchange '{exchange}' routes the key '{key}' to no queue"),
+            }));
+        }
+        // The other rules drop a duplicate and confirm it, which would lose a moved message.
+        rules.retain(|rule| rule.by == DedupBy::Queued);
+        let expiration = properties
+            .expiration()
+            .map(crate::session::SessionChannel::expiration);
+        Ok(Routed {
+            queues,
+            checks: DuplicateChecks::of(&tools.base, rules),
+            content,
+            expiration_ms: expiration
+                .transpose()
+                .map_err(|fault| Refusal::precondition(fault.text))?,
+        })
+    }
+
+    /// Publishes copies of `contents`. `stored` gets the ascending positions of those that all their
+    /// queues have committed, also after an error.
+    pub fn publish(&self, contents: &[&Content], stored: &mut Vec<usize>) -> Result<()> {
+        let mut first = 0;
+        while first < contents.len() {
+            self.tools.await_metadata()?;
+            let mut batch = Batch::default();
+            for content in &contents[first..] {
+                batch.add(self.route(content)?, self.tools.base.now_ms());
+                if batch.bytes >= ENTRY_BYTES_MAX || batch.fan_out >= FAN_OUT_MAX {
+                    break;
+                }
+            }
+            let accepted = self.commit(batch)?;
+            stored.extend(
+                (first..)
+                    .zip(&accepted)
+                    .filter(|(_, it)| **it)
+                    .map(|(at, _)| at),
+            );
+            if accepted.contains(&false) {
+                return Err(Refusal::precondition(
+                    "the destination refused a message, because it is full, has a duplicate or was deleted",
+                ));
+            }
+            first += accepted.len();
+        }
+        Ok(())
+    }
+
+    /// Returns for each message whether all its queues have it.
+    fn commit(&self, batch: Batch) -> Result<Vec<bool>> {
+        let Messages {
+            base,
+            queues,
+            finder,
+            ..
+        } = self.tools;
+        let is_blocked = || {
+            base.alarms().any()
+                || batch
+                    .entries
+                    .keys()
+                    .any(|it| base.blocker.is_group_blocked(*it))
+        };
+        if !finder.wait(ALARM_TIMEOUT, || !is_blocked()) {
+            return Err(unavailable("a memory or disk alarm blocks publishes"));
+        }
+        // A submission to an unknown group would be confirmed and dropped.
+        if batch
+            .entries
+            .keys()
+            .any(|it| queues.group_handle(*it).is_none())
+        {
+            return Err(unavailable(
+                "the destination is not available on this node yet",
+            ));
+        }
+        let (outbox, mut receipts) = (Arc::default(), Vec::new());
+        for (group, entries) in batch.entries {
+            for (entry, positions) in entries {
+                let submission = Submission {
+                    entry: Some(entry),
+                    settles: &[],
+                    sync: true,
+                    is_awaited: true,
+                };
+                let receipt = queues.submit(group, submission, &outbox, base.now_ms());
+                receipts.push((
+                    receipt.map_err(|it| unavailable(it.to_string()))?,
+                    positions,
+                ));
+            }
+        }
+        if !finder.wait(COMMIT_TIMEOUT, || {
+            receipts.iter().all(|(it, _)| queues.has_reached(it.commit))
+        }) {
+            return Err(unavailable(
+                "the destination has not confirmed the last messages, and may still get them",
+            ));
+        }
+        // A deleted queue confirms its messages too.
+        self.tools.await_metadata()?;
+        let topology = base.topology();
+        let exist = |route: &Vec<Arc<QueueInfo>>| {
+            route.iter().all(|it| topology.queue_by_id(it.id).is_some())
+        };
+        let mut accepted: Vec<bool> = batch.routes.iter().map(exist).collect();
+        drop(topology);
+        for (mut receipt, positions) in receipts {
+            if let Some(later) = receipt.refused_later {
+                receipt.refused.extend(later.lock().iter());
+            }
+            for at in receipt
+                .refused
+                .iter()
+                .filter_map(|op| positions.get(*op as usize))
+            {
+                accepted[*at] = false;
+            }
+        }
+        Ok(accepted)
+    }
+}

@@ -1,0 +1,91 @@
+//! The age of each queue's oldest message.
+
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use leveret_cluster::version::V6;
+use leveret_host::Age;
+use leveret_queue::{Machine, QueueId, QueueRef, Seq};
+use parking_lot::Mutex;
+use rustc_hash::FxHashMap;
+
+use crate::QueueReports;
+use crate::queues::GroupHandle;
+use crate::rpc::RequestKind;
+
+/// The start of a `Views` request that asks for ages. A queue's id may follow, as a little-endian
+/// `u64`. It needs cluster version 6.
+pub(super) const AGES_REQUEST: &[u8] = b"ages";
+/// The time that one query may spend on messages that are not in memory. The next one continues.
+const READ_TIME: Duration = Duration::from_millis(250);
+
+/// The number and the time of each queue's oldest message, if that had to be read from the disk.
+#[derive(Default)]
+pub(super) struct OldestMessages(Mutex<FxHashMap<QueueId, (Seq, u64)>>);
+
+impl QueueReports {
+    /// The age in milliseconds of the oldest message of each queue that this node serves, or of
+    /// `only` one. Blocks, so runtime threads must not call it.
+    pub fn oldest_ages(&self, only: Option<QueueId>) -> FxHashMap<QueueId, u64> {
+        let (now_ms, clock) = (self.base.now_ms(), self.base.queue_time.clock());
+        let (mut ages, mut reading) = (FxHashMap::default(), Duration::ZERO);
+        let oldest = |queue: QueueRef<'_>| Some((queue.id(), queue.oldest()?));
+        let of_group = |machine: &mut Machine| match only {
+            Some(id) => Vec::from_iter(machine.queue(id).and_then(oldest)),
+            None => machine.queues().filter_map(oldest).collect(),
+        };
+        for group in self.queues.group_handles() {
+            for (id, (seq, time_ms)) in group.with_machine(of_group).unwrap_or_default() {
+                let cached = || Some(self.oldest.0.lock().get(&id).filter(|it| it.0 == seq)?.1);
+                let mut time_ms = time_ms.or_else(cached);
+                if time_ms.is_none() && reading < READ_TIME {
+                    let started = leveret_host::now();
+                    time_ms = self.read_time(group, id, seq);
+                    reading += started.age();
+                }
+                ages.extend(
+                    time_ms.map(|ms| (id, now_ms.saturating_sub(clock.published_ms(ms, now_ms)))),
+                );
+            }
+        }
+        if only.is_none() {
+            self.oldest.0.lock().retain(|id, _| ages.contains_key(id));
+        }
+        ages
+    }
+
+    /// Reads the time of the message `seq`, or of the next one if that has left.
+    fn read_time(&self, group: GroupHandle<'_>, id: QueueId, seq: Seq) -> Option<u64> {
+        let (store, mut first) = (&*self.base.bodies, None);
+        let _pin = store.pins().pin_all();
+        let listing =
+            group.with_machine(|machine| machine.list(id, seq..Seq::MAX, 1, &[seq]))??;
+        let read = listing.read(store, &mut Default::default(), &mut |pick, _, message| {
+            first = Some((pick.seq, message.time_ms()));
+            ControlFlow::Break(())
+        });
+        let first = read.ok().and(first)?;
+        self.oldest.0.lock().insert(id, first);
+        Some(first.1)
+    }
+
+    /// Like [`Self::oldest_ages`], for the whole cluster.
+    pub fn oldest_ages_everywhere(&self, only: Option<QueueId>) -> FxHashMap<QueueId, u64> {
+        let mut ages = self.oldest_ages(only);
+        if self.base.cluster_version() >= V6 && (only.is_none() || ages.is_empty()) {
+            let mut request = AGES_REQUEST.to_vec();
+            request.extend(only.into_iter().flat_map(u64::to_le_bytes));
+            for (_, bytes) in self.ask_peers(RequestKind::Views, &request) {
+                ages.extend(
+                    serde_json::from_slice::<Vec<(QueueId, u64)>>(&bytes).unwrap_or_default(),
+                );
+            }
+        }
+        ages
+    }
+
+    pub(super) fn answer_ages(&self, request: &[u8]) -> Vec<u8> {
+        let only = request.last_chunk().map(|id| u64::from_le_bytes(*id));
+        serde_json::to_vec(&Vec::from_iter(self.oldest_ages(only))).unwrap_or_default()
+    }
+}

@@ -1,0 +1,303 @@
+//! The conditions that select messages.
+
+use std::collections::BTreeMap;
+
+use leveret_protocol::field_table::{FieldRef, TableRef};
+use leveret_protocol::properties::Property;
+use leveret_protocol::{FieldValue, PropertiesRef};
+use leveret_queue::{Message, Seq};
+use leveret_topology::Refusal;
+use memchr::memmem;
+use serde::{Deserialize, Serialize};
+
+/// The names of the properties, in the order of [`Property::ALL`].
+pub(crate) const PROPERTY_NAMES: [&str; 14] = [
+    "content_type",
+    "content_encoding",
+    "headers",
+    "delivery_mode",
+    "priority",
+    "correlation_id",
+    "reply_to",
+    "expiration",
+    "message_id",
+    "timestamp",
+    "type",
+    "user_id",
+    "app_id",
+    "cluster_id",
+];
+const IDS_MAX: usize = 10_000;
+const HEADERS_MAX: usize = 32;
+
+/// The property with this name.
+pub(crate) fn property_named(name: &str) -> Option<Property> {
+    PROPERTY_NAMES
+        .iter()
+        .position(|it| *it == name)
+        .map(|at| Property::ALL[at])
+}
+
+/// The value of a property that is a number.
+pub(crate) fn property_number(property: Property, raw: &[u8]) -> Option<u64> {
+    matches!(
+        property,
+        Property::DeliveryMode | Property::Priority | Property::Timestamp
+    )
+    .then(|| {
+        raw.iter()
+            .fold(0, |number, byte| number << 8 | u64::from(*byte))
+    })
+}
+
+/// Conditions as a user gives them. A message must meet all.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct Filter {
+    pub ids: Option<Vec<String>>,
+    headers: BTreeMap<String, String>,
+    properties: BTreeMap<String, String>,
+    routing_key: Option<String>,
+    exchange: Option<String>,
+    body: Option<String>,
+    older_than_ms: Option<u64>,
+    newer_than_ms: Option<u64>,
+    reason: Option<String>,
+    origin: Option<String>,
+}
+
+impl Filter {
+    /// Selects the messages with these numbers.
+    pub fn of_ids(seqs: impl IntoIterator<Item = Seq>) -> Filter {
+        let ids = Some(seqs.into_iter().map(|seq| seq.to_string()).collect());
+        Filter {
+            ids,
+            ..Filter::default()
+        }
+    }
+
+    /// The conditions for the audit trail, without the values that may quote a message's content.
+    pub fn audit_text(&self) -> String {
+        let hidden = self
+            .headers
+            .keys()
+            .chain(self.properties.keys())
+            .map(String::as_str);
+        let hidden = hidden.chain(self.body.as_ref().map(|_| "body"));
+        let shown = [
+            ("routing_key", self.routing_key.clone()),
+            ("exchange", self.exchange.clone()),
+            ("reason", self.reason.clone()),
+            ("origin", self.origin.clone()),
+            ("older_than_ms", self.older_than_ms.map(|ms| ms.to_string())),
+            ("newer_than_ms", self.newer_than_ms.map(|ms| ms.to_string())),
+            ("ids", self.ids.as_ref().map(|ids| ids.join(","))),
+        ];
+        let shown = shown
+            .into_iter()
+            .filter_map(|(name, value)| Some(format!("{name}={}", value?)));
+        format!(
+            "filter=({})",
+            Vec::from_iter(hidden.map(str::to_owned).chain(shown)).join(" ")
+        )
+    }
+
+    /// Validates the conditions, and prepares them for matching.
+    pub fn compile(&self) -> Result<Matcher<'_>, Refusal> {
+        if self.ids.as_ref().is_some_and(|ids| ids.len() > IDS_MAX)
+            || self.headers.len() > HEADERS_MAX
+        {
+            let text = format!("a filter may have at most {IDS_MAX} ids and {HEADERS_MAX} headers");
+            return Err(Refusal::precondition(text));
+        }
+        let parse = |id: &String| {
+            id.parse()
+                .map_err(|_| Refusal::precondition(format!("'{id}' is not a message id")))
+        };
+        let mut ids: Option<Vec<Seq>> = self
+            .ids
+            .as_ref()
+            .map(|ids| ids.iter().map(parse).collect())
+            .transpose()?;
+        ids.iter_mut().for_each(|ids| ids.sort_unstable());
+        let mut patterns = Vec::new();
+        for (field, pattern) in [
+            (Field::RoutingKey, &self.routing_key),
+            (Field::Exchange, &self.exchange),
+            (Field::Death("reason"), &self.reason),
+            (Field::Death("queue"), &self.origin),
+        ] {
+            patterns.extend(
+                pattern
+                    .as_deref()
+                    .map(|pattern| (field, Pattern::new(pattern))),
+            );
+        }
+        for (name, pattern) in &self.properties {
+            let Some(property) =
+                property_named(&name.replace('-', "_")).filter(|it| *it != Property::Headers)
+            else {
+                let known = PROPERTY_NAMES.join(", ").replace(" headers,", "");
+                return Err(Refusal::precondition(format!(
+                    "'{name}' is not one of the properties {known}"
+                )));
+            };
+            patterns.push((Field::Property(property), Pattern::new(pattern)));
+        }
+        patterns.extend(
+            self.headers
+                .iter()
+                .map(|(name, pattern)| (Field::Header(name), Pattern::new(pattern))),
+        );
+        Ok(Matcher {
+            ids,
+            patterns,
+            ages_ms: self.older_than_ms.unwrap_or(0)..self.newer_than_ms.unwrap_or(u64::MAX),
+            body: self.body.as_ref().map(memmem::Finder::new),
+        })
+    }
+}
+
+enum Field<'a> {
+    RoutingKey,
+    Exchange,
+    Death(&'static str),
+    Property(Property),
+    Header(&'a str),
+}
+
+/// A compiled [`Filter`].
+pub(crate) struct Matcher<'a> {
+    /// Ascending.
+    pub ids: Option<Vec<Seq>>,
+    patterns: Vec<(Field<'a>, Pattern)>,
+    ages_ms: std::ops::Range<u64>,
+    body: Option<memmem::Finder<'a>>,
+}
+
+impl Matcher<'_> {
+    pub fn matches(&self, seq: Seq, age_ms: u64, message: &Message) -> bool {
+        let (exchange, routing_key, raw, body) = message.content();
+        let properties = PropertiesRef::new(raw);
+        let fits =
+            |(field, pattern): &(Field<'_>, Pattern)| match *field {
+                Field::RoutingKey => pattern.matches(routing_key),
+                Field::Exchange => pattern.matches(exchange),
+                Field::Death(name) => Death::of(raw)
+                    .and_then(|it| it.text(name))
+                    .is_some_and(|it| pattern.matches(it)),
+                Field::Property(property) => properties.get(property).is_some_and(|raw| {
+                    match property_number(property, raw) {
+                        Some(number) => pattern.matches(number.to_string().as_bytes()),
+                        None => pattern.matches(raw),
+                    }
+                }),
+                Field::Header(name) => {
+                    let header = properties
+                        .headers()
+                        .and_then(|all| all.get(name.as_bytes()));
+                    header.is_some_and(|it| pattern.matches_field(it))
+                }
+            };
+        self.ages_ms.contains(&age_ms)
+            && self
+                .ids
+                .as_ref()
+                .is_none_or(|ids| ids.binary_search(&seq).is_ok())
+            && self.patterns.iter().all(fits)
+            && self
+                .body
+                .as_ref()
+                .is_none_or(|text| text.find(body).is_some())
+    }
+}
+
+/// The most recent entry of a message's `x-death` header.
+#[derive(Clone, Copy)]
+pub(crate) struct Death<'a>(TableRef<'a>);
+
+impl<'a> Death<'a> {
+    pub fn of(properties: &'a [u8]) -> Option<Death<'a>> {
+        let deaths = PropertiesRef::new(properties).headers()?.get(b"x-death")?;
+        deaths.elements().next()?.as_table().map(Death)
+    }
+
+    /// A name in the entry, or the first of a list. A client may have written the header.
+    pub fn text(self, name: &str) -> Option<&'a [u8]> {
+        let field = self.0.get(name.as_bytes())?;
+        let text = field
+            .as_longstr()
+            .or_else(|| field.elements().next()?.as_longstr());
+        text.filter(|text| text.len() <= usize::from(u8::MAX))
+    }
+
+    pub fn count(self) -> Option<i64> {
+        self.0.get(b"count")?.value().ok()?.as_integer()
+    }
+}
+
+/// The literal parts of a text in which `*` stands for any bytes, and `\*` for a star.
+struct Pattern(Vec<String>);
+
+impl Pattern {
+    fn new(text: &str) -> Pattern {
+        let mut parts: Vec<String> = Vec::new();
+        for part in text.split('*') {
+            match parts.last_mut().filter(|last| last.ends_with('\\')) {
+                Some(last) => {
+                    last.pop();
+                    last.extend(["*", part]);
+                }
+                None => parts.push(part.to_owned()),
+            }
+        }
+        Pattern(parts)
+    }
+
+    fn matches(&self, text: &[u8]) -> bool {
+        let [first, middle @ .., last] = &self.0[..] else {
+            return self.0.iter().all(|whole| whole.as_bytes() == text);
+        };
+        let inner = text
+            .strip_prefix(first.as_bytes())
+            .and_then(|it| it.strip_suffix(last.as_bytes()));
+        let rest = inner.and_then(|inner| {
+            middle.iter().try_fold(inner, |rest, part| {
+                rest.get(memmem::find(rest, part.as_bytes())? + part.len()..)
+            })
+        });
+        rest.is_some()
+    }
+
+    /// Matches a header by its text, and an array or a table by any value in it.
+    fn matches_field(&self, field: FieldRef<'_>) -> bool {
+        match field.as_longstr() {
+            Some(text) => self.matches(text),
+            None => field.value().is_ok_and(|value| self.matches_value(&value)),
+        }
+    }
+
+    fn matches_value(&self, value: &FieldValue) -> bool {
+        let text = match value {
+            FieldValue::LongStr(bytes) | FieldValue::Binary(bytes) => return self.matches(bytes),
+            FieldValue::Array(all) if !all.is_empty() => {
+                return all.iter().any(|it| self.matches_value(it));
+            }
+            FieldValue::Table(all) if !all.is_empty() => {
+                return all.iter().any(|(_, it)| self.matches_value(it));
+            }
+            FieldValue::Bool(flag) => flag.to_string(),
+            FieldValue::Float(number) => number.to_string(),
+            FieldValue::Double(number) => number.to_string(),
+            FieldValue::Timestamp(seconds) => seconds.to_string(),
+            FieldValue::Decimal { scale, value } => {
+                (f64::from(*value) / 10_f64.powi((*scale).into())).to_string()
+            }
+            other => other
+                .as_integer()
+                .map(|it| it.to_string())
+                .unwrap_or_default(),
+        };
+        self.matches(text.as_bytes())
+    }
+}

@@ -1,0 +1,190 @@
+//! Finds, reserves and removes chosen messages of a queue, wherever its leader is.
+//!
+//! The leader lists a slice of the queue under the group's lock, and reads and filters it without
+//! the lock. Only the matches travel. Every step can be repeated, and is at a change of leader. All
+//! functions block, so runtime threads must not call them. See `docs/internals/message-tools.md`.
+
+mod filter;
+mod leader;
+mod scan;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leveret_cluster::version::V6;
+use leveret_host::Age;
+use leveret_protocol::ReplyCode;
+use leveret_queue::Seq;
+use leveret_queue::listing::ReadHints;
+use leveret_topology::{QueueId, QueueInfo, Refusal};
+use parking_lot::Mutex;
+use rustc_hash::FxHashMap;
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::filter::{Death, Filter, PROPERTY_NAMES, property_named, property_number};
+use self::scan::Outcome;
+pub(crate) use self::scan::{Content, Found, Group, Mode, Page, Scan, add_group};
+use crate::rpc::{REQUEST_TIMEOUT, RequestKind};
+use crate::{Base, Queues};
+
+/// The start of a `Command` request that carries a [`Step`]. It needs cluster version 6.
+const STEP_TAG: &[u8] = b"search\n";
+/// The most bytes of one body in a page. A longer body takes several steps.
+const BODY_PART_BYTES: u32 = 8 << 20;
+
+/// Messages that leave their queue. The other reservations of the job end.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Removal {
+    pub job: u64,
+    /// The ascending numbers, and the sizes of the bodies.
+    pub messages: Vec<(Seq, u32)>,
+    pub is_move: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+enum Step {
+    Scan(Box<Scan>),
+    Remove(Removal),
+}
+
+/// A failure that a later attempt may not have.
+pub(crate) fn unavailable(text: impl Into<String>) -> Refusal {
+    Refusal::new(ReplyCode::InternalError, text)
+}
+
+/// Reads and removes chosen messages.
+pub(crate) struct Finder {
+    base: Arc<Base>,
+    queues: Arc<Queues>,
+    hints: Mutex<FxHashMap<u64, ReadHints>>,
+}
+
+impl Finder {
+    pub fn new(base: &Arc<Base>, queues: &Arc<Queues>) -> Finder {
+        Finder {
+            base: Arc::clone(base),
+            queues: Arc::clone(queues),
+            hints: Mutex::default(),
+        }
+    }
+
+    /// Returns the next page, and advances `scan` past it.
+    pub fn next_page(&self, queue: &QueueInfo, scan: &mut Scan) -> Result<Page, Refusal> {
+        let body = 0..scan.body.end.min(BODY_PART_BYTES);
+        let mut page = self.run(
+            queue,
+            &Step::Scan(Box::new(Scan {
+                body,
+                ..scan.clone()
+            })),
+        )?;
+        // A long body fills its page, so it is the last.
+        if let Some(last) = page.found.last_mut()
+            && !self.complete_body(queue, last, scan.body.end)?
+        {
+            page.found.pop();
+        }
+        scan.seqs = page.rest.clone();
+        scan.limit = scan.limit.saturating_sub(page.found.len() as u64);
+        Ok(page)
+    }
+
+    /// Fetches the rest of a body, up to `max` bytes. Returns `false` if the message has left.
+    fn complete_body(
+        &self,
+        queue: &QueueInfo,
+        found: &mut Found,
+        max: u32,
+    ) -> Result<bool, Refusal> {
+        let (mut body, end) = (
+            Vec::from(std::mem::take(&mut found.content.body)),
+            found.size.min(max),
+        );
+        while body.len() < end as usize {
+            let mut scan = Scan::new(Filter::of_ids([found.seq]), 0);
+            scan.body = body.len() as u32..end.min(body.len() as u32 + BODY_PART_BYTES);
+            scan.mode = Mode::AnyState;
+            match self.run(queue, &Step::Scan(Box::new(scan)))?.found.pop() {
+                Some(part) if part.size == found.size => body.extend_from_slice(&part.content.body),
+                _ => return Ok(false),
+            }
+        }
+        found.content.body = body.into();
+        Ok(true)
+    }
+
+    /// Returns once the messages have left for good.
+    pub fn remove(&self, queue: &QueueInfo, removal: Removal) -> Result<(), Refusal> {
+        self.run(queue, &Step::Remove(removal)).map(drop)
+    }
+
+    fn run(&self, queue: &QueueInfo, step: &Step) -> Result<Page, Refusal> {
+        /// Exceeds a failover, and the reservation of a job whose node has failed.
+        const TIMEOUT: Duration = Duration::from_secs(30);
+        self.check_version()?;
+        let outcome = self.queues.ask_leader(queue, TIMEOUT, |peer| {
+            let Some(peer) = peer else {
+                return self.run_here(queue, step);
+            };
+            let request = [STEP_TAG, &serde_json::to_vec(&(queue.id.0, step)).ok()?].concat();
+            let rpc = &self.queues.cluster()?.rpc;
+            scan::decode(rpc.request_blocking(
+                peer,
+                RequestKind::Command,
+                &request,
+                REQUEST_TIMEOUT,
+            )?)
+        });
+        match outcome {
+            Some(outcome) => outcome.map_err(unavailable),
+            None if self.base.topology().queue_by_id(queue.id).is_none() => {
+                Err(Refusal::not_found(queue.resource()))
+            }
+            None => Err(unavailable(format!(
+                "{} has no leader that answers; try again",
+                queue.resource()
+            ))),
+        }
+    }
+
+    /// Refuses in a cluster that may have nodes without the message tools.
+    pub fn check_version(&self) -> Result<(), Refusal> {
+        match self.queues.is_replicated() {
+            true => self
+                .base
+                .require_version(V6, "searching and moving messages"),
+            false => Ok(()),
+        }
+    }
+
+    fn run_here(&self, queue: &QueueInfo, step: &Step) -> Option<Outcome> {
+        match step {
+            Step::Scan(scan) => self.scan_here(queue, scan),
+            Step::Remove(removal) => self.remove_here(queue, removal),
+        }
+    }
+
+    /// Runs a peer's step. Returns `None` for another request, or if the peer is to repeat it.
+    pub fn answer(&self, request: &[u8]) -> Option<Vec<u8>> {
+        let (id, step) = serde_json::from_slice(request.strip_prefix(STEP_TAG)?).ok()?;
+        let queue = self.base.topology().queue_by_id(QueueId(id)).cloned()?;
+        scan::encode(self.run_here(&queue, &step)?)
+    }
+
+    /// Polls `is_done` with backoff. Returns `false` after `timeout`, or when the node stops.
+    pub fn wait(&self, timeout: Duration, mut is_done: impl FnMut() -> bool) -> bool {
+        let started = leveret_host::now();
+        while !is_done() {
+            let Some(left) = timeout
+                .checked_sub(started.age())
+                .filter(|it| !it.is_zero() && !self.base.stop().is_requested())
+            else {
+                return false;
+            };
+            let pause =
+                (started.age() / 4).clamp(Duration::from_micros(500), Duration::from_millis(50));
+            leveret_host::thread::sleep(pause.min(left));
+        }
+        true
+    }
+}
