@@ -92,7 +92,9 @@ pub(crate) fn answer(node: &Node, body: &[u8]) -> Option<Vec<u8>> {
         }
         Ask::Close(id, reason) => serde_json::to_vec(&close_local(node, id, &reason)),
         Ask::Logins { by_source } => serde_json::to_vec(&node.logins().report(by_source)),
-        Ask::Peek(group, queue, peek) => serde_json::to_vec(&peek_local(node, group, queue, &peek)),
+        Ask::Peek(group, queue, peek) => {
+            serde_json::to_vec(&peek_local(node, group, queue, &peek)?)
+        }
         Ask::Traces(question) => serde_json::to_vec(&Traces::answer(
             &node.extension::<leveret_management::ApiSlot>().get()?,
             question,
@@ -202,8 +204,13 @@ pub fn restart_shovel(node: &Node, vhost: &str, name: &str) -> bool {
     answers.into_values().any(|found| found)
 }
 
-/// Peeks at the ready messages of a queue that this node leads.
-fn peek_local(node: &Node, group: u32, queue: u64, peek: &Peek) -> Option<Vec<serde_json::Value>> {
+/// Peeks at the ready messages of a queue that this node leads. A failed read gives `Some(None)`.
+fn peek_local(
+    node: &Node,
+    group: u32,
+    queue: u64,
+    peek: &Peek,
+) -> Option<Option<Vec<serde_json::Value>>> {
     let found = match node
         .queue_reports()
         .peek(group, queue, peek.skip, peek.count)?
@@ -219,7 +226,7 @@ fn peek_local(node: &Node, group: u32, queue: u64, peek: &Peek) -> Option<Vec<se
                 "cannot read the messages of a queue for a peek; the queue is unchanged. Check \
                  the disk"
             );
-            return None;
+            return Some(None);
         }
     };
     let info = node
@@ -247,16 +254,19 @@ fn peek_local(node: &Node, group: u32, queue: u64, peek: &Peek) -> Option<Vec<se
         }
         value
     };
-    Some(found.iter().map(value).collect())
+    Some(Some(found.iter().map(value).collect()))
 }
 
 /// Returns ready messages without consuming them, or `None` if no leader answers or the read fails.
 pub fn peek(node: &Node, queue: &QueueInfo, peek: &Peek) -> Option<Vec<serde_json::Value>> {
-    let leader = node.queue_reports().leader_of(queue)?;
-    match leader == node.name() {
-        true => peek_local(node, queue.group, queue.id.0, peek),
-        false => ask_one(node, &leader, &Ask::Peek(queue.group, queue.id.0, *peek))?,
-    }
+    /// The time for which a peek waits for a new leader.
+    const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
+    let ask = Ask::Peek(queue.group, queue.id.0, *peek);
+    node.queues()
+        .ask_leader(queue, TIMEOUT, |peer| match peer {
+            None => peek_local(node, queue.group, queue.id.0, peek),
+            Some(peer) => ask_one(node, &node.admin().peers().name_of(peer), &ask),
+        })?
 }
 
 /// The named node's login counts, or `None` if it does not answer.
