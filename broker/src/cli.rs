@@ -63,6 +63,7 @@ fn ungrouped_command() -> Command {
         )
         .subcommand(local_cluster::command())
         .subcommands(leveret_ctl::messages::commands())
+        .subcommand(leveret_ctl::message_tools::command())
         .subcommands(manual::commands())
         .subcommand(config_check::command())
         .subcommand(migrate_command())
@@ -176,6 +177,7 @@ pub fn main() -> ExitCode {
         Some((name @ ("version" | "completions" | "man"), matches)) => manual::run(name, matches),
         Some(("config", matches)) => config_check::main(matches),
         Some((name @ ("backup" | "restore"), matches)) => Ok(leveret_backup::run(name, matches)),
+        Some(("messages", matches)) => Ok(leveret_ctl::message_tools::run(matches)),
         Some(("check", matches)) => Ok(leveret_backup::check::run(matches)),
         Some(("migrate", matches)) => migrate(matches),
         Some((name @ ("ctl" | "status" | "trace"), matches)) => {

@@ -32,6 +32,8 @@ const QUEUE_COLUMNS: &[&str] = &[
     "messages",
     "messages_delayed",
     "messages_dlx",
+    "oldest_message_age_ms",
+    "paused",
     "messages_persistent",
     "messages_ram",
     "messages_ready",

@@ -3,15 +3,18 @@
 use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
 
-use leveret_ctl::format::escaped;
 use leveret_host::Age;
+
+use crate::format::escaped;
 
 const TERMINAL_INTERVAL: Duration = Duration::from_millis(200);
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 /// Returns to the start of the line and erases it.
 const ERASE: &str = "\r\x1b[K";
 
-pub(super) struct Progress {
+/// Reports the progress of a long command.
+#[derive(Debug)]
+pub struct Progress {
     is_quiet: bool,
     is_terminal: bool,
     /// The activity that was shown last, and when.
@@ -19,7 +22,8 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    pub(super) fn new(is_quiet: bool) -> Progress {
+    /// With `is_quiet`, only errors are printed.
+    pub fn new(is_quiet: bool) -> Progress {
         Progress {
             is_quiet,
             is_terminal: std::io::stderr().is_terminal(),
@@ -28,7 +32,7 @@ impl Progress {
     }
 
     /// Shows that `done` of `total` messages are through, unless that was shown a moment ago.
-    pub(super) fn update(&mut self, activity: &'static str, done: u64, total: u64) {
+    pub fn update(&mut self, activity: &'static str, done: u64, total: u64) {
         let (interval, end) = match self.is_terminal {
             true => (TERMINAL_INTERVAL, ""),
             false => (LOG_INTERVAL, "\n"),
@@ -43,17 +47,23 @@ impl Progress {
         ));
     }
 
-    pub(super) fn line(&self, text: &str) {
+    /// Prints a line in place of the progress.
+    pub fn line(&self, text: &str) {
         if !self.is_quiet {
             self.error(text);
         }
     }
 
     /// Prints a line even under `--quiet`.
-    pub(super) fn error(&self, text: &str) {
+    pub fn error(&self, text: &str) {
         // Names from a file or a node must not control the terminal.
         let lines: Vec<String> = text.lines().map(escaped).collect();
         self.write(&(lines.join("\n") + "\n"));
+    }
+
+    /// Erases the progress, so that standard output can use the terminal.
+    pub(crate) fn clear(&self) {
+        self.write("");
     }
 
     fn write(&self, text: &str) {

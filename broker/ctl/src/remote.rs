@@ -10,6 +10,46 @@ use crate::reply::no_reply_error;
 use crate::tools::Tool;
 use crate::transport::{Target, URI_VARIABLE, has_explicit_target, send};
 
+/// The switches that locate the node, as in `leveret ctl`: name, value and help.
+const LOCATION: [(&str, &str, &str); 8] = [
+    (
+        "data-dir",
+        "DIR",
+        "The node's data directory [default: as for leveret ctl]",
+    ),
+    ("socket", "PATH", "The node's control socket"),
+    (
+        "node",
+        "NODE",
+        "The node, if it is not the one of the socket",
+    ),
+    (
+        "erlang-cookie",
+        "COOKIE",
+        "The cookie, for a node on another host",
+    ),
+    (
+        "uri",
+        "URI",
+        "A node's HTTP API: http[s]://[user[:password]@]host[:port]",
+    ),
+    (
+        "username",
+        "NAME",
+        "The administrator, if the URI names none",
+    ),
+    (
+        "password-file",
+        "FILE",
+        "A file with the password [default: LEVERET_CTL_PASSWORD]",
+    ),
+    (
+        "cacert",
+        "FILE",
+        "The trusted certificate authorities, in PEM",
+    ),
+];
+
 type Transport = dyn Fn(Request, Duration) -> Result<Reply, Failure> + Send + Sync;
 
 /// A node, located as `leveret ctl` locates it.
@@ -58,6 +98,27 @@ impl Remote {
             }),
             node: node.or_else(|| named().filter(|_| !is_located)),
         })
+    }
+
+    /// The switches that [`Remote::of_matches`] reads.
+    pub fn args() -> impl Iterator<Item = clap::Arg> {
+        LOCATION.into_iter().map(|(name, value, help)| {
+            let option = clap::Arg::new(name).long(name).value_name(value).help(help);
+            option
+                .help_heading("Reaching the node")
+                .short((name == "node").then_some('n'))
+        })
+    }
+
+    /// Like [`Remote::new`], for a command line with [`Remote::args`].
+    ///
+    /// # Errors
+    /// Fails if the URI or its credentials are invalid.
+    pub fn of_matches(matches: &clap::ArgMatches) -> Result<Remote, Failure> {
+        let given = LOCATION.iter().filter_map(|(name, ..)| {
+            Some(((*name).to_owned(), matches.get_one::<String>(name)?.clone()))
+        });
+        Remote::new(given.collect())
     }
 
     /// Has this node run all later requests, even if a load balancer passes them to its peers.

@@ -21,6 +21,8 @@ const CHANGES_MAX: usize = 6;
 const LISTINGS_MAX: usize = 8;
 /// The same for scrapes of per-object metrics, which need no login and must not delay listings.
 const SCRAPES_MAX: usize = 4;
+/// Limit on concurrent requests that read messages.
+const SEARCHES_MAX: usize = 2;
 /// The shortest time between two samplings.
 const GAP_MIN_MS: u64 = 1_000;
 
@@ -31,6 +33,7 @@ pub struct Api {
     traces: Arc<Traces>,
     changes: Arc<Semaphore>,
     scrapes: Arc<Semaphore>,
+    searches: Arc<Semaphore>,
     listings: Arc<Semaphore>,
 }
 
@@ -49,6 +52,7 @@ impl Api {
             traces: Arc::default(),
             changes: Arc::new(Semaphore::new(CHANGES_MAX)),
             scrapes: Arc::new(Semaphore::new(SCRAPES_MAX)),
+            searches: Arc::new(Semaphore::new(SEARCHES_MAX)),
             listings: Arc::new(Semaphore::new(LISTINGS_MAX)),
         })
     }
@@ -66,6 +70,11 @@ impl Api {
     /// Waits until fewer than [`LISTINGS_MAX`] listings are in flight.
     pub(crate) async fn listing_permit(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.listings).acquire_owned().await.ok()
+    }
+
+    /// Waits until fewer than [`SEARCHES_MAX`] requests read messages.
+    pub(crate) async fn search_permit(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.searches).acquire_owned().await.ok()
     }
 
     /// Waits until fewer than [`SCRAPES_MAX`] scrapes of per-object metrics are in flight.

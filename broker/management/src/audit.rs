@@ -19,7 +19,7 @@ fn is_audited(method: &str, route: &str) -> bool {
         "/login" | "/exchanges/{vhost}/{exchange}/publish" => false,
         "/definitions" | "/definitions/{vhost}" | "/all-configuration" => true,
         "/trace-files/{name}" | "/trace-files/node/{node}/{name}" => true,
-        _ => method != "GET",
+        _ => method != "GET" && !crate::handlers::message_tools::is_search(route),
     }
 }
 

@@ -28,6 +28,23 @@ pub enum Reach {
     Everywhere,
 }
 
+/// A user's request to the message tools.
+#[non_exhaustive]
+pub struct MessageRequest<'a> {
+    /// The user's name.
+    pub user: &'a str,
+    /// The user's tags.
+    pub tags: &'a [String],
+    /// The user's login, if the node has external backends.
+    pub identity: Option<&'a std::sync::Arc<leveret_auth::Identity>>,
+    /// The virtual host and the name of the queue.
+    pub queue: (&'a str, &'a str),
+    /// The name of the operation.
+    pub operation: &'a str,
+    /// Its arguments in JSON.
+    pub body: &'a [u8],
+}
+
 /// The broker, as the API sees it. Every method but [`Broker::dial`] may block, and is called on a blocking thread.
 pub trait Broker: Send + Sync + 'static {
     /// This node's name.
@@ -184,6 +201,17 @@ pub trait Broker: Send + Sync + 'static {
     /// Reads ready messages in the API's format without changing the queue. Returns `None` if no
     /// leader responds or the read fails.
     fn peek(&self, queue: &QueueInfo, peek: &Peek) -> Option<Vec<Value>>;
+    /// Runs one of the message tools.
+    ///
+    /// # Errors
+    /// The tool's refusal. The default refuses every request.
+    fn run_message_tool(&self, _request: &MessageRequest<'_>) -> Result<Value, Refusal> {
+        Err(Refusal::precondition("this broker has no message tools"))
+    }
+    /// The age in milliseconds of the oldest message of each queue, or of `only` one, by queue id.
+    fn oldest_ages(&self, _reach: Reach, _only: Option<u64>) -> FxHashMap<u64, u64> {
+        FxHashMap::default()
+    }
     /// Closes a connection on any node with 320 CONNECTION_FORCED and `reason`.
     fn close_connection(&self, id: OwnerId, reason: &str);
     /// Opens an in-process AMQP connection from `caller`, or from the broker itself if `None`. Does

@@ -46,7 +46,7 @@ mod waiting;
 
 pub use api::{Api, ApiSlot};
 pub use audit::audit_json;
-pub use broker::{Broker, Reach};
+pub use broker::{Broker, MessageRequest, Reach};
 #[doc(hidden)]
 pub use compat::*;
 pub use handlers::absent::removed_features;

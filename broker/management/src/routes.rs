@@ -2,11 +2,11 @@
 //! responses and the OpenAPI description.
 
 use crate::call::Call;
-use crate::handlers::federation;
 use crate::handlers::{
     absent, access, bindings, cluster, connections, ctl, definitions, doctor, exchanges, health,
     limits, messages, parameters, policies, queues, replicas, shovels, traces, users, vhosts,
 };
+use crate::handlers::{federation, message_tools};
 use crate::login::Access::{
     self, Admin, Any, Form, GlobalParameters, Monitor, Policies, Vhost, VhostVisible,
 };
@@ -253,6 +253,23 @@ routes! {
     "/queues/{vhost}/{queue}/contents" => [delete(Vhost, queues::purge, "Purges a queue")],
     "/queues/{vhost}/{queue}/get" => [post(Vhost, messages::get, "Fetches messages")],
     "/queues/{vhost}/{queue}/peek" => [get(Vhost, messages::peek, "Messages that wait, which stay as they are")],
+    "/queues/{vhost}/{queue}/messages/search" => [post(Vhost, message_tools::search, "Finds waiting messages, and changes nothing")],
+    "/queues/{vhost}/{queue}/messages/summary" => [post(Vhost, message_tools::summary, "Counts waiting messages by the queue in which they died, and by reason")],
+    "/queues/{vhost}/{queue}/messages/export" => [post(Vhost, message_tools::export, "The next matching messages as JSON Lines")],
+    "/queues/{vhost}/{queue}/messages/import" => [post(Vhost, message_tools::import, "Publishes JSON Lines to the queue")],
+    "/queues/{vhost}/{queue}/messages/unacked" => [get(Vhost, message_tools::unacked, "Unacknowledged messages with their clients, oldest delivery first")],
+    "/queues/{vhost}/{queue}/messages/jobs" => [
+        get(Vhost, message_tools::jobs, "Recent jobs on the messages of the queue"),
+        post(Vhost, message_tools::start, "Starts to replay, move, copy or delete messages"),
+    ],
+    "/queues/{vhost}/{queue}/messages/jobs/{id}" => [
+        get(Vhost, message_tools::job, "The progress of a job"),
+        delete(Vhost, message_tools::job, "Cancels a job after its current batch"),
+    ],
+    "/queues/{vhost}/{queue}/pause" => [
+        put(Vhost, message_tools::pause, "Pauses deliveries from the queue"),
+        delete(Vhost, message_tools::resume, "Resumes deliveries from the queue"),
+    ],
     "/queues/{vhost}/{queue}/actions" => [post(Admin, queues::action, "`sync` and `cancel_sync`, for which there is never a need")],
 
     "/queues/quorum/{vhost}/{queue}/status" => [get(Vhost, replicas::status, "What the members of a queue's Raft group say of themselves")],

@@ -266,6 +266,13 @@ fn is_read_only(route: &Route, method: &str) -> bool {
     method == "GET" && !route.path.starts_with("/aliveness-test/")
 }
 
+/// Whether a route reads messages, which can take seconds.
+fn reads_messages(route: &Route) -> bool {
+    ["/search", "/summary", "/export", "/unacked", "/peek"]
+        .iter()
+        .any(|end| route.path.ends_with(end))
+}
+
 /// Whether a route lists objects of which there may be very many.
 fn is_long_listing(route: &Route) -> bool {
     let path = route.path.trim_start_matches("/vhosts/{vhost}");
@@ -396,6 +403,7 @@ async fn handle(
 ) -> Result<Response<Body>, Failure> {
     loop {
         let permit = match is_read_only(route, call.method) {
+            _ if reads_messages(route) => call.api.search_permit().await,
             true if is_long_listing(route) => call.api.listing_permit().await,
             true => None,
             false => call.api.change_permit().await,

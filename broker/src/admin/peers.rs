@@ -26,7 +26,10 @@ impl AdminHandler for Handler {
         match kind {
             RequestKind::Verb => answer_here(node, request),
             RequestKind::Report => answer_report(node, request),
-            RequestKind::Command => answer_command(node, request),
+            RequestKind::Command => node
+                .messages()
+                .answer_peer(request)
+                .or_else(|| answer_command(node, request)),
             _ => None,
         }
     }

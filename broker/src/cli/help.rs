@@ -9,7 +9,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Run a broker", &["server", "local-cluster"]),
     ("Try a queue", &["declare", "publish", "consume"]),
     ("Operate", &["status", "ctl", "trace", "config", "check"]),
-    ("Move data", &["backup", "restore", "migrate"]),
+    ("Move data", &["messages", "backup", "restore", "migrate"]),
 ];
 
 const EXAMPLES: &str = "Examples:

@@ -13,6 +13,7 @@ use leveret_management::{
     TraceQuestion, VhostReport, Window,
 };
 use leveret_node::Node;
+use leveret_node::messages::Caller;
 use leveret_protocol::ReplyCode;
 use leveret_storage::Location;
 use leveret_topology::{Command, HashingAlgorithm, OwnerId, QueueInfo, Refusal, Topology};
@@ -304,6 +305,23 @@ impl Broker for NodeBroker {
 
     fn peek(&self, queue: &QueueInfo, peek: &Peek) -> Option<Vec<serde_json::Value>> {
         queries::peek(&self.node, queue, peek)
+    }
+
+    fn run_message_tool(
+        &self,
+        request: &leveret_management::MessageRequest<'_>,
+    ) -> Result<serde_json::Value, Refusal> {
+        let caller = Caller::user(request.user, request.tags, request.identity.cloned());
+        self.node
+            .messages()
+            .run(&caller, request.queue, request.operation, request.body)
+    }
+
+    fn oldest_ages(&self, reach: Reach, only: Option<u64>) -> FxHashMap<u64, u64> {
+        match reach {
+            Reach::Here => self.node.queue_reports().oldest_ages(only),
+            Reach::Everywhere => self.node.queue_reports().oldest_ages_everywhere(only),
+        }
     }
 
     fn close_connection(&self, id: OwnerId, reason: &str) {

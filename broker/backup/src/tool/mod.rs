@@ -2,7 +2,6 @@
 
 mod backup;
 mod input;
-mod progress;
 mod restore;
 
 use std::path::{Path, PathBuf};
@@ -10,51 +9,11 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use leveret_ctl::progress::Progress;
 use leveret_ctl::protocol::{Failure, exit};
 use leveret_ctl::remote::Remote;
 
-use self::progress::Progress;
 use crate::protocol::{Done, Step};
-
-/// The switches that locate the node, as in `leveret ctl`: name, value and help.
-const LOCATION: [(&str, &str, &str); 8] = [
-    (
-        "data-dir",
-        "DIR",
-        "The node's data directory [default: as for leveret ctl]",
-    ),
-    ("socket", "PATH", "The node's control socket"),
-    (
-        "node",
-        "NODE",
-        "The node, if it is not the one of the socket",
-    ),
-    (
-        "erlang-cookie",
-        "COOKIE",
-        "The cookie, for a node on another host",
-    ),
-    (
-        "uri",
-        "URI",
-        "A node's HTTP API: http[s]://[user[:password]@]host[:port]",
-    ),
-    (
-        "username",
-        "NAME",
-        "The administrator, if the URI names none",
-    ),
-    (
-        "password-file",
-        "FILE",
-        "A file with the password [default: LEVERET_CTL_PASSWORD]",
-    ),
-    (
-        "cacert",
-        "FILE",
-        "The trusted certificate authorities, in PEM",
-    ),
-];
 
 fn option(name: &'static str, value: &'static str, help: &'static str) -> Arg {
     Arg::new(name).long(name).value_name(value).help(help)
@@ -76,17 +35,13 @@ fn seconds(name: &'static str, default: &'static str, help: &'static str) -> Arg
 
 fn command(name: &'static str, file_help: &'static str, own: Vec<Arg>) -> Command {
     let file = Arg::new("file").value_name("FILE").required(true);
-    let location = LOCATION.map(|(name, value, help)| {
-        let option = option(name, value, help).help_heading("Reaching the node");
-        option.short((name == "node").then_some('n'))
-    });
     Command::new(name)
         .arg(file.value_parser(value_parser!(PathBuf)).help(file_help))
         .arg(option("vhost", "NAME", "Only this virtual host").short('p'))
         .args(own)
         .arg(flag("quiet", "Prints only errors").short('q'))
         .arg(seconds("timeout", "300", "Timeout of each request to the node").short('t'))
-        .args(location)
+        .args(Remote::args())
 }
 
 /// The subcommands `backup` and `restore` of the `leveret` command line.
@@ -174,11 +129,7 @@ struct Client {
 
 impl Client {
     fn new(options: &Options<'_>) -> Result<Client, Failure> {
-        let given = LOCATION.iter().filter_map(|(name, ..)| {
-            let value = options.matches.get_one::<String>(name)?;
-            Some(((*name).to_owned(), value.clone()))
-        });
-        let locate = || Remote::new(given.collect());
+        let locate = || Remote::of_matches(options.matches);
         Ok(Client {
             remote: options.remote.clone().map_or_else(locate, Ok)?,
             timeout: options.seconds("timeout"),

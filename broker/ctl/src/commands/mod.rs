@@ -40,12 +40,14 @@ pub(crate) const SECTIONS: &[(&str, &[Command])] = &[
     ("Other", other::OTHER),
 ];
 
-/// The requests of `leveret backup` and `leveret restore`. No tool lists them.
+/// The requests of `leveret backup`, `restore` and `messages`. No tool lists them.
 const INTERNAL: &[Command] = &[
     command("backup"),
     command("backup_read").step_of("backup"),
     command("restore"),
     command("restore_write").step_of("restore"),
+    command("messages_read").properties(&[Property::ReadOnly]),
+    command("messages_write").step_of("messages"),
 ];
 
 /// The commands of `leveret ctl`, in help order.

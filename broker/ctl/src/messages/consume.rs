@@ -1,4 +1,4 @@
-//! `leveret consume`: prints the messages of a queue and acknowledges them.
+//! `leveret consume`: prints the messages of a queue and acknowledges them, or only peeks at them.
 
 use std::io::{ErrorKind, IsTerminal, Write};
 use std::time::Duration;
@@ -6,8 +6,9 @@ use std::time::Duration;
 use clap::{Arg, ArgMatches, Command, value_parser};
 use leveret_client::amqp::{Client, Delivery, Event, short};
 use leveret_protocol::Method;
-use leveret_protocol::method::{BasicAck, BasicCancel, BasicConsume, BasicQos};
+use leveret_protocol::method::{BasicAck, BasicCancel, BasicConsume, BasicGet, BasicQos};
 
+use super::pipe::Pipe;
 use super::{Error, Result, connect, counted, fields, flag, name, table};
 use crate::console::printable;
 
@@ -18,7 +19,7 @@ const CONSUMER_TAG: &str = "leveret-consume";
 pub(super) fn command() -> Command {
     let option = |name: &'static str| Arg::new(name).long(name);
     Command::new("consume")
-        .about("Prints the messages of a queue, one a line, and acknowledges them")
+        .about("Prints the messages of a queue, one a line, and removes what it prints")
         .args([
             Arg::new("queue")
                 .value_name("QUEUE")
@@ -36,10 +37,12 @@ pub(super) fn command() -> Command {
                 .help("Exits when no message arrives for this long; an error if --count is not reached"),
             flag("no-newline", "Prints no newline after a message"),
             fields("arg", "A consumer argument; may be repeated"),
+            flag("peek", "Only looks: prints the waiting messages, changes nothing, and exits").conflicts_with("arg"),
         ])
         .after_help(
             "Examples:
   leveret consume hello
+  leveret consume dlq --peek --count 5
   leveret consume hello --count 1 --no-newline > message.bin
   leveret consume history --arg x-stream-offset=first --timeout 1",
         )
@@ -57,10 +60,27 @@ pub(super) async fn run(matches: &ArgMatches) -> Result {
         ..Default::default()
     };
     let mut client = connect(matches).await?;
+    if matches.get_flag("peek") {
+        let outcome = peek(
+            &mut client,
+            &consume.queue.to_string_lossy(),
+            count,
+            newline,
+        )
+        .await;
+        let closed = client.close().await;
+        return outcome.and(closed.map_err(Error::from));
+    }
+    let pipe = Pipe::of_stdout().map_err(output_error)?;
     // With `--count`, a prefetch of 1 and the cancel before the last ack leave later messages
     // untouched. Prefetching them would mark them redelivered and count against a delivery limit.
+    // A pipe's reader may exit after any message.
     let qos = BasicQos {
-        prefetch_count: if count.is_some() { 1 } else { PREFETCH },
+        prefetch_count: if count.is_some() || pipe.is_some() {
+            1
+        } else {
+            PREFETCH
+        },
         ..Default::default()
     };
     client.call(qos).await?;
@@ -74,11 +94,20 @@ pub(super) async fn run(matches: &ArgMatches) -> Result {
             });
         };
         let delivery = delivery?;
-        match write(&delivery.content.body, newline) {
+        let mut written = write(&delivery.content.body, newline);
+        if let (Ok(()), Some(pipe)) = (&written, &pipe) {
+            // The connection sends heartbeats meanwhile. With a prefetch of 1, no delivery arrives.
+            written = tokio::select! {
+                biased;
+                drained = pipe.drained() => drained,
+                Err(error) = next_delivery(&mut client) => return Err(error),
+            };
+        }
+        match written {
             Ok(()) => received += 1,
             // The reader has exited, as `head` does. The broker requeues the message.
             Err(error) if error.kind() == ErrorKind::BrokenPipe => break Ok(()),
-            Err(error) => break Err(Error(format!("cannot write to standard output: {error}"))),
+            Err(error) => break Err(output_error(error)),
         }
         let is_last = count == Some(received);
         if is_last {
@@ -100,6 +129,34 @@ pub(super) async fn run(matches: &ArgMatches) -> Result {
     let closed = client.close().await;
     outcome?;
     Ok(closed?)
+}
+
+fn output_error(error: std::io::Error) -> Error {
+    Error(format!("cannot write to standard output: {error}"))
+}
+
+/// Prints waiting messages through Leveret's pseudo-queue. Another broker refuses its name.
+async fn peek(client: &mut Client, queue: &str, count: Option<u64>, newline: bool) -> Result {
+    let queue = short(&format!("amq.peek.{queue}"))?;
+    for _ in 0..count.unwrap_or(u64::MAX) {
+        client.put(BasicGet {
+            queue: queue.clone(),
+            no_ack: true,
+            ..Default::default()
+        });
+        let delivery = loop {
+            match client.step(true).await? {
+                Some(Event::Delivery(delivery)) => break delivery,
+                Some(Event::Method(Method::BasicGetEmpty(_))) => return Ok(()),
+                _ => {}
+            }
+        };
+        match write(&delivery.content.body, newline) {
+            Err(error) if error.kind() == ErrorKind::BrokenPipe => break,
+            written => written.map_err(output_error)?,
+        }
+    }
+    Ok(())
 }
 
 async fn next_delivery(client: &mut Client) -> Result<Delivery> {

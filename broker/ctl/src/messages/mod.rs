@@ -5,6 +5,7 @@
 
 mod consume;
 mod declare;
+mod pipe;
 mod publish;
 
 use std::process::ExitCode;
@@ -148,7 +149,7 @@ fn report(line: &str) {
 }
 
 /// `1 message`, `2 messages`.
-fn counted(count: u64, noun: &str) -> String {
+pub(crate) fn counted(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 

@@ -209,7 +209,7 @@ fn message(method: &Method, content: &Content, auto: bool, truncate: usize) -> V
 }
 
 /// A numeric query parameter, or `default` if it is absent.
-fn number(call: &Call, name: &str, default: u64, least: u64) -> Result<u64> {
+pub(super) fn number(call: &Call, name: &str, default: u64, least: u64) -> Result<u64> {
     let Some(text) = call.query(name) else {
         return Ok(default);
     };

@@ -61,6 +61,7 @@ fn put_more(
 ) {
     set(out, "operator_policy", queue.operator_policy.as_deref());
     set(out, "leader", place.leader.clone());
+    set(out, "paused", queue.is_paused());
     if let Some(requested) = queue.requested_replicas() {
         set(out, "requested_replicas", requested.to_json());
     }
@@ -195,6 +196,12 @@ fn put_stuck(
     }
 }
 
+fn put_age(out: &mut Map<String, Value>, queue: &QueueInfo, ages: &FxHashMap<u64, u64>) {
+    if let Some(age_ms) = ages.get(&queue.id.0) {
+        set(out, "oldest_message_age_ms", *age_ms);
+    }
+}
+
 /// The queue's effective policy definition.
 fn definition(topology: &Topology, queue: &QueueInfo) -> Map<String, Value> {
     let vhost = topology.vhost(&queue.vhost);
@@ -242,6 +249,10 @@ pub fn list(call: &Call) -> Result {
             true => call.broker().stuck_reports(Reach::Everywhere),
             false => FxHashMap::default(),
         },
+        ages: match sorts_by_stats || shows_stats {
+            true => call.broker().oldest_ages(Reach::Everywhere, None),
+            false => FxHashMap::default(),
+        },
         retrying: match sorts_by_stats || shows_stats {
             true => call.broker().retry_reports(Reach::Everywhere),
             false => FxHashMap::default(),
@@ -259,6 +270,7 @@ struct Items {
     places: Places,
     reports: FxHashMap<u64, QueueReport>,
     stuck: FxHashMap<u64, StuckReport>,
+    ages: FxHashMap<u64, u64>,
     retrying: FxHashMap<u64, RetryReport>,
 }
 
@@ -276,6 +288,7 @@ impl Items {
             put_delivery_limit(&mut item, queue, broker.rabbitmq_version());
             put_retry(&mut item, &broker.topology(), queue, &self.retrying);
             put_stuck(&mut item, queue, &self.stuck);
+            put_age(&mut item, queue, &self.ages);
         }
         Value::Object(item)
     }
@@ -313,6 +326,12 @@ pub fn get(call: &Call) -> Result {
         let retrying = call.broker().retry_reports(Reach::Everywhere);
         put_delivery_limit(&mut item, &queue, call.broker().rabbitmq_version());
         put_retry(&mut item, &call.topology(), &queue, &retrying);
+        if item.get("messages").is_some_and(|count| count != 0) {
+            let ages = call
+                .broker()
+                .oldest_ages(Reach::Everywhere, Some(queue.id.0));
+            put_age(&mut item, &queue, &ages);
+        }
         let window = call.window()?;
         let (consumers, deliveries) = connections::of_queue(call, queue.id.0, window);
         set(&mut item, "consumer_details", consumers);

@@ -5,6 +5,7 @@
 //! Overview dashboard needs.
 
 mod accounts;
+mod ages;
 mod backends;
 mod damage;
 mod dedup;
@@ -81,6 +82,7 @@ pub(crate) fn pieces(api: &Api, scope: Scope, query: &[(String, String)]) -> Pie
                     aggregated(&mut text, families, &queues);
                 }
             }
+            ages::write(&mut text, broker, &queues, false);
             node::channels(&mut text, &node, &queues);
         }
         Scope::PerObject => {
@@ -90,6 +92,7 @@ pub(crate) fn pieces(api: &Api, scope: Scope, query: &[(String, String)]) -> Pie
             for families in [COARSE, CONSUMERS, FINE] {
                 each(&mut text, families, &queues);
             }
+            ages::write(&mut text, broker, &queues, true);
             accounts::queues(&mut text, broker, &[]);
             let all = own_connections(api, &[]);
             for families in [BYTES, PACKETS] {
@@ -198,6 +201,7 @@ fn detailed(text: &mut Text, api: &Api, query: &[(String, String)]) {
             "queue_coarse_metrics" => each(text, COARSE, &queues),
             "queue_consumer_count" => each(text, CONSUMERS, &queues),
             "queue_message_account" => accounts::queues(text, api.broker(), &vhosts),
+            "queue_message_age" => ages::write(text, api.broker(), &queues, true),
             "queue_metrics" => each(text, FINE, &queues),
             "connection_coarse_metrics" => connections(text, BYTES, &of_connections),
             "connection_metrics" => connections(text, PACKETS, &of_connections),

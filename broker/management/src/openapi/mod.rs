@@ -1,6 +1,7 @@
 //! The OpenAPI 3.1 description, generated from the route table.
 
 mod answers;
+mod message_tools;
 
 use serde_json::{Map, Value, json};
 
@@ -349,6 +350,7 @@ fn body(path: &str, method: &str) -> Option<Value> {
             ];
             object(&kinds.map(|kind| (kind, list.clone())), 0)
         }
+        ("POST", _) => return message_tools::body(path),
         _ => return None,
     })
 }
@@ -413,6 +415,9 @@ fn operation(path: &str, op: &Op) -> Value {
         parameters
             .push(json!({"name": "window", "in": "query", "description": about, "schema": schema}));
     }
+    if path.ends_with("/messages/unacked") {
+        parameters.extend(message_tools::unacked_parameters());
+    }
     if path == "/queues/{vhost}/{queue}/peek" {
         parameters.extend(peeking());
     }
@@ -431,8 +436,9 @@ fn operation(path: &str, op: &Op) -> Value {
     let mut add = |status: &str, response: Value| responses.insert(status.to_owned(), response);
     let about = "As asked for.";
     let has_pages = op.method == "GET" && LISTS.contains(&path);
+    let starts_job = op.method == "POST" && path.ends_with("/messages/jobs");
     add(
-        "200",
+        if starts_job { "202" } else { "200" },
         match answers::content(op.method, path, has_pages) {
             Some(content) => json!({"description": about, "content": content}),
             None => json!({"description": about}),
@@ -539,7 +545,7 @@ mod tests {
             ops.filter(|op| body(route.path, op.method).is_some())
         });
         // One for each operation that an arm of `body` matches.
-        assert_eq!(all.count(), 29);
+        assert_eq!(all.count(), 34);
     }
 
     #[test]

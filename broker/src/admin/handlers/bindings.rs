@@ -167,6 +167,7 @@ pub(super) fn handler(name: &str) -> Option<Handler> {
         verb if leveret_backup::VERBS.contains(&verb) => {
             |node, request| leveret_backup::handle(node, request).map(Handled::from)
         }
+        "messages_read" | "messages_write" => super::messages::run,
         "peek" => peek::peek,
         "rebalance" => replicas::rebalance,
         "post_upgrade" => |_, _| Ok(Output::Done.into()),

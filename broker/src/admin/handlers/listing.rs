@@ -83,6 +83,14 @@ pub fn queues(node: &Node, request: &Request) -> Result {
         .collect();
     let retrying = node.queue_reports().retry_reports_everywhere();
     let stuck = node.queue_reports().stuck_reports_everywhere();
+    let shows_ages = request
+        .args
+        .iter()
+        .any(|it| it.contains("oldest_message_age_ms"));
+    let ages = match shows_ages {
+        true => node.queue_reports().oldest_ages_everywhere(None),
+        false => Default::default(),
+    };
     stream(request, queues, move |node, queue, column| {
         let view = views.get(&queue.id.0);
         let delayed = retrying.get(&queue.id.0).map_or(0, |it| it.messages);
@@ -91,6 +99,8 @@ pub fn queues(node: &Node, request: &Request) -> Result {
         let aside = delayed + queue.delayed_exchange().map_or(stuck, |_| 0);
         match (column, view.map(|view| view.depth)) {
             ("messages_delayed", Some(_)) => json!(delayed),
+            ("paused", _) => json!(queue.is_paused()),
+            ("oldest_message_age_ms", _) => ages.get(&queue.id.0).map_or(json!(""), |ms| json!(ms)),
             ("messages_dlx", Some(_)) => json!(stuck),
             ("messages", Some(depth)) => json!(depth.ready + depth.unacked + aside),
             _ => queue_cell(node, queue, view, column),

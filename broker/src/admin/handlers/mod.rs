@@ -21,6 +21,7 @@ mod environment;
 mod events;
 mod federation;
 mod listing;
+mod messages;
 pub(crate) mod node;
 mod parameters;
 mod peek;

@@ -1,0 +1,186 @@
+//! `export` and `import`. Both pass the lines on in chunks, which the node writes and parses.
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read, Seek, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use serde_json::json;
+
+use super::{CANCELLED, Result, Tool, catch_interrupts, is_interrupted, number};
+use crate::messages::counted;
+use crate::protocol::{Failure, exit};
+
+/// A chunk of an import ends at this size.
+const CHUNK_BYTES: usize = 1 << 20;
+/// The longest line of an import. It has to fit into one request.
+const LINE_BYTES_MAX: u64 = 60 << 20;
+
+/// Creates a file that only its owner can read, because messages may hold secrets.
+fn create(path: &Path) -> io::Result<File> {
+    File::options()
+        .read(true)
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)
+}
+
+/// Opens the input so that it can be read twice. A pipe is copied to a file without a name.
+fn open_input(path: Option<&Path>) -> io::Result<File> {
+    let mut input: Box<dyn Read> = match path.map(File::open).transpose()? {
+        Some(file) if file.metadata()?.is_file() => return Ok(file),
+        Some(pipe) => Box::new(pipe),
+        None => Box::new(io::stdin()),
+    };
+    let path = std::env::temp_dir().join(format!("leveret-import-{:x}", getrandom::u64()?));
+    let mut copy = create(&path)?;
+    std::fs::remove_file(path)?;
+    io::copy(&mut input, &mut copy).map(|_| copy)
+}
+
+/// Sleeps until `messages` are within `rate` since `began`, which it then sets to now.
+fn pace(began: &mut Instant, messages: u64, rate: u64) {
+    let time = Duration::from_secs_f64(messages as f64 / rate as f64);
+    std::thread::sleep(time.saturating_sub(began.elapsed()));
+    *began = Instant::now();
+}
+
+fn check_not_interrupted() -> Result {
+    match is_interrupted() {
+        true => Err(Failure::plain(CANCELLED, "The command was cancelled.")),
+        false => Ok(()),
+    }
+}
+
+impl<'a> Tool<'a> {
+    /// The file's path, or `None` for the standard stream.
+    fn path(&self) -> Option<&'a Path> {
+        let path = self.matches.get_one::<PathBuf>("file")?;
+        (path != Path::new("-")).then_some(path)
+    }
+
+    fn file_error(&self, code: u8, error: &io::Error) -> Failure {
+        let path = self.path().unwrap_or(Path::new("standard input"));
+        Failure::new(code, format!("{}: {error}", path.display()))
+    }
+
+    pub(super) fn export(&mut self) -> Result {
+        let Some(path) = self.path().filter(|_| !self.matches.get_flag("dry-run")) else {
+            return self.export_to(None);
+        };
+        catch_interrupts()?;
+        let file = create(path).map_err(|it| self.file_error(exit::CANNOT_CREATE, &it))?;
+        // Nothing in an incomplete file would show that it is one.
+        self.export_to(Some(&file))
+            .inspect_err(|_| drop(std::fs::remove_file(path)))
+    }
+
+    fn export_to(&mut self, file: Option<&File>) -> Result {
+        let dry_run = self.matches.get_flag("dry-run");
+        let rate = self.count("rate").filter(|_| !dry_run).unwrap_or(u64::MAX);
+        let (limit, mut done, mut began) =
+            (self.count("limit").unwrap_or(u64::MAX), 0, Instant::now());
+        self.pages(
+            "export",
+            json!({"limit": limit.min(rate), "dry_run": dry_run}),
+            |tool, page, query| {
+                let (lines, count) = (
+                    page["lines"].as_str().unwrap_or_default(),
+                    number(&page["messages"]),
+                );
+                match file {
+                    Some(mut file) => file
+                        .write_all(lines.as_bytes())
+                        .map_err(|it| tool.file_error(exit::CANNOT_CREATE, &it))?,
+                    None => tool.print(lines)?,
+                }
+                done += count;
+                query["limit"] = limit.saturating_sub(done).min(rate).into();
+                pace(&mut began, count, rate);
+                check_not_interrupted().map(|()| done < limit)
+            },
+        )?;
+        file.map_or(Ok(()), File::sync_all)
+            .map_err(|it| self.file_error(exit::CANNOT_CREATE, &it))?;
+        let count = counted(done, "message");
+        if dry_run {
+            return self.print(&format!("Would export {count}.\n"));
+        }
+        self.progress.line(&format!("Exported {count}."));
+        Ok(())
+    }
+
+    pub(super) fn import(&mut self) -> Result {
+        let file = open_input(self.path()).map_err(|it| self.file_error(exit::DATA_ERROR, &it))?;
+        let with_note = |failure: Failure, note: &str| {
+            Failure::plain(failure.code, format!("{}\n{note}", failure.text))
+        };
+        let mut next_line = self.count("from-line").unwrap_or(1);
+        let total = self
+            .send_lines(&file, &mut { next_line }, None)
+            .map_err(|it| with_note(it, "Nothing was imported."))?;
+        if self.matches.get_flag("dry-run") {
+            return self.print(&format!("Would import {}.\n", counted(total, "message")));
+        }
+        catch_interrupts()?;
+        let done = self
+            .send_lines(&file, &mut next_line, Some(total))
+            .map_err(|it| match it.text.contains("\nline ") {
+                true => with_note(it, "Continue at that line with --from-line."),
+                false => with_note(it, &format!("Continue with --from-line {next_line}.")),
+            })?;
+        self.print(&format!("Imported {}.\n", counted(done, "message")))
+    }
+
+    /// Sends the lines from `next_line` on, and advances that as the node confirms them. Without
+    /// the `total` of an earlier pass, the node only checks them. Returns the number of messages.
+    fn send_lines(
+        &mut self,
+        mut file: &File,
+        next_line: &mut u64,
+        total: Option<u64>,
+    ) -> Result<u64> {
+        file.rewind()
+            .map_err(|it| self.file_error(exit::DATA_ERROR, &it))?;
+        let rate = total.and(self.count("rate")).unwrap_or(u64::MAX);
+        let (mut reader, mut chunk) = (BufReader::new(file), String::new());
+        let (mut line, mut done, mut began) = (0, 0, Instant::now());
+        loop {
+            line += 1;
+            let refuse = |why: &str| Failure::new(exit::DATA_ERROR, format!("line {line}: {why}"));
+            let length = reader
+                .by_ref()
+                .take(LINE_BYTES_MAX)
+                .read_line(&mut chunk)
+                .map_err(|error| match error.kind() {
+                    io::ErrorKind::InvalidData => refuse("the line is not UTF-8 text"),
+                    _ => refuse(&error.to_string()),
+                })?;
+            if length as u64 == LINE_BYTES_MAX {
+                return Err(refuse("the line is longer than 60 MiB"));
+            }
+            if line < *next_line {
+                chunk.clear();
+            }
+            if length > 0
+                && chunk.len() < CHUNK_BYTES
+                && (line + 1).saturating_sub(*next_line) < rate
+            {
+                continue;
+            }
+            check_not_interrupted()?;
+            let request =
+                json!({"lines": chunk, "first_line": *next_line, "dry_run": total.is_none()});
+            let count = number(&self.call("import", &request)?["messages"]);
+            (*next_line, done) = (line + 1, done + count);
+            if length == 0 {
+                return Ok(done);
+            }
+            chunk.clear();
+            total.inspect(|total| self.progress.update("Importing", done, *total));
+            pace(&mut began, count, rate);
+        }
+    }
+}

@@ -1,0 +1,202 @@
+//! `leveret messages`. It reaches a node as `leveret ctl` does, and sends the JSON of the HTTP API.
+
+mod args;
+mod files;
+mod jobs;
+mod show;
+
+use std::io::{ErrorKind, Write};
+use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use clap::ArgMatches;
+use serde_json::Value;
+use tokio::signal::unix::{SignalKind, signal};
+
+pub use self::args::command;
+use crate::console::printable;
+use crate::progress::Progress;
+use crate::protocol::{Failure, Output, Request, VERSION, exit};
+use crate::remote::Remote;
+
+type Result<T = ()> = std::result::Result<T, Failure>;
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
+/// The exit code of a cancelled command, as shells report SIGINT.
+const CANCELLED: u8 = 130;
+
+static IS_INTERRUPTED: AtomicBool = AtomicBool::new(false);
+
+/// Runs the subcommand of [`command`].
+pub fn run(matches: &ArgMatches) -> ExitCode {
+    let Some((name, matches)) = matches.subcommand() else {
+        return ExitCode::from(exit::USAGE);
+    };
+    let progress = Progress::new(matches.get_flag("quiet"));
+    let result = Remote::of_matches(matches).and_then(|remote| {
+        Tool {
+            matches,
+            remote,
+            progress,
+        }
+        .run(name)
+    });
+    match result {
+        Err(failure) if failure.code != exit::OK => {
+            Progress::new(false).error(&failure.text);
+            ExitCode::from(failure.code)
+        }
+        _ => ExitCode::SUCCESS,
+    }
+}
+
+/// One command on one queue.
+struct Tool<'a> {
+    matches: &'a ArgMatches,
+    remote: Remote,
+    progress: Progress,
+}
+
+impl Tool<'_> {
+    fn run(&mut self, name: &str) -> Result {
+        match name {
+            "search" => self.search(),
+            "summary" => self.summary(),
+            "unacked" => self.unacked(),
+            "export" => self.export(),
+            "import" => self.import(),
+            "jobs" => self.list_jobs(),
+            "cancel" => self.cancel(),
+            "pause" | "resume" => {
+                self.call(name, &Value::Null)?;
+                self.print(&format!(
+                    "Deliveries from queue '{}' are {name}d.\n",
+                    self.text("queue").unwrap_or_default()
+                ))
+            }
+            action => self.run_job(action),
+        }
+    }
+
+    fn text(&self, name: &str) -> Option<&str> {
+        self.matches.get_one::<String>(name).map(String::as_str)
+    }
+
+    fn count(&self, name: &str) -> Option<u64> {
+        self.matches.get_one(name).copied()
+    }
+
+    fn filter(&self) -> Result<Value> {
+        args::filter(self.matches).map_err(|text| Failure::new(exit::USAGE, text))
+    }
+
+    fn call(&self, operation: &str, data: &Value) -> Result<Value> {
+        let verb = match operation {
+            "search" | "summary" | "unacked" | "jobs" | "job" => "messages_read",
+            _ => "messages_write",
+        };
+        let text = |name| self.text(name).unwrap_or_default().to_owned();
+        let request = Request {
+            v: VERSION,
+            verb: verb.to_owned(),
+            args: vec![text("queue"), operation.to_owned()],
+            options: [
+                ("vhost".to_owned(), text("vhost")),
+                ("data".to_owned(), data.to_string()),
+            ]
+            .into(),
+        };
+        match self.remote.call(request, REQUEST_TIMEOUT) {
+            Ok((_, Output::Report { value, .. })) => Ok(value),
+            Err(failure) if failure.code != exit::USAGE => Err(failure),
+            _ => Err(Failure::new(
+                exit::UNAVAILABLE,
+                "the node runs a release without the message tools",
+            )),
+        }
+    }
+
+    /// Repeats a query with each cursor, while `take` returns `true`. `take` may change the query.
+    /// Returns the number of scanned messages, and whether the queue has more.
+    fn pages(
+        &mut self,
+        operation: &str,
+        mut query: Value,
+        mut take: impl FnMut(&Self, &Value, &mut Value) -> Result<bool>,
+    ) -> Result<(u64, bool)> {
+        let mut scanned = 0;
+        query["filter"] = self.filter()?;
+        loop {
+            let mut page = self.call(operation, &query)?;
+            scanned += number(&page["scanned"]);
+            query["cursor"] = page["cursor"].take();
+            let has_more = !query["cursor"].is_null();
+            if !take(self, &page, &mut query)? || !has_more {
+                return Ok((scanned, has_more));
+            }
+            self.progress
+                .update("Reading", scanned, number(&page["total"]).max(scanned));
+        }
+    }
+
+    /// Prints with control characters escaped. A closed pipe ends the command without an error.
+    fn print(&self, text: &str) -> Result {
+        self.progress.clear();
+        let mut out = std::io::stdout().lock();
+        let written = out
+            .write_all(printable(text).as_bytes())
+            .and_then(|()| out.flush());
+        written.map_err(|error| match error.kind() {
+            ErrorKind::BrokenPipe => Failure::plain(exit::OK, ""),
+            _ => Failure::new(
+                exit::CANNOT_CREATE,
+                format!("cannot write to standard output: {error}"),
+            ),
+        })
+    }
+}
+
+fn number(value: &Value) -> u64 {
+    value.as_u64().unwrap_or(0)
+}
+
+fn items(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+/// Makes the first SIGINT or SIGTERM only set [`is_interrupted`]. The second ends the process.
+fn catch_interrupts() -> Result {
+    let watch = || {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_io()
+            .build()?;
+        let context = runtime.enter();
+        let (mut interrupts, mut ends) = (
+            signal(SignalKind::interrupt())?,
+            signal(SignalKind::terminate())?,
+        );
+        drop(context);
+        let mut next = move || {
+            runtime.block_on(async {
+                tokio::select! {
+                    _ = interrupts.recv() => {}
+                    _ = ends.recv() => {}
+                }
+            })
+        };
+        std::thread::Builder::new().spawn(move || {
+            next();
+            IS_INTERRUPTED.store(true, Ordering::Relaxed);
+            next();
+            std::process::exit(CANCELLED.into());
+        })
+    };
+    watch()
+        .map(drop)
+        .map_err(|error| Failure::new(exit::SOFTWARE, format!("cannot handle signals: {error}")))
+}
+
+fn is_interrupted() -> bool {
+    IS_INTERRUPTED.load(Ordering::Relaxed)
+}

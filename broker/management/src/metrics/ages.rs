@@ -1,0 +1,49 @@
+//! The age of the oldest message and the pause, for the queues that this node leads.
+
+use leveret_topology::QueueId;
+
+use super::objects::Named;
+use super::text::{Text, labels};
+use crate::broker::{Broker, Reach};
+
+const AGE: &str = "leveret_queue_oldest_message_age_seconds";
+const PAUSED: &str = "leveret_queue_paused";
+
+/// Writes a series for each queue that has messages or is paused. Without `is_per_queue`, it writes
+/// the highest age of the queues that wait for consumers, and the number of paused queues.
+pub(super) fn write(text: &mut Text, broker: &dyn Broker, queues: &[Named], is_per_queue: bool) {
+    let ages = broker.oldest_ages(Reach::Here, None);
+    let topology = broker.topology();
+    let info = |queue: &Named| topology.queue_by_id(QueueId(queue.report.id));
+    let age = |queue: &Named| ages.get(&queue.report.id).map(|ms| *ms as f64 / 1000.0);
+    let paused = queues
+        .iter()
+        .filter(|queue| info(queue).is_some_and(|it| it.is_paused()));
+    let labels = |queue: &Named| labels(&[("vhost", &queue.vhost), ("queue", &queue.name)]);
+    text.head(AGE, "gauge", "Age of the oldest message in a queue");
+    if is_per_queue {
+        for (queue, seconds) in queues.iter().filter_map(|it| Some((it, age(it)?))) {
+            text.line(AGE, &labels(queue), seconds);
+        }
+    } else {
+        let is_drained = |queue: &&Named| {
+            info(queue).is_some_and(|it| {
+                it.kind != leveret_topology::QueueType::Stream && it.delayed_exchange().is_none()
+            })
+        };
+        text.line(
+            AGE,
+            "",
+            queues
+                .iter()
+                .filter(is_drained)
+                .filter_map(age)
+                .fold(0.0, f64::max),
+        );
+    }
+    text.head(PAUSED, "gauge", "Queues whose deliveries are paused");
+    match is_per_queue {
+        true => paused.for_each(|queue| text.line(PAUSED, &labels(queue), 1)),
+        false => text.line(PAUSED, "", paused.count()),
+    }
+}
