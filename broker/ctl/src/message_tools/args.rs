@@ -115,6 +115,10 @@ pub(super) fn filter(matches: &ArgMatches) -> Result<Value, String> {
     for (name, ..) in TEXTS {
         filter[name.replace('-', "_")] = json!(matches.get_one::<String>(name));
     }
+    // An unset shell variable must not select every message.
+    if filter["body"] == "" {
+        return Err("--body is empty".to_owned());
+    }
     for (switch, field) in [("header", "headers"), ("property", "properties")] {
         let mut patterns = Map::new();
         for (name, pattern) in matches

@@ -73,6 +73,11 @@ impl<'a> GroupMember<'a> {
         (!self.is_cut_off()).then_some(leader.node)
     }
 
+    /// Whether no other node can lead the group now.
+    pub(crate) fn has_leader_lease(self) -> bool {
+        self.cluster.groups.has_leader_lease(self.member)
+    }
+
     /// Whether this node lacks the majority of the metadata group or of this group.
     pub(super) fn is_cut_off(self) -> bool {
         self.cluster.detector.is_cut_off()

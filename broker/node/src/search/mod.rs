@@ -158,6 +158,14 @@ impl Finder {
     }
 
     fn run_here(&self, queue: &QueueInfo, step: &Step) -> Option<Outcome> {
+        // A deposed leader would miss the latest changes.
+        if self
+            .queues
+            .replicated_group(queue.group)
+            .is_some_and(|it| !it.has_leader_lease())
+        {
+            return None;
+        }
         match step {
             Step::Scan(scan) => self.scan_here(queue, scan),
             Step::Remove(removal) => self.remove_here(queue, removal),

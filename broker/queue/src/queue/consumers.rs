@@ -355,7 +355,7 @@ impl Queue {
         let is_yielding = self.ready.is_rabbitmq_4() && self.consumers.has_newcomer;
         Some(match consumer.state {
             State::Standby | State::Holding => 0,
-            _ if is_yielding || self.settings.is_held() => 0,
+            _ if is_yielding || self.is_paused || self.settings.is_held() => 0,
             _ if self.stream.is_some() => self.unread(slot.index),
             _ => self.ready.messages() + self.returning_messages(),
         })
