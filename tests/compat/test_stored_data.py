@@ -10,6 +10,7 @@ import time
 
 import pytest
 import stored_delays
+import stored_pause
 import stored_rabbitmq_4
 from harness.cluster import equal_mirrors
 from harness.options import passed
@@ -214,6 +215,7 @@ def test_stored_data_opens_whole_and_takes_new_messages(unpack, version, fixture
     check_members(nodes, expected)
     if "delays" in expected:
         stored_delays.check(nodes, expected["delays"])
+    stored_pause.check(nodes, expected.get("paused_queues", []))
     stored_rabbitmq_4.check(nodes, expected.get("rabbitmq_4_queues", []))
     if "deduplication_keys" in expected:
         check_keys(nodes, expected["deduplication_keys"])

@@ -21,6 +21,7 @@ from typing import Any
 
 import methods
 import stored_delays
+import stored_pause
 import stored_rabbitmq_4
 from harness.cluster import ctl, equal_mirrors, name_of
 from stored_data import BOOT_ID, Json, Nodes, digest
@@ -370,6 +371,7 @@ class Writer:
         self.federation(2)
         write_keys(self.nodes, KEYS[1])
         stored_rabbitmq_4.write(self.nodes, KEYS[1])
+        stored_pause.write(self.nodes, KEYS[1])
         stored_delays.write(self.nodes)
         # It is larger than a segment.
         self.publish("large", 1_200_000)
@@ -399,6 +401,7 @@ class Writer:
             "routes": ROUTES,
             "deduplication_keys": KEYS,
             "rabbitmq_4_queues": KEYS,
+            "paused_queues": KEYS,
             "delays": stored_delays.expected(self.started_s),
             "members": {queue: self.members(queue) for queue in ("one-replica", "three-replicas") if self.clustered},
             "queues": queues,
@@ -430,6 +433,7 @@ def write_folders(binary: str, folder: Path, count: int, killed: bool) -> Json:
         writer = Writer(nodes)
         start(100, "rabbitmq-4")
         stored_rabbitmq_4.write(nodes, KEYS[0])
+        stored_pause.write(nodes, KEYS[0])
         nodes.stop()
 
         start(100, "rabbitmq-3")

@@ -65,7 +65,7 @@ def test_each_interface_names_its_user_once(node):
 
 def test_every_route_that_changes_something_is_recorded(node):
     paths = node.api.get("/openapi.json").json["paths"]
-    changes = [(method.upper(), path) for path in paths for method in paths[path] if method != "get" and not path.endswith(("/login", "/publish"))]
+    changes = [(method.upper(), path) for path in paths for method in paths[path] if method != "get" and not path.endswith(("/login", "/publish", "/search", "/summary"))]
     assert len(changes) > 50
     count = len(node.api.get("/events").json)
     for api in (node.api, Api(node.api.port, None)):

@@ -94,12 +94,14 @@ def things(managed, api, vhost, name, tmp_path):
         api.eventually(f"/shovels/{vhost}", lambda found: found and found[0]["state"] == "running")
         (link,) = api.eventually(f"/federation-links/{vhost}", lambda found: found and found[0]["status"] == "running")
         api.eventually(f"/queues/{vhost}/q", lambda queue: queue.get("messages") == 1)
+        job = api.post(f"/queues/{vhost}/q/messages/jobs", {"action": "delete", "dry_run": True}).json
         yield {
             "vhost": vhost, "queue": "q", "exchange": "amq.topic", "source": "amq.topic", "dtype": "q", "destination": "q", "props": "k",
             "node": q(api.get("/overview").json["node"]), "user": q(name), "username": "guest", "connection": q(of_own["connection_name"]),
             "channel": q(of_own["name"]), "component": "shovel", "password": "x", "port": str(managed.server.port), "protocol": "amqp",
-            "within": "1", "unit": "weeks", "pattern": "^q", "filter": "x", "pid": "x", "id": link["id"],
+            "within": "1", "unit": "weeks", "pattern": "^q", "filter": "x", "pid": "x",
             # By what is before it in the path.
+            "id": {"federation-links": link["id"], "queues": job["id"]},
             "name": {"parameters": "s", "shovels": "s", "traces": "t", "trace-files": "t.log", "global-parameters": q(name), "policies": "p",
                      "operator-policies": "p"},
         }  # fmt: skip

@@ -157,6 +157,8 @@ pub(crate) struct History {
     pub(crate) gaps: Vec<Gap>,
     /// The queues that lacked their binding at some time.
     pub(crate) unbound: BTreeSet<QueueId>,
+    /// The queues in which a job may have reserved messages. After a fault, those return late.
+    pub(crate) reserved: BTreeSet<QueueId>,
 }
 
 type Occurred = fn(&History) -> bool;

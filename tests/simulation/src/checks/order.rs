@@ -65,7 +65,11 @@ impl Checker<'_> {
                     Outlet::Federation { .. } | Outlet::Worker => false,
                 }
             });
-            enters && arrives && queue.outlet != Some(Outlet::Federation { both_ways: true })
+            let stays = is_calm || !self.history.reserved.contains(&id);
+            enters
+                && arrives
+                && stays
+                && queue.outlet != Some(Outlet::Federation { both_ways: true })
         };
         !delivery.is_redelivered
             && message.publishes.len() == 1

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use leveret_ctl::format::{Format, Style, render};
-use leveret_ctl::protocol::{Answer, Failure, Reply, Request, VERSION, exit};
+use leveret_ctl::protocol::{Answer, Failure, Output, Reply, Request, VERSION, exit};
+use serde_json::Value;
 
 use crate::world::{NodeId, World};
 
@@ -74,4 +75,39 @@ pub(crate) async fn ctl(world: &World, node: NodeId, words: &[&str]) -> Result<S
             Err(text)
         }
     }
+}
+
+/// Sends one request of `leveret messages` about a queue, and returns the JSON of its reply.
+pub(crate) async fn message_tool(
+    world: &World,
+    node: NodeId,
+    (vhost, queue): (&str, &str),
+    operation: &str,
+    data: Value,
+) -> Result<Value, String> {
+    let data = data.to_string();
+    let request = parse(&[
+        "messages_write",
+        queue,
+        operation,
+        "-p",
+        vhost,
+        "--data",
+        &data,
+    ]);
+    let result = match send(world, node, request, TIMEOUT)
+        .await
+        .map(|reply| reply.result)
+    {
+        Ok(Answer::Ok(Output::Report { value, .. })) => Ok(value),
+        Ok(Answer::Ok(other)) => panic!("not a report: {other:?}"),
+        Ok(Answer::Error(failure)) | Err(failure) => Err(failure.text.replace('\n', " ")),
+    };
+    let outcome = result
+        .as_ref()
+        .map(|it| (it["done"].as_u64(), it["error"].as_str()));
+    world.note(format_args!(
+        "messages n{node}: {operation} {queue} {data:.150}: {outcome:?}"
+    ));
+    result
 }

@@ -1,12 +1,13 @@
 //! The operator: runs the procedures of the manual, with the real commands, while faults are active.
 //!
 //! A command may fail during a fault, and the operator repeats it. Each procedure must complete in
-//! bounded time once the faults end. One procedure on nodes, one on data and one on replicas can
-//! run at the same time.
+//! bounded time once the faults end. One procedure on nodes, one on data, one on replicas and one
+//! on messages can run at the same time.
 
 mod archive;
 mod backup;
 mod commands;
+mod messages;
 mod migration;
 mod nodes;
 mod upkeep;
@@ -19,7 +20,7 @@ use leveret_cluster::version::{self, NEWEST};
 use crate::random::Random;
 use crate::world::{DisturbanceKind, HTTP_IP, NodeId, Plan, Role, World};
 use archive::Archive;
-pub(crate) use commands::ctl;
+pub(crate) use commands::{ctl, message_tool};
 use migration::Migration;
 
 const NODES_MAX: usize = 7;
@@ -39,15 +40,17 @@ enum Operation {
     Scrub,
     Replicas,
     Finalize,
+    Messages,
 }
 
 use Operation::*;
 
 /// The operations of each list run one after the other.
-const LANES: [&[Operation]; 3] = [
+const LANES: [&[Operation]; 4] = [
     &[Join, Forget, Drain, RollingRestart],
     &[Backup, Restore, Reclaim, Scrub],
     &[Replicas, Finalize],
+    &[Messages],
 ];
 
 /// The coverage names that a long run must reach.
@@ -56,6 +59,7 @@ pub(crate) fn expected() -> Vec<String> {
         &nodes::OUTCOMES[..],
         &backup::OUTCOMES,
         &upkeep::OUTCOMES,
+        &messages::OUTCOMES,
         &migration::OUTCOMES,
     ]
     .concat();
@@ -104,8 +108,11 @@ impl Operator {
             migrates,
             migration: RefCell::default(),
         };
-        plan.has_single_replicas |=
-            operator.has_archive() || operator.operations.contains(&Replicas);
+        plan.has_single_replicas |= operator.has_archive()
+            || operator
+                .operations
+                .iter()
+                .any(|it| matches!(it, Replicas | Messages));
         Rc::new(operator)
     }
 
@@ -127,6 +134,9 @@ impl Operator {
         world.note(format_args!("operations: {:?}", self.operations));
         if self.has_archive() {
             self.procedure(world).create_archive().await;
+        }
+        if self.operations.contains(&Messages) {
+            self.procedure(world).create_letters_vhost().await;
         }
         if self.migrates {
             let migration = Box::pin(Migration::prepare(self.procedure(world))).await;
@@ -187,6 +197,7 @@ impl Procedure {
                 Scrub => self.scrub().await,
                 Replicas => self.change_replicas().await,
                 Finalize => self.finalize().await,
+                Messages => Box::pin(self.sort_letters()).await,
             }
         }
     }

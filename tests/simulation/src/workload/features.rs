@@ -50,6 +50,8 @@ features! {
     LargeMessages = "large messages",
     LengthLimits = "length limits",
     LongTimers = "timers that outlast the run",
+    MessageDeletes = "deletes of chosen messages",
+    MessageSearches = "message searches",
     Metadata = "declares, binds and deletes",
     NoConfirms = "publishes without confirms",
     NonDurableQueues = "non-durable queues",
@@ -82,6 +84,7 @@ impl Feature {
         match self {
             ExchangeShovels | FederatedExchanges | FederatedQueues | Shovels => 6,
             DeduplicationExchanges | DeduplicationHeaders | DeduplicationWindows => 5,
+            MessageDeletes | MessageSearches => 6,
             DelayedRetry | Delays => 5,
             _ => 1,
         }
