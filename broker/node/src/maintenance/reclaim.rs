@@ -20,6 +20,8 @@ const CHEAP_ROUND_BYTES: u64 = 64 << 20;
 const CHEAP_ROUND_FACTOR: u32 = 8;
 /// A round that is owed runs after this fraction of the checkpoint interval.
 const OWED_DIVISOR: u32 = 30;
+/// A backlog is being drained while it falls by this many bytes between two polls.
+const DRAIN_BYTES: u64 = 1 << 20;
 /// The interval between rounds while disk space is low.
 const LOW_DISK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -50,6 +52,8 @@ pub(super) struct Reclaimer {
     owed: u32,
     /// While a round is postponed: when the metadata objects were counted, and their number.
     objects: Option<(Instant, usize)>,
+    /// The backlog at the last poll, while rounds are owed.
+    backlog_bytes: Option<u64>,
     idle: IdleWatch,
 }
 
@@ -72,6 +76,7 @@ impl Reclaimer {
         Reclaimer {
             owed: 0,
             objects: None,
+            backlog_bytes: None,
             idle: IdleWatch::new(storage, monitor),
             base,
             storage: Arc::clone(storage),
@@ -101,6 +106,16 @@ impl Reclaimer {
         pays
     }
 
+    /// Whether an owed round may run. A node that drains a backlog writes little and looks idle, but
+    /// a round would read and relocate the messages that are consumed next.
+    fn owes_round(&mut self) -> bool {
+        let backlog = (self.owed > 0).then(|| self.storage.backlog_bytes());
+        let earlier = std::mem::replace(&mut self.backlog_bytes, backlog);
+        backlog.is_some_and(|now| {
+            now < DRAIN_BYTES || earlier.is_some_and(|it| it < now + DRAIN_BYTES)
+        })
+    }
+
     /// Runs a checkpoint round if enough bytes were written, if the interval has passed since a
     /// write, or if a round can free space.
     pub(super) fn run_if_due(&mut self) {
@@ -112,7 +127,7 @@ impl Reclaimer {
         let elapsed = self.last_round.age();
         let is_requested = self.damage.take_checkpoint_request();
         let is_owed = is_requested
-            || self.owed > 0 && elapsed >= self.last_duration.max(interval / OWED_DIVISOR);
+            || self.owes_round() && elapsed >= self.last_duration.max(interval / OWED_DIVISOR);
         let journal = self.base.store().journal();
         let end = journal.end();
         let is_new = end != self.last_end;
