@@ -21,6 +21,7 @@ macro_rules! eprintln {
     }};
 }
 
+mod amqp10;
 mod clock;
 mod compare;
 mod error;
@@ -81,6 +82,7 @@ fn run(command: &str, flags: Flags) -> error::Result<bool> {
         "run" | "rpc" | "idle" | "backlog" | "churn" | "soak" | "fleet" => {
             stop::listen(Second::Exits)?
         }
+        "amqp10" => stop::listen(Second::Exits)?,
         // Brokers that it has started are not left behind.
         "compare" => stop::listen(Second::Hurries)?,
         _ => {}
@@ -89,6 +91,7 @@ fn run(command: &str, flags: Flags) -> error::Result<bool> {
         "run" => scenario::run(flags),
         "rpc" => scenario::rpc(flags),
         "idle" => scenario::idle(flags),
+        "amqp10" => amqp10::amqp10(flags),
         "backlog" => scenario::backlog(flags),
         "compare" => compare::compare(flags),
         "limit" => compare::limit(flags),

@@ -11,4 +11,4 @@ pub use backlog::backlog;
 pub use churn::churn;
 pub use idle::idle;
 pub use rpc::rpc;
-pub use run::run;
+pub use run::{Common, run};

@@ -9,6 +9,7 @@ use leveret_protocol::method::{
 };
 use leveret_protocol::{FieldTable, Method, ReplyCode};
 
+use super::amqp10::Amqp10;
 use super::connection::{Connection, Result};
 use super::features::Feature;
 use super::methods::short;
@@ -89,6 +90,8 @@ async fn use_connection(cx: &Context, id: QueueId, drains: bool) -> Result<()> {
     let needs_amqp =
         drains || habits.gets || habits.cancels_on_failover || queue.outlet == Some(Outlet::Worker);
     let dialect = (!needs_amqp && cx.uses(Feature::Stomp, 3)).then(|| Box::<Stomp>::default() as _);
+    let is_amqp10 = || !needs_amqp && !habits.transactional && cx.uses(Feature::Amqp10, 2);
+    let dialect = dialect.or_else(|| is_amqp10().then(|| Box::<Amqp10>::default() as _));
     let connection = Connection::open_with(cx, cx.any_node(), VHOST, dialect).await?;
     cx.world.note(format_args!(
         "connection {} reads q{id} with {habits:?}",

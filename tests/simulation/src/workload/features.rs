@@ -24,6 +24,7 @@ macro_rules! features {
 }
 
 features! {
+    Amqp10 = "AMQP 1.0 clients",
     AutoAck = "automatic acks",
     Backlogs = "backlogs",
     Cancels = "consumer cancels",
@@ -86,6 +87,7 @@ impl Feature {
             DeduplicationExchanges | DeduplicationHeaders | DeduplicationWindows => 5,
             MessageDeletes | MessageSearches => 6,
             DelayedRetry | Delays => 5,
+            Amqp10 => 6,
             _ => 1,
         }
     }

@@ -1,6 +1,7 @@
 //! The clients of a run. They speak over the simulated network, reconnect after failures, and
 //! record what they see in a history, which [`crate::checks`] judges.
 
+mod amqp10;
 mod changes;
 mod connection;
 mod consumer;

@@ -6,6 +6,7 @@ use leveret_client::amqp::Closed;
 use leveret_protocol::method::{ConfirmSelect, TxCommit, TxRollback, TxSelect};
 use leveret_protocol::{Method, ReplyCode};
 
+use super::amqp10::Amqp10;
 use super::connection::{Connection, REPLY_TIMEOUT_MS, Result};
 use super::features::Feature;
 use super::stomp::Stomp;
@@ -30,6 +31,7 @@ pub(super) struct Publisher {
     cx: Context,
     route: usize,
     mode: Mode,
+    prefers_amqp10: bool,
     prefers_stomp: bool,
     pause_ms: u64,
     published: Vec<MessageId>,
@@ -46,6 +48,7 @@ impl Publisher {
             cx,
             route,
             mode: Mode::Confirms,
+            prefers_amqp10: false,
             prefers_stomp: false,
             pause_ms,
             published: Vec::new(),
@@ -61,6 +64,7 @@ impl Publisher {
         } else if self.cx.uses(Feature::NoConfirms, 8) {
             self.mode = Mode::NoConfirms;
         }
+        self.prefers_amqp10 = self.mode != Mode::Transactions && self.cx.uses(Feature::Amqp10, 2);
         // A refusal ends a STOMP connection.
         let may_refuse = self.cx.topology().heads(self.route).any(Queue::may_refuse);
         self.prefers_stomp = !may_refuse && self.cx.uses(Feature::Stomp, 3);
@@ -87,6 +91,8 @@ impl Publisher {
         let vhost = self.cx.topology().routes[self.route].vhost();
         let is_stomp = self.prefers_stomp && !self.cx.may_have_lost_metadata(false);
         let dialect = is_stomp.then(|| Box::<Stomp>::default() as _);
+        let is_amqp10 = self.prefers_amqp10 && !self.cx.may_have_lost_metadata(false);
+        let dialect = dialect.or_else(|| is_amqp10.then(|| Box::<Amqp10>::default() as _));
         let mut connection = Connection::open_with(&self.cx, node, vhost, dialect).await?;
         match self.mode {
             Mode::Confirms => drop(connection.call(ConfirmSelect::default()).await?),
@@ -161,7 +167,9 @@ impl Publisher {
                 true => cx.skewed(10_000, 1_500_000),
                 false => cx.skewed(1, 2000) - 1,
             } as usize,
-            has_large_header: !self.prefers_stomp && cx.uses(Feature::LargeHeaders, 80),
+            has_large_header: !self.prefers_amqp10
+                && !self.prefers_stomp
+                && cx.uses(Feature::LargeHeaders, 80),
             is_transient: cx.uses(Feature::TransientMessages, 4),
             priority: cx.between(0, 3) as u8,
             ..Message::default()
