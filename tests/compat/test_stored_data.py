@@ -9,6 +9,7 @@ import tarfile
 import time
 
 import pytest
+import stored_amqp10
 import stored_delays
 import stored_pause
 import stored_rabbitmq_4
@@ -213,6 +214,8 @@ def test_stored_data_opens_whole_and_takes_new_messages(unpack, version, fixture
     check_definitions(nodes, expected)
     check_logins(nodes, expected)
     check_members(nodes, expected)
+    if "amqp10" in expected:
+        stored_amqp10.check(nodes, expected["amqp10"])
     if "delays" in expected:
         stored_delays.check(nodes, expected["delays"])
     stored_pause.check(nodes, expected.get("paused_queues", []))

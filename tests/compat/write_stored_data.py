@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any
 
 import methods
+import stored_amqp10
 import stored_delays
 import stored_pause
 import stored_rabbitmq_4
@@ -348,6 +349,7 @@ class Writer:
         ctl(self.nodes.nodes[0], "enable", "rabbitmq_event_exchange")
         write_keys(self.nodes, KEYS[0])
         stored_delays.write(self.nodes)
+        stored_amqp10.write(self.nodes)
         self.messages()
         entry = self.publish("returned")
         for _ in range(2):
@@ -402,6 +404,7 @@ class Writer:
             "deduplication_keys": KEYS,
             "rabbitmq_4_queues": KEYS,
             "paused_queues": KEYS,
+            "amqp10": stored_amqp10.BARE.hex(),
             "delays": stored_delays.expected(self.started_s),
             "members": {queue: self.members(queue) for queue in ("one-replica", "three-replicas") if self.clustered},
             "queues": queues,

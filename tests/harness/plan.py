@@ -40,7 +40,7 @@ BROKER_WORKERS = 4
 GATE_PROGRAMS = {
     "settings": ["openssl"],
     "crash": ["strace"],
-    "protocols": ["openssl", "chromium", "slapd"],
+    "protocols": ["rhea", "openssl", "chromium", "slapd"],
     "cluster": ["openssl", "ip", "curl", "faketime"],
     "http": ["openssl", "chromium", "slapd"],
     "partition": ["ip"],

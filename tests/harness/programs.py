@@ -11,6 +11,7 @@ import shlex
 import shutil
 import subprocess
 import sys
+import sysconfig
 import tempfile
 from collections.abc import Iterable
 from pathlib import Path
@@ -37,6 +38,8 @@ PRIVATE = {
 FROM_CONDA = {"helm": "kubernetes-helm"}
 # Programs of npm packages, with their versions.
 FROM_NPM = {"oauth2-mock-server": "oauth2-mock-server@8.2.3"}
+# Libraries from npm, with their dependencies.
+NPM_LIBRARIES = {"rhea": ["rhea@3.0.5", "debug@4.4.3", "ms@2.1.3"]}
 
 
 def install_python_packages() -> None:
@@ -45,8 +48,13 @@ def install_python_packages() -> None:
     pins = hashlib.sha256(b"".join(file.read_bytes() for file in files)).hexdigest()
     installed = Path(sys.prefix) / "pins"
     if not installed.exists() or installed.read_text() != pins:
+        # Qpid Proton has no wheel for Linux. Unoptimised, its build takes a fraction of the time.
+        headers = {"python3-dev": Path(sysconfig.get_path("include"), "Python.h"), "libssl-dev": Path("/usr/include/openssl")}
+        missing = [package for package, path in headers.items() if not path.exists()] + ["pkg-config"] * (not shutil.which("pkg-config"))
+        if missing and os.geteuid() == 0 and shutil.which("apt-get"):
+            apt("install", "-y", *missing)
         pip = [sys.executable, "-m", "pip", "install", "-q", "--no-compile", "--disable-pip-version-check"]
-        subprocess.run([*pip, *(f"--requirement={file}" for file in files)], check=True)
+        subprocess.run([*pip, *(f"--requirement={file}" for file in files)], env={"CFLAGS": "-O0 -g0", **os.environ}, check=True)
         installed.write_text(pins)
 
 
@@ -63,6 +71,8 @@ def provide(programs: Iterable[str]) -> None:
                 if program == "epmd":
                     relocate_erlang()
                 wrap(program)
+            elif program in NPM_LIBRARIES:
+                node_modules(program)
             elif program in FROM_CONDA:
                 link_from_conda(program)
             elif program in FROM_NPM:
@@ -73,7 +83,7 @@ def provide(programs: Iterable[str]) -> None:
             else:
                 apt("install", "-y", INSTALLED[program])
         except (OSError, subprocess.CalledProcessError) as error:
-            package = (INSTALLED | PRIVATE | FROM_CONDA | FROM_NPM)[program]
+            package = (INSTALLED | PRIVATE | FROM_CONDA | FROM_NPM).get(program, program)
             print(f"tests/run: cannot provide {program} (package {package}): {error}", file=sys.stderr, flush=True)
     rabbitmq = UNPACKED / "usr/lib/rabbitmq"
     if rabbitmq.is_dir():
@@ -117,6 +127,16 @@ def link_from_npm(program: str) -> None:
     subprocess.run(["npm", "install", *options, FROM_NPM[program]], check=True)
     WRAPPERS.mkdir(exist_ok=True)
     (WRAPPERS / program).symlink_to(prefix / "node_modules" / ".bin" / program)
+
+
+def node_modules(library: str) -> str:
+    """Installs one of NPM_LIBRARIES unless it is there, and returns the NODE_PATH for it."""
+    provide(["npm"])
+    prefix = TOOLS / NPM_LIBRARIES[library][0]
+    if not (prefix / "package-lock.json").exists():
+        options = ["--ignore-scripts", "--no-audit", "--no-fund", "--prefix", str(prefix)]
+        subprocess.run(["npm", "install", *options, *NPM_LIBRARIES[library]], check=True)
+    return str(prefix / "node_modules")
 
 
 def relocate_erlang() -> None:
