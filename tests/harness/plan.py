@@ -97,7 +97,7 @@ def builds(parts: Collection[str], full: bool, needs_binary: bool) -> list[list[
         commands.append(["cargo", "build", *WORKSPACE, "--bins", "--test", "lapin"])
     if needs_binary and full:
         commands.append(["cargo", "build", "--release", "--locked", "-p", "leveret"])
-    if "abuse" in parts and full:
+    if {"abuse", "protocols"} & set(parts) and full:
         commands.append(["cargo", "build", "--release", "--locked", "-p", "leveret-bench"])
     return commands
 

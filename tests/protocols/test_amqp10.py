@@ -81,7 +81,7 @@ def test_addresses_and_outcomes_of_publishes(client, channel, name):
     assert client.publish(full, 1, 2) == [Delivery.ACCEPTED, Delivery.REJECTED]
     assert refusal(lambda: client.publish("/queues/missing", 1)) == "amqp:not-found"
     assert refusal(lambda: client.receiver("/queues/missing")) == "amqp:not-found"
-    assert refusal(lambda: client.publish(queue, Message(1, user_id=b"another"))) != ""
+    assert refusal(lambda: client.publish(queue, Message(1, user_id=b"another"))) == "amqp:precondition-failed"
     assert client.ready(queue) == 0
 
 

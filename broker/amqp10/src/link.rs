@@ -126,6 +126,8 @@ pub struct Progress {
     /// The channel's delivery tag, for a message from a queue.
     pub tag: Option<u64>,
     pub is_presettled: bool,
+    /// The message is a direct reply or a management response.
+    pub is_reply: bool,
     /// The bytes of the message that are in the output.
     pub sent: usize,
 }
@@ -183,8 +185,9 @@ impl HeldTransfer {
         }
     }
 
-    /// The memory that the delivery takes.
+    /// The memory of a reply. A message from a queue is counted there, and bounded by its credit.
     pub fn weight(&self) -> usize {
-        size_of::<HeldTransfer>() + self.as_transfer().size()
+        usize::from(self.progress.is_reply)
+            * (size_of::<HeldTransfer>() + self.as_transfer().size())
     }
 }

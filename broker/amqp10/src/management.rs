@@ -1,7 +1,7 @@
 //! RabbitMQ's management node: HTTP-like requests for queues, exchanges, bindings and tokens.
 
 use leveret_amqp10_codec::Value::{self, Bool, Encoded, Null};
-use leveret_amqp10_codec::descriptor::{AMQP_VALUE, APPLICATION_PROPERTIES, PROPERTIES};
+use leveret_amqp10_codec::descriptor::{AMQP_VALUE, APPLICATION_PROPERTIES, DATA, PROPERTIES};
 use leveret_amqp10_codec::encode::{self, STRING};
 use leveret_node::session::{
     BindingSpec, Channels, ClientSession, DeclaredQueue, ExchangeSpec, Fault, Location, QueueSpec,
@@ -13,7 +13,6 @@ use sha2::{Digest, Sha256};
 
 use crate::address::{NAME_BYTES_MAX, escape, unescape};
 use crate::error::{self, Error, Scope, UNAUTHORIZED};
-use crate::message::Sections;
 use crate::message::table::{put_table, text, to_table};
 
 /// The limit on a request, which leaves room for a large token.
@@ -86,12 +85,20 @@ impl Request {
         channels: &Channels<SessionChannel>,
         message: &[u8],
     ) -> error::Result<Vec<u8>> {
-        let request = Sections::parse(message)?;
-        request.content.check()?;
-        let [id, _, path, method] = request.properties.fields()?;
+        let (mut properties, mut body, mut rest) = (Null, Null, message);
+        // The order is not checked, because RabbitMQ's Python client sends a null body first.
+        while !rest.is_empty() {
+            match Value::read_described(&mut rest)? {
+                (PROPERTIES, content) => properties = content,
+                (DATA | AMQP_VALUE, content) => body = content,
+                _ => {}
+            }
+        }
+        properties.check().and(body.check())?;
+        let [id, _, path, method] = properties.fields()?;
         let [path, method] = [path, method].map(|it| it.text().unwrap_or_default());
         let result = if (method, path) == ("PUT", "/auth/tokens") {
-            match client.renew_token(request.content.bytes().unwrap_or_default(), channels) {
+            match client.renew_token(body.bytes().unwrap_or_default(), channels) {
                 Err(fault) if !fault.waits => {
                     return Err(Error::connection(UNAUTHORIZED, fault.text));
                 }
@@ -99,7 +106,7 @@ impl Request {
             }
             Ok(NO_CONTENT)
         } else {
-            self.route(client, method, path, request.content)
+            self.route(client, method, path, body)
         };
         let Response(status, body) = result.or_else(refusal)?;
         let mut response =

@@ -15,7 +15,7 @@ use crate::link::{HeldTransfer, Link, Source, Transfer};
 pub const OUTGOING_WINDOW: u32 = i32::MAX as u32;
 /// An upper bound on the bytes of a transfer frame before its payload.
 const TRANSFER_BYTES_MAX: usize = 48;
-/// The bytes of held deliveries at which a session takes no further reply.
+/// The bytes of held replies at which a session takes no further reply.
 const HELD_BYTES_MAX: usize = 8 << 20;
 
 /// The outcomes, encoded without fields.
@@ -52,7 +52,7 @@ pub struct Session {
     pub presettled: Vec<u64>,
     /// Deliveries that wait for the client's window.
     pub backlog: VecDeque<HeldTransfer>,
-    /// The weight of `backlog` and of the replies that wait in the links.
+    /// The weight of the replies that wait in `backlog` or in the links.
     pub held_bytes: usize,
     /// The queues have no credit for this session's links, because it has a backlog.
     pub is_stalled: bool,
@@ -160,6 +160,7 @@ impl Session {
             return;
         }
         transfer.progress.is_presettled = link.is_presettled;
+        transfer.progress.is_reply = is_reply;
         transfer.progress.tag.take_if(|_| is_reply);
         if is_reply && link.credit == 0 {
             let held = transfer.hold();

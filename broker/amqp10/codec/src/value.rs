@@ -196,7 +196,8 @@ impl<'a> Value<'a> {
         let deeper = || depth.checked_sub(1).ok_or(TOO_DEEP);
         match self {
             Value::List(mut items) | Value::Map(mut items) | Value::Array(mut items) => {
-                while items.count > 0 {
+                let are_empty = matches!(items.constructor, Some(0x40..=0x45));
+                while items.count > 0 && !are_empty {
                     items.read()?.check_within(deeper()?)?;
                 }
                 match items.bytes {

@@ -13,9 +13,10 @@ use super::{SessionChannel, Subscribe};
 use crate::pending_reply::{Answer, PendingReply, Question};
 use crate::session::{ClientSession, Fault};
 
-/// The interval at which a drain checks again. No event reports that another consumer has taken the
-/// messages that the drain waits for.
-const RETRY_MS: u64 = 10;
+/// The bounds of the growing interval at which a drain checks again. No event reports that another
+/// consumer has taken the messages that the drain waits for.
+const RETRY_MS_MIN: u64 = 4;
+const RETRY_MS_MAX: u64 = 1000;
 
 /// Selects the messages that a stream consumer gets.
 pub trait MessageFilter: std::fmt::Debug + Send + Sync {
@@ -34,6 +35,7 @@ pub(super) struct Credit {
     /// The pending query for the consumer's backlog.
     query: Option<Arc<PendingReply>>,
     retry_ms: u64,
+    interval_ms: u64,
 }
 
 impl Credit {
@@ -44,6 +46,7 @@ impl Credit {
             filter: None,
             query: None,
             retry_ms: 0,
+            interval_ms: 0,
         }
     }
 
@@ -53,10 +56,12 @@ impl Credit {
     }
 
     fn retry_later(&mut self, client: &ClientSession) {
-        self.retry_ms = client.now_ms + RETRY_MS;
+        self.interval_ms = (self.interval_ms * 5 / 4).clamp(RETRY_MS_MIN, RETRY_MS_MAX);
+        self.retry_ms = client.now_ms + self.interval_ms;
+        let delay = Duration::from_millis(self.interval_ms + 1);
         let outbox = Arc::clone(&client.outbox);
         leveret_host::spawn(async move {
-            tokio::time::sleep(Duration::from_millis(RETRY_MS + 1)).await;
+            tokio::time::sleep(delay).await;
             outbox.wake();
         });
     }
@@ -97,7 +102,7 @@ impl SessionChannel {
         let index = self.consumers.by_tag(tag);
         if let Some(own) = index.and_then(|index| self.consumers.credits.get_mut(&index)) {
             own.set(credit.into());
-            (own.query, own.retry_ms) = (None, 0);
+            (own.query, own.retry_ms, own.interval_ms) = (None, 0, 0);
             if credit > 0 {
                 client
                     .parts
