@@ -1,6 +1,8 @@
 //! Reserves file descriptors. Without one, a node cannot write a checkpoint or create a segment,
 //! and stops.
 
+use std::os::fd::{AsFd, AsRawFd};
+
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// Descriptors reserved for the store and peers, but at most a quarter of the limit.
@@ -9,8 +11,8 @@ const KEPT: u64 = 512;
 /// and health checks.
 pub(crate) const SHARE: u64 = 16;
 
-/// Raises the open-file limit to its maximum, and returns the first reserved descriptor number.
-pub(crate) fn for_connections() -> u64 {
+/// Raises the open-file limit to its maximum.
+pub(crate) fn raise_limit() {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit {
         current: limit.maximum,
@@ -19,7 +21,20 @@ pub(crate) fn for_connections() -> u64 {
     if let Err(error) = setrlimit(Resource::Nofile, raised) {
         tracing::debug!(%error, "the limit of open files stays as it is");
     }
+}
+
+/// The first reserved descriptor number. It follows a change of the limit with `prlimit`.
+pub fn for_connections() -> u64 {
     most(getrlimit(Resource::Nofile).current)
+}
+
+/// The descriptor that the next socket would get; `None` if the process can open none.
+pub(crate) fn next() -> Option<u64> {
+    if leveret_host::is_simulated() {
+        return Some(0);
+    }
+    let copy = std::io::stderr().as_fd().try_clone_to_owned().ok()?;
+    u64::try_from(copy.as_raw_fd()).ok()
 }
 
 fn most(descriptors: Option<u64>) -> u64 {

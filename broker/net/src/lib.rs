@@ -16,6 +16,7 @@
 
 mod bind;
 mod descriptors;
+mod gate;
 mod listeners;
 pub mod proxy;
 mod stats;
@@ -24,6 +25,8 @@ pub mod tls;
 pub mod worker;
 
 pub use bind::{BindError, bind, listen};
+pub use descriptors::for_connections as descriptors_for_connections;
+pub use gate::{FailedHandshakes, Full, Gate};
 pub use listeners::{Accepted, ListenError, Listeners, LocalAddr, Serving, Stopped};
 pub use stats::{ConnectionLimit, ConnectionSlot, Counters};
 pub use stream::Stream;

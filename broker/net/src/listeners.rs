@@ -16,7 +16,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use crate::bind::{BindError, listen, set_options};
-use crate::descriptors;
+use crate::gate::Gate;
 use crate::proxy;
 use crate::stats::{ConnectionLimit, ConnectionSlot, Counters, Stats};
 use crate::stream::Stream;
@@ -85,8 +85,7 @@ struct Shared {
     /// Set if any socket uses TLS.
     tls: Option<TlsState>,
     handshakes: Handshakes,
-    /// File descriptors from this number on are not for connections.
-    descriptors: u64,
+    gate: Gate,
     stats: Arc<Stats>,
     /// The limit that these listeners share with others.
     outer_limit: OnceLock<ConnectionLimit>,
@@ -110,12 +109,13 @@ impl Listeners {
             true => None,
             false => Some(TlsState::load_with(&config.tls, limits)?),
         };
+        let stats = Arc::default();
         let shared = Shared {
             net: config.net.clone(),
             tls,
             handshakes: Handshakes::new(),
-            descriptors: descriptors::for_connections(),
-            stats: Arc::default(),
+            gate: Gate::new(&stats, config.net.connection_max),
+            stats,
             outer_limit: OnceLock::new(),
         };
         Ok(Self::listen(Arc::new(shared)).await?)
@@ -151,6 +151,11 @@ impl Listeners {
             })
         };
         self.sockets.iter().filter_map(local).collect()
+    }
+
+    /// The admission state of these listeners.
+    pub fn gate(&self) -> Gate {
+        self.shared.gate.clone()
     }
 
     /// The limit on the connections of these listeners.
@@ -325,12 +330,10 @@ fn begin<S: Transport, H, F>(
     F: Future<Output = ()> + Send + 'static,
 {
     shared.stats.accepted.fetch_add(1, Ordering::Relaxed);
-    // The system assigns the lowest free number, so all lower descriptors are in use.
-    let mut max = shared.net.connection_max;
-    if matches!(&stream, TcpStream::Os(it) if it.as_raw_fd() as u64 >= shared.descriptors) {
-        max = Some(max.unwrap_or(u64::MAX).min(descriptors::SHARE));
-    }
-    let slot = shared.stats.open(max);
+    let slot = shared.gate.admit(match &stream {
+        TcpStream::Os(socket) => socket.as_raw_fd() as u64,
+        _ => 0,
+    });
     let Some(slot) = slot.and_then(|it| it.within(shared.outer_limit.get())) else {
         tracing::warn!(
             %peer,
@@ -349,11 +352,16 @@ fn begin<S: Transport, H, F>(
         };
         match prepared {
             Ok(accepted) => {
+                shared.gate.note_handshake(tls, None);
                 drop((stopped, shared));
                 handler(accepted).await;
             }
             Err(failure) => {
                 shared.stats.failed.fetch_add(1, Ordering::Relaxed);
+                if !failure.is_hangup() {
+                    let reason = format!("{}: {failure}", canonical(peer).ip());
+                    shared.gate.note_handshake(tls, Some(reason));
+                }
                 tracing::info!(%peer, "connection closed before AMQP: {failure}");
             }
         }
@@ -373,6 +381,20 @@ enum Failure {
     Tls(io::Error),
     #[error("{0} took longer than {1} ms")]
     Slow(&'static str, u128),
+}
+
+impl Failure {
+    /// Whether the client left by itself, as the port check of a load balancer does.
+    fn is_hangup(&self) -> bool {
+        use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+        match self {
+            Failure::Socket(_) | Failure::Proxy(proxy::ProxyError::Io(_)) => true,
+            Failure::Tls(error) => {
+                matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof)
+            }
+            _ => false,
+        }
+    }
 }
 
 /// An IPv4 client of a listener for both families has its IPv4 address, as in RabbitMQ.
@@ -438,13 +460,19 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
+    use crate::descriptors;
 
     #[tokio::test]
     async fn listener_uses_only_its_share_of_reserved_descriptors() {
         let mut config = Config::default();
         config.net.tcp_listeners = vec![ListenAddr::loopback(0)];
         let mut listeners = Listeners::bind(&config).await.unwrap();
-        Arc::get_mut(&mut listeners.shared).unwrap().descriptors = 0;
+        Arc::get_mut(&mut listeners.shared)
+            .unwrap()
+            .gate
+            .descriptors = || 0;
+        let gate = listeners.gate();
+        assert_eq!(gate.full(), None);
         let address = listeners.local_addrs()[0].address;
         let serving = listeners.serve(|accepted| async move {
             let _accepted = accepted;
@@ -456,6 +484,7 @@ mod tests {
         }
         let mut last = clients.pop().unwrap();
         assert_eq!(last.read(&mut [0]).await.unwrap(), 0);
+        assert_eq!(gate.full(), Some(crate::Full::Descriptors));
         let counters = serving.counters();
         assert_eq!(
             (counters.open, counters.over_limit),

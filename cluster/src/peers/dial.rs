@@ -25,7 +25,7 @@ use crate::wire::{ReadHalf, WriteHalf, tls};
 const FOUNDING: std::time::Duration = std::time::Duration::from_secs(10);
 /// How long a restarted peer may refuse this node without a warning. It listens before it has read
 /// the list of members.
-const RESTART_GRACE: std::time::Duration = std::time::Duration::from_secs(3);
+pub(super) const RESTART_GRACE: std::time::Duration = std::time::Duration::from_secs(3);
 /// A connection that lasted this long is redialled without backoff.
 const LONG: std::time::Duration = std::time::Duration::from_secs(1);
 /// The socket send buffer of `raft` connections. A heartbeat may queue behind this much data.
@@ -293,6 +293,15 @@ pub(super) async fn keep(
             }
             (None, None) => connect_to(&inner, &entry, purpose, &mut known).await,
         };
+        if purpose == Purpose::Raft {
+            let mut rejection = entry.rejection.lock();
+            let since = rejection.take().map_or_else(Instant::now, |(at, _)| at);
+            if let Err(DialError::Handshake(error)) = &dialled
+                && !matches!(error, HandshakeError::TimedOut)
+            {
+                *rejection = Some((since, error.to_string()));
+            }
+        }
         match dialled {
             Ok(connected) => {
                 complaint.clear();

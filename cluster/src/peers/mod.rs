@@ -281,6 +281,7 @@ impl Peers {
                 through: AtomicU64::new(0),
                 release: Mutex::default(),
                 measured: Mutex::default(),
+                rejection: Mutex::default(),
             });
             entries.insert(node, Arc::clone(&entry));
             entry.dial(&self.0, None);
@@ -305,6 +306,12 @@ impl Peers {
     /// A peer's state and the process that it applies to.
     pub fn state(&self, node: NodeId) -> (PeerState, Option<PeerId>) {
         self.0.board.state(node)
+    }
+
+    /// Why handshakes keep failing with a peer that accepts connections.
+    pub fn rejection(&self, node: NodeId) -> Option<String> {
+        let (since, reason) = self.0.entry(node)?.rejection.lock().clone()?;
+        (since.elapsed() >= dial::RESTART_GRACE).then_some(reason)
     }
 
     /// The status in a peer's last heartbeat.

@@ -148,6 +148,10 @@ impl Connection {
     /// Closes the channel or the connection, as the fault requires.
     fn fail(&mut self, number: u16, failed: Failed) {
         let (class_id, method_id) = failed.id;
+        // A passive exchange.declare or queue.declare only asks whether the object exists.
+        if failed.fault.code != ReplyCode::NotFound || !matches!(failed.id, (40 | 50, 10)) {
+            self.core.client.note_refusal(&failed.fault);
+        }
         if failed.fault.hard || number == 0 {
             self.flush();
             self.close(failed.fault, class_id, method_id);

@@ -52,6 +52,15 @@ impl Peers {
             .map_or_else(|| self.base.name().to_owned(), |rpc| rpc.name_of(id))
     }
 
+    /// The peers that run but with which handshakes keep failing, by name, with the reason.
+    pub fn rejections(&self) -> BTreeMap<String, String> {
+        let Some(peers) = self.rpc.get().and_then(|rpc| rpc.peers()) else {
+            return BTreeMap::new();
+        };
+        let one = |id| Some((self.name_of(id), peers.rejection(id)?));
+        peers.nodes().into_iter().filter_map(one).collect()
+    }
+
     /// Sends a request and does not wait for its answer.
     pub fn send(&self, node: u64, kind: RequestKind, body: &[u8]) {
         if let Some(rpc) = self.rpc.get() {

@@ -125,6 +125,12 @@ impl Damage {
 
     fn report_damage(&self, acknowledge: bool) -> DamageReport {
         let report = self.damage_report();
+        if acknowledge {
+            self.totals
+                .lock()
+                .recent
+                .retain(|event| !report.recent.contains(event));
+        }
         if acknowledge && !report.losses.is_empty() {
             self.ledger.acknowledge(&report.losses);
         }

@@ -63,6 +63,7 @@ impl ClientSession {
                 if let Some(answer) = start(&self.parts, &reply) {
                     reply.set(answer);
                 }
+                self.waits.answer_ms = self.now_ms;
                 self.asked.push(Arc::clone(&reply));
                 reply
             }

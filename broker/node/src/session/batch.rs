@@ -240,6 +240,7 @@ impl ClientSession {
             .confirms
             .pop(durable, |group| self.publisher.committed(group))
         {
+            self.waits.confirm_ms = self.now_ms;
             let channel = pending.channel;
             if generation_of(channel) != pending.generation {
                 continue;
@@ -298,6 +299,10 @@ impl ClientSession {
             }
             next = nack + 1;
         }
+        let is_nacked = confirmed == 0 && !pending.nacks.is_empty();
+        if is_nacked || self.is_nacked && confirmed > 0 {
+            self.note_nacks(is_nacked);
+        }
         confirmed
     }
 
@@ -337,6 +342,7 @@ impl ClientSession {
         };
         if at != self.wakeup_at {
             self.wakeup_at = at;
+            self.waits.journal_ms = self.now_ms;
             self.base.wait_durable(at, self.outbox.clone());
         }
         self.is_durable(at)

@@ -116,8 +116,13 @@ impl ClientSession {
         let open = each(channels).filter(|channel| !channel.is_closing());
         let reports =
             open.map(|it| it.report(self.confirms.unconfirmed(it.number(), it.generation())));
+        let reports: Vec<ChannelReport> = reports.collect();
+        self.answer_survey(
+            channels,
+            reports.iter().any(|it| it.confirm && it.unconfirmed > 0),
+        );
         // The send fails only if the requester has stopped waiting.
-        let _ = requester.send((self.id, reports.collect()));
+        let _ = requester.send((self.id, reports));
     }
 
     /// Returns the channels that the protocol must close, because they have exceeded the consumer

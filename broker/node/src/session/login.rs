@@ -7,7 +7,7 @@ use leveret_protocol::ReplyCode;
 use leveret_stats::ProtocolName;
 use leveret_topology::{INTERNAL_USER, Name, Topology};
 
-use super::{ClientSession, Fault, events};
+use super::{ClientSession, Fault, RefusedStep, events};
 use crate::connections::{Traffic, listener_of};
 use crate::{ConnectionInfo, InUse};
 
@@ -184,6 +184,7 @@ impl ClientSession {
         let error = outcome.as_ref().err().map(String::as_str);
         events::login(&self.base, &peer, (protocol, mechanism), &user, error);
         if !peer.within {
+            self.note_outcome(RefusedStep::Login, (peer.peer.ip(), &user, ""), error);
             self.base
                 .logins()
                 .tried(protocol, peer.peer.ip(), &user, error.is_none());
@@ -303,7 +304,13 @@ impl ClientSession {
             flows: Default::default(),
             outbox: Arc::clone(&self.outbox),
         });
-        self.admit(&info)?;
+        let admitted = self.admit(&info);
+        let fault = admitted.as_ref().err();
+        if !info.for_http && !fault.is_some_and(|it| it.waits) {
+            let refusal = fault.map(|it| it.text.as_str());
+            self.note_outcome(RefusedStep::Open, (info.peer.ip(), &user, &vhost), refusal);
+        }
+        admitted?;
         let client = negotiated.client_name.unwrap_or_default();
         if is_mover(client) {
             self.outbox.set_mover();

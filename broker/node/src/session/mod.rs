@@ -12,6 +12,7 @@
 //! | the outbox wakes it | `begin_poll`, `advance`, `poll_rechecks`, `deliver`, `take_events`, `await_journal`, `end_poll` |
 //! | before a write | `take_lost_deliveries` |
 //! | each second | `timed_out_channels` |
+//! | a request fails | `note_refusal` |
 //! | the client leaves | `flush`, then `release` or `close` |
 //!
 //! A request is a method that can return a [`Fault`]. It runs between `begin_request` and
@@ -35,17 +36,20 @@ mod encoder;
 mod events;
 mod external;
 mod fault;
+mod holds;
 mod login;
 mod lookup;
 mod output;
 mod parts;
 pub(crate) mod peers;
+mod refusals;
 mod replies;
 mod routes;
 mod spread;
 
 use std::borrow::BorrowMut;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use leveret_config::Config;
 use leveret_topology::{Name, OwnerId};
@@ -64,12 +68,14 @@ pub use connection::{Flow, Heartbeats, Lifecycle, ProtocolConnection, Reading};
 pub use declare::{BindingSpec, DeclaredQueue, ExchangeSpec, QueueSpec};
 pub use encoder::{Content, Encoder, Outgoing, Recipient};
 pub use fault::Fault;
+pub use holds::Holds;
 pub use leveret_queue::memory::{Area, Charge};
 pub use leveret_queue::{Delivery, Message, NewMessage, Settle};
 pub use leveret_storage::Location;
 pub use login::{Credentials, Negotiated, Peer};
 pub use output::Output;
 pub use parts::Sessions;
+pub use refusals::{RefusalRun, RefusedClient, RefusedStep};
 #[doc(hidden)]
 pub use routes::RouteCache;
 
@@ -158,6 +164,9 @@ pub struct ClientSession {
     checked_s: u32,
     /// A pause of the deliveries for lack of memory has been logged.
     is_pause_logged: bool,
+    /// All publishes of the latest batch were nacked.
+    is_nacked: bool,
+    waits: holds::Waits,
     /// The batch has acks for deliveries that a stream filter excluded.
     has_filtered: bool,
 }
@@ -231,6 +240,8 @@ impl ClientSession {
             wakeup_at: Location::ZERO,
             checked_s: 0,
             is_pause_logged: false,
+            is_nacked: false,
+            waits: Default::default(),
             has_filtered: false,
         }
     }
@@ -274,6 +285,9 @@ impl ClientSession {
     #[inline]
     pub fn begin_read(&mut self) {
         self.begin_poll();
+        if self.confirms.is_empty() && self.spread.is_none() {
+            self.waits.confirm_ms = self.now_ms;
+        }
         self.places = 0;
         self.has_rpc = false;
     }
@@ -363,9 +377,15 @@ impl ClientSession {
     /// Reserves memory for a large body that is arriving. Returns `None`, only if `may_wait`, while
     /// the reservations are used up; the outbox then wakes the protocol to try again.
     pub fn reserve_body(&self, bytes: u64, may_wait: bool) -> Option<Reservation> {
-        self.parts
-            .incoming
-            .reserve_body(&self.base, bytes, may_wait.then_some(&self.outbox))
+        let waiter = may_wait.then_some(&self.outbox);
+        let reservation = self.parts.incoming.reserve_body(&self.base, bytes, waiter);
+        let since_ms = match self.waits.memory_ms.load(Ordering::Relaxed) {
+            _ if reservation.is_some() => 0,
+            0 => self.now_ms,
+            since_ms => since_ms,
+        };
+        self.waits.memory_ms.store(since_ms, Ordering::Relaxed);
+        reservation
     }
 
     /// The node's configuration.

@@ -23,6 +23,8 @@ pub struct Sessions {
     pub(crate) reply_routes: Arc<ReplyRoutes>,
     pub(crate) in_flight_budget: InFlightBudget,
     pub(crate) next_id: AtomicU64,
+    pub(super) refusals: super::refusals::Refusals,
+    pub(super) surveys: super::holds::Surveys,
     protocols: Arc<Protocols>,
 }
 
@@ -49,6 +51,8 @@ impl Sessions {
             finder: Arc::new(Finder::new(base, queues)),
             peers: Peers::new(base),
             reply_routes: Arc::default(),
+            refusals: Default::default(),
+            surveys: Default::default(),
             in_flight_budget: InFlightBudget::new(
                 crate::scaling::worker_threads(base.config()),
                 base.alarms().limits().memory_bytes(),

@@ -6,6 +6,11 @@ use super::SessionChannel;
 use crate::outbox::{ChannelReport, ConsumerReport};
 
 impl SessionChannel {
+    /// The queue and the node's uptime in seconds of each unacknowledged delivery, oldest first.
+    pub(crate) fn delivery_times(&self) -> impl Iterator<Item = (u64, u32)> {
+        self.tags.iter().map(|(_, it)| (it.queue, it.at_s))
+    }
+
     /// Returns a snapshot of the channel. The connection supplies the number of unconfirmed
     /// publishes.
     pub fn report(&self, unconfirmed: u64) -> ChannelReport {
