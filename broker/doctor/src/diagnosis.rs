@@ -91,6 +91,34 @@ pub enum Kind {
     DeadLettersStuck,
     /// A shovel or an upstream that an earlier release stored does not verify its server.
     UnverifiedLink,
+    /// A node runs, and handshakes with it fail.
+    PeerRejected,
+    /// A node refuses new clients.
+    NodeRefusesClients,
+    /// An unfinished restore keeps clients out of a virtual host.
+    RestoreUnfinished,
+    /// A virtual host or a user is at a limit.
+    LimitReached,
+    /// An operator has paused a queue's deliveries.
+    QueuePaused,
+    /// A queue has consumers and messages, and delivers none.
+    QueueStalled,
+    /// A shovel has failed.
+    ShovelDown,
+    /// Clients are refused again and again.
+    ClientsRefused,
+    /// Clients wait for a node without progress.
+    ClientsWaiting,
+}
+
+/// A command that ends a finding by destroying something. It is never the first advice.
+#[derive(Debug, Clone, Serialize)]
+#[non_exhaustive]
+pub struct LastResort {
+    /// What the command destroys.
+    pub warning: String,
+    /// The shell command.
+    pub command: String,
 }
 
 /// One thing that is wrong. Names in the texts have their control characters escaped.
@@ -108,8 +136,11 @@ pub struct Finding {
     /// What to do, and what the command does.
     pub advice: String,
     /// A shell command that fixes the problem, or shows more if only a client or the host can fix
-    /// it. `None` if a name in it contains a NUL byte.
+    /// it. It destroys nothing. `None` if a name in it contains a NUL byte.
     pub command: Option<String>,
+    /// What to do if the advice cannot be followed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_resort: Option<LastResort>,
     /// The number of findings that this one stands for.
     pub count: usize,
     /// The node that it is about.
@@ -142,6 +173,7 @@ impl Finding {
             evidence: Vec::new(),
             advice: String::new(),
             command: None,
+            last_resort: None,
             count: 1,
             node: None,
             vhost: None,
@@ -161,6 +193,13 @@ impl Finding {
     /// Sets the advice and the command.
     pub(crate) fn fix(mut self, advice: impl Into<String>, command: Option<String>) -> Finding {
         (self.advice, self.command) = (advice.into(), command);
+        self
+    }
+
+    /// Sets the last resort. `loss` completes the sentence "This command …".
+    pub(crate) fn or_destroy(mut self, loss: &str, command: Option<String>) -> Finding {
+        let warning = format!("Last resort: this command {loss}.");
+        self.last_resort = command.map(|command| LastResort { warning, command });
         self
     }
 
@@ -228,7 +267,8 @@ impl Diagnosis {
             findings.extend_from_slice(listed);
             findings.extend(Finding::group(rest));
         }
-        findings.sort_by_key(|finding| Reverse(finding.severity));
+        // A rejected peer is the cause of a missing majority, but released kinds keep their numbers.
+        findings.sort_by_key(|it| (Reverse(it.severity), it.kind != Kind::PeerRejected));
         Diagnosis {
             result: findings.first().map_or("ok", |f| f.severity.as_str()),
             window_seconds,
@@ -248,6 +288,9 @@ impl fmt::Display for Diagnosis {
             }
             if let Some(command) = &finding.command {
                 writeln!(f, "         $ {command}")?;
+            }
+            if let Some(LastResort { warning, command }) = &finding.last_resort {
+                writeln!(f, "         {warning}\n         $ {command}")?;
             }
             writeln!(f)?;
         }

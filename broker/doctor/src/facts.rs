@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::service::{Limit, Policy, Service, Session, Tier};
+
 /// The part of a cluster that a diagnosis may reveal.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Scope {
@@ -339,5 +341,27 @@ pub struct MoreFacts {
     /// Unusable certificate files and unverified links.
     pub tls: crate::TlsFacts,
     /// By queue id: the number of stuck dead letters or due messages, and the cause.
-    pub stuck_dead_letters: std::collections::BTreeMap<u64, (u64, String)>,
+    pub stuck_dead_letters: BTreeMap<u64, (u64, String)>,
+    /// How each node that answered serves its clients, by node name.
+    pub services: BTreeMap<String, Service>,
+    /// The limits of virtual hosts and users.
+    pub limits: Vec<Limit>,
+    /// The virtual hosts that an unfinished restore holds.
+    pub held_vhosts: Vec<String>,
+    /// The policies, by tier, virtual host and name.
+    pub policies: BTreeMap<(Tier, String, String), Policy>,
+    /// The queues that reject publishes at a length limit, with the name of their regular policy.
+    pub rejecting_queues: BTreeMap<u64, Option<String>>,
+    /// The queues whose deliveries an operator has paused.
+    pub paused_queues: BTreeSet<u64>,
+    /// The virtual host, name and error of each shovel that has failed.
+    pub failed_shovels: Vec<(String, String, String)>,
+}
+
+impl MoreFacts {
+    /// The notable sessions of all nodes, by [`Connection::pid`].
+    pub fn sessions(&self) -> BTreeMap<&str, &Session> {
+        let all = self.services.values().flat_map(|it| &it.sessions);
+        all.map(|session| (&*session.pid, session)).collect()
+    }
 }

@@ -10,13 +10,14 @@
 mod checks;
 mod diagnosis;
 pub mod facts;
+pub mod service;
 mod shell;
 #[cfg(test)]
 mod tests;
 mod text;
 mod tls;
 
-pub use diagnosis::{Diagnosis, Finding, Kind, Severity};
+pub use diagnosis::{Diagnosis, Finding, Kind, LastResort, Severity};
 pub use facts::{Facts, Scope};
 pub use tls::TlsFacts;
 
@@ -28,8 +29,7 @@ pub fn diagnose(facts: Facts, scope: &Scope) -> Diagnosis {
 /// Like [`diagnose`], with further facts.
 pub fn diagnose_with(mut facts: Facts, more: &facts::MoreFacts, scope: &Scope) -> Diagnosis {
     facts.restrict(scope);
-    let mut findings = checks::run(&facts, scope);
-    checks::dead_letters::check(&facts, more, &mut findings);
+    let mut findings = checks::run(&facts, more, scope);
     tls::check(&more.tls, scope, &mut findings);
-    Diagnosis::new(findings, facts.window_s, checks::notes(&facts, scope))
+    Diagnosis::new(findings, facts.window_s, checks::notes(&facts, more, scope))
 }

@@ -26,7 +26,16 @@ fn word(text: &str) -> Option<String> {
 /// A command line. `command` is the verb with its fixed switches, and is not quoted. `switch` is
 /// a further switch with its value. Returns `None` if a word cannot be quoted.
 pub(crate) fn ctl(command: &str, switch: Option<(&str, &str)>, args: &[&str]) -> Option<String> {
-    let mut line = format!("leveret ctl {command}");
+    leveret(&format!("ctl {command}"), switch, args)
+}
+
+/// Like [`ctl`], for any subcommand.
+pub(crate) fn leveret(
+    command: &str,
+    switch: Option<(&str, &str)>,
+    args: &[&str],
+) -> Option<String> {
+    let mut line = format!("leveret {command}");
     if let Some((name, value)) = switch {
         line += &format!(" --{name}={}", word(value)?);
     }

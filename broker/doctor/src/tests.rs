@@ -3,7 +3,8 @@
 use crate::Severity::{Notice, Serious, Warning};
 use crate::diagnosis::LISTED_MAX;
 use crate::facts::*;
-use crate::{Finding, Kind, Severity, diagnose};
+use crate::service::{Refusal, Step, Tier};
+use crate::{Finding, Kind, Severity, diagnose, diagnose_with};
 
 const GIB: u64 = 1 << 30;
 const DAY_MS: u64 = 86_400_000;
@@ -123,14 +124,24 @@ fn one(kind: Kind, severity: Severity, parts: &[&str], change: impl FnOnce(&mut 
         evidence,
         advice,
         command,
+        last_resort,
         ..
     } = &found[0];
     assert!(!evidence.is_empty() && !advice.is_empty());
     let text = format!(
-        "{summary} {} {advice} {}",
+        "{summary} {} {advice} {} {last_resort:?}",
         evidence.join(" "),
         command.as_ref().unwrap()
     );
+    for harmful in [
+        "delete_",
+        "purge_",
+        "force_",
+        "reject-publish",
+        "delivery-limit",
+    ] {
+        assert!(!format!("{advice} {command:?}").contains(harmful), "{text}");
+    }
     for part in parts {
         assert!(text.contains(part), "{part:?} is not in: {text}");
     }
@@ -200,24 +211,52 @@ fn bursts_backlogs_that_shrink_and_streams_are_no_growth() {
 }
 
 #[test]
-fn existing_operator_policy_is_not_displaced() {
-    one(
-        Kind::QueueGrowing,
-        Warning,
-        &["policy 'caps'", "list_operator_policies"],
-        |facts| {
-            facts.queues = vec![queue("in", [0, 30, 60], 5)];
-            facts.queues[0].operator_policy = Some("caps".to_owned());
-        },
+fn existing_operator_policy_keeps_its_keys_and_no_limit_rejects() {
+    let (mut facts, mut more) = (healthy(), MoreFacts::default());
+    facts.queues = vec![queue("in", [0, 30, 60], 5)];
+    facts.queues[0].operator_policy = Some("caps".to_owned());
+    let caps = more
+        .policies
+        .entry((Tier::Operator, "/".to_owned(), "caps".to_owned()))
+        .or_default();
+    (caps.priority, caps.definition) = (7, [("expires".to_owned(), "9".to_owned())].into());
+    let text = diagnose_with(facts.clone(), &more, &Scope::ALL).to_string();
+    for part in [
+        "--priority 8",
+        r#"{"expires":9,"max-length-bytes":67108864}"#,
+    ] {
+        assert!(text.contains(part), "{text}");
+    }
+    more.rejecting_queues.insert(1, None);
+    assert!(
+        diagnose_with(facts, &more, &Scope::ALL).findings[0]
+            .last_resort
+            .is_none()
     );
 }
 
 #[test]
+fn refusals_are_serious_once_they_last_and_private_to_their_user() {
+    let result = |count, lasted_ms, user: &str| {
+        let (mut more, mut scope) = (MoreFacts::default(), Scope::ALL);
+        let mut refusal = Refusal::new(Step::Open, count, lasted_ms, "no".to_owned());
+        (refusal.user, scope.user) = ("ann".to_owned(), Some(user.to_owned()));
+        more.services
+            .entry("a@h".to_owned())
+            .or_default()
+            .refusals
+            .push(refusal);
+        diagnose_with(healthy(), &more, &scope).result
+    };
+    assert_eq!(result(2, 9000, "ann"), "ok");
+    assert_eq!(result(3, 100, "ann"), "warning");
+    assert_eq!(result(3, 9000, "ann"), "serious");
+    assert_eq!(result(3, 9000, "bob"), "ok");
+}
+
+#[test]
 fn queue_without_a_consumer_is_a_warning_once_it_has_lasted() {
-    let parts = [
-        "7 messages (7.0 KiB)",
-        "delete_queue --if-unused --vhost=/ q",
-    ];
+    let parts = ["7 messages (7.0 KiB)", "purge_queue --vhost=/ q"];
     for (severity, ready) in [(Notice, [0, 0, 7]), (Warning, [7, 7, 7])] {
         one(Kind::NoConsumer, severity, &parts, |facts| {
             facts.queues = vec![abandoned("q", ready)]
@@ -663,7 +702,7 @@ fn names_cannot_forge_lines_or_control_the_terminal() {
         abandoned("nul\0", [7; 3]),
     ];
     let diagnosis = diagnose(facts, &Scope::ALL);
-    assert_eq!(diagnosis.findings[1].command, None);
+    assert!(diagnosis.findings[1].last_resort.is_none());
     let text = diagnosis.to_string();
     assert!(
         text.is_ascii() && !text.contains(['\u{1b}', '\0']),
@@ -673,7 +712,7 @@ fn names_cannot_forge_lines_or_control_the_terminal() {
         text.lines()
             .filter(|line| line.trim().starts_with('$'))
             .count(),
-        1
+        3
     );
 }
 

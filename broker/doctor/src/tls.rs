@@ -30,7 +30,7 @@ pub(crate) fn check(facts: &TlsFacts, scope: &Scope, findings: &mut Vec<Finding>
         .because(format!("Reason: {problem}."))
         .fix(
             "Fix the file before the node restarts. The node reloads it, and logs the result.",
-            ctl("log_tail", Some(("node", node)), &[]),
+            ctl("certificates", Some(("node", node)), &[]),
         );
         finding.node = Some(node.clone());
         findings.push(finding.weighing(u64::MAX));

@@ -289,6 +289,10 @@ pub trait Broker: Send + Sync + 'static {
     fn long_slices(&self) -> Vec<(&'static str, u64)> {
         Vec::new()
     }
+    /// The limit at which this node refuses new clients now, in words that need no login.
+    fn reached_limit(&self) -> Option<&'static str> {
+        None
+    }
     /// The damage that nodes have found, repaired and set aside.
     fn damage(&self, _reach: Reach) -> Vec<leveret_stats::DamageReport> {
         Vec::new()

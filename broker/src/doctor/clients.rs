@@ -1,11 +1,8 @@
-//! The facts about connections and channels.
-//!
-//! A channel report wakes the channel's connection, so channels are fetched only if a queue or a
-//! virtual host gives a reason.
+//! The facts about connections and their unroutable publishes.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::BTreeMap;
 
-use leveret_doctor::facts::{Channel, Connection, Publishing, Unroutable};
+use leveret_doctor::facts::{Channel, Connection, MoreFacts, Publishing, Unroutable};
 use leveret_doctor::{Facts, Scope};
 use leveret_management::{
     ChannelReport, Channels, ConnectionReport, Counted, Flow, Numbers, Window,
@@ -15,46 +12,40 @@ use leveret_node::Node;
 use crate::status::queries::{self, Ask};
 use crate::status::report;
 
-/// Limit on the channels, with their exchanges and queues, whose history is fetched. A node sends
-/// no history for more than 6,250 of them.
-const EXAMINED_MAX: usize = 6_000;
-
 /// Connections by node and name. Two nodes can have the same name behind a proxy.
 type Clients = BTreeMap<(String, String), Connection>;
 
-/// Fills in the connections and the unroutable publishes. Needs the time and the queues.
-pub(super) fn gather(node: &Node, scope: &Scope, facts: &mut Facts) {
-    let start_ms = facts.now_ms.saturating_sub(facts.window_s * 1000);
+/// Fills in the connections, the unroutable publishes and the limits. Needs [`MoreFacts::services`].
+pub(super) fn gather(node: &Node, scope: &Scope, facts: &mut Facts, more: &mut MoreFacts) {
     let window = Window::at(node.now_ms().saturating_sub(facts.window_s * 1000));
     facts.unroutable = unroutable(node, scope, window);
     let own = report::connections(node, None);
-    let mut reports = queries::gather(node, &Ask::Connections(None), own);
-    reports.retain(|report| scope.has(&report.vhost));
-    let old = reports.iter().filter(|c| c.connected_at_ms <= start_ms);
-    let old: HashSet<&str> = old.map(|report| report.name.as_str()).collect();
+    let reports = queries::gather(node, &Ask::Connections(None), own);
+    super::settings::gather(&node.topology(), &reports, more);
     let mut clients: Clients = reports.iter().map(client).collect();
-
-    let mut pasts = facts.queues.iter().filter_map(|q| q.past.zip(q.now));
-    let is_held = pasts.any(|([start, _], now)| start.unacked > 0 && now.unacked > 0);
-    if is_held || !facts.unroutable.is_empty() {
-        let all = channels(node, Channels::All, None);
-        for channel in &all {
-            add_unroutable(&mut clients, channel);
-        }
-        let (suspects, skipped) = suspects(&all, &old);
-        facts.channels_skipped = skipped;
-        if is_held && !suspects.is_empty() {
-            for channel in channels(node, Channels::OfConnections(suspects), Some(window)) {
-                add_unacked(&mut clients, &channel);
-            }
+    if !facts.unroutable.is_empty() {
+        let own = report::channels(node, &Channels::All, None);
+        for channel in queries::gather(node, &Ask::Channels(Channels::All, None), own) {
+            add_unroutable(&mut clients, &channel);
         }
     }
+    let sessions = more.sessions();
+    for client in clients.values_mut() {
+        // Each queue counts as a channel of its own, so that acks for another do not hide it.
+        let held = sessions
+            .get(&*client.pid)
+            .into_iter()
+            .flat_map(|it| &it.held);
+        client
+            .channels
+            .extend(held.map(|&(queue, unacked)| Channel {
+                unacked,
+                queues: vec![queue],
+                ..Channel::default()
+            }));
+    }
+    facts.channels_skipped = more.services.values().any(|it| it.is_truncated);
     facts.connections = clients.into_values().collect();
-}
-
-fn channels(node: &Node, which: Channels, window: Option<Window>) -> Vec<ChannelReport> {
-    let own = report::channels(node, &which, window);
-    queries::gather(node, &Ask::Channels(which, window), own)
 }
 
 fn client(report: &ConnectionReport) -> ((String, String), Connection) {
@@ -80,12 +71,12 @@ fn client_of<'a>(clients: &'a mut Clients, channel: &ChannelReport) -> Option<&'
 }
 
 /// A counter's increase since its first sample; `None` if it has no samples.
-fn increase(counted: &Counted) -> Option<u64> {
+pub(super) fn increase(counted: &Counted) -> Option<u64> {
     Some(counted.count.saturating_sub(*counted.samples.first()?))
 }
 
 /// The counter with this name. A counter that is 0 is absent.
-fn counter<'a>(numbers: &'a Numbers, name: &str) -> Option<&'a Counted> {
+pub(super) fn counter<'a>(numbers: &'a Numbers, name: &str) -> Option<&'a Counted> {
     let found = numbers.iter().find(|(key, _)| key == name);
     found.map(|(_, counted)| counted)
 }
@@ -118,52 +109,5 @@ fn add_unroutable(clients: &mut Clients, channel: &ChannelReport) {
         {
             client.unroutable.push((exchange.clone(), count));
         }
-    }
-}
-
-/// The connections among `old` with a channel that holds messages and acknowledged none in the last
-/// sampling interval. Also returns whether [`EXAMINED_MAX`] excluded some.
-fn suspects(all: &[ChannelReport], old: &HashSet<&str>) -> (BTreeSet<String>, bool) {
-    let mut parts: HashMap<&str, usize> = HashMap::new();
-    let mut idle = BTreeSet::new();
-    for channel in all.iter().filter(|c| old.contains(c.connection.as_str())) {
-        let name = channel.connection.as_str();
-        *parts.entry(name).or_default() += 1 + channel.publishes.len() + channel.deliveries.len();
-        let is_acking = counter(&channel.numbers, "ack").is_some_and(|acks| acks.rate > 0.0);
-        if channel.unacknowledged > 0 && !is_acking {
-            idle.insert(name);
-        }
-    }
-    let (mut left, mut chosen) = (EXAMINED_MAX, BTreeSet::new());
-    for name in &idle {
-        if let Some(rest) = left.checked_sub(parts[name]) {
-            left = rest;
-            chosen.insert((*name).to_owned());
-        }
-    }
-    let skipped = chosen.len() < idle.len();
-    (chosen, skipped)
-}
-
-fn add_unacked(clients: &mut Clients, channel: &ChannelReport) {
-    let within = |name| counter(&channel.numbers, name).map_or(Some(0), increase);
-    if channel.unacknowledged > 0
-        && let [Some(pushed), Some(fetched), Some(acked)] = ["deliver", "get", "ack"].map(within)
-        && let Some(client) = client_of(clients, channel)
-    {
-        // A channel has counters for a limited number of queues. Its consumers name the others.
-        let count = |numbers: &Numbers, name: &str| counter(numbers, name).map_or(0, |c| c.count);
-        let has_unacked = |of: &Numbers| count(of, "deliver") + count(of, "get") > count(of, "ack");
-        let counted = channel.deliveries.iter().filter(|(.., of)| has_unacked(of));
-        let mut queues: Vec<u64> = counted.map(|(id, ..)| *id).collect();
-        if queues.is_empty() {
-            queues.extend(channel.consumers.iter().map(|consumer| consumer.queue_id));
-        }
-        client.channels.push(Channel {
-            unacked: channel.unacknowledged,
-            delivered: pushed + fetched,
-            acked,
-            queues,
-        });
     }
 }

@@ -1,9 +1,11 @@
 //! Gathers the facts that `leveret_doctor` diagnoses, from all nodes that answer.
 //!
-//! Everything but the `probe` comes from counters and requests that release 0.1.0 has too.
+//! Everything but `probe` and `service` uses requests that release 0.1.0 has too.
 
 mod clients;
 mod probe;
+mod service;
+mod settings;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -59,9 +61,14 @@ pub(crate) fn diagnose(node: &Node, scope: &Scope, window_s: u64) -> Diagnosis {
     }
     facts.now_ms = leveret_node::wall_ms();
     facts.past_age_ms = start.at_ms.map(|ms| node.now_ms().saturating_sub(ms));
-    clients::gather(node, scope, &mut facts);
     let mut more = facts::MoreFacts::default();
     more.tls = tls;
+    more.services = service::ask_all(node, window_s);
+    clients::gather(node, scope, &mut facts, &mut more);
+    let shovels = queries::shovels(node)
+        .into_iter()
+        .filter(|it| it.state == "terminated");
+    more.failed_shovels = shovels.map(|it| (it.vhost, it.name, it.reason)).collect();
     let stuck = node.queue_reports().stuck_reports_everywhere().into_iter();
     more.stuck_dead_letters = stuck
         .map(|(id, it)| (id, (it.messages, it.cause)))

@@ -101,7 +101,9 @@ fn own(node: &Node, window_s: u64) -> Answer {
 
 /// Answers a peer's probe in JSON. Returns `None` if the request is something else.
 pub(crate) fn answer_probe(node: &Node, request: &[u8]) -> Option<Vec<u8>> {
-    let Request::Probe { window_s } = serde_json::from_slice(request).ok()?;
+    let Ok(Request::Probe { window_s }) = serde_json::from_slice(request) else {
+        return super::service::answer(node, request);
+    };
     serde_json::to_vec(&own(node, window_s)).ok()
 }
 

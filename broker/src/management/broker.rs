@@ -416,6 +416,10 @@ impl Broker for NodeBroker {
         leveret_replication::slices::long_slices()
     }
 
+    fn reached_limit(&self) -> Option<&'static str> {
+        crate::transport::admission::reached_limit(&self.node)
+    }
+
     fn damage(&self, reach: Reach) -> Vec<leveret_stats::DamageReport> {
         match reach {
             Reach::Here => vec![self.node.damage().damage_report()],

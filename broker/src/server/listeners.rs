@@ -7,7 +7,7 @@ use leveret_config::{PartitionHandling, Protocol};
 use leveret_net::{Listeners, Serving};
 use leveret_node::{ConnectionInfo, Node, Presence, STOPPED};
 
-use crate::transport::{self, optional};
+use crate::transport::{self, admission, optional};
 
 /// The connection.close text when a node pauses in a minority.
 const MINORITY_REASON: &str = "broker forced connection closure with reason 'partition: this node hears no majority of the cluster'";
@@ -118,6 +118,7 @@ pub(super) async fn follow_serving_state(node: &Arc<Node>, serving: &mut Option<
                     // After a network failure, an address or DNS may come back later than the
                     // peers.
                     Err(error) => {
+                        admission::record(node, Protocol::Amqp, Err(&error));
                         let error = error.to_string();
                         if failed.as_ref() != Some(&error) {
                             tracing::error!(
@@ -137,6 +138,7 @@ pub(super) async fn follow_serving_state(node: &Arc<Node>, serving: &mut Option<
 
 /// Accepts clients of all protocols. AMQP comes last, because scripts wait for its port.
 pub(super) async fn serve_listeners(listeners: Listeners, node: &Arc<Node>) -> Serving {
+    admission::record(node, Protocol::Amqp, Ok(&listeners));
     optional::open(node, listeners.limit()).await;
     let node = Arc::clone(node);
     listeners.accept(move |accepted| transport::serve(Arc::clone(&node), accepted, Protocol::Amqp))

@@ -1,5 +1,6 @@
 //! Drives client connections over sockets and in-process pipes.
 
+pub(crate) mod admission;
 mod in_process;
 pub(crate) mod optional;
 mod protocols;

@@ -13,6 +13,8 @@ use leveret_node::Node;
 use leveret_node::events::explicit_plugins;
 use tokio::runtime::Handle;
 
+use super::admission;
+
 /// The state of the optional listeners, as an extension of the node.
 #[derive(Default)]
 struct OptionalListeners {
@@ -84,6 +86,7 @@ async fn reconcile(node: &Arc<Node>) {
                 open.stop().await;
             }
             state.addresses.lock().remove(&protocol);
+            admission::forget(node, protocol);
             let reason = "broker forced connection closure with reason 'plugin disabled'";
             node.connections()
                 .close_where(|it| it.listener() == protocol, reason);
@@ -100,6 +103,7 @@ async fn reconcile(node: &Arc<Node>) {
             Some(stopped) => Listeners::again(stopped).await,
             None => Listeners::bind_with(&config, &tls).await,
         };
+        admission::record(node, protocol, bound.as_ref());
         let addresses = bound
             .as_ref()
             .map(Listeners::local_addrs)

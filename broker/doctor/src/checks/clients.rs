@@ -1,21 +1,18 @@
-//! Findings about publishers and consumers.
+//! Findings about publishers.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeSet, HashMap};
 
-use super::nodes::{about, disk_evidence, memory_evidence, on};
+use super::nodes::about;
+use super::resources::{low_on_disk, low_on_memory};
 use crate::diagnosis::Severity::{Notice, Serious, Warning};
 use crate::diagnosis::{Finding, Kind};
-use crate::facts::{Connection, Facts, Publishing, Queue, Scope, Unroutable};
+use crate::facts::{Connection, Facts, MoreFacts, Publishing, Scope, Unroutable};
 use crate::shell::ctl;
 use crate::text::{counted, quoted, some_of};
 
-pub(super) fn check(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
-    blocked(facts, scope, findings);
+pub(super) fn check(facts: &Facts, more: &MoreFacts, scope: &Scope, findings: &mut Vec<Finding>) {
+    blocked(facts, more, scope, findings);
     findings.extend(throttled(facts));
-    let queues: HashMap<u64, &Queue> = facts.queues.iter().map(|q| (q.id, q)).collect();
-    let connections = facts.connections.iter();
-    findings.extend(connections.filter_map(|client| stuck(facts, &queues, client)));
     findings.extend(
         facts
             .unroutable
@@ -25,7 +22,7 @@ pub(super) fn check(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
 }
 
 /// The name that the client gave to itself, or else that of its connection.
-fn name(client: &Connection) -> String {
+pub(super) fn name(client: &Connection) -> String {
     quoted(client.client_name.as_deref().unwrap_or(&client.name))
 }
 
@@ -39,7 +36,7 @@ fn publishers(facts: &Facts, state: Publishing) -> Option<String> {
 
 /// An alarm blocks the publishers of all nodes, unless its node's replicas are paused. Then only a
 /// memory alarm blocks any, and only on that node.
-fn blocked(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
+fn blocked(facts: &Facts, more: &MoreFacts, scope: &Scope, findings: &mut Vec<Finding>) {
     let waiting = publishers(facts, Publishing::Blocked);
     let kind = Kind::PublishersBlocked;
     if !scope.nodes {
@@ -66,24 +63,12 @@ fn blocked(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
                 false => "is low on memory and blocks all publishers",
             };
             let finding = about(node, kind, Serious, predicate);
-            findings.push(
-                finding
-                    .because(memory_evidence(node))
-                    .because(waiting.clone())
-                    .fix(
-                        "See what uses the memory. If the host has more, raise the limit with \
-                 set_vm_memory_high_watermark.",
-                        on(node, "memory_breakdown"),
-                    ),
-            );
+            findings.push(low_on_memory(finding, more, node).because(waiting.clone()));
         }
         if node.disk_free.alarm && !node.replicas_paused {
             let predicate = "is low on disk space and blocks all publishers";
-            let finding = about(node, kind, Serious, predicate).because(disk_evidence(node));
-            findings.push(finding.because(waiting.clone()).fix(
-                "Free space on its disk, or consume or purge the largest queues.",
-                ctl("list_queues name message_bytes", None, &[]),
-            ));
+            let finding = about(node, kind, Serious, predicate);
+            findings.push(low_on_disk(finding, node).because(waiting.clone()));
         }
     }
 }
@@ -99,63 +84,6 @@ fn throttled(facts: &Facts) -> Option<Finding> {
             "No message is lost. If it lasts, look for a slow disk or slow consumers.",
             ctl("list_connections name user state", None, &[]),
         );
-    Some(finding)
-}
-
-fn stuck(facts: &Facts, queues: &HashMap<u64, &Queue>, client: &Connection) -> Option<Finding> {
-    let (mut held, mut ids) = (0, BTreeSet::new());
-    for channel in client.channels.iter().filter(|channel| channel.acked == 0) {
-        // What exceeds the deliveries within the window was delivered before it.
-        if let old @ 1.. = channel.unacked.saturating_sub(channel.delivered) {
-            held += old;
-            ids.extend(channel.queues.iter().copied());
-        }
-    }
-    let had_unacked = |queue: &&Queue| {
-        let samples = queue.past.zip(queue.now);
-        samples.is_some_and(|([start, _], now)| start.unacked > 0 && now.unacked > 0)
-    };
-    let from = ids.iter().filter_map(|id| queues.get(id).copied());
-    let from: Vec<&Queue> = from.filter(had_unacked).collect();
-    let first = from.first()?;
-    // Messages have waited for the whole window, and no other consumer took any.
-    let stalled = from.iter().find_map(|queue| {
-        let ([start, _], now) = queue.past.zip(queue.now)?;
-        let is_stalled = start.ready > 0 && now.ready > 0 && now.delivered == start.delivered;
-        let (name, waiting) = (quoted(&queue.name), counted(now.ready, "message"));
-        is_stalled.then(|| format!("Queue {name} has stopped delivering, with {waiting} waiting."))
-    });
-    let severity = if stalled.is_some() { Serious } else { Warning };
-    let subject = format!("Client {}", name(client));
-    let predicate = "holds messages and acknowledges none";
-    let mut finding = Finding::new(Kind::ConsumerStuck, severity, subject, predicate)
-        .because(format!(
-            "It has held {} from {} in vhost {} for more than {} s.",
-            counted(held, "message"),
-            some_of(from.iter().map(|queue| quoted(&queue.name))),
-            quoted(&client.vhost),
-            facts.window_s
-        ))
-        .because(stalled)
-        .because(format!(
-            "Connection {} of user {} on {}.",
-            client.name,
-            quoted(&client.user),
-            client.node
-        ))
-        .fix(
-            "Unless its tasks take that long, restart the client or close its connection. The \
-             messages return to their queues.",
-            ctl(
-                "close_connection",
-                None,
-                &[&client.pid, "no acknowledgements"],
-            ),
-        )
-        .weighing(held);
-    finding.vhost = Some(client.vhost.clone());
-    finding.queue = Some(first.name.clone());
-    finding.connection = Some(client.name.clone());
     Some(finding)
 }
 

@@ -51,10 +51,17 @@ fn found(damage: &Damage) -> Option<Finding> {
         counted(damage.found, "damaged place"),
         counted(damage.repaired_messages, "message")
     );
-    Some(finding.because(totals).fix(
-        "Check its disk, and start any node that is down. Verify the rest of its data.",
-        ctl("scrub", Some(("node", &damage.node)), &[]),
-    ))
+    let finding = finding.because(totals);
+    Some(match damage.waiting_messages {
+        0 => finding.fix(
+            "Check its disk, and verify the rest of its data with scrub. Then clear this finding.",
+            ctl("acknowledge_damage", None, &[]),
+        ),
+        _ => finding.fix(
+            "Check its disk, and start any node that is down. Verify the rest of its data.",
+            ctl("scrub", Some(("node", &damage.node)), &[]),
+        ),
+    })
 }
 
 #[cfg(test)]

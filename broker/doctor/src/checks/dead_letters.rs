@@ -5,7 +5,7 @@ use crate::diagnosis::Severity::Warning;
 use crate::diagnosis::{Finding, Kind};
 use crate::facts::{Facts, MoreFacts};
 
-pub(crate) fn check(facts: &Facts, more: &MoreFacts, findings: &mut Vec<Finding>) {
+pub(super) fn check(facts: &Facts, more: &MoreFacts, findings: &mut Vec<Finding>) {
     for queue in &facts.queues {
         let Some((count, cause)) = more.stuck_dead_letters.get(&queue.id) else {
             continue;

@@ -1,10 +1,10 @@
-//! Findings about federation links.
+//! Findings about federation links and shovels.
 
 use std::collections::BTreeMap;
 
 use crate::diagnosis::Severity::Warning;
 use crate::diagnosis::{Finding, Kind};
-use crate::facts::{Facts, FailedLink, Scope};
+use crate::facts::{Facts, FailedLink, MoreFacts, Scope};
 use crate::shell::ctl;
 use crate::text::{counted, quoted, some_of};
 
@@ -32,6 +32,22 @@ pub(super) fn check(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
             );
         finding.vhost = Some(vhost.clone());
         findings.push(finding.weighing(count));
+    }
+}
+
+pub(super) fn check_shovels(more: &MoreFacts, scope: &Scope, findings: &mut Vec<Finding>) {
+    for (vhost, name, error) in &more.failed_shovels {
+        if scope.user.is_none() && scope.has(vhost) {
+            let subject = format!("Shovel {} in vhost {}", quoted(name), quoted(vhost));
+            let mut finding = Finding::new(Kind::ShovelDown, Warning, subject, "has failed")
+                .because(format!("Failure: {}.", quoted(error)))
+                .fix(
+                    "Check its two brokers and its definition. Then restart it.",
+                    ctl("restart_shovel", Some(("vhost", vhost)), &[name]),
+                );
+            finding.vhost = Some(vhost.clone());
+            findings.push(finding);
+        }
     }
 }
 

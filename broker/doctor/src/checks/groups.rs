@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::queues::name;
+use super::queues::{name, within};
 use crate::diagnosis::Severity::{Serious, Warning};
 use crate::diagnosis::{Finding, Kind, Severity};
 use crate::facts::{Facts, Group, Presence, Queue, Scope};
@@ -50,7 +50,7 @@ fn blocked(facts: &Facts, scope: &Scope) -> Option<Finding> {
                 .then(|| format!("Nodes with an alarm: {alarmed}.")),
         );
     Some(finding.fix(
-        "Free memory or disk space on those nodes, or consume or purge the largest queues.",
+        "Free memory or disk space on those nodes, or consume the largest queues.",
         ctl("alarms", None, &[]),
     ))
 }
@@ -60,10 +60,19 @@ fn too_few_replicas(facts: &Facts) -> Option<Finding> {
         |g: &Group| !g.is_moving && g.voters.len() < g.replicas_asked.min(facts.nodes.len());
     let kind = (Kind::TooFewReplicas, Warning);
     let finding = about(facts, kind, "cannot get all replicas yet", is_short)?;
+    let add_replica = |queue: &Queue| {
+        let group = facts.groups.get(&queue.group).filter(|it| is_short(it))?;
+        let mut nodes = facts
+            .nodes
+            .iter()
+            .filter(|it| it.presence == Presence::Running && !it.drained);
+        let spare = nodes.find(|it| !group.voters.contains(&it.name))?;
+        within(queue, "add_member", &[&queue.name, &spare.name])
+    };
     Some(finding.fix(
-        "The cluster adds replicas by itself, one at a time. Start the nodes that are down, and \
-         check that enough nodes may hold replicas.",
-        ctl("cluster_status", None, &[]),
+        "The cluster adds replicas by itself, one at a time. Start the nodes that are down. After \
+         shrink or delete_member, a node takes replicas only once add_member names it.",
+        facts.queues.iter().find_map(add_replica).or_else(|| ctl("cluster_status", None, &[])),
     ))
 }
 

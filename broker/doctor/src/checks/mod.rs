@@ -1,37 +1,47 @@
 //! The rules that turn facts into findings.
 
 mod clients;
+mod consumers;
 mod damage;
-pub(crate) mod dead_letters;
+mod dead_letters;
 mod federation;
 mod groups;
+mod limits;
 mod nodes;
+mod policy;
 mod queues;
+mod refusals;
+mod resources;
 
 use crate::diagnosis::Finding;
-use crate::facts::{Facts, Presence, Scope};
+use crate::facts::{Facts, MoreFacts, Presence, Scope};
 use crate::text::{counted, some_of};
 
 /// All findings, in no particular order. The facts must be restricted to `scope`.
-pub(crate) fn run(facts: &Facts, scope: &Scope) -> Vec<Finding> {
+pub(crate) fn run(facts: &Facts, more: &MoreFacts, scope: &Scope) -> Vec<Finding> {
     let mut findings = Vec::new();
     if scope.nodes {
-        nodes::check(facts, &mut findings);
+        nodes::check(facts, more, &mut findings);
     }
     damage::check(facts, scope, &mut findings);
     federation::check(facts, scope, &mut findings);
     groups::check(facts, scope, &mut findings);
-    queues::check(facts, scope, &mut findings);
-    clients::check(facts, scope, &mut findings);
+    queues::check(facts, more, scope, &mut findings);
+    clients::check(facts, more, scope, &mut findings);
+    consumers::check(facts, more, &mut findings);
+    dead_letters::check(facts, more, &mut findings);
+    federation::check_shovels(more, scope, &mut findings);
+    limits::check(more, scope, &mut findings);
+    refusals::check(facts, more, scope, &mut findings);
     findings
 }
 
 /// What could not be checked, and why.
-pub(crate) fn notes(facts: &Facts, scope: &Scope) -> Vec<String> {
+pub(crate) fn notes(facts: &Facts, more: &MoreFacts, scope: &Scope) -> Vec<String> {
     let mut notes = Vec::new();
     if facts.past_age_ms.is_none() {
         notes.push(format!(
-            "growth, redelivery loops and stuck consumers, because this node has less than {} s \
+            "growth, redelivery loops and stalled queues, because this node has less than {} s \
              of history.",
             facts.window_s
         ));
@@ -40,7 +50,7 @@ pub(crate) fn notes(facts: &Facts, scope: &Scope) -> Vec<String> {
         let short = reported.filter(|queue| queue.past.is_none()).count() as u64;
         if short > 0 {
             notes.push(format!(
-                "growth, redelivery loops and stuck consumers of {}, whose history is shorter \
+                "growth, redelivery loops and stalled queues of {}, whose history is shorter \
                  than {} s.",
                 counted(short, "queue"),
                 facts.window_s
@@ -64,8 +74,24 @@ pub(crate) fn notes(facts: &Facts, scope: &Scope) -> Vec<String> {
             ));
         }
     }
+    if scope.nodes && !more.services.is_empty() {
+        let running = facts
+            .nodes
+            .iter()
+            .filter(|it| it.presence == Presence::Running);
+        let silent = running.filter(|it| !more.services.contains_key(&it.name));
+        let silent = some_of(silent.map(|node| node.name.clone()));
+        if !silent.is_empty() {
+            notes.push(format!(
+                "refused, waiting and stuck clients on {silent}. Releases up to 0.2.0 do not \
+                 report these."
+            ));
+        }
+    }
     if facts.channels_skipped {
-        notes.push("some of the channels that hold messages, as there are too many.".to_owned());
+        notes.push(
+            "some of the clients that wait or hold messages, as there are too many.".to_owned(),
+        );
     }
     if scope.vhosts.is_some() {
         notes.push("other virtual hosts than those requested and accessible.".to_owned());

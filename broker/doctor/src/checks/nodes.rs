@@ -1,10 +1,12 @@
 //! Findings about nodes and the cluster.
 
+use super::resources::{low_on_descriptors, low_on_disk, low_on_memory};
 use crate::diagnosis::Severity::{Notice, Serious, Warning};
 use crate::diagnosis::{Finding, Kind, Severity};
-use crate::facts::{Facts, Guest, Level, Node, Presence, Probe};
+use crate::facts::{Facts, Guest, Level, MoreFacts, Node, Presence, Probe};
+use crate::service::Barrier;
 use crate::shell::ctl;
-use crate::text::{bytes, counted, duration, quoted, some_of};
+use crate::text::{counted, duration, quoted, some_of};
 
 /// A replica lags from this many entries on. A leader does not hand over to such a replica.
 const LAG_ENTRIES: u64 = 512;
@@ -23,14 +25,15 @@ const EXPIRY_WARNING_S: u64 = 30 * 86_400;
 /// The remaining validity from which a certificate is serious.
 const EXPIRY_SERIOUS_S: u64 = 7 * 86_400;
 
-pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
+pub(super) fn check(facts: &Facts, more: &MoreFacts, findings: &mut Vec<Finding>) {
     if let Some(why) = &facts.not_started {
         let subject = "This node".to_owned();
         let finding = Finding::new(Kind::NotStarted, Serious, subject, "serves no clients yet");
-        findings.push(finding.because(format!("Reason: {why}.")).fix(
-            "If the node waits for its peers, start them.",
-            ctl("cluster_status", None, &[]),
-        ));
+        findings.push(
+            finding
+                .because(format!("Reason: {why}."))
+                .fix(peers_advice(more), ctl("await_startup", None, &[])),
+        );
     }
     if facts.finalize_due {
         let subject = "The upgrade".to_owned();
@@ -43,14 +46,14 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
     }
     for node in &facts.nodes {
         if node.presence != Presence::Running {
-            findings.push(down(facts, node));
+            findings.push(rejected(more, node).unwrap_or_else(|| down(facts, node)));
             continue;
         }
-        findings.extend(minority(facts, node));
-        findings.extend(drained(node));
-        findings.extend(near_limits(node));
-        findings.extend(paused(node).or_else(|| lagging(facts, node)));
-        findings.extend(slow_node(node));
+        findings.extend(minority(facts, more, node));
+        findings.extend(drained(facts, node));
+        findings.extend(near_limits(more, node));
+        findings.extend(paused(more, node).or_else(|| lagging(facts, node)));
+        findings.extend(slow_node(facts, node));
         findings.extend(skewed(node));
         if let Some(probe) = &node.probe {
             findings.extend(slow_disk(facts, node, probe));
@@ -100,108 +103,130 @@ fn down(facts: &Facts, node: &Node) -> Finding {
         .fix(advice, Some("systemctl start leveret".to_owned()))
 }
 
-fn minority(facts: &Facts, node: &Node) -> Option<Finding> {
+fn rejected(more: &MoreFacts, node: &Node) -> Option<Finding> {
+    let mut services = more.services.iter();
+    let (by, reason) =
+        services.find_map(|(by, it)| Some((by, it.rejected_peers.get(&node.name)?)))?;
+    let advice = "Run this on the host of each node. If a hash differs, give that node the cookie \
+                  file of the others and restart it. Otherwise compare their inter-node TLS \
+                  settings and releases, and read their logs.";
+    let finding = about(
+        node,
+        Kind::PeerRejected,
+        Serious,
+        "runs, but handshakes with it fail",
+    );
+    Some(
+        finding
+            .because(format!("{by} reports: {}.", quoted(reason)))
+            .fix(advice, ctl("erlang_cookie_hash", None, &[])),
+    )
+}
+
+fn peers_advice(more: &MoreFacts) -> &'static str {
+    match more
+        .services
+        .values()
+        .any(|it| !it.rejected_peers.is_empty())
+    {
+        true => "Fix the handshakes with the other nodes first.",
+        false => "Start the nodes that are down, or repair the network between the nodes.",
+    }
+}
+
+fn minority(facts: &Facts, more: &MoreFacts, node: &Node) -> Option<Finding> {
     let effect = "It confirms no publishes, and its queues' lengths are unknown. Stored messages \
                   are kept.";
     node.minority.then(|| {
         about(node, Kind::NoMajority, Serious, "cannot reach a majority")
             .because(answering(facts))
             .because(effect.to_owned())
-            .fix(
-                "Start the other nodes or repair the network. If they are lost for good, see \
-                 force_standalone_boot.",
-                on(node, "cluster_status"),
-            )
+            .fix(peers_advice(more), on(node, "cluster_status"))
     })
 }
 
-fn drained(node: &Node) -> Option<Finding> {
+fn is_in_service(node: &Node) -> bool {
+    node.presence == Presence::Running && !node.drained
+}
+
+fn drained(facts: &Facts, node: &Node) -> Option<Finding> {
+    let has_substitute = facts.nodes.iter().any(is_in_service);
+    let severity = if has_substitute { Notice } else { Serious };
     node.drained.then(|| {
-        about(node, Kind::NodeDrained, Notice, "is in maintenance")
+        about(node, Kind::NodeDrained, severity, "is in maintenance")
+            .because((!has_substitute).then(|| "No other node is in service.".to_owned()))
             .because("It serves no clients after drain or stop_app.".to_owned())
-            .fix(
-                "When the work is done, revive it. After stop_app, use start_app instead.",
-                on(node, "revive"),
-            )
+            .fix("When the work is done, revive it.", on(node, "revive"))
     })
 }
 
-pub(super) fn memory_evidence(node: &Node) -> String {
-    let (used, limit) = (bytes(node.memory.now), bytes(node.memory.limit));
-    format!("Memory in use: {used}. Publishers are blocked above {limit}.")
-}
-
-pub(super) fn disk_evidence(node: &Node) -> String {
-    let (free, limit) = (bytes(node.disk_free.now), bytes(node.disk_free.limit));
-    format!("Free disk space: {free}. The alarm is raised below {limit}.")
-}
-
-fn near_limits(node: &Node) -> impl Iterator<Item = Finding> {
+fn near_limits(more: &MoreFacts, node: &Node) -> impl Iterator<Item = Finding> {
     let is_high = |of: Level| !of.alarm && of.limit > 0 && of.now >= of.limit - of.limit / 10;
     let near = |predicate| about(node, Kind::NearLimit, Warning, predicate);
-    let memory = is_high(node.memory).then(|| {
-        near("is close to its memory limit")
-            .because(memory_evidence(node))
-            .fix(
-                "See what uses the memory, or raise vm_memory_high_watermark.",
-                on(node, "memory_breakdown"),
-            )
-    });
+    let memory = is_high(node.memory)
+        .then(|| low_on_memory(near("is close to its memory limit"), more, node));
     let free = node.disk_free;
-    let disk = (!free.alarm && free.now < free.limit.saturating_mul(2)).then(|| {
-        near("is low on disk space")
-            .because(disk_evidence(node))
-            .fix(
-                "Free space on its disk, or purge the largest queues.",
-                ctl("list_queues name message_bytes", None, &[]),
-            )
-    });
-    let Level { now, limit, .. } = node.descriptors;
-    let descriptors = is_high(node.descriptors).then(|| {
-        near("is running out of file descriptors")
-            .because(format!("Open: {now} of {limit}."))
-            .fix(
-                "Look for a client that leaks connections, or raise LimitNOFILE.",
-                ctl("list_connections user peer_host", None, &[]),
-            )
-    });
+    let disk = (!free.alarm && free.now < free.limit.saturating_mul(2))
+        .then(|| low_on_disk(near("is low on disk space"), node));
+    let mut open = node.descriptors;
+    if let Some(service) = more.services.get(&node.name) {
+        open.limit = service.client_descriptors;
+        open.alarm = service.barriers.contains(&Barrier::Descriptors);
+    }
+    let descriptors = is_high(open)
+        .then(|| low_on_descriptors(near("is running out of file descriptors"), more, node));
     [memory, disk, descriptors].into_iter().flatten()
 }
 
-fn paused(node: &Node) -> Option<Finding> {
-    let (resource, evidence) = match node.disk_free.alarm {
-        true => ("disk space", disk_evidence(node)),
-        false => ("memory", memory_evidence(node)),
+fn paused(more: &MoreFacts, node: &Node) -> Option<Finding> {
+    let finding = |resource| {
+        let predicate = format!("is low on {resource} and has paused its replicas");
+        about(node, Kind::ReplicasPaused, Serious, &predicate)
     };
     let effect = "The other nodes store new messages without it. If one of them fails, all \
                   publishers are blocked.";
-    node.replicas_paused.then(|| {
-        let predicate = format!("is low on {resource} and has paused its replicas");
-        about(node, Kind::ReplicasPaused, Serious, &predicate)
-            .because(evidence)
-            .because(effect.to_owned())
-            .fix(
-                format!(
-                    "Free {resource} on its host, or consume or purge the largest queues. It \
-                     then catches up by itself."
-                ),
-                ctl("list_queues name message_bytes", None, &[]),
-            )
-    })
+    let finding = node.replicas_paused.then(|| match node.disk_free.alarm {
+        true => low_on_disk(finding("disk space"), node),
+        false => low_on_memory(finding("memory"), more, node),
+    });
+    Some(finding?.because(effect.to_owned()))
 }
 
-fn slow_node(node: &Node) -> Option<Finding> {
+fn mean_sync_ms(probe: &Probe) -> u64 {
+    probe.sync_us / probe.syncs.max(1) / 1000
+}
+
+/// Advises to drain a slow node if a majority of healthy nodes can take over.
+fn relieve(finding: Finding, facts: &Facts, node: &Node) -> Finding {
+    let is_slow = |it: &Probe| it.stalled_ms >= STALL_MS || mean_sync_ms(it) >= SLOW_SYNC_MS;
+    let others = facts
+        .nodes
+        .iter()
+        .filter(|it| it.name != node.name && is_in_service(it));
+    let healthy =
+        others.filter(|it| !it.replicas_paused && !it.probe.as_ref().is_some_and(is_slow));
+    match healthy.count() * 2 > facts.nodes.len() {
+        true => finding.fix(
+            "Check its host. Meanwhile, move its clients and leaderships to the other nodes.",
+            on(node, "drain"),
+        ),
+        false => finding.fix(
+            "Find out what else loads its host, or move the data directory to a faster disk.",
+            Some("vmstat 1 3".to_owned()),
+        ),
+    }
+}
+
+fn slow_node(facts: &Facts, node: &Node) -> Option<Finding> {
     let predicate = match (node.slow_disk, node.slow_link) {
+        _ if node.drained => return None,
         (true, _) => "has a much slower disk than its peers",
         (false, true) => "has a much slower network link than its peers",
         (false, false) => return None,
     };
     let effect = "It hands over its leaderships, and gets them back once it is well.";
     let finding = about(node, Kind::SlowNode, Warning, predicate).because(effect.to_owned());
-    Some(finding.fix(
-        "Check its host. To move its clients to the other nodes meanwhile, drain it.",
-        on(node, "drain"),
-    ))
+    Some(relieve(finding, facts, node))
 }
 
 fn lagging(facts: &Facts, node: &Node) -> Option<Finding> {
@@ -252,12 +277,12 @@ fn skewed(node: &Node) -> Option<Finding> {
 }
 
 fn slow_disk(facts: &Facts, node: &Node, probe: &Probe) -> Option<Finding> {
-    let mean_ms = probe.sync_us / probe.syncs.max(1) / 1000;
+    let mean_ms = mean_sync_ms(probe);
     let finding = if probe.stalled_ms >= STALL_MS {
         let overdue = duration(probe.stalled_ms / 1000);
         about(node, Kind::SlowDisk, Serious, "has a stalled disk")
             .because(format!("A sync of its journal is overdue by {overdue}."))
-    } else if probe.syncs >= SYNCS_MIN && mean_ms >= SLOW_SYNC_MS {
+    } else if !node.drained && probe.syncs >= SYNCS_MIN && mean_ms >= SLOW_SYNC_MS {
         let severity = if mean_ms >= SERIOUS_SYNC_MS {
             Serious
         } else {
@@ -271,17 +296,7 @@ fn slow_disk(facts: &Facts, node: &Node, probe: &Probe) -> Option<Finding> {
     } else {
         return None;
     };
-    let finding = match facts.nodes.len() {
-        1 => finding.fix(
-            "Find out what else uses the disk, or move the data directory to a faster one.",
-            Some("iostat -x 1".to_owned()),
-        ),
-        _ => finding.fix(
-            "Check the disk. Meanwhile, move its clients and leaderships to the other nodes.",
-            on(node, "drain"),
-        ),
-    };
-    Some(finding.weighing(mean_ms))
+    Some(relieve(finding, facts, node).weighing(mean_ms))
 }
 
 fn certificates(facts: &Facts, node: &Node, probe: &Probe) -> Vec<Finding> {
@@ -336,7 +351,11 @@ fn guest(facts: &Facts, node: &Node, probe: &Probe) -> Option<Finding> {
         ))
         .because(format!("The password {password}."))
         .fix(
-            "Set loopback_users.guest = true. Or give your clients another user, and delete guest.",
+            "Give the clients that use guest another user. Then set loopback_users.guest = true.",
+            ctl("list_connections user peer_host", None, &[]),
+        )
+        .or_destroy(
+            "deletes the user guest and its permissions, and disconnects its clients",
             ctl("delete_user guest", None, &[]),
         );
     Some(finding)

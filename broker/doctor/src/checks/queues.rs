@@ -1,9 +1,11 @@
 //! Findings about queues.
 
+use super::policy;
 use crate::diagnosis::Severity::{Notice, Serious, Warning};
 use crate::diagnosis::{Finding, Kind, Severity};
-use crate::facts::{Facts, Node, Presence, Queue, Sample, Scope};
-use crate::shell::{ctl, exact_pattern};
+use crate::facts::{Facts, MoreFacts, Node, Presence, Queue, Sample, Scope};
+use crate::service::{Step, Tier};
+use crate::shell::ctl;
 use crate::text::{bytes, counted, duration, quoted, some_of};
 
 /// Less growth than this within the window, in messages, is ordinary variation.
@@ -15,13 +17,34 @@ const FULL_SOON_S: u64 = 86_400;
 /// The smallest length limit that is suggested, in bytes.
 const SUGGESTED_BYTES_MIN: u64 = 64 << 20;
 
-pub(super) fn check(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
+const NOTIFICATIONS_ADVICE: &str = "Start their listener, such as Ceilometer. If none is wanted, \
+    set driver = noop in the services' [oslo_messaging_notifications].";
+
+pub(super) fn check(facts: &Facts, more: &MoreFacts, scope: &Scope, findings: &mut Vec<Finding>) {
     findings.extend(unavailable(facts, scope));
     // A forecast reveals a node's free space.
     let forecast = Forecast::of(facts).filter(|_| scope.nodes);
     for queue in &facts.queues {
         let Some(now) = &queue.now else { continue };
-        let growing = growing(facts, queue, forecast.as_ref());
+        findings.extend(looping(facts, more, queue, now));
+        if let Some(full) = full(more, queue, now) {
+            findings.push(full);
+            continue;
+        }
+        // The operator has chosen to let an unread queue drop its oldest messages.
+        let is_capped = queue.bounded
+            && (queue.consumers == 0 || queue.stream)
+            && queue
+                .operator_policy
+                .as_ref()
+                .is_some_and(|it| *it == policy::name_for(queue));
+        // Another finding has the cause of the backlog.
+        let is_explained = more.stuck_dead_letters.contains_key(&queue.id)
+            || more.held_vhosts.contains(&queue.vhost);
+        if is_capped || is_explained {
+            continue;
+        }
+        let growing = growing(facts, more, queue, forecast.as_ref());
         let unread = unread(facts, queue, now);
         // Every restart of an OpenStack service leaves queues that grow until they expire.
         let is_stale = unread.as_ref().is_some_and(|f| f.kind == Kind::StaleQueue);
@@ -29,8 +52,6 @@ pub(super) fn check(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
         // The finding about growth already says that the queue has no consumer.
         findings.extend(unread.filter(|f| growing.is_none() || f.kind != Kind::NoConsumer));
         findings.extend(growing);
-        findings.extend(full(queue, now));
-        findings.extend(looping(facts, queue, now));
     }
 }
 
@@ -48,27 +69,6 @@ pub(super) fn about(queue: &Queue, kind: Kind, severity: Severity, predicate: &s
 /// A command in the queue's virtual host.
 pub(super) fn within(queue: &Queue, command: &str, args: &[&str]) -> Option<String> {
     ctl(command, Some(("vhost", &queue.vhost)), args)
-}
-
-/// Advises an operator policy with this `definition` for the queue alone.
-fn limit(finding: Finding, queue: &Queue, advice: &str, definition: &str) -> Finding {
-    // Only one operator policy applies to a queue, so a second one would displace the first.
-    if let Some(policy) = &queue.operator_policy {
-        let advice = format!(
-            "{advice} Add {definition} to operator policy {}.",
-            quoted(policy)
-        );
-        return finding.fix(advice, within(queue, "list_operator_policies", &[]));
-    }
-    let (policy, pattern) = (
-        format!("limit-queue-{}", queue.id),
-        exact_pattern(&queue.name),
-    );
-    let args = [&*policy, &pattern, definition];
-    finding.fix(
-        advice,
-        within(queue, "set_operator_policy --apply-to queues", &args),
-    )
 }
 
 fn unavailable(facts: &Facts, scope: &Scope) -> Option<Finding> {
@@ -154,7 +154,12 @@ impl<'a> Forecast<'a> {
     }
 }
 
-fn growing(facts: &Facts, queue: &Queue, forecast: Option<&Forecast<'_>>) -> Option<Finding> {
+fn growing(
+    facts: &Facts,
+    more: &MoreFacts,
+    queue: &Queue,
+    forecast: Option<&Forecast<'_>>,
+) -> Option<Finding> {
     let Growth {
         start,
         now,
@@ -187,25 +192,27 @@ fn growing(facts: &Facts, queue: &Queue, forecast: Option<&Forecast<'_>>) -> Opt
             )
         }))
         .weighing(bytes_per_s as u64);
-    if queue.bounded {
-        let advice = "Add consumers before the queue's length limit or TTL discards messages.";
-        return Some(finding.fix(advice, within(queue, "list_consumers", &[])));
+    let advice = match () {
+        () if queue.stream => "Add disk space, or give the stream a retention.",
+        () if queue.bounded => "Add consumers before the queue reaches its length limit or TTL.",
+        () if is_for_notifications(&queue.name) => NOTIFICATIONS_ADVICE,
+        () => "Start its consumers, or add more.",
+    };
+    let finding = finding.fix(advice, within(queue, "list_consumers", &[]));
+    // oslo.messaging repeats a nacked publish without end, so no advice makes a queue reject.
+    if queue.bounded || more.rejecting_queues.contains_key(&queue.id) {
+        return Some(finding);
     }
     let size = (queue.ready_bytes + queue.unacked_bytes).saturating_mul(2);
     let size = size.max(SUGGESTED_BYTES_MIN);
-    let (advice, overflow) = match queue.stream {
-        true => (
-            "Limit the stream, which then discards its oldest messages.",
-            "",
-        ),
-        false => (
-            "Add consumers. To protect the other queues, limit this one: it then rejects publishes \
-             when it is full.",
-            r#","overflow":"reject-publish""#,
-        ),
-    };
-    let definition = format!(r#"{{"max-length-bytes":{size}{overflow}}}"#);
-    Some(limit(finding, queue, advice, &definition))
+    let loss = format!(
+        "makes the queue discard its oldest messages beyond {}",
+        bytes(size)
+    );
+    Some(finding.or_destroy(
+        &loss,
+        policy::set(more, queue, Tier::Operator, "max-length-bytes", size),
+    ))
 }
 
 /// Whether the name is that of a queue which oslo.messaging creates for one process.
@@ -233,32 +240,40 @@ fn unread(facts: &Facts, queue: &Queue, now: &Sample) -> Option<Finding> {
     }
     let has_lasted = start.is_some_and(|start| start.ready > 0);
     let severity = if has_lasted { Warning } else { Notice };
-    let delete = within(queue, "delete_queue --if-unused", &[&queue.name]);
-    let finding = if is_for_notifications(&queue.name) {
-        let predicate = "collects notifications that nothing reads";
-        about(queue, Kind::UnreadNotifications, severity, predicate).fix(
-            "Start their listener, such as Ceilometer. If none is wanted, set driver = noop in the \
-             services' [oslo_messaging_notifications], and discard the messages.",
-            within(queue, "purge_queue", &[&queue.name]),
+    let (kind, predicate, advice) = if is_for_notifications(&queue.name) {
+        (
+            Kind::UnreadNotifications,
+            "collects notifications that nothing reads",
+            NOTIFICATIONS_ADVICE,
         )
     } else if is_per_process(&queue.name) {
-        let predicate = "belongs to an OpenStack process that has disconnected";
-        about(queue, Kind::StaleQueue, severity, predicate).fix(
-            "Unless that process reconnects, delete the queue with its messages.",
-            delete,
+        (
+            Kind::StaleQueue,
+            "belongs to an OpenStack process that has disconnected",
+            "Check whether that process reconnects.",
         )
     } else {
-        about(
-            queue,
+        (
             Kind::NoConsumer,
-            severity,
             "has messages and no consumer",
-        )
-        .fix(
-            "Start its consumer. If nobody needs the messages, delete the queue with them.",
-            delete,
+            "Start its consumer.",
         )
     };
+    let messages = counted(now.ready, "message");
+    // Publishers may still need any other queue and its bindings.
+    let (loss, verb) = match kind {
+        Kind::StaleQueue => (
+            format!("deletes the queue and its {messages}"),
+            "delete_queue --if-unused",
+        ),
+        _ => (format!("deletes the queue's {messages}"), "purge_queue"),
+    };
+    let finding = about(queue, kind, severity, predicate)
+        .fix(
+            advice,
+            within(queue, "list_queues name messages consumers", &[]),
+        )
+        .or_destroy(&loss, within(queue, verb, &[&queue.name]));
     let waiting = format!(
         "Waiting: {} ({}), with no consumer.",
         counted(now.ready, "message"),
@@ -268,18 +283,23 @@ fn unread(facts: &Facts, queue: &Queue, now: &Sample) -> Option<Finding> {
     Some(finding.because(waiting).because(idle).weighing(now.ready))
 }
 
-fn full(queue: &Queue, now: &Sample) -> Option<Finding> {
+fn full(more: &MoreFacts, queue: &Queue, now: &Sample) -> Option<Finding> {
     // A publish is rejected if it would exceed the limit, so the bytes stop short of it.
     let next_bytes = queue.ready_bytes + queue.ready_bytes / now.ready.max(1);
-    let limit = match queue.rejects_at {
-        (Some(most), _) if now.ready >= most => counted(most, "message"),
-        (_, Some(most)) if next_bytes > most => bytes(most),
+    let (limit, key, most, used) = match queue.rejects_at {
+        (Some(most), _) if now.ready >= most => {
+            (counted(most, "message"), "max-length", most, now.ready)
+        }
+        (_, Some(most)) if next_bytes > most => (bytes(most), "max-length-bytes", most, next_bytes),
         _ => return None,
     };
+    let mut refusals = more.services.values().flat_map(|it| &it.refusals);
+    let has_nacks = refusals.any(|it| it.step == Step::Publish && it.vhost == queue.vhost);
+    let severity = if has_nacks { Serious } else { Warning };
     let finding = about(
         queue,
         Kind::QueueFull,
-        Warning,
+        severity,
         "is full and rejects publishes",
     )
     .because(format!(
@@ -288,18 +308,22 @@ fn full(queue: &Queue, now: &Sample) -> Option<Finding> {
         bytes(queue.ready_bytes),
         counted(queue.consumers.into(), "consumer")
     ))
-    .fix(
-        "Add consumers, or raise the limit in the queue's policy.",
-        within(
-            queue,
-            "list_queues name policy operator_policy arguments",
-            &[],
-        ),
-    );
-    Some(finding.weighing(now.ready))
+    .weighing(now.ready);
+    Some(
+        match policy::raise(more, queue, key, most, used.max(1).saturating_mul(2)) {
+            raise @ Some(_) => finding.fix(
+                "Add consumers. Meanwhile, this doubles the queue's limit.",
+                raise,
+            ),
+            None => finding.fix(
+                "Add consumers. The limit is an argument of the queue, which no policy can raise.",
+                within(queue, "list_consumers", &[]),
+            ),
+        },
+    )
 }
 
-fn looping(facts: &Facts, queue: &Queue, now: &Sample) -> Option<Finding> {
+fn looping(facts: &Facts, more: &MoreFacts, queue: &Queue, now: &Sample) -> Option<Finding> {
     let [start, middle] = queue.past?;
     let is_steady = start.redelivered < middle.redelivered && middle.redelivered < now.redelivered;
     let redelivered = now.redelivered.saturating_sub(start.redelivered);
@@ -316,12 +340,13 @@ fn looping(facts: &Facts, queue: &Queue, now: &Sample) -> Option<Finding> {
             counted(redelivered, "message")
         ))
         .weighing(redelivered);
-    if !queue.quorum {
-        let advice = "Make its consumer reject such a message without requeueing it. Or declare the \
-                      queue as a quorum queue, which takes a policy with delivery-limit.";
-        return Some(finding.fix(advice, within(queue, "list_consumers", &[])));
-    }
-    let advice = "Fix the consumer that requeues them. A delivery limit ends the loop: it \
-                  dead-letters such a message, or drops it if the queue has no dead-letter exchange.";
-    Some(limit(finding, queue, advice, r#"{"delivery-limit":20}"#))
+    let advice = "Fix its consumer, or make it reject such a message without requeueing it.";
+    let loss =
+        "discards a message after 20 deliveries, unless the queue has a dead-letter exchange";
+    let limit = policy::set(more, queue, Tier::Operator, "delivery-limit", 20);
+    Some(
+        finding
+            .fix(advice, within(queue, "list_consumers", &[]))
+            .or_destroy(loss, limit.filter(|_| queue.quorum)),
+    )
 }

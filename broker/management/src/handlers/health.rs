@@ -148,9 +148,9 @@ pub fn virtual_hosts(call: &Call) -> Result {
 /// balancers send none.
 pub fn probe(path: &str) -> Option<fn(&dyn Broker) -> Result> {
     let check: fn(&dyn Broker) -> Result = match path.strip_prefix("/health/checks/")? {
-        "below-node-connection-limit" => |broker| has_room(&broker.node()),
+        "below-node-connection-limit" => |broker| has_room(broker, &broker.node()),
         "is-in-service" => |broker| is_in_service(&broker.node()),
-        "ready-to-serve-clients" => |broker| is_ready(&broker.node()),
+        "ready-to-serve-clients" => is_ready,
         "reached-target-cluster-size" => |broker| has_target_size(broker, false),
         _ => return None,
     };
@@ -158,10 +158,13 @@ pub fn probe(path: &str) -> Option<fn(&dyn Broker) -> Result> {
 }
 
 pub fn connection_limit(call: &Call) -> Result {
-    has_room(&this(call))
+    has_room(call.broker(), &this(call))
 }
 
-fn has_room(node: &NodeReport) -> Result {
+fn has_room(broker: &dyn Broker, node: &NodeReport) -> Result {
+    if let Some(reason) = broker.reached_limit() {
+        return failed(reason, Value::Null);
+    }
     match node
         .connection_max
         .is_none_or(|most| node.connections < most)
@@ -205,10 +208,11 @@ fn is_in_service(node: &NodeReport) -> Result {
 
 /// Checks that the node is in service, listening, and below its connection limit.
 pub fn ready(call: &Call) -> Result {
-    is_ready(&this(call))
+    is_ready(call.broker())
 }
 
-fn is_ready(node: &NodeReport) -> Result {
+fn is_ready(broker: &dyn Broker) -> Result {
+    let node = &broker.node();
     let serves_clients = |it: &ListenerReport| {
         ["amqp", "mqtt", "stomp"]
             .iter()
@@ -221,7 +225,7 @@ fn is_ready(node: &NodeReport) -> Result {
         _ if !node.listeners.iter().any(serves_clients) => {
             failed("the node does not listen for clients", Value::Null)
         }
-        _ => has_room(node),
+        _ => has_room(broker, node),
     }
 }
 

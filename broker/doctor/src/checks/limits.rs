@@ -1,0 +1,116 @@
+//! Findings about virtual hosts and users that take no more clients or queues.
+
+use crate::diagnosis::Severity::{Serious, Warning};
+use crate::diagnosis::{Finding, Kind};
+use crate::facts::{MoreFacts, Scope};
+use crate::service::{Limit, Limited, Refusal};
+use crate::shell::ctl;
+use crate::text::quoted;
+
+/// No advice sets a lower limit than this.
+const RAISED_MIN: u64 = 10;
+
+pub(super) fn check(more: &MoreFacts, scope: &Scope, findings: &mut Vec<Finding>) {
+    let is_visible = |it: &&Limit| match it.is_of_vhost() {
+        true => scope.has(&it.owner),
+        false => scope.user.as_ref().is_none_or(|user| *user == it.owner),
+    };
+    let reached = more
+        .limits
+        .iter()
+        .filter(is_visible)
+        .filter(|it| it.used >= it.max);
+    findings.extend(reached.map(|limit| at_limit(more, limit)));
+    for vhost in more.held_vhosts.iter().filter(|it| scope.has(it)) {
+        let subject = format!("Virtual host {}", quoted(vhost));
+        let mut finding = Finding::new(
+            Kind::RestoreUnfinished,
+            Serious,
+            subject,
+            "refuses clients",
+        )
+        .because("A restore from a backup has not finished.".to_owned())
+        .fix(
+            "If leveret restore was interrupted, run it again. This shows what has arrived.",
+            ctl("list_queues name messages", Some(("vhost", vhost)), &[]),
+        );
+        finding.vhost = Some(vhost.clone());
+        findings.push(finding);
+    }
+}
+
+impl Limit {
+    fn is_of_vhost(&self) -> bool {
+        matches!(self.what, Limited::VhostConnections | Limited::VhostQueues)
+    }
+
+    fn key(&self) -> &'static str {
+        match self.what {
+            Limited::VhostConnections | Limited::UserConnections => "max-connections",
+            Limited::VhostQueues => "max-queues",
+            Limited::UserChannels => "max-channels",
+        }
+    }
+
+    /// Whether a refusal has RabbitMQ's reply text for this limit.
+    pub(super) fn has_caused(&self, refusal: &Refusal) -> bool {
+        let (owner, text) = match self.what {
+            Limited::VhostConnections => (&refusal.vhost, ": connection limit ("),
+            Limited::VhostQueues => (&refusal.vhost, "queue limit in vhost"),
+            Limited::UserConnections => (&refusal.user, "user connection limit ("),
+            Limited::UserChannels => (&refusal.user, "allowed user limit of ("),
+        };
+        *owner == self.owner && refusal.reason.contains(text)
+    }
+}
+
+fn at_limit(more: &MoreFacts, limit: &Limit) -> Finding {
+    let Limit {
+        owner, used, max, ..
+    } = limit;
+    let refusals = more.services.values().flat_map(|it| &it.refusals);
+    let refused: u64 = refusals
+        .filter(|it| limit.has_caused(it))
+        .map(|it| it.count)
+        .sum();
+    let raised = used.saturating_mul(2).max(RAISED_MIN);
+    // set_vhost_limits replaces all limits, so the command repeats the others.
+    let all = more
+        .limits
+        .iter()
+        .filter(|it| it.owner == *owner && it.is_of_vhost() == limit.is_of_vhost());
+    let pairs = all.map(|it| {
+        format!(
+            "{:?}:{}",
+            it.key(),
+            if it.what == limit.what {
+                raised
+            } else {
+                it.max
+            }
+        )
+    });
+    let definition = format!("{{{}}}", Vec::from_iter(pairs).join(","));
+    let (noun, command) = match limit.is_of_vhost() {
+        true => (
+            "Virtual host",
+            ctl("set_vhost_limits", Some(("vhost", owner)), &[&definition]),
+        ),
+        false => ("User", ctl("set_user_limits", None, &[owner, &definition])),
+    };
+    let severity = if refused > 0 { Serious } else { Warning };
+    let (subject, predicate) = (
+        format!("{noun} {}", quoted(owner)),
+        format!("has reached its limit {}", limit.key()),
+    );
+    let mut finding = Finding::new(Kind::LimitReached, severity, subject, &predicate)
+        .because(format!(
+            "In use: {used} of {max}. Recent refusals: {refused}."
+        ))
+        .fix(
+            "Look for a client that leaks them. Unless the limit is intended, raise it.",
+            command,
+        );
+    finding.vhost = limit.is_of_vhost().then(|| owner.clone());
+    finding.weighing(refused)
+}

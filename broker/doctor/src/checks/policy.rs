@@ -1,0 +1,70 @@
+//! Builds the command that changes one policy key for one queue, and keeps its other keys.
+
+use super::queues::within;
+use crate::facts::{MoreFacts, Queue};
+use crate::service::{Policy, Tier};
+use crate::shell::exact_pattern;
+
+/// The name of the policy that the advice gives a queue.
+pub(super) fn name_for(queue: &Queue) -> String {
+    format!("limit-queue-{}", queue.id)
+}
+
+/// The queue's policy of a tier, which is empty if none applies. `None` if it is unknown.
+fn current(more: &MoreFacts, queue: &Queue, tier: Tier) -> Option<Policy> {
+    let name = match tier {
+        Tier::Operator => &queue.operator_policy,
+        Tier::Regular => more.rejecting_queues.get(&queue.id)?,
+    };
+    match name {
+        Some(name) => more
+            .policies
+            .get(&(tier, queue.vhost.clone(), name.clone()))
+            .cloned(),
+        None => Some(Policy::default()),
+    }
+}
+
+/// Only one policy of a tier applies to a queue, so the new one copies and outranks the current one.
+pub(super) fn set(
+    more: &MoreFacts,
+    queue: &Queue,
+    tier: Tier,
+    key: &str,
+    value: u64,
+) -> Option<String> {
+    let mut policy = current(more, queue, tier)?;
+    policy.definition.insert(key.to_owned(), value.to_string());
+    let pairs = policy
+        .definition
+        .iter()
+        .map(|(key, value)| format!("{key:?}:{value}"));
+    let definition = format!("{{{}}}", Vec::from_iter(pairs).join(","));
+    let verb = match tier {
+        Tier::Operator => "set_operator_policy",
+        Tier::Regular => "set_policy",
+    };
+    let priority = policy.priority.max(0).checked_add(1)?;
+    let command = format!("{verb} --apply-to queues --priority {priority}");
+    within(
+        queue,
+        &command,
+        &[&name_for(queue), &exact_pattern(&queue.name), &definition],
+    )
+}
+
+/// Raises a limit from `from` to `to`. `None` unless a policy sets it.
+pub(super) fn raise(
+    more: &MoreFacts,
+    queue: &Queue,
+    key: &str,
+    from: u64,
+    to: u64,
+) -> Option<String> {
+    let sets_it = |tier: &Tier| {
+        current(more, queue, *tier)
+            .is_some_and(|it| it.definition.get(key) == Some(&from.to_string()))
+    };
+    let tier = [Tier::Operator, Tier::Regular].into_iter().find(sets_it)?;
+    set(more, queue, tier, key, to)
+}

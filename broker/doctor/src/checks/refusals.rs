@@ -1,0 +1,212 @@
+//! Findings about clients that a node refuses or keeps waiting, whatever the cause is.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::clients::name;
+use super::nodes::{about, on};
+use super::resources::low_on_descriptors;
+use crate::diagnosis::Severity::{Serious, Warning};
+use crate::diagnosis::{Finding, Kind};
+use crate::facts::{Connection, Facts, MoreFacts, Node, Scope};
+use crate::service::{Barrier, LONG_MS, Refusal, Step};
+use crate::shell::ctl;
+use crate::text::{counted, duration, quoted, some_of};
+
+/// Fewer refusals than this are a typing error.
+const REFUSALS_MIN: u64 = 3;
+const ACCESS_REFUSED: u16 = 403;
+const NOT_FOUND: u16 = 404;
+
+pub(super) fn check(facts: &Facts, more: &MoreFacts, scope: &Scope, findings: &mut Vec<Finding>) {
+    for node in facts.nodes.iter().filter(|_| scope.nodes) {
+        let barriers = more
+            .services
+            .get(&node.name)
+            .into_iter()
+            .flat_map(|it| &it.barriers);
+        findings.extend(barriers.filter_map(|barrier| barred(facts, more, node, barrier)));
+    }
+    let mut runs: BTreeMap<_, Vec<&Refusal>> = BTreeMap::new();
+    for it in more.services.values().flat_map(|it| &it.refusals) {
+        let is_visible = match it.step {
+            Step::Handshake | Step::Login => scope.nodes,
+            _ => scope.has(&it.vhost) && scope.user.as_ref().is_none_or(|user| *user == it.user),
+        };
+        if is_visible && !more.limits.iter().any(|limit| limit.has_caused(it)) {
+            runs.entry((it.step, &it.user, &it.vhost))
+                .or_default()
+                .push(it);
+        }
+    }
+    findings.extend(runs.values().filter_map(|runs| refused(runs)));
+    waiting(facts, more, findings);
+}
+
+/// Names the user and the host with the most connections to a node.
+fn busiest(facts: &Facts, node: &Node) -> Option<String> {
+    let mut counts: BTreeMap<(&str, &str), u64> = BTreeMap::new();
+    for client in facts.connections.iter().filter(|it| it.node == node.name) {
+        let (host, _) = client.name.split(' ').next()?.rsplit_once(':')?;
+        *counts.entry((&client.user, host)).or_default() += 1;
+    }
+    let ((user, host), count) = counts.into_iter().max_by_key(|it| it.1)?;
+    Some(format!(
+        "User {} has {} from {host}.",
+        quoted(user),
+        counted(count, "connection")
+    ))
+}
+
+fn barred(facts: &Facts, more: &MoreFacts, node: &Node, barrier: &Barrier) -> Option<Finding> {
+    let finding = |evidence: &str| {
+        about(
+            node,
+            Kind::NodeRefusesClients,
+            Serious,
+            "refuses new clients",
+        )
+        .because(evidence.to_owned())
+    };
+    let at_limit = |evidence: &str| {
+        finding(evidence).because(busiest(facts, node)).fix(
+            "Restart the client that leaks them, or raise the limit and restart the node.",
+            ctl("list_connections user peer_host channels", None, &[]),
+        )
+    };
+    Some(match barrier {
+        Barrier::Suspended => finding("An operator has suspended its listeners.").fix(
+            "When the work is done, resume them.",
+            on(node, "resume_listeners"),
+        ),
+        Barrier::CannotListen(error) => {
+            finding(&format!("A listener did not open: {}.", quoted(error))).fix(
+                "Free the port, or restore the address. Then reopen the listeners.",
+                on(node, "suspend_listeners")
+                    .zip(on(node, "resume_listeners"))
+                    .map(|(a, b)| format!("{a} && {b}")),
+            )
+        }
+        // These causes have findings of their own.
+        Barrier::NotListening if node.drained || node.minority || facts.not_started.is_some() => {
+            return None;
+        }
+        Barrier::NotListening => {
+            finding("Its listeners are closed until it has caught up with the cluster.").fix(
+                "If this lasts, check its disk and its links to the other nodes.",
+                on(node, "cluster_status"),
+            )
+        }
+        Barrier::Connections(max) => at_limit(&format!(
+            "It has reached connection_max, or a protocol's own limit: {max}. Sockets that have \
+             not logged in count too."
+        )),
+        Barrier::Channels => at_limit("Its channels have reached channel_max_per_node."),
+        Barrier::Descriptors => {
+            low_on_descriptors(finding("It is out of file descriptors."), more, node)
+                .because(busiest(facts, node))
+        }
+    })
+}
+
+/// `runs` have the same step, user and virtual host.
+fn refused(runs: &[&Refusal]) -> Option<Finding> {
+    let count: u64 = runs.iter().map(|it| it.count).sum();
+    let longest = runs
+        .iter()
+        .max_by_key(|it| it.lasted_ms)
+        .filter(|_| count >= REFUSALS_MIN)?;
+    let Refusal {
+        step,
+        user,
+        vhost,
+        lasted_ms,
+        reason,
+        ..
+    } = longest;
+    let list = |command| ctl(command, Some(("vhost", vhost)), &[]);
+    let (what, advice, command) = match step {
+        Step::Handshake => (
+            "Handshakes",
+            "Compare the clients' TLS or PROXY settings and certificates with the listener's.",
+            ctl("listeners", None, &[]),
+        ),
+        Step::Login => (
+            "Logins",
+            "Correct the client's credentials, or use add_user or change_password.",
+            ctl("list_users", None, &[]),
+        ),
+        Step::Open => (
+            "Connections",
+            "Correct the client's virtual host, or use add_vhost and set_permissions.",
+            ctl("list_vhosts", None, &[]),
+        ),
+        Step::Request(ACCESS_REFUSED) => (
+            "Requests",
+            "Correct the client, or grant the access with set_permissions.",
+            list("list_permissions"),
+        ),
+        Step::Request(_) => (
+            "Requests",
+            "Correct the client, or the object or limit that the reason names.",
+            list("list_queues name durable arguments"),
+        ),
+        Step::Publish => (
+            "Publishes",
+            "Consume from the full queue, raise its limit, or free disk space.",
+            list("list_queues name messages consumers"),
+        ),
+    };
+    let subject = match step {
+        Step::Handshake => what.to_owned(),
+        Step::Login => format!("{what} of user {}", quoted(user)),
+        _ => format!("{what} of user {} in vhost {}", quoted(user), quoted(vhost)),
+    };
+    // An RPC server gets 404 for each reply to a caller that has left.
+    let is_serious = *lasted_ms >= LONG_MS && *step != Step::Request(NOT_FOUND);
+    let severity = if is_serious { Serious } else { Warning };
+    let hosts = some_of(
+        runs.iter()
+            .map(|it| it.host.clone())
+            .collect::<BTreeSet<_>>(),
+    );
+    let mut finding = Finding::new(Kind::ClientsRefused, severity, subject, "are refused")
+        .because(format!(
+            "{count} refusals in {}. Reason: {}.",
+            duration(lasted_ms.div_ceil(1000).max(1)),
+            quoted(reason)
+        ))
+        .because((!hosts.is_empty()).then(|| format!("The clients are at {hosts}.")))
+        .fix(advice, command);
+    finding.vhost = Some(vhost.clone()).filter(|it| !it.is_empty());
+    Some(finding.weighing(count))
+}
+
+fn waiting(facts: &Facts, more: &MoreFacts, findings: &mut Vec<Finding>) {
+    let sessions = more.sessions();
+    let mut waits: BTreeMap<(&str, &str), (u64, Vec<&Connection>)> = BTreeMap::new();
+    for client in &facts.connections {
+        let wait = sessions.get(&*client.pid).and_then(|it| it.wait.as_ref());
+        if let Some((ms @ LONG_MS.., what)) = wait {
+            let (longest_ms, clients) = waits.entry((&client.node, what)).or_default();
+            *longest_ms = (*longest_ms).max(*ms);
+            clients.push(client);
+        }
+    }
+    for ((node, what), (longest_ms, clients)) in waits {
+        let (subject, predicate) = (format!("Clients of {node}"), format!("wait for {what}"));
+        let count = counted(clients.len() as u64, "connection");
+        let (time, names) = (
+            duration(longest_ms / 1000),
+            some_of(clients.into_iter().map(name)),
+        );
+        let finding = Finding::new(Kind::ClientsWaiting, Serious, subject, &predicate)
+            .because(format!(
+                "{count} made no progress for up to {time}: {names}."
+            ))
+            .fix(
+                "Fix the findings above first. Then check the disks and links of the leaders.",
+                ctl("cluster_status", Some(("node", node)), &[]),
+            );
+        findings.push(finding.weighing(longest_ms));
+    }
+}

@@ -1,0 +1,75 @@
+//! The evidence and the advice for a node that lacks memory, disk space or file descriptors.
+
+use super::nodes::on;
+use crate::diagnosis::Finding;
+use crate::facts::{Level, MoreFacts, Node};
+use crate::shell::ctl;
+use crate::text::bytes;
+
+/// No advice lowers the limit on free disk space below this.
+const DISK_LIMIT_MIN: u64 = 256 << 20;
+/// No advice sets a lower memory limit than this.
+const MEMORY_LIMIT_MIN: u64 = 256 << 20;
+
+pub(super) fn low_on_memory(finding: Finding, more: &MoreFacts, node: &Node) -> Finding {
+    let (used, limit) = (bytes(node.memory.now), bytes(node.memory.limit));
+    let finding = finding.because(format!(
+        "Memory in use: {used}. Publishers are blocked above {limit}."
+    ));
+    let machine = more
+        .services
+        .get(&node.name)
+        .map_or(0, |it| it.machine_bytes);
+    let raised = node.memory.now.saturating_mul(2).max(MEMORY_LIMIT_MIN);
+    if raised > machine / 10 * 6 {
+        let advice = "See what uses the memory. Close idle connections, or give the host more.";
+        return finding.fix(advice, on(node, "memory_breakdown"));
+    }
+    let advice = format!(
+        "memory_breakdown shows what uses it. If the host can spare {} of its {}, this raises the \
+         limit until the node restarts.",
+        bytes(raised),
+        bytes(machine)
+    );
+    finding.fix(
+        advice,
+        on(
+            node,
+            &format!("set_vm_memory_high_watermark absolute {raised}"),
+        ),
+    )
+}
+
+pub(super) fn low_on_disk(finding: Finding, node: &Node) -> Finding {
+    let (free, limit) = (bytes(node.disk_free.now), bytes(node.disk_free.limit));
+    let finding = finding.because(format!(
+        "Free disk space: {free}. The alarm is raised below {limit}."
+    ));
+    let advice = "Free space on its disk, or consume the largest queues.";
+    match node.disk_free.now / 4 {
+        lowered @ DISK_LIMIT_MIN.. => finding.fix(
+            format!("{advice} Meanwhile, this lowers the limit until the node restarts."),
+            on(node, &format!("set_disk_free_limit {lowered}")),
+        ),
+        _ => finding.fix(advice, ctl("list_queues name message_bytes", None, &[])),
+    }
+}
+
+pub(super) fn low_on_descriptors(finding: Finding, more: &MoreFacts, node: &Node) -> Finding {
+    let Level { now, limit, .. } = node.descriptors;
+    let finding = finding.because(format!(
+        "Open: {now} of {limit}, of which some are reserved."
+    ));
+    let advice = "Look for a client that leaks connections, or raise LimitNOFILE.";
+    let raised = limit.max(now).max(512).saturating_mul(2);
+    match more.services.get(&node.name) {
+        Some(service) => finding.fix(
+            format!("{advice} To raise the limit at once, run this as root where the node runs."),
+            Some(format!(
+                "prlimit --pid {} --nofile={raised}",
+                service.os_pid
+            )),
+        ),
+        None => finding.fix(advice, ctl("list_connections user peer_host", None, &[])),
+    }
+}

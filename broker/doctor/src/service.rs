@@ -1,0 +1,182 @@
+//! The states that refuse or hold clients. Nodes exchange a [`Service`] as JSON, so its names are
+//! part of the cluster protocol.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+/// A wait or a run of refusals is serious from this length on. A failover is much shorter.
+pub(crate) const LONG_MS: u64 = 5_000;
+
+/// How one node serves its clients.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Service {
+    /// Why it refuses new clients.
+    pub barriers: Vec<Barrier>,
+    /// The runs of refusals that reach into the window.
+    pub refusals: Vec<Refusal>,
+    /// Its [notable](Session::is_notable) sessions.
+    pub sessions: Vec<Session>,
+    /// Whether it has more of them.
+    pub is_truncated: bool,
+    /// The running peers with which its handshakes fail, and the reason.
+    pub rejected_peers: BTreeMap<String, String>,
+    /// The id of its process.
+    pub os_pid: u32,
+    /// The number of open file descriptors at which it refuses clients; 0 if unknown.
+    pub client_descriptors: u64,
+    /// The memory of its machine or container.
+    pub machine_bytes: u64,
+}
+
+/// A state in which a node refuses new clients.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Barrier {
+    /// An operator has suspended the listeners.
+    Suspended,
+    /// A listener did not open, for this reason.
+    CannotListen(String),
+    /// The listeners are closed for another reason.
+    NotListening,
+    /// This limit on connections is reached.
+    Connections(u64),
+    /// `channel_max_per_node` is reached.
+    Channels,
+    /// No file descriptor is left for clients.
+    Descriptors,
+}
+
+/// The step at which a client was refused.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Step {
+    /// The TLS or PROXY handshake.
+    Handshake,
+    /// The login.
+    Login,
+    /// The opening of a virtual host.
+    Open,
+    /// A request, with this reply code.
+    Request(u16),
+    /// A publish.
+    Publish,
+}
+
+/// Refusals in a row. The names are empty if the step comes before they are known.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Refusal {
+    /// The refused step.
+    pub step: Step,
+    /// Their number.
+    pub count: u64,
+    /// The time from the first to the latest.
+    pub lasted_ms: u64,
+    /// The reason for the latest.
+    pub reason: String,
+    /// The client's address.
+    pub host: String,
+    /// The user.
+    pub user: String,
+    /// The virtual host.
+    pub vhost: String,
+}
+
+impl Refusal {
+    /// A run without names.
+    pub fn new(step: Step, count: u64, lasted_ms: u64, reason: String) -> Refusal {
+        let (host, user, vhost) = Default::default();
+        Refusal {
+            step,
+            count,
+            lasted_ms,
+            reason,
+            host,
+            user,
+            vhost,
+        }
+    }
+}
+
+/// What a connection waits for and what it holds.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Session {
+    /// The connection's [identifier](crate::facts::Connection::pid).
+    pub pid: String,
+    /// The milliseconds for which it has waited for its node without progress, and for what.
+    pub wait: Option<(u64, String)>,
+    /// The queues of which it acknowledged nothing in the window, with the older messages it holds.
+    pub held: Vec<(u64, u64)>,
+    /// The queues of its consumers, if deliveries wait to be written to it.
+    pub unsent: BTreeSet<u64>,
+    /// Whether closing it can delete a queue, or lose automatically acknowledged messages.
+    pub closing_discards: bool,
+}
+
+impl Session {
+    /// Whether a rule can have a finding about the session.
+    pub fn is_notable(&self) -> bool {
+        self.wait.as_ref().is_some_and(|(ms, _)| *ms >= LONG_MS)
+            || !self.held.is_empty()
+            || !self.unsent.is_empty()
+    }
+}
+
+/// What a limit counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Limited {
+    /// The connections to a virtual host.
+    VhostConnections,
+    /// The queues of a virtual host.
+    VhostQueues,
+    /// The connections of a user.
+    UserConnections,
+    /// The channels of a user.
+    UserChannels,
+}
+
+/// A limit of a virtual host or a user.
+#[derive(Debug, Clone)]
+pub struct Limit {
+    pub(crate) what: Limited,
+    pub(crate) owner: String,
+    pub(crate) used: u64,
+    pub(crate) max: u64,
+}
+
+impl Limit {
+    /// The virtual host or user `owner` uses `used` of `max`.
+    pub fn new(what: Limited, owner: &str, used: u64, max: u64) -> Limit {
+        Limit {
+            what,
+            owner: owner.to_owned(),
+            used,
+            max,
+        }
+    }
+}
+
+/// The two sets of policies. One of each applies to a queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Tier {
+    /// Those of `set_policy`.
+    Regular,
+    /// Those of `set_operator_policy`.
+    Operator,
+}
+
+/// A policy.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Policy {
+    /// Its priority.
+    pub priority: i64,
+    /// Its keys, with their values in JSON.
+    pub definition: BTreeMap<String, String>,
+}

@@ -1,0 +1,143 @@
+//! Asks each node which clients it refuses or holds. A node of release 0.2.0 does not answer.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use leveret_doctor::service::{Refusal, Service, Session, Step};
+use leveret_management::Window;
+use leveret_node::outbox::ChannelReport;
+use leveret_node::session::{Holds, RefusedStep};
+use leveret_node::{ConnectionInfo, Node};
+use serde::{Deserialize, Serialize};
+
+use super::clients::{counter, increase};
+use crate::transport::admission;
+
+/// Limit on the sessions in an answer.
+const SESSIONS_MAX: usize = 5_000;
+
+/// The variant and field names are part of the wire format.
+#[derive(Serialize, Deserialize)]
+enum Request {
+    Service { window_s: u64 },
+}
+
+/// Answers a peer in JSON. Returns `None` if the request is something else.
+pub(super) fn answer(node: &Node, request: &[u8]) -> Option<Vec<u8>> {
+    let Request::Service { window_s } = serde_json::from_slice(request).ok()?;
+    serde_json::to_vec(&own(node, window_s)).ok()
+}
+
+/// The answers of this node and its peers, by node name.
+pub(super) fn ask_all(node: &Node, window_s: u64) -> BTreeMap<String, Service> {
+    let mut all = BTreeMap::from([(node.name().to_owned(), own(node, window_s))]);
+    let peers = node.admin().peers();
+    for (id, answer) in peers.ask_all(&Request::Service { window_s }) {
+        all.insert(peers.name_of(id), answer);
+    }
+    all
+}
+
+fn own(node: &Node, window_s: u64) -> Service {
+    let mut service = Service::default();
+    service.barriers = admission::barriers(node)
+        .into_iter()
+        .map(|it| it.1)
+        .collect();
+    service.barriers.dedup();
+    service.refusals = refusals(node, window_s.saturating_mul(1000));
+    service.rejected_peers = node.admin().peers().rejections();
+    service.machine_bytes = leveret_host::machine::machine_memory_bytes();
+    // The real process's figures would change a seed's trace.
+    if !leveret_host::is_simulated() {
+        service.os_pid = std::process::id();
+        service.client_descriptors = leveret_net::descriptors_for_connections();
+    }
+    let owners: BTreeSet<_> = node
+        .topology()
+        .queues()
+        .filter_map(|it| it.exclusive_owner)
+        .collect();
+    for (info, channels, holds) in node.sessions().survey() {
+        let mut session = session(node, (&info, &channels, &holds), window_s);
+        session.closing_discards |= owners.contains(&info.id);
+        if session.is_notable() {
+            service.sessions.push(session);
+        }
+    }
+    service.is_truncated = service.sessions.len() > SESSIONS_MAX;
+    service.sessions.truncate(SESSIONS_MAX);
+    service
+}
+
+fn refusals(node: &Node, window_ms: u64) -> Vec<Refusal> {
+    let mut all = Vec::new();
+    for (client, run) in node.sessions().refusals() {
+        if node.now_ms().saturating_sub(run.last_ms) <= window_ms {
+            let step = match client.step {
+                RefusedStep::Login => Step::Login,
+                RefusedStep::Open => Step::Open,
+                RefusedStep::Request(code) => Step::Request(code),
+                RefusedStep::Publish => Step::Publish,
+            };
+            let lasted_ms = run.last_ms.saturating_sub(run.first_ms);
+            let mut refusal = Refusal::new(step, run.count, lasted_ms, run.reason);
+            (refusal.user, refusal.vhost) = (client.user, client.vhost);
+            refusal.host = client.host.to_string();
+            all.push(refusal);
+        }
+    }
+    for run in admission::failed_handshakes(node) {
+        if run.last.elapsed().as_millis() <= window_ms.into() {
+            let lasted_ms = (run.last - run.first).as_millis() as u64;
+            all.push(Refusal::new(
+                Step::Handshake,
+                run.count,
+                lasted_ms,
+                run.reason,
+            ));
+        }
+    }
+    all
+}
+
+fn session(
+    node: &Node,
+    (info, channels, holds): (&ConnectionInfo, &[ChannelReport], &Holds),
+    window_s: u64,
+) -> Session {
+    let mut session = Session::default();
+    session.pid = leveret_node::events::pid(node.name(), info.id, 0);
+    session.wait = holds.wait.map(|(ms, what)| (ms, what.to_owned()));
+    for consumer in channels.iter().flat_map(|channel| &channel.consumers) {
+        session.closing_discards |=
+            consumer.queue.auto_delete || consumer.no_ack && holds.has_unsent;
+        session
+            .unsent
+            .extend(holds.has_unsent.then_some(consumer.queue.id.0));
+    }
+    let mut old: BTreeMap<(u16, u64), u64> = BTreeMap::new();
+    for (&(number, queue, age_s), count) in &holds.unacked {
+        if u64::from(age_s) > window_s {
+            *old.entry((number, queue)).or_default() += count;
+        }
+    }
+    let window = Window::at(node.now_ms().saturating_sub(window_s.saturating_mul(1000)));
+    for ((number, queue), count) in old {
+        let channel = channels.iter().find(|channel| channel.number == number);
+        if channel.is_some_and(|channel| !has_acked(channel, queue, window)) {
+            session.held.push((queue, count));
+        }
+    }
+    session
+}
+
+/// Whether a channel has acknowledged a message of `queue` within the window.
+fn has_acked(channel: &ChannelReport, queue: u64, window: Window) -> bool {
+    // A channel has counters for a limited number of queues. Its total stands in for the others.
+    let queues = channel.flow.queues();
+    let of_queue = queues.iter().find(|it| it.queue.id.0 == queue);
+    let numbers = of_queue
+        .map_or(&channel.flow.all, |it| &it.tally)
+        .numbers(Some(window));
+    counter(&numbers, "ack").is_some_and(|acks| increase(acks) != Some(0))
+}

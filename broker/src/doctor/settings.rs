@@ -1,0 +1,70 @@
+//! The facts in the metadata that refuse or hold clients, and the policies that advice must keep.
+
+use std::collections::HashMap;
+
+use leveret_doctor::facts::MoreFacts;
+use leveret_doctor::service::{Limit, Limited, Policy, Tier};
+use leveret_management::ConnectionReport;
+use leveret_topology::{Overflow, Topology};
+
+pub(super) fn gather(topology: &Topology, connections: &[ConnectionReport], more: &mut MoreFacts) {
+    let mut used: HashMap<(Limited, &str), u64> = HashMap::new();
+    for it in connections {
+        *used
+            .entry((Limited::VhostConnections, &it.vhost))
+            .or_default() += 1;
+        *used
+            .entry((Limited::UserConnections, &it.user))
+            .or_default() += 1;
+        *used.entry((Limited::UserChannels, &it.user)).or_default() += it.channels as u64;
+    }
+    for vhost in topology.vhosts() {
+        used.insert(
+            (Limited::VhostQueues, vhost.name()),
+            vhost.queue_count() as u64,
+        );
+    }
+    let mut add_limit = |what, owner: &str, max: Option<i64>| {
+        if let Some(max) = max.and_then(|max| u64::try_from(max).ok()) {
+            let used = used.get(&(what, owner)).copied().unwrap_or(0);
+            more.limits.push(Limit::new(what, owner, used, max));
+        }
+    };
+    for user in topology.users() {
+        add_limit(
+            Limited::UserConnections,
+            &user.name,
+            user.limits.max_connections,
+        );
+        add_limit(Limited::UserChannels, &user.name, user.limits.max_channels);
+    }
+    for vhost in topology.vhosts() {
+        let (name, limits) = (vhost.name(), vhost.limits());
+        add_limit(Limited::VhostConnections, name, limits.max_connections);
+        add_limit(Limited::VhostQueues, name, limits.max_queues);
+        if leveret_node::backup::is_held(vhost) {
+            more.held_vhosts.push(name.to_string());
+        }
+        let regular = vhost.policies().map(|it| (Tier::Regular, it));
+        for (tier, it) in regular.chain(vhost.operator_policies().map(|it| (Tier::Operator, it))) {
+            let mut policy = Policy::default();
+            policy.priority = it.priority;
+            policy.definition = it
+                .definition
+                .iter()
+                .map(|(key, value)| (key.clone(), value.to_string()))
+                .collect();
+            more.policies
+                .insert((tier, name.to_string(), it.name.to_string()), policy);
+        }
+    }
+    for queue in topology.queues() {
+        if queue.is_paused() {
+            more.paused_queues.insert(queue.id.0);
+        }
+        if queue.settings.overflow != Overflow::DropHead {
+            let policy = queue.policy.as_deref().map(str::to_owned);
+            more.rejecting_queues.insert(queue.id.0, policy);
+        }
+    }
+}
