@@ -30,6 +30,19 @@ enum Link {
     Other(Translated),
 }
 
+pub(super) fn login(vhost: &str) -> Login<'_> {
+    Login {
+        user: "guest",
+        password: "guest",
+        mechanisms: &[Mechanism::Plain],
+        vhost,
+        name: "workload",
+        heartbeat_s: 0,
+        frame_max: 0,
+        channel_max: 0,
+    }
+}
+
 pub(super) struct Connection {
     pub(super) id: ConnectionId,
     pub(super) node: NodeId,
@@ -52,16 +65,7 @@ impl Connection {
         vhost: &str,
         dialect: Option<Box<dyn Dialect>>,
     ) -> Result<Connection> {
-        let login = Login {
-            user: "guest",
-            password: "guest",
-            mechanisms: &[Mechanism::Plain],
-            vhost,
-            name: "workload",
-            heartbeat_s: 0,
-            frame_max: 0,
-            channel_max: 0,
-        };
+        let login = login(vhost);
         let open = async {
             let lost = |error: std::io::Error| Closed::Lost(error.to_string());
             let Some(mut dialect) = dialect else {

@@ -8,6 +8,7 @@ mod consumer;
 mod content;
 mod context;
 mod declare;
+mod diagnosis;
 mod dialect;
 mod draw;
 mod features;
@@ -41,6 +42,7 @@ pub(crate) fn expected() -> Vec<String> {
     let replies = ReplyKind::ALL.map(ReplyKind::name);
     features
         .chain(replies)
+        .chain([diagnosis::REPORTED])
         .chain(OUTCOMES.map(|(name, _)| name))
         .map(str::to_owned)
         .collect()
@@ -130,6 +132,7 @@ impl Workload {
             }
         }
         clients.push(world.spawn(changes::run(cx.clone())));
+        clients.push(world.spawn(diagnosis::run(cx.clone())));
         if cx.uses(Feature::Metadata, 1) {
             clients.push(world.spawn(self.metadata.clone().run(cx.clone())));
         }
