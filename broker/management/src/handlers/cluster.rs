@@ -215,6 +215,9 @@ fn node_value(call: &Call, nodes: &[NodeReport], node: &NodeReport) -> Result<Va
     set("being_drained", json!(node.maintenance));
     if !node.running {
         set("silent", json!(node.silent));
+        if range.is_some() {
+            with_samples(call, |it| it.put_node(&mut out, &node.name, range));
+        }
         return Ok(Value::Object(out));
     }
     let unsafe_because = why_not_stopped(call, node);
