@@ -4,6 +4,7 @@ import subprocess
 from contextlib import closing
 from urllib.parse import quote
 
+import pika
 import pytest
 from harness.bridge import Bridge, until
 from harness.management import DEADLINE_S, Three, start
@@ -137,6 +138,8 @@ def test_auto_delete_copies_outlast_the_bridge_and_its_connections(pair):
             bridge.start()
         for reader in readers:
             reader.wait_for(range(sent))
+    readers.append(Consumer(old, "b", auto_delete=True))
+    bridge.expect("auto-delete queue b has consumers on both brokers")
     readers[0].connection.close()
     until(lambda: "a" not in names(old, "queues") | names(new, "queues"))
 
@@ -166,8 +169,8 @@ def test_missing_write_permission_requeues_nothing(pair, write, taken):
     permit(new, write)
     bridge.start(awaited="ACCESS_REFUSED")
     bridge.expect("Clients on the old broker")
-    attempts = new.server.log().count("ACCESS_REFUSED")
-    until(lambda: new.server.log().count("ACCESS_REFUSED") > attempts + 3)
+    attempts = new.server.log().count("connection opened")
+    until(lambda: new.server.log().count("connection opened") > attempts + 3)
     old.api.eventually("/queues/%2F/work", lambda it: it["messages_unacknowledged"] == taken)
     permit(new, ".*")
     assert server.wait_for(range(3)) == [0, 1, 2]
@@ -189,7 +192,11 @@ def test_finish_after_a_kill_moves_backlogs_and_removes_the_bridge(pair):
     bridge.start("--finish")
     bridge.expect("Clients on the old broker: 1")
     assert len(server.wait_for(range(600))) <= 650
-    last.connection.close()
+    # This connection stands for one of the killed bridge whose end the source has not noticed.
+    with pika.BlockingConnection(pika.ConnectionParameters(old.server.host, old.server.port, client_properties={"connection_name": "leveret migrate"})) as dead:
+        dead.channel().basic_get("backlog")
+        last.connection.close()
+        bridge.expect("has unacked messages at the source")
     assert bridge.wait() == 0
     assert (names(old, "queues"), names(old, "exchanges")) == before
     until(lambda: names(new, "queues") == {"backlog", "work", "log"})

@@ -41,7 +41,7 @@ pub struct Bridge {
     pub controls: [Control; 2],
     /// The link that consumes on each side.
     pub links: [Link; 2],
-    report: Rc<Report>,
+    pub report: Rc<Report>,
     served: Served,
     /// The last signs of each queue, and when they changed.
     signs: BTreeMap<String, (Signs, Instant)>,

@@ -33,11 +33,13 @@ async fn list_settled(bridge: &Bridge) -> Result<[Listing; 2], String> {
         let Some((name, _)) = sides[OLD].queues.iter().find(|(_, it)| it.has_unacked()) else {
             return Ok(sides);
         };
+        let why = bridge.error(format!("queue {name:?} has unacked messages at the source"));
         if Instant::now() >= deadline {
-            return Err(bridge.error(format!(
-                "queue {name:?} has unacked messages at the source; run the command again"
-            )));
+            return Err(format!("{why}; run the command again"));
         }
+        bridge
+            .report
+            .warn(format!("{why}; waiting for their requeue"));
         sleep(PAUSE[0]).await;
     }
 }
