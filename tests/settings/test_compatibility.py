@@ -4,10 +4,13 @@ import json
 import os
 import subprocess
 import time
+from pathlib import Path
 
+import kombu
 import pytest
 from harness import management
 from harness.cluster import Cluster, equal_mirrors
+from harness.exports import assert_imported
 from harness.options import address
 from support import count, wait_count, wait_until
 from wire import Wire
@@ -65,6 +68,17 @@ def test_priorities_limit_and_version_need_the_setting(three, four, name):
         assert channel.wire.server_properties["version"] == node.api.get("/overview").json["rabbitmq_version"] == version
         queue = node.api.get(f"/queues/%2F/{name}").json
         assert (queue["arguments"], queue.get("delivery_limit", "absent")) == ({"x-queue-type": "quorum"}, limit or "absent")
+
+
+def test_prefetch_mode_that_kombu_chooses_by_the_version_holds(three, four, name):
+    for node in three, four:
+        channel = quorum(node.server, name)
+        channel.put(name, *[b"x"] * 5)
+        with kombu.Connection(node.server.url()) as connection:
+            consumer = connection.channel()
+            consumer.basic_qos(0, 2, not connection.qos_semantics_matches_spec)
+            consumer.basic_consume(name, callback=lambda _message: None)
+            wait_count(channel, name, 3)
 
 
 def test_policy_lifts_the_default_limit(four, name):
@@ -179,7 +193,37 @@ def test_local_shovel_has_its_consumer_name_and_the_permissions_of_its_user(thre
     channel.put(name, b"x")
     wait_count(channel, "moved", 1)
     assert "mine" in [it["consumer_tag"] for it in api.get("/consumers").json]
-    assert api.put("/parameters/federation-upstream/%2F/u", {"value": {"uri": "amqp://localhost:port"}}).status == 400
+
+
+def test_upstream_needs_one_usable_uri(three):
+    for uris, status in ("amqp://localhost:port", 400), (["amqp://localhost:port"], 400), (["amqp://localhost:port", "amqp://"], 201):
+        assert three.api.put("/parameters/federation-upstream/%2F/u", {"value": {"uri": uris}}).status == status
+
+
+def test_keys_and_shapes_of_later_exports_import(four):
+    """The file follows the source code of the releases after 4.2. None of them wrote it."""
+    retry = {"delayed-retry-type": "failed", "delayed-retry-min": 1000, "delayed-retry-max": 9000, "member-placement-tag": "zone"}
+    keys = {**retry, "consumer-disconnected-timeout": 5000}
+    arguments = {"x-queue-type": "quorum", **{f"x-{key}": value for key, value in keys.items()}}
+    policy = {"pattern": "", "apply-to": "quorum_queues", "priority": 0}
+    export = {
+        "rabbit_version": "4.3.0",
+        "vhosts": [{"name": "later", "limits": {"max-queues": 9}, "metadata": {"tags": [], "default_queue_type": "quorum"}}],
+        "policies": [{"vhost": "later", "name": "p", "definition": keys, **policy}],
+        "parameters": [{"vhost": "later", "name": "p", "component": "operator_policy", "value": {"definition": retry, **policy}}],
+        "queues": [{"vhost": "later", "name": "q", "type": "quorum", "durable": True, "auto_delete": False, "arguments": arguments}],
+    }
+    assert four.api.post("/definitions", export).status < 300
+    assert_imported(export, four.api.get("/definitions").json)
+
+
+def test_export_of_rabbitmq_4_2_loads_at_the_start(launch):
+    """`interop/test_rabbitmq_4.py` wrote the file."""
+    file = Path(__file__).with_name("rabbitmq-4.2.json")
+    api = management.start(launch, load_definitions=file, **FOUR).api
+    assert_imported(json.loads(file.read_text()), api.get("/definitions").json)
+    assert api.get("/vhosts/v").json["default_queue_type"] == "quorum"
+    api.eventually("/shovels", lambda found: [it["state"] for it in found] == ["running"])
 
 
 STATIC = """[{source, [{uris, ["amqp://"]}, {queue, <<>>}, {declarations, [
@@ -209,6 +253,34 @@ def test_static_shovel(launch, tmp_path):
     channel_of(node.server).publish("in", "", b"x")
     channel = channel_of(node.server)
     assert wait_until(lambda: channel.get("out"), "the message").properties["app_id"] == '$(a)"#'
+
+
+def test_static_shovels_of_two_nodes_keep_their_own_stream_positions(pytestconfig, tmp_path):
+    cluster = Cluster(pytestconfig.getoption("--binary"), tmp_path)
+    try:
+        for number, node in enumerate(cluster.nodes[:2]):
+            (folder := tmp_path / f"etc{number}").mkdir()
+            (folder / "rabbitmq.conf").write_text("")
+            source = f'{{source, [{{uris, ["amqp://"]}}, {{queue, <<"log{number}">>}}]}}'
+            fields = '{publish_fields, [{exchange, <<>>}, {routing_key, <<"out">>}]}'
+            (folder / "advanced.config").write_text(shovels(f'[{source}, {{destination, [{{uris, ["amqp://"]}}, {fields}]}}, {{reconnect_delay, 0.2}}]'))
+            node.command = lambda command=node.command, folder=folder: [*command(), "--config", str(folder / "rabbitmq.conf")]
+        cluster.start()
+        channel = quorum(cluster.nodes[2], "out")
+
+        def follow(stream):
+            """A shovel stores its position before it subscribes."""
+            channel.declare(stream, durable=True, arguments={"x-queue-type": "stream"})
+            wait_until(lambda: channel.declare(stream, passive=True).consumer_count, "the shovel")
+
+        follow("log0")
+        cluster.nodes[0].stop()
+        follow("log1")
+        channel.put("log0", b"missed")
+        cluster.nodes[0].start()
+        assert wait_until(lambda: channel.get("out"), "the message").body == b"missed"
+    finally:
+        cluster.close()
 
 
 @pytest.mark.parametrize(

@@ -232,3 +232,23 @@ fn queues_that_are_alike_share_their_settings() {
     let second = state.apply(queue("b").arg("x-expires", 5)).queue.unwrap();
     assert!(std::sync::Arc::ptr_eq(&first.settings, &second.settings));
 }
+
+#[test]
+fn master_locators_of_rabbitmq_4_need_version_6() {
+    for (value, operator, is_new) in [
+        ("random", false, false),
+        ("random", true, true),
+        ("balanced", false, true),
+    ] {
+        let set = SetPolicy {
+            operator,
+            apply_to: ApplyTo::Queues,
+            ..policy("p", "", json!({"queue-master-locator": value}))
+        };
+        assert_eq!(
+            Command::from(set.clone()).check_plugin_version(5).is_err(),
+            is_new
+        );
+        State::new().apply(set);
+    }
+}
