@@ -63,6 +63,8 @@ class Run:
         # The consumer of each unsettled delivery, and the priority of each consumer.
         self.unacked: dict[int, str | None] = {}
         self.consumers: dict[str, int] = {}
+        # The number of the message of each delivery tag.
+        self.numbers: dict[int, int] = {}
 
     def random_arguments(self) -> dict[str, Any]:
         optional: dict[str, list[Any]] = {"x-max-length": [3, 8], "x-single-active-consumer": [True]}
@@ -107,6 +109,7 @@ class Run:
         for event in ours:
             if "body" in event and event["routing_key"] == self.queue:
                 self.unacked[event["delivery_tag"]] = event.get("consumer_tag")
+                self.numbers[event["delivery_tag"]] = int(event["body"])
                 self.history.append(f"  tag {event['delivery_tag']}: {event['body']} to {event.get('consumer_tag')}")
         for side in self.sides:
             side.seen.clear()
@@ -142,6 +145,11 @@ class Run:
         # Differs: a full classic queue drops a requeued message that a consumer could take.
         return not (self.consumers and any("max-length" in key for key in [*self.arguments, *self.definition]))
 
+    def die_alike(self, tags: list[int]) -> bool:
+        # Differs: messages that exceed the delivery limit at once are dead-lettered in the order of their deliveries.
+        limit = max(self.arguments.get("x-delivery-limit", -1), self.definition.get("delivery-limit", -1))
+        return not self.is_quorum or limit < 0 or tags == sorted(tags, key=self.numbers.__getitem__)
+
     def settle(self) -> None:
         if not self.unacked:
             return
@@ -150,7 +158,7 @@ class Run:
         covered = [earlier for earlier in self.unacked if earlier <= tag]
         # Differs: the order of messages that several consumers give back at once.
         if name != "basic.reject" and len({self.unacked[it] for it in covered}) == 1 and self.unacked[tag]:
-            fields["multiple"] = self.random.random() < 0.5
+            fields["multiple"] = self.random.random() < 0.5 and (not fields.get("requeue") or self.die_alike(covered))
         for settled in covered if fields.get("multiple") else [tag]:
             del self.unacked[settled]
         self.history.append(f"{name} {tag} {fields}")
@@ -169,6 +177,9 @@ class Run:
     def cancel(self) -> None:
         if self.consumers:
             tag = self.random.choice(list(self.consumers))
+            # Differs: a single active consumer that yields stays paused although its successor has cancelled.
+            if self.is_quorum and self.is_single and any(self.consumers[it] < self.consumers[tag] for it in self.consumers if it in self.unacked.values()):
+                return
             del self.consumers[tag]
             self.call("basic.cancel", consumer_tag=tag)
 
@@ -193,7 +204,7 @@ class Run:
 
     def reopen(self) -> None:
         """Closes the channel, which requeues the messages of its one consumer."""
-        if len({*self.unacked.values(), *self.consumers}) > 1 or None in self.unacked.values():
+        if len({*self.unacked.values(), *self.consumers}) > 1 or None in self.unacked.values() or not self.die_alike(list(self.unacked)):
             return
         self.call("channel.close", reply_code=200)
         self.unacked, self.consumers = {}, {}

@@ -83,9 +83,9 @@ def pytest_collection_modifyitems(config, items):
             item.add_marker(pytest.mark.skip(reason=f"{other} expectation"))
         if item.get_closest_marker("since_rabbitmq_4") and other == "leveret_only" and not rabbitmq_4.is_running:
             item.add_marker(pytest.mark.skip(reason="needs RabbitMQ 4"))
-        for start, reason in rabbitmq_4.SKIPPED.items():
+        for start, reason in rabbitmq_4.FAILING.items():
             if rabbitmq_4.is_running and item.name.startswith(start):
-                item.add_marker(pytest.mark.skip(reason=f"RabbitMQ 4 {reason}"))
+                item.add_marker(pytest.mark.xfail(reason=f"RabbitMQ 4 {reason}", strict=True))
         if "admin" in item.fixturenames and not has_admin:
             item.add_marker(pytest.mark.skip(reason="needs --ctl or --http-api"))
 

@@ -17,8 +17,8 @@ WORDING = (
     (r"(CONNECTION_FORCED - vhost .*) is down", r"\1 is deleted"),
 )
 
-# The tests that are skipped on RabbitMQ 4, by the start of their names.
-SKIPPED = {
+# The tests that must fail on RabbitMQ 4, by the start of their names.
+FAILING = {
     "test_mirroring_keys_are_taken": "has no mirrored queues",
     "test_cancel_on_ha_failover_of_a_quorum_queue": "ignores x-cancel-on-ha-failover",
     "test_invalid_arguments[arguments3-{unacceptable_type": "ignores x-cancel-on-ha-failover",
