@@ -81,7 +81,7 @@ def test_addresses_and_outcomes_of_publishes(client, channel, name):
     assert client.publish(full, 1, 2) == [Delivery.ACCEPTED, Delivery.REJECTED]
     assert refusal(lambda: client.publish("/queues/missing", 1)) == "amqp:not-found"
     assert refusal(lambda: client.receiver("/queues/missing")) == "amqp:not-found"
-    assert refusal(lambda: client.publish(queue, Message(1, user_id=b"another"))) == "amqp:precondition-failed"
+    assert refusal(lambda: client.publish(queue, Message(1, user_id=b"another"))) == "amqp:unauthorized-access"
     assert client.ready(queue) == 0
 
 
@@ -163,7 +163,8 @@ def test_deleted_queue_detaches_its_links(client, channel):
     channel.queue_delete(queue_of(consumed))
     assert refusal(receiver.receive) == "amqp:resource-deleted"
     channel.queue_delete(queue_of(published))
-    sender.link.send(Message(1))
+    assert sender.send(Message(1), error_states=[]).remote_state == Delivery.RELEASED
+    sender.link.send(Message(2))
     assert refusal(lambda: client.wait(lambda: False)) == "amqp:resource-deleted"
 
 

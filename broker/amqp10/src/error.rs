@@ -1,7 +1,7 @@
 //! Errors, and the endpoint that each one ends.
 
 use leveret_amqp10_codec::{Malformed, Value, descriptor, encode};
-use leveret_node::session::Fault;
+use leveret_node::session::{ClientSession, Fault};
 use leveret_protocol::ReplyCode;
 
 pub const DECODE_ERROR: &str = "amqp:decode-error";
@@ -37,6 +37,8 @@ pub struct Error {
     pub scope: Scope,
     pub condition: &'static str,
     pub text: String,
+    /// The reply code, if the node has refused a request.
+    code: Option<ReplyCode>,
 }
 
 impl Error {
@@ -48,6 +50,7 @@ impl Error {
             scope: Scope::Link,
             condition,
             text,
+            code: None,
         }
     }
 
@@ -64,6 +67,7 @@ impl Error {
             scope: Scope::Wait,
             condition: "",
             text: String::new(),
+            code: None,
         }
     }
 
@@ -73,6 +77,13 @@ impl Error {
             self
         } else {
             Error { scope, ..self }
+        }
+    }
+
+    /// Records a refused request for `doctor`.
+    pub fn note(&self, client: &ClientSession) {
+        if let Some(code) = self.code {
+            client.note_refusal(&Fault::new(code, &self.text));
         }
     }
 
@@ -93,19 +104,22 @@ impl From<Malformed> for Error {
 
 impl From<Fault> for Error {
     fn from(fault: Fault) -> Error {
-        let condition = match fault.code {
+        let (scope, condition) = match fault.code {
             _ if fault.waits => return Error::wait(),
-            ReplyCode::ConnectionForced => return Error::connection(FORCED, fault.text),
-            ReplyCode::InternalError => {
-                return Error::connection("amqp:internal-error", fault.text);
-            }
-            ReplyCode::AccessRefused => UNAUTHORIZED,
-            ReplyCode::NotFound => "amqp:not-found",
-            ReplyCode::ResourceLocked => "amqp:resource-locked",
-            ReplyCode::NotAllowed => "amqp:not-allowed",
-            ReplyCode::NotImplemented => NOT_IMPLEMENTED,
-            _ => "amqp:precondition-failed",
+            ReplyCode::ConnectionForced => (Scope::Connection, FORCED),
+            ReplyCode::InternalError => (Scope::Connection, "amqp:internal-error"),
+            ReplyCode::AccessRefused => (Scope::Link, UNAUTHORIZED),
+            ReplyCode::NotFound => (Scope::Link, "amqp:not-found"),
+            ReplyCode::ResourceLocked => (Scope::Link, "amqp:resource-locked"),
+            ReplyCode::NotAllowed => (Scope::Link, "amqp:not-allowed"),
+            ReplyCode::NotImplemented => (Scope::Link, NOT_IMPLEMENTED),
+            _ if fault.text.starts_with("user_id property") => (Scope::Link, UNAUTHORIZED),
+            _ => (Scope::Link, "amqp:precondition-failed"),
         };
-        Error::link(condition, fault.text)
+        Error {
+            scope,
+            code: Some(fault.code),
+            ..Error::link(condition, fault.text)
+        }
     }
 }

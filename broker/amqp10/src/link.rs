@@ -46,6 +46,8 @@ pub struct Incoming {
     /// The credit that the client has left. Backpressure on the socket bounds a client that ignores it.
     pub credit: u32,
     pub partial: Option<Partial>,
+    /// The link has had a complete delivery.
+    pub has_published: bool,
 }
 
 /// A delivery whose last frame has not arrived.

@@ -108,6 +108,13 @@ impl Request {
         } else {
             self.route(client, method, path, body)
         };
+        // A GET of a missing queue is an ordinary question.
+        if let Err(fault) = &result
+            && method != "GET"
+            && !is_forbidden(fault)
+        {
+            client.note_refusal(fault);
+        }
         let Response(status, body) = result.or_else(refusal)?;
         let mut response =
             encode::composite(PROPERTIES, &[Null, Null, Null, status.into(), Null, id]);
@@ -225,11 +232,16 @@ impl Request {
     }
 }
 
+/// Whether the user lacks a permission. A reserved name has the same reply code.
+fn is_forbidden(fault: &Fault) -> bool {
+    fault.code == ReplyCode::AccessRefused && fault.text.contains("refused for user")
+}
+
 fn refusal(fault: Fault) -> error::Result<Response> {
     let status = match fault.code {
         _ if fault.waits => return Err(Error::wait()),
         // RabbitMQ's clients recognise a missing permission by the end of the session.
-        ReplyCode::AccessRefused if fault.text.contains("refused for user") => {
+        _ if is_forbidden(&fault) => {
             return Err(Error::from(fault).ending(Scope::Session));
         }
         ReplyCode::AccessRefused => "403",

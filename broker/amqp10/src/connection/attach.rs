@@ -209,7 +209,10 @@ impl Connection {
                 session.links.insert(handle, link);
                 session.grant(out, handle, credit);
             }
-            Err(error) => self.detach_link(channel, handle, &error),
+            Err(error) => {
+                error.note(&self.client);
+                self.detach_link(channel, handle, &error);
+            }
         }
         Ok(())
     }
@@ -292,6 +295,7 @@ impl Connection {
             delivery_count: attach.delivery_count,
             credit: 0,
             partial: None,
+            has_published: false,
         };
         Ok((Link::Incoming(link), own))
     }

@@ -47,6 +47,9 @@ impl Connection {
         }
         self.client.end_request();
         self.steps = None;
+        if let (Err(error), Phase::Running) = (&handled, self.phase) {
+            error.note(&self.client);
+        }
         match handled {
             Ok(()) => {}
             Err(error) if error.scope == Scope::Session => self.end_session(frame.channel, &error),

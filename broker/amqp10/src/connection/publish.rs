@@ -274,6 +274,7 @@ impl Connection {
         {
             link.delivery_count = link.delivery_count.wrapping_add(1);
             link.credit = link.credit.saturating_sub(1);
+            link.has_published = true;
             if link.credit < full.div_ceil(2) {
                 session.grant(out, handle, full);
             }
@@ -294,6 +295,7 @@ impl Connection {
     }
 
     fn reject(&mut self, delivery: Delivery, error: &Error) -> Result {
+        error.note(&self.client);
         self.settle_now(
             delivery,
             &encode::composite(REJECTED, &[Encoded(&error.encode())]),
@@ -344,8 +346,11 @@ impl Connection {
                 .push_back((!returns.is_unroutable).then_some(id));
         }
         if returns.is_unroutable {
+            // As in RabbitMQ, the release of its first message leaves a link attached.
+            let link = session.link(delivery.handle)?;
+            let has_published = matches!(link, Link::Incoming(it) if it.has_published);
             self.settle_now(delivery, RELEASED)?;
-            if is_for_queue {
+            if is_for_queue && has_published {
                 let error = Error::link(RESOURCE_DELETED, "the link's queue was deleted");
                 self.detach_link(delivery.channel, delivery.handle, &error);
             }
