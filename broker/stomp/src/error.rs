@@ -3,12 +3,14 @@
 use leveret_node::session::Fault;
 
 /// Why a frame or a step has not succeeded.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub(crate) enum Error {
     /// The step waits for the node, and runs again.
     Waits,
     /// The connection ends with this `message` header and this body.
     Fatal(String, String),
+    /// The session has refused a request, and the connection ends.
+    Refused(Fault),
 }
 
 pub(crate) type Result<T = ()> = std::result::Result<T, Error>;
@@ -30,7 +32,7 @@ impl From<Fault> for Error {
     fn from(fault: Fault) -> Error {
         match fault.waits {
             true => Error::Waits,
-            false => Error::Fatal(fault.code.name().to_lowercase(), fault.text),
+            false => Error::Refused(fault),
         }
     }
 }

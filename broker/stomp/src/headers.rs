@@ -92,8 +92,12 @@ pub(crate) fn properties(frame: &Frame, reply_to: Option<&[u8]>) -> Result<Vec<u
             own.push((name, FieldValue::LongStr(value.to_vec())));
         }
     }
-    if frame.flag("persistent")? == Some(true) {
-        edit = edit.delivery_mode(DELIVERY_MODE_PERSISTENT);
+    if let Some(is_persistent) = frame.flag("persistent")? {
+        edit = edit.delivery_mode(if is_persistent {
+            DELIVERY_MODE_PERSISTENT
+        } else {
+            1
+        });
     }
     if !own.is_empty() {
         edit = edit.headers(&own.into());

@@ -1,6 +1,7 @@
 //! CONNECT: the version, the heartbeats, the login and the virtual host.
 
 use leveret_node::session::{Credentials, Fault, Heartbeats, Lifecycle, Negotiated};
+use leveret_protocol::ReplyCode;
 use leveret_topology::Name;
 
 use super::{CHANNEL, Connection, Step};
@@ -135,9 +136,11 @@ impl Connection {
             cancel_notify: true,
             ..Negotiated::default()
         };
-        self.client
-            .open(vhost, &negotiated)
-            .map_err(|fault| bad_connect(&fault, &fault.text))
+        let denied = format!("Virtual host '{}' access denied", shown(vhost.as_bytes()));
+        self.client.open(vhost, &negotiated).map_err(|fault| {
+            let is_denied = fault.code == ReplyCode::NotAllowed && !fault.text.contains("limit");
+            bad_connect(&fault, if is_denied { &denied } else { &fault.text })
+        })
     }
 
     /// Opens the channel, and sends CONNECTED.

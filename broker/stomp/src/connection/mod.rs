@@ -200,6 +200,10 @@ impl Connection {
             return;
         }
         self.flush();
+        if let Some(Error::Refused(fault)) = &error {
+            self.client.note_refusal(fault);
+            error = Some(fatal(&fault.code.name().to_lowercase(), &fault.text));
+        }
         if let Some(id) = self.writer.refused_receipt() {
             self.receipt = Some(id.to_vec());
             let detail = "A queue has refused a message that was sent since the last receipt.\n";
