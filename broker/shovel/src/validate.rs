@@ -101,7 +101,7 @@ pub(crate) fn ack_mode(name: &str, value: &Value) -> Wrong {
 fn protocol(name: &str, value: &Value) -> Wrong {
     match value.as_str() {
         Some("amqp10") => Some(format!(
-            "{name} cannot be \"amqp10\": Leveret speaks AMQP 0-9-1 only, use \"amqp091\""
+            "{name} cannot be \"amqp10\": shovels speak AMQP 0-9-1 only, use \"amqp091\""
         )),
         Some("local") => None,
         _ => one_of(name, value, &["amqp10", "amqp091"]),
@@ -384,7 +384,7 @@ mod tests {
             ),
             (
                 json!({"src-protocol": "amqp10"}),
-                "src-protocol cannot be \"amqp10\": Leveret speaks AMQP 0-9-1 only, use \"amqp091\"",
+                "src-protocol cannot be \"amqp10\": shovels speak AMQP 0-9-1 only, use \"amqp091\"",
             ),
         ] {
             assert_eq!(wrong(change.clone()), [line], "{change}");

@@ -51,7 +51,10 @@ pub(super) fn gather(node: &Node, scope: &Scope, facts: &mut Facts, more: &mut M
 fn client(report: &ConnectionReport) -> ((String, String), Connection) {
     let connection = Connection {
         name: report.name.clone(),
-        client_name: report.client_name.clone(),
+        client_name: report
+            .client_name
+            .clone()
+            .or_else(|| Some(report.client_properties["client_id"].as_str()?.to_owned())),
         pid: leveret_node::events::pid(&report.node, report.id, 0),
         user: report.user.clone(),
         vhost: report.vhost.clone(),

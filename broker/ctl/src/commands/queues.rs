@@ -114,6 +114,17 @@ pub(super) const QUEUES: &[Command] = &[
         .banner("Status of stream {0} on node {node} ..."),
 ];
 
+/// `list_connections` for one protocol.
+const fn of_protocol(name: &'static str) -> Command {
+    command(name)
+        .usage("[--no-table-headers] [<column> ...] [--timeout <timeout>]")
+        .args(0, ANY)
+        .columns((columns::CONNECTIONS.0, &["client_id", "name", "protocol"]))
+        .tools(&[Ctl, Diagnostics])
+        .properties(&[Monitoring, ClusterWide, NoBlankLine])
+        .examples(&["user peer_host state"])
+}
+
 pub(super) const CONNECTIONS: &[Command] = &[
     command("list_connections")
         .about("Lists the connections of the node")
@@ -124,6 +135,15 @@ pub(super) const CONNECTIONS: &[Command] = &[
         .properties(&[Monitoring, ClusterWide, NoBlankLine])
         .banner("Listing connections ...")
         .examples(&["user peer_host state"]),
+    of_protocol("list_amqp10_connections")
+        .about("Lists the AMQP 1.0 connections")
+        .banner("Listing AMQP 1.0 connections ..."),
+    of_protocol("list_mqtt_connections")
+        .about("Lists the MQTT connections")
+        .banner("Listing MQTT connections ..."),
+    of_protocol("list_stomp_connections")
+        .about("Lists the STOMP connections")
+        .banner("Listing STOMP connections ..."),
     command("list_channels")
         .about("Lists the channels of the node")
         .usage("[--no-table-headers] [<column> ...]")

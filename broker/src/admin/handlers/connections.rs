@@ -13,10 +13,17 @@ use serde_json::{Value, json};
 use super::listing::{connection_of, pid, stream};
 use super::{Result, arg};
 
+/// `list_connections`, and `list_PROTOCOL_connections`.
 pub fn list(node: &Node, request: &Request) -> Result {
+    let family = request
+        .verb
+        .trim_start_matches("list_")
+        .strip_suffix("_connections");
+    let mut connections = node.connections().sorted();
+    connections.retain(|it| family.is_none_or(|family| it.protocol().family() == family));
     stream(
         request,
-        node.connections().sorted(),
+        connections,
         |node, connection, column| match column {
             "pid" => json!(pid(node, connection.id, 0)),
             "name" => json!(connection.name),
