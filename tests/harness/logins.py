@@ -1,5 +1,7 @@
 """What the tests of external logins share: a broker with backends, and servers on loopback."""
 
+import base64
+import hmac
 import json
 import shlex
 import socket
@@ -19,11 +21,24 @@ from harness.authority import Authority
 from harness.management import DEADLINE_S, Answer, Api, Managed, start
 from harness.servers import RABBITMQ_HOME, Leveret, free_port
 
+# Signs the tokens of `token`.
+KEY = b"0123456789abcdef0123456789abcdef"
 PLUGINS = (
     "rabbitmq_management",
     "rabbitmq_auth_mechanism_ssl",
     *(f"rabbitmq_auth_backend_{name}" for name in ("cache", "http", "ldap", "oauth2")),
 )
+
+
+def encoded(value: object) -> str:
+    data = value if isinstance(value, bytes) else json.dumps(value).encode()
+    return base64.urlsafe_b64encode(data).decode().rstrip("=")
+
+
+def token(*scopes: str, alg: str = "HS256", **claims: object) -> str:
+    claims = {"sub": "tom", "aud": "mq", "exp": int(time.time()) + 3600, "scope": [f"mq.{s}" for s in scopes], **claims}
+    signed = f"{encoded({'alg': alg, 'kid': 'k'})}.{encoded(claims)}"
+    return f"{signed}.{encoded(hmac.digest(KEY, signed.encode(), 'sha256')) if alg == 'HS256' else ''}"
 
 
 class Node:

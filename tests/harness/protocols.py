@@ -2,6 +2,7 @@
 
 from typing import Any
 
+from .management import Managed, start
 from .servers import free_port
 
 
@@ -21,3 +22,13 @@ def enable(node: Any, tls: bool = False) -> dict[str, int]:
         node.settings["listeners.ssl.default"] = f"{node.host}:{ports['amqp/ssl']}"
     node.ports = ports
     return ports
+
+
+def start_with_protocols(launch: Any, settings: dict[str, Any] | None = None, tls: bool = False) -> Managed:
+    """Starts a node with all protocols, the HTTP API and metrics."""
+
+    def with_ports(name: str, **given: Any) -> Any:
+        enable(node := launch(name, **given), tls)
+        return node
+
+    return start(with_ports, "protocols", **{"handshake_timeout": 120_000, **(settings or {})})

@@ -3,9 +3,6 @@
 import pytest
 from harness.management import Three, q, start
 from harness.options import kind
-from harness.servers import have
-from harness.switches import missing_tool
-from playwright.sync_api import sync_playwright
 
 
 @pytest.fixture(scope="session")
@@ -53,13 +50,3 @@ def three(pytestconfig, tmp_path_factory):
             if node.log_path.exists():
                 print(f"--- node {at + 1}\n" + node.log_path.read_text(errors="replace")[-3000:])
         made.close()
-
-
-@pytest.fixture(scope="module")
-def chromium():
-    if not have("chromium"):
-        missing_tool("chromium is not installed")
-    with sync_playwright() as playwright:
-        browser = playwright.chromium.launch(executable_path="/usr/bin/chromium", args=["--no-sandbox"])
-        yield browser
-        browser.close()

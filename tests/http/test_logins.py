@@ -1,7 +1,5 @@
 """Logins with tokens and through the HTTP backend, against a web service on loopback."""
 
-import base64
-import hmac
 import json
 import socketserver
 import threading
@@ -15,24 +13,12 @@ import pytest
 from harness.authority import Authority
 from harness.cluster import ctl
 from harness.federation import until
-from harness.logins import Node, broker, certificate_settings, code, running, service_settings
+from harness.logins import KEY, Node, broker, certificate_settings, code, encoded, running, service_settings, token
 from harness.management import DEADLINE_S, Three
 from harness.servers import free_port
 from wire import Wire
 
-KEY = b"0123456789abcdef0123456789abcdef"
 USER, PASSWORD = "ann&x=1 ü", "pass-w0rd"
-
-
-def encoded(value):
-    data = value if isinstance(value, bytes) else json.dumps(value).encode()
-    return base64.urlsafe_b64encode(data).decode().rstrip("=")
-
-
-def token(*scopes, alg="HS256", **claims):
-    claims = {"sub": "tom", "aud": "mq", "exp": int(time.time()) + 3600, "scope": [f"mq.{s}" for s in scopes], **claims}
-    signed = f"{encoded({'alg': alg, 'kid': 'k'})}.{encoded(claims)}"
-    return f"{signed}.{encoded(hmac.digest(KEY, signed.encode(), 'sha256')) if alg == 'HS256' else ''}"
 
 
 class Service(BaseHTTPRequestHandler):

@@ -1,0 +1,108 @@
+"""When the ports of the optional protocols open, and whom they admit."""
+
+import socket
+import subprocess
+
+import pytest
+from harness.cluster import ctl
+from harness.federation import until
+from harness.logins import listens
+from harness.management import DEADLINE_S
+from harness.protocols import enable
+from harness.servers import serves
+from harness.stomp_wire import StompError, StompWire
+
+pytestmark = pytest.mark.leveret_only
+MQTT_CONNECT = b"\x10\x0d\0\x04MQTT\x04\x02\0\0\0\x01c"
+
+
+def proxied(address):
+    return f"PROXY TCP4 {address} 127.0.0.1 40000 1\r\n".encode()
+
+
+def answer(port, request):
+    """The first bytes of the answer, or none if the broker closes the socket."""
+    with socket.create_connection(("127.0.0.1", port), DEADLINE_S) as sock:
+        try:
+            sock.sendall(request)
+            return sock.recv(4, socket.MSG_WAITALL)
+        except ConnectionError:
+            return b""
+
+
+def test_plugins_open_and_close_their_default_ports(node):
+    def plugins(*words):
+        return subprocess.run(["rabbitmq-plugins", "--data-dir", node.data_dir, *words], executable=node.binary, check=False).returncode
+
+    def listeners():
+        return ctl(node, "listeners")
+
+    assert "stomp" not in listeners() and "mqtt" not in listeners()
+    assert plugins("is_enabled", "rabbitmq_stomp") == 69
+    assert plugins("enable", "rabbitmq_stomp") == 0
+    assert "Interface: 127.0.0.1, port: 61613, protocol: stomp" in listeners()
+    node.restart()
+    assert plugins("is_enabled", "rabbitmq_stomp", "rabbitmq_amqp1_0") == 0
+    with StompWire(61613).connect() as wire:
+        assert plugins("disable", "rabbitmq_stomp") == 0
+        with pytest.raises(StompError, match="plugin disabled"):
+            wire.frame()
+    assert "stomp" not in listeners() and not listens(61613)
+
+
+def test_enabled_plugins_file_opens_ports_on_loopback(pytestconfig, tmp_path):
+    def run(line):
+        environment = {"SYS_PREFIX": str(tmp_path), "HOME": str(tmp_path)}
+        return subprocess.check_output(line.split(), executable=pytestconfig.getoption("--binary"), env=environment, cwd=tmp_path, text=True)
+
+    (tmp_path / "etc/rabbitmq").mkdir(parents=True)
+    run("rabbitmq-plugins enable --offline rabbitmq_web_mqtt")
+    report = run("leveret config check --rabbitmq-server")
+    for line in "  mqtt on 127.0.0.1:1883", "http/web-mqtt on 127.0.0.1:15675", "Set `mqtt.listeners.tcp.default` for other hosts":
+        assert line in report
+    assert "stomp on" not in report
+
+
+def test_node_starts_despite_a_bad_value_a_taken_port_and_no_certificate(launch):
+    node = launch("lenient", **{"mqtt.allow_anonymous": "never", "web_stomp.ssl.port": 0, "link_max_per_session": "many"})
+    ports = enable(node)
+    with socket.create_server(("127.0.0.1", ports["stomp"])), node.start():
+        assert not any(listens(ports[name]) for name in ("mqtt", "web_mqtt", "web_stomp"))
+        until(lambda: node.log().count("cannot open the listeners of a protocol") == 2, "both failures are logged")
+        assert "`mqtt.allow_anonymous = never`: expected `true` or `false`. The ports of this protocol stay closed" in node.log()
+
+
+def test_anonymous_clients_connect_only_from_where_guest_may(launch):
+    settings = {f"{name}.proxy_protocol": "true" for name in ("mqtt", "stomp", "web_stomp")}
+    node = launch("proxied", default_user="app", anonymous_login_user="app", **settings)
+    ports = enable(node)
+    with node.start():
+        assert answer(ports["mqtt"], proxied("127.0.0.2") + MQTT_CONNECT) == b"\x20\x02\0\0"
+        assert answer(ports["mqtt"], proxied("192.0.2.1") + MQTT_CONNECT) in (b"\x20\x02\0\x04", b"\x20\x02\0\x05")
+        for name, web in ("stomp", False), ("web_stomp", True):
+            StompWire(ports[name], web, preamble=proxied("127.0.0.2")).connect()
+            with pytest.raises(StompError, match="Bad CONNECT"):
+                StompWire(ports[name], web, preamble=proxied("192.0.2.1")).connect()
+            with StompWire(ports[name], web, preamble=proxied("192.0.2.1")).connect(login="app", passcode="guest"):
+                assert "192.0.2.1" in ctl(node, "list_connections", "peer_host")
+
+
+def test_connections_count_for_their_protocol_and_for_the_node(launch):
+    node = launch("limited", connection_max=2, **{"stomp.max_connections": 1})
+    ports = enable(node)
+    with node.start(wait=False):
+        until(lambda: "Server startup complete" in node.log(), "the node has started")
+        with StompWire(ports["stomp"]).connect():
+            assert answer(ports["stomp"], b"CONNECT\n\n\0") == b""
+            with StompWire(ports["web_stomp"], web=True).connect():
+                assert answer(ports["mqtt"], MQTT_CONNECT) == b""
+                assert not serves(node.port)
+        until(lambda: answer(ports["stomp"], b"CONNECT\n\n\0") == b"CONN", "the slots are free")
+
+
+def test_silent_client_is_disconnected(launch):
+    node = launch("impatient", **{"mqtt.login_timeout": 100, "stomp.login_timeout": 100, "handshake_timeout": "infinity"})
+    ports = enable(node)
+    with node.start():
+        clients = [socket.create_connection(("127.0.0.1", port), DEADLINE_S) for name, port in ports.items() if name != "amqp"]
+        assert [client.recv(1) for client in clients] == [b""] * 4
