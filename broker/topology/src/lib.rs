@@ -40,6 +40,7 @@ mod registry;
 mod routing;
 mod snapshot;
 mod state;
+mod stored;
 mod term;
 #[cfg(test)]
 mod testing;
@@ -83,6 +84,10 @@ pub use routing::{HopLimit, RECEIVED_FROM, has_visited};
 pub use routing::{MessageAttributes, NoAttributes, Publication};
 pub use snapshot::{FrozenTopology, SnapshotError};
 pub use state::{Topology, VHost};
+pub use stored::{RetainedLimits, SessionChange, StoredMessage, StoredSession, StoredState, Will};
+
+/// The reason with which a connection is closed when another one claims its stored session.
+pub const SESSION_TAKEN_OVER: &str = "another connection has taken over the client id";
 
 /// The reply text with which a mover gets a message back from an exchange without bindings.
 pub const NO_BINDINGS: &str = "NO_ROUTE - the exchange has no bindings";

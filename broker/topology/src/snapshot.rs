@@ -20,6 +20,7 @@ use crate::outcome::Outcome;
 use crate::placement::GroupTable;
 use crate::policy::Policy;
 use crate::state::{Topology, VHost, in_order};
+use crate::stored::StoredRecord;
 
 /// The version that is written and the newest that is read.
 const VERSION: u32 = 1;
@@ -82,6 +83,8 @@ struct VhostRecord {
     exchanges: Vec<ExchangeRecord>,
     queues: Vec<QueueRecord>,
     bindings: Vec<Binding>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    stored: Option<StoredRecord>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -184,13 +187,17 @@ impl Topology {
         self.freeze().encode()
     }
 
-    /// The number of queues, exchanges and bindings.
+    /// The number of queues, exchanges and bindings. Stored sessions and retained messages count
+    /// as one object for every 128 bytes.
     pub fn object_count(&self) -> usize {
+        let stored: u64 = self.vhosts().map(|it| it.stored.bytes() / 128).sum();
         let exchanges = self
             .vhosts
             .values()
             .flat_map(|vhost| vhost.exchanges.iter());
-        self.queues_by_id.len() + exchanges.map(|it| 1 + it.bindings.len()).sum::<usize>()
+        self.queues_by_id.len()
+            + stored as usize
+            + exchanges.map(|it| 1 + it.bindings.len()).sum::<usize>()
     }
 
     /// Takes the state for a snapshot. Queues, exchanges and bindings are shared and not copied, so
@@ -298,6 +305,7 @@ impl VhostRecord {
             exchanges: Vec::new(),
             queues: Vec::new(),
             bindings: Vec::new(),
+            stored: StoredRecord::of(&vhost.stored),
         }
     }
 }
@@ -356,6 +364,7 @@ impl VhostRecord {
             policies: by_name(self.policies),
             operator_policies: by_name(self.operator_policies),
             parameters: self.parameters.into_iter().collect(),
+            stored: self.stored.unwrap_or_default().restore(),
             ..VHost::new(self.name)
         };
         for record in self.exchanges {

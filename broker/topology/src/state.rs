@@ -71,6 +71,7 @@ pub struct VHost {
     /// The most recently computed settings, kept for sharing. Consecutive queues are usually alike.
     pub(crate) recent_settings: Arc<EffectiveQueueSettings>,
     pub(crate) dedup: crate::dedup::DedupIndex,
+    pub(crate) stored: crate::stored::StoredState,
 }
 
 /// An exchange with its bindings.
@@ -128,6 +129,7 @@ impl VHost {
             incoming: FxHashMap::default(),
             recent_settings: Arc::default(),
             dedup: Default::default(),
+            stored: Default::default(),
         }
     }
 

@@ -43,6 +43,18 @@ pub struct DedupRule {
     pub ttl_ms: Option<u64>,
 }
 
+impl DedupRule {
+    /// The rule by which a queue remembers `capacity` message ids for `window_ms`.
+    pub fn window(queue: QueueId, capacity: u32, window_ms: u64) -> DedupRule {
+        DedupRule {
+            queue,
+            by: DedupBy::MessageId,
+            capacity,
+            ttl_ms: Some(window_ms),
+        }
+    }
+}
+
 /// The queues and exchanges of a virtual host that deduplicate. It follows from the rest of the
 /// state, and lets a route without deduplication skip all lookups.
 #[derive(Debug, Default)]

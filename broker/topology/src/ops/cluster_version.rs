@@ -43,6 +43,10 @@ impl Command {
         let name = match self {
             Command::SetGlobalParameter(set) => &set.name,
             Command::ClearGlobalParameter(clear) => &clear.name,
+            Command::SetParameter(set) if self.is_session_change() => {
+                let text = format!("the component {} is reserved", set.component);
+                return Err(Refusal::precondition(text));
+            }
             _ => return Ok(()),
         };
         if *name == crate::placement::PARAMETER || *name == super::pause::PARAMETER {

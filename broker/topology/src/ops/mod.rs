@@ -54,6 +54,9 @@ impl Topology {
             Command::ClearTopicPermissions(command) => self.apply_clear_topic_permissions(command),
             Command::SetPolicy(command) => self.apply_set_policy(command),
             Command::DeletePolicy(command) => self.apply_delete_policy(command),
+            Command::SetParameter(set) if command.is_session_change() => {
+                self.apply_session_change(set)
+            }
             Command::SetParameter(command) => self.apply_set_parameter(command),
             Command::ClearParameter(command) => self.apply_clear_parameter(command),
             Command::SetGlobalParameter(command) if command.name == cluster_version::PARAMETER => {

@@ -149,7 +149,7 @@ impl Topology {
 
     /// Whether a connection's node has restarted or is marked down. No `CloseConnection` will
     /// follow for it.
-    pub(super) fn has_gone(&self, owner: OwnerId) -> bool {
+    pub(crate) fn has_gone(&self, owner: OwnerId) -> bool {
         let node = self.nodes.get(&owner.node());
         node.is_some_and(|node| !node.up || node.incarnation != owner.incarnation())
     }

@@ -61,6 +61,9 @@ impl Command {
                 );
                 Err(Refusal::new(ReplyCode::CommandInvalid, text))
             }
+            _ if version < 6 && self.is_session_change() => {
+                Err(Refusal::precondition(format!("MQTT {}", needs(6))))
+            }
             Command::SetPolicy(set) => {
                 let mut keys = set
                     .definition

@@ -1,0 +1,279 @@
+//! The changes of stored sessions and retained messages.
+//!
+//! A change travels as a `SetParameter` of a reserved component, which earlier releases refuse.
+//! The parameter's name is the client id.
+
+use leveret_protocol::ReplyCode;
+use serde::{Deserialize, Serialize};
+
+use super::{StoredMessage, StoredSession};
+use crate::command::{Command, SetParameter};
+use crate::model::{Name, OwnerId};
+use crate::outcome::Outcome;
+use crate::refusal::Refusal;
+use crate::state::{Topology, VHost};
+
+const COMPONENT: &str = "internal_session";
+/// Limits on all virtual hosts together. They keep a snapshot well below its limit of 1 GiB.
+const SESSION_BYTES_MAX: u64 = 128 << 20;
+const RETAINED_BYTES_MAX: u64 = 256 << 20;
+
+/// The configured limits on the retained messages of all virtual hosts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RetainedLimits {
+    /// The number of messages.
+    pub messages: u64,
+    /// Their size.
+    pub bytes: u64,
+}
+
+/// A change of one session, or of a virtual host's retained messages and wills.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum SessionChange {
+    /// Gives the session to a connection, and displaces the one that has it.
+    Claim {
+        /// The session as it is if none is resumed.
+        session: Box<StoredSession>,
+        /// Ends an existing session first.
+        is_clean: bool,
+    },
+    /// Stores a session's progress together with retained messages.
+    Save {
+        /// The progress, which is refused unless that connection has the session.
+        progress: Option<(OwnerId, Vec<u64>)>,
+        /// A message beyond the limits only removes its predecessor.
+        retained: Vec<StoredMessage>,
+        /// The limits.
+        limits: RetainedLimits,
+    },
+    /// Adds a queue with a note to this connection's session, or without a note removes it.
+    SetQueue(OwnerId, Name, Option<String>),
+    /// Records the end of a connection, unless it has been displaced.
+    Release {
+        /// The connection.
+        owner: OwnerId,
+        /// The client has withdrawn its will.
+        drops_will: bool,
+        /// Replaces the session's expiry.
+        expiry_s: Option<u32>,
+    },
+    /// Makes the will due and ends the session, as far as their times have come.
+    Expire,
+    /// Removes the retained messages that have expired.
+    ExpireRetained,
+    /// Removes the due will of this connection, which its queues have committed.
+    WillPublished(OwnerId),
+}
+
+impl SessionChange {
+    /// The command that makes this change at the queue time `now_ms`.
+    pub fn command(&self, vhost: &Name, id: &Name, now_ms: u64) -> Command {
+        Command::SetParameter(SetParameter {
+            vhost: vhost.clone(),
+            component: COMPONENT.into(),
+            name: id.clone(),
+            // This cannot fail: no value is a map, and no serializer returns an error.
+            value: serde_json::to_value((now_ms, self)).unwrap_or_default(),
+        })
+    }
+
+    /// The time and the change in the parameter of a [`SessionChange::command`].
+    ///
+    /// # Errors
+    /// 406 if the value is malformed.
+    pub fn decode(set: &SetParameter) -> Result<(u64, SessionChange), Refusal> {
+        Deserialize::deserialize(&set.value)
+            .map_err(|_| Refusal::precondition("malformed session change"))
+    }
+}
+
+impl Command {
+    /// Whether this is a [`SessionChange::command`].
+    pub fn is_session_change(&self) -> bool {
+        matches!(self, Command::SetParameter(set) if set.component == COMPONENT)
+    }
+}
+
+/// One change while it is applied.
+struct Applying<'a> {
+    vhost: &'a mut VHost,
+    id: &'a Name,
+    now_ms: u64,
+    /// The size of the sessions of all virtual hosts.
+    session_bytes: u64,
+    /// The number and size of the retained messages of the other virtual hosts.
+    retained_elsewhere: (u64, u64),
+    outcome: Outcome,
+}
+
+impl Topology {
+    /// A displaced connection is reported as [`Outcome::connection_closed`].
+    pub(crate) fn apply_session_change(&mut self, set: &SetParameter) -> Result<Outcome, Refusal> {
+        let (now_ms, change) = SessionChange::decode(set)?;
+        let others = self
+            .vhosts()
+            .filter(|it| it.name != set.vhost)
+            .map(VHost::stored);
+        let retained_elsewhere = others.fold((0, 0), |(count, bytes), it| {
+            (count + it.retained.len() as u64, bytes + it.retained_bytes)
+        });
+        let mut applying = Applying {
+            id: &set.name,
+            now_ms,
+            session_bytes: self.vhosts().map(|it| it.stored.session_bytes).sum(),
+            retained_elsewhere,
+            vhost: self.expect_vhost_mut(&set.vhost)?,
+            outcome: Outcome {
+                changed: true,
+                ..Outcome::default()
+            },
+        };
+        applying.apply(change)?;
+        Ok(applying.outcome)
+    }
+}
+
+impl Applying<'_> {
+    fn apply(&mut self, change: SessionChange) -> Result<(), Refusal> {
+        match change {
+            SessionChange::Claim { session, is_clean } => self.claim(*session, is_clean)?,
+            SessionChange::Save {
+                progress,
+                retained,
+                limits,
+            } => {
+                if let Some((owner, progress)) = progress {
+                    let session = StoredSession {
+                        progress,
+                        ..self.held_by(owner)?
+                    };
+                    // Transfers go on for a while after new sessions are refused.
+                    self.check_size(&session, SESSION_BYTES_MAX / 4 * 5)?;
+                    self.set(Some(session));
+                }
+                retained.into_iter().for_each(|it| self.retain(it, limits));
+            }
+            SessionChange::SetQueue(owner, queue, note) => {
+                let mut session = self.held_by(owner)?;
+                session.queues.retain(|(name, _)| *name != queue);
+                session.queues.extend(note.map(|note| (queue, note)));
+                self.check_size(&session, SESSION_BYTES_MAX)?;
+                self.set(Some(session));
+            }
+            SessionChange::Release {
+                owner,
+                drops_will,
+                expiry_s,
+            } => {
+                if let Ok(mut session) = self.held_by(owner) {
+                    session.left_ms = Some(self.now_ms);
+                    session.expiry_s = expiry_s.unwrap_or(session.expiry_s);
+                    session.will.take_if(|_| drops_will);
+                    self.expire(session, false);
+                }
+            }
+            SessionChange::Expire => {
+                if let Some(session) = self.session() {
+                    self.expire(session, false);
+                }
+            }
+            SessionChange::ExpireRetained => {
+                let stored = &mut self.vhost.stored;
+                stored
+                    .retained
+                    .retain(|_, it| it.remaining_ms(self.now_ms) != Some(0));
+                stored.retained_bytes = stored.retained.values().map(|it| it.bytes()).sum();
+            }
+            SessionChange::WillPublished(owner) => {
+                self.vhost.stored.set_due((self.id.clone(), owner), None)
+            }
+        }
+        Ok(())
+    }
+
+    fn session(&self) -> Option<StoredSession> {
+        self.vhost
+            .stored
+            .session(self.id)
+            .map(|it| StoredSession::clone(it))
+    }
+
+    fn held_by(&self, owner: OwnerId) -> Result<StoredSession, Refusal> {
+        let session = self.session().filter(|it| it.is_held_by(owner));
+        session.ok_or_else(|| Refusal::new(ReplyCode::ConnectionForced, crate::SESSION_TAKEN_OVER))
+    }
+
+    fn check_size(&self, session: &StoredSession, bytes_max: u64) -> Result<(), Refusal> {
+        let old = self
+            .vhost
+            .stored
+            .session(self.id)
+            .map_or(0, |it| it.bytes(self.id));
+        let growth = session.bytes(self.id).saturating_sub(old);
+        if growth > 0 && self.session_bytes + growth > bytes_max {
+            let text = format!("the stored sessions have reached their limit of {bytes_max} bytes");
+            return Err(Refusal::new(ReplyCode::ResourceError, text));
+        }
+        Ok(())
+    }
+
+    fn set(&mut self, session: Option<StoredSession>) {
+        for queue in self.vhost.stored.set_session(self.id, session) {
+            self.vhost.remove_queue(&queue, &mut self.outcome);
+        }
+    }
+
+    fn claim(&mut self, mut new: StoredSession, is_clean: bool) -> Result<(), Refusal> {
+        self.check_size(&new, SESSION_BYTES_MAX)?;
+        if let Some(mut old) = self.session() {
+            self.outcome.connection_closed = old.left_ms.is_none().then_some(old.owner);
+            old.left_ms.get_or_insert(self.now_ms);
+            self.expire(old, is_clean);
+        }
+        if let Some(old) = self.session() {
+            (new.is_resumed, new.queues, new.progress) = (true, old.queues, old.progress);
+        } else {
+            // Imported definitions have the queues of sessions, and nothing else of them.
+            for (queue, _) in &new.queues {
+                match is_clean {
+                    true => self.vhost.remove_queue(queue, &mut self.outcome),
+                    false => new.is_resumed |= self.vhost.queues.get(queue).is_some(),
+                }
+            }
+        }
+        self.set(Some(new));
+        Ok(())
+    }
+
+    /// Stores a session without the parts whose time has come. With `is_ended`, that is all of it.
+    fn expire(&mut self, mut session: StoredSession, is_ended: bool) {
+        let has_come = |time: Option<u64>| is_ended || time.is_some_and(|ms| ms <= self.now_ms);
+        let ends = has_come(session.after_leaving(session.expiry_s));
+        if has_come(session.deadline_ms())
+            && let Some(mut will) = session.will.take()
+        {
+            will.message.time_ms = self.now_ms;
+            if let Some(limits) = will.retain {
+                self.retain(will.message.clone(), limits);
+            }
+            self.vhost
+                .stored
+                .set_due((self.id.clone(), session.owner), Some(will));
+        }
+        self.set((!ends).then_some(session));
+    }
+
+    fn retain(&mut self, message: StoredMessage, limits: RetainedLimits) {
+        let (stored, key) = (&mut self.vhost.stored, message.key.clone());
+        stored.set_retained(&key, None);
+        let (count, bytes) = self.retained_elsewhere;
+        if !message.body.is_empty()
+            && count + (stored.retained.len() as u64) < limits.messages
+            && bytes + stored.retained_bytes + message.bytes()
+                <= limits.bytes.min(RETAINED_BYTES_MAX)
+        {
+            stored.set_retained(&key, Some(message));
+        }
+    }
+}
