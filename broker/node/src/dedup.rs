@@ -8,7 +8,7 @@ use leveret_protocol::PropertiesRef;
 use leveret_protocol::field_table::FieldRef;
 use leveret_queue::dedup::{Key, KeyCheck, Scope};
 use leveret_queue::{EntryBuilder, NewMessage, QueueId};
-use leveret_topology::{DedupBy, DedupRule};
+use leveret_topology::{DedupBy, DedupRule, QueueInfo};
 use sha2::{Digest, Sha256};
 
 use crate::Base;
@@ -16,6 +16,8 @@ use crate::Base;
 const KEY_HEADER: &[u8] = b"x-deduplication-header";
 const TTL_HEADER: &[u8] = b"x-cache-ttl";
 const DEATH_HEADER: &[u8] = b"x-death";
+/// The message ids that a queue without a window of its own keeps for the broker's resends.
+const RESEND_KEYS_MAX: u32 = 100_000;
 
 /// The first 128 bits of the SHA-256 of a type letter and a value. Stored keys depend on this.
 fn digest(tag: u8, value: &[u8]) -> Key {
@@ -67,6 +69,25 @@ impl DuplicateChecks {
         checks
             .filter(|_| base.cluster_version() >= V5)
             .map(Arc::new)
+    }
+
+    /// The checks of a route, and a check of the `message-id` in each queue that has none. The
+    /// caller has verified the cluster version.
+    pub(crate) fn with_window(
+        checks: Option<&DuplicateChecks>,
+        route: &[Arc<QueueInfo>],
+        window_ms: u64,
+    ) -> Option<Arc<DuplicateChecks>> {
+        let mut rules = checks.map(|it| it.rules.clone()).unwrap_or_default();
+        rules.extend(
+            route
+                .iter()
+                .map(|queue| DedupRule::window(queue.id, RESEND_KEYS_MAX, window_ms)),
+        );
+        // The sort is stable, so a queue's own window stays.
+        rules.sort_by_key(|rule| (rule.queue, rule.by));
+        rules.dedup_by_key(|rule| (rule.queue, rule.by));
+        DuplicateChecks::new(rules).map(Arc::new)
     }
 
     fn new(rules: Vec<DedupRule>) -> Option<DuplicateChecks> {

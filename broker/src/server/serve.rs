@@ -77,6 +77,7 @@ pub(super) async fn serve(
     } = services;
     let sampler = leveret_host::spawn(Arc::clone(node.base().scheduler()).sample_delays());
     let timers = leveret_host::spawn(Arc::clone(node.queues()).run_timers());
+    let keeper = leveret_host::spawn(Arc::clone(node.sessions()).keep_stored());
     let events = leveret_host::spawn(Arc::clone(node.event_exchange()).publish());
     // Accept clients last, so that they find all services running. A node that was reset waits for
     // `start_app`.
@@ -164,6 +165,8 @@ pub(super) async fn serve(
     while !node.connections().is_empty() && tokio::time::Instant::now() < until {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
+    keeper.abort();
+    let _ = keeper.await;
     events.abort();
     let _ = events.await;
     sampler.abort();

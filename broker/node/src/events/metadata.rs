@@ -268,7 +268,7 @@ fn of_command(command: &Command, topology: &Topology) -> Vec<Draft> {
                 json!({"name": it.name, "vhost": it.vhost}),
             )]
         }
-        Command::SetParameter(it) => {
+        Command::SetParameter(it) if !command.is_session_change() => {
             parameter(Some(&it.vhost), &it.component, &it.name, Some(&it.value))
         }
         Command::ClearParameter(it) => parameter(Some(&it.vhost), &it.component, &it.name, None),

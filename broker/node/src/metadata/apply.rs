@@ -2,8 +2,9 @@
 //! connections. Queue machines are updated under the metadata lock, so they change in command
 //! order.
 
-use leveret_topology::{Command, HOLD_POLICY, Outcome, Topology};
+use leveret_topology::{Command, HOLD_POLICY, Outcome, SESSION_TAKEN_OVER, Topology};
 
+use crate::outbox::Event;
 use crate::topology::settings;
 use crate::{Counts, FollowUp, MetadataLog};
 
@@ -69,8 +70,20 @@ impl MetadataLog {
     }
 
     /// Closes the connections of a deleted virtual host or user, and of a virtual host that a
-    /// restore holds. Held queues would drop their publishes.
+    /// restore holds. Held queues would drop their publishes. Also closes a connection whose stored
+    /// session another one has claimed.
     pub(super) fn close_affected_connections(&self, command: &Command, outcome: &Outcome) {
+        if command.is_session_change() {
+            self.sessions_changed.notify_one();
+            if let Some(displaced) = outcome
+                .connection_closed
+                .and_then(|id| self.base.connections.get(id))
+            {
+                displaced
+                    .outbox
+                    .push(Event::Close(SESSION_TAKEN_OVER.to_owned()));
+            }
+        }
         if let Command::SetPolicy(set) = command
             && set.operator
             && set.name == HOLD_POLICY

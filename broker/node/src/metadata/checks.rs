@@ -51,7 +51,9 @@ impl MetadataLog {
     /// URIs of a link where [`crate::link_tls`] needs it. A queue's declare gets this node's
     /// defaults.
     pub(super) fn completed<'c>(&self, command: &'c Command) -> Cow<'c, Command> {
-        if let Command::SetParameter(set) = command {
+        if let Command::SetParameter(set) = command
+            && !command.is_session_change()
+        {
             return Cow::Owned(Command::SetParameter(crate::link_tls::completed(
                 &self.base, set,
             )));

@@ -73,7 +73,7 @@ impl MetadataLog {
             command,
             Command::DeclareExchange(_) | Command::DeclareQueue(_) | Command::Bind(_)
         );
-        if creates && !self.base.store.journal().has_last_room(0) {
+        if (creates || command.is_session_change()) && !self.base.store.journal().has_last_room(0) {
             return Err(Refusal::new(ReplyCode::ResourceError, crate::DISK_FULL));
         }
         self.propose(command)

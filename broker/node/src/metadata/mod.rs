@@ -37,6 +37,8 @@ pub struct MetadataLog {
     queues: Arc<Queues>,
     /// Unset on a standalone node, and until a member has found its cluster.
     cluster: OnceLock<ReplicatedLog>,
+    /// Notified when stored sessions may have changed.
+    pub(crate) sessions_changed: tokio::sync::Notify,
 }
 
 impl MetadataLog {
@@ -51,6 +53,7 @@ impl MetadataLog {
             rules: Arc::clone(rules),
             queues: Arc::new(Queues::new(base, groups, log.clone())),
             cluster: OnceLock::new(),
+            sessions_changed: Default::default(),
         });
         log.load_retries(&base.topology());
         let queues = Arc::clone(&log.queues);
@@ -121,6 +124,23 @@ impl MetadataLog {
             durable = durable.max(self.propose_vhost_defaults(vhost)?);
         }
         Ok((outcome, durable))
+    }
+
+    /// Like [`Self::propose_and_wait`] for the session changes of a backup, which that refuses.
+    ///
+    /// # Errors
+    /// As [`Self::propose_and_wait`].
+    pub fn restore_sessions(&self, commands: &[Command]) -> Result<(), Refusal> {
+        let mut pending: Vec<&Command> = commands
+            .iter()
+            .filter(|it| it.is_session_change())
+            .collect();
+        while let Some(first) = pending.first() {
+            first.check_plugin_version(self.base.cluster_version())?;
+            let results: Result<Vec<_>, _> = self.propose_chain(&pending).into_iter().collect();
+            pending.drain(..results?.len());
+        }
+        Ok(())
     }
 
     /// Proposes the first of `commands`, which have passed [`Self::check_proposal`], and blocks until

@@ -152,6 +152,7 @@ impl MetadataLog {
         self.base.topology.set_latest_command(index);
         self.base.topology.begin_epoch(&current);
         self.load_retries(&current);
+        self.sessions_changed.notify_one();
         self.set_version(&current);
     }
 }

@@ -199,6 +199,7 @@ impl ClientSession {
             self.counts.channels_closed += 1;
         }
         self.flush(|_| 0);
+        self.release_stored();
         let info = self.info.take();
         if let Some(info) = &info {
             self.base.connections().remove(info.id);

@@ -311,7 +311,7 @@ impl ClientSession {
     }
 
     /// Runs a check against the metadata with the user's permissions.
-    fn check<R>(
+    pub(super) fn check<R>(
         &mut self,
         check: impl FnOnce(&leveret_topology::Topology, &Actor<'_>) -> Result<R, Refusal>,
     ) -> Result<R, Fault> {
@@ -328,7 +328,7 @@ impl ClientSession {
 
     /// Proposes a metadata command. Returns its outcome and the journal record that must be durable
     /// before the reply is sent.
-    fn propose_for_outcome(
+    pub(super) fn propose_for_outcome(
         &mut self,
         command: impl FnOnce() -> Command,
     ) -> Result<(Outcome, Option<Location>), Fault> {
@@ -385,7 +385,7 @@ impl ClientSession {
 
     /// Whether an earlier run of the handler has passed its checks and made its proposal, directly
     /// or through a queue's leader.
-    fn has_proposed(&self) -> bool {
+    pub(super) fn has_proposed(&self) -> bool {
         self.asked.was_asked(Question::Proposal) || self.asked.was_asked(Question::Delete)
     }
 

@@ -23,6 +23,8 @@ pub struct Outgoing<'a> {
     pub recipient: Recipient<'a>,
     /// The number by which the channel settles the delivery.
     pub delivery_tag: u64,
+    /// The message's number in its queue, which a redelivery has too; 0 for a direct reply.
+    pub seq: u64,
     /// Another consumer may have had the message.
     pub redelivered: bool,
     /// `redelivered` is false only while the delivery lease holds: see

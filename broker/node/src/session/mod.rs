@@ -37,6 +37,7 @@ mod events;
 mod external;
 mod fault;
 mod holds;
+mod keeper;
 mod login;
 mod lookup;
 mod output;
@@ -46,6 +47,7 @@ mod refusals;
 mod replies;
 mod routes;
 mod spread;
+mod stored;
 
 use std::borrow::BorrowMut;
 use std::sync::Arc;
@@ -78,6 +80,7 @@ pub use parts::Sessions;
 pub use refusals::{RefusalRun, RefusedClient, RefusedStep};
 #[doc(hidden)]
 pub use routes::RouteCache;
+pub use stored::Claim;
 
 /// Fan-out of one read at which the remaining input waits for the next poll: a few milliseconds of
 /// work. A read can hold 2,000 small messages, and a fanout exchange can have 10,000 queues.
@@ -133,6 +136,8 @@ pub struct ClientSession {
     pub tap: Option<Box<Tap>>,
     /// The large message that is being submitted in steps.
     spread: Option<Box<spread::Spread>>,
+    /// The stored session that the client has asked for.
+    claimed: Option<Box<stored::Claimed>>,
     /// The login state, if the node has external authentication backends.
     external: Option<Box<external::External>>,
     /// The current read published a request or a reply.
@@ -205,6 +210,7 @@ impl ClientSession {
             base: Arc::clone(&parts.base),
             parts: Arc::clone(parts),
             spread: None,
+            claimed: None,
             external: None,
             publisher: Publisher::of(&parts.base, &parts.queues, Arc::clone(&outbox)),
             outbox,

@@ -58,6 +58,20 @@ impl Peers {
         }
     }
 
+    /// Whether a connection can only be open on this node.
+    pub(super) fn is_local(&self, owner: OwnerId) -> bool {
+        self.cluster
+            .get()
+            .is_none_or(|it| it.groups.id() == owner.node())
+    }
+
+    /// Whether this node leads the metadata group, or is standalone.
+    pub(super) fn leads_metadata(&self) -> bool {
+        self.cluster
+            .get()
+            .is_none_or(|it| it.groups.metadata_leader().is_some())
+    }
+
     /// Whether the delivery lease has expired. Reads the clock only in a cluster.
     #[inline]
     pub(super) fn has_lost_deliveries(&self) -> bool {

@@ -376,6 +376,7 @@ impl SessionChannel {
         let properties = counted.as_deref().unwrap_or(properties);
         out.deliver(&Outgoing {
             channel: self.number,
+            seq: got.seq,
             recipient: Recipient::Get(got.remaining),
             delivery_tag,
             redelivered: got.redelivered,

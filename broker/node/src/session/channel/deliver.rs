@@ -77,6 +77,7 @@ impl SessionChannel {
         let properties = counted.as_deref().unwrap_or(properties);
         out.deliver(&Outgoing {
             channel: self.number,
+            seq: delivery.seq,
             recipient: Recipient::Consumer(&consumer.tag),
             delivery_tag,
             redelivered,

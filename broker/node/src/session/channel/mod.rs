@@ -28,6 +28,7 @@ use settle::Unacked;
 pub use consume::Subscribe;
 pub use credit::MessageFilter;
 pub use publish::Publish;
+pub(super) use publish::stored_key;
 pub use reply_to::PSEUDO_QUEUE;
 
 /// The passive consumer that holds a channel's basic.get deliveries from one queue.
@@ -67,6 +68,10 @@ pub struct SessionChannel {
     peeked: (QueueId, u64),
     /// The route that was computed last may have delay queues.
     may_delay: bool,
+    /// Routing keys may exceed 255 bytes.
+    takes_long_keys: bool,
+    /// The window of the current [`SessionChannel::publish_once`].
+    window_ms: Option<u64>,
     flow: Flow,
 }
 
@@ -90,6 +95,8 @@ impl SessionChannel {
             fetching: None,
             peeked: (0, 0),
             may_delay: false,
+            takes_long_keys: false,
+            window_ms: None,
             flow: Flow::default(),
         }
     }

@@ -53,7 +53,80 @@ struct Special {
 /// Largest `expiration` in milliseconds: ten years, as in RabbitMQ.
 const EXPIRATION_MS_MAX: u64 = 315_360_000_000;
 
+/// The longest exchange name or routing key that a queue stores.
+const KEY_BYTES_MAX: usize = 255;
+
+/// The start of a routing key that a queue stores. It ends between two characters.
+#[inline]
+pub(crate) fn stored_key(key: &[u8]) -> &[u8] {
+    let mut end = key.len().min(KEY_BYTES_MAX);
+    while end > 0 && key.get(end).is_some_and(|byte| byte & 0xc0 == 0x80) {
+        end -= 1;
+    }
+    &key[..end]
+}
+
 impl SessionChannel {
+    /// Accepts routing keys of any length. Permissions and bindings see all of a key, and consumers
+    /// get its first 255 bytes.
+    pub fn allow_long_keys(&mut self) {
+        self.takes_long_keys = true;
+    }
+
+    /// Like [`SessionChannel::publish`], but each queue drops the message if it has had its
+    /// `message-id` within `window_ms`. The message must have headers. Needs cluster version 5.
+    pub fn publish_once(
+        &mut self,
+        client: &mut ClientSession,
+        publish: &Publish<'_>,
+        window_ms: u64,
+        out: &mut dyn Encoder,
+    ) -> Result<(), Fault> {
+        self.window_ms = Some(window_ms);
+        let result = self.publish(client, publish, out);
+        self.window_ms = None;
+        result
+    }
+
+    /// Adds a message that the client may read, such as a retained one, to the queue of the consumer
+    /// `tag`. It is confirmed like a publish, but not routed.
+    pub fn enqueue_for_consumer(
+        &mut self,
+        client: &mut ClientSession,
+        tag: &[u8],
+        message: &NewMessage<'_>,
+        out: &mut dyn Encoder,
+    ) -> Result<(), Fault> {
+        let consumer = self
+            .consumers
+            .by_tag(tag)
+            .and_then(|at| self.consumers.get(at));
+        let route: Route = consumer
+            .iter()
+            .map(|it| Arc::clone(&it.subscription.queue))
+            .collect();
+        let message = NewMessage {
+            routing_key: stored_key(message.routing_key),
+            ..*message
+        };
+        let (exchange, routing_key, properties) =
+            (message.exchange, message.routing_key, message.properties);
+        let body = message.body.first().copied().unwrap_or_default();
+        self.count_publish(
+            client,
+            &Publish {
+                exchange,
+                routing_key,
+                mandatory: false,
+                immediate: false,
+                properties,
+                body,
+            },
+            &route,
+        );
+        self.enqueue_routed(client, &route, None, &message, false, out)
+    }
+
     /// Publishes a complete message. `out` gets it back if it is mandatory and unroutable.
     ///
     /// # Errors
@@ -66,7 +139,9 @@ impl SessionChannel {
         out: &mut dyn Encoder,
     ) -> Result<(), Fault> {
         client.check_body_size(publish.body.len() as u64)?;
-        if (publish.exchange.len() | publish.routing_key.len()) > usize::from(u8::MAX) {
+        if (publish.exchange.len() | publish.routing_key.len()) > KEY_BYTES_MAX
+            && (!self.takes_long_keys || publish.exchange.len() > KEY_BYTES_MAX)
+        {
             return Err(Fault::precondition(
                 "exchange name or routing key is longer than 255 bytes",
             ));
@@ -90,7 +165,7 @@ impl SessionChannel {
         let flags = properties.flags();
         let mut message = NewMessage {
             exchange: publish.exchange,
-            routing_key: publish.routing_key,
+            routing_key: stored_key(publish.routing_key),
             properties: publish.properties,
             body: &[publish.body],
             persistent: false,
@@ -168,7 +243,10 @@ impl SessionChannel {
             message.routing_key = key;
             message.properties = rest;
         }
-        let (route, checks) = self.route(client, publish, &keys, &properties)?;
+        let (route, mut checks) = self.route(client, publish, &keys, &properties)?;
+        if let Some(window_ms) = self.window_ms {
+            checks = DuplicateChecks::with_window(checks.as_deref(), &route, window_ms);
+        }
         if client.tap.is_some() {
             self.tap_publish(client, &route, &message, &keys);
         }
@@ -313,7 +391,7 @@ impl SessionChannel {
         })?;
         // No route through a delayed exchange can be cached.
         self.may_delay = !cacheable;
-        if cacheable && extra_keys.is_empty() {
+        if cacheable && extra_keys.is_empty() && publish.routing_key.len() <= KEY_BYTES_MAX {
             let (exchange, key, route) = (publish.exchange, publish.routing_key, route.clone());
             match checks.clone() {
                 None => client.routes.put(version, exchange, key, route),

@@ -265,6 +265,7 @@ impl SessionChannel {
         let delivery_tag = self.tags.given() + 1;
         out.deliver(&Outgoing {
             channel: self.number,
+            seq: 0,
             recipient: Recipient::Consumer(&reply_to.tag),
             delivery_tag,
             redelivered: false,

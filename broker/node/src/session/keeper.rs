@@ -1,0 +1,221 @@
+//! The task that looks after stored sessions without a connection: it releases those of lost
+//! connections, ends expired ones, and publishes wills.
+//!
+//! Each node releases the sessions of its own lost connections. The rest is done by the metadata
+//! leader. Every step may be repeated, so a new leader needs no state of the old one.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
+use std::time::Duration;
+
+use leveret_protocol::PropertiesRef;
+use leveret_protocol::properties::{PropertiesEdit, Property};
+use leveret_queue::NewMessage;
+use leveret_topology::{Name, OwnerId, SessionChange, Will};
+
+use super::Sessions;
+use super::channel::stored_key;
+use crate::backup::is_held;
+use crate::pending_reply::{PendingReply, Question};
+use crate::queues::route_entries::{SeparateEntries, route_own_checked};
+use crate::{Attributes, CommitPoint, DuplicateChecks, Submission, enqueue_route};
+
+const SCAN_INTERVAL_MS: u64 = 1000;
+const RETAINED_SCAN_INTERVAL_MS: u64 = 60_000;
+/// How often the task checks on its proposals and publishes.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// Limit on the wills in flight, and on the proposals of one scan.
+const IN_FLIGHT_MAX: usize = 512;
+/// How long a queue recognises a will that the next leader publishes again.
+const WILL_WINDOW_MS: u64 = 600_000;
+
+/// A due will's virtual host, client id and connection.
+type WillId = (Name, Name, OwnerId);
+
+struct Keeper {
+    parts: Arc<Sessions>,
+    proposals: Vec<Arc<PendingReply>>,
+    /// The wills in flight, with the commits that they wait for.
+    wills: BTreeMap<WillId, Vec<CommitPoint>>,
+    next_scan_ms: u64,
+    next_retained_scan_ms: u64,
+}
+
+impl Sessions {
+    /// Looks after the stored sessions. Never returns, and sleeps while there are none.
+    pub async fn keep_stored(self: Arc<Self>) {
+        let mut keeper = Keeper {
+            parts: Arc::clone(&self),
+            proposals: Vec::new(),
+            wills: BTreeMap::new(),
+            next_scan_ms: 0,
+            next_retained_scan_ms: 0,
+        };
+        loop {
+            keeper.proposals.retain(|reply| !reply.is_answered());
+            let may_act = keeper.proposals.is_empty()
+                && self.metadata.metadata_is_current(self.base.now_ms())
+                && self.base.store.journal().has_room(0);
+            if may_act {
+                keeper.step();
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let changed = self.metadata.sessions_changed.notified();
+            if self
+                .base
+                .topology()
+                .vhosts()
+                .all(|it| it.stored().bytes() == 0)
+            {
+                changed.await;
+            } else if !may_act || keeper.proposals.is_empty() && keeper.wills.is_empty() {
+                let wait_ms = match may_act {
+                    true => keeper.next_scan_ms.saturating_sub(self.base.now_ms()),
+                    false => SCAN_INTERVAL_MS / 20,
+                };
+                let _ = tokio::time::timeout(Duration::from_millis(wait_ms), changed).await;
+            }
+        }
+    }
+}
+
+impl Keeper {
+    fn step(&mut self) {
+        let leads = self.parts.peers.leads_metadata();
+        if self.parts.base.now_ms() >= self.next_scan_ms {
+            for (vhost, id, change) in self.scan(leads) {
+                self.propose(&vhost, &id, &change);
+            }
+        }
+        if leads {
+            self.publish_wills();
+        }
+        for (will, commits) in std::mem::take(&mut self.wills) {
+            match commits.iter().all(|at| self.parts.queues.has_reached(*at)) {
+                true => self.propose(&will.0, &will.1, &SessionChange::WillPublished(will.2)),
+                false => drop(self.wills.insert(will, commits)),
+            }
+        }
+    }
+
+    fn propose(&mut self, vhost: &Name, id: &Name, change: &SessionChange) {
+        let command = change.command(vhost, id, self.parts.base.queue_time().now_ms());
+        let reply = PendingReply::new(Question::Proposal, Arc::default());
+        if self.parts.metadata.propose_for(&command, &reply).is_none() {
+            self.proposals.push(reply);
+        }
+    }
+
+    /// Returns the changes that are due, with their virtual hosts and client ids.
+    fn scan(&mut self, leads: bool) -> Vec<(Name, Name, SessionChange)> {
+        let Sessions { base, peers, .. } = &*self.parts;
+        let now_ms = base.now_ms();
+        let reached_ms = base.queue_time().clock().reached_ms(now_ms);
+        let scans_retained = leads && now_ms >= self.next_retained_scan_ms;
+        if scans_retained {
+            self.next_retained_scan_ms = now_ms + RETAINED_SCAN_INTERVAL_MS;
+        }
+        let (mut changes, mut wait_ms) = (Vec::new(), SCAN_INTERVAL_MS);
+        let topology = base.topology();
+        let is_lost = |owner| match peers.is_local(owner) {
+            true => base.connections().get(owner).is_none(),
+            false => leads && topology.has_lost_node(owner),
+        };
+        for vhost in topology.vhosts().filter(|it| !is_held(it)) {
+            let mut retained = vhost.stored().retained_from(Bound::Unbounded);
+            if scans_retained && retained.any(|it| it.remaining_ms(reached_ms) == Some(0)) {
+                changes.push((
+                    vhost.name().clone(),
+                    Name::default(),
+                    SessionChange::ExpireRetained,
+                ));
+            }
+            for (id, session) in vhost.stored().sessions() {
+                let change = match session.deadline_ms().filter(|_| leads) {
+                    Some(at_ms) if at_ms <= reached_ms => SessionChange::Expire,
+                    Some(at_ms) => {
+                        wait_ms = wait_ms.min(at_ms - reached_ms);
+                        continue;
+                    }
+                    None if session.left_ms.is_none() && is_lost(session.owner) => {
+                        SessionChange::Release {
+                            owner: session.owner,
+                            drops_will: false,
+                            expiry_s: None,
+                        }
+                    }
+                    None => continue,
+                };
+                changes.push((vhost.name().clone(), id.clone(), change));
+                if changes.len() >= IN_FLIGHT_MAX {
+                    return changes;
+                }
+            }
+        }
+        self.next_scan_ms = now_ms + wait_ms.max(SCAN_INTERVAL_MS / 10);
+        changes
+    }
+
+    fn publish_wills(&mut self) {
+        let topology = self.parts.base.topology();
+        let due = topology
+            .vhosts()
+            .filter(|it| !is_held(it))
+            .flat_map(|vhost| {
+                let due = vhost.stored().due_wills();
+                due.map(|((id, owner), will)| {
+                    ((vhost.name().clone(), id.clone(), *owner), Arc::clone(will))
+                })
+            });
+        let due = due.filter(|(id, _)| !self.wills.contains_key(id));
+        let due: Vec<_> = due.take(IN_FLIGHT_MAX - self.wills.len()).collect();
+        drop(topology);
+        for (id, will) in due {
+            if let Some(commits) = self.publish(&id, &will) {
+                self.wills.insert(id, commits);
+            }
+        }
+    }
+
+    /// Returns `None` if the journal is poisoned. The node then stops.
+    fn publish(&self, (vhost, _, owner): &WillId, will: &Will) -> Option<Vec<CommitPoint>> {
+        let Sessions { base, queues, .. } = &*self.parts;
+        let id = format!("will-{:x}", owner.0).into_bytes();
+        let encoded = PropertiesEdit::new(&will.message.properties)
+            .set(Property::MessageId, id)
+            .to_bytes();
+        let (properties, key) = (PropertiesRef::new(&encoded), will.message.key.as_bytes());
+        let (route, checks) = route_own_checked(
+            base,
+            vhost,
+            &will.exchange,
+            &[key],
+            &Attributes::new(&properties),
+        );
+        let checks = DuplicateChecks::with_window(checks.as_deref(), &route, WILL_WINDOW_MS);
+        let message = NewMessage {
+            exchange: will.exchange.as_bytes(),
+            routing_key: stored_key(key),
+            properties: &encoded,
+            body: &[&will.message.body],
+            persistent: properties.is_persistent(),
+            expiration_ms: will.message.ttl_ms,
+            priority: 0,
+            time_ms: base.now_ms(),
+        };
+        let mut entries = SeparateEntries::default();
+        enqueue_route(&mut entries, &route, checks.as_deref(), &message);
+        let submit = |(group, _, entry)| {
+            let submission = Submission {
+                entry: Some(entry),
+                settles: &[],
+                sync: true,
+                is_awaited: false,
+            };
+            let receipt = queues.submit(group, submission, &Arc::default(), base.now_ms());
+            receipt.ok().map(|it| it.commit)
+        };
+        entries.0.into_iter().map(submit).collect()
+    }
+}

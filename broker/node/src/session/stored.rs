@@ -1,0 +1,350 @@
+//! A client's requests on its stored session and on retained messages. See
+//! `docs/internals/stored-sessions.md`.
+
+use std::ops::Bound;
+use std::sync::Arc;
+use std::time::Duration;
+
+use leveret_topology::{
+    Binding, Destination, Name, OwnerId, Permission, QueueInfo, Resource, RetainedLimits,
+    SessionChange, StoredMessage, StoredSession, StoredState, Will, check_exclusive_access,
+};
+
+use super::{ClientSession, Fault, Location};
+use crate::pending_reply::{Answer, Question};
+
+/// How long a claim lets the session's connection end by itself. A client that reconnects at once
+/// can overtake its own goodbye, which withdraws its will.
+const GOODBYE_TIMEOUT_MS: u64 = 100;
+/// How long a claim waits for the displaced connection's deliveries and will.
+const HANDOVER_TIMEOUT_MS: u64 = 5000;
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// A request for the stored session of the connection's client id.
+#[derive(Debug)]
+pub struct Claim {
+    /// An existing session ends first.
+    pub is_clean: bool,
+    /// Seconds for which the session outlives the connection; `u32::MAX` means forever.
+    pub expiry_s: u32,
+    /// The connection's will.
+    pub will: Option<Will>,
+    /// The names of the queues that end with the session.
+    pub queues: Vec<Name>,
+}
+
+/// The connection's hold on a stored session.
+#[derive(Debug)]
+pub(super) struct Claimed {
+    /// The session's previous connection.
+    previous: Option<OwnerId>,
+    /// That connection may still hold deliveries.
+    is_previous_open: bool,
+    /// The end of the current wait.
+    until_ms: u64,
+    drops_will: bool,
+    expiry_s: Option<u32>,
+}
+
+impl ClientSession {
+    fn stored_id(&self) -> Name {
+        self.session.client_id.as_deref().unwrap_or_default().into()
+    }
+
+    fn read_stored<R: Default>(&self, read: impl FnOnce(&StoredState) -> R) -> R {
+        let topology = self.base.topology();
+        let vhost = topology.vhost(&self.session.vhost);
+        vhost.map(|it| read(it.stored())).unwrap_or_default()
+    }
+
+    fn any_stored_session(&self) -> Option<Arc<StoredSession>> {
+        self.read_stored(|it| it.session(self.session.client_id.as_ref()?).cloned())
+    }
+
+    /// The stored session, while this connection has it.
+    pub fn stored_session(&self) -> Option<Arc<StoredSession>> {
+        self.any_stored_session()
+            .filter(|it| it.is_held_by(self.id))
+    }
+
+    fn change_stored(
+        &mut self,
+        change: impl FnOnce() -> SessionChange,
+    ) -> Result<Option<Location>, Fault> {
+        let (vhost, id, now_ms) = (
+            self.session.vhost.clone(),
+            self.stored_id(),
+            self.queue_time_ms(),
+        );
+        Ok(self
+            .propose_for_outcome(|| change().command(&vhost, &id, now_ms))?
+            .1)
+    }
+
+    /// Has the current request repeated from its start in a moment.
+    fn retry_soon(&mut self) -> Fault {
+        self.asked.clear();
+        let paused = self.ask(Question::Metadata, |_, reply| {
+            let reply = Arc::clone(reply);
+            leveret_host::spawn(async move {
+                tokio::time::sleep(POLL_INTERVAL).await;
+                reply.answer(Answer::Ended);
+            });
+            None
+        });
+        paused.err().unwrap_or_else(Fault::wait)
+    }
+
+    /// Takes the stored session of the connection's client id, and closes the connection that has
+    /// it, on any node. The session is released with this connection.
+    ///
+    /// # Errors
+    /// 403 unless the user may publish the will and configure the session's existing queues.
+    pub fn claim_stored(&mut self, claim: &Claim) -> Result<Option<Location>, Fault> {
+        if !self.has_proposed() {
+            self.await_metadata()?;
+            self.check_claim(claim)?;
+            let previous = self.any_stored_session();
+            let until_ms = self
+                .claimed
+                .as_ref()
+                .map_or(self.now_ms + GOODBYE_TIMEOUT_MS, |it| it.until_ms);
+            let is_previous_open = previous.as_ref().is_some_and(|it| it.left_ms.is_none());
+
+            self.claimed = Some(Box::new(Claimed {
+                previous: previous.map(|it| it.owner),
+                is_previous_open,
+                until_ms,
+                drops_will: false,
+                expiry_s: None,
+            }));
+            if is_previous_open && self.now_ms < until_ms {
+                return Err(self.retry_soon());
+            }
+        }
+        if let Some(claimed) = &mut self.claimed {
+            claimed.until_ms = self.now_ms + HANDOVER_TIMEOUT_MS;
+        }
+        let owner = self.id;
+        self.change_stored(|| SessionChange::Claim {
+            is_clean: claim.is_clean,
+            session: Box::new(StoredSession {
+                owner,
+                left_ms: None,
+                expiry_s: claim.expiry_s,
+                is_resumed: false,
+                will: claim.will.clone(),
+                queues: claim
+                    .queues
+                    .iter()
+                    .map(|it| (it.clone(), String::new()))
+                    .collect(),
+                progress: Vec::new(),
+            }),
+        })
+    }
+
+    fn check_claim(&mut self, claim: &Claim) -> Result<(), Fault> {
+        if let Some(will) = &claim.will {
+            self.check_message(&will.exchange, &will.message)?;
+        }
+        let vhost = self.session.vhost.clone();
+        self.check(|topology, actor| {
+            let mut existing = claim
+                .queues
+                .iter()
+                .filter_map(|it| topology.queue(&vhost, it));
+            existing.try_for_each(|queue| {
+                topology.check_permission(actor, queue.resource(), Permission::Configure)?;
+                // Only the session's own connection loses an exclusive queue to a claim.
+                let id = actor.variables.first().map_or("", |(_, id)| id);
+                let session = topology.expect_vhost(&vhost)?.stored().session(id);
+                check_exclusive_access(queue, session.map(|it| it.owner))
+            })
+        })
+    }
+
+    /// Waits after a claim until the previous connection has requeued its deliveries and its will
+    /// is published, so that this connection overtakes neither. Waits for 5 s at most.
+    pub fn await_handover(&mut self) -> Result<(), Fault> {
+        let Some(claimed) = self.claimed.as_ref().filter(|it| self.now_ms < it.until_ms) else {
+            return Ok(());
+        };
+        let is_open = match claimed.previous.filter(|_| claimed.is_previous_open) {
+            None => false,
+            Some(owner) if self.parts.peers.is_local(owner) => {
+                self.base.connections().get(owner).is_some()
+            }
+            Some(owner) => {
+                let found = self.ask(Question::Owner, |parts, reply| {
+                    parts.peers.find_owner_for(owner, reply)
+                })?;
+                matches!(found, Answer::Found(true))
+            }
+        };
+        if let Some(claimed) = &mut self.claimed {
+            claimed.is_previous_open = is_open;
+        }
+        let id = self.stored_id();
+        match is_open || self.read_stored(|it| it.has_due_will(&id)) {
+            true => Err(self.retry_soon()),
+            false => Ok(()),
+        }
+    }
+
+    /// Checks that the user may publish a message, which is a precondition of retaining it.
+    pub fn check_message(&mut self, exchange: &str, message: &StoredMessage) -> Result<(), Fault> {
+        self.check_body_size(message.body.len() as u64)?;
+        self.await_metadata()?;
+        let (vhost, key) = (self.session.vhost.clone(), message.key.as_bytes());
+        self.check(|topology, actor| {
+            topology
+                .check_publish(actor, &vhost, exchange, key)
+                .map(drop)
+        })
+    }
+
+    /// Stores the session's progress, and messages that have passed
+    /// [`ClientSession::check_message`]. Also returns the key of one that exceeded the limits.
+    ///
+    /// # Errors
+    /// 320 for progress if another connection has the session.
+    pub fn save_stored(
+        &mut self,
+        progress: Option<&[u64]>,
+        retained: &[StoredMessage],
+        limits: RetainedLimits,
+    ) -> Result<(Option<Location>, Option<Name>), Fault> {
+        let owner = self.id;
+        let at = self.change_stored(|| SessionChange::Save {
+            progress: progress.map(|it| (owner, it.to_vec())),
+            retained: retained.to_vec(),
+            limits,
+        })?;
+        let mut seen = rustc_hash::FxHashSet::default();
+        let mut latest = retained
+            .iter()
+            .rev()
+            .filter(|it| seen.insert(&it.key) && !it.body.is_empty());
+        let missing = self.read_stored(|stored| latest.find(|it| !stored.is_retained(&it.key)));
+        Ok((at, missing.map(|it| it.key.clone())))
+    }
+
+    /// Adds a queue to the stored session, or without a `note` removes it. A queue is deleted when
+    /// its last session ends or removes it.
+    pub fn set_stored_queue(
+        &mut self,
+        queue: &Name,
+        note: Option<&str>,
+    ) -> Result<Option<Location>, Fault> {
+        let (owner, vhost) = (self.id, self.session.vhost.clone());
+        if note.is_some() && !self.has_proposed() {
+            self.await_metadata()?;
+            self.check(|topology, actor| {
+                topology.check_permission(
+                    actor,
+                    Resource::queue(&vhost, queue),
+                    Permission::Configure,
+                )?;
+                topology
+                    .queue(&vhost, queue)
+                    .map_or(Ok(()), |it| check_exclusive_access(it, None))
+            })?;
+        }
+        self.change_stored(|| SessionChange::SetQueue(owner, queue.clone(), note.map(String::from)))
+    }
+
+    /// Sets how the stored session is released: without its will, or with another expiry.
+    pub fn set_goodbye(&mut self, drops_will: bool, expiry_s: Option<u32>) {
+        if let Some(claimed) = &mut self.claimed {
+            (claimed.drops_will, claimed.expiry_s) = (drops_will, expiry_s);
+        }
+    }
+
+    fn release_change(&self) -> Option<SessionChange> {
+        self.claimed.as_ref().map(|claimed| SessionChange::Release {
+            owner: self.id,
+            drops_will: claimed.drops_will,
+            expiry_s: claimed.expiry_s,
+        })
+    }
+
+    /// Releases the stored session as a request. The channels must have been released.
+    pub fn leave_stored(&mut self) -> Result<Option<Location>, Fault> {
+        let Some(change) = self.release_change() else {
+            return Ok(None);
+        };
+        let at = self.change_stored(|| change)?;
+        self.claimed = None;
+        Ok(at)
+    }
+
+    /// Releases the stored session without waiting. This must precede the connection's removal
+    /// from the registry, after which the node would release it with its will.
+    pub(super) fn release_stored(&mut self) {
+        if let Some(change) = self.release_change() {
+            self.claimed = None;
+            let command =
+                change.command(&self.session.vhost, &self.stored_id(), self.queue_time_ms());
+            self.parts.metadata.propose_quietly(&command);
+        }
+    }
+
+    /// Up to `max` retained messages whose keys start with `prefix` and follow `after`, in the
+    /// order of their keys. A client may see only those that match one of its bindings.
+    pub fn retained(
+        &self,
+        prefix: &str,
+        after: Option<&str>,
+        max: usize,
+    ) -> Vec<Arc<StoredMessage>> {
+        self.read_stored(|stored| {
+            let found =
+                stored.retained_from(after.map_or(Bound::Included(prefix), Bound::Excluded));
+            found
+                .take_while(|it| it.key.starts_with(prefix))
+                .take(max)
+                .cloned()
+                .collect()
+        })
+    }
+
+    /// A queue of the virtual host, as far as this node knows it.
+    pub fn known_queue(&self, name: &str) -> Option<Arc<QueueInfo>> {
+        self.base
+            .topology()
+            .queue(&self.session.vhost, name)
+            .cloned()
+    }
+
+    /// The bindings of a queue, as far as this node knows them.
+    pub fn known_bindings(&self, queue: &Name) -> Vec<Arc<Binding>> {
+        let (topology, queue) = (self.base.topology(), Destination::Queue(queue.clone()));
+        topology
+            .vhost(&self.session.vhost)
+            .map(|it| it.bindings_to(&queue))
+            .unwrap_or_default()
+    }
+
+    /// Whether a virtual host exists, as far as this node knows.
+    pub fn knows_vhost(&self, name: &str) -> bool {
+        self.base.topology().vhost(name).is_some()
+    }
+
+    /// The virtual host to which the global parameter `mapping` assigns `key`.
+    pub fn mapped_vhost(&self, mapping: &str, key: &str) -> Option<Name> {
+        Some(
+            self.base
+                .topology()
+                .global_parameter(mapping)?
+                .get(key)?
+                .as_str()?
+                .into(),
+        )
+    }
+
+    /// The time by which messages age, at the current poll.
+    pub fn queue_time_ms(&self) -> u64 {
+        self.base.queue_time().clock().to_queue(self.now_ms)
+    }
+}
