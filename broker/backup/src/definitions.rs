@@ -27,6 +27,7 @@ pub(crate) enum Phase {
 pub(crate) fn phase(command: &Command) -> Option<Phase> {
     match command {
         _ if crate::positions::vhost_of(command).is_some() => Some(Phase::Late),
+        _ if command.is_session_change() => Some(Phase::Early),
         // These would change the restore's own state, or the cluster version.
         Command::SetPolicy(set) if set.operator && is_restore_policy(&set.name) => None,
         Command::SetGlobalParameter(set) if set.name.starts_with("internal_") => None,

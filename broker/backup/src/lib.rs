@@ -20,6 +20,7 @@ mod format;
 mod positions;
 mod protocol;
 mod service;
+mod sessions;
 mod tool;
 
 pub use protocol::VERBS;

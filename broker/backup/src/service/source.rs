@@ -70,6 +70,7 @@ impl Source {
             )));
         }
         let definitions = Definitions::of(&topology, with_given);
+        let sessions = crate::sessions::capture(&topology);
         drop(topology);
 
         let mut source = Source {
@@ -97,6 +98,11 @@ impl Source {
         }
         let mut commands = definitions.into_commands().map_err(refused)?;
         commands.extend(positions);
+        commands.extend(
+            sessions
+                .into_iter()
+                .flat_map(|it| it.into_commands(captured_ms)),
+        );
         if let Some(name) = &vhost {
             retain_vhost(&mut commands, name);
         }

@@ -95,13 +95,15 @@ fn apply(node: &Node, command: &Command) -> Result<(), Failure> {
     match node.metadata().propose_and_wait(command) {
         Ok(_) => Ok(()),
         Err(refusal) if may_skip(command, &refusal) => Ok(()),
-        Err(refusal) => {
-            let text = format!("cannot restore {}: {}", describe(command), refusal.text);
-            Err(match refusal.reply_code {
-                ReplyCode::InternalError => temporary(text),
-                _ => refused(text),
-            })
-        }
+        Err(refusal) => Err(failure(&describe(command), &refusal)),
+    }
+}
+
+fn failure(object: &str, refusal: &leveret_topology::Refusal) -> Failure {
+    let text = format!("cannot restore {object}: {}", refusal.text);
+    match refusal.reply_code {
+        ReplyCode::InternalError => temporary(text),
+        _ => refused(text),
     }
 }
 
@@ -161,6 +163,8 @@ fn begin(
 }
 
 fn define(node: &Node, commands: Vec<Command>) -> Result<(), Failure> {
+    let (sessions, commands): (Vec<_>, Vec<_>) =
+        commands.into_iter().partition(Command::is_session_change);
     for mut command in commands {
         // An earlier release would store the argument.
         if node.base().cluster_version() < V6
@@ -179,7 +183,15 @@ fn define(node: &Node, commands: Vec<Command>) -> Result<(), Failure> {
         }
         apply(node, &command)?;
     }
-    Ok(())
+    let now_ms = node.queue_time().now_ms();
+    let sessions = sessions.iter().filter_map(|command| match command {
+        Command::SetParameter(set) => Some(crate::sessions::restored(set, now_ms)),
+        _ => None,
+    });
+    let restored = sessions
+        .collect::<Result<Vec<_>, _>>()
+        .and_then(|all| node.metadata().restore_sessions(&all));
+    restored.map_err(|refusal| failure("the MQTT sessions", &refusal))
 }
 
 fn expect_phase(command: &Command, expected: Phase) -> Result<(), Failure> {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use leveret_ctl::protocol::{Failure, exit};
+use leveret_topology::Command;
 use rustc_hash::FxHashMap;
 
 use super::input::{Contents, Input};
@@ -96,7 +97,14 @@ impl Restore {
 
     /// Creates the queues and sends the messages that they lack.
     fn fill(&self, progress: &mut Progress) -> Result<(), Failure> {
-        for commands in self.contents.early.chunks(DEFINITIONS_MAX) {
+        // Retained messages can be large, so each command with them is a request of its own.
+        let is_small =
+            |it: &Command| !matches!(it, Command::SetParameter(set) if set.name.is_empty());
+        let runs = self
+            .contents
+            .early
+            .chunk_by(|a, b| is_small(a) && is_small(b));
+        for commands in runs.flat_map(|run| run.chunks(DEFINITIONS_MAX)) {
             self.call(RestoreStep::Define(commands.to_vec()), &[])?;
         }
         for queue in self.contents.queues.iter().flatten() {

@@ -1,0 +1,102 @@
+//! Stored sessions and retained messages, which a backup carries as session changes.
+
+use std::ops::Bound;
+use std::sync::Arc;
+
+use leveret_topology::{
+    Command, Name, OwnerId, Refusal, RetainedLimits, SessionChange, SetParameter, StoredMessage,
+    StoredSession, Topology,
+};
+
+/// The size at which a command takes no further retained message.
+const COMMAND_BYTES: u64 = 64 << 10;
+
+/// The sessions and retained messages of one virtual host, shared with the topology.
+pub(crate) struct Captured {
+    vhost: Name,
+    sessions: Vec<(Name, Arc<StoredSession>)>,
+    retained: Vec<Arc<StoredMessage>>,
+}
+
+pub(crate) fn capture(topology: &Topology) -> Vec<Captured> {
+    let captured = topology.vhosts().map(|vhost| Captured {
+        vhost: vhost.name().clone(),
+        sessions: vhost
+            .stored()
+            .sessions()
+            .map(|(id, it)| (id.clone(), it.clone()))
+            .collect(),
+        retained: vhost
+            .stored()
+            .retained_from(Bound::Unbounded)
+            .cloned()
+            .collect(),
+    });
+    captured.collect()
+}
+
+impl Captured {
+    /// `now_ms` is the queue time of the backup.
+    pub(crate) fn into_commands(self, now_ms: u64) -> Vec<Command> {
+        let mut commands = Vec::new();
+        for (number, (id, session)) in self.sessions.into_iter().enumerate() {
+            let session = Box::new(StoredSession {
+                // No node has this connection, so the target releases the session.
+                owner: OwnerId(u128::from(now_ms) << 20 | number as u128),
+                // The progress names sequence numbers, which a restore changes.
+                progress: Vec::new(),
+                ..Arc::unwrap_or_clone(session)
+            });
+            let claim = SessionChange::Claim {
+                session,
+                is_clean: false,
+            };
+            commands.push(claim.command(&self.vhost, &id, now_ms));
+        }
+        let limits = RetainedLimits {
+            messages: u64::MAX,
+            bytes: u64::MAX,
+        };
+        let mut messages = self.retained.into_iter().peekable();
+        while messages.peek().is_some() {
+            let (mut retained, mut bytes) = (Vec::new(), 0);
+            while let Some(message) = messages.next_if(|_| bytes < COMMAND_BYTES) {
+                bytes += message.bytes();
+                retained.push(Arc::unwrap_or_clone(message));
+            }
+            let save = SessionChange::Save {
+                progress: None,
+                retained,
+                limits,
+            };
+            commands.push(save.command(&self.vhost, &Name::default(), now_ms));
+        }
+        commands
+    }
+}
+
+/// The command of a backup with its times moved to `now_ms`, so that nothing ages in a backup.
+pub(crate) fn restored(set: &SetParameter, now_ms: u64) -> Result<Command, Refusal> {
+    let (then_ms, mut change) = SessionChange::decode(set)?;
+    let shift = |ms: &mut u64| *ms = now_ms.saturating_sub(then_ms.saturating_sub(*ms));
+    match &mut change {
+        SessionChange::Claim {
+            session,
+            is_clean: false,
+        } => session.left_ms.iter_mut().for_each(shift),
+        SessionChange::Save {
+            retained,
+            progress: None,
+            ..
+        } => retained
+            .iter_mut()
+            .map(|it| &mut it.time_ms)
+            .for_each(shift),
+        _ => {
+            return Err(Refusal::precondition(
+                "a backup cannot have this session change",
+            ));
+        }
+    }
+    Ok(change.command(&set.vhost, &set.name, now_ms))
+}
