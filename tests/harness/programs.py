@@ -30,6 +30,8 @@ PRIVATE = {
     "epmd": "rabbitmq-server",
     "haproxy": "haproxy",
     "keepalived": "keepalived",
+    "mosquitto_pub": "mosquitto-clients",
+    "mosquitto_sub": "mosquitto-clients",
     "prometheus": "prometheus",
     "shellcheck": "shellcheck",
     "slapd": "slapd",

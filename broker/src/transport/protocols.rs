@@ -24,6 +24,11 @@ const HEADER_BYTES: usize = 8;
 /// The state machine of a protocol other than AMQP 0-9-1.
 fn connect(node: &Arc<Node>, peer: Peer, protocol: Protocol) -> Box<dyn ProtocolConnection> {
     match protocol.carried() {
+        Protocol::Mqtt => Box::new(leveret_mqtt::Connection::new(
+            node.sessions(),
+            peer,
+            protocol,
+        )),
         _ => Box::new(leveret_amqp10::Connection::new(node.sessions(), peer)),
     }
 }

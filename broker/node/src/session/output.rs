@@ -96,10 +96,22 @@ impl Output {
     /// noted offset that is still unwritten.
     #[inline]
     pub fn mark_lost_deliveries(&mut self, client: &mut ClientSession, mark: impl Fn(&mut [u8])) {
-        if client.take_lost_deliveries(!self.first_deliveries.is_empty()) {
-            for at in self.first_deliveries.drain(..) {
-                mark(self.buffer.get_mut(at..).unwrap_or_default());
-            }
+        if client.take_lost_deliveries(self.has_first_deliveries()) {
+            self.mark_first_deliveries(mark);
+        }
+    }
+
+    /// Whether a noted offset is still unwritten.
+    #[inline]
+    pub fn has_first_deliveries(&self) -> bool {
+        !self.first_deliveries.is_empty()
+    }
+
+    /// The marking of [`Output::mark_lost_deliveries`], for a protocol that holds further deliveries
+    /// and so asks the session itself.
+    pub fn mark_first_deliveries(&mut self, mark: impl Fn(&mut [u8])) {
+        for at in self.first_deliveries.drain(..) {
+            mark(self.buffer.get_mut(at..).unwrap_or_default());
         }
     }
 

@@ -326,11 +326,6 @@ impl ClientSession {
             .unwrap_or_default()
     }
 
-    /// Whether a virtual host exists, as far as this node knows.
-    pub fn knows_vhost(&self, name: &str) -> bool {
-        self.base.topology().vhost(name).is_some()
-    }
-
     /// The virtual host to which the global parameter `mapping` assigns `key`.
     pub fn mapped_vhost(&self, mapping: &str, key: &str) -> Option<Name> {
         Some(

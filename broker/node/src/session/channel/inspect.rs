@@ -91,6 +91,7 @@ impl SessionChannel {
         };
         self.peeked = (id, got.seq + 1);
         out.deliver(&Outgoing {
+            seq: got.seq,
             channel: self.number,
             recipient: Recipient::Get(got.remaining),
             delivery_tag: self.tags.skip(),

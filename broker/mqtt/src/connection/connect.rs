@@ -1,0 +1,319 @@
+//! Handles CONNECT (section 3.1): the login, the virtual host, and the claim of the session.
+
+use leveret_node::session::{Claim, Credentials, Lifecycle, Negotiated};
+use leveret_topology::{Name, StoredMessage, Will};
+
+use super::publish::RECEIVE_MAXIMUM;
+use super::steps::{Ran, Step};
+use super::{CHANNEL, Connection};
+use crate::failure::{Failure, Reason, ensure};
+use crate::packet::properties::{self as ids, Properties, Value};
+use crate::packet::{CONNACK, Connect, Publish, Version};
+use crate::progress::Progress;
+use crate::sender::Deliveries;
+use crate::subscriptions::TAGS;
+use crate::{message, topic};
+
+/// The next request of a CONNECT.
+#[derive(Clone, Copy)]
+enum Stage {
+    LogIn,
+    Open,
+    OpenChannel,
+    Claim,
+    AwaitHandover,
+}
+
+enum Login {
+    Secret(String, Vec<u8>),
+    Certificate,
+    Anonymous,
+}
+
+/// A CONNECT that is being handled.
+pub(super) struct Connecting {
+    stage: Stage,
+    login: Login,
+    vhost: Name,
+    client_properties: String,
+    claim: Claim,
+    /// The properties of the CONNACK.
+    reply: Vec<u8>,
+}
+
+fn protocol_name(version: Version, is_web: bool) -> &'static str {
+    let name = match version {
+        Version::V31 => "Web MQTT 3-1",
+        Version::V311 => "Web MQTT 3-1-1",
+        Version::V5 => "Web MQTT 5-0",
+    };
+    if is_web {
+        name
+    } else {
+        name.trim_start_matches("Web ")
+    }
+}
+
+/// The client's user properties and its id, as a JSON object for listings.
+fn client_properties(properties: Properties<'_>, client_id: &str) -> String {
+    let pairs = properties.iter().filter_map(|(_, value)| match value {
+        Value::Pair(name, value) => Some((name, value)),
+        _ => None,
+    });
+    pairs
+        .chain([("client_id", client_id)])
+        .collect::<serde_json::Value>()
+        .to_string()
+}
+
+fn random() -> Result<u64, Failure> {
+    let mut bytes = [0; 8];
+    leveret_host::random::fill(&mut bytes)
+        .map_err(|error| Reason::ServerUnavailable.because(error.to_string()))?;
+    Ok(u64::from_le_bytes(bytes))
+}
+
+impl Connection {
+    pub(super) fn connect(&mut self, body: &[u8]) -> Result<(), Failure> {
+        let connect = Connect::parse(body, &mut self.sender.version)?;
+        self.client
+            .set_protocol(protocol_name(self.sender.version, self.is_web));
+        let mut reply = self.negotiate(&connect);
+        let has_method = connect
+            .properties
+            .iter()
+            .any(|(id, _)| id == ids::AUTHENTICATION_METHOD);
+        ensure(
+            !has_method,
+            Reason::BadAuthenticationMethod,
+            "enhanced authentication is not supported",
+        )?;
+        let client_id = self.client_id(&connect)?;
+        if connect.client_id.is_empty() {
+            ids::put(&mut reply, ids::ASSIGNED_CLIENT_ID, Value::Text(&client_id));
+        }
+        self.subscribing.queues =
+            TAGS.map(|tag| topic::queue_name("mqtt-subscription-", &client_id, tag));
+        self.subscribing.is_bridge = connect.is_bridge;
+        self.publishing.last_token = random()? >> 1;
+        self.sender.subscriptions.client_id = client_id.clone();
+        let (login, vhost) = self.login(&connect)?;
+        let connecting = Connecting {
+            stage: Stage::LogIn,
+            login,
+            vhost,
+            client_properties: client_properties(connect.properties, &client_id),
+            claim: Claim {
+                is_clean: connect.is_clean,
+                expiry_s: self.expiry_s,
+                will: connect.will.map(|will| self.will(&will)).transpose()?,
+                queues: self.subscribing.queues.to_vec(),
+            },
+            reply,
+        };
+        self.plan([Step::Connect(Box::new(connecting))]);
+        Ok(())
+    }
+
+    /// Applies the client's limits, and returns the broker's as properties.
+    fn negotiate(&mut self, connect: &Connect<'_>) -> Vec<u8> {
+        let (settings, asked) = (&self.settings.mqtt, |id| connect.properties.number(id));
+        let prefetch = if settings.prefetch == 0 {
+            u16::MAX
+        } else {
+            settings.prefetch
+        };
+        self.sender.deliveries = Deliveries::new(
+            asked(ids::RECEIVE_MAXIMUM)
+                .unwrap_or(u32::MAX)
+                .min(prefetch.into()),
+            asked(ids::MAXIMUM_PACKET_SIZE).unwrap_or(u32::MAX),
+            settings
+                .topic_alias_maximum
+                .min(asked(ids::TOPIC_ALIAS_MAXIMUM).unwrap_or(0) as u16),
+        );
+        let default_s = if connect.is_clean || self.sender.is_v5() {
+            0
+        } else {
+            u32::MAX
+        };
+        let expiry_s = asked(ids::SESSION_EXPIRY).unwrap_or(default_s);
+        self.expiry_s = expiry_s.min(settings.max_session_expiry_s);
+        self.keep_alive_s = connect.keep_alive_s;
+        let limits = [
+            (ids::RECEIVE_MAXIMUM, RECEIVE_MAXIMUM.into()),
+            (
+                ids::MAXIMUM_PACKET_SIZE,
+                settings.max_packet_size_authenticated,
+            ),
+            (
+                ids::TOPIC_ALIAS_MAXIMUM,
+                settings.topic_alias_maximum.into(),
+            ),
+        ];
+        let shortened = (self.expiry_s < expiry_s).then_some((ids::SESSION_EXPIRY, self.expiry_s));
+        let mut reply = Vec::new();
+        for (id, number) in limits.into_iter().chain(shortened) {
+            ids::put(&mut reply, id, Value::Number(number));
+        }
+        reply
+    }
+
+    fn client_id(&self, connect: &Connect<'_>) -> Result<Name, Failure> {
+        let has_certificate = self.client.peer().is_some_and(|peer| peer.tls);
+        if self.settings.mqtt.client_id_from_certificate && has_certificate {
+            let fits = self.client.certificate_client_id() == Some(connect.client_id);
+            ensure(
+                fits,
+                Reason::InvalidClientId,
+                "the client id is not that of the certificate",
+            )?;
+        }
+        if !connect.client_id.is_empty() {
+            return Ok(connect.client_id.into());
+        }
+        ensure(
+            connect.is_clean || self.sender.is_v5(),
+            Reason::InvalidClientId,
+            "a persistent session needs a client id",
+        )?;
+        Ok(format!("auto-{:016x}{:016x}", random()?, random()?).into())
+    }
+
+    /// Chooses the credentials and the virtual host, in RabbitMQ's order.
+    fn login(&self, connect: &Connect<'_>) -> Result<(Login, Name), Failure> {
+        let (client, settings) = (&self.client, &self.settings.mqtt);
+        let subject = client
+            .peer()
+            .and_then(|peer| peer.certificate_name.as_deref());
+        let (login, vhost) = match (connect.user, connect.password, subject) {
+            (Some(name), Some(password), _) => {
+                let split = name.rsplit_once(':');
+                let user = split.map_or(name, |(_, user)| user);
+                (
+                    Login::Secret(user.into(), password.into()),
+                    split.map(|(vhost, _)| vhost.into()),
+                )
+            }
+            // A token names its user itself.
+            (None, Some(token), _) => (Login::Secret(String::new(), token.into()), None),
+            (None, None, Some(subject)) if settings.ssl_cert_login => (
+                Login::Certificate,
+                client.mapped_vhost("mqtt_default_vhosts", subject),
+            ),
+            (None, None, _) => (Login::Anonymous, None),
+            (Some(_), None, _) => {
+                return Err(Reason::BadCredentials.because("the user name has no password"));
+            }
+        };
+        let by_port = || {
+            client.mapped_vhost(
+                "mqtt_port_to_vhost_mapping",
+                &client.peer()?.local.port().to_string(),
+            )
+        };
+        Ok((
+            login,
+            vhost
+                .or_else(by_port)
+                .unwrap_or_else(|| settings.vhost.as_str().into()),
+        ))
+    }
+
+    fn will(&self, will: &Publish<'_>) -> Result<Will, Failure> {
+        ensure(
+            topic::is_topic(will.topic),
+            Reason::InvalidTopic,
+            "the will's topic is empty or has a wildcard",
+        )?;
+        let key = topic::key(will.topic);
+        Ok(Will {
+            exchange: self.settings.mqtt.exchange.as_str().into(),
+            message: StoredMessage {
+                properties: message::encode(will, key.as_bytes(), None)?.into_owned(),
+                key: key.into(),
+                body: will.payload.to_vec(),
+                time_ms: 0,
+                ttl_ms: message::ttl_ms(will),
+            },
+            delay_s: will.properties.number(ids::WILL_DELAY).unwrap_or(0),
+            retain: will.retain.then(|| self.retained_limits()),
+        })
+    }
+
+    pub(super) fn continue_connect(&mut self, connecting: &mut Connecting) -> Result<Ran, Failure> {
+        connecting.stage = match connecting.stage {
+            Stage::LogIn => {
+                let (mechanism, credentials) = match &connecting.login {
+                    Login::Secret(user, secret) => {
+                        ("PLAIN", Credentials::Secret(user.clone(), secret.clone()))
+                    }
+                    Login::Certificate => ("EXTERNAL", Credentials::Certificate),
+                    Login::Anonymous => ("ANONYMOUS", Credentials::Anonymous),
+                };
+                let refused = |fault| Failure {
+                    reason: Reason::BadCredentials,
+                    ..Failure::from(fault)
+                };
+                self.client
+                    .log_in(mechanism, credentials)
+                    .map_err(refused)?;
+                Stage::Open
+            }
+            Stage::Open => {
+                let negotiated = Negotiated {
+                    client_id: Some(&self.sender.subscriptions.client_id),
+                    client_properties: Some(&connecting.client_properties),
+                    heartbeat_s: self.keep_alive_s,
+                    cancel_notify: true,
+                    ..Negotiated::default()
+                };
+                self.client.open(connecting.vhost.clone(), &negotiated)?;
+                self.has_alarm = self.client.alarms().reason().is_some();
+                Stage::OpenChannel
+            }
+            Stage::OpenChannel => {
+                let mut channel = self.client.open_channel(CHANNEL)?;
+                channel.select_confirms()?;
+                channel.allow_long_keys();
+                channel.set_prefetch(
+                    &mut self.client,
+                    self.sender.deliveries.window.into(),
+                    false,
+                );
+                self.channels[usize::from(CHANNEL)] = Some(Box::new(channel));
+                Stage::Claim
+            }
+            Stage::Claim => {
+                let at = self.client.claim_stored(&connecting.claim)?;
+                self.hold_until(at);
+                Stage::AwaitHandover
+            }
+            Stage::AwaitHandover => {
+                self.client.await_handover()?;
+                let taken_over = || Reason::TakenOver.because(leveret_topology::SESSION_TAKEN_OVER);
+                let session = self.client.stored_session().ok_or_else(taken_over)?;
+                self.sender.progress = Progress::decode(&session.progress);
+                self.publishing.inherited = self.sender.progress.received.len();
+                if session.is_resumed {
+                    self.resume_subscriptions(&session);
+                }
+                self.plan([Step::Accept {
+                    is_resumed: session.is_resumed,
+                    properties: std::mem::take(&mut connecting.reply),
+                }]);
+                return Ok(Ran::Done);
+            }
+        };
+        Ok(Ran::Partly)
+    }
+
+    pub(super) fn accept(&mut self, is_resumed: bool, properties: &[u8]) {
+        let is_present = is_resumed && self.sender.version != Version::V31;
+        self.sender
+            .put(CONNACK, &[is_present.into(), 0], properties, &[]);
+        self.lifecycle = Lifecycle::Open;
+        self.packet_bytes_max = self.settings.mqtt.max_packet_size_authenticated as usize;
+        self.resume_transfers();
+    }
+}

@@ -1,0 +1,345 @@
+//! Handles PUBLISH (section 3.3).
+//!
+//! A retained message, and one with QoS 2 in a persistent session, is *staged*: it is routed after
+//! the metadata has its copy or its token. Later messages of the same read are staged behind it, so
+//! they keep their order and share one commit.
+
+use leveret_node::session::{self, Lifecycle};
+use leveret_topology::{RetainedLimits, StoredMessage};
+use rustc_hash::FxHashMap;
+
+use super::steps::Step;
+use super::{Connection, channel};
+use crate::failure::{Failure, Reason, ensure};
+use crate::packet::Publish;
+use crate::packet::properties::TOPIC_ALIAS;
+use crate::progress::ROUTED;
+use crate::sender::Receipt;
+use crate::{message, topic};
+
+/// The unfinished publishes that a version 5 client may have. It is enforced for QoS 2.
+pub(super) const RECEIVE_MAXIMUM: u16 = 1024;
+/// The longest time for which a queue remembers the token of a QoS 2 message.
+const TOKEN_S_MAX: u32 = 3600;
+/// The size of the staged messages at which the rest of a read waits.
+const STAGED_BYTES_MAX: u64 = 256 << 10;
+/// Limit on one retained message, which has to fit in a metadata entry.
+const RETAINED_BYTES_MAX: usize = 16 << 20;
+
+/// A copy of a PUBLISH.
+#[derive(Default)]
+pub(super) struct Incoming {
+    message: StoredMessage,
+    receipt: Receipt,
+    retain: bool,
+    /// The message is only acknowledged, with this reason.
+    answer: Option<Reason>,
+}
+
+#[derive(Default)]
+pub(super) struct Publishing {
+    /// Starts at a random value, so that the tokens of all connections differ.
+    pub last_token: u64,
+    /// The QoS 2 publishes that earlier connections left unfinished.
+    pub inherited: usize,
+    /// The routing keys of the client's topic aliases.
+    aliases: FxHashMap<u32, Box<[u8]>>,
+    /// A buffer for the current routing key.
+    key: Vec<u8>,
+    staged: Vec<Incoming>,
+    staged_bytes: u64,
+    has_logged_limit: bool,
+    has_logged_refusal: bool,
+}
+
+impl Publishing {
+    #[inline]
+    pub fn has_staged(&self) -> bool {
+        !self.staged.is_empty()
+    }
+
+    #[inline]
+    pub fn is_full(&self) -> bool {
+        self.staged_bytes >= STAGED_BYTES_MAX
+    }
+
+    /// Returns the routing key in the buffer, which the caller puts back.
+    #[inline]
+    fn take_key(&mut self, publish: &Publish<'_>, aliases_max: u16) -> Result<Vec<u8>, Failure> {
+        let mut key = std::mem::take(&mut self.key);
+        key.clear();
+        let alias = publish.properties.number(TOPIC_ALIAS);
+        ensure(
+            alias.is_none_or(|it| (1..=aliases_max.into()).contains(&it)),
+            Reason::InvalidAlias,
+            "the topic alias is out of range",
+        )?;
+        if publish.topic.is_empty() {
+            let known = alias.and_then(|alias| self.aliases.get(&alias));
+            key.extend_from_slice(known.ok_or_else(|| {
+                Reason::ProtocolError.because("the message has neither a topic nor a known alias")
+            })?);
+        } else {
+            ensure(
+                topic::is_topic(publish.topic),
+                Reason::InvalidTopic,
+                "the topic has a wildcard",
+            )?;
+            topic::put_key(&mut key, publish.topic);
+            if let Some(alias) = alias {
+                self.aliases.insert(alias, key.as_slice().into());
+            }
+        }
+        Ok(key)
+    }
+}
+
+impl Connection {
+    #[inline]
+    pub(super) fn publish(&mut self, publish: &Publish<'_>) -> Result<(), Failure> {
+        let too_large = |fault: session::Fault| Reason::PacketTooLarge.because(fault.text);
+        self.client
+            .check_body_size(publish.payload.len() as u64)
+            .map_err(too_large)?;
+        let key = self
+            .publishing
+            .take_key(publish, self.settings.mqtt.topic_alias_maximum)?;
+        let properties = message::encode(publish, &key, self.sender.subscriptions.publisher())?;
+        let receipt = Receipt {
+            qos: publish.qos,
+            id: publish.id,
+            token: ROUTED,
+        };
+        let is_staged = publish.retain || publish.qos == 2 || self.publishing.has_staged();
+        if !is_staged {
+            self.client.begin_request();
+            match self.route(receipt, &key, &properties, publish.payload) {
+                // The step repeats the request.
+                Err(failure) if failure.waits => {}
+                result => {
+                    self.client.end_request();
+                    self.publishing.key = key;
+                    return result;
+                }
+            }
+        }
+        let message = StoredMessage {
+            key: (*String::from_utf8_lossy(&key)).into(),
+            properties: properties.into_owned(),
+            body: publish.payload.to_vec(),
+            time_ms: self.client.queue_time_ms(),
+            ttl_ms: message::ttl_ms(publish),
+        };
+        let incoming = Box::new(Incoming {
+            message,
+            receipt,
+            retain: publish.retain,
+            answer: None,
+        });
+        self.steps.push_back(if is_staged {
+            Step::Stage(incoming)
+        } else {
+            Step::Route(incoming)
+        });
+        Ok(())
+    }
+
+    #[inline]
+    fn route(
+        &mut self,
+        receipt: Receipt,
+        key: &[u8],
+        properties: &[u8],
+        body: &[u8],
+    ) -> Result<(), Failure> {
+        let publish = session::Publish {
+            exchange: self.settings.mqtt.exchange.as_bytes(),
+            routing_key: key,
+            mandatory: receipt.qos > 0 && self.sender.is_v5(),
+            immediate: false,
+            properties,
+            body,
+        };
+        let (channel, client, out) = (
+            channel(&mut self.channels)?,
+            &mut self.client,
+            &mut self.sender,
+        );
+        let result = match (receipt.qos, receipt.token) {
+            (0, _) => channel.publish_unconfirmed(client, &publish, out),
+            (_, ROUTED) => channel.publish(client, &publish, out),
+            (_, token) => {
+                let properties = &message::with_token(properties, token);
+                // The session's expiry starts only when the loss of its connection is noticed.
+                let window_ms =
+                    u64::from(self.expiry_s.saturating_add(600).min(TOKEN_S_MAX)) * 1000;
+                channel.publish_once(
+                    client,
+                    &session::Publish {
+                        properties,
+                        ..publish
+                    },
+                    window_ms,
+                    out,
+                )
+            }
+        };
+        match result {
+            Ok(()) if receipt.qos == 0 => {}
+            Ok(()) => self.sender.await_confirm(receipt),
+            // The progress has this packet id, so only a resend can end the transfer.
+            Err(fault) if receipt.qos == 2 => return Err(fault.into()),
+            Err(fault) => {
+                let reason = self.tolerate(fault.into())?;
+                self.sender.answer(receipt, reason);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the reason of a refusal that does not end the connection.
+    pub(super) fn tolerate(&mut self, failure: Failure) -> Result<Reason, Failure> {
+        let disconnects =
+            self.settings.mqtt.disconnect_on_unauthorized && self.lifecycle != Lifecycle::Handshake;
+        if failure.reason != Reason::NotAuthorized || disconnects {
+            return Err(failure);
+        }
+        if !std::mem::replace(&mut self.publishing.has_logged_refusal, true) {
+            tracing::warn!(
+                connection = self.client.log_name(),
+                text = ?failure.text,
+                "refused a publish or subscription of an MQTT client, which stays connected; a \
+                 refused message is lost. Check the user's permissions"
+            );
+        }
+        failure.note(&self.client);
+        Ok(failure.reason)
+    }
+
+    pub(super) fn stage(&mut self, incoming: &mut Incoming) -> Result<(), Failure> {
+        match self.admit(incoming) {
+            Err(failure) if failure.waits => return Err(failure),
+            Err(failure) => self.plan([Step::Fail(failure)]),
+            Ok(()) => {
+                self.publishing.staged_bytes += incoming.message.bytes();
+                self.publishing.staged.push(std::mem::take(incoming));
+            }
+        }
+        Ok(())
+    }
+
+    fn admit(&mut self, incoming: &mut Incoming) -> Result<(), Failure> {
+        let fits = !incoming.retain || incoming.message.body.len() <= RETAINED_BYTES_MAX;
+        ensure(
+            fits,
+            Reason::PacketTooLarge,
+            "a retained message exceeds 16 MiB",
+        )?;
+        if let Err(fault) = self
+            .client
+            .check_message(&self.settings.mqtt.exchange, &incoming.message)
+        {
+            (incoming.answer, incoming.retain) = (Some(self.tolerate(fault.into())?), false);
+        }
+        let (is_v5, progress, receipt) = (
+            self.sender.is_v5(),
+            &mut self.sender.progress,
+            &mut incoming.receipt,
+        );
+        match progress.received.get(&receipt.id).copied() {
+            _ if receipt.qos < 2 => {}
+            _ if incoming.answer.is_some() => {
+                progress.is_changed |= progress.received.remove(&receipt.id).is_some()
+            }
+            Some(token) => {
+                (receipt.token, incoming.retain) = (token, false);
+                incoming.answer = (token == ROUTED).then_some(Reason::Success);
+            }
+            None => {
+                let fits = !is_v5
+                    || progress.received.len()
+                        < self.publishing.inherited + usize::from(RECEIVE_MAXIMUM);
+                ensure(
+                    fits,
+                    Reason::ReceiveMaximumExceeded,
+                    "too many publishes await their PUBREL",
+                )?;
+                if self.expiry_s > 0 {
+                    self.publishing.last_token += 1;
+                    receipt.token = self.publishing.last_token;
+                }
+                progress.received.insert(receipt.id, receipt.token);
+                progress.is_changed = true;
+            }
+        }
+        Ok(())
+    }
+
+    /// Plans the commit of the progress and of retained messages, and then the staged publishes.
+    pub(super) fn plan_save(&mut self) {
+        let staged = std::mem::take(&mut self.publishing.staged);
+        self.publishing.staged_bytes = 0;
+        let is_changed = std::mem::take(&mut self.sender.progress.is_changed) && self.expiry_s > 0;
+        let retained: Vec<_> = staged
+            .iter()
+            .filter(|it| it.retain)
+            .map(|it| it.message.clone())
+            .collect();
+        if is_changed || !retained.is_empty() {
+            self.is_saving |= is_changed;
+            self.steps.push_back(Step::Save(
+                is_changed.then(|| self.sender.progress.encode()),
+                retained,
+            ));
+        }
+        self.steps
+            .extend(staged.into_iter().map(|it| Step::Route(Box::new(it))));
+    }
+
+    pub(super) fn retained_limits(&self) -> RetainedLimits {
+        let settings = &self.settings.mqtt;
+        RetainedLimits {
+            messages: settings.retained_max_messages,
+            bytes: settings.retained_max_bytes,
+        }
+    }
+
+    pub(super) fn save(
+        &mut self,
+        progress: Option<&[u64]>,
+        retained: &[StoredMessage],
+    ) -> Result<(), Failure> {
+        let (at, missing) = self
+            .client
+            .save_stored(progress, retained, self.retained_limits())?;
+        self.hold_until(at);
+        self.is_saving = false;
+        if let Some(key) = missing
+            && !std::mem::replace(&mut self.publishing.has_logged_limit, true)
+        {
+            tracing::warn!(
+                connection = self.client.log_name(),
+                routing_key = ?key,
+                "the store of retained messages is full; a message is delivered but not retained. \
+                 Remove retained messages, or raise the limits of mqtt.retained_message_store"
+            );
+        }
+        Ok(())
+    }
+
+    pub(super) fn route_staged(&mut self, incoming: &Incoming) -> Result<(), Failure> {
+        let Incoming {
+            message, receipt, ..
+        } = incoming;
+        match incoming.answer {
+            Some(reason) => self.sender.answer(*receipt, reason),
+            None => self.route(
+                *receipt,
+                message.key.as_bytes(),
+                &message.properties,
+                &message.body,
+            )?,
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,188 @@
+//! Encodes everything that the client gets, and keeps the acknowledgements of its publishes in
+//! their order (section 4.6).
+
+mod deliveries;
+
+use std::collections::VecDeque;
+
+use leveret_node::session::{Content, Encoder, Outgoing, Output};
+
+pub(crate) use self::deliveries::Deliveries;
+use crate::failure::Reason;
+use crate::packet::wire::{put_varint, varint_len};
+use crate::packet::{PUBACK, PUBREC, Version};
+use crate::progress::{Progress, ROUTED};
+use crate::subscriptions::Subscriptions;
+
+/// The PUBACK or PUBREC that a publish is owed.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Receipt {
+    /// With QoS 0, nothing is sent.
+    pub qos: u8,
+    pub id: u16,
+    /// The message's token in [`Progress::received`].
+    pub token: u64,
+}
+
+#[derive(Debug)]
+struct Owed {
+    receipt: Receipt,
+    reason: Reason,
+    awaits_confirm: bool,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Sender {
+    pub output: Output,
+    pub version: Version,
+    pub subscriptions: Subscriptions,
+    pub progress: Progress,
+    pub deliveries: Deliveries,
+    /// A queue has refused a message, and the client cannot be told so.
+    pub is_refused: bool,
+    /// The first one awaits its confirm.
+    owed: VecDeque<Owed>,
+    /// The current publish has reached no queue.
+    is_unroutable: bool,
+}
+
+impl Sender {
+    #[inline]
+    pub fn is_v5(&self) -> bool {
+        self.version == Version::V5
+    }
+
+    /// Appends a packet. Only version 5 has the `properties` between `head` and `tail`.
+    pub fn put(&mut self, kind: u8, head: &[u8], properties: &[u8], tail: &[u8]) {
+        let properties = self.is_v5().then_some(properties);
+        let between = properties.map_or(0, |it| varint_len(it.len()) + it.len());
+        let out = self.output.buffer();
+        out.push(kind);
+        put_varint(out, head.len() + between + tail.len());
+        out.extend_from_slice(head);
+        if let Some(properties) = properties {
+            put_varint(out, properties.len());
+            out.extend_from_slice(properties);
+        }
+        out.extend_from_slice(tail);
+    }
+
+    #[inline]
+    pub fn put_ack(&mut self, kind: u8, id: u16, reason: Reason) {
+        let [high, low] = id.to_be_bytes();
+        match reason != Reason::Success && self.is_v5() {
+            true => self
+                .output
+                .buffer()
+                .extend_from_slice(&[kind, 3, high, low, reason as u8]),
+            false => self
+                .output
+                .buffer()
+                .extend_from_slice(&[kind, 2, high, low]),
+        }
+    }
+
+    /// Acknowledges the channel's latest publish once it is confirmed.
+    #[inline]
+    pub fn await_confirm(&mut self, receipt: Receipt) {
+        let reason = match std::mem::take(&mut self.is_unroutable) {
+            true => Reason::NoMatchingSubscribers,
+            false => Reason::Success,
+        };
+        self.owed.push_back(Owed {
+            receipt,
+            reason,
+            awaits_confirm: true,
+        });
+    }
+
+    /// Acknowledges a publish that was not passed on, after the earlier ones.
+    pub fn answer(&mut self, receipt: Receipt, reason: Reason) {
+        self.owed.push_back(Owed {
+            receipt,
+            reason,
+            awaits_confirm: false,
+        });
+        self.send_receipts();
+    }
+
+    /// The number of publishes that are not acknowledged yet.
+    #[inline]
+    pub fn owed(&self) -> usize {
+        self.owed.len()
+    }
+
+    #[inline]
+    fn send_receipts(&mut self) {
+        while let Some(&Owed {
+            receipt,
+            reason,
+            awaits_confirm: false,
+        }) = self.owed.front()
+        {
+            self.owed.pop_front();
+            if receipt.qos > 0 && !self.is_refused {
+                self.put_ack(
+                    if receipt.qos == 1 { PUBACK } else { PUBREC },
+                    receipt.id,
+                    reason,
+                );
+            }
+        }
+    }
+
+    #[inline]
+    fn complete(&mut self, is_accepted: bool) {
+        let Some(owed) = self.owed.front_mut() else {
+            return;
+        };
+        owed.awaits_confirm = false;
+        let Receipt { qos, id, token } = owed.receipt;
+        let is_open = qos == 2 && self.progress.received.get(&id) == Some(&token);
+        if is_accepted {
+            self.progress
+                .received
+                .extend(is_open.then_some((id, ROUTED)));
+        } else if self.version == Version::V5 && token == ROUTED {
+            owed.reason = Reason::QuotaExceeded;
+            if is_open {
+                self.progress.received.remove(&id);
+            }
+        } else {
+            // A resend with its token reaches only the queues that lack the message.
+            self.is_refused |= qos > 0;
+        }
+        self.send_receipts();
+    }
+
+    /// Frees the buffers that are empty.
+    pub fn free(&mut self) {
+        self.output.free();
+        self.owed.shrink_to_fit();
+        self.deliveries.free();
+    }
+}
+
+impl Encoder for Sender {
+    #[inline]
+    fn is_full(&self) -> bool {
+        self.output.is_full() || self.deliveries.is_full()
+    }
+
+    #[inline]
+    fn deliver(&mut self, outgoing: &Outgoing<'_>) {
+        self.accept(outgoing);
+    }
+
+    fn confirm(&mut self, _: u16, first: u64, last: u64) {
+        (first..=last).for_each(|_| self.complete(true));
+    }
+
+    fn reject(&mut self, _: u16, first: u64, last: u64) {
+        (first..=last).for_each(|_| self.complete(false));
+    }
+
+    fn unroutable(&mut self, _: u16, _: &str, _: Content<'_>) {
+        self.is_unroutable = true;
+    }
+}
