@@ -165,6 +165,19 @@ def test_acks_beside_a_large_message_settle_each_message_once(cluster_of):
     until(lambda: [row["messages"] for row in rows(node, "list_queues", "messages")] == [0, 0], "the queues are empty")
 
 
+def test_fanout_is_stored_as_often_with_many_workers_as_with_one(launch, tmp_path):
+    def copies(workers):
+        with launch(f"node{workers}", **{"leveret.worker_threads": workers}).start() as node:
+            fanout(node, tmp_path, 100)
+            channel = channel_of(node)
+            channel.publish("amq.fanout", "", b"the body of the fanout", delivery_mode=2)
+            channel.settled()
+            node.kill()
+            return sum(file.read_bytes().count(b"the body of the fanout") for file in node.data_dir.glob("journal/*.journal"))
+
+    assert copies(1) == copies(32) == 4
+
+
 def test_small_changes_do_not_rewrite_large_metadata(launch, tmp_path):
     """With 20,000 bindings, a checkpoint is due every seventh interval."""
     with launch("node", **{"journal.checkpoint_interval_ms": 300}).start() as node:
