@@ -1,5 +1,7 @@
 //! Tests three-node Raft groups over loopback: pipelining, large entries, failover and snapshots.
 
+#[path = "network/clock.rs"]
+mod clock;
 mod common;
 mod nodes;
 #[path = "network/quiet.rs"]
@@ -11,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use clock::Clock;
 use common::{Remember, open, sim};
 use futures_util::{StreamExt, stream};
 use leveret_cluster::peers::{Handlers, Inbound, Peers};
@@ -188,8 +191,9 @@ async fn propose(group: &Group, term: Term, data: &[u8]) {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn entries_arrive_in_order_whole_and_once() {
+    let _clock = Clock::start();
     let (cluster, _) = Cluster::of(3).await;
     let mut expected = Vec::new();
     for group in 0..GROUPS.len() {
@@ -235,6 +239,7 @@ async fn spare_follower_gets_sparse_entries_in_rounds() {
 async fn assert_spare_follower_batches(gap: Duration) {
     const ENTRIES: usize = 200;
     const STEP: Duration = Duration::from_micros(500);
+    let mut clock = Clock::start();
     let (cluster, _) = Cluster::of(3).await;
     let (leader, term) = cluster.led(1).await;
     let operations = || {
@@ -243,9 +248,8 @@ async fn assert_spare_follower_batches(gap: Duration) {
         let counts = followers.map(|node| node.disk.operations());
         counts.collect::<Vec<u64>>()
     };
-    tokio::time::pause();
-    // A running blocking task keeps the paused clock from jumping. Its ticks let a commit that
-    // waits for a timer go on.
+    clock.hold();
+    // These ticks let a commit that waits for a timer go on.
     let (tick, mut ticks) = mpsc::channel(1);
     tokio::task::spawn_blocking(move || {
         while !tick.is_closed() {
@@ -264,7 +268,7 @@ async fn assert_spare_follower_batches(gap: Duration) {
         }
         tokio::time::advance(gap).await;
     }
-    tokio::time::resume();
+    clock.resume();
     drop(ticks);
     cluster.agreed(1, ENTRIES).await;
     let after = operations();
@@ -278,8 +282,9 @@ async fn assert_spare_follower_batches(gap: Duration) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn survivors_elect_new_leader() {
+    let _clock = Clock::start();
     let (mut cluster, _) = Cluster::of(3).await;
     let (leader, term) = cluster.led(0).await;
     propose(&leader, term, b"first").await;
@@ -309,8 +314,9 @@ async fn survivors_elect_new_leader() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_new_member_gets_a_snapshot_in_chunks() {
+    let _clock = Clock::start();
     let (mut cluster, mut later) = Cluster::of(2).await;
     for node in &cluster.nodes {
         until("both are up", || {

@@ -49,7 +49,7 @@ struct Idle {
     cluster: Cluster,
     leader: Group,
     term: Term,
-    _clock: std::sync::mpsc::Sender<()>,
+    clock: Clock,
 }
 
 /// Advances the clock, and lets the nodes exchange their frames after each step.
@@ -65,6 +65,7 @@ async fn pass(ms: u64) {
 impl Idle {
     /// Returns once openraft's own leases would have expired in a quiet group.
     async fn at(version: Version) -> Idle {
+        let clock = Clock::start();
         let (cluster, _) = Cluster::of(3).await;
         let (leader, term) = cluster.led(1).await;
         propose(&leader, term, b"first").await;
@@ -72,10 +73,7 @@ impl Idle {
             leader.figures().lags.iter().all(|(_, lag)| *lag == 0)
         })
         .await;
-        tokio::time::pause();
-        // A running blocking task keeps the paused clock from jumping.
-        let (_clock, ended) = std::sync::mpsc::channel();
-        tokio::task::spawn_blocking(move || ended.recv());
+        clock.hold();
         for node in &cluster.nodes {
             node.peers.set_data_version(version);
         }
@@ -84,7 +82,7 @@ impl Idle {
             cluster,
             leader,
             term,
-            _clock,
+            clock,
         }
     }
 
@@ -137,7 +135,7 @@ impl Idle {
 
 #[tokio::test]
 async fn quiet_group_keeps_its_lease_without_heartbeats_and_commits_in_order() {
-    let idle = Idle::at(V6).await;
+    let mut idle = Idle::at(V6).await;
     assert!(!idle.sends_heartbeats().await);
     assert!(idle.leader.quorum_age().unwrap() < LEADER_LEASE);
     for member in idle.members() {
@@ -145,7 +143,7 @@ async fn quiet_group_keeps_its_lease_without_heartbeats_and_commits_in_order() {
         assert!(!idle.grants_pre_vote(member).await);
         assert!(!member.vote(idle.candidacy()).await.unwrap().vote_granted);
     }
-    tokio::time::resume();
+    idle.clock.resume();
     let second = begin(&idle.leader, idle.term, b"second").await;
     propose(&idle.leader, idle.term, b"third").await;
     assert!(second.await.unwrap());
@@ -164,7 +162,7 @@ async fn no_group_is_quiet_before_the_upgrade_is_finalized() {
 
 #[tokio::test]
 async fn leader_lease_ends_before_a_quiet_follower_votes() {
-    let idle = Idle::at(V6).await;
+    let mut idle = Idle::at(V6).await;
     idle.disconnect(&idle.leader).await;
     pass(500).await;
     assert!(idle.leader.quorum_age().unwrap() >= LEADER_LEASE);
@@ -175,7 +173,7 @@ async fn leader_lease_ends_before_a_quiet_follower_votes() {
         "an expired lease was extended"
     );
     assert!(idle.grants_pre_vote(idle.follower()).await);
-    tokio::time::resume();
+    idle.clock.resume();
     let leads = |it: &Group| matches!(it.role(), Role::Leading { term, .. } if term > idle.term);
     until("the timers elect a leader", || idle.members().any(leads)).await;
 }
@@ -194,12 +192,16 @@ async fn follower_refuses_an_offer_for_another_log_or_during_a_vote() {
 }
 
 #[tokio::test]
-async fn lost_member_and_membership_change_wake_a_quiet_leader() {
-    let idle = Idle::at(V6).await;
-    tokio::time::resume();
+async fn membership_change_wakes_a_quiet_leader() {
+    let mut idle = Idle::at(V6).await;
+    idle.clock.resume();
     soon(idle.leader.add_learner(member_id(4, 0)))
         .await
         .unwrap();
+}
+
+#[tokio::test]
+async fn lost_member_wakes_a_quiet_leader() {
     let idle = Idle::at(V6).await;
     idle.disconnect(idle.follower()).await;
     assert!(idle.sends_heartbeats().await);
