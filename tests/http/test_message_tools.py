@@ -255,11 +255,15 @@ def test_streams_delays_retries_and_stuck_letters_are_reached(nodes, queue, chan
 
 
 @one_node
-def test_move_passes_a_deduplication_window(queue):
-    source, other = queue(deduplication_window=10**7).fill("a", message_id="once"), queue()
+def test_move_passes_a_deduplication_window(api, queue, channel):
+    source, other = queue(), queue()
+    api.put(f"/policies/%2F/{source.name}", {"pattern": source.name, "definition": {"deduplication-window": 10**7}})
+    for _ in range(2):
+        channel.basic_publish("", source.name, "a", pika.BasicProperties(message_id="once"))
     source.job("move", other)
     other.job("move", source)
     assert (source.bodies(), other.bodies()) == (["a"], [])
+    api.delete(f"/policies/%2F/{source.name}")
 
 
 @one_node
