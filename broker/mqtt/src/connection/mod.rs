@@ -27,6 +27,7 @@ use crate::failure::{Failure, Reason, ensure};
 use crate::packet::properties::{self, REASON_STRING, Value};
 use crate::packet::{self, Packet, wire};
 use crate::sender::Sender;
+use crate::subscriptions::Source;
 
 /// The number of the session's only channel.
 const CHANNEL: u16 = 1;
@@ -257,12 +258,16 @@ impl Connection {
     fn handle_event(&mut self, event: Event) -> Result<(), Failure> {
         match event {
             Event::Close(text) => return Err(Failure::forced(text)),
-            Event::ConsumerCancelled { .. } => {
-                // A clean start through another connection deletes the queue.
-                self.check_claim()?;
-                return Err(
-                    Reason::AdministrativeAction.because("the queue of a subscription was deleted")
-                );
+            Event::ConsumerCancelled { handle } => {
+                let (_, _, index) = SessionChannel::split_handle(handle);
+                if let Some(tag) =
+                    channel(&mut self.channels)?.cancel_by_broker(&self.client, index)
+                {
+                    let queue = self.queue_of(&Source::of_tag(&tag)).clone();
+                    self.steps
+                        .push_back(Step::Cancelled(queue, self.client.polled_ms()));
+                    self.client.outbox().wake();
+                }
             }
             Event::Blocked(reason) => {
                 self.has_alarm = reason.is_some();

@@ -1,13 +1,13 @@
 //! Runs the work of packets that need several requests, or a commit of the metadata.
 
-use leveret_node::session::{Location, generations};
-use leveret_topology::StoredMessage;
+use leveret_node::session::{Location, ProtocolConnection, generations};
+use leveret_topology::{Name, StoredMessage};
 
 use super::connect::Connecting;
 use super::publish::Incoming;
 use super::subscribe::Change;
 use super::{Connection, channel};
-use crate::failure::Failure;
+use crate::failure::{Failure, Reason};
 
 /// At most one request to the session. A step that has to wait runs again from its start.
 pub(super) enum Step {
@@ -23,6 +23,8 @@ pub(super) enum Step {
     Save(Option<Vec<u64>>, Vec<StoredMessage>),
     Route(Box<Incoming>),
     Subscription(Change),
+    /// Ends the connection, whose consumer of this queue was cancelled at this time.
+    Cancelled(Name, u64),
     ReleaseChannel,
     /// Releases the stored session, and closes the connection.
     Leave,
@@ -95,6 +97,13 @@ impl Connection {
             Step::Save(progress, retained) => self.save(progress.as_deref(), retained)?,
             Step::Route(incoming) => self.route_staged(incoming)?,
             Step::Subscription(change) => return self.change_subscription(change),
+            Step::Cancelled(queue, since_ms) => {
+                self.client.await_deletion(queue, *since_ms)?;
+                self.check_claim()?;
+                return Err(
+                    Reason::AdministrativeAction.because("the queue of a subscription was deleted")
+                );
+            }
             Step::ReleaseChannel => {
                 self.client
                     .send_confirms(&mut self.channels, &mut self.sender);
@@ -104,7 +113,7 @@ impl Connection {
                 let at = self.client.leave_stored()?;
                 self.hold_until(at);
                 self.client.end_request();
-                leveret_node::session::ProtocolConnection::release(self);
+                self.release();
             }
             Step::Fail(failure) => self.fail(failure),
         }

@@ -349,7 +349,7 @@ impl Connection {
         }
     }
 
-    fn queue_of<'a>(&'a self, source: &'a Source) -> &'a Name {
+    pub(super) fn queue_of<'a>(&'a self, source: &'a Source) -> &'a Name {
         match source {
             Source::Own(index) => &self.subscribing.queues[*index],
             Source::Shared(queue) => queue,

@@ -56,7 +56,7 @@ impl Sessions {
             keeper.proposals.retain(|reply| !reply.is_answered());
             let may_act = keeper.proposals.is_empty()
                 && self.metadata.metadata_is_current(self.base.now_ms())
-                && self.base.store.journal().has_room(0);
+                && self.base.store.journal().has_last_room(0);
             if may_act {
                 keeper.step();
             }
@@ -88,7 +88,7 @@ impl Keeper {
                 self.propose(&vhost, &id, &change);
             }
         }
-        if leads {
+        if leads && self.parts.base.store.journal().has_room(0) {
             self.publish_wills();
         }
         for (will, commits) in std::mem::take(&mut self.wills) {

@@ -192,6 +192,15 @@ impl ClientSession {
         }
     }
 
+    /// Waits until this node knows that a queue is deleted, and so whether a claim was the cause.
+    /// The queue's leader may have cancelled a consumer before. Gives up 5 s after `since_ms`.
+    pub fn await_deletion(&mut self, queue: &str, since_ms: u64) -> Result<(), Fault> {
+        match self.now_ms < since_ms + HANDOVER_TIMEOUT_MS && self.known_queue(queue).is_some() {
+            true => Err(self.retry_soon()),
+            false => Ok(()),
+        }
+    }
+
     /// Checks that the user may publish a message, which is a precondition of retaining it.
     pub fn check_message(&mut self, exchange: &str, message: &StoredMessage) -> Result<(), Fault> {
         self.check_body_size(message.body.len() as u64)?;
