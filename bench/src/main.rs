@@ -29,6 +29,7 @@ mod flags;
 mod fleet;
 mod integrity;
 mod load;
+mod mqtt;
 mod net;
 mod relay;
 mod rpc;
@@ -82,7 +83,7 @@ fn run(command: &str, flags: Flags) -> error::Result<bool> {
         "run" | "rpc" | "idle" | "backlog" | "churn" | "soak" | "fleet" => {
             stop::listen(Second::Exits)?
         }
-        "amqp10" => stop::listen(Second::Exits)?,
+        "amqp10" | "mqtt" | "mqtt-sessions" => stop::listen(Second::Exits)?,
         // Brokers that it has started are not left behind.
         "compare" => stop::listen(Second::Hurries)?,
         _ => {}
@@ -92,6 +93,8 @@ fn run(command: &str, flags: Flags) -> error::Result<bool> {
         "rpc" => scenario::rpc(flags),
         "idle" => scenario::idle(flags),
         "amqp10" => amqp10::amqp10(flags),
+        "mqtt" => mqtt::rate(flags),
+        "mqtt-sessions" => mqtt::sessions(flags),
         "backlog" => scenario::backlog(flags),
         "compare" => compare::compare(flags),
         "limit" => compare::limit(flags),

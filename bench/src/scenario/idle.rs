@@ -143,7 +143,7 @@ fn hold(broker: &Broker, hold_s: f64) -> (Memory, f64, f64) {
 }
 
 /// Many connections need many descriptors; what the system does not give shows as an error later.
-fn raise_descriptor_limit() {
+pub fn raise_descriptor_limit() {
     use rustix::process::{Resource, getrlimit, setrlimit};
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;

@@ -9,6 +9,6 @@ mod run;
 
 pub use backlog::backlog;
 pub use churn::churn;
-pub use idle::idle;
+pub use idle::{idle, raise_descriptor_limit};
 pub use rpc::rpc;
 pub use run::{Common, run};
