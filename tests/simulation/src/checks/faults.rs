@@ -9,7 +9,7 @@ pub(crate) struct Faults {
     pub(super) disturbances: Vec<Disturbance>,
     /// Whether storage of this kind may have lost data since a time.
     pub(super) may_have_lost: Box<dyn Fn(Stored, u64) -> bool>,
-    pub(super) may_have_wrong_time: bool,
+    pub(crate) may_have_wrong_time: bool,
     /// The run began with a standalone node.
     pub(super) is_standalone: bool,
 }

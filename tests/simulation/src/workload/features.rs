@@ -54,6 +54,7 @@ features! {
     MessageDeletes = "deletes of chosen messages",
     MessageSearches = "message searches",
     Metadata = "declares, binds and deletes",
+    Mqtt = "MQTT clients",
     NoConfirms = "publishes without confirms",
     NonDurableQueues = "non-durable queues",
     Policies = "policies",
@@ -87,7 +88,7 @@ impl Feature {
             DeduplicationExchanges | DeduplicationHeaders | DeduplicationWindows => 5,
             MessageDeletes | MessageSearches => 6,
             DelayedRetry | Delays => 5,
-            Amqp10 => 6,
+            Amqp10 | Mqtt => 6,
             _ => 1,
         }
     }

@@ -14,6 +14,8 @@ mod draw;
 mod features;
 mod metadata;
 mod methods;
+mod mqtt;
+mod mqtt_link;
 mod publisher;
 mod recovery;
 mod replies;
@@ -57,6 +59,7 @@ pub(crate) struct Workload {
     random: RefCell<Random>,
     history: RefCell<History>,
     metadata: Rc<Metadata>,
+    mqtt: mqtt::Mqtt,
     /// The queues that must be gone at the end, each with the storage that its deletion relies on.
     temporary_queues: RefCell<Vec<(String, Option<Stored>)>>,
     /// The routes that a client is declaring again.
@@ -84,6 +87,7 @@ impl Workload {
             random: RefCell::new(random.fork()),
             history: RefCell::default(),
             metadata: Rc::default(),
+            mqtt: Default::default(),
             temporary_queues: RefCell::default(),
             repairs: RefCell::default(),
         })
@@ -135,6 +139,9 @@ impl Workload {
         clients.push(world.spawn(diagnosis::run(cx.clone())));
         if cx.uses(Feature::Metadata, 1) {
             clients.push(world.spawn(self.metadata.clone().run(cx.clone())));
+        }
+        if cx.uses(Feature::Mqtt, 2) {
+            clients.push(world.spawn(mqtt::Mqtt::run(cx.clone())));
         }
         if cx.uses(Feature::ReplyQueues, 1) {
             clients.extend((0..2).map(|_| world.spawn(replies::run(cx.clone()))));

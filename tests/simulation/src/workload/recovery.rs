@@ -31,6 +31,7 @@ pub(super) async fn verify(cx: &Context) {
     join_all(pairs.map(|(node, route)| await_confirm(cx, node, route))).await;
     await_messages(cx).await;
     cx.workload.metadata.verify(cx).await;
+    cx.workload.mqtt.verify(cx).await;
     let lengths = await_empty_queues(cx).await;
     judge(cx, |checker| {
         checker
