@@ -11,6 +11,7 @@ import time
 import pytest
 import stored_amqp10
 import stored_delays
+import stored_mqtt
 import stored_pause
 import stored_rabbitmq_4
 from harness.cluster import equal_mirrors
@@ -210,6 +211,7 @@ def test_stored_data_opens_whole_and_takes_new_messages(unpack, version, fixture
         if (power_cut and not queue["durable"]) or time.time() > queue.get("expires_s", float("inf")):
             queue["messages"] = []
 
+    stored_mqtt.listen(nodes)
     nodes.start()
     check_definitions(nodes, expected)
     check_logins(nodes, expected)
@@ -218,6 +220,7 @@ def test_stored_data_opens_whole_and_takes_new_messages(unpack, version, fixture
         stored_amqp10.check(nodes, expected["amqp10"])
     if "delays" in expected:
         stored_delays.check(nodes, expected["delays"])
+    stored_mqtt.check(nodes, expected.get("mqtt_sessions", []))
     stored_pause.check(nodes, expected.get("paused_queues", []))
     stored_rabbitmq_4.check(nodes, expected.get("rabbitmq_4_queues", []))
     if "deduplication_keys" in expected:

@@ -22,6 +22,7 @@ from typing import Any
 import methods
 import stored_amqp10
 import stored_delays
+import stored_mqtt
 import stored_pause
 import stored_rabbitmq_4
 from harness.cluster import ctl, equal_mirrors, name_of
@@ -350,6 +351,7 @@ class Writer:
         write_keys(self.nodes, KEYS[0])
         stored_delays.write(self.nodes)
         stored_amqp10.write(self.nodes)
+        stored_mqtt.write(self.nodes, KEYS[0])
         self.messages()
         entry = self.publish("returned")
         for _ in range(2):
@@ -374,6 +376,7 @@ class Writer:
         write_keys(self.nodes, KEYS[1])
         stored_rabbitmq_4.write(self.nodes, KEYS[1])
         stored_pause.write(self.nodes, KEYS[1])
+        stored_mqtt.write(self.nodes, KEYS[1])
         stored_delays.write(self.nodes)
         # It is larger than a segment.
         self.publish("large", 1_200_000)
@@ -404,6 +407,7 @@ class Writer:
             "deduplication_keys": KEYS,
             "rabbitmq_4_queues": KEYS,
             "paused_queues": KEYS,
+            "mqtt_sessions": KEYS,
             "amqp10": stored_amqp10.BARE.hex(),
             "delays": stored_delays.expected(self.started_s),
             "members": {queue: self.members(queue) for queue in ("one-replica", "three-replicas") if self.clustered},
@@ -433,6 +437,7 @@ def write_folders(binary: str, folder: Path, count: int, killed: bool) -> Json:
         nodes.start()
 
     try:
+        stored_mqtt.listen(nodes)
         writer = Writer(nodes)
         start(100, "rabbitmq-4")
         stored_rabbitmq_4.write(nodes, KEYS[0])

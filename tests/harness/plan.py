@@ -40,7 +40,7 @@ BROKER_WORKERS = 4
 GATE_PROGRAMS = {
     "settings": ["openssl"],
     "crash": ["strace"],
-    "protocols": ["rhea", "openssl", "chromium", "slapd"],
+    "protocols": ["mosquitto_pub", "mosquitto_sub", "rhea", "openssl", "chromium", "slapd"],
     "cluster": ["openssl", "ip", "curl", "faketime"],
     "http": ["openssl", "chromium", "slapd"],
     "partition": ["ip"],
