@@ -247,6 +247,8 @@ def test_permissions_cover_wills_retained_messages_and_sessions(launch):
         assert [MqttWire(node, "owner", login=login).code, MqttWire(node, "device", login=login, will=Will("private")).code] == [0x87] * 2
         device = MqttWire(node, "device", login=login).subscribe("private", code=0x87).subscribe("$share/g/private", code=0x87)
         assert [device.publish("private", b"forged", qos, retain=True) for qos in (1, 2)] == [0x87] * 2
+        for client_id, topic, code in ("|", "private", 0x87), ("v1.2", "v1.2/a", 0x10):
+            assert MqttWire(node, client_id, login=login).publish(topic, b"") == code
         device.subscribe("device/#")
         for body in "fits", "beyond":
             device.publish(f"device/{body}", body.encode(), retain=True)

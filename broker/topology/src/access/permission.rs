@@ -136,13 +136,19 @@ impl TopicPattern {
 
     /// Whether the routing key matches after variable expansion. As in RabbitMQ, values are
     /// substituted in order and without escaping. A pattern that becomes invalid matches nothing.
+    /// Only `client_id` is escaped, because the client chooses it.
     pub fn is_match(&self, routing_key: &str, variables: &[(&str, &str)]) -> bool {
         if !self.has_variables {
             return self.pattern.is_match(routing_key);
         }
         let mut source = self.pattern.source().to_owned();
         for (name, value) in variables {
-            source = source.replace(&format!("{{{name}}}"), value);
+            let value = match *name {
+                // A dot in an MQTT topic is a slash in its routing key.
+                "client_id" => fancy_regex::escape(value).replace(r"\.", "[./]"),
+                _ => (*value).to_owned(),
+            };
+            source = source.replace(&format!("{{{name}}}"), &value);
         }
         if source.is_empty() {
             return routing_key.is_empty();
