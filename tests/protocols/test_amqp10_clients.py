@@ -17,6 +17,8 @@ from harness.paths import ROOT
 from harness.programs import node_modules
 from proton import Endpoint
 from proton.utils import ConnectionClosed, LinkDetached
+from rabbitmq_amqp_python_client.qpid.proton import ConnectionException
+from rabbitmq_amqp_python_client.qpid.proton.utils import SendException
 
 KEY = b"0123456789abcdef0123456789abcdef"
 
@@ -60,7 +62,9 @@ def test_rabbitmq_client_uses_the_features_of_version_4_2(shared, name):
         for subject in "abc":
             assert publisher.publish(rabbitmq.Message(body=b"x", subject=subject)).remote_state == rabbitmq.OutcomeState.ACCEPTED
         management.unbind(binding)
-        assert publisher.publish(rabbitmq.Message(body=b"x")).remote_state == rabbitmq.OutcomeState.RELEASED
+        with pytest.raises(SendException) as unrouted:
+            publisher.publish(rabbitmq.Message(body=b"x"))
+        assert unrouted.value.state == rabbitmq.OutcomeState.RELEASED
         assert management.queue_info(name).message_count == 3
         for wanted, given in ("b", {"sql": "p.subject > 'a'"}), ("c", {"message_properties": rabbitmq.MessageProperties(subject="c")}):
             options = rabbitmq.StreamConsumerOptions(rabbitmq.OffsetSpecification.first, rabbitmq.StreamFilterOptions(**given))
@@ -71,6 +75,11 @@ def test_rabbitmq_client_uses_the_features_of_version_4_2(shared, name):
         connection.publisher(replies.address).publish(rabbitmq.Message(body=b"x", subject="reply"))
         with pytest.raises(LookupError, match=r"^reply$"):
             replies.run()
+
+
+def test_rabbitmq_client_gives_up_on_a_missing_virtual_host(shared):
+    with pytest.raises(ConnectionException):
+        rabbitmq.Environment(uri=shared.url("missing")).connection().dial()
 
 
 def encoded(value):

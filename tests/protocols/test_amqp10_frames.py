@@ -136,8 +136,8 @@ def test_login_is_required_and_bounded(shared):
             assert (raw.next(a.SASL_OUTCOME)[1][0], raw.input.read()) == (1, b"")
     with Raw(shared, a.AMQP_HEADER) as raw:
         assert raw.input.read() == a.SASL_HEADER
-    with Raw(shared, a.LOGIN + frame(a.OPEN, "raw", "vhost:missing")) as raw:
-        assert raw.error() == (a.CLOSE, "amqp:not-allowed")
+    with Raw(shared, a.LOGIN + frame(a.OPEN, "raw", None, 511)) as raw:
+        assert raw.error() == (a.CLOSE, "amqp:invalid-field")
 
 
 def test_mutated_conversations_leave_the_broker_serving(node):

@@ -11,6 +11,7 @@ pub const HANDLE_IN_USE: &str = "amqp:session:handle-in-use";
 pub const ILLEGAL_STATE: &str = "amqp:illegal-state";
 pub const INVALID_FIELD: &str = "amqp:invalid-field";
 pub const LIMIT_EXCEEDED: &str = "amqp:resource-limit-exceeded";
+pub const NOT_ALLOWED: &str = "amqp:not-allowed";
 pub const NOT_IMPLEMENTED: &str = "amqp:not-implemented";
 pub const RESOURCE_DELETED: &str = "amqp:resource-deleted";
 pub const SIZE_EXCEEDED: &str = "amqp:link:message-size-exceeded";
@@ -111,7 +112,7 @@ impl From<Fault> for Error {
             ReplyCode::AccessRefused => (Scope::Link, UNAUTHORIZED),
             ReplyCode::NotFound => (Scope::Link, "amqp:not-found"),
             ReplyCode::ResourceLocked => (Scope::Link, "amqp:resource-locked"),
-            ReplyCode::NotAllowed => (Scope::Link, "amqp:not-allowed"),
+            ReplyCode::NotAllowed => (Scope::Link, NOT_ALLOWED),
             ReplyCode::NotImplemented => (Scope::Link, NOT_IMPLEMENTED),
             _ if fault.text.starts_with("user_id property") => (Scope::Link, UNAUTHORIZED),
             _ => (Scope::Link, "amqp:precondition-failed"),

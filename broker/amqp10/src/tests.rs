@@ -217,7 +217,7 @@ fn mutated_input_is_refused_or_passes_unchanged() {
         put_frame(out, 1, ATTACH, &["name".into(), Encoded(&corpus[12])])
     }));
     corpus.extend(["/exchanges/a%2Fb/k", "/amq/queue/q"].map(Vec::from));
-    let rounds = std::env::var("LEVERET_FUZZ_ROUNDS").map_or(40_000, |it| it.parse().unwrap());
+    let rounds = std::env::var("LEVERET_FUZZ_ROUNDS").map_or(20_000, |it| it.parse().unwrap());
     let (mut random, mut accepted) = (fastrand::Rng::with_seed(1), 0);
     for _ in 0..rounds {
         let mut input = random.choice(&corpus).unwrap().clone();

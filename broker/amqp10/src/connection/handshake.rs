@@ -13,7 +13,7 @@ use leveret_node::session::{
 use leveret_topology::{Name, RABBITMQ_4_VERSION, arguments_to_json};
 
 use super::{Connection, Phase};
-use crate::error::{Error, FORCED, INVALID_FIELD, Result, UNAUTHORIZED};
+use crate::error::{Error, FORCED, INVALID_FIELD, NOT_ALLOWED, Result, UNAUTHORIZED};
 use crate::message::table::to_table;
 
 /// The smallest maximum frame size that the standard allows.
@@ -218,6 +218,9 @@ impl Connection {
         self.release();
         match self.phase {
             Phase::Running => {}
+            // RabbitMQ refuses a virtual host or a connection beyond a limit without a frame. Its
+            // Python client would answer a close by reconnecting forever.
+            Phase::Open if error.condition == NOT_ALLOWED => return self.phase = Phase::Closed,
             Phase::Open => {
                 // This property tells a client that a close follows.
                 let failed = encode::map([(
