@@ -1,4 +1,4 @@
-//! Trace events for each leader and applied entry. The simulation checks Raft's safety with them.
+//! Trace events for votes, leaders and applied entries. The simulation checks Raft's safety with them.
 
 use super::types::{Body, Entry, MemberId, Vote};
 use crate::GroupId;
@@ -10,6 +10,12 @@ pub(super) fn voted(group: GroupId, vote: &Vote) {
         let (term, member) = (vote.leader_id.term, vote.leader_id.voted_for);
         tracing::trace!(target: TARGET, group, member, term, "accepted a leader");
     }
+}
+
+/// Raft was told that `vote` is on disk or, with `is_read`, has read it.
+pub(super) fn stored_vote(group: GroupId, vote: &Vote, is_read: bool) {
+    let (term, member) = (vote.leader_id.term, vote.leader_id.voted_for);
+    tracing::trace!(target: TARGET, group, member, term, is_read, "stored vote");
 }
 
 pub(super) fn applying(group: GroupId, member: MemberId, entries: &[Entry]) {

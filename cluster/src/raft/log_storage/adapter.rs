@@ -162,7 +162,8 @@ impl<R: AsyncRuntime> RaftLogReader<Types<R>> for LogStorage<R> {
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        Ok(self.log.with_index(LogIndex::vote))
+        let vote = self.log.with_index(LogIndex::vote);
+        Ok(vote.inspect(|vote| history::stored_vote(self.log.group, vote, true)))
     }
 
     async fn limited_get_log_entries(
@@ -223,9 +224,10 @@ impl<R: AsyncRuntime> RaftLogStorage<Types<R>> for LogStorage<R> {
             });
             self.log.flushes.push(location, Wait::Durable, flushed);
         }
-        waits
-            .await
-            .unwrap_or_else(|_| Err(io::Error::other("the journal is closed")))
+        let flushed = waits.await;
+        flushed.unwrap_or_else(|_| Err(io::Error::other("the journal is closed")))?;
+        history::stored_vote(self.log.group, vote, false);
+        Ok(())
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {

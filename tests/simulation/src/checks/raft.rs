@@ -1,4 +1,4 @@
-//! Raft's safety: a term has one leader, and all nodes apply the same entry at an index.
+//! Raft's safety: votes last, a term has one leader, and all nodes apply the same entry at an index.
 //!
 //! Clients notice a violation only if it happens to hit one of their messages. These checks
 //! therefore read the trace events that the nodes emit when they store a vote or apply an entry.
@@ -7,6 +7,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use leveret_cluster::is_durable;
 use leveret_cluster::raft::types::generation_of;
 use tracing::Event;
 use tracing::field::{Field, Visit};
@@ -24,6 +25,9 @@ thread_local! {
 pub(crate) fn observe(node: NodeId, event: &Event<'_>) -> Checked {
     let mut report = Report::default();
     event.record(&mut report);
+    if report.is_read == Some(false) {
+        crate::trace::reached("branch: a node saves a vote");
+    }
     FACTS.with_borrow_mut(|facts| facts.add(node, &report))
 }
 
@@ -40,6 +44,8 @@ struct Report {
     term: u64,
     index: Option<u64>,
     checksum: u64,
+    /// Set if the report is of a vote for `member`, which the node has saved or read.
+    is_read: Option<bool>,
 }
 
 impl Visit for Report {
@@ -54,6 +60,10 @@ impl Visit for Report {
         }
     }
 
+    fn record_bool(&mut self, _: &Field, value: bool) {
+        self.is_read = Some(value);
+    }
+
     fn record_debug(&mut self, _: &Field, _: &dyn fmt::Debug) {}
 }
 
@@ -61,6 +71,7 @@ impl Visit for Report {
 enum Subject {
     LeaderOfTerm(u64),
     EntryAtIndex(u64),
+    VoteOf(NodeId),
 }
 
 #[derive(Debug)]
@@ -77,6 +88,9 @@ struct Facts(BTreeMap<(u64, u32, Subject), Fact>);
 
 impl Facts {
     fn add(&mut self, node: NodeId, report: &Report) -> Checked {
+        if let Some(is_read) = report.is_read {
+            return self.add_vote(node, report, is_read);
+        }
         let term = report.term;
         let (subject, value, check) = match report.index {
             Some(index) => (
@@ -103,6 +117,28 @@ impl Facts {
             });
         }
         fact.witnesses.insert(node);
+        Ok(())
+    }
+
+    fn add_vote(&mut self, node: NodeId, report: &Report, is_read: bool) -> Checked {
+        let key = (
+            report.group,
+            generation_of(report.member),
+            Subject::VoteOf(node),
+        );
+        if !is_read && is_durable(report.group as u32) {
+            let vote = Fact {
+                term: report.term,
+                value: report.member,
+                witnesses: [node].into(),
+            };
+            self.0.insert(key, vote);
+        } else if let Some(saved) = self.0.get(&key).filter(|it| it.term > report.term) {
+            return Err(Violation {
+                check: "a node forgets its vote",
+                detail: format!("{report:?} on n{node} follows {saved:?}"),
+            });
+        }
         Ok(())
     }
 
