@@ -14,6 +14,7 @@ use crate::host::Hardware;
 use crate::kernel::os::entropy;
 use crate::kernel::{self, Process};
 
+const OUTLIER_MS: u64 = 40;
 const STALL_POLL_MS: u64 = 20;
 /// A node stops after 20 s without a completed write. It may have waited for an earlier sync too.
 const FATAL_STALL_MS: u64 = 15_000;
@@ -44,8 +45,14 @@ impl TimedDisk {
 
     fn sync(&self, operation: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let (longest, start) = (self.0.lock().sync_ms, kernel::now_ms());
+        // An outlier lets the syncs of other files overtake this one.
+        let outlier_ms = if entropy().is_multiple_of(50) {
+            entropy() % OUTLIER_MS
+        } else {
+            0
+        };
         kernel::block_on(async {
-            kernel::sleep(longest - entropy() % (longest.div_ceil(2) + 1)).await;
+            kernel::sleep(outlier_ms + longest - entropy() % (longest.div_ceil(2) + 1)).await;
             while self.0.lock().stalls > 0 {
                 self.0.lock().has_disk_failed |= kernel::now_ms() - start > FATAL_STALL_MS;
                 kernel::sleep(STALL_POLL_MS).await;

@@ -39,7 +39,7 @@ pub(crate) fn run(seed: u64, options: Options) -> ! {
         let mut plan = Plan::draw(&mut random);
         let operator = Operator::draw(&mut random.fork(), &mut plan);
         let workload = Workload::draw(&mut random.fork(), &mut plan);
-        let faults = Faults::draw(&mut random.fork(), options.faults.as_deref());
+        let faults = Faults::draw(&mut random.fork(), &plan, options.faults.as_deref());
         trace::note(format_args!("{plan:?}"));
         let world = World::new(plan, random);
         world.clone().spawn(async move {

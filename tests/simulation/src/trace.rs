@@ -6,8 +6,9 @@ use std::fmt::Display;
 use std::sync::atomic::Ordering;
 
 use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
 
-use crate::kernel;
+use crate::kernel::{self, Process};
 
 /// The result of one seed. The seed's process prints it as its last line, in JSON.
 #[derive(Default, Serialize, Deserialize)]
@@ -29,6 +30,7 @@ pub(crate) struct Failure {
 }
 
 thread_local! {
+    static WATCHERS: RefCell<Vec<oneshot::Sender<usize>>> = const { RefCell::new(Vec::new()) };
     static DIGEST: Cell<u64> = const { Cell::new(0) };
     static IS_PRINTED: Cell<bool> = const { Cell::new(false) };
     static REACHED: RefCell<BTreeMap<String, u64>> = const { RefCell::new(BTreeMap::new()) };
@@ -64,10 +66,29 @@ pub(crate) fn note(text: impl Display) {
 
 /// Counts `name` for the coverage report.
 pub(crate) fn reached(name: &str) {
-    REACHED.with_borrow_mut(|reached| match reached.get_mut(name) {
-        Some(count) => *count += 1,
-        None => drop(reached.insert(name.to_owned(), 1)),
+    let count = REACHED.with_borrow_mut(|reached| {
+        let count = reached.entry(name.to_owned()).or_default();
+        *count += 1;
+        *count
     });
+    let is_of_node = name.starts_with("log: ") || name.starts_with("branch: ");
+    if is_of_node && kernel::os::entropy().is_multiple_of(count.div_ceil(2) + 1) {
+        for watcher in WATCHERS.take() {
+            let _ = watcher.send(Process::current().machine);
+        }
+    }
+}
+
+pub(crate) fn has_reached(name: &str) -> bool {
+    REACHED.with_borrow(|reached| reached.contains_key(name))
+}
+
+/// Waits until a node logs or reaches a branch, and returns its machine. The more often an event has
+/// occurred, the more likely it is skipped.
+pub(crate) async fn rare_event() -> usize {
+    let (sender, receiver) = oneshot::channel();
+    WATCHERS.with_borrow_mut(|watchers| watchers.push(sender));
+    receiver.await.expect("each watcher is notified")
 }
 
 pub(crate) fn fail(check: &str, detail: impl Display) -> ! {

@@ -143,6 +143,7 @@ impl Ledger {
     pub(super) fn add(&self, losses: &[Loss], now_ms: u64) -> io::Result<()> {
         self.change(true, |stored| {
             for loss in losses {
+                leveret_host::reached("a loss is reported");
                 let mut loss = loss.clone();
                 let mut listed = stored.losses.iter();
                 let is_listed = listed.any(|known| {

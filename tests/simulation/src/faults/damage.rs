@@ -13,7 +13,7 @@ use leveret_storage::{Location, Record, RecordKind};
 
 use super::Fault;
 use crate::operator::ctl;
-use crate::world::{DATA_DIR, Event, NodeId, Role};
+use crate::world::{DATA_DIR, Event, NodeId, Outage, Role};
 
 const JOURNAL_DIR: &str = "/data/journal";
 /// The files that a start does not repair. The last holds the data version.
@@ -45,10 +45,12 @@ pub(super) enum Damage {
     OtherFile,
     /// A bit in a different log entry on each node.
     EveryNode,
+    /// Bits in log entries that a returning peer needs, while the nodes with good copies are down.
+    Degraded,
 }
 
 impl Damage {
-    pub(super) const ALL: [Damage; 8] = [
+    pub(super) const ALL: [Damage; 9] = [
         Damage::Payload,
         Damage::Header,
         Damage::Block,
@@ -57,6 +59,7 @@ impl Damage {
         Damage::Checkpoint,
         Damage::OtherFile,
         Damage::EveryNode,
+        Damage::Degraded,
     ];
 }
 
@@ -103,7 +106,12 @@ impl Fault {
             Damage::EveryNode => members.clone(),
             _ => vec![self.node],
         };
-        let is_stopped = damage == Damage::Segment || self.random.one_in(2);
+        let peer_outages = match damage {
+            Damage::Degraded => self.let_peers_lag().await,
+            _ => Vec::new(),
+        };
+        let is_stopped =
+            damage == Damage::Segment || damage != Damage::Degraded && self.random.one_in(2);
         let stopped = nodes.iter().filter(|_| is_stopped);
         let outages: Vec<_> = stopped.map(|node| world.crash(*node)).collect();
         world.reached(&format!("fault: damage, {damage:?}"));
@@ -113,11 +121,15 @@ impl Fault {
         }
         let path = match damage {
             Damage::EveryNode => self.damage_each(&nodes),
+            Damage::Degraded => (0..4)
+                .filter_map(|_| self.damage_record(damage, members.len()))
+                .last(),
             Damage::Checkpoint | Damage::OtherFile => self.damage_file(damage, members.len()),
             _ => self.damage_record(damage, members.len()),
         };
         drop(outages);
         self.last().await;
+        drop(peer_outages);
         let path = path.unwrap_or_default();
         world.disk(self.node).set_unreadable(&path, 0..0);
         if IDENTITY_FILES.iter().any(|name| path.ends_with(name)) {
@@ -128,6 +140,18 @@ impl Fault {
         for node in nodes {
             world.hardware(node).is_damaged = false;
         }
+    }
+
+    /// Keeps a minority down for a while, and then stops the other peers as that minority returns.
+    async fn let_peers_lag(&mut self) -> Vec<Outage> {
+        let (world, mut peers) = (self.world.clone(), self.world.members());
+        peers.retain(|peer| *peer != self.node);
+        self.random.shuffle(&mut peers);
+        let crash = |nodes: &[NodeId]| Vec::from_iter(nodes.iter().map(|node| world.crash(*node)));
+        let (lagging, current) = peers.split_at(peers.len() / 2);
+        let _outages = crash(lagging);
+        self.last().await;
+        crash(current)
     }
 
     fn flip_bit(&mut self, node: NodeId, path: &Path, bytes: Range<usize>) {

@@ -23,7 +23,11 @@ impl Fault {
             self.take_copy().await;
         }
         let _members = world.lock_members().await;
-        let needed = if self.kind == Kind::Damage { 1 } else { 3 };
+        let needed = match self.kind {
+            Kind::Damage => 1,
+            Kind::OlderCopy => 2,
+            _ => 3,
+        };
         let members = world.with_roles(&[Role::Member]);
         // Repairs need a finalized cluster.
         let is_promised = world.plan().is_finalized() || self.kind == Kind::LostDisk;
@@ -62,6 +66,9 @@ impl Fault {
         self.shared.is_paused.set(false);
         let ms = self.random.between(0, self.world.plan().fault_ms / 2);
         self.wait(ms).await;
+        // A copy differs most from its node after a change of the members.
+        let is_settled = || self.world.with_roles(&[Role::Joining]).is_empty();
+        self.world.wait_until(REPAIR_TIMEOUT_MS, is_settled).await;
     }
 
     pub(super) async fn restore_older_copy(&mut self) {

@@ -14,7 +14,8 @@ use std::rc::Rc;
 use leveret_storage::disk::sim::SimDisk;
 
 use crate::random::Random;
-use crate::world::{DisturbanceKind, NodeId, Role, World};
+use crate::trace;
+use crate::world::{DisturbanceKind, NodeId, Plan, Role, World};
 
 macro_rules! kinds {
     ($($kind:ident $name:literal,)*) => {
@@ -67,11 +68,19 @@ pub(crate) struct Faults {
     kinds: Vec<Kind>,
     /// The longest pause between two faults.
     interval_ms: u64,
+    /// The share of the faults that hit a node right after it has done something rare.
+    follows_permille: u64,
 }
 
 impl Faults {
-    pub(crate) fn draw(random: &mut Random, allowed: Option<&[Kind]>) -> Faults {
+    pub(crate) fn draw(random: &mut Random, plan: &Plan, allowed: Option<&[Kind]>) -> Faults {
         let mut kinds = Kind::ALL.to_vec();
+        // These have many variants and exclude each other, so they need more seeds than the others.
+        kinds.extend([Kind::Damage, Kind::OlderCopy]);
+        if plan.nodes + plan.spares == 1 {
+            kinds
+                .retain(|kind| !matches!(kind, Kind::Partition | Kind::LostDisk | Kind::OlderCopy));
+        }
         random.shuffle(&mut kinds);
         kinds.truncate(random.choose([0, 1, 2, 2, 3, 3, 4, 4, 6, 6, 9, Kind::ALL.len()]));
         // Kills alone leave the most guarantees to check.
@@ -80,7 +89,11 @@ impl Faults {
         }
         kinds.retain(|kind| allowed.is_none_or(|allowed| allowed.contains(kind)));
         let interval_ms = random.skewed(400, 4000);
-        Faults { kinds, interval_ms }
+        Faults {
+            kinds,
+            interval_ms,
+            follows_permille: random.choose([0, 300, 800]),
+        }
     }
 
     /// Injects faults for the plan's time, and returns when all are undone or repaired.
@@ -93,10 +106,21 @@ impl Faults {
             // Bursts hit the recovery from the previous fault.
             let longest = random.choose([100, self.interval_ms, self.interval_ms]);
             let pause_ms = random.between(0, longest).min(left_ms);
-            world.sleep(pause_ms).await;
-            left_ms -= pause_ms;
+            let start_ms = world.now_ms();
+            // A node that does something rare is the most likely to be in a short, untested state.
+            let follows_event = random.permille(self.follows_permille);
+            let event = async {
+                world.sleep(pause_ms / 2).await;
+                trace::rare_event().await
+            };
+            let busy = tokio::select! {
+                node = event, if follows_event => Some(node),
+                () = world.sleep(pause_ms * if follows_event { 2 } else { 1 }) => None,
+            };
+            left_ms = left_ms.saturating_sub(world.now_ms() - start_ms);
             world.wait_until(u64::MAX, || !shared.is_paused.get()).await;
-            let targets = targets(world);
+            let mut targets = targets(world);
+            targets.retain(|node| busy.is_none_or(|busy| busy == *node));
             if let (Some(&kind), Some(&node)) = (random.pick(&self.kinds), random.pick(&targets)) {
                 let fault = Fault {
                     world: world.clone(),
@@ -186,6 +210,7 @@ impl Fault {
         let ms = match self.random.below(16) {
             0..5 => self.random.skewed(1, 700),
             5..10 => self.random.between(700, 1500),
+            10..12 if self.world.plan().fault_ms > 15_000 => self.random.between(10_000, 14_000),
             10..15 => self.random.between(1500, 5000),
             _ => self.random.between(5000, 30_000),
         };

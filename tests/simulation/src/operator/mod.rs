@@ -85,7 +85,7 @@ impl Operator {
         let mut operations = LANES.concat();
         random.shuffle(&mut operations);
         operations.truncate(random.choose([0, 0, 0, 1, 1, 2, 2, 3, 4, 7]));
-        if plan.nodes == 1 && random.one_in(3) {
+        if plan.nodes == 1 && random.one_in(2) {
             operations.push(Join);
         }
         if operations.contains(&Join) {

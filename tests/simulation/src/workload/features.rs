@@ -94,20 +94,23 @@ impl Feature {
     }
 }
 
-/// The enabled features of a seed.
+/// The enabled features of a seed, each with a factor on its frequency. Two rare features would
+/// hardly ever meet in one queue without that factor.
 #[derive(Debug)]
-pub(crate) struct Features(Vec<Feature>);
+pub(crate) struct Features(Vec<(Feature, u64)>);
 
 impl Features {
     pub(crate) fn draw(random: &mut Random, version: u32) -> Features {
         let permille = random.between(200, 900);
         let all = Feature::ALL.iter().copied();
         let enabled = all.filter(|it| random.permille(permille) && it.version() <= version);
-        Features(enabled.collect())
+        let enabled = Vec::from_iter(enabled).into_iter();
+        Features(enabled.map(|it| (it, random.choose([1, 1, 3]))).collect())
     }
 
-    /// Whether to use `feature` now: once in `of` times if it is enabled.
+    /// Whether to use `feature` now: at least once in `of` times if it is enabled.
     pub(crate) fn uses(&self, feature: Feature, random: &mut Random, of: u64) -> bool {
-        self.0.contains(&feature) && random.one_in(of)
+        let enabled = self.0.iter().find(|(it, _)| *it == feature);
+        enabled.is_some_and(|(_, factor)| random.one_in(of.div_ceil(*factor)))
     }
 }

@@ -14,6 +14,7 @@ use super::Context;
 use super::connection::{Connection, Result};
 use super::methods::{bind, short, unbind};
 use super::topology::{Address, VHOST};
+use crate::checks::Faults;
 use crate::world::{NodeId, Stored};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -235,7 +236,12 @@ impl Metadata {
         let mut connection = self.connection(cx, node).await?;
         let (mut seen, since_ms) = (pair.state, cx.now());
         let compare = |seen: State| {
-            if seen != pair.state && !cx.may_have_lost_metadata(true) {
+            // Nodes report each other's lease polls only once the upgrade is finalized.
+            let may_be_stale = || {
+                !cx.world.plan().is_finalized()
+                    && !Faults::of(&cx.world).is_calm(since_ms, cx.now())
+            };
+            if seen != pair.state && !cx.may_have_lost_metadata(true) && !may_be_stale() {
                 let detail =
                     format!("node {node}, asked at {since_ms} ms, has {seen:?} for {pair:?}");
                 cx.world

@@ -3,6 +3,14 @@
 use std::collections::BTreeSet;
 
 use super::{NodeId, World};
+use crate::trace::has_reached;
+
+/// The ways in which an operator learns that durable messages are lost. No such loss may be silent.
+const LOSS_REPORTS: [&str; 3] = [
+    "branch: a loss is reported",
+    "log: the majority of a group was on forgotten nodes",
+    "log: the nodes of a group were forgotten while they were down",
+];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Event {
@@ -97,7 +105,9 @@ impl World {
         let replicas = asked.unwrap_or(usize::MAX).min(eligible);
         match stored.durable {
             // Each loss of synced data is repaired before the next one.
-            true => replicas == 1 && !losers.is_empty(),
+            true => {
+                replicas == 1 && !losers.is_empty() && LOSS_REPORTS.into_iter().any(has_reached)
+            }
             false => losers.len() * 2 >= replicas && self.is_disturbed_since(since_ms),
         }
     }

@@ -29,7 +29,9 @@ pub(crate) struct Plan {
 impl Plan {
     /// Draws mostly small and short runs, because each group and each second costs time.
     pub(crate) fn draw(random: &mut Random) -> Plan {
-        let nodes = random.choose([1, 1, 1, 2, 3, 3, 3, 3, 3, 3, 3, 3, 3, 4, 4, 5, 5, 5, 6, 7]);
+        let nodes = random.choose([
+            1, 1, 1, 1, 1, 1, 2, 3, 3, 3, 3, 3, 3, 3, 3, 3, 4, 4, 5, 5, 5, 6, 7,
+        ]);
         let mut plan = Plan {
             nodes,
             standalone: nodes == 1 && !random.one_in(4),
@@ -41,7 +43,7 @@ impl Plan {
                 true => random.between(20_000, 45_000),
                 false => random.skewed(3000, 15_000),
             },
-            sync_ms: random.choose([0, 1, 2, 8]),
+            sync_ms: random.choose([0, 1, 2, 8, 20]),
             settings: Vec::new(),
         };
         let mut draw = |key, values: &[&str]| {
