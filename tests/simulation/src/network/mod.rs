@@ -172,7 +172,8 @@ impl Network {
                 // The other end may only find out when it next sends.
                 let first = end ^ self.random.below(2) as usize;
                 self.ends[first].abort(ErrorKind::ConnectionReset);
-                if !self.random.one_in(4) {
+                // Clients use no heartbeats, so a node would keep their messages for ever.
+                if !self.random.one_in(4) || self.route(first).0 == crate::world::CLIENTS {
                     self.send(first, Segment::Reset);
                 }
             }

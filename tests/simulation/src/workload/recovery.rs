@@ -12,7 +12,7 @@ use super::topology::{VHOST, queue_name};
 use super::{Context, changes, consumer};
 use crate::checks::{Checker, Faults};
 use crate::operator::ctl;
-use crate::world::NodeId;
+use crate::world::{NodeId, Role};
 
 pub(super) async fn verify(cx: &Context) {
     let (topology, members) = (cx.topology(), cx.world.members());
@@ -55,7 +55,10 @@ pub(super) async fn verify(cx: &Context) {
 pub(super) async fn monitor(cx: Context) {
     while !cx.world.has_faults_ended() {
         let _ = compare_replicas(&cx).await;
-        let _ = check_accounts(&cx, cx.any_node()).await;
+        // A standalone node locks its queues while it converts them, and only a thread can wait.
+        if !cx.world.is_standalone() || cx.world.with_roles(&[Role::Joining]).is_empty() {
+            let _ = check_accounts(&cx, cx.any_node()).await;
+        }
         cx.world.sleep(cx.between(500, 3000)).await;
     }
 }
