@@ -168,7 +168,8 @@ impl Fault {
             records.retain(|it| it.header.group != METADATA_GROUP);
         }
         // Recent records are the most likely to be needed.
-        let back = self.random.skewed(1, records.len() as u64) as usize;
+        let oldest = self.random.choose([3, records.len(), records.len()]);
+        let back = self.random.skewed(1, oldest as u64) as usize;
         let record = records.get(records.len().checked_sub(back)?)?;
         let (at, header) = (record.location, record.header);
         self.world

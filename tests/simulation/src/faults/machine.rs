@@ -135,6 +135,10 @@ impl Fault {
         let nodes = self.some_nodes();
         let ms = self.random.skewed(100, YEAR_MS) as i64 * self.random.choose([1, -1]);
         self.step(&nodes, ms);
+        // A node trusts the wall clock most when it starts.
+        if self.random.one_in(4) {
+            self.world.crash(self.node);
+        }
         if !self.random.one_in(4) {
             self.last().await;
             self.step(&nodes, -ms);

@@ -82,7 +82,7 @@ impl Faults {
                 .retain(|kind| !matches!(kind, Kind::Partition | Kind::LostDisk | Kind::OlderCopy));
         }
         random.shuffle(&mut kinds);
-        kinds.truncate(random.choose([0, 1, 2, 2, 3, 3, 4, 4, 6, 6, 9, Kind::ALL.len()]));
+        kinds.truncate(random.choose([0, 0, 1, 1, 2, 2, 3, 3, 4, 4, 6, 6, 9, Kind::ALL.len()]));
         // Kills alone leave the most guarantees to check.
         if random.one_in(12) {
             kinds = vec![Kind::Kill];

@@ -78,7 +78,7 @@ pub(super) async fn run(cx: Context, id: QueueId, drains: bool) {
     while drains || !cx.world.has_faults_ended() {
         let result = use_connection(&cx, id, drains).await;
         cx.recover(cx.topology().locate(id).0, result).await;
-        if !drains && cx.one_in(3) {
+        if !drains && (cx.one_in(3) || cx.uses(Feature::BriefConsumers, 2)) {
             cx.world.sleep(cx.skewed(100, 2000)).await;
         }
     }
@@ -129,7 +129,11 @@ impl Consumer<'_> {
         if !self.habits.gets {
             self.subscribe().await?;
         }
-        let until_ms = cx.now() + cx.skewed(500, 40_000);
+        let until_ms = cx.now()
+            + match cx.uses(Feature::BriefConsumers, 2) {
+                true => cx.skewed(200, 1500),
+                false => cx.skewed(500, 40_000),
+            };
         let mut settle_ms = cx.now();
         while !self.is_cancelled
             && (self.habits.drains || (cx.now() < until_ms && !cx.world.has_faults_ended()))

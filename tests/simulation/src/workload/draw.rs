@@ -161,7 +161,13 @@ impl Draw<'_> {
 
     fn settings(&mut self, queue: &mut Queue, may_refuse: bool) {
         // Without dead letters, these settings discard messages, which weakens the check for loss.
-        let discards = if queue.has_dead_letters() { 2 } else { 16 };
+        let discards = if queue.has_dead_letters() {
+            2
+        } else if self.uses(Feature::Discards, 6) {
+            4
+        } else {
+            u64::MAX
+        };
         if self.uses(Feature::Ttl, discards) {
             queue.ttl_ms = Some(if queue.is_stream() {
                 2000
@@ -228,7 +234,11 @@ impl Draw<'_> {
             4
         };
         if may_refuse && !queue.is_stream() && self.uses(Feature::LengthLimits, full) {
-            queue.limit = Some(Limit::Messages(self.random.skewed(4, 40)));
+            queue.limit = Some(Limit::Messages(self.random.skewed(3, 20)));
+            // Consumers would keep the queue below its limit.
+            if queue.outlet.is_none() && self.random.one_in(2) {
+                queue.consumers = 0;
+            }
             let forwards = queue.has_dead_letters() && !at_least_once && self.random.one_in(2);
             queue.overflow = if forwards {
                 Overflow::RejectToDeadLetters
