@@ -48,6 +48,18 @@ pub(super) fn topology(random: &mut Random, features: &Features) -> (Topology, V
     (draw.topology, draw.used)
 }
 
+/// A standalone node forgets a non-durable queue. A link would then declare its upstream again like
+/// its own queue, and without the bindings.
+pub(super) fn make_upstreams_durable(topology: &mut Topology) {
+    for id in 0..topology.queues.len() {
+        let is_upstream = matches!(topology.queues[id].outlet, Some(Outlet::Federation { .. }))
+            || topology.fed_by(id) == Some(Outlet::Federation { both_ways: true });
+        if is_upstream && topology.queues[id].kind == Kind::NonDurable {
+            topology.queues[id].kind = Kind::Classic;
+        }
+    }
+}
+
 impl Draw<'_> {
     fn uses(&mut self, feature: Feature, of: u64) -> bool {
         let uses = self.features.uses(feature, self.random, of);

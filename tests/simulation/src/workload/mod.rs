@@ -69,7 +69,10 @@ pub(crate) struct Workload {
 impl Workload {
     pub(crate) fn draw(random: &mut Random, plan: &mut Plan) -> Rc<Workload> {
         let features = Features::draw(random, plan.version);
-        let (topology, topology_features) = draw::topology(random, &features);
+        let (mut topology, topology_features) = draw::topology(random, &features);
+        if plan.standalone {
+            draw::make_upstreams_durable(&mut topology);
+        }
         if let Some(count) = topology.default_replicas {
             plan.set("cluster.default_replicas", count);
         }
