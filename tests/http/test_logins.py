@@ -118,6 +118,16 @@ def test_web_service_decides_for_the_http_api(node):
 
 
 @pytest.mark.leveret_only
+def test_web_service_decides_for_message_jobs(node):
+    api, path = node.api.user(USER, PASSWORD), "/queues/%2F/ann-letters"
+    assert api.put(path).status == api.put("/exchanges/%2F/ann-sorter", {"type": "fanout"}).status == 201
+    assert api.post("/queues/%2F/bob/messages/search").status == 401
+    assert api.post(f"{path}/messages/jobs", {"action": "move", "destination": {"exchange": "bob"}}).status == 401
+    job = api.post(f"{path}/messages/jobs", {"action": "move", "destination": {"exchange": "ann-sorter"}}).json
+    assert api.eventually(f"{path}/messages/jobs/{job['id']}", lambda job: job["ended_at"])["state"] == "done"
+
+
+@pytest.mark.leveret_only
 def test_web_service_decides_for_links(node):
     api = node.api.user(USER, PASSWORD)
     shovel = {"src-uri": "amqp:///other", "src-queue": "a", "dest-uri": "amqp://", "dest-queue": "b"}

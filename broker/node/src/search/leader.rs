@@ -23,6 +23,8 @@ const PAGE_TIME: Duration = Duration::from_millis(250);
 const PIECES: Range<usize> = 4..2048;
 /// The time for which a job keeps messages from consumers, if it does not return.
 const RESERVATION_MS: u64 = 10_000;
+/// A standalone node cannot outlive its jobs, so their reservations outlast the wait for its disk.
+const STANDALONE_RESERVATION_MS: u64 = 120_000;
 /// The queues whose read hints are kept between pages.
 const HINTS_MAX: usize = 16;
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -113,15 +115,12 @@ impl Finder {
         } = collector;
         if let (Mode::Reserve(job), false) = (scan.mode, picks.is_empty()) {
             let now_ms = self.base.now_ms();
+            let until_ms = match self.queues.is_replicated() {
+                true => now_ms + RESERVATION_MS,
+                false => now_ms + STANDALONE_RESERVATION_MS,
+            };
             let reserved = group.change(now_ms, |machine, effects| {
-                machine.reserve(
-                    (id, job),
-                    &picks,
-                    now_ms + RESERVATION_MS,
-                    now_ms,
-                    store,
-                    effects,
-                )
+                machine.reserve((id, job), &picks, until_ms, now_ms, store, effects)
             })??;
             page.found
                 .retain(|found| reserved.binary_search(&found.seq).is_ok());
