@@ -19,6 +19,9 @@ use crate::queues::GroupHandle;
 const PAGE_MESSAGES: usize = 1000;
 const PAGE_BYTES: usize = 1 << 20;
 const PAGE_TIME: Duration = Duration::from_millis(250);
+/// The stretches of consecutive messages in one reservation. Removing one rewrites a block of the
+/// index under the group's lock.
+const STRETCHES_MAX: usize = 128;
 /// The bounds on the pieces that one hold of the group's lock lists. The number grows in a scan.
 const PIECES: Range<usize> = 4..2048;
 /// The time for which a job keeps messages from consumers, if it does not return.
@@ -66,6 +69,7 @@ impl Finder {
                 ..Page::default()
             },
             picks: Vec::new(),
+            stretches: 0,
             bytes: 0,
         };
         let (started, now_ms) = (leveret_host::now(), self.base.now_ms());
@@ -186,6 +190,7 @@ struct Collector<'a> {
     is_delay_queue: bool,
     page: Page,
     picks: Vec<Pick>,
+    stretches: usize,
     bytes: usize,
 }
 
@@ -217,6 +222,7 @@ impl Collector<'_> {
             body: Bytes::copy_from_slice(body.get(part).unwrap_or_default()),
         };
         self.bytes += content.len();
+        self.stretches += usize::from(self.picks.last().is_none_or(|last| last.seq + 1 < pick.seq));
         self.picks.push(pick);
         self.page.found.push(Found {
             seq: pick.seq,
@@ -235,6 +241,7 @@ impl Collector<'_> {
             content,
         });
         self.bytes >= PAGE_BYTES
+            || matches!(self.scan.mode, Mode::Reserve(_)) && self.stretches >= STRETCHES_MAX
             || self.picks.len() as u64 >= self.scan.limit.min(PAGE_MESSAGES as u64)
     }
 }
