@@ -173,6 +173,24 @@ def test_check_says_what_a_repair_gives_up_and_repairs_only_when_told(launch):
     assert "is not a data directory" in leveret(node, "check", folder / "journal", code=69)
 
 
+def test_queue_continues_when_a_repair_overwrites_a_message_of_its_checkpoint(launch):
+    node = start(launch, **SETTINGS)
+    folder = node.server.data_dir
+    with node.connect() as connection:
+        connection.channel().queue_declare("q", durable=True)
+    restart(node)
+    metadata = folder / "checkpoints/group-0.checkpoint"
+    earlier = metadata.read_bytes()
+    fill(node)
+    node.server.stop()
+    # As after a kill within a round of checkpoints, replay starts before the queue's checkpoint.
+    metadata.write_bytes(earlier)
+    flip(node, 30)
+    assert "Repaired" in leveret(node, "check", "--repair", "--yes", folder, code=0)
+    node.server.start()
+    assert consume(node) == all_but(30)
+
+
 def assert_lost(node, *numbers):
     said = ctl(node.server, "check_damage", code=69)
     assert all(f"queue 'q' in vhost '/' lost 1 message, number {number}:" in said for number in numbers), said

@@ -103,6 +103,11 @@ impl Unseen {
         });
     }
 
+    /// Whether every message was seen.
+    pub fn is_empty(&self) -> bool {
+        self.runs.is_empty()
+    }
+
     /// The remaining messages by group, sorted by queue and number.
     pub fn finish(self, bytes_max: u32) -> BTreeMap<GroupId, Vec<Unreadable>> {
         let mut groups: BTreeMap<GroupId, Vec<Unreadable>> = BTreeMap::new();

@@ -9,8 +9,8 @@ use super::Journal;
 use super::reader::SegmentReader;
 use super::segment::segment_path;
 use crate::disk::{Advice, Disk};
-use crate::record::HEADER_BYTES;
-use crate::{AppendError, Damage, Location, RecordKind};
+use crate::record::{FLAG_CONTINUES, HEADER_BYTES};
+use crate::{AppendError, Damage, Location, Record, RecordKind};
 
 /// The kind of a filler record, which only takes up space. Replay ignores it.
 pub(crate) const FILLER_KIND: RecordKind = RecordKind::Checkpoint;
@@ -129,6 +129,23 @@ impl Journal {
         };
         self.damage().report(range.clone());
         range
+    }
+
+    /// The range of `record`, if it is a filler with which an offline repair has overwritten damage.
+    /// A checkpoint can still have messages there.
+    pub fn patched_range(&self, record: &Record) -> Option<DamagedRange> {
+        let (header, start) = (&record.header, record.location);
+        (header.group == FILLER_GROUP && header.flags & FLAG_CONTINUES != 0).then(|| DamagedRange {
+            start,
+            end: start.offset() + (HEADER_BYTES + record.payload.len()) as u32,
+            group: Some(FILLER_GROUP),
+            is_io_error: false,
+            damage: Damage {
+                path: segment_path(&self.shared.config.dir, start.segment()),
+                offset: start.offset().into(),
+                reason: "a repair has given up these records".into(),
+            },
+        })
     }
 
     /// Whether the segment exists and has not been removed.

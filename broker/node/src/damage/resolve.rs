@@ -147,11 +147,17 @@ impl Scrubber {
         let mut unseen = self.live_in(segment);
         let start = leveret_storage::Location::new(id, 0);
         let mut walk = journal.walk_segment(start).skipping_damage();
+        let mut patched = Vec::new();
         for record in walk.by_ref() {
-            unseen.see(&record.ok()?);
+            let record = record.ok()?;
+            unseen.see(&record);
+            patched.extend(journal.patched_range(&record));
         }
         let mut ranges: Vec<_> = journal.check_header(id).into_iter().collect();
         ranges.extend_from_slice(walk.skipped());
+        if !unseen.is_empty() {
+            ranges.append(&mut patched);
+        }
         if !journal.has_segment(id) {
             // Reclaim may have moved the messages and removed the segment meanwhile.
             unseen = self.live_in(segment);

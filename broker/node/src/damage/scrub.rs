@@ -132,14 +132,17 @@ impl Scrubber {
         // The page cache would hide damage on the disk.
         journal.release(id);
         let mut walk = journal.walk_segment(Location::new(id, 0)).skipping_damage();
+        let mut is_patched = false;
         for record in walk.by_ref() {
-            let len = record?.payload.len();
+            let record = record?;
+            is_patched |= journal.patched_range(&record).is_some();
+            let len = record.payload.len();
             pace.take(record::stored_bytes(len) as u64)?;
         }
         let mut ranges: Vec<_> = journal.check_header(id).into_iter().collect();
         ranges.extend_from_slice(walk.skipped());
         drop(walk);
-        if !ranges.is_empty() {
+        if is_patched || !ranges.is_empty() {
             self.resolve(Some(segment));
         }
         if id < journal.written().segment() {
