@@ -269,7 +269,18 @@ impl Fault {
             if has_only_copy {
                 ctl(world, self.node, &["acknowledge_damage"]).await?;
             }
-            ctl(world, self.node, &["check_damage"]).await
+            let report = ctl(world, self.node, &["check_damage"]).await?;
+            // Until its next checkpoint, a start can still need the damaged record of an only copy.
+            for &node in nodes.iter().filter(|_| has_only_copy) {
+                world.terminate(node).await;
+                if !world
+                    .wait_until(2 * OPERATOR_DELAY_MS, || world.is_listening(node))
+                    .await
+                {
+                    return Err(format!("n{node} does not start again"));
+                }
+            }
+            Ok(report)
         })
         .await;
         self.await_equal_replicas().await;

@@ -124,7 +124,11 @@ impl Publisher {
                 if self.mode == Mode::Transactions {
                     connection.send(TxCommit {});
                 }
-                return connection.receive(cx.now() + 1).await.map(drop);
+                return match connection.receive(cx.now() + 1).await {
+                    // A full queue has refused the commit.
+                    Err(error) if error.is(ReplyCode::PreconditionFailed) => Ok(()),
+                    received => received.map(drop),
+                };
             }
             if self.mode == Mode::Transactions {
                 self.end_transaction(&mut connection).await?;
