@@ -1,5 +1,7 @@
 //! Findings about nodes and the cluster.
 
+use std::collections::BTreeMap;
+
 use super::resources::{low_on_descriptors, low_on_disk, low_on_memory};
 use crate::diagnosis::Severity::{Notice, Serious, Warning};
 use crate::diagnosis::{Finding, Kind, Severity};
@@ -44,9 +46,17 @@ pub(super) fn check(facts: &Facts, more: &MoreFacts, findings: &mut Vec<Finding>
             ctl("finalize_upgrade", None, &[]),
         ));
     }
+    // A node that is starting dials peers that its metadata do not list yet.
+    let mut rejected = BTreeMap::new();
+    for (by, service) in &more.services {
+        for (peer, reason) in &service.rejected_peers {
+            rejected.insert(peer, rejection(peer, by, reason));
+        }
+    }
+    findings.extend(rejected.values().cloned());
     for node in &facts.nodes {
         if node.presence != Presence::Running {
-            findings.push(rejected(more, node).unwrap_or_else(|| down(facts, node)));
+            findings.extend((!rejected.contains_key(&node.name)).then(|| down(facts, node)));
             continue;
         }
         findings.extend(minority(facts, more, node));
@@ -103,24 +113,21 @@ fn down(facts: &Facts, node: &Node) -> Finding {
         .fix(advice, Some("systemctl start leveret".to_owned()))
 }
 
-fn rejected(more: &MoreFacts, node: &Node) -> Option<Finding> {
-    let mut services = more.services.iter();
-    let (by, reason) =
-        services.find_map(|(by, it)| Some((by, it.rejected_peers.get(&node.name)?)))?;
+fn rejection(peer: &str, by: &str, reason: &str) -> Finding {
     let advice = "Run this on the host of each node. If a hash differs, give that node the cookie \
                   file of the others and restart it. Otherwise compare their inter-node TLS \
                   settings and releases, and read their logs.";
-    let finding = about(
-        node,
+    let predicate = "runs, but handshakes with it fail";
+    let mut finding = Finding::new(
         Kind::PeerRejected,
         Serious,
-        "runs, but handshakes with it fail",
+        format!("Node {peer}"),
+        predicate,
     );
-    Some(
-        finding
-            .because(format!("{by} reports: {}.", quoted(reason)))
-            .fix(advice, ctl("erlang_cookie_hash", None, &[])),
-    )
+    finding.node = Some(peer.to_owned());
+    finding
+        .because(format!("{by} reports: {}.", quoted(reason)))
+        .fix(advice, ctl("erlang_cookie_hash", None, &[]))
 }
 
 fn peers_advice(more: &MoreFacts) -> &'static str {
