@@ -12,7 +12,7 @@ from harness.cluster import Cluster, ctl, equal_mirrors, name_of, status
 from harness.management import Api
 from harness.options import kind
 from harness.servers import free_port
-from harness.switches import missing_tool
+from harness.slow_disk import slow_syncs
 
 DEADLINE_S = 90
 MIB = 1 << 20
@@ -24,22 +24,6 @@ SMALL = {
     "cluster.log_keep_bytes": MIB,
     "memory_monitor_interval": 100,
 }
-# Delays each fdatasync by the milliseconds that the file SLOW_SYNC_FILE names, while it exists.
-SLOW_SYNC = """
-#include <stdio.h>
-#include <stdlib.h>
-#include <sys/syscall.h>
-#include <unistd.h>
-int fdatasync(int fd) {
-    int ms = 0;
-    FILE *file = fopen(getenv("SLOW_SYNC_FILE"), "r");
-    if (file) {
-        if (fscanf(file, "%d", &ms) == 1) usleep(ms * 1000);
-        fclose(file);
-    }
-    return syscall(SYS_fdatasync, fd);
-}
-"""
 
 
 def until(condition, what):
@@ -311,17 +295,10 @@ def test_confirms_pause_briefly_for_an_alarm(make):
 @pytest.fixture
 def slow_disks(make, tmp_path):
     """Three started nodes, and a function that sets the delay of a node's syncs."""
-    if not shutil.which("cc"):
-        missing_tool("a slow disk needs a C compiler")
-    library = tmp_path / "slow_sync.so"
-    subprocess.run(["cc", "-shared", "-fPIC", "-xc", "-", "-o", library], input=SLOW_SYNC, text=True, check=True)
     cluster = make(groups=3)
-    for node in cluster.nodes:
-        extra = {"LD_PRELOAD": str(library), "SLOW_SYNC_FILE": str(tmp_path / name_of(node))}
-        environment = {**node.environment(), **extra}
-        node.environment = environment.copy
+    delay = slow_syncs(cluster.nodes, tmp_path)
     ctl(cluster.start().nodes[0], "rebalance", "all", code=None)
-    return cluster.nodes, lambda node, ms: (tmp_path / name_of(node)).write_text(str(ms))
+    return cluster.nodes, delay
 
 
 @pytest.mark.parametrize("delay_ms", (100, 1000))

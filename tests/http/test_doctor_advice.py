@@ -1,0 +1,422 @@
+"""Every rule of `doctor`: a test brings the trouble about, follows the printed advice, and sees the finding end."""
+
+import contextlib
+import json
+import re
+import resource
+import socket
+import subprocess
+import threading
+from pathlib import Path
+
+import pytest
+from harness.clock import HostClock
+from harness.cluster import Cluster, ctl, name_of, rows
+from harness.doctor import connect, cure, find, paste, poll, shell
+from harness.federation import federate, until
+from harness.logins import code, service_settings, web_service
+from harness.management import DEADLINE_S, start
+from harness.paths import ROOT
+from harness.servers import free_port, serves
+from harness.slow_disk import slow_syncs
+
+pytestmark = pytest.mark.leveret_only
+
+SERIOUS = '"serious"'
+QUORUM = {"x-queue-type": "quorum"}
+
+
+def test_every_rule_has_a_test_and_a_row_in_the_manual():
+    variants = (ROOT / "broker/doctor/src/diagnosis.rs").read_text().partition("pub enum Kind {")[2].partition("}")[0]
+    kinds = {re.sub(r"(?<!^)(?=[A-Z])", "_", name).lower() for name in re.findall(r"^    (\w+),$", variants, re.MULTILINE)}
+    assert set(re.findall(r'\bcure\(\w+, "(\w+)"', Path(__file__).read_text())) == kinds
+    assert kinds <= set(re.findall(r"^\| `(\w+)` \|", (ROOT / "docs/doctor.md").read_text(), re.MULTILINE))
+
+
+@pytest.fixture
+def make(pytestconfig, tmp_path):
+    """Creates a cluster, and does not start it."""
+    with contextlib.ExitStack() as stack:
+
+        def make(count=3):
+            cluster = Cluster(pytestconfig.getoption("--binary"), tmp_path / "cluster", count, **{"cluster.queue_groups": 1})
+            return stack.enter_context(contextlib.closing(cluster))
+
+        yield make
+
+
+def fill(channel, queue, count=1, **arguments):
+    channel.declare(queue, durable=True, arguments=arguments)
+    channel.put(queue, *[b"x"] * count)
+
+
+def is_ready(api):
+    return api.user(None).get("/health/checks/ready-to-serve-clients").status == 200
+
+
+def test_node_without_file_descriptors(launch):
+    node, api, _ = start(launch)
+    with node:
+        client, leaked = connect(node), []
+        resource.prlimit(node.pid(), resource.RLIMIT_NOFILE, (200, 2048))
+        until(lambda: leaked.extend(socket.create_connection((node.host, node.port)) for _ in range(20)) or not is_ready(api), "the node is full")
+        leak = lambda: leaked.append(socket.create_connection((node.host, node.port)))
+        cure(node, "node_refuses_clients", "out of file descriptors", meanwhile=leak, client=client)
+        assert is_ready(api)
+
+
+def test_sockets_that_never_log_in_fill_connection_max(launch):
+    node, api, _ = start(launch, connection_max=5, handshake_timeout=600_000)
+    with node:
+        client, leaked = connect(node), []
+        leak = lambda: leaked.append(socket.create_connection((node.host, node.port)))
+        until(lambda: leak() or (len(leaked) > 5 and not is_ready(api)), "the node is full")
+        find(node, "node_refuses_clients", "connection_max", leak)
+        cure(node, "node_refuses_clients", "'guest' has 1 connection", by_hand=lambda: [it.close() for it in leaked], client=client)
+
+
+def test_node_at_its_channel_limit(launch):
+    node, api, _ = start(launch, channel_max_per_node=2)
+    with node:
+        client, leaker = connect(node), connect(node)
+        assert not is_ready(api)
+        cure(node, "node_refuses_clients", "channel_max_per_node", by_hand=leaker.wire.close, client=client)
+
+
+def test_states_that_an_operator_has_left_behind(node):
+    for command in ("drain", "stop_app"):
+        ctl(node, command)
+        cure(node, "node_drained", SERIOUS)
+    client, consumer = connect(node), connect(node)
+    ctl(node, "suspend_listeners")
+    cure(node, "node_refuses_clients", "suspended", client=client)
+    fill(client, "--help it's")
+    paste(node, "leveret messages pause -- \"--help it's\"")
+    consumer.consume("--help it's")
+    cure(node, "queue_paused", SERIOUS, client=client)
+    consumer.deliveries(1)
+
+
+def test_port_that_another_program_holds(launch):
+    with socket.create_server(("127.0.0.1", free_port())) as other:
+        address = other.getsockname()
+        with launch("taken", **{"stomp.listeners.tcp.default": f"127.0.0.1:{address[1]}"}).start() as node:
+            cure(node, "node_refuses_clients", "did not open", by_hand=other.close, client=connect(node))
+            socket.create_connection(address).close()
+
+
+def test_limits_of_virtual_hosts_and_users(node):
+    client = connect(node)
+    ctl(node, "set_vhost_limits", '{"max-connections":1,"max-queues":500}')
+    assert code(lambda: connect(node)) == 530
+    cure(node, "limit_reached", SERIOUS, client=client)
+    assert '"max-queues":500' in ctl(node, "list_vhost_limits")
+    for *command, key in (("set_vhost_limits", "max-queues"), ("set_user_limits", "guest", "max-connections"), ("set_user_limits", "guest", "max-channels")):
+        ctl(node, *command, json.dumps({key: 0}))
+        assert code(lambda: connect(node).declare()) in (406, 530)
+        assert key in cure(node, "limit_reached", SERIOUS)["summary"]
+
+
+def test_refused_logins_and_virtual_hosts(node):
+    client, attempt = connect(node), lambda: code(lambda: connect(node, "nova", "secret").wire.close())
+    find(node, "clients_refused", "invalid credentials", attempt)
+    ctl(node, "add_user", "nova", "secret")
+    permit = lambda: ctl(node, "set_permissions", "nova", ".*", ".*", ".*")
+    cure(node, "clients_refused", "access to vhost", meanwhile=attempt, by_hand=permit, client=client)
+
+
+def test_refused_requests_become_serious(node):
+    client, wanted = connect(node), {"durable": False}
+    client.declare("conductor", durable=True)
+    attempt = lambda: code(lambda: client.wire.channel().declare("conductor", **wanted))
+    finding = cure(node, "clients_refused", SERIOUS, meanwhile=attempt, by_hand=lambda: wanted.update(durable=True), client=client)
+    assert "inequivalent arg 'durable'" in finding["evidence"][0]
+
+
+def test_alarms_and_levels_near_them(launch):
+    node, api, _ = start(launch)
+    with node:
+        client = connect(node)
+        ctl(node, "set_vm_memory_high_watermark", "0")
+        cure(node, "publishers_blocked", "memory", client=client)
+        ctl(node, "set_disk_free_limit", "1000000GB")
+        cure(node, "publishers_blocked", "disk", client=client)
+        ctl(node, "set_disk_free_limit", str(api.get("/nodes").json[0]["disk_free"] * 2 // 3))
+        cure(node, "near_limit", "disk", client=client)
+
+
+def test_unread_queues_lose_nothing_to_the_first_advice(node):
+    client = connect(node)
+    for queue in ("jobs", "notifications.info", "reply_1"):
+        fill(client, queue)
+    for finding in poll(node, lambda found: sum("queue" in it for it in found) == 3, None):
+        paste(node, finding["command"])
+    assert [row["messages"] for row in rows(node, "list_queues", "messages")] == [1, 1, 1]
+    consumer = connect(node)
+    cure(node, "no_consumer", by_hand=lambda: consumer.consume("jobs"), client=client)
+    cure(node, "unread_notifications", last_resort=True, client=client)
+    cure(node, "stale_queue", last_resort=True, client=client)
+
+
+def test_full_queue_and_stuck_dead_letters(node):
+    client = connect(node)
+    ctl(node, "set_policy", "cap", "^dead$", '{"max-length":2,"overflow":"reject-publish","message-ttl":9000000}')
+    keeping = {"x-overflow": "reject-publish", "x-dead-letter-strategy": "at-least-once", "x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
+    fill(client, "source", 2, **QUORUM, **keeping, **{"x-message-ttl": 1})
+    cure(node, "dead_letters_stuck", "no route", by_hand=lambda: client.declare("dead", durable=True), client=client)
+    client.put("source", b"x")
+    find(node, "dead_letters_stuck", "refuses")
+    assert not re.search("delete_queue|purge_queue", ctl(node, "doctor", code=None))
+    assert '"message-ttl":9000000' in cure(node, "queue_full", client=client)["command"]
+    until(lambda: client.declare("dead", passive=True).message_count == 3, "the dead letter arrives")
+
+
+def test_growth_loops_and_unroutable_publishes(node):
+    client = connect(node)
+    fill(client, "notifications.info")
+    fill(client, "poison", **QUORUM, **{"x-delivery-limit": 100_000})
+
+    def misbehave():
+        for _ in range(5):
+            client.put("notifications.info", b"x")
+            client.put("nowhere", b"x")
+            if message := client.get("poison", no_ack=False):
+                client.reject(message.delivery_tag)
+
+    cure(node, "queue_growing", "notifications.info", meanwhile=misbehave, last_resort=True, client=client)
+    client.put("notifications.info", *[bytes(1 << 20)] * 70)
+    cure(node, "redelivery_loop", meanwhile=misbehave, last_resort=True, client=client)
+    cure(node, "unroutable", meanwhile=misbehave, by_hand=lambda: client.declare("nowhere"), client=client)
+
+
+def test_stuck_consumer_on_a_busy_channel(node):
+    client, server = connect(node), connect(node)
+    server.qos(1)
+    fill(client, "compute.host7", 5)
+    for queue in ("compute_fanout_1", "compute.host7"):
+        server.declare(queue, durable=True)
+        server.consume(queue)
+    server.deliveries(1)
+
+    def broadcast():
+        client.put("compute_fanout_1", b"x")
+        server.ack(server.deliveries(1)[0].delivery_tag)
+
+    assert find(node, "consumer_stuck", SERIOUS, broadcast)["queue"] == "compute.host7"
+    cure(node, "consumer_stuck", client=client)
+    until(lambda: client.declare("compute.host7", passive=True).message_count == 5, "the message returns")
+
+
+def test_consumer_that_does_not_read(node):
+    client, sleeper = connect(node), connect(node)
+    client.declare("jobs")
+    sleeper.consume("jobs", no_ack=True)
+    client.put("jobs", *[bytes(1 << 20)] * 40)
+    cure(node, "queue_stalled", "does not take its deliveries", last_resort=True, client=client)
+
+
+def test_slow_disk_holds_publishers(launch, tmp_path):
+    node = launch("slow")
+    delay = slow_syncs([node], tmp_path)
+    with node.start():
+        client, publisher, repair = connect(node), connect(node), lambda: delay(node, 0)
+        fill(client, "jobs")
+        delay(node, 300)
+        cure(node, "slow_disk", meanwhile=lambda: client.put("jobs", b"x", delivery_mode=2), by_hand=repair, client=client)
+        delay(node, 9000)
+        publisher.publish("", "jobs", b"x", delivery_mode=2)
+        cure(node, "clients_waiting", "sync of the disk", by_hand=repair, client=client)
+        delay(node, 4000)
+        flood = threading.Thread(target=lambda: [publisher.publish("", "jobs", bytes(1 << 20), delivery_mode=2) for _ in range(80)])
+        flood.start()
+        cure(node, "publishers_throttled", by_hand=repair, client=client)
+        flood.join()
+
+
+def test_damage(launch):
+    with launch("damaged", **{"journal.segment_size_bytes": 1 << 20}).start() as node:
+        client = connect(node)
+        client.declare("jobs", durable=True)
+        for number in range(40):
+            client.put("jobs", b"<%06d>" % number * 8000, delivery_mode=2)
+        node.restart()
+
+        def damage(number):
+            for path in (node.data_dir / "journal").glob("*.journal"):
+                if (offset := path.read_bytes().find(b"<%06d>" % number)) >= 0:
+                    with path.open("r+b") as file:
+                        file.seek(offset)
+                        file.write(b"!")
+            ctl(node, "scrub", "--full-speed")
+
+        damage(5)
+        cure(node, "data_lost", client=connect(node))
+        damage(25)
+        cure(node, "data_damaged", client=connect(node))
+
+
+def test_interrupted_restore(node, launch, tmp_path):
+    client, file = connect(node), tmp_path / "backup"
+    client.declare("jobs", durable=True)
+    client.put("jobs", *[bytes(1 << 20)] * 30, delivery_mode=2)
+    paste(node, f"leveret backup {file}")
+    target = launch("target")
+    delay = slow_syncs([target], tmp_path)
+    with target.start():
+        delay(target, 1500)
+        with subprocess.Popen([node.binary, "restore", file, "--data-dir", target.data_dir]) as restore:
+            find(target, "restore_unfinished")
+            restore.kill()
+        delay(target, 0)
+        resume = lambda: until(lambda: shell(target, f"leveret restore {file}").returncode == 0, "the restore ends")
+        cure(target, "restore_unfinished", by_hand=resume)
+
+
+def test_certificates_and_failed_handshakes(launch, tmp_path):
+    certificate, key, port = tmp_path / "node.pem", tmp_path / "node.key", free_port()
+
+    def issue(days=365):
+        request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN=localhost"
+        subprocess.run([*request.split(), "-days", str(days), "-keyout", key, "-out", certificate], check=True, capture_output=True)
+
+    def renew():
+        issue()
+        until(lambda: "No certificates" in ctl(node, "check_certificate_expiration", code=None), "the node reloads")
+
+    issue(3)
+    with launch("tls", **{"listeners.ssl.default": f"127.0.0.1:{port}", "ssl_options.certfile": certificate, "ssl_options.keyfile": key}).start() as node:
+        client, ports = connect(node), [node.port, port]
+        cure(node, "certificate", "expires in", by_hand=renew, client=client)
+        certificate.write_text("")
+        cure(node, "certificate", "must be replaced", by_hand=renew, client=client)
+        cure(node, "clients_refused", "TLS handshake", meanwhile=lambda: serves(ports[-1]), by_hand=ports.pop, client=client)
+
+
+def test_exposed_guest(launch):
+    with launch("exposed", loopback_users="none", **{"listeners.tcp.all": f"0.0.0.0:{free_port()}"}).start() as node:
+        ctl(node, "add_user", "nova", "secret")
+        ctl(node, "set_permissions", "nova", ".*", ".*", ".*")
+        cure(node, "guest_exposed", last_resort=True, client=connect(node, "nova", "secret"))
+
+
+def test_failing_authentication_backend(launch):
+    replies = [(200, "allow"), (500, "")]
+    with web_service(lambda _: replies[-1]) as url, launch("auth", **{"auth_backends.1": "internal", "auth_backends.2": "http"}, **service_settings(url)).start() as node:
+        cure(node, "auth_backend_failing", meanwhile=lambda: code(lambda: connect(node, "ann", "secret")), by_hand=replies.pop, client=connect(node))
+
+
+def test_failed_links(launch):
+    node, api, _ = start(launch)
+    with node:
+        client = connect(node)
+        client.exchange("fed", durable=True)
+        federate(api, "%2F", node.url("up"))
+        cure(node, "federation_link_down", by_hand=lambda: api.put("/vhosts/up"), client=client)
+        shovel = {"src-uri": node.url("far"), "src-queue": "a", "dest-uri": "amqp://", "dest-queue": "b"}
+        ctl(node, "set_parameter", "shovel", "move", json.dumps(shovel))
+        cure(node, "shovel_down", by_hand=lambda: api.put("/vhosts/far"), client=client)
+
+
+def test_data_of_an_earlier_release(node):
+    uri = f"amqps://127.0.0.1:{free_port()}"
+    set_upstream = lambda uri: ctl(node, "set_parameter", "federation-upstream", "up", json.dumps({"uri": uri}))
+    set_upstream(uri)
+    node.stop()
+    # Without this file the directory counts as that of release 0.1.0.
+    (node.data_dir / "checkpoints/group-4294967295.checkpoint").unlink()
+    client = connect(node.start())
+    cure(node, "finalize_due", client=client)
+    cure(node, "unverified_link", by_hand=lambda: set_upstream(f"{uri}?verify=verify_peer"), client=client)
+
+
+def test_wrong_cookie(make, tmp_path):
+    cluster = make().start()
+    first, _, odd = cluster.nodes
+    odd.stop()
+    odd.settings["cluster.cookie_file"] = cookie = tmp_path / "other"
+    cookie.write_text("another secret altogether")
+    cookie.chmod(0o600)
+    odd.start(wait=False)
+    assert len({paste(node, find(node, "peer_rejected", "cookie")["command"]).split()[-1] for node in (first, odd)}) == 2
+    assert "force_standalone_boot" not in ctl(odd, "doctor", code=69)
+
+    def copy_cookie():
+        odd.kill()
+        cookie.write_text(cluster.cookie.read_text())
+        odd.start()
+
+    cure(first, "peer_rejected", by_hand=copy_cookie)
+
+
+def test_missing_nodes(make):
+    cluster = make().start()
+    first, second, third = cluster.nodes
+    client = connect(first)
+    fill(client, "jobs")
+    third.kill()
+    assert cure(first, "node_down", by_hand=third.start, client=client)["command"] == "systemctl start leveret"
+    lose_majority = lambda: (second.kill(), third.kill())
+    lose_majority()
+    cure(first, "no_majority", by_hand=cluster.start)
+    lose_majority()
+    cure(first, "queues_unavailable", by_hand=cluster.start)
+    cluster.kill()
+    first.start(wait=False)
+    cure(first, "not_started", by_hand=cluster.start)
+
+
+def test_full_and_slow_member(make, tmp_path):
+    cluster = make()
+    delay = slow_syncs(cluster.nodes, tmp_path)
+    first, _, sick = cluster.start().nodes
+    client = connect(first)
+    fill(client, "jobs")
+    ctl(sick, "set_disk_free_limit", "1000000GB")
+    cure(first, "replicas_paused", client=client)
+    delay(sick, 500)
+    cure(first, "slow_node", "drain", meanwhile=lambda: [client.put("jobs", b"x", delivery_mode=2) for _ in range(5)], client=client)
+
+
+def test_lagging_member(make):
+    cluster = make()
+    for node in cluster.nodes:
+        node.settings |= {"cluster.catch_up_bytes_per_second": 1 << 20, "cluster.log_keep_bytes": 1 << 20, "journal.checkpoint_interval_ms": 500}
+    first, _, late = cluster.start().nodes
+    client = connect(first)
+    fill(client, "jobs")
+    late.stop()
+    for _ in range(700):
+        client.put("jobs", bytes(40_000), delivery_mode=2)
+    late.start(wait=False)
+    cure(first, "replica_lagging", client=client)
+    late.wait_serving(DEADLINE_S)
+
+
+def test_wrong_clock(make):
+    cluster = make(2)
+    first, wrong = cluster.nodes
+    clock = HostClock(wrong)
+    clock.set(1)
+    wrong.start(clock.prefix, wait=False)
+    cluster.start()
+    assert cure(first, "clock_skew", by_hand=lambda: clock.set(0), client=connect(first))["command"] == "timedatectl set-ntp true"
+
+
+def test_too_few_replicas(make):
+    first, _, third = make().start().nodes
+    client = connect(first)
+    fill(client, "jobs", **QUORUM, **{"x-quorum-initial-group-size": 3})
+    ctl(first, "shrink", name_of(third))
+    cure(first, "too_few_replicas", client=client)
+
+
+def test_replicas_in_one_zone(make):
+    cluster = make(4)
+    for node, zone in zip(cluster.nodes, "abbc", strict=True):
+        node.settings["cluster.zone"] = zone
+    first = cluster.start().nodes[0]
+    client = connect(first)
+    ctl(first, "set_policy", "near", "^jobs$", json.dumps({"ha-mode": "nodes", "ha-params": [name_of(node) for node in cluster.nodes[:3]]}))
+    fill(client, "jobs")
+    cluster.nodes[2].settings["cluster.zone"] = "c"
+    cure(first, "zone_critical", by_hand=cluster.nodes[2].restart, client=client)
