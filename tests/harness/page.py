@@ -49,6 +49,17 @@ class Page:
         summary.click()
         return self.tab.locator("details", has=summary)
 
+    def choose(self, tab):
+        self.tab.get_by_role("tab", name=tab, exact=True).click()
+
+    def act(self, action, button="Start", **fields):
+        form = self.tab.get_by_role("form", name="Act on messages")
+        form.get_by_label("Action").select_option(action)
+        for label, value in fields.items():
+            form.get_by_label(label.replace("_", " ")).fill(str(value))
+        form.get_by_role("button", name=button).click()
+        return form
+
     def says(self, text):
         expect(self.tab.get_by_role("status")).to_contain_text(text)
 
@@ -65,7 +76,7 @@ def from_folder(folder):
     def answer(route):
         file = Path(folder, urlsplit(route.request.url).path.lstrip("/") or "index.html")
         if file.is_file():
-            route.fulfill(response=route.fetch(), body=file.read_text())
+            route.fulfill(response=route.fetch(url=re.sub(r"(views/)?\w+\.js$", "main.js", route.request.url)), body=file.read_text())
         else:
             route.continue_()
 

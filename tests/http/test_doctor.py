@@ -44,8 +44,8 @@ def wait_for(node, kinds, *words, meanwhile=lambda: None):
 
 
 def paste(node, finding, folder):
-    """Runs a finding's command in a shell."""
-    script = 'leveret() { shift; "$BINARY" ctl --data-dir "$DATA" "$@"; }\n' + finding["command"]
+    """Runs a finding's last command in a shell."""
+    script = 'leveret() { shift; "$BINARY" ctl --data-dir "$DATA" "$@"; }\n' + finding.get("last_resort", finding)["command"]
     environment = {"BINARY": str(node.binary), "DATA": str(node.data_dir), "PATH": "/usr/bin:/bin"}
     done = subprocess.run(["bash", "-c", script], cwd=folder, env=environment, capture_output=True, text=True, timeout=DEADLINE_S, check=False)
     assert done.returncode == 0, (finding["command"], done.stderr)
@@ -90,7 +90,7 @@ def test_commands_work_in_a_shell_whatever_the_names(managed, api, vhost, name, 
     assert "\x1b" not in ctl(managed.server, "doctor", "--vhost", name, code=None)
     for finding in findings:
         paste(managed.server, finding, tmp_path)
-    assert api.get(f"/queues/{vhost}").json == []
+    api.eventually(f"/queues/{vhost}", lambda queues: [queue["messages"] for queue in queues] == [0] * len(AWKWARD))
     assert list(tmp_path.iterdir()) == []
 
 
@@ -151,7 +151,7 @@ def test_one_node_finds_the_trouble_of_clients_on_the_others(three, name, tmp_pa
     for kind in kinds:
         paste(asked, found[kind], tmp_path)
     api = three.apis[0]
-    api.eventually(f"/queues/%2F/{q(growing)}", lambda queue: queue["effective_policy_definition"].get("overflow") == "reject-publish")
+    api.eventually(f"/queues/%2F/{q(growing)}", lambda queue: queue["effective_policy_definition"].keys() == {"max-length-bytes"})
     api.eventually("/queues/%2F/poison", lambda queue: queue["effective_policy_definition"] == {"delivery-limit": 20})
     api.eventually("/queues/%2F/held", lambda queue: queue.get("messages_ready") == 1)
     worker.close()
@@ -191,7 +191,7 @@ def test_nothing_claims_zero_messages_or_a_lag_that_is_unknown(three, chromium):
         expect(page.tab.get_by_text("1 queue has no leader that answers; those messages are counted as they were")).to_be_visible()
         expect(page.tab.get_by_role("row").filter(has_text=name_of(third))).to_contain_text("unknown")
         page.open("queues")
-        expect(page.row("kept").get_by_role("cell", name="unknown")).to_have_count(4)
+        expect(page.row("kept").get_by_role("cell", name="unknown")).to_have_count(3)
         assert page.problems == []
 
     # After a restart the node cannot finish starting, and says so.
@@ -230,7 +230,7 @@ def test_the_page_names_clients_and_features_and_keeps_its_order(chromium, launc
         expect(tab.locator("#version")).to_have_text(overview["product_version"])
         panel = tab.get_by_role("region", name="What is wrong right now?")
         panel.get_by_text("Queue '<b>abandoned</b>' in vhost '/' has messages and no consumer").click()
-        expect(panel.locator("pre")).to_have_text("leveret ctl delete_queue --if-unused --vhost=/ '<b>abandoned</b>'")
+        expect(panel.locator("pre").last).to_have_text("leveret ctl purge_queue --vhost=/ '<b>abandoned</b>'")
         with tab.expect_response(lambda answer: "overview?lengths_age=86400&lengths_incr=600" in answer.url) as day:
             tab.get_by_label("Charts show the").select_option(label="last day")
         details = day.value.json()["queue_totals"]["messages_details"]
@@ -242,6 +242,7 @@ def test_the_page_names_clients_and_features_and_keeps_its_order(chromium, launc
         consumers.get_by_role("button").click()
         consumers.get_by_role("button").click()
         page.row("tasks").get_by_role("link").click()
+        page.choose("Consumers")
         expect(tab.get_by_role("table", name="Consumers")).to_contain_text("nova-compute:4711")
         for come_back in (tab.go_back, tab.reload):
             come_back()

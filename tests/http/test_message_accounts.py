@@ -196,9 +196,11 @@ def test_page_shows_the_reasons_and_its_own_move(single, chromium, name):
         page.log_in()
         page.menu("Queues")
         page.open(f"queues/%2F/{name}")
-        form = page.unfold("Move messages")
-        form.get_by_label("To the queue").fill(f"{name}-to")
-        form.get_by_role("button", name="Move messages").click()
+        assert single.api.put(f"/queues/%2F/{name}-to").status == 201
+        page.choose("Messages")
+        page.act("move", Destination=f"{name}-to")
+        page.agree("Move 3 messages")
+        page.choose("Overview")
         expect(page.tab.get_by_role("table", name="by reason").locator("td")).to_have_text(list("030200000"))
         assert page.problems == []
 

@@ -120,7 +120,7 @@ def test_the_overview_shows_how_each_node_was(page):
     page.open("cluster")
     page.open("")
     clock = r"\d+:\d+:\d+"
-    states = page.tab.get_by_role("img", name=re.compile(f"Nodes up, silent or down: a up, b down since {clock}, c silent since {clock}"))
+    states = page.tab.get_by_role("img", name=re.compile(f"Node availability: a up, b down since {clock}, c unreachable since {clock}"))
     expect(states).to_be_visible()
     bands = states.locator("rect").evaluate_all("all => all.map((r) => [r.style.fill, Number(r.getAttribute('height'))])")
     up, silent, down = ["var(--good)", 12], ["var(--warn)", 7], ["var(--bad)", 2]
@@ -167,25 +167,27 @@ def test_a_cluster_of_which_a_node_goes_and_comes_back(chromium, three, name):
         page.log_in()
         page.ready("")
         page.open("cluster")
-        page.tab.get_by_role("button", name="Spread the leaders evenly").click()
-        page.says("Groups of queues led: ")
+        page.tab.get_by_role("button", name="Rebalance leaders").click()
+        page.says("Queue groups led by each node: ")
         led = re.findall(r" (\d+)[,.]", page.tab.get_by_role("status").text_content())
         assert sum(map(int, led)) == GROUPS and set(led) <= {"5", "6"}, led
         expect(page.tab.get_by_text(f"Safe to stop, one at a time: {one}, {two}, {lost}.")).to_be_visible()
-        groups = page.tab.get_by_role("table", name=re.compile("A group is a log"))
+        groups = page.tab.get_by_role("table", name=re.compile("belongs to one Raft group"))
         expect(groups.get_by_role("row")).to_have_count(1 + 1 + GROUPS)
         expect(groups.get_by_role("cell", name="durable queues", exact=True)).to_have_count(GROUPS // 2)
         # The leader is on each line, and the two others with their lags.
         for node in (one, two, lost):
             expect(groups.get_by_role("row").filter(has_text=node)).to_have_count(1 + GROUPS)
         page.open(f"queues/%2F/{q(name)}")
-        mirrors = page.tab.get_by_role("table", name="Mirrors")
+        mirrors = page.tab.get_by_role("table", name="Replicas")
         expect(mirrors.get_by_role("cell", name="all messages", exact=True)).to_have_count(3)
         expect(mirrors.get_by_role("cell", name="leader", exact=True)).to_have_count(1)
 
         three.nodes[2].kill()
-        expect(mirrors.get_by_role("row").filter(has_text=lost)).to_contain_text("not there")
+        expect(mirrors.get_by_role("row").filter(has_text=lost)).to_contain_text("down")
         expect(page.tab.locator("#alarms")).to_contain_text(f"{lost} is down")
+        page.open("")
+        expect(page.tab.get_by_role("img", name=re.compile(f"Memory: .*{lost} down")).locator("path[d*=M]")).to_have_count(3)
         page.open("cluster")
         expect(page.row(lost).first).to_contain_text("down")
         unsafe = page.tab.get_by_text(f"Not safe to stop {one}, {two}: ")
@@ -208,12 +210,13 @@ def test_a_queue_from_its_making_to_its_end(host, page, api):
     form.get_by_label("Name").fill(HOSTILE)
     form.get_by_label("Arguments").fill("x-max-length = 10")
     form.get_by_role("button", name="Add queue").click()
-    page.says("is there")
+    page.says("was added")
     assert api.get(f"/queues/{q(host)}/{q(HOSTILE)}").json["arguments"] == {"x-max-length": 10}
     page.tab.get_by_label("vhost", exact=True).select_option(host)
     page.row(HOSTILE).get_by_role("link").click()
     expect(page.tab.get_by_role("heading", level=1)).to_have_text(f"Queue {HOSTILE}")
 
+    page.choose("Bindings")
     form = page.unfold("Bind this queue to an exchange")
     form.get_by_label("Exchange").fill("amq.topic")
     form.get_by_label("Routing key").fill("a.#")
@@ -221,6 +224,7 @@ def test_a_queue_from_its_making_to_its_end(host, page, api):
     page.says("Bound")
     expect(page.row("amq.topic").get_by_role("cell", name="a.#")).to_be_visible()
 
+    page.choose("Publish and get")
     form = page.unfold("Publish a message")
     form.get_by_label("Payload").fill("<script>window.harm='yes'</script>")
     for _ in range(2):
@@ -228,8 +232,9 @@ def test_a_queue_from_its_making_to_its_end(host, page, api):
         page.says("Published")
         page.tab.evaluate("document.getElementById('status').textContent = ''")
     form = page.unfold("Get messages")
-    form.get_by_label("What becomes of them").select_option("ack_requeue_false")
+    form.get_by_label("Mode").select_option("ack_requeue_false")
     form.get_by_role("button", name="Get messages").click()
+    page.agree("Remove")
     expect(form.get_by_label("Payload")).to_have_text("<script>window.harm='yes'</script>")
     api.eventually(f"/queues/{q(host)}/{q(HOSTILE)}", lambda queue: queue.get("messages") == 1)
 
@@ -253,12 +258,13 @@ def test_delayed_messages_and_retries_are_shown(host, page, api):
     form.get_by_label("Type").select_option("x-delayed-message")
     form.get_by_label("Arguments").fill("x-delayed-type = fanout")
     form.get_by_role("button", name="Add exchange").click()
-    page.says("is there")
+    page.says("was added")
     message = {"properties": {"headers": {"x-delay": 3_600_000}}, "routing_key": "work", "payload": "later", "payload_encoding": "string"}
     assert api.post(f"/exchanges/{q(host)}/{q(HOSTILE)}/publish", message).json == {"routed": True}
     page.open(f"exchanges/{q(host)}/{q(HOSTILE)}")
     page.tab.get_by_role("link", name=f"1 in amq.delayed.{HOSTILE}").click()
     expect(page.tab.get_by_role("heading", level=1)).to_have_text(f"Queue amq.delayed.{HOSTILE}")
+    page.choose("Publish and get")
     form = page.unfold("Get messages")
     form.get_by_role("button", name="Get messages").click()
     expect(form.get_by_label("Payload")).to_have_text("later")
@@ -305,6 +311,7 @@ def test_a_bare_percent_sign_in_the_address_is_one(host, page, api):
     assert api.put(f"/queues/{q(host)}/{q('100%')}", {}).status == 201
     page.open(f"queues/{q(host)}/100%")
     expect(page.tab.get_by_role("heading", level=1)).to_have_text("Queue 100%")
+    page.choose("Consumers")
     expect(page.tab.get_by_role("table", name="Consumers")).to_be_visible()
 
 
@@ -327,24 +334,6 @@ def test_deduplication_keys_are_shown(host, page, api):
     expect(cells).to_have_text([HOSTILE, "exchange cache", "2", "3", "1"])
     cells.get_by_role("link", name=HOSTILE).click()
     expect(cells).to_have_text([HOSTILE, "exchange cache", "2", "3", "1", HOSTILE, "queue", "3", "0", "0"])
-
-
-def test_messages_move_to_another_queue(host, page, api):
-    assert api.put(f"/queues/{q(host)}/{q(HOSTILE)}", {"durable": True}).status == 201
-    message = {"properties": {}, "routing_key": HOSTILE, "payload": "moved", "payload_encoding": "string"}
-    for _ in range(3):
-        assert api.post(f"/exchanges/{q(host)}/amq.default/publish", message).json == {"routed": True}
-    page.open("queues")
-    page.tab.get_by_label("vhost", exact=True).select_option(host)
-    page.row(HOSTILE).get_by_role("link").click()
-    form = page.unfold("Move messages")
-    form.get_by_label("To the queue").fill("other")
-    form.get_by_role("button", name="Move messages").click()
-    page.says("on their way to other")
-    api.eventually(f"/queues/{q(host)}/other", lambda queue: queue.get("messages") == 3 and queue["durable"])
-    api.eventually(f"/queues/{q(host)}/{q(HOSTILE)}", lambda queue: queue.get("messages") == 0)
-    # The shovel that moved them goes when it is done.
-    api.eventually(f"/parameters/shovel/{q(host)}", lambda shovels: shovels == [])
 
 
 def test_upstream_is_set_and_its_link_is_shown(managed, host, page, api):
@@ -381,11 +370,11 @@ def test_a_shovel_is_made_and_taken_away(host, page, api):
     form.get_by_label("Name").nth(1).fill("here")
     form.get_by_label("Name").nth(2).fill("there")
     form.get_by_role("button", name="Add shovel").click()
-    page.says("is there")
+    page.says("was added")
     api.eventually(f"/queues/{q(host)}/there", lambda queue: queue.get("messages") == 1)
     expect(page.row(HOSTILE).get_by_role("cell", name="running")).to_be_visible()
     page.row(HOSTILE).get_by_role("button", name="Restart").click()
-    page.says("begins anew")
+    page.says("is restarting")
     page.row(HOSTILE).get_by_role("button", name="Delete").click()
     page.agree("Delete it")
     page.says("Deleted")
@@ -398,7 +387,7 @@ def test_messages_are_traced_to_a_file(host, page, api, name):
     form.get_by_label("Virtual host").select_option(host)
     form.get_by_label("Name").fill(name)
     form.get_by_role("button", name="Add trace").click()
-    page.says("is written")
+    page.says("has started")
     message = {"properties": {}, "routing_key": "nowhere", "payload": "a traced one", "payload_encoding": "string"}
 
     def traced(files):
@@ -493,7 +482,7 @@ def test_users_permissions_and_policies(host, page, api, name):
     form.get_by_label("Password").fill("a secret")
     form.get_by_label("Tags").fill("monitoring")
     form.get_by_role("button", name="Add user").click()
-    page.says("is there")
+    page.says("was added")
     page.tab.get_by_role("link", name=name, exact=True).click()
     form = page.tab.locator("details", has_text="Set permissions in a virtual host")
     form.get_by_label("Virtual host").select_option(host)
@@ -546,7 +535,7 @@ def test_definitions_go_out_and_come_back(host, page, api, tmp_path):
     file = tmp_path / "definitions.json"
     saved.value.save_as(file)
     assert api.delete(f"/queues/{q(host)}/kept").status == 204
-    page.tab.get_by_label("A file of definitions").set_input_files(file)
+    page.tab.get_by_label("Definitions file").set_input_files(file)
     page.tab.get_by_role("button", name="Import definitions").click()
     page.agree("Import it")
     page.says("Imported")
@@ -573,15 +562,17 @@ def test_many_queues_are_paged_sorted_and_filtered_by_the_broker(host, page, api
 def test_many_bindings_are_paged(host, page, api):
     assert api.put(f"/exchanges/{q(host)}/busy", {"type": "topic"}).status == 201
     assert api.put(f"/queues/{q(host)}/one", {}).status == 201
-    for number in range(130):
+    for number in range(30):
         assert api.post(f"/bindings/{q(host)}/e/busy/q/one", {"routing_key": f"key-{number:03}"}).status == 201
-    for where, title in ((f"exchanges/{q(host)}/busy", "Bindings from this exchange – 130"), (f"queues/{q(host)}/one", "Bindings – 131")):
+    for where, title in ((f"exchanges/{q(host)}/busy", "Bindings from this exchange – 30"), (f"queues/{q(host)}/one", "Bindings – 31")):
         page.open(where)
+        if where.startswith("queues"):
+            page.choose("Bindings")
         table = page.tab.get_by_role("table", name=title)
-        expect(table.get_by_role("row")).to_have_count(1 + 100)
-        expect(table.get_by_role("row").filter(has_text="key-120")).to_have_count(0)
+        expect(table.get_by_role("row")).to_have_count(1 + 25)
+        expect(table.get_by_role("row").filter(has_text="key-028")).to_have_count(0)
         page.tab.get_by_role("button", name="Next").click()
-        expect(table.get_by_role("row").filter(has_text="key-120")).to_be_visible()
+        expect(table.get_by_role("row").filter(has_text="key-028")).to_be_visible()
         expect(page.tab.get_by_text("page 2 of 2")).to_be_visible()
 
 

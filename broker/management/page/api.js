@@ -45,7 +45,7 @@ const quoted = (parts) => parts.map((part) => encodeURIComponent(part)).join("/"
 export function path(...parts) {
   const lost = parts.find((part) => part === "." || part === "..");
   if (lost !== undefined) {
-    throw new Error(`No browser can ask for what is named "${lost}". Use the command line: leveret ctl purge_queue, delete_queue, restart_shovel, delete_shovel, …`);
+    throw new Error(`A browser cannot address an object named "${lost}". Use the command line: leveret ctl purge_queue, delete_queue, restart_shovel, delete_shovel, …`);
   }
   return quoted(parts);
 }

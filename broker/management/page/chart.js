@@ -17,6 +17,11 @@ export function points(details, isRate) {
   return out;
 }
 
+export function whileUp(node, field) {
+  const absent = new Set(points(node.absence_details, false).filter((p) => p[1] > 0).map((p) => p[0]));
+  return points(node[`${field}_details`], false).map(([time, value]) => [time, absent.has(time) ? null : value]);
+}
+
 /** The next "round" number at or above a value, never 1, whose half is no whole number of messages; bytes are round in powers of two. */
 function ceiling(value, inBytes) {
   if (value <= 0) return inBytes ? 1 : 2;
@@ -58,7 +63,7 @@ export function chart(title, show, inBytes = false) {
     parts.push(...ends(from, to, HEIGHT));
     series.forEach((line, i) => {
       if (!line.points.length) return;
-      const d = line.points.map((p, n) => `${n ? "L" : "M"}${x(p[0]).toFixed(1)} ${y(p[1]).toFixed(1)}`).join("");
+      const d = line.points.map((p, n) => p[1] === null ? "" : `${n && line.points[n - 1][1] !== null ? "L" : "M"}${x(p[0]).toFixed(1)} ${y(p[1]).toFixed(1)}`).join("");
       const path = svg("path", { d });
       path.style.stroke = `var(--s${(i % 6) + 1})`;
       // Lines that lie upon each other all show.
@@ -67,7 +72,7 @@ export function chart(title, show, inBytes = false) {
     });
     if (series.length && !(to > from)) parts.push(svg("text", { x: (LEFT + WIDTH) / 2, y: y(high * 0.75) + 4, "text-anchor": "middle" }, "No samples in this range"));
     drawing.replaceChildren(...parts);
-    const last = (line) => line.points.length ? show(line.points[line.points.length - 1][1]) : "–";
+    const last = (line) => line.note || (typeof line.points.at(-1)?.[1] === "number" ? show(line.points.at(-1)[1]) : "–");
     drawing.setAttribute("aria-label", `${title}: ${series.map((s) => `${s.name} ${last(s)}`).join(", ")}`);
     fill(legend, series.map((line, i) => {
       const dot = h("i", { "aria-hidden": "true" });

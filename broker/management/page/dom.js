@@ -79,7 +79,7 @@ export function sure(question, verb) {
   return new Promise((resolve) => {
     const close = (answer) => { dialog.close(); dialog.remove(); resolve(answer); };
     const dialog = h("dialog", { "aria-labelledby": "question" },
-      h("p", { id: "question" }, question),
+      h("div", { id: "question" }, question),
       h(".bar", {},
         h("button.danger", { type: "button", onclick: () => close(true) }, verb),
         h("button", { type: "button", autofocus: true, onclick: () => close(false) }, "Cancel")));

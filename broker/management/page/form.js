@@ -81,7 +81,7 @@ export function jsonOf(text, label) {
   for (const line of trimmed.split("\n")) {
     if (!line.trim()) continue;
     const at = line.search(/[=:]/);
-    if (at < 1) throw new Error(`${label}: "${line.trim()}" is no "key = value"`);
+    if (at < 1) throw new Error(`${label}: "${line.trim()}" is not of the form "key = value"`);
     const key = line.slice(0, at).trim(), value = line.slice(at + 1).trim();
     try { out[key] = JSON.parse(value); } catch { out[key] = value; }
   }

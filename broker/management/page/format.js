@@ -6,6 +6,10 @@ export function count(value) {
   return value === undefined || value === null ? "" : whole.format(value);
 }
 
+export function counted(value, noun) {
+  return `${count(value)} ${noun}${value === 1 ? "" : "s"}`;
+}
+
 /** A count that the broker may be unable to give. */
 export function countOrUnknown(value) {
   return count(value) || "unknown";

@@ -107,7 +107,9 @@ async function again(view) {
     main.setAttribute("data-stale", "true");
   }
   main.setAttribute("data-ready", location.hash || "#/");
-  if (view === shown) timer = setTimeout(() => again(view), EVERY_MS);
+  if (view !== shown) return;
+  clearTimeout(timer);
+  timer = setTimeout(() => again(view), EVERY_MS);
 }
 
 /** Shows at once what an action has changed. */
@@ -120,7 +122,7 @@ export function seeNodes(nodes) {
   const wrong = [];
   for (const n of nodes) {
     if (!n.running) wrong.push(`${n.name} ${n.silent ? "does not answer" : "is down"}`);
-    if (n.being_in_minority) wrong.push(`${n.name} hears no majority`);
+    if (n.being_in_minority) wrong.push(`${n.name} cannot reach a majority`);
     const paused = n.publishers_blocked ? "its replicas are paused and its publishers are blocked" : "its replicas are paused";
     const effect = n.replicas_paused ? paused : "publishers are blocked";
     if (n.mem_alarm) wrong.push(`${n.name}: memory alarm, ${effect}`);

@@ -9,8 +9,8 @@ import { get } from "./api.js";
  * columns: {name, title?, cell(item), number?, sort?: field}; one that is false is left out
  * named: its items have names to filter by; else there is nothing above the table while it has one page
  */
-export function pagedTable({ caption, where, columns: given, key, pageSize = 100, query = {}, regex = true, named = true }) {
-  const columns = given.filter(Boolean);
+export function pagedTable({ caption, where, columns: given, key, pageSize = 100, query = {}, regex = true, named = true, tools = [], onItems = undefined }) {
+  let columns;
   // The state is kept in the browser's history entry, so it survives Back and reload.
   const state = { page: 1, name: "", use_regex: false, sort: undefined, reverse: false, ...history.state?.[key] };
   const head = h("tr");
@@ -20,7 +20,7 @@ export function pagedTable({ caption, where, columns: given, key, pageSize = 100
   const next = h("button", { type: "button", onclick: () => turn(1) }, "Next");
   const where_ = h("span.quiet", { "aria-live": "polite" });
   let typing;
-  const filter = h("input", { type: "search", id: `filter-${key}`, autocomplete: "off", value: state.name, oninput: (event) => {
+  const filter = h("input", { type: "search", id: `filter-${key}`, class: "grow", "aria-label": "Filter by name", placeholder: "Filter by name", autocomplete: "off", value: state.name, oninput: (event) => {
     clearTimeout(typing);
     typing = setTimeout(() => { state.name = event.target.value; state.page = 1; refresh(); }, 250);
   } });
@@ -30,13 +30,14 @@ export function pagedTable({ caption, where, columns: given, key, pageSize = 100
     refresh();
   } });
   const bar = h(".bar", { hidden: !named },
-    named && h(".field.grow", {}, h("label", { for: `filter-${key}` }, "Filter by name"), filter),
+    named && filter,
     named && regex && h(".field.inline", {}, pattern, h("label", { for: `regex-${key}` }, "Regular expression")),
-    previous, next, where_);
+    previous, next, where_, tools);
   const element = h("section", {}, bar,
     h(".scroll", {}, h("table", {}, text, h("thead", {}, head), body)));
 
   function headings() {
+    columns = given.filter((column) => column && !column.hidden);
     fill(head, columns.map((column) => {
       const sorted = state.sort === column.sort && column.sort ? (state.reverse ? "descending" : "ascending") : undefined;
       const inner = column.sort
@@ -88,6 +89,7 @@ export function pagedTable({ caption, where, columns: given, key, pageSize = 100
     tell(where_, `page ${answer.page} of ${pages}`);
     previous.disabled = answer.page <= 1;
     next.disabled = answer.page >= pages;
+    onItems?.(answer.items);
     const rows = answer.items.map((item) => h("tr", {}, columns.map((column) =>
       h(column.number ? "td.number" : column.class ? `td.${column.class}` : "td", {}, column.cell(item)))));
     fill(body, rows.length ? rows : h("tr", {}, h("td.quiet", { colspan: columns.length }, "None.")));
@@ -102,6 +104,6 @@ export function plainTable(caption, columns, items) {
     caption && h("caption", {}, caption),
     h("thead", {}, h("tr", {}, columns.map((c) => h(c.number ? "th.number" : "th", { scope: "col" }, c.name)))),
     h("tbody", {}, items.length
-      ? items.map((item) => h("tr", {}, columns.map((c) => h(c.number ? "td.number" : "td", {}, c.cell(item)))))
+      ? items.map((item) => h("tr", {}, columns.map((c) => h(c.number ? "td.number" : c.class ? `td.${c.class}` : "td", {}, c.cell(item)))))
       : h("tr", {}, h("td.quiet", { colspan: columns.length }, "None.")))));
 }

@@ -23,7 +23,7 @@ export function users() {
       await put(`users/${path(name)}`, { password, tags: tagsOf(tags) });
       shown.reset();
       again();
-      return `User ${name} is there. It may do nothing before it has permissions.`;
+      return `User ${name} was added. It needs permissions before it can connect.`;
     },
   });
   async function refresh() {
@@ -71,7 +71,7 @@ export function user(name) {
   const change = form({
     title: "Change the password or the tags", verb: "Change",
     fields: [
-      { name: "password", label: "New password", type: "password", hint: "empty: the present one stays" },
+      { name: "password", label: "New password", type: "password", hint: "Leave it empty to keep the current one." },
       { name: "tags", label: "Tags", hint: TAGS },
     ],
     submit: async ({ password, tags }) => {
@@ -88,7 +88,7 @@ export function user(name) {
     if (gone) location.hash = "#/users";
   };
   const revoke = async (p) => {
-    if (!await sure(`Take ${name}'s permissions in ${p.vhost} away?`, "Take them away")) return;
+    if (!await sure(`Clear the permissions of ${name} in ${p.vhost}?`, "Clear permissions")) return;
     await attempt(() => del(`permissions/${path(p.vhost, name)}`), "Taken away.");
     again();
   };
@@ -142,7 +142,7 @@ export function vhosts() {
     submit: async ({ name, description, tags }) => {
       await put(`vhosts/${path(name)}`, { description, tags: tagsOf(tags) });
       await changed();
-      return `Virtual host ${name} is there.`;
+      return `Virtual host ${name} was added.`;
     },
   });
   const remove = async (name) => {
@@ -179,7 +179,7 @@ export function vhost(name) {
       get(`${where}?${window}`), administers() ? get(`${where}/permissions`) : [], get(`vhost-limits/${path(name)}`)]);
     const states = Object.entries(v.cluster_state || {}).map(([node, state]) => `${node}: ${state}`);
     const lines = [["Description", v.description || "none"], ["Tags", v.tags.join(", ") || "none"],
-      ["Queues without a type are", v.default_queue_type === "undefined" ? "classic" : v.default_queue_type],
+      ["Default queue type", v.default_queue_type === "undefined" ? "classic" : v.default_queue_type],
       ["Protected from deletion", v.protected_from_deletion ? "yes" : "no"], ["Traced", v.tracing ? "yes" : "no"], ["State", states.join(", ")],
       ["Messages", [held(v, v.messages_ready), " ready, ", held(v, v.messages_unacknowledged), " unacknowledged", h("div.warn", {}, staleness(v))]]];
     fill(about, facts(lines));

@@ -8,7 +8,7 @@ import { administers, refresh as again, seeNodes } from "../main.js";
 function kindOf(group) {
   if (group === 0) return "metadata";
   if (group < 256) return "one node's queues";
-  return group < 512 ? "durable queues" : "queues that are not durable";
+  return group < 512 ? "durable queues" : "non-durable queues";
 }
 
 /** Each group once, as its leader sees it; without one, as any member does. */
@@ -25,7 +25,7 @@ function groupsOf(nodes) {
 
 /** Which nodes can be stopped: each has looked whether all its groups would have a majority without it. */
 function safety(list) {
-  if (list.length === 1) return h("p", {}, "This node is alone: what it serves pauses while it is stopped.");
+  if (list.length === 1) return h("p", {}, "This is the only node. Its queues are unavailable while it is stopped.");
   const running = list.filter((n) => n.running);
   const names = (nodes) => nodes.map((n) => n.name).join(", ");
   const safe = running.filter((n) => n.safe_to_stop);
@@ -53,7 +53,7 @@ function placement(conditions) {
     plainTable("Queues that ask for a number of replicas are in these groups.", [
       { name: "Group", number: true, cell: (g) => g.group },
       { name: "Queues", number: true, cell: (g) => count(g.queues) },
-      { name: "Asked", number: true, cell: (g) => g.replicas_asked },
+      { name: "Requested", number: true, cell: (g) => g.replicas_asked },
       { name: "Replicas", cell: (g) => [
         g.voters.filter((name) => !g.adding.includes(name)).map((name) => replica(g, name)),
         g.adding.map((name) => h("div.warn", {}, `${name} (catching up)`))] },
@@ -67,7 +67,7 @@ async function spread() {
   await post("rebalance/queues");
   const running = (await get("nodes")).filter((n) => n.running);
   const led = (n) => n.raft_groups.filter((g) => g.group > 0 && g.leader === n.name).length;
-  return `Groups of queues led: ${running.map((n) => `${n.name} ${led(n)}`).join(", ")}.`;
+  return `Queue groups led by each node: ${running.map((n) => `${n.name} ${led(n)}`).join(", ")}.`;
 }
 
 export function cluster() {
@@ -77,7 +77,7 @@ export function cluster() {
   const placed = h("section");
   const versions = h("section");
   const flags = h("section");
-  const even = h("section", {}, h("button", { type: "button", onclick: () => attempt(spread, (said) => said).then(again) }, "Spread the leaders evenly"));
+  const even = h("section", {}, h("button", { type: "button", onclick: () => attempt(spread, (said) => said).then(again) }, "Rebalance leaders"));
   const element = h("div", {}, nodes, safe, placed, groups, administers() && even, versions, flags);
   async function refresh() {
     const list = await get("nodes");
@@ -90,9 +90,9 @@ export function cluster() {
     const votersOf = new Map(conditions.filter((g) => g.replicas_asked !== null).map((g) => [g.group, g.voters]));
     const follows = (g, name) => name !== g.leader && (votersOf.get(g.group)?.includes(name) ?? true);
     const all = groupsOf(list);
-    fill(groups, h("h2", {}, "Groups"), plainTable(all.length ? "A group is a log that the nodes keep together; each queue belongs to one." : "A node alone has none.", [
+    fill(groups, h("h2", {}, "Groups"), plainTable(all.length ? "Each queue belongs to one Raft group." : "A standalone node has no Raft groups.", [
       { name: "Group", number: true, cell: (g) => g.group },
-      { name: "Keeps", cell: (g) => kindOf(g.group) },
+      { name: "Contents", cell: (g) => kindOf(g.group) },
       { name: "Leader", cell: (g) => g.leader || h("span.bad", {}, "none") },
       { name: "Term", number: true, cell: (g) => count(g.term) },
       { name: "Committed", number: true, cell: (g) => count(g.commit_index) },
@@ -111,7 +111,7 @@ export function cluster() {
     fill(flags, h("h2", {}, "Feature flags"), plainTable("RabbitMQ's flags are always enabled.", [
       { name: "Name", cell: (f) => f.name },
       { name: "State", cell: (f) => f.state },
-      { name: "What it is", cell: (f) => f.desc },
+      { name: "Description", cell: (f) => f.desc },
     ], await get("feature-flags")));
   }
   return { title: "Cluster", element, refresh, seesNodes: true };
@@ -151,10 +151,10 @@ export function node(name) {
     fill(about, facts(lines));
     const { memory: parts } = n.running ? await get(`${where}/memory`) : {};
     fill(memory, plainTable("Memory", [
-      { name: "Of", cell: ([part]) => MEMORY[part] ?? part },
-      { name: "Takes", number: true, cell: ([, size]) => bytes(size) },
+      { name: "Category", cell: ([part]) => MEMORY[part] ?? part },
+      { name: "Size", number: true, cell: ([, size]) => bytes(size) },
     ], Object.entries(parts || {}).filter(([part, size]) => part in MEMORY && size >= 0).sort((a, b) => b[1] - a[1])));
-    fill(listens, h("h2", {}, "Listens on"), plainTable(null, [
+    fill(listens, h("h2", {}, "Listeners"), plainTable(null, [
       { name: "Protocol", cell: (l) => PROTOCOLS[l.protocol] ?? l.protocol },
       { name: "Address", cell: (l) => `${l.ip_address.includes(":") ? `[${l.ip_address}]` : l.ip_address}:${l.port}` },
     ], n.listeners || []));

@@ -45,7 +45,7 @@ export function connection(name) {
     const [c, channels] = await Promise.all([get(`${where}?${samplesOf("data_rates")}`), get(`${where}/channels`)]);
     const lines = [["Node", c.node], ["User", c.user], ["Virtual host", c.vhost], ["Client", `${c.peer_host}:${c.peer_port}`],
       ["Protocol", c.protocol], ["TLS", c.ssl ? "yes" : "no"], ["State", c.state], ["Connected", when(c.connected_at)],
-      ["Heartbeat", c.timeout ? `${c.timeout} s` : "none"], ["Frame size", bytes(c.frame_max)], ["Channels at most", count(c.channel_max)]];
+      ["Heartbeat", c.timeout ? `${c.timeout} s` : "none"], ["Frame size", bytes(c.frame_max)], ["Channel limit", count(c.channel_max)]];
     for (const [key, value] of Object.entries(c.client_properties || {})) {
       if (typeof value !== "object") lines.push([`Client: ${key}`, value]);
     }
@@ -83,8 +83,8 @@ export function channel(name) {
     const lines = [["Connection", h("a", { href: view("connections", c.connection_details.name), "data-key": "connection" }, c.connection_details.name)],
       ["Client", c.user_provided_name || "unnamed"], ["Node", c.node], ["User", c.user], ["Virtual host", c.vhost], ["State", c.state], ["Mode", modes.join(", ") || "plain"],
       ["Prefetch", `${count(c.prefetch_count)} for each consumer, ${count(c.global_prefetch_count)} for all (0: no limit)`],
-      ["Unacknowledged", count(c.messages_unacknowledged)], ["Not confirmed yet", count(c.messages_unconfirmed)],
-      ["Not committed yet", `${count(c.messages_uncommitted)} messages, ${count(c.acks_uncommitted)} acks`]];
+      ["Unacknowledged", count(c.messages_unacknowledged)], ["Unconfirmed", count(c.messages_unconfirmed)],
+      ["Uncommitted", `${count(c.messages_uncommitted)} messages, ${count(c.acks_uncommitted)} acks`]];
     fill(about, facts(lines));
     rates.update([["publish", "publish"], ["confirm", "confirm"], ["deliver", "deliver_get"], ["acknowledge", "ack"]].map(([title, field]) =>
       ({ name: title, points: points(c.message_stats?.[`${field}_details`], true) })));
@@ -101,7 +101,7 @@ export function channel(name) {
       { name: "Exchange", cell: (f) => f.exchange.name === "" ? "(the default exchange)"
         : h("a", { href: view("exchanges", f.exchange.vhost, f.exchange.name), "data-key": `to/${f.exchange.name}` }, f.exchange.name) },
       { name: "Publish", number: true, cell: (f) => rate(rateOf(f.stats, "publish")) },
-    ], c.publishes || []), plainTable("Gets from", [
+    ], c.publishes || []), plainTable("Receives from", [
       { name: "Queue", cell: (f) => queue(f.queue, `from/${f.queue.name}`) },
       { name: "Deliver", number: true, cell: (f) => rate(rateOf(f.stats, "deliver_get")) },
       { name: "Acknowledge", number: true, cell: (f) => rate(rateOf(f.stats, "ack")) },

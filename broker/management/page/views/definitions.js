@@ -13,15 +13,15 @@ export function definitions() {
     if (!file.files.length) return say("Choose a file first.", true);
     const text = await file.files[0].text();
     const where = session.vhost ? `the virtual host ${session.vhost}` : "the whole cluster";
-    if (!await sure(`Import ${file.files[0].name} into ${where}? What is there stays; what has the same name is replaced.`, "Import it")) return undefined;
+    if (!await sure(`Import ${file.files[0].name} into ${where}? Objects with the same name are replaced, and the others are kept.`, "Import it")) return undefined;
     return attempt(() => post(inVhost("definitions"), text), "Imported.");
   };
   const element = h("div", {},
     h("section", {}, h("h2", {}, "Export"),
-      h("p", {}, "Users with their password hashes, virtual hosts, permissions, parameters, policies, exchanges, queues and bindings; no messages, and no passwords: those of shovels that are there stay when it is imported. With a virtual host chosen above, only what is in it."),
+      h("p", {}, "The file contains users with their password hashes, virtual hosts, permissions, parameters, policies, exchanges, queues and bindings. It has no messages and no passwords; an import keeps the passwords of existing shovels. Choose a virtual host above to export only that one."),
       h("button", { type: "button", onclick: save }, "Export definitions")),
     h("section", {}, h("h2", {}, "Import"),
-      h(".bar", {}, h(".field", {}, h("label", { for: "definitions-file" }, "A file of definitions"), file),
+      h(".bar", {}, h(".field", {}, h("label", { for: "definitions-file" }, "Definitions file"), file),
         h("button", { type: "button", onclick: load }, "Import definitions"))));
   return { element };
 }

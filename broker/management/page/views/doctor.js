@@ -12,6 +12,7 @@ import { inVhost } from "../main.js";
  * @property {string[]} evidence
  * @property {string} advice
  * @property {string | null} command
+ * @property {{warning: string, command: string}} [last_resort]
  * @property {string} [node]
  * @property {string} [vhost]
  * @property {string} [queue]
@@ -55,6 +56,7 @@ export function doctorPanel() {
         finding.evidence.map((line) => h("p", {}, line)),
         h("p", {}, finding.advice),
         finding.command && h("pre", {}, finding.command),
+        finding.last_resort && [h("p.warn", {}, finding.last_resort.warning), h("pre", {}, finding.last_resort.command)],
         h("p.links", {}, links(finding, key))));
     return details;
   }

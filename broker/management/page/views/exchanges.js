@@ -48,14 +48,14 @@ export function exchanges() {
       { name: "name", label: "Name", required: true },
       { name: "type", label: "Type", type: "select", options: TYPES },
       { name: "durable", label: "Durable", type: "checkbox", value: true },
-      { name: "auto_delete", label: "Deleted with its last binding", type: "checkbox" },
-      { name: "internal", label: "Internal: nobody publishes to it", type: "checkbox" },
-      { name: "arguments", label: "Arguments", type: "json", hint: "JSON, or one key = value a line; alternate-exchange = name, x-delayed-type = direct" },
+      { name: "auto_delete", label: "Auto-delete", type: "checkbox" },
+      { name: "internal", label: "Internal (closed to publishers)", type: "checkbox" },
+      { name: "arguments", label: "Arguments", type: "json", hint: "JSON, or one key = value per line; alternate-exchange = name, x-delayed-type = direct" },
     ],
     submit: async ({ vhost, name, ...rest }) => {
       await put(`exchanges/${path(vhost, name)}`, rest);
       again();
-      return `Exchange ${name} is there.`;
+      return `Exchange ${name} was added.`;
     },
   });
   return { element: h("div", {}, table.element, add), refresh: table.refresh };
@@ -72,7 +72,7 @@ export function bindingTable(caption, where, column) {
     await attempt(() => del(`bindings/${path(b.vhost)}/e/${path(b.source)}/${kind}/${path(b.destination)}/${path(b.properties_key)}`), "Removed.");
     again();
   };
-  return pagedTable({ caption, where, named: false, key: caption, columns: [
+  return pagedTable({ caption, where, named: false, pageSize: 25, key: caption, columns: [
     column,
     { name: "Routing key", sort: "routing_key", cell: (b) => h("code", {}, b.routing_key) },
     { name: "Arguments", cell: (b) => oneLine(b.arguments) },

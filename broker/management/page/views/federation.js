@@ -80,7 +80,7 @@ export function federation() {
       { name: "name", label: "Name", required: true },
       { name: "uri", label: "URI", required: true, hint: "amqp://user:password@host/vhost; separate several with spaces" },
       { name: "ack", label: "Acknowledgement", type: "select", options: ["on-confirm", "on-publish", "no-ack"] },
-      { name: "more", label: "Other settings", type: "json", hint: "JSON, or one key = value a line", known: KNOWN },
+      { name: "more", label: "Other settings", type: "json", hint: "JSON, or one key = value per line", known: KNOWN },
     ],
   });
   /** @type {{name: string, number?: boolean, cell: (link: Link) => unknown}[]} */

@@ -1,6 +1,6 @@
 import { h, fill } from "../dom.js";
 import { get, view } from "../api.js";
-import { bands, chart, points } from "../chart.js";
+import { bands, chart, points, whileUp } from "../chart.js";
 import { plainTable } from "../table.js";
 import { bytes, count, countOrUnknown, duration, rate, rateOf, staleness } from "../format.js";
 import { monitors, refresh as again, seeNodes } from "../main.js";
@@ -8,17 +8,17 @@ import { rangeBar, samplesOf } from "../range.js";
 import { doctorPanel } from "./doctor.js";
 
 /** What the API calls a node's absence: 0, 1, 2. */
-const STATES = [{ name: "up", color: "var(--good)" }, { name: "silent", color: "var(--warn)" }, { name: "down", color: "var(--bad)" }];
+const STATES = [{ name: "up", color: "var(--good)" }, { name: "unreachable", color: "var(--warn)" }, { name: "down", color: "var(--bad)" }];
 
 export function overview() {
   const doctor = doctorPanel();
   const stale = h("p.warn.stale");
   const tiles = h(".tiles");
-  const depth = chart("Messages waiting", (v) => count(Math.round(v)));
+  const depth = chart("Queued messages", (v) => count(Math.round(v)));
   const rates = chart("Message rates", rate);
   const usage = chart("Memory", bytes, true);
   const disk = chart("Free disk", bytes, true);
-  const presence = bands("Nodes up, silent or down", STATES);
+  const presence = bands("Node availability", STATES);
   const lag = chart("Replication lag, in entries", (v) => count(Math.round(v)));
   const nodes = h("section");
   const more = h(".tiles");
@@ -49,10 +49,13 @@ export function overview() {
       ({ name, points: points(queued[`${field}_details`], false) })));
     rates.update([["publish", "publish"], ["confirm", "confirm"], ["deliver", "deliver_get"], ["acknowledge", "ack"], ["redeliver", "redeliver"]].map(([name, field]) =>
       ({ name, points: points(stats[`${field}_details`], true) })));
-    usage.update(list.filter((n) => n.running).map((n) => ({ name: n.name, points: points(n.mem_used_details, false) })));
-    disk.update(list.filter((n) => n.running).map((n) => ({ name: n.name, points: points(n.disk_free_details, false) })));
+    const lines = (field) => list.map((n) => ({ name: n.name, points: whileUp(n, field), note: !n.running && (n.silent ? "unreachable" : "down") }));
+    usage.update(lines("mem_used"));
+    disk.update(lines("disk_free"));
     presence.update(list.map((n) => ({ name: n.name, points: points(n.absence_details, false) })));
-    lag.update(list.map((n) => ({ name: n.name, points: n.entries_behind === null ? [] : points(n.entries_behind_details, false) })));
+    lag.update(list.map((n) => n.entries_behind === null
+      ? { name: n.name, points: whileUp(n, "entries_behind"), note: "unknown" }
+      : { name: n.name, points: points(n.entries_behind_details, false) }));
     fill(nodes, h("h2", {}, "Nodes"), nodeTable(list));
     const churn = all.churn_rates;
     fill(more, ["connection_created", "connection_closed", "channel_created", "channel_closed", "queue_declared", "queue_created", "queue_deleted"].map((name) =>

@@ -28,10 +28,10 @@ function section(kind, title, note) {
     fields: [
       vhostField(),
       { name: "name", label: "Name", required: true },
-      { name: "pattern", label: "Pattern", required: true, hint: "a regular expression of names" },
+      { name: "pattern", label: "Pattern", required: true, hint: "A regular expression that matches names" },
       { name: "apply-to", label: "Applies to", type: "select", options: kind === "policies" ? ["all", "queues", "classic_queues", "quorum_queues", "exchanges"] : ["queues", "classic_queues", "quorum_queues"] },
       { name: "priority", label: "Priority", type: "number", value: 0 },
-      { name: "definition", label: "Definition", type: "json", hint: "JSON, or one key = value a line", known: kind === "policies" ? KNOWN : KNOWN_TO_OPERATORS },
+      { name: "definition", label: "Definition", type: "json", hint: "JSON, or one key = value per line", known: kind === "policies" ? KNOWN : KNOWN_TO_OPERATORS },
     ],
     submit: async ({ vhost, name, ...rest }) => {
       await put(`${kind}/${path(vhost, name)}`, rest);
@@ -61,7 +61,7 @@ function section(kind, title, note) {
 
 export function policies() {
   const users = section("policies", "Policies", "a policy");
-  const operators = section("operator-policies", "Operator policies: they bound what users and policies may ask for", "an operator policy");
+  const operators = section("operator-policies", "Operator policies, which cap arguments and other policies", "an operator policy");
   return {
     element: h("div", {}, users.element, administers() && operators.element),
     refresh: () => Promise.all([users.refresh(), administers() && operators.refresh()]),

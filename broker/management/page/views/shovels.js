@@ -10,9 +10,9 @@ import { vhostField } from "./exchanges.js";
 function end(side, title) {
   return [
     { name: `${side}-uri`, label: title, hint: "amqp://user:password@host/vhost; empty: this virtual host" },
-    { name: `${side}-kind`, label: "There", type: "select", options: ["queue", "exchange"] },
+    { name: `${side}-kind`, label: "Type", type: "select", options: ["queue", "exchange"] },
     { name: `${side}-name`, label: "Name", required: true },
-    { name: `${side}-key`, label: "Routing key", hint: "of an exchange" },
+    { name: `${side}-key`, label: "Routing key", hint: "Only for an exchange" },
   ];
 }
 
@@ -38,8 +38,8 @@ export function shovels() {
       { name: "name", label: "Name", required: true },
       ...end("src", "From"),
       ...end("dest", "To"),
-      { name: "ack", label: "Acknowledges", type: "select", options: [["on-confirm", "when the other side has confirmed"], ["on-publish", "when it was sent"], ["no-ack", "never"]] },
-      { name: "after", label: "Ends", type: "select", options: [["never", "never"], ["queue-length", "when what waits now has moved"]] },
+      { name: "ack", label: "Acknowledges", type: "select", options: [["on-confirm", "after the destination confirms"], ["on-publish", "after publishing"], ["no-ack", "never"]] },
+      { name: "after", label: "Ends", type: "select", options: [["never", "never"], ["queue-length", "after moving the current backlog"]] },
     ],
     submit: async ({ vhost, name, ack, after, ...ends }) => {
       const here = `amqp:///${encodeURIComponent(vhost)}`;
@@ -47,16 +47,16 @@ export function shovels() {
         ...parameters("src", ends, here), ...parameters("dest", ends, here), "ack-mode": ack, "src-delete-after": after,
       } });
       again();
-      return `The shovel ${name} is there.`;
+      return `Shovel ${name} was added.`;
     },
   });
   const one = (s) => `shovels/vhost/${path(s.vhost, s.name)}`;
   const restart = async (s) => {
-    await attempt(() => del(`${one(s)}/restart`), "It begins anew.");
+    await attempt(() => del(`${one(s)}/restart`), "The shovel is restarting.");
     again();
   };
   const remove = async (s) => {
-    if (!await sure(`Delete the shovel ${s.name}? What it has not moved stays where it is.`, "Delete it")) return;
+    if (!await sure(`Delete the shovel ${s.name}? Messages that it has not moved stay in the source.`, "Delete it")) return;
     await attempt(() => del(one(s)), "Deleted.");
     again();
   };

@@ -15,19 +15,19 @@ export function tracing() {
     title: "Add a trace", verb: "Add trace",
     fields: [
       vhostField(),
-      { name: "name", label: "Name", required: true, hint: "of the trace, and of its file" },
+      { name: "name", label: "Name", required: true, hint: "Also names the trace file" },
       { name: "format", label: "Format", type: "select", options: ["text", "json"] },
-      { name: "max_payload_bytes", label: "Bytes of each body", type: "number", min: 0, hint: "empty: all" },
+      { name: "max_payload_bytes", label: "Maximum bytes of a body", type: "number", min: 0, hint: "empty: all" },
       { name: "pattern", label: "Pattern", value: "#", required: true, hint: PATTERN, wide: true },
     ],
     submit: async ({ vhost, name, ...rest }) => {
       await put(`traces/${path(vhost, name)}`, rest);
       again();
-      return `The trace ${name} is written.`;
+      return `Trace ${name} has started.`;
     },
   });
   const stop = async (t) => {
-    await attempt(() => del(`traces/${path(t.vhost, t.name)}`), "It has ended; its file stays.");
+    await attempt(() => del(`traces/${path(t.vhost, t.name)}`), "The trace has ended. Its file is kept.");
     again();
   };
   const save = (f) => attempt(async () => offer(f.name, await text(`trace-files/${path(f.name)}`), "text/plain"));
@@ -38,7 +38,7 @@ export function tracing() {
   };
   async function refresh() {
     const [running, written] = await Promise.all([get("traces"), get("trace-files")]);
-    fill(traces, plainTable("What is traced now. Each message costs one more for each trace: end them when you know enough.", [
+    fill(traces, plainTable("Active traces. Each one copies the messages that it matches, so stop it when you are done.", [
       { name: "Virtual host", cell: (t) => t.vhost },
       { name: "Name", cell: (t) => t.name },
       { name: "Pattern", cell: (t) => h("code", {}, t.pattern) },

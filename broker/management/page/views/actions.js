@@ -1,0 +1,149 @@
+// Replays, moves, copies and deletes messages. The broker runs these as jobs, which outlive the page.
+// Each starts as a dry run, whose result the user confirms.
+
+import { h, attempt, fill, sure, tell } from "../dom.js";
+import { del, get, path, post } from "../api.js";
+import { count, counted, when } from "../format.js";
+import { refresh as again } from "../main.js";
+import { progress, sleep } from "../progress.js";
+import { plainTable } from "../table.js";
+import { exportMessages, importMessages } from "./files.js";
+
+/** @typedef {import("../progress.js").Task} Task */
+/**
+ * @typedef {object} Job
+ * @property {string} id
+ * @property {string} user
+ * @property {string} action
+ * @property {boolean} dry_run
+ * @property {"checking" | "running" | "done" | "cancelled" | "failed"} state
+ * @property {string | null} error
+ * @property {number} total
+ * @property {number} scanned
+ * @property {number} matched
+ * @property {number} done
+ * @property {Record<string, number>} destinations
+ * @property {number} started_at
+ */
+
+const POLL_MS = 300;
+const HISTORY_MAX = 10;
+/** @type {Record<string, {title: string, verb: string, past: string}>} */
+const JOBS = {
+  replay: { title: "Replay to where each died", verb: "Replay", past: "Replayed" },
+  move: { title: "Move", verb: "Move", past: "Moved" },
+  copy: { title: "Copy", verb: "Copy", past: "Copied" },
+  delete: { title: "Delete", verb: "Delete", past: "Deleted" },
+};
+
+/** @param {Job} job */
+const isActive = (job) => job.state === "checking" || job.state === "running";
+/** @param {Job} job */
+const outcome = (job) => `${JOBS[job.action]?.past ?? job.action} ${count(job.done)} of ${counted(job.matched, "message")}`;
+
+/** @type {(jobs: string, request: object, task: Task) => Promise<Job>} */
+async function follow(jobs, request, task) {
+  let job = await post(jobs, request);
+  // After Cancel, only the job's end gives the final count.
+  while (isActive(job) && (task.isCancelled() || !task.mustStop())) {
+    if (job.state === "checking") task.report(`Checked ${count(job.scanned)} of ${counted(job.total, "message")}…`, job.scanned, job.total);
+    else task.report(`${outcome(job)}…`, job.done, job.matched);
+    await sleep(POLL_MS);
+    job = await (task.isCancelled() ? del : get)(`${jobs}/${path(job.id)}`);
+  }
+  if (job.state === "failed") throw new Error(`${job.dry_run ? "Nothing was changed" : outcome(job)}: ${job.error}`);
+  return job;
+}
+
+/** @type {(jobs: string, request: {action: string, destination?: object, dry_run: boolean}, task: Task, changed: () => void) => Promise<string>} */
+async function runJob(jobs, request, task, changed) {
+  const plan = await follow(jobs, { ...request, rate: undefined, dry_run: true }, task);
+  if (task.mustStop() || plan.state !== "done") return "Cancelled. Nothing was changed.";
+  if (plan.matched === 0) return "No message matches.";
+  const title = `${JOBS[request.action].verb} ${counted(plan.matched, "message")}`;
+  const targets = Object.entries(plan.destinations ?? {}).map(([name, messages]) => `${count(messages)} to ${name}`);
+  if (request.dry_run) return `Dry run: this would ${title.toLowerCase()}${targets.length ? ": " : ""}${targets.join(", ")}.`;
+  const effect = request.action === "delete" ? "This cannot be undone." : h("pre", {}, targets.join("\n"));
+  if (!await sure([`${title}? `, effect], title)) return "Cancelled. Nothing was changed.";
+  // More messages may match by now than the user has confirmed.
+  const job = await follow(jobs, { ...request, limit: plan.matched }, task).finally(changed);
+  return `${job.state === "cancelled" ? "Cancelled. " : ""}${outcome(job)}.`;
+}
+
+/**
+ * @param {string} where The queue's path in the API.
+ * @param {() => object} target Returns the filter of the messages to act on.
+ * @param {() => void} changed Called when the queue's messages may have changed.
+ */
+export function actionsPanel(where, target, changed) {
+  const jobs = `${where}/messages/jobs`;
+  /** @type {(options: string[][]) => HTMLSelectElement} */
+  const select = (options) => h("select", { onchange: adapt }, options.map(([value, title]) => h("option", { value }, title)));
+  const action = select([...Object.entries(JOBS).map(([name, it]) => [name, it.title]), ["export", "Export to a file"], ["import", "Import from a file"]]);
+  const kind = select([["queue", "queue"], ["exchange", "exchange"]]);
+  const name = h("input", { required: true, autocomplete: "off" });
+  const key = h("input", { placeholder: "each message's own" });
+  const file = h("input", { type: "file", required: true });
+  const [limit, rate] = ["all", "no limit"].map((placeholder) => h("input.short", { type: "number", min: 1, placeholder }));
+  const hasDestination = () => action.value === "move" || action.value === "copy";
+  /** @type {[label: string, input: HTMLInputElement | HTMLSelectElement, applies?: () => boolean][]} */
+  const inputs = [
+    ["Action", action], ["To", kind, hasDestination], ["Destination", name, hasDestination],
+    ["New routing key", key, () => hasDestination() && kind.value === "exchange"],
+    ["JSON Lines file", file, () => action.value === "import"], ["At most", limit, () => action.value !== "import"], ["Per second", rate],
+  ];
+  const fields = inputs.map(([label, input], at) => {
+    input.id = `action-${at}`;
+    return h(".field", {}, h("label", { for: input.id }, label), input);
+  });
+  const dryRun = h("button", { type: "submit" }, "Dry run");
+  const start = h("button.main", { type: "submit" }, "Start");
+  const scope = h("span.quiet");
+  const status = progress();
+  const [active, history] = [h(".dense"), h("section.dense")];
+
+  function adapt() {
+    inputs.forEach(([, input, applies], at) => { fields[at].hidden = input.disabled = applies?.() === false; });
+    scope.hidden = action.value === "import";
+  }
+
+  /** @param {SubmitEvent} event */
+  async function onsubmit(event) {
+    event.preventDefault();
+    const options = { dry_run: event.submitter === dryRun, rate: Number(rate.value) || undefined };
+    dryRun.disabled = start.disabled = true;
+    await status.run(async (task) => {
+      if (action.value === "import") return importMessages(where, file.files[0], options, task).finally(changed);
+      const request = { ...options, filter: target(), limit: Number(limit.value) || undefined };
+      if (action.value === "export") return exportMessages(where, request, task);
+      const to = kind.value === "queue" ? { queue: name.value } : { exchange: name.value, routing_key: key.value || undefined };
+      return runJob(jobs, { ...request, action: action.value, destination: hasDestination() ? to : undefined }, task, changed);
+    });
+    dryRun.disabled = start.disabled = false;
+    again();
+  }
+
+  /** @type {import("../list.js").Column<Job>[]} */
+  const columns = [
+    { name: "Started", cell: (job) => when(job.started_at) },
+    { name: "User", cell: (job) => job.user },
+    { name: "Progress", cell: outcome },
+    { name: "State", cell: (job) => job.error ? h("span.bad", {}, `${job.state}: ${job.error}`) : job.state },
+    { name: "", cell: (job) => isActive(job) && h("button", {
+      type: "button", "data-key": job.id, onclick: () => attempt(() => del(`${jobs}/${path(job.id)}`), "Cancelled.").then(again),
+    }, "Cancel job") },
+  ];
+  async function refresh() {
+    // The search already shows a missing permission or leader.
+    /** @type {Job[]} */
+    const all = await get(jobs).catch(() => []);
+    const real = all.filter((job) => !job.dry_run);
+    const [running, ended] = [real.filter(isActive), real.filter((job) => !isActive(job))];
+    fill(active, running.length > 0 && !start.disabled && plainTable("Running jobs", columns, running));
+    fill(history, ended.length > 0 && plainTable("Recent jobs", columns, ended.slice(0, HISTORY_MAX)));
+  }
+
+  adapt();
+  const element = h("form.card", { "aria-label": "Act on messages", onsubmit }, h(".bar", {}, fields, dryRun, start, scope), status.element, active);
+  return { element, history, refresh, setScope: (/** @type {string} */ text) => { tell(scope, `Applies to ${text}.`); } };
+}

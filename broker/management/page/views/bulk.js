@@ -1,0 +1,79 @@
+// The controls of the list of queues: actions on the selected queues, and the choice of columns.
+
+import { h, say, sure, tell } from "../dom.js";
+import { del, path, put } from "../api.js";
+import { counted } from "../format.js";
+import { selection } from "../list.js";
+import { refresh } from "../main.js";
+
+/** @typedef {{vhost: string, name: string, messages?: number, messages_ready?: number, messages_delayed?: number, consumers?: number}} Queue */
+
+const COLUMNS_KEY = "leveret-hidden-queue-columns";
+/** These leave no room for names as long as OpenStack's. */
+const HIDDEN_BY_DEFAULT = "Type,Policy,Leader,Total,Acked";
+
+/** @type {(queues: Queue[], of: (queue: Queue) => number | undefined, noun: string) => string} */
+function total(queues, of, noun) {
+  const sum = queues.reduce((before, queue) => before + (of(queue) ?? NaN), 0);
+  return Number.isNaN(sum) ? `an unknown number of ${noun}s` : counted(sum, noun);
+}
+
+/** @type {{verb: string, past: string, run: (where: string) => Promise<unknown>, loss?: (queues: Queue[]) => string}[]} */
+const ACTIONS = [
+  { verb: "Pause", past: "Paused", run: (where) => put(`${where}/pause`) },
+  { verb: "Resume", past: "Resumed", run: (where) => del(`${where}/pause`) },
+  { verb: "Purge", past: "Purged", run: (where) => del(`${where}/contents`),
+    loss: (queues) => `This deletes ${total(queues, (it) => (it.messages_ready ?? NaN) + (it.messages_delayed ?? 0), "message")}.` },
+  { verb: "Delete", past: "Deleted", run: (where) => del(where),
+    loss: (queues) => `This deletes ${total(queues, (it) => it.messages, "message")} and cancels ${total(queues, (it) => it.consumers, "consumer")}.` },
+];
+
+export function bulkActions() {
+  const label = h("span.quiet");
+  const failures = h("pre.bad", { role: "alert", hidden: true });
+  const buttons = ACTIONS.map((action) =>
+    h(action.loss ? "button.danger" : "button", { type: "button", disabled: true, onclick: () => apply(action) }, action.verb));
+  const rows = selection((/** @type {Queue} */ it) => JSON.stringify([it.vhost, it.name]), (it) => it.name, (selected) => {
+    tell(label, `${selected.length} selected`);
+    for (const button of buttons) button.disabled = selected.length === 0;
+  });
+
+  /** @param {typeof ACTIONS[number]} action */
+  async function apply({ verb, past, run, loss }) {
+    const queues = rows.selected();
+    const title = `${verb} ${counted(queues.length, "queue")}`;
+    const names = h("pre", {}, queues.map((it) => `${it.name} in ${it.vhost}`).join("\n"));
+    if (!await sure([`${title}? `, loss?.(queues), names], title)) return;
+    rows.clear();
+    const failed = [];
+    for (const { vhost, name } of queues) {
+      try {
+        await run(`queues/${path(vhost, name)}`);
+      } catch (error) {
+        failed.push(`${verb} failed for ${name}: ${/** @type {Error} */ (error).message}`);
+      }
+    }
+    failures.hidden = failed.length === 0;
+    tell(failures, failed.join("\n"));
+    say(`${past} ${queues.length - failed.length} of ${counted(queues.length, "queue")}.`, failed.length > 0);
+    refresh();
+  }
+  return { ...rows, failures, tools: [label, ...buttons] };
+}
+
+/**
+ * A menu that sets `hidden` in the columns. The browser remembers the choice.
+ * @param {{name: string, hidden?: boolean}[]} columns
+ */
+export function columnMenu(columns) {
+  const hidden = (localStorage.getItem(COLUMNS_KEY) ?? HIDDEN_BY_DEFAULT).split(",");
+  return h("details.menu", {}, h("summary.button", {}, "Columns"), h(".card", {}, columns.map((column) => {
+    column.hidden = hidden.includes(column.name);
+    const onchange = () => {
+      column.hidden = !column.hidden;
+      localStorage.setItem(COLUMNS_KEY, columns.filter((it) => it.hidden).map((it) => it.name).join());
+      refresh();
+    };
+    return h("label", {}, h("input", { type: "checkbox", checked: !column.hidden, onchange }), ` ${column.name}`);
+  })));
+}
