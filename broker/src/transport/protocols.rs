@@ -7,7 +7,7 @@ use leveret_config::Protocol;
 use leveret_host::net::TcpStream;
 use leveret_net::Accepted;
 use leveret_node::Node;
-use leveret_node::session::{Peer, ProtocolConnection};
+use leveret_node::session::{Peer, ProtocolConnection, Sessions};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 
 use super::task::{Start, drive};
@@ -22,14 +22,18 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for S {}
 const HEADER_BYTES: usize = 8;
 
 /// The state machine of a protocol other than AMQP 0-9-1.
-fn connect(node: &Arc<Node>, peer: Peer, protocol: Protocol) -> Box<dyn ProtocolConnection> {
+fn connect(
+    sessions: &Arc<Sessions>,
+    peer: Peer,
+    protocol: Protocol,
+    http_login: Option<(String, Vec<u8>)>,
+) -> Box<dyn ProtocolConnection> {
     match protocol.carried() {
-        Protocol::Mqtt => Box::new(leveret_mqtt::Connection::new(
-            node.sessions(),
-            peer,
-            protocol,
+        Protocol::Mqtt => Box::new(leveret_mqtt::Connection::new(sessions, peer, protocol)),
+        Protocol::Stomp => Box::new(leveret_stomp::Connection::new(
+            sessions, peer, protocol, http_login,
         )),
-        _ => Box::new(leveret_amqp10::Connection::new(node.sessions(), peer)),
+        _ => Box::new(leveret_amqp10::Connection::new(sessions, peer)),
     }
 }
 
@@ -81,15 +85,7 @@ pub(crate) async fn serve(node: Arc<Node>, accepted: Accepted<TcpStream>, protoc
     } else {
         (Box::new(stream), None)
     };
-    let mut connection = match protocol.carried() {
-        Protocol::Stomp => Box::new(leveret_stomp::Connection::new(
-            node.sessions(),
-            peer,
-            protocol,
-            http_login,
-        )),
-        _ => connect(&node, peer, protocol),
-    };
+    let mut connection = connect(node.sessions(), peer, protocol, http_login);
     connection
         .client_mut()
         .set_certificate_client_id(client_id.flatten());
