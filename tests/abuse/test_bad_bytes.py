@@ -52,8 +52,8 @@ def send(wire, data):
 
 @pytest.mark.parametrize(
     "header",
-    [b"GET / HTTP/1.1\r\n\r\n", b"AMQP\x00\x01\x00\x00", b"AMQP\x01\x01\x00\x0a", b"\x16\x03\x01\x02\x00\x01\x00\x01"],
-    ids=["http", "amqp-1.0", "amqp-0-10", "tls"],
+    [b"GET / HTTP/1.1\r\n\r\n", b"AMQP\x00\x02\x00\x00", b"AMQP\x01\x01\x00\x0a", b"\x16\x03\x01\x02\x00\x01\x00\x01"],
+    ids=["http", "amqp-2.0", "amqp-0-10", "tls"],
 )
 def test_wrong_protocol_header(broker, canary, header):
     wire = Wire.dialled(broker)

@@ -118,7 +118,7 @@ class Amqp10(Client):
         self.receiver = self.connection.create_receiver(f"/queues/{self.bound_queue(key)}")
 
     def receive(self) -> bytes:
-        message = self.receiver.receive()
+        message: Any = self.receiver.receive()
         self.receiver.accept()
         return bytes(message.body)
 
