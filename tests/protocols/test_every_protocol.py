@@ -94,7 +94,8 @@ def test_acknowledged_messages_survive_the_loss_of_their_node(pytestconfig, tmp_
         cluster.start()
         nodes = [cluster.managed(at) for at in range(3)]
         cross(nodes, "all.a")
-        senders = [stack.enter_context(kind(nodes[0])) for kind in NEW]
+        # The kill ends these connections. Proton would wait for an answer to its close.
+        senders = [kind(nodes[0]) for kind in NEW]
         queue = senders[0].bound_queue("kept")
         for sender in senders:
             listed(nodes[1].api, "guest", protocol=sender.listed, node="node1@127.0.0.1")
