@@ -27,7 +27,7 @@ class Client(BlockingConnection):
     """A connection to a node, as a context manager."""
 
     def __init__(self, node: Any, user: str = "guest", password: str = "guest") -> None:
-        login = {"user": user, "password": password, "allowed_mechs": "PLAIN", "allow_insecure_mechs": True}
+        login: dict[str, Any] = {"user": user, "password": password, "allowed_mechs": "PLAIN", "allow_insecure_mechs": True}
         super().__init__(f"amqp://{node.host}:{node.port}", timeout=DEADLINE_S, **login)
         self.responses = self.create_receiver("/management", credit=100, name="pair", options=Paired())
         self.requests = self.create_sender("/management", name="pair", options=Paired())
@@ -45,7 +45,7 @@ class Client(BlockingConnection):
         link.stream(encode(PROPERTIES, ["id", None, path, method, "$me"]) + encode(VALUE, body))
         link.advance()
         delivery.settle()
-        response = self.responses.receive()
+        response: Any = self.responses.receive()
         return int(response.subject), response.body
 
     def queue(self, **arguments: object) -> str:
@@ -61,7 +61,7 @@ class Client(BlockingConnection):
     def publish(self, address: str | None, *messages: Any) -> list[Any]:
         """Sends messages, or durable ones with the given bodies, and returns their outcomes."""
         sender = self.create_sender(address, name=uuid.uuid4().hex)
-        sent = [sender.link.send(it if isinstance(it, Message) else Message(it, durable=True)) for it in messages]
+        sent: list[Any] = [sender.link.send(it if isinstance(it, Message) else Message(it, durable=True)) for it in messages]
         self.wait(lambda: all(delivery.settled for delivery in reversed(sent)))
         outcomes = [delivery.remote_state for delivery in sent]
         sender.close()
@@ -82,7 +82,7 @@ class Client(BlockingConnection):
         return [receiver.fetcher.pop() for _ in range(receiver.fetcher.has_message)]
 
 
-def described(code: int, content: object) -> Any:
+def described(code: int, content: Any) -> Any:
     return Described(ulong(code), content)
 
 
@@ -134,7 +134,7 @@ class Raw:
                 continue
             data = Data()
             used = data.decode(body)
-            found = data.get_object()
+            found: Any = data.get_object()
             if found.descriptor in codes:
                 return found.descriptor, [*found.value, *[None] * 10], body[used:]
             assert found.descriptor not in (DETACH, END, CLOSE), found

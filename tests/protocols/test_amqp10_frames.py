@@ -9,6 +9,7 @@ import uuid
 import pytest
 from harness import amqp10 as a
 from harness.amqp10 import Client, Raw, attach, described, encode, frame
+from harness.cluster import ctl
 from harness.federation import until
 from proton import char, decimal32, symbol, timestamp, ubyte, ulong
 
@@ -163,3 +164,24 @@ def test_mutated_conversations_leave_the_broker_serving(node):
             raw.input.read()
     with Client(node) as client:
         client.fill(queue, "alive")
+
+
+def test_connections_are_refused_until_the_upgrade_is_finalized(node):
+    node.stop()
+    # Without this file the directory counts as that of release 0.1.0.
+    (node.data_dir / "checkpoints/group-4294967295.checkpoint").unlink()
+    with Raw(node.start()) as raw:
+        assert "finalize_upgrade" in raw.next(a.CLOSE)[1][0].value[1]
+    ctl(node, "finalize_upgrade")
+    with Raw(node) as raw:
+        raw.next(a.BEGIN)
+
+
+def test_bytes_survive_a_delay(shared, client, name):
+    queue = client.queue()
+    client.request("PUT", f"/exchanges/{name}", {"type": "x-delayed-message", "arguments": {"x-delayed-type": "fanout"}})
+    client.request("POST", "/bindings", {"source": name, "destination_queue": queue.removeprefix("/queues/"), "binding_key": ""})
+    with Raw(shared) as raw:
+        delayed = transfer(0, encode(a.ANNOTATIONS, {symbol("x-delay"): 1}) + BARE[0])
+        raw.send(attach(0, f"/exchanges/{name}", False), delayed, attach(1, queue, True), credit(1))
+        assert raw.message().endswith(BARE[0])
