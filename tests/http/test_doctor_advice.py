@@ -60,7 +60,10 @@ def test_node_without_file_descriptors(launch):
         client, leaked = connect(node), []
         resource.prlimit(node.pid(), resource.RLIMIT_NOFILE, (200, 2048))
         until(lambda: leaked.extend(socket.create_connection((node.host, node.port)) for _ in range(20)) or not is_ready(api), "the node is full")
-        leak = lambda: leaked.append(socket.create_connection((node.host, node.port)))
+
+        def leak():
+            leaked.append(socket.create_connection((node.host, node.port)))
+
         cure(node, "node_refuses_clients", "out of file descriptors", meanwhile=leak, client=client)
         assert is_ready(api)
 
@@ -69,7 +72,10 @@ def test_sockets_that_never_log_in_fill_connection_max(launch):
     node, api, _ = start(launch, connection_max=5, handshake_timeout=600_000)
     with node:
         client, leaked = connect(node), []
-        leak = lambda: leaked.append(socket.create_connection((node.host, node.port)))
+
+        def leak():
+            leaked.append(socket.create_connection((node.host, node.port)))
+
         until(lambda: leak() or (len(leaked) > 5 and not is_ready(api)), "the node is full")
         find(node, "node_refuses_clients", "connection_max", leak)
         cure(node, "node_refuses_clients", "'guest' has 1 connection", by_hand=lambda: [it.close() for it in leaked], client=client)
@@ -121,14 +127,20 @@ def test_refused_logins_and_virtual_hosts(node):
     client, attempt = connect(node), lambda: code(lambda: connect(node, "nova", "secret").wire.close())
     find(node, "clients_refused", "invalid credentials", attempt)
     ctl(node, "add_user", "nova", "secret")
-    permit = lambda: ctl(node, "set_permissions", "nova", ".*", ".*", ".*")
+
+    def permit():
+        ctl(node, "set_permissions", "nova", ".*", ".*", ".*")
+
     cure(node, "clients_refused", "access to vhost", meanwhile=attempt, by_hand=permit, client=client)
 
 
 def test_refused_requests_become_serious(node):
     client, wanted = connect(node), {"durable": False}
     client.declare("conductor", durable=True)
-    attempt = lambda: code(lambda: client.wire.channel().declare("conductor", **wanted))
+
+    def attempt():
+        code(lambda: client.wire.channel().declare("conductor", **wanted))
+
     finding = cure(node, "clients_refused", SERIOUS, meanwhile=attempt, by_hand=lambda: wanted.update(durable=True), client=client)
     assert "inequivalent arg 'durable'" in finding["evidence"][0]
 
@@ -268,7 +280,10 @@ def test_interrupted_restore(node, launch, tmp_path):
             find(target, "restore_unfinished")
             restore.kill()
         delay(target, 0)
-        resume = lambda: until(lambda: shell(target, f"leveret restore {file}").returncode == 0, "the restore ends")
+
+        def resume():
+            until(lambda: shell(target, f"leveret restore {file}").returncode == 0, "the restore ends")
+
         cure(target, "restore_unfinished", by_hand=resume)
 
 
@@ -319,7 +334,10 @@ def test_failed_links(launch):
 
 def test_data_of_an_earlier_release(node):
     uri = f"amqps://127.0.0.1:{free_port()}"
-    set_upstream = lambda uri: ctl(node, "set_parameter", "federation-upstream", "up", json.dumps({"uri": uri}))
+
+    def set_upstream(uri):
+        ctl(node, "set_parameter", "federation-upstream", "up", json.dumps({"uri": uri}))
+
     set_upstream(uri)
     node.stop()
     # Without this file the directory counts as that of release 0.1.0.
@@ -355,7 +373,11 @@ def test_missing_nodes(make):
     fill(client, "jobs")
     third.kill()
     assert cure(first, "node_down", by_hand=third.start, client=client)["command"] == "systemctl start leveret"
-    lose_majority = lambda: (second.kill(), third.kill())
+
+    def lose_majority():
+        second.kill()
+        third.kill()
+
     lose_majority()
     cure(first, "no_majority", by_hand=cluster.start)
     lose_majority()
