@@ -39,7 +39,7 @@ pub(crate) fn barriers(node: &Node) -> Vec<(Protocol, Barrier)> {
     let state = node.serving_state();
     if state.is_suspended() {
         all.push((Protocol::Amqp, Barrier::Suspended));
-    } else if !state.is_listening() && all.is_empty() {
+    } else if !state.is_listening() && all.is_empty() && node.cluster().is_some() {
         all.push((Protocol::Amqp, Barrier::NotListening));
     }
     if node.rules().check_node_channel_limit(node.base()).is_err() {
