@@ -183,6 +183,7 @@ def test_a_cluster_of_which_a_node_goes_and_comes_back(chromium, three, name):
         expect(mirrors.get_by_role("cell", name="all messages", exact=True)).to_have_count(3)
         expect(mirrors.get_by_role("cell", name="leader", exact=True)).to_have_count(1)
 
+        api.eventually("/nodes?node_stats_age=60&node_stats_incr=5", lambda nodes: sum(s["timestamp"] >= nodes[2]["mem_used_details"].get("known_since", 0) for s in nodes[2]["mem_used_details"]["samples"]) > 1)
         three.nodes[2].kill()
         expect(mirrors.get_by_role("row").filter(has_text=lost)).to_contain_text("down")
         expect(page.tab.locator("#alarms")).to_contain_text(f"{lost} is down")
@@ -238,13 +239,13 @@ def test_a_queue_from_its_making_to_its_end(host, page, api):
     expect(form.get_by_label("Payload")).to_have_text("<script>window.harm='yes'</script>")
     api.eventually(f"/queues/{q(host)}/{q(HOSTILE)}", lambda queue: queue.get("messages") == 1)
 
-    page.tab.get_by_role("button", name="Purge", exact=True).click()
+    page.tab.get_by_role("button", name="Purge queue").click()
     page.agree("Cancel")
-    page.tab.get_by_role("button", name="Purge", exact=True).click()
+    page.tab.get_by_role("button", name="Purge queue").click()
     page.agree("Purge it")
     page.says("Purged")
     api.eventually(f"/queues/{q(host)}/{q(HOSTILE)}", lambda queue: queue.get("messages") == 0)
-    page.tab.get_by_role("button", name="Delete", exact=True).click()
+    page.tab.get_by_role("button", name="Delete queue").click()
     page.agree("Delete it")
     expect(page.tab.get_by_role("heading", level=1)).to_have_text("Queues")
     assert api.get(f"/queues/{q(host)}/{q(HOSTILE)}").status == 404
@@ -289,7 +290,7 @@ def test_what_browsers_cannot_name_is_refused(host, page, api):
     expect(page.row("contents")).to_be_visible()
     page.tab.get_by_role("link", name=".", exact=True).click()
     expect(page.tab.get_by_role("alert").filter(has_text="leveret ctl purge_queue")).to_be_visible()
-    expect(page.tab.get_by_role("button", name="Purge", exact=True)).to_have_count(0)
+    expect(page.tab.get_by_role("button", name="Purge queue")).to_have_count(0)
 
     # The same of a shovel whose name is `.`: `restart` would be deleted.
     here = f"amqp:///{q(host)}"

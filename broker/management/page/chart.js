@@ -18,8 +18,9 @@ export function points(details, isRate) {
 }
 
 export function whileUp(node, field) {
-  const absent = new Set(points(node.absence_details, false).filter((p) => p[1] > 0).map((p) => p[0]));
-  return points(node[`${field}_details`], false).map(([time, value]) => [time, absent.has(time) ? null : value]);
+  const absence = new Map(points(node.absence_details, false));
+  const inRange = points(node[`${field}_details`], false).filter(([time]) => absence.has(time));
+  return inRange.map(([time, value]) => [time, absence.get(time) ? null : value]);
 }
 
 /** The next "round" number at or above a value, never 1, whose half is no whole number of messages; bytes are round in powers of two. */

@@ -34,12 +34,13 @@ const UNACKED_MAX = 250;
 export function messageDetails(message) {
   const { oslo, death, formatted, payload } = message;
   const { headers, ...properties } = message.properties ?? {};
+  const headerLines = Object.entries(headers ?? {}).map(([name, value]) => h("div", {}, oneLine({ [name]: value })));
   const lines = [
     ["Method", oslo?.method], ["Event type", oslo?.event_type], ["Request ID", oslo?.request_id], ["Reply queue", oslo?.reply_queue],
     ["Dead-lettered", death && `from ${death.queue}: ${death.reason}, ${counted(death.count, "time")}`],
     ["Exchange", message.exchange || "(the default exchange)"], ["Routing key", message.routing_key],
     ["Enqueued", when(message.enqueued_at)], ["Due", when(message.due_at)], ["Offset", count(message.offset)],
-    ["Redelivered", message.redelivered ? "yes" : "no"], ["Properties", oneLine(properties)], ["Headers", oneLine(headers)],
+    ["Redelivered", message.redelivered ? "yes" : "no"], ["Properties", oneLine(properties)], ["Headers", headerLines.length > 0 && headerLines],
     ["Size", [bytes(message.payload_bytes), message.payload_encoding === "base64" && ", shown in Base64", message.truncated && ", truncated here"]],
   ];
   const body = h("pre", { tabindex: "0", "aria-label": "Payload" }, formatted ?? payload);

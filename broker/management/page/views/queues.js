@@ -182,8 +182,8 @@ export function queue(vhost, name) {
   }, again);
   const element = h("div", {},
     h(".bar", {}, headline, pause,
-      h("button.danger", { type: "button", onclick: purge }, "Purge"),
-      h("button.danger", { type: "button", onclick: remove }, "Delete")),
+      h("button.danger", { type: "button", onclick: purge }, "Purge queue"),
+      h("button.danger", { type: "button", onclick: remove }, "Delete queue")),
     panels.element);
   async function refresh() {
     const window = samplesOf("lengths", "msg_rates");
