@@ -408,6 +408,14 @@ impl Queue {
                 self.consumers.deactivate(index, State::AtEnd);
                 continue;
             };
+            // A consumer asks for a grant only when its message is in memory. Two that wait for the
+            // disk would otherwise wake each other with unused grants, in a busy loop.
+            if self.needs_grant(index)
+                && let Err(error) = self.read(index, cursor, ctx)
+            {
+                self.postpone(index, error)?;
+                continue;
+            }
             if !self.may_take(index, ctx) {
                 continue;
             }
@@ -431,6 +439,13 @@ impl Queue {
             stream.forget_read();
         }
         Ok(true)
+    }
+
+    /// Whether a consumer must ask its session for credit before its next delivery.
+    fn needs_grant(&mut self, index: u32) -> bool {
+        let consumer = self.consumers.get(index).filter(|it| it.promised == 0);
+        let limiter = consumer.and_then(|it| it.spec.limiter.as_ref());
+        limiter.is_some_and(|it| it.is_granted() && it.limit() == 0)
     }
 
     /// Skips a consumer until the next run if its read was deferred, so that the others continue.

@@ -1,10 +1,12 @@
 //! Work on a backlog: deferred reads, the read budget, and requeues and purges of many messages.
 
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 
 use leveret_queue::entry::{EntryReader, Op};
 use leveret_queue::{
-    ConsumerSpec, Effects, EntryBuilder, NewMessage, Settings, Settle, Start, UnackedRange,
+    ConsumerSpec, Effects, EntryBuilder, Limiter, NewMessage, Settings, Settle, Start, UnackedRange,
 };
 
 use crate::common::{FakeLink, Node, body_of, durable, id_of, message, spec};
@@ -140,6 +142,29 @@ fn stream_seek_resumes_after_deferred_reads() {
         assert_eq!(ids(&link), Vec::from_iter(since_ms..3000));
     }
     assert_never_waited(&node);
+}
+
+#[test]
+fn stream_consumer_asks_for_no_grant_while_its_read_is_deferred() {
+    let stream = Settings {
+        stream: true,
+        ..durable()
+    };
+    let (mut node, link) = (cold(stream, 3000), FakeLink::new(usize::MAX));
+    let has_asked = Arc::new(AtomicBool::new(false));
+    let flag = Arc::clone(&has_asked);
+    let limiter = Limiter::granted(Box::new(move || flag.store(true, SeqCst)));
+    let reader = ConsumerSpec {
+        start: Some(Start::From(1001)),
+        limiter: Some(Arc::new(limiter)),
+        ..spec(&link, 1)
+    };
+    let slot = attach(&mut node, reader);
+    assert!(!has_asked.load(SeqCst));
+    run_timers(&mut node);
+    assert!(has_asked.load(SeqCst));
+    let (unused, _) = node.call(|m, now, s, e| m.grant(Q, slot, 1, now, s, e));
+    assert_eq!((unused, ids(&link)), (0, vec![1000]));
 }
 
 #[test]
