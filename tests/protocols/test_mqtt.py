@@ -288,3 +288,13 @@ def test_backup_has_sessions_wills_and_retained_messages(launch, tmp_path):
 def test_benchmark_delivers_every_message(node, scenario):
     command = [Path(node.binary).with_name("leveret-bench"), *scenario.split(), "--uri", f"mqtt://{node.host}:{node.ports['mqtt']}"]
     assert "CLEAN: 100 delivered" in subprocess.check_output(command, text=True)
+
+
+@pytest.mark.parametrize(("configure", "read", "expiry_s"), [("subscription", ".*", 0), (".*", "amq|share", HOUR), (".*", "amq|subscription", HOUR)])
+def test_refused_user_leaves_a_shared_subscription_intact(node, name, configure, read, expiry_s):
+    ctl(node, "add_user", *(login := (name, "secret")))
+    ctl(node, "set_permissions", name, f"^mqtt-({configure})", ".*", f"^(mqtt-)?({read})")
+    MqttWire(node, name, HOUR).subscribe("unused").subscribe(f"$share/g/{name}").leave()
+    MqttWire(node, "").publish(name, b"kept")
+    assert MqttWire(node, name, expiry_s, login=login).code == 0x87
+    assert MqttWire(node, name, HOUR).bodies(1) == [b"kept"]

@@ -4,7 +4,7 @@
 //! the metadata has its copy or its token. Later messages of the same read are staged behind it, so
 //! they keep their order and share one commit.
 
-use leveret_node::session::{self, Lifecycle};
+use leveret_node::session;
 use leveret_topology::{RetainedLimits, StoredMessage};
 use rustc_hash::FxHashMap;
 
@@ -199,8 +199,7 @@ impl Connection {
 
     /// Returns the reason of a refusal that does not end the connection.
     pub(super) fn tolerate(&mut self, failure: Failure) -> Result<Reason, Failure> {
-        let disconnects =
-            self.settings.mqtt.disconnect_on_unauthorized && self.lifecycle != Lifecycle::Handshake;
+        let disconnects = self.settings.mqtt.disconnect_on_unauthorized;
         if failure.reason != Reason::NotAuthorized || disconnects {
             return Err(failure);
         }

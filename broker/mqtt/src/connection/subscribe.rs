@@ -164,12 +164,12 @@ impl Connection {
             Err(failure) if !failure.waits => failure,
             result => return result,
         };
-        let is_resuming = self.lifecycle == Lifecycle::Handshake;
-        let is_refusal = match failure.reason {
-            Reason::NotAuthorized => true,
-            Reason::ImplementationSpecific | Reason::QuotaExceeded => !is_resuming,
-            _ => false,
-        };
+        // A CONNACK cannot refuse one subscription, so a session resumes whole or not at all.
+        let is_refusal = self.lifecycle != Lifecycle::Handshake
+            && matches!(
+                failure.reason,
+                Reason::NotAuthorized | Reason::ImplementationSpecific | Reason::QuotaExceeded
+            );
         let last = self
             .steps
             .iter()

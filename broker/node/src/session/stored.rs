@@ -149,16 +149,18 @@ impl ClientSession {
             self.check_message(&will.exchange, &will.message)?;
         }
         let vhost = self.session.vhost.clone();
+        let id = self.stored_id();
         self.check(|topology, actor| {
-            let mut existing = claim
-                .queues
-                .iter()
+            let session = topology.expect_vhost(&vhost)?.stored().session(&id);
+            // The end of the session can also delete the queues that it shares with others.
+            let stored = session.iter().flat_map(|it| &it.queues).map(|it| &it.0);
+            let mut existing = stored
+                .filter(|it| !claim.queues.contains(it))
+                .chain(&claim.queues)
                 .filter_map(|it| topology.queue(&vhost, it));
             existing.try_for_each(|queue| {
                 topology.check_permission(actor, queue.resource(), Permission::Configure)?;
                 // Only the session's own connection loses an exclusive queue to a claim.
-                let id = actor.variables.first().map_or("", |(_, id)| id);
-                let session = topology.expect_vhost(&vhost)?.stored().session(id);
                 check_exclusive_access(queue, session.map(|it| it.owner))
             })
         })
