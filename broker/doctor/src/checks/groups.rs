@@ -71,7 +71,7 @@ fn too_few_replicas(facts: &Facts) -> Option<Finding> {
     };
     Some(finding.fix(
         "The cluster adds replicas by itself, one at a time. Start the nodes that are down. After \
-         shrink or delete_member, a node takes replicas only once add_member names it.",
+         its removal from a group, a node returns only once add_member names it.",
         facts.queues.iter().find_map(add_replica).or_else(|| ctl("cluster_status", None, &[])),
     ))
 }
