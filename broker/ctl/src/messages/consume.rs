@@ -14,6 +14,9 @@ use crate::console::printable;
 
 /// The prefetch count without `--count`.
 const PREFETCH: u16 = 100;
+/// With `--count` or `--timeout`, a pipe counts as a file if its reader leaves the first message
+/// unread for this long. Such a reader may be waiting for the command's exit.
+const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(5);
 const CONSUMER_TAG: &str = "leveret-consume";
 
 pub(super) fn command() -> Command {
@@ -71,7 +74,8 @@ pub(super) async fn run(matches: &ArgMatches) -> Result {
         let closed = client.close().await;
         return outcome.and(closed.map_err(Error::from));
     }
-    let pipe = Pipe::of_stdout().map_err(output_error)?;
+    let ends_by_itself = count.is_some() || timeout != Duration::MAX;
+    let mut pipe = Pipe::of_stdout().map_err(output_error)?;
     // With `--count`, a prefetch of 1 and the cancel before the last ack leave later messages
     // untouched. Prefetching them would mark them redelivered and count against a delivery limit.
     // A pipe's reader may exit after any message.
@@ -95,13 +99,21 @@ pub(super) async fn run(matches: &ArgMatches) -> Result {
         };
         let delivery = delivery?;
         let mut written = write(&delivery.content.body, newline);
+        let mut is_unread = false;
         if let (Ok(()), Some(pipe)) = (&written, &pipe) {
             // The connection sends heartbeats meanwhile. With a prefetch of 1, no delivery arrives.
             written = tokio::select! {
                 biased;
                 drained = pipe.drained() => drained,
                 Err(error) = next_delivery(&mut client) => return Err(error),
+                () = tokio::time::sleep(FIRST_READ_TIMEOUT), if ends_by_itself && received == 0 => {
+                    is_unread = true;
+                    Ok(())
+                }
             };
+        }
+        if is_unread {
+            pipe = None;
         }
         match written {
             Ok(()) => received += 1,
