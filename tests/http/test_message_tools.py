@@ -209,6 +209,37 @@ def test_bad_destination_is_refused_before_anything_moves(queue, channel):
 
 
 @one_node
+def test_move_is_refused_if_the_destination_would_discard_it(queue):
+    for target in (queue(max_length=2), queue(max_length_bytes=2)):
+        source = queue().fill("abc")
+        assert "length limit" in source.cli("move", "--to", target.name, code=69)
+        source.cli("move", "--to", target.name, "--limit", 2)
+        assert (source.bodies(), target.bodies()) == (["c"], ["a", "b"])
+
+
+@one_node
+@pytest.mark.parametrize("conditions", [{"body": ""}, {"routing_key": "*" * 1025}])
+def test_empty_text_and_long_pattern_are_refused(queue, conditions):
+    queue().post("jobs", 400, action="delete", filter=conditions)
+
+
+@one_node
+def test_oslo_fields_of_a_truncated_body_are_bounded(queue):
+    source = queue().fill([json.dumps({"oslo.message": json.dumps({"method": "é" * 1000})})])
+    assert len(source.post("search", truncate=1)["messages"][0]["oslo"]["method"]) == 255
+
+
+@one_node
+def test_consume_ends_for_a_caller_that_reads_after_the_exit(queue):
+    source = queue().fill("abc")
+    server = source.node.server
+    with subprocess.Popen([server.binary, "consume", source.name, "--port", str(server.port), "--count", "2"], stdout=subprocess.PIPE) as consumer:
+        assert consumer.wait(DEADLINE_S) == 0
+        assert consumer.stdout.read() == b"a\nb\n"
+    assert source.bodies() == ["c"]
+
+
+@one_node
 def test_concurrent_jobs_and_a_consumer_share_the_messages(queue, channel):
     source, targets, got = queue().fill(range(600)), [queue(), queue()], []
     jobs = [source.post("jobs", 202, action="move", destination={"queue": it.name}, rate=400) for it in targets]

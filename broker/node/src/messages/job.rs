@@ -3,12 +3,13 @@
 //! The first pass checks every match and changes nothing. The second reserves a batch, publishes
 //! its copies, and removes the messages whose copies are committed.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use leveret_audit::Pending;
 use leveret_host::Age;
-use leveret_topology::{QueueInfo, QueueType, Refusal};
+use leveret_topology::{Overflow, QueueInfo, QueueType, Refusal};
 use parking_lot::Mutex;
 
 use super::jobs::{Order, Status};
@@ -69,6 +70,28 @@ impl Job {
         status.ended_at = Some(self.tools.wall_ms());
     }
 
+    /// Whether the matches leave their queue. A stream keeps the messages that are replayed from it.
+    fn removes(&self) -> bool {
+        self.order.action != "copy" && self.queue.kind != QueueType::Stream
+    }
+
+    /// Refuses to move more messages or bytes than `target` keeps, if it would discard the excess.
+    fn check_fits(&self, target: &QueueInfo, (messages, bytes): (u64, u64)) -> Result<()> {
+        let settings = &target.settings;
+        let discards = matches!(settings.overflow, Overflow::DropHead)
+            && settings.dead_letter_exchange.is_none();
+        let overflows = settings.max_length.is_some_and(|max| messages > max)
+            || settings.max_length_bytes.is_some_and(|max| bytes > max);
+        if self.removes() && discards && overflows {
+            return Err(Refusal::precondition(format!(
+                "the matches exceed the length limit of {}, which discards its oldest messages. \
+                 Raise that limit, or move fewer at a time. Nothing was changed",
+                target.resource()
+            )));
+        }
+        Ok(())
+    }
+
     fn is_cancelled(&self) -> bool {
         self.status.lock().is_cancelled
     }
@@ -88,6 +111,7 @@ impl Job {
         let mut scan = Scan::new(self.order.filter.clone(), 0);
         scan.limit = self.order.limit.map_or(u64::MAX, u64::from);
         let (mut first, mut end, mut matched) = (u64::MAX, 0, 0);
+        let mut loads: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
         while !scan.is_finished() && !self.is_cancelled() {
             let page = self.next_page(&mut scan)?;
             for found in &page.found {
@@ -104,6 +128,9 @@ impl Job {
                 })?;
                 let destinations = &mut self.status.lock().destinations;
                 for queue in routed.queues {
+                    let load = loads.entry(queue.id.0).or_default();
+                    *load = (load.0 + 1, load.1 + u64::from(found.size));
+                    self.check_fits(&queue, *load)?;
                     if let Some(count) = destinations.get_mut(&*queue.name) {
                         *count += 1;
                     } else if destinations.len() < DESTINATIONS_MAX {
@@ -125,8 +152,7 @@ impl Job {
     fn execute(&self, mut scan: Scan) -> Result<()> {
         self.status.lock().state = "running";
         let (rate, mut left) = (self.order.rate.map_or(u64::MAX, u64::from), scan.limit);
-        // A stream keeps the messages that are replayed from it.
-        let removes = self.order.action != "copy" && self.queue.kind != QueueType::Stream;
+        let removes = self.removes();
         if removes {
             scan.mode = Mode::Reserve(self.number);
         }

@@ -12,6 +12,8 @@ use crate::search::{Death, Found, PROPERTY_NAMES, property_number};
 
 /// A longer body is not parsed as JSON.
 pub(super) const PARSED_BYTES_MAX: u32 = 1 << 20;
+/// The limit on each field of [`Oslo`]. A reply has them even if it truncates the body.
+const OSLO_CHARS_MAX: usize = 255;
 
 #[derive(Deserialize)]
 struct Envelope {
@@ -72,6 +74,11 @@ pub(super) fn message(queue: &QueueInfo, found: &Found, truncate: u32) -> Value 
     let inner = envelope.as_ref().map(|it| &*it.message);
     if let Some(oslo) = inner.and_then(|it| serde_json::from_str::<Oslo>(it).ok()) {
         shown["oslo"] = json!(oslo);
+        for (_, field) in shown["oslo"].as_object_mut().into_iter().flatten() {
+            if let Value::String(text) = field {
+                *text = text.chars().take(OSLO_CHARS_MAX).collect();
+            }
+        }
     }
     if let Some(formatted) = inner.or(text).filter(|_| !is_truncated).and_then(indented) {
         shown["formatted"] = formatted.into();

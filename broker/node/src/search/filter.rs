@@ -29,6 +29,8 @@ pub(crate) const PROPERTY_NAMES: [&str; 14] = [
 ];
 const IDS_MAX: usize = 10_000;
 const HEADERS_MAX: usize = 32;
+/// A pattern is compared with every value of a header, at a cost that grows with its length.
+const PATTERN_BYTES_MAX: usize = 1024;
 
 /// The property with this name.
 pub(crate) fn property_named(name: &str) -> Option<Property> {
@@ -108,6 +110,24 @@ impl Filter {
             || self.headers.len() > HEADERS_MAX
         {
             let text = format!("a filter may have at most {IDS_MAX} ids and {HEADERS_MAX} headers");
+            return Err(Refusal::precondition(text));
+        }
+        // An unset variable in a script must not select every message.
+        if self.body.as_deref() == Some("") {
+            return Err(Refusal::precondition("the filter's body is empty"));
+        }
+        let names = [
+            &self.routing_key,
+            &self.exchange,
+            &self.reason,
+            &self.origin,
+        ];
+        let values = self.headers.values().chain(self.properties.values());
+        if values
+            .chain(names.into_iter().flatten())
+            .any(|it| it.len() > PATTERN_BYTES_MAX)
+        {
+            let text = format!("a pattern may have at most {PATTERN_BYTES_MAX} bytes");
             return Err(Refusal::precondition(text));
         }
         let parse = |id: &String| {
