@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use leveret_cluster::version::V6;
 use leveret_protocol::PropertiesRef;
 use leveret_topology::{QueueInfo, Refusal};
 use serde::Deserialize;
@@ -103,6 +104,9 @@ impl Messages {
             return Err(Refusal::access(
                 "only an administrator or impersonator may import the field 'original'",
             ));
+        }
+        if plain.is_some() {
+            self.base.require_version(V6, "the field 'original'")?;
         }
         let properties = plain.as_deref().unwrap_or(&content.properties);
         if frame_max > 0 && properties.len() + HEADER_FRAME_BYTES > frame_max as usize {
