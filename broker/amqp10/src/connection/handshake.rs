@@ -166,7 +166,8 @@ impl Connection {
         };
         self.send_open();
         self.phase = Phase::Running;
-        self.set_alarm(self.client.alarms().reason().is_some());
+        // A new connection has never had credit, so none of its messages can be in flight.
+        self.intake.alarm_allowance = self.client.alarms().reason().map(|_| 0);
         Ok(())
     }
 
