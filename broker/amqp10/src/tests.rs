@@ -74,7 +74,7 @@ fn messages() -> Vec<Vec<u8>> {
 /// Stores and delivers a message. Returns its stored properties, or `None` if it is refused.
 fn pass_through(message: &[u8]) -> Option<Vec<u8>> {
     let (sent, mut stored) = (Sections::parse(message).ok()?, Vec::new());
-    let body = inbound::convert(&sent, &mut stored).ok()?;
+    let body = inbound::convert(&sent, false, &mut stored).ok()?;
     let plain = PropertiesRef::new(&stored)
         .without_original()
         .unwrap_or(stored.clone());

@@ -322,7 +322,8 @@ impl Connection {
         };
         let open = channel_of(&mut self.channels, delivery.channel)?;
         let mut returns = Returns::default();
-        let published = with_publish(fixed, message, &mut self.intake.properties, |publish| {
+        let (gets_timestamp, stored) = (self.client.adds_timestamps(), &mut self.intake.properties);
+        let published = with_publish(fixed, message, gets_timestamp, stored, |publish| {
             Ok(match delivery.unsettled_id {
                 Some(_) => open.publish(&mut self.client, publish, &mut returns),
                 None => open.publish_unconfirmed(&mut self.client, publish, &mut returns),
@@ -406,12 +407,13 @@ impl Connection {
 fn with_publish(
     fixed: Option<&Address<'_>>,
     message: &[u8],
+    gets_timestamp: bool,
     properties: &mut Vec<u8>,
     publish: impl FnOnce(&Publish<'_>) -> Result,
 ) -> Result {
     let malformed = |why: Malformed| Error::link(DECODE_ERROR, why.0);
     let sections = Sections::parse(message).map_err(malformed)?;
-    let body = inbound::convert(&sections, properties).map_err(malformed)?;
+    let body = inbound::convert(&sections, gets_timestamp, properties).map_err(malformed)?;
     let [_, _, to, subject] = sections.properties.fields()?;
     let address = match fixed {
         Some(address) => address,

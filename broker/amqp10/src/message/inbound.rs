@@ -44,14 +44,19 @@ impl Properties<'_> {
 }
 
 /// Replaces `out` with the message's stored properties, and returns its stored body.
-pub fn convert<'a>(sections: &Sections<'a>, out: &mut Vec<u8>) -> Result<Cow<'a, [u8]>, Malformed> {
+/// `gets_timestamp` says that the node adds properties, which must stay out of the bare message.
+pub fn convert<'a>(
+    sections: &Sections<'a>,
+    gets_timestamp: bool,
+    out: &mut Vec<u8>,
+) -> Result<Cow<'a, [u8]>, Malformed> {
     out.clear();
     out.extend_from_slice(&NO_PROPERTIES);
     put_properties(sections, Properties(out))?;
     if out.len() > METADATA_BYTES_MAX {
         return Err(TOO_LARGE);
     }
-    if let Some(data) = plain_data(sections) {
+    if let Some(data) = plain_data(sections).filter(|_| !gets_timestamp) {
         return Ok(data.into());
     }
     let mut body = Cow::Borrowed(&[][..]);

@@ -15,6 +15,11 @@ impl ClientSession {
         Ok(self.base.require_version(V6, feature)?)
     }
 
+    /// Whether the node adds a timestamp to the properties of each published message.
+    pub fn adds_timestamps(&self) -> bool {
+        self.base.behaviour().timestamp.is_some()
+    }
+
     /// The name of this node.
     pub fn own_node(&self) -> &str {
         self.base.name()
