@@ -6,6 +6,7 @@ import struct
 import subprocess
 import uuid
 
+import pika
 import pytest
 from harness import amqp10 as a
 from harness.amqp10 import Client, Raw, attach, described, encode, frame
@@ -166,13 +167,19 @@ def test_mutated_conversations_leave_the_broker_serving(node):
         client.fill(queue, "alive")
 
 
-def test_connections_are_refused_until_the_upgrade_is_finalized(node):
+def test_connections_and_imported_originals_are_refused_until_the_upgrade_is_finalized(node):
     node.stop()
     # Without this file the directory counts as that of release 0.1.0.
     (node.data_dir / "checkpoints/group-4294967295.checkpoint").unlink()
     with Raw(node.start()) as raw:
         assert "finalize_upgrade" in raw.next(a.CLOSE)[1][0].value[1]
+    with pika.BlockingConnection(pika.ConnectionParameters(node.host, node.port)) as connection:
+        connection.channel().queue_declare("imported", durable=True)
+    command = [node.binary, "messages", "import", "imported", "-", "--data-dir", node.data_dir]
+    line = b'{"payload": "", "original": "AUCgAKAA"}\n'
+    assert b"finalize_upgrade" in subprocess.run(command, input=line, capture_output=True, check=False).stderr
     ctl(node, "finalize_upgrade")
+    subprocess.run(command, input=line, check=True)
     with Raw(node) as raw:
         raw.next(a.BEGIN)
 
@@ -185,3 +192,40 @@ def test_bytes_survive_a_delay(shared, client, name):
         delayed = transfer(0, encode(a.ANNOTATIONS, {symbol("x-delay"): 1}) + BARE[0])
         raw.send(attach(0, f"/exchanges/{name}", False), delayed, attach(1, queue, True), credit(1))
         assert raw.message().endswith(BARE[0])
+
+
+def test_bytes_survive_export_import_and_move(shared, client, tmp_path):
+    first, second, third = (client.queue().removeprefix("/queues/") for _ in range(3))
+    with Raw(shared) as raw:
+        raw.send(attach(0, f"/queues/{first}", False))
+        for number, bare in enumerate(BARE):
+            raw.send(transfer(number, DURABLE + bare))
+            assert raw.next(a.DISPOSITION)[1][4].descriptor == a.ACCEPTED
+    file = tmp_path / "lines"
+    for words in ["export", first, file], ["import", second, file], ["move", second, "--to", third]:
+        subprocess.run([shared.binary, "messages", *words, "--data-dir", shared.data_dir], check=True)
+    with Raw(shared) as raw:
+        assert_unchanged(raw, f"/queues/{third}")
+
+
+def test_timestamp_interceptor_adds_only_an_annotation(launch):
+    node = launch("stamping", **{"message_interceptors.incoming.set_header_timestamp.overwrite": "true"})
+    with node.start(), Client(node) as client, Raw(node) as raw:
+        queue, body = client.queue(), encode(a.DATA, b"only a body")
+        raw.send(attach(0, queue, False), transfer(0, body), attach(1, queue, True), credit(1))
+        timestamp_bytes = 9
+        assert raw.message().partition(b"x-opt-rabbitmq-received-time")[2][timestamp_bytes:] == body
+
+
+def test_connection_opened_during_an_alarm_cannot_publish_without_credit(node):
+    with Client(node) as client:
+        queue = client.queue()
+        sender = client.create_sender(queue)
+        client.wait(lambda: sender.link.credit > 0)
+        ctl(node, "set_vm_memory_high_watermark", "0")
+        client.wait(lambda: sender.link.credit == 0)
+        with Raw(node, a.START + attach(0, queue, False) + transfer(0, BARE[2])) as raw:
+            until(lambda: client.ready(queue) or "blocked" in ctl(node, "list_connections", "state"), "the transfer is read")
+            assert client.ready(queue) == 0
+            ctl(node, "set_vm_memory_high_watermark", "0.6")
+            assert raw.next(a.DISPOSITION)[1][4].descriptor == a.ACCEPTED
