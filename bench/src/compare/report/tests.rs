@@ -88,7 +88,7 @@ fn churn_has_its_limit_and_its_verdict() {
         json!({"rows": [{"kind": "queues", "per_s": 5000.0, "faults": faults,
                 "latency": {"p50_us": 200.0, "p99_us": 400.0}}]})
     };
-    let churn = |broker: &str, report: Value| Record {
+    let churn = |broker: &str, report: serde_json::Value| Record {
         command: "churn --time 3".into(),
         report,
         ..record(broker, 0, 0.0, 0.0, 0)
