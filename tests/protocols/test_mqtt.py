@@ -298,3 +298,12 @@ def test_refused_user_leaves_a_shared_subscription_intact(node, name, configure,
     MqttWire(node, "").publish(name, b"kept")
     assert MqttWire(node, name, expiry_s, login=login).code == 0x87
     assert MqttWire(node, name, HOUR).bodies(1) == [b"kept"]
+
+
+@pytest.mark.parametrize(("client_id", "topic_filter"), [("*", "+"), ("+", "+"), ("#", "#"), ("a.*.#", "a/+/#")])
+def test_client_id_in_a_permission_allows_no_wildcard(node, name, client_id, topic_filter):
+    ctl(node, "add_user", *(login := (name, "secret")))
+    ctl(node, "set_permissions", name, ".*", ".*", ".*")
+    ctl(node, "set_topic_permissions", name, "amq.topic", "", r"^(public|own\.{client_id})$")
+    for prefix in "", "$share/g/":
+        MqttWire(node, client_id, login=login).subscribe("public").subscribe(f"{prefix}own/{topic_filter}", code=0x87).await_close()

@@ -302,10 +302,13 @@ impl ClientSession {
         }
     }
 
+    /// The variables of topic permissions. A client id that would match a wildcard of a binding key
+    /// is left out, because the client chooses it.
     fn variables(&self) -> Vec<(&str, &str)> {
         self.session
             .client_id
             .iter()
+            .filter(|id| !id.split('.').any(|word| word == "*" || word == "#"))
             .map(|id| ("client_id", id.as_str()))
             .collect()
     }
