@@ -307,3 +307,20 @@ def test_client_id_in_a_permission_allows_no_wildcard(node, name, client_id, top
     ctl(node, "set_topic_permissions", name, "amq.topic", "", r"^(public|own\.{client_id})$")
     for prefix in "", "$share/g/":
         MqttWire(node, client_id, login=login).subscribe("public").subscribe(f"{prefix}own/{topic_filter}", code=0x87).await_close()
+
+
+@pytest.mark.parametrize("qos", [0, 1])
+def test_session_is_not_present_after_its_queue_was_deleted(node, name, qos):
+    client = MqttWire(node, name, HOUR).subscribe(name, qos).subscribe(f"{name}/other", 1 - qos)
+    client.start(f"{name}/other", b"unreleased", 2)
+    client.expect(PUBREC)
+    assert client.bodies(1) == [b"unreleased"]
+    client.leave()
+    MqttWire(node, "").publish(f"{name}/other", b"kept")
+    ctl(node, "delete_queue", f"mqtt-subscription-{name}qos{qos}")
+    client = MqttWire(node, name, HOUR)
+    assert (client.is_resumed, client.bodies(1)) == (0, [b"kept"])
+    client.leave()
+    client = MqttWire(node, name, HOUR).subscribe(name, qos)
+    client.publish(name, b"same packet id", 2)
+    assert (client.is_resumed, client.bodies(1)) == (1, [b"same packet id"])

@@ -294,12 +294,10 @@ impl Connection {
                 let taken_over = || Reason::TakenOver.because(leveret_topology::SESSION_TAKEN_OVER);
                 let session = self.client.stored_session().ok_or_else(taken_over)?;
                 self.sender.progress = Progress::decode(&session.progress);
+                let is_resumed = session.is_resumed && self.resume_subscriptions(&session);
                 self.publishing.inherited = self.sender.progress.received.len();
-                if session.is_resumed {
-                    self.resume_subscriptions(&session);
-                }
                 self.plan([Step::Accept {
-                    is_resumed: session.is_resumed,
+                    is_resumed,
                     properties: std::mem::take(&mut connecting.reply),
                 }]);
                 return Ok(Ran::Done);

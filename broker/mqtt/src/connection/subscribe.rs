@@ -8,7 +8,7 @@ use super::steps::{Ran, Step};
 use super::{Connection, channel};
 use crate::failure::{Failure, Reason, ensure};
 use crate::message;
-use crate::packet::{FILTERS_MAX, Options, SUBACK, UNSUBACK};
+use crate::packet::{FILTERS_MAX, Options, SUBACK, UNSUBACK, Version};
 use crate::sender::Receipt;
 use crate::subscriptions::Source;
 use crate::topic::{self, Filter};
@@ -21,12 +21,14 @@ const REPLAY_MESSAGES_MAX: usize = 512;
 const REPLAY_BYTES_MAX: u64 = 1 << 20;
 /// The longest `x-expires` that a queue takes: ten years.
 const EXPIRES_S_MAX: u32 = 315_360_000;
+/// The stored note of a session's own queue once it exists. The note is empty before.
+const DECLARED: &str = "declared";
 
 /// A step of a SUBSCRIBE or an UNSUBSCRIBE.
 pub(super) enum Change {
     /// Plans the steps that give a filter these options, or remove it. The last one is `Finish`.
     Begin(Filter, Option<Options>),
-    /// Adds a shared queue with its note to the stored session, or removes it.
+    /// Adds a queue with its note to the stored session, or removes it.
     Share(Name, Option<String>),
     Declare(Source),
     Consume(Source),
@@ -116,15 +118,22 @@ impl Connection {
         Ok(Change::Begin(filter, options))
     }
 
-    /// Reads the subscriptions of a resumed session, and plans their consumers.
-    pub(super) fn resume_subscriptions(&mut self, session: &StoredSession) {
-        let mut changes = Vec::new();
+    /// Reads the subscriptions of a resumed session, and plans their consumers. Returns `false` if
+    /// one of its own queues was deleted, so that the client must subscribe again.
+    pub(super) fn resume_subscriptions(&mut self, session: &StoredSession) -> bool {
+        let (mut changes, mut notes, mut is_whole) = (Vec::new(), Vec::new(), true);
         for (index, queue) in self.subscribing.queues.iter().enumerate() {
-            changes.extend(
-                self.client
-                    .known_queue(queue)
-                    .map(|_| Change::Consume(Source::Own(index))),
-            );
+            let exists = self.client.known_queue(queue).is_some();
+            let existed = session
+                .queues
+                .iter()
+                .any(|it| it.0 == *queue && it.1 == DECLARED);
+            if exists != existed {
+                is_whole &= exists;
+                let note = if exists { DECLARED } else { "" };
+                notes.push(Change::Share(queue.clone(), Some(note.to_owned())));
+            }
+            changes.extend(exists.then_some(Change::Consume(Source::Own(index))));
             for binding in self
                 .client
                 .known_bindings(queue)
@@ -150,7 +159,16 @@ impl Connection {
                 ));
             }
         }
-        self.plan(changes.into_iter().map(Step::Subscription));
+        if !is_whole && self.sender.version != Version::V31 {
+            // Without Session Present, the client forgets its transfers and reuses their ids.
+            let progress = &mut self.sender.progress;
+            progress.received.clear();
+            progress.sent.clear();
+            progress.is_changed = true;
+        }
+        // The notes come last, so that a refused connect leaves the loss to the next one.
+        self.plan(changes.into_iter().chain(notes).map(Step::Subscription));
+        is_whole
     }
 
     /// Ties the session's QoS 2 deliveries to its present queue.
@@ -287,10 +305,14 @@ impl Connection {
     fn own_changes(&self, key: &Name, options: Options, is_new: bool) -> Vec<Change> {
         let (source, mut changes) = (Source::Own(options.queue()), Vec::new());
         if !self.subscribing.is_consuming[options.queue()] {
-            changes.extend([
-                Change::Declare(source.clone()),
-                Change::Consume(source.clone()),
-            ]);
+            changes.push(Change::Declare(source.clone()));
+            if self.expiry_s > 0 {
+                changes.push(Change::Share(
+                    self.queue_of(&source).clone(),
+                    Some(DECLARED.to_owned()),
+                ));
+            }
+            changes.push(Change::Consume(source.clone()));
         }
         let binding = self.binding(
             self.queue_of(&source),
