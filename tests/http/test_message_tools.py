@@ -215,6 +215,17 @@ def test_move_is_refused_if_the_destination_would_discard_it(queue):
         assert "length limit" in source.cli("move", "--to", target.name, code=69)
         source.cli("move", "--to", target.name, "--limit", 2)
         assert (source.bodies(), target.bodies()) == (["c"], ["a", "b"])
+        assert "length limit" in source.cli("move", "--to", target.name, code=69)
+
+
+@pytest.mark.parametrize("overflow", ["drop-head", "reject-publish-dlx"])
+def test_replay_counts_the_messages_that_its_destination_has(queue, overflow):
+    dlq = queue()
+    origin = queue(max_length=2, overflow=overflow, dead_letter_exchange="", dead_letter_routing_key=dlq.name).fill("a")
+    dlq.fill("bc", headers={"x-death": [{"queue": origin.name}]})
+    assert "length limit" in dlq.cli("replay", code=69)
+    dlq.cli("replay", "--limit", 1)
+    assert (origin.bodies(), dlq.bodies()) == (["a", "b"], ["c"])
 
 
 @one_node

@@ -3,7 +3,7 @@
 //! The first pass checks every match and changes nothing. The second reserves a batch, publishes
 //! its copies, and removes the messages whose copies are committed.
 
-use std::collections::BTreeMap;
+use std::collections::btree_map::{BTreeMap, Entry};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -15,12 +15,18 @@ use parking_lot::Mutex;
 use super::jobs::{Order, Status};
 use super::publish::{Destination, Publisher};
 use super::{Caller, Messages, Result, record};
+use crate::QueueReports;
 use crate::search::{Mode, Page, Removal, Scan, unavailable};
 
 /// The limit on the queues that a status names.
 const DESTINATIONS_MAX: usize = 100;
 /// The batches a second of a job with a rate limit.
 const BATCHES_A_SECOND: u64 = 10;
+/// The time for which a job waits for the length of a destination.
+const LENGTH_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The messages and bytes that each destination would hold, by queue id.
+type Loads = BTreeMap<u64, Option<(u64, u64)>>;
 
 pub(super) struct Job {
     pub tools: Arc<Messages>,
@@ -75,17 +81,53 @@ impl Job {
         self.order.action != "copy" && self.queue.kind != QueueType::Stream
     }
 
-    /// Refuses to move more messages or bytes than `target` keeps, if it would discard the excess.
-    fn check_fits(&self, target: &QueueInfo, (messages, bytes): (u64, u64)) -> Result<()> {
+    /// The ready messages of a destination and their bytes, or `None` if the job cannot make it
+    /// drop or dead-letter any for a length limit.
+    fn initial_load(&self, target: &QueueInfo) -> Result<Option<(u64, u64)>> {
         let settings = &target.settings;
-        let discards = matches!(settings.overflow, Overflow::DropHead)
-            && settings.dead_letter_exchange.is_none();
-        let overflows = settings.max_length.is_some_and(|max| messages > max)
-            || settings.max_length_bytes.is_some_and(|max| bytes > max);
-        if self.removes() && discards && overflows {
+        let is_limited = settings.max_length.is_some() || settings.max_length_bytes.is_some();
+        if !is_limited || matches!(settings.overflow, Overflow::RejectPublish) {
+            return Ok(None);
+        }
+        // Retention keeps a stream at its limit, so only the matches must fit.
+        if target.kind == QueueType::Stream {
+            return Ok(Some((0, 0)));
+        }
+        let reports = QueueReports::new(&self.tools.base, &self.tools.queues);
+        let mut view = None;
+        // A new queue, or one without a leader, has no stats yet.
+        self.tools.finder.wait(LENGTH_TIMEOUT, || {
+            view = reports.view_everywhere(target);
+            view.is_some()
+        });
+        match view {
+            Some(view) => Ok(Some((view.depth.ready, view.depth.ready_bytes))),
+            None => Err(unavailable(format!(
+                "cannot read the length of {}. Nothing was changed",
+                target.resource()
+            ))),
+        }
+    }
+
+    /// Adds a match of `size` bytes to the load of `target`, and refuses it beyond the length limit.
+    fn check_fits(&self, loads: &mut Loads, target: &QueueInfo, size: u32) -> Result<()> {
+        let load = match loads.entry(target.id.0) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => new.insert(self.initial_load(target)?),
+        };
+        let Some((messages, bytes)) = load else {
+            return Ok(());
+        };
+        *messages += 1;
+        *bytes += u64::from(size);
+        let settings = &target.settings;
+        if settings.max_length.is_some_and(|max| *messages > max)
+            || settings.max_length_bytes.is_some_and(|max| *bytes > max)
+        {
             return Err(Refusal::precondition(format!(
-                "the matches exceed the length limit of {}, which discards its oldest messages. \
-                 Raise that limit, or move fewer at a time. Nothing was changed",
+                "the matches would fill {} beyond its length limit, so it would drop or \
+                 dead-letter messages. Raise that limit, or move fewer at a time. Nothing was \
+                 changed",
                 target.resource()
             )));
         }
@@ -111,7 +153,7 @@ impl Job {
         let mut scan = Scan::new(self.order.filter.clone(), 0);
         scan.limit = self.order.limit.map_or(u64::MAX, u64::from);
         let (mut first, mut end, mut matched) = (u64::MAX, 0, 0);
-        let mut loads: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
+        let mut loads = Loads::new();
         while !scan.is_finished() && !self.is_cancelled() {
             let page = self.next_page(&mut scan)?;
             for found in &page.found {
@@ -126,11 +168,11 @@ impl Job {
                     );
                     Refusal::new(it.reply_code, text)
                 })?;
-                let destinations = &mut self.status.lock().destinations;
                 for queue in routed.queues {
-                    let load = loads.entry(queue.id.0).or_default();
-                    *load = (load.0 + 1, load.1 + u64::from(found.size));
-                    self.check_fits(&queue, *load)?;
+                    if self.order.action != "copy" {
+                        self.check_fits(&mut loads, &queue, found.size)?;
+                    }
+                    let destinations = &mut self.status.lock().destinations;
                     if let Some(count) = destinations.get_mut(&*queue.name) {
                         *count += 1;
                     } else if destinations.len() < DESTINATIONS_MAX {
