@@ -432,6 +432,21 @@ def test_tools_need_the_permissions_of_consuming_and_publishing(managed, api, qu
 
 
 @one_node
+def test_only_an_administrator_reads_an_exclusive_queue(managed, api, queue, channel):
+    target = queue()
+    user, exclusive = target.name, channel.queue_declare("", exclusive=True).method.queue
+    api.put(f"/users/{user}", {"password": "secret", "tags": "management,impersonator"})
+    api.put(f"/permissions/%2F/{user}", {"configure": ".*", "read": ".*", "write": ".*"})
+    other = Queue([managed._replace(api=api.user(user))], exclusive, declare=False).fill("a")
+    refusals = [other.post("jobs", 400, action="copy", destination={"queue": target.name})]
+    refusals += [other.post(operation, 400) for operation in ("search", "summary", "export")]
+    refusals.append(other.node.api.get(f"{other.path}/messages/unacked").json)
+    assert all("exclusive" in it["reason"] for it in refusals)
+    assert Queue([managed], exclusive, declare=False).bodies() == ["a"]
+    api.delete(f"/users/{user}")
+
+
+@one_node
 def test_replies_are_as_described(api, queue):
     description, source = api.get("/openapi.json").json, queue().fill(["{}"], headers={"x-death": [{"queue": "q"}]})
     for operation, body in (("search", {}), ("summary", {}), ("export", {}), ("import", {"lines": ""}), ("jobs", {"action": "delete"})):

@@ -16,6 +16,7 @@ const BACKEND_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct Caller {
     name: String,
     pub(super) may_impersonate: bool,
+    pub(super) is_administrator: bool,
     identity: Option<Arc<Identity>>,
 }
 
@@ -25,6 +26,7 @@ impl Caller {
         Caller {
             name: INTERNAL_USER.to_owned(),
             may_impersonate: true,
+            is_administrator: true,
             identity: None,
         }
     }
@@ -37,6 +39,7 @@ impl Caller {
         Caller {
             name: name.to_owned(),
             may_impersonate,
+            is_administrator: tags.iter().any(|tag| tag == "administrator"),
             identity,
         }
     }

@@ -154,7 +154,12 @@ impl Messages {
         }
         let topology = self.base.topology();
         crate::backup::check_not_held(&topology, vhost).map_err(|it| unavailable(it.text))?;
-        topology.expect_queue(vhost, name).cloned()
+        let queue = topology.expect_queue(vhost, name)?;
+        let reads = matches!(operation, "search" | "summary" | "export" | "unacked");
+        if reads && !caller.is_administrator {
+            caller.check_not_exclusive(queue)?;
+        }
+        Ok(Arc::clone(queue))
     }
 
     fn await_metadata(&self) -> Result<()> {
