@@ -225,7 +225,7 @@ def test_connection_opened_during_an_alarm_cannot_publish_without_credit(node):
         ctl(node, "set_vm_memory_high_watermark", "0")
         client.wait(lambda: sender.link.credit == 0)
         with Raw(node, a.START + attach(0, queue, False) + transfer(0, BARE[2])) as raw:
-            until(lambda: client.ready(queue) or "blocked" in ctl(node, "list_connections", "state"), "the transfer is read")
+            until(lambda: client.ready(queue) or ctl(node, "list_connections", "state").count("blocked") >= 2, "the transfer is read")
             assert client.ready(queue) == 0
             ctl(node, "set_vm_memory_high_watermark", "0.6")
             assert raw.next(a.DISPOSITION)[1][4].descriptor == a.ACCEPTED

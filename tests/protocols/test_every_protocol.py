@@ -198,14 +198,13 @@ def test_alarm_blocks_publishers_and_not_consumers(node, client, user):
         receiver.subscribe(user)
         ctl(node.server, "set_vm_memory_high_watermark", "0")
         try:
-            listed(node.api, user, state="blocking")
+            listed(node.api, user, state="blocked" if client is Amqp10 else "blocking")
             if client is Amqp10:
                 # AMQP 1.0 withdraws the link's credit, and keeps reading.
                 sender.connection.wait(lambda: sender.sender.credit == 0)
             sent = pool.submit(sender.publish, user, b"late")
-            if client is not Amqp10:
-                blocked = listed(node.api, user, state="blocked")
-                assert blocked.get("client_id", blocked["name"]) in ctl(node.server, "doctor", "--formatter", "json", code=None)
+            blocked = listed(node.api, user, state="blocked")
+            assert blocked.get("client_id", blocked["name"]) in ctl(node.server, "doctor", "--formatter", "json", code=None)
             node.api.post("/exchanges/%2F/amq.topic/publish", {"routing_key": user, "properties": {}, "payload": "early", "payload_encoding": "string"})
             assert receiver.receive() == b"early"
             assert not sent.done()

@@ -262,6 +262,10 @@ impl ProtocolConnection for Connection {
     fn flow(&self) -> Flow {
         match self.intake.alarm_allowance {
             Some(_) if self.intake.is_blocked => Flow::Blocked,
+            // The transport drops the unread input of a blocked client that hangs up.
+            Some(_) if matches!(self.reading(), Reading::Yes) && self.has_publisher() => {
+                Flow::Blocked
+            }
             Some(_) => Flow::Blocking,
             None if self.client.is_in_flight_full() || self.wire.output.is_backlogged() => {
                 Flow::Flow

@@ -115,6 +115,13 @@ struct Delivery {
 }
 
 impl Connection {
+    /// Whether the connection has a link whose credit an alarm withdraws.
+    pub(super) fn has_publisher(&self) -> bool {
+        let sessions = self.wire.sessions.iter().flatten();
+        let mut links = sessions.flat_map(|it| it.links.values());
+        links.any(|link| matches!(link, Link::Incoming(_)) && !is_management(link))
+    }
+
     /// Handles the start or end of a resource alarm.
     pub(super) fn set_alarm(&mut self, is_on: bool) {
         if is_on == self.intake.alarm_allowance.is_some() {

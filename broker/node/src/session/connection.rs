@@ -80,7 +80,8 @@ pub trait ProtocolConnection: Send {
     /// The connection's state.
     fn lifecycle(&self) -> Lifecycle;
 
-    /// The flow-control state. [`Flow::Blocked`] means that an alarm keeps the input unread.
+    /// The flow-control state. [`Flow::Blocked`] means that an alarm keeps the input unread, or has
+    /// withdrawn the credit of a publisher.
     fn flow(&self) -> Flow;
 
     /// Whether an alarm blocks the connection while it holds nothing that others wait for. Missed
