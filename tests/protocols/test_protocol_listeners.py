@@ -1,7 +1,10 @@
 """When the ports of the optional protocols open, and whom they admit."""
 
+import ctypes
+import shutil
 import socket
 import subprocess
+from pathlib import Path
 
 import pytest
 from harness.cluster import ctl
@@ -13,6 +16,7 @@ from harness.servers import serves
 from harness.stomp_wire import StompError, StompWire
 
 pytestmark = pytest.mark.leveret_only
+CLONE_NEWNET = 0x40000000
 MQTT_CONNECT = b"\x10\x0d\0\x04MQTT\x04\x02\0\0\0\x01c"
 
 
@@ -30,6 +34,24 @@ def answer(port, request):
             return b""
 
 
+@pytest.fixture
+def own_network():
+    """Moves this thread, and the processes that it starts, into a network namespace in which every port is free.
+
+    Without root, the test relies on port 61613 being above both the harness's ports and Linux's default ephemeral range.
+    """
+    libc = ctypes.CDLL(None)
+    with Path("/proc/thread-self/ns/net").open("rb") as original:
+        is_private = shutil.which("ip") and libc.unshare(CLONE_NEWNET) == 0
+        try:
+            if is_private:
+                subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+            yield
+        finally:
+            assert not is_private or libc.setns(original.fileno(), CLONE_NEWNET) == 0
+
+
+@pytest.mark.usefixtures("own_network")
 def test_plugins_open_and_close_their_default_ports(node):
     def plugins(*words):
         return subprocess.run(["rabbitmq-plugins", "--data-dir", node.data_dir, *words], executable=node.binary, check=False).returncode
