@@ -3,6 +3,8 @@
 import json
 import socket
 from collections import defaultdict
+from contextlib import suppress
+from pathlib import Path
 
 import pytest
 from harness.cluster import ctl, name_of, rows
@@ -176,6 +178,42 @@ def test_fanout_is_stored_as_often_with_many_workers_as_with_one(launch, tmp_pat
             return sum(file.read_bytes().count(b"the body of the fanout") for file in node.data_dir.glob("journal/*.journal"))
 
     assert copies(1) == copies(32) == 4
+
+
+def test_groups_that_expire_in_parallel_keep_each_queue_in_order(launch):
+    with launch("node", **{"leveret.worker_threads": 8}).start() as node:
+        channel, names, count = channel_of(node), [f"q{number}" for number in range(2)], 4200
+        for name in names:
+            channel.declare(f"{name}.dead")
+            channel.declare(name, arguments={"x-dead-letter-exchange": "", "x-dead-letter-routing-key": f"{name}.dead"})
+            channel.bind(name, "amq.fanout", "")
+        # The first message never expires. Once it is taken, more messages are due than one slice moves.
+        channel.publish("amq.fanout", "", b"first")
+        for number in range(count):
+            channel.publish("amq.fanout", "", b"%d " % number, expiration="1")
+        confirmed = 0
+        while confirmed <= count:
+            confirmed += channel.settled()
+        for name in names:
+            assert channel.get(name, no_ack=True).body == b"first"
+        for name in names:
+            reader = channel_of(node)
+            reader.consume(f"{name}.dead", no_ack=True)
+            assert [number_of(message) for message in reader.deliveries(count, timeout=60)] == list(range(count))
+
+
+def test_links_get_a_thread_for_every_two_workers(launch):
+    with launch("node", **{"leveret.worker_threads": 16}).start() as node:
+
+        def link_threads():
+            names = []
+            for thread in Path(f"/proc/{node.process.pid}/task").iterdir():
+                with suppress(FileNotFoundError, ProcessLookupError):
+                    names.append((thread / "comm").read_text())
+            return names.count("shovels\n")
+
+        # Up to four threads for blocking calls have the same name.
+        until(lambda: link_threads() >= 8, "eight threads for links")
 
 
 def test_small_changes_do_not_rewrite_large_metadata(launch, tmp_path):
