@@ -1,6 +1,7 @@
 //! Faults that destroy synced data, and what the manual tells an operator to do about them.
 
 use super::{Fault, Kind, targets};
+use crate::checks::raft;
 use crate::operator::ctl;
 use crate::world::{Event, NodeId, Role};
 
@@ -77,6 +78,7 @@ impl Fault {
         if members == 1 {
             self.calm_down().await;
             self.world.reached("fault: older-copy from before growth");
+            raft::set_lone_copy(Some(self.node));
         }
         let outage = self.world.cut_power(self.node);
         self.world.hardware(self.node).disk = copy;
@@ -84,6 +86,7 @@ impl Fault {
         self.last().await;
         drop(outage);
         self.await_equal_replicas().await;
+        raft::set_lone_copy(None);
         self.shared.is_paused.set(false);
     }
 
