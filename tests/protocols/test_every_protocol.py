@@ -204,7 +204,8 @@ def test_alarm_blocks_publishers_and_not_consumers(node, client, user):
                 sender.connection.wait(lambda: sender.sender.credit == 0)
             sent = pool.submit(sender.publish, user, b"late")
             blocked = listed(node.api, user, state="blocked")
-            assert blocked.get("client_id", blocked["name"]) in ctl(node.server, "doctor", "--formatter", "json", code=None)
+            label = blocked.get("user_provided_name") or blocked.get("client_id", blocked["name"])
+            assert label in ctl(node.server, "doctor", "--formatter", "json", code=None)
             node.api.post("/exchanges/%2F/amq.topic/publish", {"routing_key": user, "properties": {}, "payload": "early", "payload_encoding": "string"})
             assert receiver.receive() == b"early"
             assert not sent.done()

@@ -14,7 +14,7 @@ from harness.cluster import ctl, rows
 from harness.federation import until
 from harness.management import DEADLINE_S
 from harness.manual import shell_blocks
-from harness.mqtt_wire import DISCONNECT, PUBACK, PUBCOMP, PUBREC, PUBREL, MqttWire, Will, sized, text
+from harness.mqtt_wire import DISCONNECT, PUBACK, PUBREC, MqttWire, Will, sized, text
 from harness.paths import ROOT
 from harness.protocols import enable
 from harness.switches import missing_tool
@@ -161,7 +161,7 @@ def test_deleted_queue_ends_the_connection_and_its_transfers(node, name):
     ctl(node, "delete_queue", f"mqtt-subscription-{name}qos1")
     assert client.expect(DISCONNECT)[0] == 0x98
     client = MqttWire(node, name, HOUR)
-    client.send(PUBCOMP, client.expect(PUBREL))
+    assert not client.is_resumed
     client.subscribe(name, 2).publish(name, b"new", 2)
     assert client.receive() == held._replace(body=b"new")
 
