@@ -31,5 +31,5 @@ def check(nodes: Any, names: list[str]) -> None:
         client.send(PUBCOMP, client.expect(PUBREL))
         client.publish(f"mqtt/{name}", b"a resend, which is dropped", 2)
         MqttWire(nodes.nodes[0], f"{name}-will").leave()
-        assert client.bodies(1) + client.subscribe(f"mqtt/{name}").bodies(1) == [f"{name}-will".encode(), b"stored"]
+        assert client.bodies(1) + client.subscribe(f"mqtt/{name}", 2).bodies(1) == [f"{name}-will".encode(), b"stored"]
         client.leave()

@@ -22,7 +22,7 @@ from wire import Refused
 
 pytestmark = pytest.mark.leveret_only
 
-VERSIONS = ["v1", "v2", "v3", "v4", "v5", "v6"]
+VERSIONS = ["v1", "v2", "v3", "v4", "v5", "v6", "v6-protocols"]
 # A fixture, and whether the machine has rebooted since it was written. Only a cluster reads the boot id.
 CASES = [
     ("standalone-stopped", True),
@@ -86,7 +86,8 @@ def check_definitions(nodes, expected):
                     same_objects(found, value)
                 else:
                     assert found == value, path
-        assert {queue["name"] for queue in api.get("/queues/%2F").json} == set(expected["queues"])
+        of_sessions = [f"mqtt-subscription-{name}qos1" for name in expected.get("mqtt_sessions", [])]
+        assert {queue["name"] for queue in api.get("/queues/%2F").json} == {*expected["queues"], *of_sessions}
 
 
 def check_members(nodes, expected):
