@@ -373,7 +373,19 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
                 return Err(GroupError::NoCheckpoint(error));
             }
         }
-        Ok(self.covered())
+        // openraft learns of the checkpoint after it is written, and ignores a purge until then.
+        let covered = self.covered();
+        let applied = covered.applied;
+        let recorded = async move {
+            loop {
+                let is_known = done.borrow_watched().snapshot >= applied;
+                if is_known || done.changed().await.is_err() {
+                    return;
+                }
+            }
+        };
+        let _ = R::timeout(Duration::from_secs(5), recorded).await;
+        Ok(covered)
     }
 
     /// Purges the log that the last checkpoint covers, except for the last
