@@ -103,8 +103,9 @@ impl Facts {
             let latest = self
                 .ahead
                 .map_or(Some(&self.logged), |peer| reported.get(&peer));
-            let is_only_voter = has_all && is_alone(&self.voters) && latest.is_some_and(is_alone);
-            let has_lost = self.may_lack_entries || self.ahead.is_some();
+            let names_no_other = latest.is_some_and(|voters| voters.is_empty() || is_alone(voters));
+            let is_only_voter = has_all && is_alone(&self.voters) && names_no_other;
+            let has_lost = self.may_lack_entries || self.ahead.is_some() || self.logged.is_empty();
             if is_only_voter && has_lost && self.started.contains(&self.own) {
                 let heir = self.ahead.unwrap_or(self.own);
                 return match self.started.contains(&heir) {
@@ -149,7 +150,7 @@ impl Repair {
         };
         match logged.is_empty() {
             // Damage may have taken the whole log. No leader would refill that of an only replica.
-            true => is_resumed && standing.is_recovering(),
+            true => (is_resumed || has_run_before) && standing.is_recovering(),
             false => is_resumed || has_run_before,
         }
     }
@@ -268,6 +269,16 @@ mod tests {
         // A learner that was promoted can be elected.
         copy.reported = Some([(2, [1, 2].into())].into());
         assert_eq!(copy.verdict(), Verdict::Passed);
+    }
+
+    #[test]
+    fn only_voter_without_a_log_continues_beside_an_empty_learner() {
+        let mut empty = facts(&[], &[1, 2]);
+        (empty.voters, empty.started) = ([1].into(), [1, 2].into());
+        empty.reported = Some(BTreeMap::new());
+        assert_eq!(empty.verdict(), Verdict::Held(Hold::Votes));
+        empty.reported = Some([(2, Nodes::new())].into());
+        assert_eq!(empty.verdict(), Verdict::WentBack { heir: 1 });
     }
 
     #[test]
