@@ -18,6 +18,8 @@ pub(crate) struct ConnectionRecord {
     /// When the client began to close the connection, or dropped it.
     pub(crate) ended_ms: Option<u64>,
     pub(crate) is_closed_in_order: bool,
+    /// Its consumer gives up its messages at any change of leader, even if acks are in flight.
+    pub(crate) cancels_on_failover: bool,
     /// When and how the broker ended the connection or failed to reply.
     pub(crate) failure: Option<(u64, String)>,
     pub(crate) subscription: Option<Subscription>,

@@ -171,6 +171,9 @@ impl Checker<'_> {
         };
         // The second delivery may be the older one if its node was held up.
         let is_spared = |until_ms| {
+            if holder.cancels_on_failover {
+                return self.faults.is_calm(first.at_ms, until_ms);
+            }
             [holder.node, receiver]
                 .iter()
                 .all(|&node| self.faults.spares(node, first.at_ms, until_ms))

@@ -198,6 +198,7 @@ impl Consumer<'_> {
         }
         if habits.cancels_on_failover {
             arguments.insert("x-cancel-on-ha-failover", true);
+            cx.history().connections[self.connection.id].cancels_on_failover = true;
         }
         cx.history().connections[self.connection.id].subscription = Some(subscription);
         let global = is_plain && cx.uses(Feature::ChannelPrefetch, 3);
