@@ -22,8 +22,8 @@ class Proxy:
     def __init__(self, nodes, folder):
         self.port = free_port()
         text = EXAMPLE.read_text().replace("bind :5670", f"bind 127.0.0.1:{self.port}")
-        # Not every user may open as many descriptors as the example needs. Older HAProxy releases have races between threads in shutdown-sessions.
-        text = text.replace("maxconn 20000", "maxconn 200\n    nbthread 1")
+        # Not every user may open as many descriptors as the example needs.
+        text = text.replace("maxconn 20000", "maxconn 200")
         for at, node in enumerate(nodes, 1):
             text = text.replace(f"10.0.0.1{at}:5672", f"127.0.0.1:{node.port}")
         assert "10.0.0." not in text

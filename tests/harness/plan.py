@@ -41,13 +41,12 @@ GATE_PROGRAMS = {
     "settings": ["openssl"],
     "crash": ["strace"],
     "protocols": ["mosquitto_pub", "mosquitto_sub", "rhea", "openssl", "chromium", "slapd"],
-    "cluster": ["openssl", "ip", "curl", "faketime"],
+    "cluster": ["openssl", "ip", "curl", "faketime", "haproxy"],
     "http": ["openssl", "chromium", "slapd"],
     "partition": ["ip"],
 }
 FULL_PROGRAMS = {
     "interop": ["epmd"],
-    "cluster": ["haproxy", "ip"],
     "http": ["prometheus", "epmd", "oauth2-mock-server"],
     "partition": ["haproxy", "keepalived", "helm"],
 }
