@@ -37,7 +37,7 @@ fn candidate(node: usize, incarnation: u64) -> Identity {
     }
 }
 
-fn founders() -> InitialMembers {
+fn initial_members() -> InitialMembers {
     InitialMembers::new((1..=NODES as u64).map(name))
 }
 
@@ -80,7 +80,7 @@ impl World {
             .initialised
             .first()
             .map_or(&[][..], |(_, members)| members);
-        Answer::of(&self.disks[node], &founders(), members)
+        Answer::of(&self.disks[node], &initial_members(), members)
     }
 
     fn is_member(&self, node: usize) -> bool {
@@ -102,7 +102,7 @@ impl World {
         match decide(
             disk,
             self.logs[node],
-            &founders(),
+            &initial_members(),
             &answers.collect(),
             fresh,
         ) {
@@ -165,7 +165,7 @@ impl World {
         }
         for (to, number) in &self.plans {
             let plan = &self.sent[*number as usize];
-            let taken = take_plan(&self.disks[*to], &founders(), &name(1), plan);
+            let taken = take_plan(&self.disks[*to], &initial_members(), &name(1), plan);
             if let Ok(Some(identity)) = taken {
                 happens(&|world| world.disks[*to] = identity.clone());
             }
@@ -235,7 +235,8 @@ impl World {
             self.decide(0, &heard);
             for (to, number) in std::mem::take(&mut self.plans) {
                 let plan = &self.sent[number as usize];
-                if let Ok(Some(identity)) = take_plan(&self.disks[to], &founders(), &name(1), plan)
+                if let Ok(Some(identity)) =
+                    take_plan(&self.disks[to], &initial_members(), &name(1), plan)
                 {
                     self.disks[to] = identity;
                 }
@@ -286,8 +287,8 @@ fn answers(of: &[(u64, Answer)]) -> BTreeMap<leveret_cluster::name::NodeName, An
         .collect()
 }
 
-fn waits(identity: &Identity, founders: &InitialMembers, of: &[(u64, Answer)]) -> Waiting {
-    match decide(identity, false, founders, &answers(of), [9; 16]) {
+fn waits(identity: &Identity, initial_members: &InitialMembers, of: &[(u64, Answer)]) -> Waiting {
+    match decide(identity, false, initial_members, &answers(of), [9; 16]) {
         Step::Wait(why) => why,
         other => panic!("{other:?}"),
     }
@@ -295,22 +296,26 @@ fn waits(identity: &Identity, founders: &InitialMembers, of: &[(u64, Answer)]) -
 
 #[test]
 fn partitioned_initial_members_do_not_bootstrap() {
-    let founders = InitialMembers::new((1..=4).map(name));
+    let initial_members = InitialMembers::new((1..=4).map(name));
     let free = |incarnation| Answer::Candidate {
         incarnation,
-        list: founders.hash(),
+        list: initial_members.hash(),
     };
-    let why = waits(&candidate(0, 1), &founders, &[(2, free(2))]);
+    let why = waits(&candidate(0, 1), &initial_members, &[(2, free(2))]);
     assert_eq!(why, Waiting::Unreachable(vec![name(3), name(4)]));
-    let why = waits(&candidate(2, 3), &founders, &[(4, free(4))]);
+    let why = waits(&candidate(2, 3), &initial_members, &[(4, free(4))]);
     assert_eq!(why, Waiting::Unreachable(vec![name(1), name(2)]));
-    let why = waits(&candidate(0, 1), &founders, &[(2, free(2)), (3, free(3))]);
+    let why = waits(
+        &candidate(0, 1),
+        &initial_members,
+        &[(2, free(2)), (3, free(3))],
+    );
     assert!(why.to_string().contains("n4@127.0.0.1"), "{why}");
 }
 
 #[test]
 fn differing_node_lists_do_not_bootstrap() {
-    let ours = founders();
+    let ours = initial_members();
     let theirs = InitialMembers::new([2, 3, 4].map(name));
     let free = |list: &InitialMembers, incarnation| Answer::Candidate {
         incarnation,
@@ -352,7 +357,7 @@ fn candidate_joins_existing_cluster_unless_disk_was_replaced() {
         members,
     };
     let step = |identity: &Identity, of: &[(u64, Answer)]| {
-        decide(identity, false, &founders(), &answers(of), [9; 16])
+        decide(identity, false, &initial_members(), &answers(of), [9; 16])
     };
     let old = cluster(vec![member(1, 1), member(2, 2)]);
     assert_eq!(

@@ -33,7 +33,7 @@ const DURABLE: GroupId = 256;
 const TRANSIENT: GroupId = 512;
 
 /// Longer than any test should wait.
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 async fn until<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
     let start = Instant::now();
@@ -41,7 +41,7 @@ async fn until<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
         if let Some(found) = condition() {
             return found;
         }
-        assert!(start.elapsed() < PATIENCE, "waited for {what}");
+        assert!(start.elapsed() < WAIT_TIMEOUT, "waited for {what}");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }
@@ -181,7 +181,7 @@ impl Cluster {
     async fn propose(&self, kind: usize, data: &str) {
         let start = Instant::now();
         loop {
-            assert!(start.elapsed() < PATIENCE, "proposed {data} for ever");
+            assert!(start.elapsed() < WAIT_TIMEOUT, "proposed {data} for ever");
             let (group, term) = self.led(kind).await;
             if propose(&group, term, data).await.is_ok() {
                 return;
@@ -209,7 +209,7 @@ async fn propose(group: &Group, term: Term, data: &str) -> Result<(), ProposeErr
     group.propose(term, Payload::copied(data.as_bytes()), move |result| {
         let _ = tell.send(result);
     })?;
-    let answer = tokio::time::timeout(PATIENCE, told.recv()).await;
+    let answer = tokio::time::timeout(WAIT_TIMEOUT, told.recv()).await;
     answer.expect("an answer").expect("an answer").map(|_| ())
 }
 
@@ -701,7 +701,7 @@ async fn membership_converges_across_leader_changes() {
     let mut steps = Vec::new();
     let begun = Instant::now();
     loop {
-        assert!(begun.elapsed() < PATIENCE, "not there after {steps:?}");
+        assert!(begun.elapsed() < WAIT_TIMEOUT, "not there after {steps:?}");
         let (leader, _) = cluster.led(0).await;
         match leader.next_step(&wanted) {
             Step::Done => break,
@@ -786,7 +786,7 @@ async fn node_with_lost_log_starts_empty_and_replaces_its_old_member_id() {
     let mut taken = Vec::new();
     let start = Instant::now();
     loop {
-        assert!(start.elapsed() < PATIENCE, "after {taken:?}");
+        assert!(start.elapsed() < WAIT_TIMEOUT, "after {taken:?}");
         let (leader, _) = cluster.led(0).await;
         match leader.next_step(&wanted) {
             Step::Done => break,

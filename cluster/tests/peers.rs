@@ -459,7 +459,7 @@ async fn rejoined_node_is_not_linked_under_old_node_id() {
 }
 
 #[tokio::test]
-async fn node_whose_only_worker_is_blocked_is_heard_as_busy() {
+async fn node_whose_only_worker_is_blocked_is_reported_as_busy() {
     let workers = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()

@@ -298,7 +298,7 @@ async fn rpc_over_direct_reply_to() -> Result<(), Failure> {
 }
 
 #[tokio::test]
-async fn consumer_is_told_when_its_queue_is_deleted() -> Result<(), Failure> {
+async fn consumer_is_notified_when_its_queue_is_deleted() -> Result<(), Failure> {
     scenario(async |url| {
         let connection = connect(&url).await?;
         let (channel, queue) = (connection.create_channel().await?, unique("cancel"));

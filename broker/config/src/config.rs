@@ -1,14 +1,14 @@
 //! The typed configuration, and its defaults.
 //!
 //! Defaults are RabbitMQ 3.10's where the meaning is the same. Three are not: a node listens on loopback
-//! only until it is told otherwise, it logs to the console, and its partition handling is
+//! only unless configured otherwise, it logs to the console, and its partition handling is
 //! `pause_minority`. Fields are named after what they mean here; the key that sets each is in
 //! [`crate::keys`].
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
-/// Everything that a node is told at its start.
+/// The settings that a node starts with.
 ///
 /// Plain data: [`Config::load`](crate::Config::load) fills and checks it, the server reads it.
 #[derive(Debug, Clone, PartialEq)]
@@ -17,15 +17,15 @@ pub struct Config {
     pub net: NetConfig,
     /// Certificates of the TLS listeners.
     pub tls: TlsConfig,
-    /// Who may log in, and how.
+    /// Login mechanisms and the default user.
     pub access: AccessConfig,
-    /// What is negotiated with a client, and other bounds.
+    /// Negotiated limits and other bounds.
     pub limits: LimitsConfig,
     /// When publishers are blocked, and when bodies leave memory.
     pub resources: ResourcesConfig,
     /// Defaults of new queues, timers of consumers.
     pub queues: QueuesConfig,
-    /// What is imported at the start.
+    /// Definitions to import at startup.
     pub definitions: DefinitionsConfig,
     /// Where the log goes and how much of it.
     pub log: LogConfig,
@@ -43,7 +43,7 @@ pub struct Config {
     pub ignored: Vec<IgnoredSetting>,
     /// The file that was named, if one was, with its whole path.
     pub files: Vec<String>,
-    /// What was given: keys and values, as they were written, in the order of the table of keys.
+    /// The configured keys and values as written, in the order of the key table.
     pub given: Vec<(String, String)>,
 }
 
@@ -115,7 +115,7 @@ pub struct NetConfig {
     pub connection_max: Option<u64>,
     /// Every connection begins with a PROXY protocol header (version 1 or 2).
     pub proxy_protocol: bool,
-    /// Networks whose PROXY headers are believed; others are disconnected. Empty: everyone is believed.
+    /// Networks that may send PROXY headers; others are disconnected. Empty trusts all networks.
     pub proxy_trusted: Vec<Network>,
     /// Options of the listening and accepted sockets.
     pub tcp: TcpOptions,
@@ -156,7 +156,7 @@ pub struct TcpOptions {
     pub send_buffer_bytes: Option<u32>,
     /// SO_RCVBUF in bytes; `None` leaves the system's.
     pub receive_buffer_bytes: Option<u32>,
-    /// How long a client may take nothing of what waits for it, in milliseconds (TCP_USER_TIMEOUT). No setting: HTTP has it.
+    /// Send timeout in milliseconds (TCP_USER_TIMEOUT). It has no key; HTTP listeners set it.
     pub unread_timeout_ms: Option<u64>,
 }
 
@@ -181,7 +181,7 @@ pub struct TlsConfig {
     pub login_san_kind: SanKind,
     /// With [`CertLogin::SubjectAltName`]: which of the names of that kind, from 0.
     pub login_san_index: usize,
-    /// How often the files are looked at, in milliseconds.
+    /// Poll interval of the files, in milliseconds.
     pub reload_interval_ms: u64,
 }
 
@@ -222,7 +222,7 @@ pub enum SanKind {
     Other,
 }
 
-/// Who may log in.
+/// Login mechanisms and the default user.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AccessConfig {
     /// SASL mechanisms, in the order they are offered.
@@ -274,7 +274,7 @@ impl Mechanism {
     }
 }
 
-/// What is negotiated, and other bounds.
+/// Negotiated limits and other bounds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LimitsConfig {
     /// Proposed heartbeat interval in seconds; 0 is none.
@@ -289,7 +289,7 @@ pub struct LimitsConfig {
     pub max_message_size: u64,
 }
 
-/// A limit that can be told as a share of the machine's memory.
+/// A limit in bytes, or relative to the machine's memory.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Limit {
     /// Times the machine's memory.
@@ -316,11 +316,11 @@ pub struct ResourcesConfig {
     pub memory_high_watermark: Limit,
     /// The share of the watermark that message bodies may take before they are only kept on disk.
     pub memory_paging_ratio: f64,
-    /// The memory for message bodies in bytes, said directly; `None` is watermark times paging ratio.
+    /// The memory budget in bytes; `None` is the watermark times the paging ratio.
     pub memory_budget_bytes: Option<u64>,
-    /// The machine's memory in bytes, said instead of found.
+    /// Overrides the detected memory of the machine, in bytes.
     pub total_memory_bytes: Option<u64>,
-    /// How often the alarms are looked at, in milliseconds.
+    /// Poll interval of the alarms, in milliseconds.
     pub monitor_interval_ms: u64,
     /// Free disk space under which publishers are blocked.
     pub disk_free_limit: Limit,
@@ -358,7 +358,7 @@ pub enum LeaderLocator {
     Random,
 }
 
-/// What is imported at the start.
+/// Definitions to import at startup.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DefinitionsConfig {
     /// A definitions file, or a directory of them (read in the order of their names).
@@ -435,13 +435,13 @@ pub struct NodeConfig {
     pub name: Option<String>,
     /// The cluster's name; `None` is the node's name.
     pub cluster_name: Option<String>,
-    /// The folder of everything that is kept.
+    /// The data directory.
     pub data_dir: PathBuf,
     /// Threads that serve connections; `None` is one per core.
     pub worker_threads: Option<usize>,
-    /// The file that holds the number of the process.
+    /// The PID file.
     pub pid_file: Option<PathBuf>,
-    /// How long a stop waits for clients to take their close, in milliseconds.
+    /// How long a shutdown waits for clients to acknowledge the close, in milliseconds.
     pub shutdown_timeout_ms: u64,
 }
 
@@ -450,7 +450,7 @@ pub struct NodeConfig {
 pub struct JournalConfig {
     /// Size of a segment in bytes.
     pub segment_size_bytes: u64,
-    /// How old a write may get before it is synced when nobody waits for it, in milliseconds.
+    /// The longest delay of an fsync that no confirm waits for, in milliseconds.
     pub sync_interval_ms: u64,
     /// How often groups are checkpointed when they changed, in milliseconds.
     pub checkpoint_interval_ms: u64,
@@ -465,17 +465,17 @@ pub struct ClusterConfig {
     pub cookie_file: Option<PathBuf>,
     /// TLS between nodes; none of it, or all.
     pub tls: ClusterTls,
-    /// Groups of queues of each kind, durable and not, of a cluster that this node founds.
+    /// Queue groups per durability class in a cluster that this node bootstraps.
     pub queue_groups: u8,
-    /// Log that stays behind a checkpoint: what lies in the last so many bytes of the journal.
+    /// Log entries within this many bytes of the journal's end are kept after a checkpoint.
     pub log_keep_bytes: u64,
     /// How fast snapshots are sent, all together, in bytes a second.
     pub catch_up_bytes_per_second: u64,
-    /// How long another node is not heard before this one goes on without it, in milliseconds.
+    /// The failure-detection timeout, in milliseconds.
     pub silence_ms: u64,
-    /// What a node does that is cut off from the majority.
+    /// The behaviour of a node that is cut off from the majority.
     pub partition_handling: PartitionHandling,
-    /// How long such a node keeps its clients, in milliseconds, unless it keeps them for good.
+    /// Milliseconds until a node in a minority disconnects its clients, if its mode does so.
     pub minority_grace_ms: u64,
     /// How the other nodes are found.
     pub discovery: PeerDiscovery,
@@ -515,7 +515,7 @@ impl Default for ClusterConfig {
     }
 }
 
-/// What a node does that is cut off from the majority.
+/// The behaviour of a node that is cut off from the majority.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum PartitionHandling {
     /// Keep its connections, blocked.
@@ -546,7 +546,7 @@ pub struct HttpConfig {
     pub port: Option<u16>,
     /// The first segment of every path.
     pub path: String,
-    /// Of metrics: what is at `path` itself tells of each queue, connection and channel.
+    /// Whether the metrics at `path` have series for each queue, connection and channel.
     pub per_object: bool,
     /// The TLS port, when there is one.
     pub tls_port: Option<u16>,

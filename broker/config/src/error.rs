@@ -1,4 +1,4 @@
-//! What is wrong with a configuration, all of it at once.
+//! Configuration errors, which are reported together.
 
 use std::fmt;
 
@@ -14,7 +14,7 @@ pub struct ConfigError {
 pub struct Problem {
     /// Where, as `file:line`, `file` or `--set`; empty for what is missing.
     pub origin: String,
-    /// What, in a sentence that names the key.
+    /// A description that names the key.
     pub message: String,
 }
 

@@ -1,4 +1,4 @@
-//! What must hold for any bytes that are given as a configuration. Run by the fuzzer
+//! Invariants that hold for any bytes given as a configuration. Run by the fuzzer
 //! (`fuzz/fuzz_targets`) and, on its corpus, by the tests.
 
 use crate::files::Settings;

@@ -13,16 +13,16 @@
 //! A value in triple quotes (`'''`), as RabbitMQ 4 reads it, may span lines; its outer blanks are dropped.
 //! Lines end with LF, CR LF or CR. The format has no escapes.
 
-/// A line that says something.
+/// A line that is neither blank nor a comment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Line {
     /// From 1.
     pub number: usize,
-    /// What it says.
+    /// The line's content.
     pub item: Item,
 }
 
-/// What a line says.
+/// The content of a line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Item {
     /// A key, as its words, and its value as text.
@@ -36,7 +36,7 @@ pub enum Item {
 pub struct SyntaxError {
     /// From 1.
     pub line: usize,
-    /// What is wrong with it.
+    /// The syntax error.
     pub reason: &'static str,
 }
 
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn each_wrong_line_is_told_with_its_number() {
+    fn each_bad_line_is_reported_with_its_number() {
         let text = "ok = 1\nnothing\nkey =\n= value\na..b = 1\n{rabbit, []}.\nk = # only\ninclude a b\nkey\\x = 1";
         let lines: Vec<usize> = read(text).1.iter().map(|e| e.line).collect();
         assert_eq!(lines, [2, 3, 4, 5, 6, 7, 8, 9]);
@@ -333,7 +333,7 @@ mod tests {
         }
 
         #[test]
-        fn what_is_written_quoted_is_read_back(
+        fn quoted_values_survive_a_round_trip(
             words in prop::collection::vec("[A-Za-z0-9_.-]{1,8}", 1..4),
             value in "[^'\n\r]{0,20}",
         ) {

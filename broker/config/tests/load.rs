@@ -1,5 +1,5 @@
-//! Configurations as people write them: files from the field, what replaces what, and what each
-//! mistake is told.
+//! Tests of real configuration files, of the precedence of settings, and of the error message for
+//! each mistake.
 
 use std::fs;
 use std::path::PathBuf;
@@ -35,7 +35,7 @@ fn nothing_at_all_is_the_default() {
 }
 
 #[test]
-fn what_openstack_helm_writes() {
+fn configuration_of_openstack_helm_loads() {
     let config = from(
         "cluster_formation.k8s.address_type = hostname\n\
          cluster_formation.k8s.host = kubernetes.default.svc.cluster.local\n\
@@ -127,7 +127,7 @@ fn a_configuration_from_the_field() {
 }
 
 #[test]
-fn a_port_of_http_asks_for_certificates_whoever_signed_its_own() {
+fn https_listener_verifies_clients_with_any_server_certificate() {
     let with = |text: &str| {
         let amqp =
             "ssl_options.certfile = /\nssl_options.keyfile = /\nssl_options.cacertfile = /dev\n";
@@ -172,7 +172,7 @@ fn unknown_keys_are_named_with_file_and_line_and_a_guess() {
 }
 
 #[test]
-fn wrong_values_are_told_what_was_expected() {
+fn error_for_a_bad_value_names_the_expected_form() {
     assert_eq!(
         problems("heartbeat = sixty"),
         ["test.conf:1: `heartbeat = sixty`: expected seconds, from 0 to 65535"]
@@ -203,7 +203,7 @@ fn wrong_values_are_told_what_was_expected() {
 }
 
 #[test]
-fn all_problems_are_told_at_once_and_not_without_end() {
+fn problems_are_reported_together_up_to_a_limit() {
     assert_eq!(
         problems("heartbeat = x\nwrong line\nunknown = 1\nframe_max = y\n").len(),
         4
@@ -302,7 +302,7 @@ fn relative_goes_before_absolute() {
 }
 
 #[test]
-fn what_needs_each_other_is_checked() {
+fn dependent_settings_are_checked() {
     let missing = problems("\nlisteners.ssl.1 = 5671");
     assert_eq!(
         missing,

@@ -76,7 +76,7 @@ pub fn run(
             let text = format!("Applications 'rabbit_and_plugins' are running on node '{node}'\n");
             return print(console, &text);
         }
-        match result.as_ref().and_then(missing_founders) {
+        match result.as_ref().and_then(missing_initial_members) {
             Some(why) if waiting_since.get_or_insert_with(Instant::now).elapsed() >= grace => {
                 let text = format!(
                     "Node '{node}' has started, and serves clients when its cluster is founded: {why}\n"
@@ -91,7 +91,7 @@ pub fn run(
 }
 
 /// The node's reason for waiting, if it waits only for other initial members.
-fn missing_founders(answer: &Answer) -> Option<&str> {
+fn missing_initial_members(answer: &Answer) -> Option<&str> {
     match answer {
         Answer::Error(failure) => failure.value.as_ref()?.get(FOUNDERS_MISSING)?.as_str(),
         Answer::Ok(_) => None,

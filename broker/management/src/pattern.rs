@@ -15,13 +15,13 @@ const BACKTRACK_MAX: usize = 10_000;
 /// Size limit of a compiled expression.
 const PROGRAM_BYTES_MAX: usize = 1 << 20;
 /// Timeout for matching all names.
-const PATIENCE: Duration = Duration::from_secs(1);
+const MATCH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A compiled name filter with bounded matching time.
 #[derive(Debug)]
 pub struct Pattern {
     regex: Box<Regex>,
-    patience: Duration,
+    timeout: Duration,
 }
 
 impl Pattern {
@@ -35,7 +35,7 @@ impl Pattern {
         });
         Some(Pattern {
             regex: Box::new(regex.ok()?),
-            patience: PATIENCE,
+            timeout: MATCH_TIMEOUT,
         })
     }
 
@@ -44,7 +44,7 @@ impl Pattern {
     /// # Errors
     /// 400 if that takes too long.
     pub fn retain<T>(&self, items: &mut Vec<T>, name: impl Fn(&T) -> &str) -> Result<()> {
-        let until = Instant::now() + self.patience;
+        let until = Instant::now() + self.timeout;
         let mut is_late = false;
         items.retain(|item| {
             is_late = is_late || Instant::now() >= until;
@@ -67,7 +67,7 @@ mod tests {
         let mut names = vec!["qa", "qb", "x"];
         pattern.retain(&mut names, |name| name).unwrap();
         assert_eq!(names, ["qb"]);
-        pattern.patience = Duration::ZERO;
+        pattern.timeout = Duration::ZERO;
         let failure = pattern.retain(&mut names, |name| name).unwrap_err();
         assert_eq!(failure.status, 400);
         let mut names = vec!["A.b-1", "axb", "a.b/"];

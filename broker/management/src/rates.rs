@@ -386,7 +386,7 @@ fn absence(node: &NodeReport) -> u64 {
 }
 
 /// The most entries by which `node` lags in any group, as the leaders in `nodes` see it. Returns
-/// `None` if no leader knows, or if the node is not running and some leader has never heard it.
+/// `None` if no leader knows, or if the node is not running and has never answered some leader.
 pub fn entries_behind(nodes: &[NodeReport], node: &NodeReport) -> Option<u64> {
     if node.running && node.groups.is_empty() {
         return Some(0);
@@ -474,7 +474,7 @@ mod tests {
     }
 
     #[test]
-    fn lag_of_a_node_that_a_leader_never_heard_is_unknown() {
+    fn lag_of_a_node_that_never_answered_a_leader_is_unknown() {
         let node = |name: &str| NodeReport {
             name: name.to_owned(),
             ..NodeReport::default()

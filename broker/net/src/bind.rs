@@ -12,7 +12,7 @@ use leveret_host::net::{TcpListener, TcpStream, lookup};
 pub struct BindError {
     /// The address as it was configured.
     pub address: String,
-    /// What the system said.
+    /// The operating system's error.
     pub source: io::Error,
 }
 

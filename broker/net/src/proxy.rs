@@ -1,7 +1,7 @@
 //! The PROXY protocol, versions 1 and 2 (HAProxy's `proxy-protocol.txt`).
 //!
 //! A header is at most 107 bytes (version 1) or 16 + 65535 (version 2, of which 36 are kept); nothing
-//! after it is read. Checksums and other extensions of version 2 are passed over.
+//! after it is read. Checksums and other extensions of version 2 are skipped.
 //!
 //! ```text
 //! version 1   PROXY TCP4 192.0.2.1 192.0.2.2 56324 5672\r\n
@@ -39,7 +39,7 @@ pub enum ProxyError {
 
 /// Longest header of version 1, its line end included.
 pub const V1_BYTES_MAX: usize = 107;
-/// What version 2 begins with.
+/// The signature of a version 2 header.
 pub const V2_SIGNATURE: [u8; 12] = *b"\r\n\r\n\0\r\nQUIT\n";
 /// Bytes of IPv6 addresses and ports: the longest that is understood.
 const V2_ADDRESSES_MAX: usize = 36;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// What happened since the start. Every count only grows, except `open`.
+/// Connection counts since startup. Every count only grows, except `open`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Counters {
     /// Connections that are open now, those still in their TLS handshake included.
@@ -38,7 +38,7 @@ impl Stats {
         }
     }
 
-    /// A place among the open connections, unless there are `max` already.
+    /// Takes a connection slot, unless `max` connections are open.
     pub(crate) fn open(self: &Arc<Self>, max: Option<u64>) -> Option<ConnectionSlot> {
         if self.open.fetch_add(1, Ordering::Relaxed) >= max.unwrap_or(u64::MAX) {
             self.open.fetch_sub(1, Ordering::Relaxed);
@@ -49,7 +49,7 @@ impl Stats {
     }
 }
 
-/// A place among the `connection_max` open connections; given back when it is dropped.
+/// One of the `connection_max` connection slots, released on drop.
 #[derive(Debug)]
 pub struct ConnectionSlot(Arc<Stats>, Option<Box<ConnectionSlot>>);
 

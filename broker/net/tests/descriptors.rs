@@ -9,8 +9,8 @@ use support::{Server, converse, plain_config};
 use tokio::net::TcpSocket;
 
 #[tokio::test]
-async fn accepting_pauses_and_goes_on() {
-    // What a shell gives is not enough for a server, which takes what it may have.
+async fn accepting_pauses_and_resumes() {
+    // A shell's soft limit is too low for a server, which raises it.
     let given = getrlimit(Resource::Nofile);
     let few = Rlimit {
         current: Some(64),

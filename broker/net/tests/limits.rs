@@ -1,4 +1,4 @@
-//! Bounds: of time before AMQP, of connections, and what an end of accepting touches.
+//! Tests of handshake timeouts, of the connection limit, and of stopping the listeners.
 
 mod support;
 
@@ -10,7 +10,7 @@ use support::{Authority, Client, Files, Server, closed, converse, plain_config, 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// Of a TLS handshake, and of a PROXY header. Enough for those who are not slow on purpose, also on a busy machine.
+/// Timeout of a TLS handshake or PROXY header, long enough for a normal client on a busy machine.
 const LIMIT: Duration = Duration::from_secs(1);
 
 fn limited(mut config: Config) -> Config {
@@ -51,7 +51,7 @@ const CLIENT_HELLO: [u8; 64] = {
 };
 
 #[tokio::test]
-async fn a_slow_tls_handshake_is_cut_and_holds_up_nobody() {
+async fn slow_tls_handshake_times_out_without_blocking_others() {
     let authority = Authority::new("authority");
     let files = Files::new(&authority, &authority.server());
     let mut server = Server::start(&limited(files.config())).await;
@@ -105,7 +105,7 @@ async fn connections_over_the_limit_are_closed_and_a_closed_one_makes_room() {
 }
 
 #[tokio::test]
-async fn an_end_of_accepting_leaves_what_is_open() {
+async fn stopping_the_listeners_keeps_open_connections() {
     let authority = Authority::new("authority");
     let files = Files::new(&authority, &authority.server());
     let mut config = files.config();

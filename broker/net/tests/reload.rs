@@ -9,7 +9,7 @@ use leveret_net::tls::{Reload, TlsState};
 use support::{Authority, Client, Files, Server, converse, shown, within};
 
 #[test]
-fn what_a_look_at_the_files_leads_to() {
+fn reload_reports_unchanged_new_and_unusable_files() {
     let authority = Authority::new("authority");
     let files = Files::new(&authority, &authority.server());
     let state = TlsState::load(&files.config().tls).unwrap();
@@ -45,7 +45,7 @@ fn what_a_look_at_the_files_leads_to() {
 }
 
 #[tokio::test]
-async fn new_connections_get_the_new_certificate_and_open_ones_go_on() {
+async fn new_connections_get_the_new_certificate_and_open_ones_continue() {
     let authority = Authority::new("authority");
     let (old, new) = (authority.server(), authority.server());
     let files = Files::new(&authority, &old);
@@ -81,9 +81,9 @@ async fn new_connections_get_the_new_certificate_and_open_ones_go_on() {
     until_shown(&server, &other, &last).await;
 }
 
-/// A node that was cut off would end when it is back.
+/// Otherwise a node that was cut off would exit when it reopens its listeners.
 #[tokio::test]
-async fn who_listens_again_has_the_certificate_of_before_if_the_files_are_broken() {
+async fn reopened_listener_keeps_its_certificate_if_the_files_are_broken() {
     let authority = Authority::new("authority");
     let identity = authority.server();
     let files = Files::new(&authority, &identity);
@@ -104,7 +104,7 @@ async fn who_listens_again_has_the_certificate_of_before_if_the_files_are_broken
         let _accepted = accepted;
         std::future::pending::<()>().await;
     });
-    // Who stayed counts.
+    // The connection that stayed open is still counted.
     assert_eq!(serving.counters().open, 1);
     let socket = tokio::net::TcpStream::connect(address).await.unwrap();
     let late = Client::trusting(&authority).talk(socket).await.unwrap();

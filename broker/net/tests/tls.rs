@@ -127,7 +127,7 @@ async fn the_name_of_a_login() {
 }
 
 #[tokio::test]
-async fn who_is_let_in() {
+async fn client_certificates_are_verified_as_configured() {
     let authority = Authority::new("authority");
     let other = Authority::new("other");
     let files = Files::new(&authority, &authority.server());
@@ -171,7 +171,7 @@ async fn who_is_let_in() {
 }
 
 #[tokio::test]
-async fn a_client_that_does_not_trust_the_server_harms_nobody() {
+async fn client_that_rejects_the_certificate_does_not_affect_others() {
     let authority = Authority::new("authority");
     let files = Files::new(&authority, &authority.server());
     let mut server = Server::start(&files.config()).await;

@@ -99,7 +99,7 @@ pub async fn is_forgotten(peers: &Peers, identity: &Identity, addresses: &[NodeA
 
 /// Owns the persistent identity, and handles [`crate::wire::hello::Purpose::Founding`] connections.
 pub struct Bootstrap {
-    founders: InitialMembers,
+    initial: InitialMembers,
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     host: Arc<dyn Host>,
@@ -122,13 +122,13 @@ impl Bootstrap {
     /// Creates the driver with the identity that [`Identity::open`] returned for `dir`.
     pub fn new(
         identity: Identity,
-        founders: InitialMembers,
+        initial: InitialMembers,
         disk: Arc<dyn Disk>,
         dir: PathBuf,
         host: Arc<dyn Host>,
     ) -> Bootstrap {
         Bootstrap {
-            founders,
+            initial,
             disk,
             dir,
             host,
@@ -179,12 +179,12 @@ impl Bootstrap {
             Phase::Member => self.host.members(),
             _ => Vec::new(),
         };
-        Answer::of(&identity, &self.founders, &members)
+        Answer::of(&identity, &self.initial, &members)
     }
 
     async fn plan(self: &Arc<Self>, from: &NodeName, plan: &Plan) -> Result<(), String> {
         let _writing = self.writing.lock().await;
-        match take_plan(&self.identity(), &self.founders, from, plan)? {
+        match take_plan(&self.identity(), &self.initial, from, plan)? {
             Some(identity) => self
                 .write(identity)
                 .await
@@ -269,7 +269,7 @@ impl Bootstrap {
                 continue;
             }
             let initialised = self.host.initialised();
-            match decide(&identity, initialised, &self.founders, &answers, fresh) {
+            match decide(&identity, initialised, &self.initial, &answers, fresh) {
                 Step::TakePart => return Ok(Bootstrapped::TakePart(identity)),
                 Step::Initialise(members) => {
                     return Ok(Bootstrapped::Initialise(identity, members));

@@ -123,11 +123,11 @@ pub enum Answer {
 
 impl Answer {
     /// The state of the node with `identity`. `members` comes from its metadata, if it is a member.
-    pub fn of(identity: &Identity, founders: &InitialMembers, members: &[Member]) -> Answer {
+    pub fn of(identity: &Identity, initial: &InitialMembers, members: &[Member]) -> Answer {
         match identity.phase {
             Phase::Candidate => Answer::Candidate {
                 incarnation: identity.incarnation,
-                list: founders.hash(),
+                list: initial.hash(),
             },
             Phase::Planned => Answer::Planned {
                 incarnation: identity.incarnation,
@@ -154,7 +154,7 @@ pub struct Plan {
     pub members: Vec<Member>,
 }
 
-/// What a node does next.
+/// A node's next step in the bootstrap.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Persist this identity, then start another round.
@@ -270,20 +270,20 @@ impl fmt::Display for Waiting {
 pub fn decide(
     identity: &Identity,
     initialised: bool,
-    founders: &InitialMembers,
+    initial: &InitialMembers,
     answers: &BTreeMap<NodeName, Answer>,
     fresh: ClusterId,
 ) -> Step {
-    let others = founders
+    let others = initial
         .names()
         .iter()
         .filter(|name| **name != identity.name);
     let others: Vec<&NodeName> = others.collect();
     match identity.phase {
         Phase::Member => Step::TakePart,
-        Phase::Planned if initialised || founders.first() != Some(&identity.name) => Step::TakePart,
-        Phase::Planned => go_on(identity, founders, &others, answers),
-        Phase::Candidate => begin(identity, founders, &others, answers, fresh),
+        Phase::Planned if initialised || initial.first() != Some(&identity.name) => Step::TakePart,
+        Phase::Planned => go_on(identity, initial, &others, answers),
+        Phase::Candidate => begin(identity, initial, &others, answers, fresh),
     }
 }
 
@@ -300,12 +300,12 @@ fn those(
 /// The next step of a candidate.
 fn begin(
     identity: &Identity,
-    founders: &InitialMembers,
+    initial: &InitialMembers,
     others: &[&NodeName],
     answers: &BTreeMap<NodeName, Answer>,
     fresh: ClusterId,
 ) -> Step {
-    let list = founders.hash();
+    let list = initial.hash();
     let mut found: Option<(&NodeName, &ClusterId)> = None;
     for (via, answer) in answers {
         let Answer::Member { cluster, members } = answer else {
@@ -326,7 +326,7 @@ fn begin(
     if let Some((via, _)) = found {
         return Step::Join { via: via.clone() };
     }
-    if !founders.names().contains(&identity.name) {
+    if !initial.names().contains(&identity.name) {
         return Step::Wait(Waiting::NoCluster(identity.name.clone()));
     }
     let with_data = those(
@@ -340,8 +340,8 @@ fn begin(
     let planned = those(others, answers, |a| {
         matches!(a, Some(Answer::Planned { .. }))
     });
-    let first = founders.first() == Some(&identity.name);
-    match (planned.is_empty(), first, founders.first()) {
+    let first = initial.first() == Some(&identity.name);
+    match (planned.is_empty(), first, initial.first()) {
         (false, true, _) => return Step::Wait(Waiting::LostFounder(planned)),
         (false, false, Some(founder)) => return Step::Wait(Waiting::Founder(founder.clone())),
         _ => {}
@@ -358,12 +358,12 @@ fn begin(
     if !strange.is_empty() {
         return Step::Wait(Waiting::OtherList(strange));
     }
-    match founders.first() {
+    match initial.first() {
         Some(founder) if !first => Step::Wait(Waiting::Founder(founder.clone())),
         _ => Step::Write(Identity {
             phase: Phase::Planned,
             cluster: fresh,
-            queue_groups: founders.queue_groups,
+            queue_groups: initial.queue_groups,
             node: 1,
             ..identity.clone()
         }),
@@ -373,11 +373,11 @@ fn begin(
 /// The next step of the first initial member, once it has persisted the uuid.
 fn go_on(
     identity: &Identity,
-    founders: &InitialMembers,
+    initial: &InitialMembers,
     others: &[&NodeName],
     answers: &BTreeMap<NodeName, Answer>,
 ) -> Step {
-    let (mine, list) = (identity.cluster, founders.hash());
+    let (mine, list) = (identity.cluster, initial.hash());
     let member_here = |answer: Option<&Answer>| matches!(answer, Some(Answer::Member { cluster, .. }) if *cluster == mine);
     if !those(others, answers, member_here).is_empty() {
         // It was initialised, and this node has lost its log.
@@ -401,8 +401,8 @@ fn go_on(
     if !absent.is_empty() {
         return Step::Wait(Waiting::Unreachable(absent));
     }
-    let mut members = Vec::with_capacity(founders.names().len());
-    for (at, name) in founders.names().iter().enumerate() {
+    let mut members = Vec::with_capacity(initial.names().len());
+    for (at, name) in initial.names().iter().enumerate() {
         let incarnation = match answers.get(name) {
             Some(Answer::Candidate { incarnation, .. } | Answer::Planned { incarnation, .. }) => {
                 *incarnation
@@ -437,7 +437,7 @@ fn go_on(
 /// The reason for rejecting the plan.
 pub fn take_plan(
     identity: &Identity,
-    founders: &InitialMembers,
+    initial: &InitialMembers,
     from: &NodeName,
     plan: &Plan,
 ) -> Result<Option<Identity>, String> {
@@ -451,7 +451,7 @@ pub fn take_plan(
     if own.incarnation != identity.incarnation {
         return Err(format!("the plan is for another disk of {}", identity.name));
     }
-    if founders.first() != Some(from) || plan.list != founders.hash() {
+    if initial.first() != Some(from) || plan.list != initial.hash() {
         return Err(format!(
             "{from} has another list of nodes, or is not the first in it"
         ));

@@ -112,7 +112,7 @@ impl Link {
         &self.0.peer
     }
 
-    /// What the connection is for.
+    /// The connection's purpose.
     pub fn purpose(&self) -> Purpose {
         self.0.purpose
     }

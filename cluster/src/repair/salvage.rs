@@ -89,7 +89,7 @@ fn is_damaged_checkpoint(error: &CheckpointError) -> bool {
 pub type Verify<'a> =
     &'a dyn Fn(&dyn Disk, &Path, &checkpoint::Checkpoint) -> Result<(), CheckpointError>;
 
-/// What a repair did.
+/// The result of a repair.
 #[derive(Clone, Debug, Default)]
 pub struct Salvaged {
     /// The number of entries that were fetched from peers.
@@ -506,7 +506,7 @@ impl Salvage {
     }
 }
 
-/// Serves the `founding` connections of a node that waits for its repair.
+/// Serves the bootstrap connections of a node that waits for its repair.
 impl Handler for Salvage {
     fn serve(self: Arc<Self>, inbound: Inbound) -> BoxFuture<'static, ()> {
         let answered = crate::bootstrap::driver::answer_all(inbound, async move |asker, frame| {

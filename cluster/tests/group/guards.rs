@@ -110,7 +110,7 @@ async fn heartbeat_is_answered_while_the_disk_stalls() {
     let cluster = follower().await;
     let _stall = stall_with_unflushed_entry(&cluster).await;
     let reply = group(&cluster).heartbeat(append(Some(1), 0..0, None));
-    let reply = tokio::time::timeout(PATIENCE, reply).await;
+    let reply = tokio::time::timeout(WAIT_TIMEOUT, reply).await;
     let reply = reply.expect("a reply").expect("the group runs");
     assert_eq!(reply.expect("accepted"), Some(log_id(1, 1)));
 }
@@ -141,7 +141,7 @@ fn snapshot_at(term: Term, index: u64) -> SnapshotMeta {
 }
 
 async fn until_applied(cluster: &Cluster, id: LogId) {
-    let wait = group(cluster).raft().wait(Some(PATIENCE));
+    let wait = group(cluster).raft().wait(Some(WAIT_TIMEOUT));
     let applied = wait.metrics(|metrics| metrics.last_applied == Some(id), "applied");
     applied.await.expect("the group runs");
 }

@@ -198,7 +198,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         "management.ssl.port",
         "",
         Kind::Int(0, PORT_MAX, "a port", |c, n| {
-            // Without a plain port that is asked for there is none then.
+            // The plain listener then stays open only if its port is configured.
             c.management.port = None;
             c.management.tls_port = u16::try_from(n).ok();
         }),
@@ -300,7 +300,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         "prometheus.ssl.port",
         "",
         Kind::Int(0, PORT_MAX, "a port", |c, n| {
-            // Without a plain port that is asked for there is none then.
+            // The plain listener then stays open only if its port is configured.
             c.prometheus.port = None;
             c.prometheus.tls_port = u16::try_from(n).ok();
         }),

@@ -1,4 +1,4 @@
-//! What is negotiated, bounds, alarms, and defaults of queues.
+//! Negotiated limits, other bounds, alarms, and queue defaults.
 
 use super::KeySpec;
 use super::net::TIME_MS_MAX;

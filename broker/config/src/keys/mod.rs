@@ -24,7 +24,7 @@ use crate::restrictions::Draft;
 pub(crate) use restrictions::PATTERN_VALIDATOR;
 pub(crate) use unknown::{is_tolerated, may_restrict};
 
-/// What is known of a key.
+/// The definition of a configuration key.
 #[derive(Clone, Copy)]
 pub struct KeySpec {
     /// Its words; `$name` stands for any one word.

@@ -107,7 +107,7 @@ fn every_sample_is_taken_and_a_used_key_changes_the_configuration() {
 }
 
 #[test]
-fn what_the_table_calls_the_default_is_the_default() {
+fn documented_defaults_match_the_real_ones() {
     for spec in all().filter(|spec| !spec.default.is_empty() && spec.reset.is_none()) {
         assert_eq!(after(spec, spec.default), before(), "{}", spec.name);
     }

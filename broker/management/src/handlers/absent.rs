@@ -1,4 +1,4 @@
-//! What RabbitMQ has and Leveret has not: streams, and Erlang's processes and tables. The answers are RabbitMQ's where there is none.
+//! Routes for the stream protocol and Erlang internals. They answer as RabbitMQ does without data.
 
 use serde_json::{Value, json};
 

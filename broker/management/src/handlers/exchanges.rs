@@ -42,7 +42,7 @@ fn value(exchange: &ExchangeInfo) -> Map<String, Value> {
 /// The traffic of exchanges, by virtual host and name.
 type Flows = FxHashMap<(String, String), ExchangeReport>;
 
-/// What went through exchanges on all nodes.
+/// The message counts of exchanges on all nodes.
 fn flows(call: &Call, which: Exchanges, window: Option<Window>) -> Flows {
     let mut all = Flows::default();
     for report in call.broker().exchanges(which, window) {

@@ -20,7 +20,7 @@ pub enum TlsError {
     File {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The reason why the file is unusable.
         reason: String,
     },
     /// The parts do not fit together: no cipher suite suits the key, for one.

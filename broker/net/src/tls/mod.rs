@@ -1,4 +1,4 @@
-//! TLS of the listeners: the configuration from files, its reload, and what is told of a session.
+//! TLS for the listeners: loading and reloading the configuration, and session details.
 
 mod files;
 mod handshake;
@@ -25,14 +25,14 @@ pub struct TlsState {
     acceptor: Arc<Watched<Acceptor, TlsError>>,
 }
 
-/// What a look at the files led to.
+/// The result of checking the certificate files for changes.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Reload {
-    /// They are what they were.
+    /// The files are unchanged.
     Unchanged,
-    /// New connections get the new ones.
+    /// New connections use the new files.
     Replaced,
-    /// They cannot be used, with the reason; new connections get the old ones.
+    /// The files are unusable for this reason; new connections use the previous ones.
     Failed(String),
 }
 

@@ -1,4 +1,4 @@
-//! What is told of a TLS session: its version, its suite, and the client's certificate in the forms
+//! Details of a TLS session: its version, its suite, and the client's certificate in the forms
 //! that RabbitMQ shows and logs in with.
 
 use std::fmt::Write;
@@ -41,7 +41,7 @@ pub struct PeerCertificate {
     pub login_name: Option<String>,
 }
 
-/// What is told of `session`, its handshake done.
+/// Describes `session` after its handshake.
 pub(crate) fn info(session: &ServerConnection, config: &TlsConfig) -> TlsInfo {
     let leaf = session.peer_certificates().and_then(|chain| chain.first());
     let peer = leaf.and_then(|der| match X509Certificate::from_der(der) {

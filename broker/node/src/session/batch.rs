@@ -7,7 +7,7 @@
 //!
 //! The node's `Publisher` decides what a commit is and wakes the connection when one happens.
 //! Confirms leave in publish order. Only step 1 runs for every message. A large message for
-//! several groups takes a detour before step 2: see `spread.rs`.
+//! several groups takes an extra step before step 2: see `spread.rs`.
 
 use std::borrow::BorrowMut;
 use std::sync::Arc;
@@ -167,7 +167,7 @@ impl ClientSession {
             .note(&self.publisher, group, &submission, is_first, self.now_ms);
         match self.publisher.submit(group, submission, self.now_ms) {
             Ok(receipt) => {
-                self.crowded |= receipt.congested;
+                self.congested |= receipt.congested;
                 self.batch.record(receipt, bytes, marks);
                 if bytes > 0 {
                     self.batch.bytes += std::mem::take(&mut self.fanout_bytes);

@@ -111,7 +111,7 @@ pub struct ClientSession {
     /// The time of the current poll, in milliseconds since the Unix epoch.
     pub now_ms: u64,
     /// The connection published faster than consumers receive, and should be throttled.
-    pub crowded: bool,
+    pub congested: bool,
     pacing: Pacing,
     /// What the targets of fanouts add to the bytes in flight at the next submit.
     fanout_bytes: usize,
@@ -221,7 +221,7 @@ impl ClientSession {
             routes: RouteCache::default(),
             asked: Asked::default(),
             now_ms,
-            crowded: false,
+            congested: false,
             pacing: Pacing::default(),
             fanout_bytes: 0,
             places: 0,
@@ -325,7 +325,7 @@ impl ClientSession {
     /// Whether the client publishes faster than consumers receive. Clears the flag.
     #[inline]
     pub fn take_congested(&mut self) -> bool {
-        std::mem::take(&mut self.crowded) || self.pacing.is_paused(&self.publisher)
+        std::mem::take(&mut self.congested) || self.pacing.is_paused(&self.publisher)
     }
 
     /// Wakes the protocol's task for deliveries, events, commits and answers.
@@ -409,7 +409,7 @@ impl ClientSession {
         self.base.cluster_name()
     }
 
-    /// The RabbitMQ version that the client is told.
+    /// The RabbitMQ version that the node reports to the client.
     pub fn rabbitmq_version(&self) -> &'static str {
         self.base.rabbitmq_version()
     }

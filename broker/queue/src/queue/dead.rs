@@ -146,14 +146,14 @@ impl Dead {
         unsent.filter(|hot| hot.message.is_none())
     }
 
-    /// Removes a letter of [`Dead::unread`] for good.
+    /// Permanently removes a letter of [`Dead::unread`].
     pub fn take_unread(&mut self, seq: Seq) -> Option<Hot> {
         let letter = self.remove(seq)?;
         self.forget(&letter);
         Some(letter.hot)
     }
 
-    /// Removes up to `max` letters that are not in flight, for good.
+    /// Permanently removes up to `max` letters that are not in flight.
     pub(super) fn take_unsent(&mut self, max: usize) -> Vec<(Hot, DeadReason)> {
         let unsent = self.lines.waiting().chain(self.waiting.values().copied());
         let unsent: Vec<Seq> = unsent.take(max).collect();

@@ -320,7 +320,7 @@ impl Queue {
         unread.min(self.ready.messages())
     }
 
-    /// The number that a consumer of a stream goes on with. `None`: it is none of a stream, or the
+    /// The next offset of a stream consumer. `None` if the queue is not a stream, or if the
     /// search for its start time continues in later slices.
     pub fn goes_on_with(
         &mut self,

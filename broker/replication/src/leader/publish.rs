@@ -99,7 +99,7 @@ impl ReplicatedGroup {
         leading
             .throttle
             .published(session.node, &builder, &leading.machine, now_ms);
-        // The entry records which publishes were refused. The session is told when it is applied.
+        // The entry records which publishes were refused. Applying it notifies the session.
         let effects = &mut leading.effects;
         leading
             .machine

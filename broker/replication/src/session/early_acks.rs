@@ -21,7 +21,7 @@ pub(super) const LARGE_BYTES: usize = 2 << 20;
 const BATCHES_MAX: usize = 1024;
 
 impl SessionState {
-    /// Whether a large message may still be on its way to the leader.
+    /// Whether a large message may still be in flight to the leader.
     pub(super) fn has_large_batch(&self) -> bool {
         self.uncommitted
             .front()

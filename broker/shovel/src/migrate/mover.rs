@@ -14,7 +14,7 @@ use super::pair::{NAME, Pair, counts, refused_login};
 use super::progress::Progress;
 use super::queues::Queue;
 use super::state::State;
-use super::trouble::{PATIENCE, SILENT_MAX, Trouble, closed};
+use super::trouble::{IDLE_TIMEOUT, SILENT_MAX, Trouble, closed};
 use crate::definition::{AckMode, Forward};
 use crate::transfer::{Failure, Plan, Watch, transfer};
 
@@ -293,7 +293,7 @@ async fn by_consumer(
         prefetch: u16::try_from(limit).unwrap_or(WINDOW).min(WINDOW),
         limit: Some(limit),
         refusal_fails: true,
-        patience: Some(PATIENCE),
+        patience: Some(IDLE_TIMEOUT),
     };
     match transfer(source, destination, &plan, watching).await {
         Ok(()) => Ok(true),

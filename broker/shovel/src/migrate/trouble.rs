@@ -8,7 +8,7 @@ use leveret_protocol::ReplyCode;
 use crate::transfer::Failure;
 
 /// Timeout for a source queue that has messages but delivers none.
-pub const PATIENCE: Duration = Duration::from_secs(3);
+pub const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The limit on consecutive rounds without progress.
 pub const SILENT_MAX: u32 = 10;
 
@@ -45,7 +45,7 @@ impl From<Failure> for Trouble {
             ),
             Failure::Silent => Trouble::Queue(format!(
                 "the source has messages and gave none out for {} s: a single active consumer has them, most likely",
-                PATIENCE.as_secs() * u64::from(SILENT_MAX)
+                IDLE_TIMEOUT.as_secs() * u64::from(SILENT_MAX)
             )),
             Failure::Unroutable(_) => Trouble::Queue(failure.to_string()),
         }

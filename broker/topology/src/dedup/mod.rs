@@ -35,7 +35,7 @@ pub enum DedupBy {
 pub struct DedupRule {
     /// The queue.
     pub queue: QueueId,
-    /// What is compared.
+    /// The source of the deduplication key.
     pub by: DedupBy,
     /// The most keys that the queue keeps for this rule.
     pub capacity: u32,

@@ -41,7 +41,7 @@ thread_local! {
 /// The syntax in which a pattern is read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Syntax {
-    /// That of `fancy_regex`.
+    /// The syntax of `fancy_regex`.
     Native,
     /// PCRE. Metadata may hold such a pattern from cluster version 2.
     Pcre,

@@ -250,7 +250,7 @@ mod tests {
         Vote::new_committed(1, member_id(1, 0))
     }
 
-    /// Asks for a pre-vote for `node` in `term`, `ms` after the leader was last heard.
+    /// Asks for a pre-vote for `node` in `term`, `ms` after the leader's last message.
     fn asks(elections: &Elections<Clock>, term: u64, node: u64, ms: u64) -> bool {
         let heard = elections.started + Duration::from_millis(1);
         let candidate = Vote::new(term, member_id(node, 0)).leader_id;

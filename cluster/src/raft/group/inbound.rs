@@ -159,7 +159,7 @@ impl<R: AsyncRuntime, M: Machine> Inbound<R> for RaftGroup<R, M> {
         }
         let (raft, ahead) = (self.raft.clone(), Arc::clone(&self.ahead));
         let mut gone = self.gone.lock().subscribe();
-        let patience = self.config.timing.candidate_tick();
+        let time_limit = self.config.timing.candidate_tick();
         let (known, candidate) = (Arc::clone(&self.elections), request.vote.leader_id);
         Box::pin(async move {
             let theirs = request.last_log_id;
@@ -169,7 +169,7 @@ impl<R: AsyncRuntime, M: Machine> Inbound<R> for RaftGroup<R, M> {
                 // The candidate may have detected the leader's exit just before this member does.
                 let leader = Some(answer.vote);
                 let noticed = gone.wait_until(move |gone| *gone == leader);
-                if let Ok(Ok(_)) = R::timeout(patience, noticed).await {
+                if let Ok(Ok(_)) = R::timeout(time_limit, noticed).await {
                     answer = raft.pre_vote(request).await?;
                     answer.vote_granted &= !known.is_lease_extended();
                 }

@@ -356,7 +356,7 @@ mod tests {
     use tokio::net::TcpListener;
     use tokio::sync::Semaphore;
 
-    use super::super::service::{ANSWERING_MAX, PATIENCE};
+    use super::super::service::{ANSWER_TIMEOUT, ANSWERING_MAX};
     use super::super::{Network, NetworkConfig, RaftService};
     use super::*;
     use crate::name::NodeAddress;
@@ -629,7 +629,7 @@ mod tests {
         };
         assert_eq!(refusal().await, "too many requests at once");
         tokio::time::pause();
-        tokio::time::advance(PATIENCE).await;
+        tokio::time::advance(ANSWER_TIMEOUT).await;
         tokio::time::resume();
         let answered = async { while refusal().await != "unknown request 99" {} };
         let answered = timeout(Duration::from_secs(10), answered).await;

@@ -198,7 +198,7 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
                 && self.late_after.is_some()
                 && self.sent.flatten().is_some_and(is_current);
             let takes = open && !gathers && !rests;
-            let patience = self.late_after.unwrap_or(idle + self.allowance);
+            let time_limit = self.late_after.unwrap_or(idle + self.allowance);
             tokio::select! {
                 biased;
                 answered = front(&mut self.window), if waits => {
@@ -233,7 +233,7 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
                 () = changed, if gathers => {}
                 () = flush_changed, if awaits_round => {}
                 () = tokio::time::sleep_until(batch_due), if gathers => {}
-                () = tokio::time::sleep_until(self.progress + patience), if waits => {
+                () = tokio::time::sleep_until(self.progress + time_limit), if waits => {
                     if self.late_after.take().is_none() {
                         self.allowance = client.network.shared.peers.timings().allowance();
                         if self.progress.elapsed() < idle + self.allowance {

@@ -41,7 +41,7 @@ pub(super) const ANSWERING_MAX: usize = 1024;
 /// The timeout for handling a single request; its sender has long given up by then. A group does
 /// not reply while its disk stalls or has no space for a snapshot's checkpoint, and its leader
 /// sends five requests a second.
-pub(super) const PATIENCE: Duration = Duration::from_secs(5);
+pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One of this node's groups.
 type Group = Arc<dyn group::Inbound<NodeRuntime>>;
@@ -218,11 +218,11 @@ impl RaftService {
         let (answers, header) = (answers.clone(), frame.header);
         leveret_host::spawn(async move {
             let _permit = permit;
-            let patience = match header.kind {
+            let time_limit = match header.kind {
                 kind::VOTE => VOTE_TIMEOUT,
-                _ => PATIENCE,
+                _ => ANSWER_TIMEOUT,
             };
-            let Ok(answered) = timeout(patience, answer).await else {
+            let Ok(answered) = timeout(time_limit, answer).await else {
                 return;
             };
             // The peer retries if the reply is dropped.

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// The bytes of hexadecimal digits; anything else in `text` is passed over.
+/// Decodes the hexadecimal digits in `text`, and skips all other characters.
 fn bytes(text: &str) -> Vec<u8> {
     let digits: Vec<u32> = text.chars().filter_map(|c| c.to_digit(16)).collect();
     digits
