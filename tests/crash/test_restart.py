@@ -2,6 +2,7 @@
 
 import json
 import socket
+import subprocess
 import time
 
 import pytest
@@ -94,6 +95,34 @@ def test_transient_things_are_gone_after_a_kill(launch):
     assert caught.value.code == 404
     wire.close()
     server.close()
+
+
+def test_firehose_stays_on_after_a_kill_and_its_copies_are_transient(launch):
+    with launch("firehose").start() as server:
+        ctl(server, "trace_on")
+        for body in b"before", b"after":
+            server.kill()
+            server.start()
+            channel = Wire.opened(address(server)).channel()
+            channel.confirm()
+            for queue in "q", "copies":
+                channel.declare(queue, durable=True)
+            channel.call("queue.bind", queue="copies", exchange="amq.rabbitmq.trace", routing_key="publish.#")
+            channel.put("q", body, delivery_mode=2)
+        assert (channel.bodies("q"), channel.bodies("copies")) == ([b"before", b"after"], [b"after"])
+
+
+def test_restored_transient_message_survives_a_kill_in_a_durable_queue(launch, tmp_path):
+    with launch("saved").start() as source, launch("restored").start() as target:
+        channel = Wire.opened(address(source)).channel()
+        channel.confirm()
+        channel.declare("q", durable=True)
+        channel.put("q", b"transient", delivery_mode=1)
+        for command, server in ("backup", source), ("restore", target):
+            subprocess.run([server.binary, command, tmp_path / "file", "--data-dir", server.data_dir], check=True)
+        target.kill()
+        target.start()
+        assert Wire.opened(address(target)).channel().bodies("q") == [b"transient"]
 
 
 def test_acks_before_an_orderly_stop_are_kept(launch):

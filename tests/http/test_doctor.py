@@ -66,6 +66,16 @@ def fill(node, vhost, *queues):
             channel.basic_publish("", queue, b"x")
 
 
+def test_command_and_api_give_the_same_finding(launch):
+    managed = start(launch, "both")
+    with managed.server as node:
+        fill(node, "%2F", "unread")
+        finding = wait_for(node, {"no_consumer"})["no_consumer"]
+        # These fields change once the queue has been unread for a whole window.
+        timed = {"evidence": None, "severity": None}
+        assert by_kind(managed.api.get("/doctor").json)["no_consumer"] | timed == finding | timed
+
+
 def test_a_node_without_http_is_healthy_until_an_alarm_blocks_publishers(node):
     # The disk of a loaded machine may really be slow.
     assert by_kind(diagnosis(node)).keys() <= {"slow_disk"}

@@ -67,7 +67,8 @@ def test_client_id_is_unique_and_transfers_resume_on_another_node(nodes):
     check_each_stage_of_a_transfer(nodes[0], lambda: nodes[1])
 
 
-def test_paho_loses_nothing_and_gets_qos_2_once(nodes):
+@pytest.mark.parametrize("homes", [(0, 0), (0, 1), (1, 0)], ids=["node of both", "node of the subscriber", "node of the publisher"])
+def test_paho_loses_nothing_and_gets_qos_2_once(nodes, homes):
     got, sent = {1: [], 2: []}, list(range(150))
     MqttWire(nodes[0], "reader", HOUR, version=4).subscribe("a", 2).leave()
     reader, writer = clients = [paho.Client(paho.CallbackAPIVersion.VERSION2, it, clean_session=False) for it in ("reader", "writer")]
@@ -85,8 +86,8 @@ def test_paho_loses_nothing_and_gets_qos_2_once(nodes):
 
         until(has_run, "the messages have arrived")
 
-    for client in clients:
-        client.connect(nodes[0].host, nodes[0].ports["mqtt"], HOUR)
+    for client, home in zip(clients, homes, strict=True):
+        client.connect(nodes[home].host, nodes[home].ports["mqtt"], HOUR)
     run_until(writer.is_connected)
     for number in sent:
         for qos in got:

@@ -127,6 +127,15 @@ def test_receipts_keep_their_order_and_stop_at_a_refused_message(wire, name):
     assert error.value.headers["receipt-id"] == "3"
 
 
+def test_send_in_a_transaction_gets_a_receipt_only_after_a_commit(wire, channel, name):
+    for transaction in "kept", "dropped":
+        wire.write(encode("BEGIN", transaction=transaction))
+        wire.write(encode("SEND", transaction.encode(), destination=f"/queue/{name}", transaction=transaction, receipt=transaction))
+    wire.write(encode("ABORT", transaction="dropped", receipt="abort") + encode("COMMIT", transaction="kept") + encode("DISCONNECT", receipt="end"))
+    assert [wire.receipt() for _ in range(3)] == ["abort", "kept", "end"]
+    assert bodies(channel, name) == [b"kept"]
+
+
 def test_commit_publishes_all_or_nothing(wire, channel, name):
     many = encode("BEGIN", transaction="t") + encode("SEND", b"m", destination=f"/queue/{name}", transaction="t") * 600
     wire.write(many + encode("COMMIT", transaction="t") + many + encode("SEND", destination="/exchange/missing", transaction="t"))
