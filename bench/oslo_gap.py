@@ -97,14 +97,14 @@ def haproxy(ports: list[int], folder: Path) -> Iterator[list[int]]:
             process.kill()
 
 
-def measure(cluster: Cluster, ports: list[int], settings: dict[str, object], fault: str, rounds: int) -> list[float]:
+def measure(cluster: Cluster, ports: list[int], settings: dict[str, object], fault: str, faults: int) -> list[float]:
     url = "rabbit://" + ",".join(f"guest:guest@127.0.0.1:{port}" for port in ports) + "/"
     replies, sender = multiprocessing.Pipe(duplex=False)
     process = multiprocessing.Process(target=service, args=(url, settings, sender))
     process.start()
     gaps = []
     try:
-        for node in cluster.nodes * rounds:
+        for node in itertools.islice(itertools.cycle(cluster.nodes), faults):
             longest_gap(replies)
             if fault == "hang":
                 node.signal(signal.SIGSTOP)
@@ -128,6 +128,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--binary", default=ROOT / "target/release/leveret")
     parser.add_argument("--rounds", type=int, default=2)
+    parser.add_argument("--faults", type=int, help="the number of faults, in place of --rounds over all nodes")
     parser.add_argument("--settings", action="append", choices=list(SETTINGS))
     parser.add_argument("--fault", action="append", choices=["kill", "drain", "hang"])
     parser.add_argument("--haproxy", action="store_true", help="connect through broker/packaging/haproxy.cfg")
@@ -137,7 +138,7 @@ def main() -> None:
         for name, fault in itertools.product(options.settings or SETTINGS, options.fault or ["kill", "drain"]):
             ports = [node.port for node in cluster.nodes]
             with haproxy(ports, Path(folder)) if options.haproxy else nullcontext(ports) as front:
-                gaps = measure(cluster, front, SETTINGS[name], fault, options.rounds)
+                gaps = measure(cluster, front, SETTINGS[name], fault, options.faults or len(ports) * options.rounds)
             print(f"{name}, {fault}: longest {max(gaps):.2f} s of", " ".join(f"{gap:.2f}" for gap in gaps), flush=True)
 
 

@@ -21,6 +21,7 @@ from harness.servers import Leveret  # noqa: E402
 
 WORKERS = "leveret"
 SERIAL = ("journal-writer", "journal-supply", "maintenance", "heartbeat")
+COLUMNS = ("all workers", *(f"`{name}`" for name in SERIAL), "model: 8 cores", "model: 32 cores")
 # Nodes, bytes of a body, and messages.
 LOADS = ((1, 100, 2_000_000), (1, 4096, 200_000), (3, 100, 1_000_000), (3, 4096, 60_000))
 
@@ -56,6 +57,10 @@ def ceiling(costs: dict[str, float], cores: int) -> str:
     return f"{float(f'{1e6 / cost:.2g}'):,.0f}/s ({name})"
 
 
+def cells(costs: dict[str, float]) -> list[str]:
+    return [*(f"{cost:.2f} µs" for cost in costs.values()), ceiling(costs, 8), ceiling(costs, 32)]
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--binary", default=ROOT / "target/release/leveret")
@@ -63,12 +68,11 @@ def main() -> None:
     parser.add_argument("--work", default=ROOT / "target", help="where the nodes keep their data")
     parser.add_argument("--workers", type=int, default=4)
     options = parser.parse_args()
-    head = ["nodes", "body", "all workers", *(f"`{name}`" for name in SERIAL), "model: 8 cores", "model: 32 cores"]
+    head = ["nodes", "body", *COLUMNS]
     print("|", " | ".join(head), "|\n" + "|--:" * len(head) + "|")
     for count, size, messages in LOADS:
         costs = measure(options, count, size, messages)
-        cells = [str(count), f"{size:,} B", *(f"{cost:.2f} µs" for cost in costs.values()), ceiling(costs, 8), ceiling(costs, 32)]
-        print("|", " | ".join(cells), "|", flush=True)
+        print("|", " | ".join([str(count), f"{size:,} B", *cells(costs)]), "|", flush=True)
 
 
 if __name__ == "__main__":

@@ -1,0 +1,1 @@
+"""`bench/measure figures`: measures the documented figures, and writes their tables."""

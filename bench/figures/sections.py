@@ -1,0 +1,214 @@
+"""The loads and figures of each table. Both brokers of a section get the same command."""
+
+import signal
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from bench import threads
+from bench.figures.brokers import MIRRORED, RABBITMQ
+from bench.figures.probes import Probe, Report, command, failover, fleet, idle, oslo_gap, restart, thread_costs, timed
+
+
+@dataclass(frozen=True)
+class Figure:
+    """A number in a probe's report. `path` has its keys, with dots between them."""
+
+    title: str
+    path: str
+    factor: float = 1
+    more_is_better: bool = False
+
+    def read(self, report: Report) -> float:
+        *parents, key = self.path.split(".")
+        for parent in parents:
+            report = report.get(parent) or {}
+        if report.get(key) is None:
+            raise ValueError(f"the report has no {self.path}")
+        return float(f"{report[key] * self.factor:.5g}")
+
+
+@dataclass(frozen=True)
+class Load:
+    title: str
+    probe: Probe
+    figures: Sequence[Figure]
+    rounds: int = 1
+    # The load needs new, empty nodes.
+    fresh: bool = False
+    # The load would take RabbitMQ minutes.
+    leveret_only: bool = False
+    # The README has the first figure under this title.
+    headline: str = ""
+
+
+@dataclass(frozen=True)
+class Section:
+    """Loads that share their brokers. With 0 nodes, each probe starts its own."""
+
+    nodes: int
+    peer: str | None
+    loads: Sequence[Load]
+    mqtt: bool = False
+
+
+def rate(path: str, title: str = "msg/s") -> Figure:
+    return Figure(title, path, more_is_better=True)
+
+
+# The classic queues of RabbitMQ 4 confirm without an fsync, so every durable load uses quorum queues.
+QUORUM = "--durable --queue-arg x-queue-type=quorum"
+ACKED = "--ack-every 1 --prefetch 1000"
+DURABLE = f"{QUORUM} --persistent {ACKED}"
+CPU = Figure("CPU, µs", "broker_cpu_per_million")
+P50, P99 = (Figure(f"{name}, ms", f"end_to_end.{name}_us", 1e-3) for name in ("p50", "p99"))
+MESSAGES = [rate("rate_per_s"), CPU]
+CALLS = [rate("rate_per_s", "calls/s"), CPU, P99]
+IDLE = [Figure("resident MiB", "resident", 2**-20), Figure("CPU, % of a core", "cores", 100)]
+SECONDS = [Figure("s", "seconds")]
+EACH = Figure("KiB each", "anon_kib_each")
+FILL = [rate("fill.rate_per_s"), Figure("MiB when full", "full.anon_kib", 2**-10)]
+FLEET = [
+    Figure("first start, s", "first start.seconds"),
+    Figure("cold start, s", "cold start.seconds"),
+    Figure("recovery after `kill -9`, s", "loss of a node.seconds"),
+    *(Figure(f"{kind}, {p}, ms", f"steady.{kind}.{p}_us", 1e-3) for kind in ("calls", "casts") for p in ("p50", "p99")),
+    Figure("busy cores", "steady.cores"),
+    Figure("MiB", "steady.broker_memory_mib"),
+]
+BACKLOG = "backlog --messages {count} --settle {seconds} --confirm-window 1000"
+BACKLOG_MESSAGES, LONG_BACKLOG_MESSAGES = 200_000, 10_000_000
+
+
+def durable(window: int, headline: str = "") -> Load:
+    probe = timed(f"run --size 1024 {DURABLE} --confirm-window {window}")
+    return Load(f"durable, 1 KiB, window {window:,}", probe, MESSAGES, 3, headline=headline)
+
+
+def calls(durability: str, flags: str = "", mixed_headline: str = "") -> list[Load]:
+    return [
+        Load(f"{durability} calls, 1 caller", timed(f"rpc {flags}"), CALLS, 3),
+        Load(f"{durability} calls, 32 callers", timed(f"rpc --callers 32 --servers 4 {flags}"), CALLS, 3),
+        Load(f"{durability} calls, sparse", timed(f"rpc --handler-ms 20 {flags}", 5), [CPU]),
+        Load(
+            f"{durability} calls beside a bulk load",
+            timed(f"rpc --callers 4 --rate 100 --bulk 1 {flags}", 5),
+            [P99, P50, rate("bulk_per_s", "bulk msg/s")],
+            headline=mixed_headline,
+        ),
+    ]
+
+
+ONE_NODE = [
+    Load("idle", idle, IDLE, headline="one idle node, resident MiB"),
+    Load("2,000 idle connections", command("idle --connections {count} --hold {seconds}", 2000, 1), [EACH]),
+    *calls("non-durable"),
+    Load("non-durable, 16 B", timed(f"run --size 16 --under-way 20000 {ACKED}"), MESSAGES, 3),
+    Load(
+        "non-durable, 256 B, fanout to 100 queues",
+        timed(f"run --size 256 --exchange fanout:100 --consumers 100 --under-way 20000 {ACKED}", 3),
+        [rate("rate_per_s", "deliveries/s")],
+    ),
+    durable(1, "one node, waiting for each confirm, msg/s"),
+    durable(1000, "one node, 1,000 unconfirmed messages, msg/s"),
+    Load("durable, 1 KiB, 2,000 msg/s", timed(f"run --size 1024 {DURABLE} --confirm-window 1000 --rate 2000", 4), [P50, P99]),
+    Load("durable, 1 MiB, window 4", timed(f"run --size 1Mi {DURABLE} --confirm-window 4", 3), [rate("rate_per_s")]),
+]
+THREE_NODES = [
+    Load("idle", idle, IDLE[::-1], headline="three idle nodes, % of a core"),
+    *calls("durable", QUORUM, "three nodes, p99 of calls beside a bulk load, ms"),
+    durable(1),
+    durable(1000, "three nodes, 1,000 unconfirmed messages, msg/s"),
+    Load(
+        "durable, 100 B, window 10, 30 queues",
+        timed(f"run --size 100 {DURABLE} --confirm-window 10 --producers 30 --consumers 30 --queues 30", 4),
+        [*MESSAGES, P99],
+    ),
+    Load(
+        "durable, 100 B, no confirms, prefetch 300",
+        timed(f"run --size 100 {QUORUM} --persistent --ack-every 50 --prefetch 300", 4),
+        [rate("consumed_percent", "consumed, %"), rate("rate_per_s")],
+    ),
+]
+MIRRORED_QUEUES = [
+    *calls("non-durable"),
+    Load("non-durable, 1 KiB, window 1,000", timed(f"run --size 1024 --confirm-window 1000 {ACKED}", 3), MESSAGES),
+]
+BACKLOGS = [
+    Load("200,000 durable messages of 1 KiB: fill", command(f"{BACKLOG} --size 1024 {DURABLE} --keep", BACKLOG_MESSAGES), FILL),
+    Load("restart with them after `kill -9`", restart(BACKLOG_MESSAGES), SECONDS),
+    Load("drain them", command(f"{BACKLOG} --size 1024 {DURABLE} --drain-only", BACKLOG_MESSAGES), [rate("drain.rate_per_s")]),
+    Load("200,000 non-durable messages of 1 KiB: fill", command(f"{BACKLOG} --size 1024 --keep", BACKLOG_MESSAGES), FILL, fresh=True),
+    Load(
+        "2,000 empty non-durable queues",
+        command("idle --queues {count} --hold {seconds} --keep", 2000, 1),
+        [EACH, rate("setup_per_s", "declares/s")],
+        fresh=True,
+    ),
+    Load(
+        "10 million durable messages of 16 B: fill",
+        command(f"{BACKLOG} --size 16 {DURABLE} --keep", LONG_BACKLOG_MESSAGES),
+        FILL,
+        fresh=True,
+        leveret_only=True,
+    ),
+    Load("restart with the 10 million after `kill -9`", restart(LONG_BACKLOG_MESSAGES), SECONDS, leveret_only=True),
+]
+PROTOCOLS = [
+    Load(
+        "AMQP 1.0, durable, 1 KiB, window 1,000",
+        command("amqp10 --queue-type quorum --time {seconds}"),
+        [rate("rate"), Figure(CPU.title, "broker_cpu_s_per_million")],
+        3,
+    ),
+    Load(
+        "MQTT, QoS 1, persistent session, 64 B, window 1,000",
+        command("mqtt --persistent --time {seconds}"),
+        [rate("per_s"), Figure(CPU.title, "broker_cpu_us")],
+        3,
+    ),
+    Load(
+        "10,000 connected persistent MQTT sessions",
+        command("mqtt-sessions --sessions {count} --hold {seconds}", 10_000, 1),
+        [Figure("resident KiB each", "rss_kib_each")],
+        fresh=True,
+        leveret_only=True,
+    ),
+]
+FAILOVER = [
+    Load("`kill -9`", failover(signal.SIGKILL), SECONDS, 3, headline="pause after `kill -9` of another node, s"),
+    Load("hang (SIGSTOP)", failover(signal.SIGSTOP), SECONDS, 3, headline="pause when another node hangs, s"),
+]
+OSLO = [
+    Load("`kill -9`, list of nodes", oslo_gap("--fault kill"), SECONDS),
+    Load(
+        "hang, through HAProxy",
+        oslo_gap("--fault hang --haproxy"),
+        SECONDS,
+        headline="pause of a hung node's own oslo.messaging clients, set up as above, s",
+    ),
+    Load("hang, list of nodes", oslo_gap("--fault hang"), SECONDS, headline="the same without HAProxy, s"),
+]
+FLEETS = [
+    Load("200 agents", fleet(200), FLEET, headline="three nodes, start of 200 OpenStack agents, s"),
+    Load("2,000 agents", fleet(2000), FLEET, leveret_only=True),
+]
+THREADS = [
+    Load(
+        f"{'one node' if nodes == 1 else 'three nodes'}, {size:,} B",
+        thread_costs(nodes, size, messages),
+        [Figure(name, name) for name in (threads.WORKERS, *threads.SERIAL)],
+    )
+    for nodes, size, messages in threads.LOADS
+]
+
+SECTIONS = {
+    "one-node": Section(1, RABBITMQ, ONE_NODE),
+    "three-nodes": Section(3, RABBITMQ, THREE_NODES),
+    "mirrored": Section(3, MIRRORED, MIRRORED_QUEUES),
+    "backlogs": Section(1, RABBITMQ, BACKLOGS),
+    "protocols": Section(1, RABBITMQ, PROTOCOLS, mqtt=True),
+    "fleet": Section(3, RABBITMQ, FLEETS),
+    "failover": Section(3, RABBITMQ, FAILOVER),
+    "oslo": Section(0, None, OSLO),
+    "threads": Section(0, None, THREADS),
+}
