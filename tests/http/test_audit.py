@@ -132,6 +132,14 @@ def test_import_backup_and_restore_are_listed_after_a_kill(launch, tmp_path):
     ]
 
 
+def test_entries_survive_a_reset(launch):
+    with launch("audit-reset").start() as server:
+        for words in ["add_vhost", "v"], ["stop_app"], ["reset"], ["start_app"]:
+            ctl(server, *words)
+        assert rows(server, "list_vhosts", "name") == [{"name": "/"}]
+        assert "add_vhost" in [it["action"] for it in rows(server, "list_events")]
+
+
 def test_cluster_lists_the_entries_of_a_killed_node(three, tmp_path):
     victim = three.nodes[2]
     forged = json.dumps({"via": "cli", "user": "forged", "source": ""})
