@@ -17,6 +17,8 @@ use crate::{logs, trace};
 const START_TIMEOUT_MS: u64 = 60_000;
 /// Simulated time within which a run must end.
 const RUN_TIMEOUT_MS: u64 = 600_000;
+/// Simulated time between two checks of the processor time.
+const CPU_CHECK_MS: u64 = 100;
 /// Real time after which a single poll counts as an endless loop or a deadlock.
 const POLL_TIMEOUT_S: u64 = 120;
 
@@ -34,6 +36,7 @@ pub(crate) fn run(seed: u64, options: Options) -> ! {
         trace::fail(&format!("panic at {}", place.unwrap_or_default()), panic);
     }));
     std::thread::spawn(watch_progress);
+    Process::new(0, None).spawn(limit_cpu(options.seed_cpu_seconds));
     let order = random.fork();
     Process::new(0, None).spawn(async move {
         let mut plan = Plan::draw(&mut random);
@@ -81,6 +84,18 @@ async fn await_members(world: &World, check: &str) {
     if let Some(node) = absent() {
         world.fail(check, format_args!("n{node} does not listen"));
     }
+}
+
+/// Ends a run whose tasks keep each other busy. It could take hours to reach [`RUN_TIMEOUT_MS`].
+async fn limit_cpu(seconds: u64) {
+    while kernel::os::cpu_ms() / 1000 < seconds {
+        kernel::sleep(CPU_CHECK_MS).await;
+    }
+    let polls = kernel::STEPS.load(Ordering::Relaxed);
+    trace::fail(
+        "the run does not end",
+        format_args!("{polls} polls used up {seconds} s of processor time"),
+    );
 }
 
 /// Ends a run that is stuck in one poll, or that allocates without bound.

@@ -31,3 +31,10 @@ fn run_fails_if_a_required_fault_is_never_reached() {
     assert!(!has_passed && text.contains("1 seeds, 0 failed"), "{text}");
     assert!(text.contains("never reached: fault: kill"), "{text}");
 }
+
+#[test]
+fn seed_over_its_processor_time_fails_with_a_replay_command() {
+    let (has_passed, text) = simulate(&["7", "--seed-cpu-seconds", "0"]);
+    assert!(!has_passed && text.contains("does not end"), "{text}");
+    assert!(text.contains("leveret-simulation -- 7 --trace"), "{text}");
+}

@@ -7,10 +7,14 @@ use tracing::level_filters::LevelFilter;
 
 use crate::faults::Kind;
 
+/// The default limit on a seed's processor time. Most optimised seeds take a second or two.
+const SEED_CPU_SECONDS: u64 = if cfg!(debug_assertions) { 900 } else { 100 };
+
 pub(crate) struct Options {
     pub(crate) seeds: RangeInclusive<u64>,
     pub(crate) jobs: usize,
     pub(crate) cpu_minutes: Option<u64>,
+    pub(crate) seed_cpu_seconds: u64,
     /// Limits the faults that a seed draws to these.
     pub(crate) faults: Option<Vec<Kind>>,
     pub(crate) trace: bool,
@@ -30,6 +34,8 @@ impl Options {
             arg!(--jobs <COUNT> "Seeds that run at once [default: one for each core]")
                 .value_parser(value_parser!(u16).range(1..)),
             arg!(--"cpu-minutes" <MINUTES> "Start no seed after this much processor time")
+                .value_parser(value_parser!(u64)),
+            arg!(--"seed-cpu-seconds" <SECONDS> "Fail a seed that takes this much processor time")
                 .value_parser(value_parser!(u64)),
             arg!(--faults <LIST> "Inject only these of a seed's faults, or `none`")
                 .value_parser(faults),
@@ -53,6 +59,9 @@ impl Options {
             seeds: matches.remove_one("seeds").expect("a required argument"),
             jobs: matches.remove_one::<u16>("jobs").map_or(cores, usize::from),
             cpu_minutes: matches.remove_one("cpu-minutes"),
+            seed_cpu_seconds: matches
+                .remove_one("seed-cpu-seconds")
+                .unwrap_or(SEED_CPU_SECONDS),
             faults: matches.remove_one("faults"),
             trace: matches.get_flag("trace"),
             log: matches.remove_one("log").unwrap_or(LevelFilter::OFF),
