@@ -20,10 +20,13 @@ use bytes::Bytes;
 
 use crate::kernel::{Process, now_ms};
 use crate::random::Random;
+use crate::world::CLIENTS;
 pub(crate) use socket::{Sockets, Stream, connect};
 
 /// TCP's shortest retransmission timeout.
 const RETRANSMIT_MS: u64 = 200;
+/// The longest time that a segment waits in the queues of a healthy network.
+const OUTLIER_MS: u64 = 30;
 
 thread_local! {
     static NETWORK: RefCell<Option<Network>> = const { RefCell::new(None) };
@@ -93,6 +96,9 @@ fn wake(waker: &mut Option<Waker>) {
 pub(crate) struct Network {
     random: Random,
     jitter_ms: u64,
+    /// One segment in this many is late, so that a round trip on other connections can overtake it.
+    /// That is no fault, and voids no check.
+    outlier_one_in: u64,
     window_bytes: usize,
     /// One write in this many is cut short.
     short_one_in: u64,
@@ -109,6 +115,7 @@ pub(crate) struct Network {
 pub(crate) fn install(mut random: Random) {
     NETWORK.set(Some(Network {
         jitter_ms: random.choose([0, 1, 1, 3]),
+        outlier_one_in: random.choose([u64::MAX, u64::MAX, 30, 6]),
         window_bytes: random.choose([32 << 10, 256 << 10, 4 << 20]),
         short_one_in: random.choose([u64::MAX, 100, 10]),
         random,
@@ -173,7 +180,7 @@ impl Network {
                 let first = end ^ self.random.below(2) as usize;
                 self.ends[first].abort(ErrorKind::ConnectionReset);
                 // Clients use no heartbeats, so a node would keep their messages for ever.
-                if !self.random.one_in(4) || self.route(first).0 == crate::world::CLIENTS {
+                if !self.random.one_in(4) || self.route(first).0 == CLIENTS {
                     self.send(first, Segment::Reset);
                 }
             }
@@ -192,7 +199,12 @@ impl Network {
     fn latency_ms(&mut self, from: usize, to: usize) -> u64 {
         let link = *self.link(from, to);
         let losses = u64::from(self.random.permille(link.loss_permille));
-        link.delay_ms + losses * RETRANSMIT_MS + self.random.between(0, self.jitter_ms)
+        let is_between_nodes = from != CLIENTS && to != CLIENTS;
+        let jitter_ms = match is_between_nodes && self.random.one_in(self.outlier_one_in) {
+            true => OUTLIER_MS,
+            false => self.jitter_ms,
+        };
+        link.delay_ms + losses * RETRANSMIT_MS + self.random.between(0, jitter_ms)
     }
 
     fn close(&mut self, end: usize) {
