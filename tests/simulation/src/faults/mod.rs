@@ -70,6 +70,8 @@ pub(crate) struct Faults {
     interval_ms: u64,
     /// The share of the faults that hit a node right after it has done something rare.
     follows_permille: u64,
+    /// A last fault that no later one interrupts. It outlasts the timeouts of the node's peers.
+    long_kind: Option<Kind>,
 }
 
 impl Faults {
@@ -89,7 +91,10 @@ impl Faults {
         }
         kinds.retain(|kind| allowed.is_none_or(|allowed| allowed.contains(kind)));
         let interval_ms = random.skewed(400, 4000);
+        let cuts_off = |kind: &Kind| matches!(kind, Kind::Freeze | Kind::Partition);
+        let long_kind = kinds.iter().copied().find(cuts_off);
         Faults {
+            long_kind: long_kind.filter(|_| plan.nodes > 2 && random.one_in(3)),
             kinds,
             interval_ms,
             follows_permille: random.choose([0, 300, 800]),
@@ -101,6 +106,15 @@ impl Faults {
         world.note(format_args!("faults: {:?}", self.kinds));
         let (mut random, mut tasks) = (world.random(), Vec::new());
         let shared = Rc::new(Shared::default());
+        let fault = |random: &mut Random, kind, node| Fault {
+            world: world.clone(),
+            random: random.fork(),
+            shared: Rc::clone(&shared),
+            kind,
+            node,
+            is_long: false,
+            copy: None,
+        };
         let mut left_ms = world.plan().fault_ms;
         while left_ms > 0 {
             // Bursts hit the recovery from the previous fault.
@@ -122,15 +136,15 @@ impl Faults {
             let mut targets = targets(world);
             targets.retain(|node| busy.is_none_or(|busy| busy == *node));
             if let (Some(&kind), Some(&node)) = (random.pick(&self.kinds), random.pick(&targets)) {
-                let fault = Fault {
-                    world: world.clone(),
-                    random: random.fork(),
-                    shared: Rc::clone(&shared),
-                    kind,
-                    node,
-                    copy: None,
-                };
-                tasks.push(world.spawn(fault.run()));
+                tasks.push(world.spawn(fault(&mut random, kind, node).run()));
+            }
+        }
+        if let Some(kind) = self.long_kind {
+            world.wait_until(u64::MAX, || !shared.is_paused.get()).await;
+            if let Some(&node) = random.pick(&targets(world)) {
+                let mut fault = fault(&mut random, kind, node);
+                fault.is_long = true;
+                fault.run().await;
             }
         }
         world.end_faults();
@@ -160,6 +174,7 @@ struct Fault {
     shared: Rc<Shared>,
     kind: Kind,
     node: NodeId,
+    is_long: bool,
     /// A snapshot of the node's disk, and the number of members at its time.
     copy: Option<(SimDisk, usize)>,
 }
@@ -208,6 +223,7 @@ impl Fault {
     /// Waits for a random duration: below the failure-detection timeout, near it, or far above.
     async fn last(&mut self) {
         let ms = match self.random.below(16) {
+            _ if self.is_long => self.random.between(11_000, 15_000),
             0..5 => self.random.skewed(1, 700),
             5..10 => self.random.between(700, 1500),
             10..12 if self.world.plan().fault_ms > 15_000 => self.random.between(10_000, 14_000),

@@ -148,6 +148,9 @@ impl Workload {
         }
         if cx.uses(Feature::ReplyQueues, 1) {
             clients.extend((0..2).map(|_| world.spawn(replies::run(cx.clone()))));
+            for node in world.members() {
+                clients.push(world.spawn(replies::run_idle(cx.clone(), node)));
+            }
         }
         if cx.uses(Feature::ReplicaChecks, 1) {
             clients.push(world.spawn(recovery::monitor(cx.clone())));

@@ -10,12 +10,15 @@ use super::methods::short;
 use super::topology::{Address, VHOST};
 use super::{Context, content};
 use crate::checks::Faults;
-use crate::world::Stored;
+use crate::world::{NodeId, Stored};
 
 const DIRECT: &str = "amq.rabbitmq.reply-to";
 const EXPIRES_MS: u64 = 2000;
 /// The time in which a node that was marked down disconnects its clients once it serves again.
 const DISCONNECT_MS: u64 = 3000;
+/// How often an idle caller checks whether it should end.
+const POLL_MS: u64 = 500;
+const MISSING: &str = "a temporary queue is missing while its consumer is connected";
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum ReplyKind {
@@ -49,6 +52,40 @@ pub(super) async fn run(cx: Context) {
         let _ = call(&cx, ReplyKind::ALL[cx.between(0, 3) as usize]).await;
         cx.world.sleep(cx.between(50, 300)).await;
     }
+}
+
+/// Keeps an idle caller on `node`. It awaits no reply, so it stays connected through long faults.
+pub(super) async fn run_idle(cx: Context, node: NodeId) {
+    while !cx.world.has_faults_ended() {
+        // The connection has recorded the error, and the checks judge it.
+        let _ = idle(&cx, node).await;
+        cx.world.sleep(cx.between(200, 1000)).await;
+    }
+}
+
+async fn idle(cx: &Context, node: NodeId) -> Result<()> {
+    let mut caller = Connection::open(cx, node, VHOST).await?;
+    let (name, kind) = (
+        format!("reply{}", caller.id),
+        ReplyKind::ALL[cx.between(0, 2) as usize],
+    );
+    let stored = Stored {
+        durable: cx.one_in(2),
+        replicas: cx.topology().default_replicas,
+    };
+    cx.world
+        .note(format_args!("{name} is idle, {kind:?}, {stored:?}"));
+    listen(cx, &mut caller, kind, &name, stored).await?;
+    while !cx.world.has_faults_ended() {
+        caller.receive(cx.now() + POLL_MS).await?;
+    }
+    if !caller.has_queue(&name).await? {
+        cx.world.sleep(DISCONNECT_MS).await;
+        caller.has_queue(&name).await?;
+        cx.world
+            .fail(MISSING, format!("{name} ({kind:?}) on node {node}, idle"));
+    }
+    caller.close().await
 }
 
 async fn call(cx: &Context, kind: ReplyKind) -> Result<()> {
@@ -88,10 +125,7 @@ async fn call(cx: &Context, kind: ReplyKind) -> Result<()> {
             caller.node
         );
         if !exists || (!is_routed && kind != ReplyKind::Direct) {
-            cx.world.fail(
-                "a temporary queue is missing while its consumer is connected",
-                detail,
-            );
+            cx.world.fail(MISSING, detail);
         } else if Faults::of(&cx.world).is_calm(since_ms, cx.now()) {
             cx.world.fail("a reply is lost", detail);
         }
