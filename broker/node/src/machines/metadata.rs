@@ -209,6 +209,15 @@ impl MetadataMachine {
                 continue;
             }
             self.index = log_index.max(self.index + 1);
+            // The simulation checks that each command is applied at one index.
+            tracing::trace!(
+                target: "leveret_raft_history",
+                proposer = session.node,
+                boot = session.incarnation,
+                number,
+                index = log_index,
+                "applied a command"
+            );
             let refusal = match Command::decode(encoded.json).map_err(|e| e.to_string()) {
                 _ if encoded.is_chained && !was_accepted => {
                     "the command before this one was refused".to_owned()

@@ -1,4 +1,5 @@
 //! Raft's safety: votes last, a term has one leader, and all nodes apply the same entry at an index.
+//! A metadata command that was resent is applied once.
 //!
 //! Clients notice a violation only if it happens to hit one of their messages. These checks
 //! therefore read the trace events that the nodes emit when they store a vote or apply an entry.
@@ -56,6 +57,15 @@ struct Report {
     checksum: u64,
     /// Set if the report is of a vote for `member`, which the node has saved or read.
     is_read: Option<bool>,
+    /// Set if the report is of a metadata command in the entry at `index`.
+    command: Option<CommandId>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct CommandId {
+    proposer: u64,
+    boot: u64,
+    number: u64,
 }
 
 impl Visit for Report {
@@ -66,6 +76,9 @@ impl Visit for Report {
             "term" => self.term = value,
             "index" => self.index = Some(value),
             "checksum" => self.checksum = value,
+            "proposer" => self.command.get_or_insert_default().proposer = value,
+            "boot" => self.command.get_or_insert_default().boot = value,
+            "number" => self.command.get_or_insert_default().number = value,
             name => panic!("unknown field {name}"),
         }
     }
@@ -82,12 +95,13 @@ enum Subject {
     LeaderOfTerm(u64),
     EntryAtIndex(u64),
     VoteOf(NodeId),
+    IndexOf(CommandId),
 }
 
 #[derive(Debug)]
 struct Fact {
     term: u64,
-    /// The leader, or the entry's checksum.
+    /// The leader, the entry's checksum, or the command's index.
     value: u64,
     witnesses: BTreeSet<NodeId>,
 }
@@ -102,13 +116,18 @@ impl Facts {
             return self.add_vote(node, report, is_read);
         }
         let term = report.term;
-        let (subject, value, check) = match report.index {
-            Some(index) => (
+        let (subject, value, check) = match (report.index, report.command) {
+            (Some(index), Some(command)) => (
+                Subject::IndexOf(command),
+                index,
+                "a metadata command is applied twice",
+            ),
+            (Some(index), None) => (
                 Subject::EntryAtIndex(index),
                 report.checksum,
                 "two entries are applied at one index",
             ),
-            None => (
+            (None, _) => (
                 Subject::LeaderOfTerm(term),
                 report.member,
                 "a term has two leaders",
@@ -177,6 +196,23 @@ mod tests {
         facts.add(2, &leader(0, 1)).unwrap();
         facts.add(3, &leader(0, 3)).unwrap_err();
         facts.add(3, &leader(1, 3)).unwrap();
+    }
+
+    #[test]
+    fn metadata_command_is_applied_at_one_index() {
+        let command = |boot, index| Report {
+            index: Some(index),
+            command: Some(CommandId {
+                boot,
+                ..CommandId::default()
+            }),
+            ..Report::default()
+        };
+        let mut facts = Facts::default();
+        facts.add(1, &command(1, 5)).unwrap();
+        facts.add(2, &command(1, 5)).unwrap();
+        facts.add(1, &command(1, 6)).unwrap_err();
+        facts.add(1, &command(2, 6)).unwrap();
     }
 
     #[test]
