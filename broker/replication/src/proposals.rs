@@ -506,6 +506,11 @@ impl Applied {
         self.sessions.get(&session).copied().unwrap_or(0)
     }
 
+    /// The sessions whose numbers are kept, ordered by node and boot.
+    pub fn sessions(&self) -> impl Iterator<Item = SessionId> {
+        self.sessions.keys().copied()
+    }
+
     /// Appends `count u32`, then `node u64, incarnation u64, number u64` for each session.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&(self.sessions.len() as u32).to_le_bytes());

@@ -18,6 +18,8 @@ use leveret_topology::{Command, FrozenTopology, Topology};
 
 /// Size from which a batch is applied off the runtime's worker, in commands. A chain always is.
 const LONG_BATCH_COMMANDS: usize = 128;
+/// The target of the trace events that the simulation checks.
+const HISTORY: &str = "leveret_raft_history";
 /// How many times longer it takes to encode or decode JSON than to copy it, roughly.
 const JSON_COST: usize = 16;
 
@@ -209,9 +211,8 @@ impl MetadataMachine {
                 continue;
             }
             self.index = log_index.max(self.index + 1);
-            // The simulation checks that each command is applied at one index.
             tracing::trace!(
-                target: "leveret_raft_history",
+                target: HISTORY,
                 proposer = session.node,
                 boot = session.incarnation,
                 number,
@@ -274,8 +275,23 @@ impl MetadataMachine {
         }
         if numbered.command.is_about_nodes() {
             host.nodes_changed();
+            tracing::trace!(
+                target: HISTORY,
+                index = self.index,
+                stale_sessions = self.stale_sessions(host),
+                "the nodes changed"
+            );
         }
         is_accepted
+    }
+
+    /// Counts the sessions of earlier boots and of removed nodes.
+    fn stale_sessions(&self, host: &dyn MetadataHost) -> usize {
+        let mut nodes = Vec::from_iter(self.sessions.sessions().map(|session| session.node));
+        let count = nodes.len();
+        nodes.dedup();
+        nodes.retain(|node| !host.has_removed(*node));
+        count - nodes.len()
     }
 
     fn take(&mut self, state: &[u8]) -> io::Result<()> {

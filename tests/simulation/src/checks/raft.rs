@@ -21,6 +21,8 @@ pub(crate) const TARGET: &str = "leveret_raft_history";
 
 thread_local! {
     static FACTS: RefCell<Facts> = RefCell::default();
+    /// The metadata index of the latest change of nodes, and the stale sessions after it.
+    static STALE_SESSIONS: Cell<(u64, u64)> = const { Cell::new((0, 0)) };
     static LONE_COPY: Cell<Option<NodeId>> = const { Cell::new(None) };
 }
 
@@ -36,10 +38,25 @@ pub(crate) fn observe(node: NodeId, event: &Event<'_>) -> Checked {
     }
     let mut report = Report::default();
     event.record(&mut report);
+    if let Some(stale) = report.index.zip(report.stale_sessions) {
+        STALE_SESSIONS.set(stale.max(STALE_SESSIONS.get()));
+        return Ok(());
+    }
     if report.is_read == Some(false) {
         crate::trace::reached("branch: a node saves a vote");
     }
     FACTS.with_borrow_mut(|facts| facts.add(node, &report))
+}
+
+/// Once all members run, the metadata keeps the command numbers of their current boots only.
+pub(crate) fn check_sessions() -> Checked {
+    match STALE_SESSIONS.get() {
+        (_, 0) => Ok(()),
+        (index, count) => Err(Violation {
+            check: "the metadata keeps sessions that have ended",
+            detail: format!("{count} after command {index}"),
+        }),
+    }
 }
 
 /// Drops the facts that only `node` knew, because it has lost data.
@@ -59,6 +76,8 @@ struct Report {
     is_read: Option<bool>,
     /// Set if the report is of a metadata command in the entry at `index`.
     command: Option<CommandId>,
+    /// Set if the report is of a change of nodes, by the metadata command at `index`.
+    stale_sessions: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -79,6 +98,7 @@ impl Visit for Report {
             "proposer" => self.command.get_or_insert_default().proposer = value,
             "boot" => self.command.get_or_insert_default().boot = value,
             "number" => self.command.get_or_insert_default().number = value,
+            "stale_sessions" => self.stale_sessions = Some(value),
             name => panic!("unknown field {name}"),
         }
     }

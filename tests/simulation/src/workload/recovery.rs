@@ -10,7 +10,7 @@ use super::context::RECOVERY_MS;
 use super::publisher::Publisher;
 use super::topology::{VHOST, queue_name};
 use super::{Context, changes, consumer};
-use crate::checks::{Checker, Faults};
+use crate::checks::{Checker, Faults, raft};
 use crate::operator::ctl;
 use crate::world::{NodeId, Role};
 
@@ -37,6 +37,7 @@ pub(super) async fn verify(cx: &Context) {
         checker
             .check()
             .and_then(|()| checker.check_delay_queues(&lengths))
+            .and_then(|()| raft::check_sessions())
     });
     await_equal_replicas(cx).await;
     let deadline = cx.deadline();
