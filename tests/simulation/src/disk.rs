@@ -14,6 +14,8 @@ use crate::host::Hardware;
 use crate::kernel::os::entropy;
 use crate::kernel::{self, Process};
 
+/// Only a fault leaves less free space than this.
+const FULL_BYTES: u64 = 64 << 20;
 const OUTLIER_MS: u64 = 40;
 const STALL_POLL_MS: u64 = 20;
 /// A node stops after 20 s without a completed write. It may have waited for an earlier sync too.
@@ -97,7 +99,9 @@ impl Disk for TimedDisk {
     }
 
     fn space(&self, dir: &Path) -> io::Result<Space> {
-        self.disk().space(dir)
+        let space = self.disk().space(dir)?;
+        self.0.lock().has_seen_full_disk |= space.available_bytes < FULL_BYTES;
+        Ok(space)
     }
 
     fn list_with_links(&self, dir: &Path) -> io::Result<Vec<String>> {

@@ -39,6 +39,8 @@ pub(crate) struct Hardware {
     pub(crate) cold_one_in: u64,
     /// Whether the disk has given the node's current process a reason to exit.
     pub(crate) has_disk_failed: bool,
+    /// The running process has read that the disk is nearly full.
+    pub(crate) has_seen_full_disk: bool,
     /// Whether damage awaits its repair. The node may exit meanwhile.
     pub(crate) is_damaged: bool,
     pub(crate) clock_offset_ms: i64,

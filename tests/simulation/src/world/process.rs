@@ -318,6 +318,7 @@ impl World {
         }
         self.record(Event::Started(node));
         self.hardware(node).has_disk_failed = false;
+        self.hardware(node).has_seen_full_disk = false;
         let process = new_process(node, &machine.hardware);
         let server = Rc::new(Server {
             process: Rc::clone(&process),
@@ -349,8 +350,7 @@ impl World {
         self.note(format_args!("n{node} exits: {reason}"));
         let is_damaged = self.hardware(node).is_damaged;
         // A node with a list of nodes refuses to convert its data on a full disk.
-        let space = leveret_host::disk::Disk::space(&self.disk(node), DATA_DIR.as_ref());
-        let is_full = space.is_ok_and(|space| space.available_bytes < 64 << 20);
+        let is_full = self.hardware(node).has_seen_full_disk;
         let cannot_grow = is_full && reason.contains("cannot become the first member");
         if is_damaged || self.hardware(node).has_disk_failed || cannot_grow {
             self.reached("recovery: restart after a disk error");
