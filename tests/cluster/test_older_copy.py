@@ -22,6 +22,7 @@ QUEUE = "orders"
 FIRST_PLACED_GROUPS = (288, 544)
 RECOVERED = "has caught up in all groups"
 SETS_ASIDE = "it sets them aside and restarts to rejoin"
+REFUSES_PEER = "not following a peer until"
 
 
 @pytest.fixture
@@ -230,7 +231,7 @@ def test_sessions_continue_with_a_copy_that_no_peer_recognises(make):
     put_back(holder)
     # A node does not check the marks of boots before the first that it remembers.
     path = holder.data_dir / "cluster" / "progress"
-    progress = path.read_bytes()[:10] + struct.pack("<HQQH", 1, int(time.time() * 1000), 0, 0)
+    progress = b"\x01" + path.read_bytes()[1:10] + struct.pack("<HQQH", 1, int(time.time() * 1000), 0, 0)
     path.write_bytes(progress + struct.pack("<I", crc32c(progress)))
     holder.start()
     publish(others[0], b"after")
@@ -347,25 +348,37 @@ def test_member_returns_after_all_its_peers_were_replaced(make):
     assert equal_mirrors(cluster.nodes) == 3 and SETS_ASIDE not in away.log()
 
 
-def test_two_copies_that_were_a_majority_rejoin_the_grown_cluster(make):
-    cluster = make(2).start()
-    pair = list(cluster.nodes)
+def restore_two_after_growth(make, count):
+    """A cluster of `count` nodes grows to five and is killed. Two nodes get their copies from before. Returns it, the two and the others."""
+    cluster = make(count).start()
+    pair = cluster.nodes[:2]
     declare(pair[0])
     publish(pair[0], b"before")
+    equal_mirrors(cluster.nodes)
     for node in pair:
         take_copy(node)
-    later = [cluster.add().start() for _ in range(3)]
-    for node in later:
+    while len(cluster.nodes) < 5:
+        cluster.add().start()
+    for node in cluster.nodes:
         wait_for_voters(node, 5)
     publish(pair[0], b"between")
     equal_mirrors(cluster.nodes)
+    restart_witnessed(pair[0], cluster.nodes[2:])
     cluster.kill()
     for node in pair:
         put_back(node)
-        node.start(wait=False)
-    for node in pair:
-        node.wait_serving()
+    return cluster, pair, cluster.nodes[2:]
+
+
+def fork(pair, prefix=()):
+    """The two copies confirm a message by themselves."""
+    pair[0].start(prefix=prefix, wait=False)
+    pair[1].start()
+    pair[0].wait_serving()
     publish(pair[0], b"alone")
+
+
+def check_both_rejoin(cluster, pair):
     cluster.start()
     for node in pair:
         await_log(node, RECOVERED)
@@ -373,6 +386,57 @@ def test_two_copies_that_were_a_majority_rejoin_the_grown_cluster(make):
     assert waiting(pair[0]) == [b"before", b"between"]
     assert set_aside_bodies(cluster, pair[0]) == [b"before", b"alone"]
     assert equal_mirrors(cluster.nodes) == 3
+
+
+def test_two_copies_that_were_a_majority_rejoin_the_grown_cluster(make):
+    cluster, pair, _ = restore_two_after_growth(make, 2)
+    fork(pair)
+    check_both_rejoin(cluster, pair)
+
+
+@pytest.mark.parametrize("other", ["running", "restarted"])
+def test_rejoining_node_does_not_follow_the_other_copy(make, other, tmp_path):
+    cluster, pair, intact = restore_two_after_growth(make, 2)
+    first, second = pair
+    order = first.data_dir / "cluster" / "rejoin"
+    fork(pair, ["env", f"LD_PRELOAD={compiled('kill_at.c', tmp_path)}", f"KILL_AFTER_FILE={order}", "KILL_AT=1"])
+    if other == "restarted":
+        second.kill()
+    else:
+        second.signal(signal.SIGSTOP)
+    for node in intact:
+        node.start(wait=False)
+    assert first.wait(60) == -signal.SIGKILL
+    for node in intact:
+        node.kill()
+    if other == "restarted":
+        second.start(wait=False)
+    else:
+        second.signal(signal.SIGCONT)
+    # The second start no longer has the order.
+    for _ in range(2):
+        first.kill()
+        first.start(wait=False)
+        until(lambda: REFUSES_PEER in first.log() or serves(first.port), "the empty node has met the copy")
+        assert not serves(first.port)
+    check_both_rejoin(cluster, pair)
+
+
+def test_restarted_member_makes_the_copies_of_its_old_peers_rejoin(make):
+    cluster, pair, intact = restore_two_after_growth(make, 3)
+    fork(pair)
+    intact[0].start(wait=False)
+    for node in pair:
+        await_log(node, SETS_ASIDE)
+    check_both_rejoin(cluster, pair)
+
+
+def test_two_copies_start_together_with_the_grown_cluster(make):
+    cluster, pair, _ = restore_two_after_growth(make, 2)
+    cluster.start()
+    await_log(pair[0], RECOVERED)
+    assert equal_mirrors(cluster.nodes) == 3
+    assert waiting(cluster.nodes[2]) == [b"before", b"between"]
 
 
 def test_majority_of_copies_catches_up_from_an_intact_node(make):

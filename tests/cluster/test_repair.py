@@ -109,7 +109,7 @@ def witnessed(node, peer):
     """The boot number and durable location that `node` has saved of the node with id `peer`."""
     data = (node.data_dir / "cluster" / "progress").read_bytes()
     marks = 14 + 16 * struct.unpack_from("<H", data, 10)[0]
-    for offset in range(marks, len(data) - 4, 33):
+    for offset in range(marks, marks + 33 * struct.unpack_from("<H", data, marks - 2)[0], 33):
         node_id, _, _, boot, durable = struct.unpack_from("<QBQQQ", data, offset)
         if node_id == peer:
             return boot, durable

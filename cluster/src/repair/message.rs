@@ -3,7 +3,8 @@
 //! ```text
 //! mark       0 u8, or 1 u8 | disk id u64 | boot number u64 | durable location u64
 //! report     group u64 | generation u64 | vote | optional log id | membership
-//! status     mark of the receiver | own mark | wants reports u8 | count u16 | reports
+//! status     mark of the receiver | own mark | wants reports u8 | count u16 | reports |
+//!            from version 6: position (see `lineage`)
 //! entries    1 u8 | group u64 | generation u64 | log id of the anchor | lowest index u64
 //!   answer   whole u8 | leads u8 | generation u64 | first index u64 | optional last log id |
 //!            count u16 | of each, descending: log id, length u64, payload (length 0: none);
@@ -19,6 +20,7 @@ use std::ops::Range;
 use bytes::{BufMut, Bytes};
 use leveret_storage::Location;
 
+use super::lineage::{AppliedMembers, Position};
 use crate::GroupId;
 use crate::raft::codec::{self, Malformed, Reader};
 use crate::raft::types::{LogId, Membership, Vote};
@@ -119,6 +121,7 @@ pub(super) struct Status {
     pub(super) own: Option<Mark>,
     pub(super) wants_reports: bool,
     pub(super) reports: Vec<Report>,
+    pub(super) position: Option<Position>,
 }
 
 impl Status {
@@ -131,6 +134,10 @@ impl Status {
         for report in &self.reports {
             report.put(&mut out);
         }
+        if let Some(position) = &self.position {
+            out.put_u64_le(position.logged);
+            position.applied.put(&mut out);
+        }
         out
     }
 
@@ -141,9 +148,14 @@ impl Status {
             own: take_mark(reader)?,
             wants_reports: reader.u8(WHAT)? != 0,
             reports: Vec::new(),
+            position: None,
         };
         for _ in 0..reader.u16(WHAT)? {
             status.reports.push(Report::take(reader)?);
+        }
+        if let Ok(logged) = reader.u64(WHAT) {
+            let applied = AppliedMembers::take(reader)?;
+            status.position = Some(Position { logged, applied });
         }
         Ok(status)
     }

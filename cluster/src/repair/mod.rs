@@ -9,6 +9,7 @@
 //! These types do no network I/O: the node carries their requests.
 
 mod entries;
+mod lineage;
 mod log;
 pub mod message;
 mod progress;
@@ -18,6 +19,7 @@ mod standing;
 mod tests;
 
 pub use entries::{Supplied, Unread, answer_as_outsider, answer_entries};
+pub use lineage::AppliedMembers;
 pub(crate) use progress::require_recovery;
 pub use salvage::{Salvage, SalvageError, Salvaged, is_damage};
 pub use standing::{Hold, Standing, Unsaved};

@@ -1,9 +1,9 @@
 //! The file `cluster/progress`: how far this node's journal and its peers' journals have come.
 //!
 //! ```text
-//! version u8 = 1 | recovering u8 | disk id u64 | count u16 | of each: boot number u64, end u64 |
-//! count u16 | of each: node id u64, mark | any number of: group u16 |
-//! CRC-32C of all before u32                                                   little-endian
+//! version u8 | recovering u8 | disk id u64 | count u16 | of each: boot number u64, end u64 |
+//! count u16 | of each: node id u64, mark | in version 2: applied members |
+//! any number of: group u16 | CRC-32C of all before u32                        little-endian
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,6 +14,7 @@ use bytes::BufMut;
 use leveret_storage::Location;
 use leveret_storage::disk::{Disk, small};
 
+use super::lineage::AppliedMembers;
 use super::message::{Mark, put_mark, take_mark};
 use crate::GroupId;
 use crate::raft::codec::{Malformed, Reader};
@@ -21,6 +22,8 @@ use crate::wire::hello::NodeId;
 
 const FILE: &str = "progress";
 const VERSION: u8 = 1;
+/// The version of a file with applied members, which exist from data version 6.
+const VERSION_APPLIED: u8 = 2;
 const FILE_BYTES_MAX: usize = 1 << 16;
 /// The number of boots that are remembered. A mark of an earlier boot is not checked.
 const BOOTS_MAX: usize = 256;
@@ -42,6 +45,8 @@ pub(super) struct Progress {
     pub(super) marks: BTreeMap<NodeId, Mark>,
     /// While the node is recovering: the groups whose last entries damage may have destroyed.
     pub(super) unknown_tails: BTreeSet<GroupId>,
+    /// The latest members that this node has applied, or has got with the order to rejoin.
+    pub(super) applied: AppliedMembers,
 }
 
 impl Progress {
@@ -111,7 +116,13 @@ impl Progress {
     }
 
     fn encode(&self) -> Vec<u8> {
-        let mut out = vec![VERSION, u8::from(self.is_recovering)];
+        let has_applied = self.applied != AppliedMembers::default();
+        let version = if has_applied {
+            VERSION_APPLIED
+        } else {
+            VERSION
+        };
+        let mut out = vec![version, u8::from(self.is_recovering)];
         out.put_u64_le(self.disk);
         out.put_u16_le(self.boots.len() as u16);
         for (boot, end) in &self.boots {
@@ -123,6 +134,9 @@ impl Progress {
             out.put_u64_le(*node);
             put_mark(&mut out, Some(mark));
         }
+        if has_applied {
+            self.applied.put(&mut out);
+        }
         for group in &self.unknown_tails {
             out.put_u16_le(*group as u16);
         }
@@ -133,7 +147,10 @@ impl Progress {
     fn decode(bytes: &[u8]) -> Result<Progress, Malformed> {
         let (content, crc) = bytes.split_last_chunk::<4>().ok_or(Malformed(FILE))?;
         let reader = &mut Reader::new(content);
-        if *crc != crc32c::crc32c(content).to_le_bytes() || reader.u8(FILE)? != VERSION {
+        let version = reader.u8(FILE)?;
+        if *crc != crc32c::crc32c(content).to_le_bytes()
+            || ![VERSION, VERSION_APPLIED].contains(&version)
+        {
             return Err(Malformed(FILE));
         }
         let mut progress = Progress {
@@ -148,6 +165,9 @@ impl Progress {
         for _ in 0..reader.u16(FILE)? {
             let (node, mark) = (reader.u64(FILE)?, take_mark(reader)?);
             progress.marks.extend(mark.map(|mark| (node, mark)));
+        }
+        if version == VERSION_APPLIED {
+            progress.applied = AppliedMembers::take(reader)?;
         }
         while let Ok(group) = reader.u16(FILE) {
             progress.unknown_tails.insert(group.into());

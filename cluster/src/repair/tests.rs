@@ -227,6 +227,7 @@ fn damaged_progress_file_starts_a_recovery() {
     disk.create_dir_all(dir).expect("a folder");
     let mut progress = Progress::read(&disk, dir, 7);
     progress.begin_boot(1);
+    progress.applied.boots.insert(1, 1);
     progress.write(&disk, dir).expect("written");
     assert_eq!(Progress::read(&disk, dir, 7), progress);
     assert!(!progress.is_recovering);

@@ -79,7 +79,9 @@ pub(super) fn dispatch(
                 term: input.u64().or(Err(SHORT))?,
                 era: input.u64().or(Err(SHORT))?,
             };
-            parts.roles.handle_announcement(group, leader, connection);
+            if parts.repair.takes_announcement(from) {
+                parts.roles.handle_announcement(group, leader, connection);
+            }
         }
         kind::WHO_LEADS => {
             if let Some(link) = rpc.link(from) {

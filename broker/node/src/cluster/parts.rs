@@ -97,7 +97,7 @@ impl ClusterNode {
             build!(Replicas: base, groups, holders, directory, rpc, roles, repair, damage);
         let placement = build!(Placement: base, groups, holders, rpc, detector, leases, repair);
         let membership = build!(Membership: base, metadata, groups, holders, directory, rpc,
-            detector, leases, leadership, failover, replicas, placement);
+            detector, leases, leadership, failover, replicas, placement, repair);
         let endpoints = Arc::new(Endpoints {
             base: Arc::clone(base),
             groups: Arc::clone(groups),

@@ -24,8 +24,9 @@ mod replaced;
 pub(crate) mod roster;
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
+use std::time::Instant;
 
 use leveret_cluster::GroupId;
 use parking_lot::Mutex;
@@ -38,6 +39,7 @@ use crate::groups::{Groups, Holders};
 use crate::leadership::Leadership;
 use crate::lease::Leases;
 use crate::placement::{Placement, Replicas};
+use crate::repair::Repair;
 use crate::rpc::PeerRpc;
 use crate::{Base, MetadataLog};
 
@@ -61,6 +63,7 @@ pub struct Membership {
     failover: Arc<Failover>,
     replicas: Arc<Replicas>,
     placement: Arc<Placement>,
+    repair: Arc<Repair>,
     /// Groups with a reconciliation step in flight.
     busy: Mutex<BTreeSet<GroupId>>,
     proposed: Proposed,
@@ -69,6 +72,8 @@ pub struct Membership {
     is_leaving: AtomicBool,
     /// The nodes, possibly including this one, that are known to have been forced standalone.
     forced_standalone: Mutex<BTreeSet<u64>>,
+    /// When a roster first found that a queue group had committed before the metadata group.
+    forking_since: OnceLock<Instant>,
 }
 
 impl Membership {
@@ -86,6 +91,7 @@ impl Membership {
         failover: Arc<Failover>,
         replicas: Arc<Replicas>,
         placement: Arc<Placement>,
+        repair: Arc<Repair>,
     ) -> Arc<Membership> {
         Arc::new(Membership {
             busy: Default::default(),
@@ -93,6 +99,7 @@ impl Membership {
             forgotten: Default::default(),
             is_leaving: Default::default(),
             forced_standalone: Default::default(),
+            forking_since: OnceLock::new(),
             base,
             metadata,
             groups,
@@ -105,6 +112,7 @@ impl Membership {
             failover,
             replicas,
             placement,
+            repair,
         })
     }
 

@@ -7,7 +7,8 @@
 //! 1. `order` writes the file `cluster/rejoin`, and the process restarts.
 //! 2. [`set_aside`] moves the store to `set-aside/TIME`, a data directory that starts by itself.
 //! 3. `Order::adopt` gives the new, empty store the member's identity.
-//! 4. `Order::finish` makes the node recovering, records the loss and deletes the file.
+//! 4. `Order::finish` makes the node recovering, records the loss and deletes the file. It also
+//!    saves the roster's membership, so that the node follows no other copy.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -211,6 +212,7 @@ impl Order {
         let data_dir = &base.config().node.data_dir;
         let finish = || -> Result<(), Cause> {
             standing.require_recovery();
+            standing.replace_applied(self.roster.applied);
             standing
                 .unsaved()
                 .map_or(Ok(()), |unsaved| unsaved.save())?;

@@ -2,22 +2,26 @@
 //!
 //! - `start` repairs a store that does not open.
 //! - `status` exchanges the nodes' statuses, and lets a recovering node vote again.
+//! - `lineage` keeps this node apart from older copies that have formed a majority.
 //! - `voters` checks the voters in the logs against the current metadata.
 //! - `fetch` gets log entries and messages from peers, and serves theirs.
 //! - `messages` uses that to replace the messages that the scrubber cannot read.
 
 mod fetch;
+mod lineage;
 mod messages;
 mod start;
 mod status;
 mod voters;
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
-use leveret_cluster::GroupId;
 use leveret_cluster::raft::codec::Malformed;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::repair::{Hold, Salvage, Salvaged, Standing};
+use leveret_cluster::{GroupId, METADATA_GROUP};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::Base;
@@ -39,6 +43,8 @@ struct State {
     is_forced: bool,
     /// Wakes the task that exchanges statuses.
     review_due: Notify,
+    /// The peers that have announced a leadership which the sessions did not follow.
+    ignored: Mutex<BTreeSet<u64>>,
     /// Wakes the task that fetches log entries.
     wanted: Arc<Notify>,
 }
@@ -87,6 +93,7 @@ impl Repair {
             repaired,
             is_forced,
             review_due: Notify::new(),
+            ignored: Mutex::default(),
             wanted: Arc::default(),
         });
     }
@@ -107,6 +114,9 @@ impl Repair {
     /// Subjects a group that has just started to this node's standing.
     pub(crate) fn guard(&self, raft: &NodeGroup) {
         if let Some(state) = self.state.get() {
+            if raft.group() == METADATA_GROUP {
+                self.begin_lineage(state, raft);
+            }
             if !state.is_forced && self.needs_check(raft, &state.standing) {
                 let key = (raft.group(), raft.member());
                 state.standing.set_hold(key, Some(Hold::Votes));

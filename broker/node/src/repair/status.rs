@@ -1,6 +1,6 @@
 //! Exchanges statuses with the peers, saves what they say, and reviews the groups' restrictions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -54,6 +54,7 @@ impl Repair {
         let state = self.state.get().ok_or(AnswerError::NotRunning)?;
         let (standing, journal) = (&state.standing, self.base.store().journal());
         let reports = || self.groups.rafts().map(|raft| Report::of(&raft)).collect();
+        self.note_logged_membership(standing);
         let answer = standing.answer(peer, request, journal, reports);
         // A peer asks only if it has news, which must be saved before this node may be killed.
         state.review_due.notify_one();
@@ -66,7 +67,7 @@ impl Repair {
             return;
         };
         let (standing, peer) = (&state.standing, link.peer().node);
-        let is_new = !standing.has_heard(peer);
+        let is_new = !standing.has_heard(peer) || !standing.trusts(peer);
         let taken = standing.answered(peer, &answer.body, self.base.store().journal());
         if taken.is_ok() && (is_new || standing.is_recovering()) {
             state.review_due.notify_one();
@@ -82,16 +83,18 @@ impl Repair {
         let mut asking: BTreeMap<u64, Paced> = BTreeMap::new();
         let (mut saving, mut was_recovering) = (Paced::default(), false);
         let started = leveret_host::now();
-        let mut voters = VoterCheck::default();
+        let (mut voters, mut refused) = (VoterCheck::default(), BTreeSet::new());
         while !self.groups.is_stopping() {
             let mut others = peers.nodes();
             others.retain(|peer| *peer != self.groups.id());
+            self.review_lineage(state, &others, &mut refused).await;
             self.check_voters(&mut voters, standing).await;
             self.review_groups(state, &others, &mut was_recovering)
                 .await;
             let interval_for = |peer: u64| match standing.has_heard(peer) {
                 false if started.age() < CONNECT_PERIOD => CONNECT_POLL_INTERVAL,
                 _ if standing.is_recovering() || started.age() < CONNECT_PERIOD => SHORT_INTERVAL,
+                true if !standing.trusts(peer) => SHORT_INTERVAL,
                 _ => STATUS_INTERVAL,
             };
             let mut interval = match standing.held().is_empty() {
@@ -117,7 +120,11 @@ impl Repair {
                 if unsaved.is_some() {
                     interval = interval.min(SHORT_INTERVAL);
                 }
-                if let Some(unsaved) = unsaved.filter(|_| saving.is_due(STATUS_INTERVAL)) {
+                let pause = match standing.has_unsaved_boot() && !self.groups.is_ready() {
+                    true => CONNECT_POLL_INTERVAL,
+                    false => STATUS_INTERVAL,
+                };
+                if let Some(unsaved) = unsaved.filter(|_| saving.is_due(pause)) {
                     saving.run(leveret_host::spawn_blocking(move || {
                         if let Err(error) = unsaved.save() {
                             tracing::debug!(%error, "cannot save the peers' progress; retrying");

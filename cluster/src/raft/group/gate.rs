@@ -120,6 +120,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         let mut configs = membership.get_joint_config().iter();
         configs.all(|voters| standing.has_heard_majority(voters))
             && !self.is_recovering()
+            && !standing.is_outdated()
             && standing.hold((self.group(), self.member())).is_none()
     }
 

@@ -88,6 +88,18 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
             .then(|| committed.membership().clone())
     }
 
+    /// The log indexes of the last membership that is known to be committed, and of the last one.
+    /// They are 0 without a membership.
+    pub fn membership_indexes(&self) -> (u64, u64) {
+        let metrics = self.raft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        let index = |id: &Option<LogId>| id.map_or(0, |id| id.index);
+        (
+            index(metrics.committed_membership_config.log_id()),
+            index(metrics.membership_config.log_id()),
+        )
+    }
+
     /// The log's last membership with its id, and whether it is known to be committed. Unlike
     /// [`RaftGroup::membership`], this never lags behind the state machine. `None` if the group has
     /// no membership or has stopped.

@@ -1,17 +1,20 @@
 //! A roster's bytes, and what it proves about its receiver.
 //!
 //! ```text
-//! term u64 | index u64 | receiver's boot number u64 | can restore u8 | a join response   little-endian
+//! term u64 | index u64 | receiver's boot number u64 | can restore u8 | applied members |
+//! a join response                                                             little-endian
 //! ```
 
-use bytes::{Buf, BufMut};
+use bytes::BufMut;
 use leveret_cluster::bootstrap::Member;
 use leveret_cluster::bootstrap::message::{Joined, decode_joined, encode_joined};
+use leveret_cluster::raft::codec::Reader;
 use leveret_cluster::raft::types::{LogId, log_id};
+use leveret_cluster::repair::AppliedMembers;
 
 use crate::members::MembershipError;
 
-const HEAD_BYTES: usize = 25;
+const WHAT: &str = "roster";
 
 /// The members of a cluster as one of them knows them, addressed to one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,6 +26,8 @@ pub(crate) struct Roster {
     pub(super) boot: u64,
     /// The sender votes in all durable base groups, and the receiver cannot commit metadata alone.
     pub(super) can_restore: bool,
+    /// The latest members that the sender has applied, possibly before its restart.
+    pub(crate) applied: AppliedMembers,
     /// The cluster and its members. The node id is the sender's.
     pub(crate) cluster: Joined,
 }
@@ -36,6 +41,10 @@ pub(super) struct Receiver {
     pub(super) last: Option<LogId>,
     /// Its own boot number in the metadata that it has applied.
     pub(super) boot: u64,
+    /// Its applied members, possibly from before its restart, contradict the roster's.
+    pub(super) has_forked: bool,
+    /// It is starting, and a queue group that does not know the sender has committed.
+    pub(super) may_be_forking: bool,
     pub(super) is_only_voter: bool,
     /// It reaches a majority of the voters that it knows.
     pub(super) has_majority: bool,
@@ -58,18 +67,23 @@ impl Roster {
         out.put_u64_le(self.membership.index);
         out.put_u64_le(self.boot);
         out.put_u8(self.can_restore.into());
+        self.applied.put(&mut out);
         out.extend(encode_joined(&self.cluster));
         out
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Roster, MembershipError> {
-        let parts = bytes.split_at_checked(HEAD_BYTES);
-        let (mut head, cluster) = parts.ok_or(MembershipError::ShortRoster)?;
+        let mut reader = Reader::new(bytes);
+        let short = |_| MembershipError::ShortRoster;
         Ok(Roster {
-            membership: log_id(head.get_u64_le(), head.get_u64_le()),
-            boot: head.get_u64_le(),
-            can_restore: head.get_u8() != 0,
-            cluster: decode_joined(cluster)?,
+            membership: log_id(
+                reader.u64(WHAT).map_err(short)?,
+                reader.u64(WHAT).map_err(short)?,
+            ),
+            boot: reader.u64(WHAT).map_err(short)?,
+            can_restore: reader.u8(WHAT).map_err(short)? != 0,
+            applied: AppliedMembers::take(&mut reader).map_err(short)?,
+            cluster: decode_joined(reader.rest())?,
         })
     }
 
@@ -86,7 +100,7 @@ impl Roster {
             return Finding::Nothing;
         }
         // If the receiver merely lagged, the sender would have applied its boot number too.
-        if own.is_only_voter || own.boot > self.boot {
+        if own.is_only_voter || own.has_forked || own.boot > self.boot {
             return match self.can_restore {
                 true => Finding::Forked,
                 false => Finding::Nothing,
@@ -94,7 +108,8 @@ impl Roster {
         }
         // A receiver that may have forked must not meet the new members, whose logs it could
         // replace. A later roster decides, when both sides have applied their logs.
-        match own.last >= Some(self.membership) || own.has_majority && self.boot == u64::MAX {
+        let is_undecided = self.boot == u64::MAX || own.may_be_forking;
+        match own.last >= Some(self.membership) || own.has_majority && is_undecided {
             true => Finding::Nothing,
             false => Finding::Behind,
         }
@@ -113,6 +128,10 @@ mod tests {
             membership: log_id(3, 20),
             boot: 100,
             can_restore: true,
+            applied: AppliedMembers {
+                membership: 20,
+                boots: [(1, 100)].into(),
+            },
             cluster: Joined {
                 cluster: [7; 16],
                 queue_groups: 1,
@@ -141,6 +160,8 @@ mod tests {
             membership: log_id(3, 10),
             last: Some(log_id(3, 15)),
             boot: 100,
+            has_forked: false,
+            may_be_forking: false,
             is_only_voter: false,
             has_majority: true,
         };
@@ -159,6 +180,11 @@ mod tests {
         let (boot, last) = (101, Some(log_id(4, 16)));
         assert_eq!(roster.judge(Receiver { boot, ..lagging }), Finding::Forked);
         assert_eq!(roster.judge(Receiver { last, ..lagging }), Finding::Nothing);
+        let mut restarted = lagging;
+        restarted.may_be_forking = true;
+        assert_eq!(roster.judge(restarted), Finding::Nothing);
+        restarted.has_forked = true;
+        assert_eq!(roster.judge(restarted), Finding::Forked);
         (roster.boot, roster.can_restore) = (u64::MAX, false);
         assert_eq!(roster.judge(lagging), Finding::Nothing);
         assert_eq!(roster.judge(lone), Finding::Nothing);

@@ -18,6 +18,7 @@ use leveret_cluster::peers::PeerState;
 use leveret_cluster::raft::types::{Membership as Members, node_of};
 use leveret_cluster::ticks::beat_within;
 use leveret_cluster::version::V6;
+use leveret_host::Age;
 
 use self::message::{Finding, Receiver};
 use super::admit::peers_of;
@@ -36,6 +37,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const SHORT_INTERVAL: Duration = Duration::from_millis(100);
 /// Timeout for one exchange.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the metadata group of a starting node has to commit after a queue group.
+const FORK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Whether `node` is the only voter, at least in one half of a joint membership.
 fn votes_alone(membership: &Members, node: u64) -> bool {
@@ -49,6 +52,7 @@ impl Membership {
         let metadata = self.groups.rafts().next()?;
         let (membership, voters, is_committed) = metadata.last_membership().await?;
         let is_applied = is_committed && metadata.figures().applied_index >= membership.index;
+        let applied = self.repair.applied_members().await;
         let mut durable = self
             .groups
             .base_groups()
@@ -59,6 +63,7 @@ impl Membership {
             membership,
             boot: u64::MAX,
             can_restore: durable.all(|m| m.raft.get().is_some_and(|raft| !lacks_log(&raft))),
+            applied,
             cluster: self.join_response(&topology, self.groups.id()).ok()?,
         };
         if let Some(id) = roster.member(receiver.as_str()).map(|member| member.node) {
@@ -67,6 +72,25 @@ impl Membership {
             roster.can_restore &= !votes_alone(&voters, id);
         }
         Some(roster)
+    }
+
+    /// Whether this node is starting, and a base group without `sender` has committed. If its
+    /// voters are older copies, the metadata group commits next, which proves the fork.
+    fn may_be_forking(&self, sender: u64) -> bool {
+        let mut rafts = self
+            .groups
+            .base_groups()
+            .iter()
+            .filter_map(|m| m.raft.get());
+        !self.groups.is_ready()
+            && rafts.any(|raft| {
+                raft.figures().applied_index > raft.covered().applied.map_or(0, |id| id.index)
+                    && raft
+                        .membership()
+                        .nodes()
+                        .all(|(id, ())| node_of(*id) != sender)
+            })
+            && self.forking_since.get_or_init(leveret_host::now).age() < FORK_TIMEOUT
     }
 
     /// Acts on a roster of this node's cluster. Returns `None` if the node is starting or stopping.
@@ -79,11 +103,14 @@ impl Membership {
             .topology()
             .node(own)
             .map_or(0, |own| own.incarnation);
+        let applied = self.repair.applied_members().await;
         let finding = match metadata.last_membership().await {
             Some((membership, voters, _)) => roster.judge(Receiver {
                 membership,
                 last: metadata.log().with_index(|log| log.last()),
                 boot,
+                has_forked: applied.has_forked_from(&roster.applied, own),
+                may_be_forking: self.may_be_forking(roster.cluster.node),
                 is_only_voter: voters.voter_ids().map(node_of).eq([own]),
                 has_majority: self.detector.missing_majority().is_none(),
             }),
@@ -95,7 +122,14 @@ impl Membership {
         match finding {
             Finding::Nothing => {}
             _ if !is_listed => self.ask_whether_forgotten().await,
-            Finding::Behind => self.directory.learn(peers_of(&roster.cluster)),
+            Finding::Behind => {
+                // A node that has caught up since its start belongs to no majority of copies.
+                if !self.groups.is_ready() {
+                    let committed = roster.applied.membership.min(roster.membership.index);
+                    self.repair.learn_membership(committed);
+                }
+                self.directory.learn(peers_of(&roster.cluster));
+            }
             Finding::Forked => rejoin::order(Arc::clone(&self.base), roster).await,
         }
         Some(())
@@ -126,9 +160,9 @@ impl Membership {
         Some(())
     }
 
-    /// The nodes to send a roster to, each with the interval. These are the absent members and,
-    /// unless a majority with another node vouches for the members, the other nodes in the
-    /// configuration.
+    /// The nodes to send a roster to, each with the interval. These are the absent members, those
+    /// that this node has forked from and, unless a majority with another node vouches for the
+    /// members, the other nodes in the configuration.
     fn absent_nodes(&self) -> Option<Vec<(NodeAddress, Duration)>> {
         let connections = self.rpc.peers()?;
         let members = self.directory.peers(&self.base.topology());
@@ -136,7 +170,10 @@ impl Membership {
         let is_alone = self.is_only_voter();
         for (at, peer) in members.iter().enumerate() {
             // A connected learner may know that this node is not the only voter any more.
-            if is_alone || connections.state(peer.node).0 != PeerState::Up {
+            if is_alone
+                || self.repair.has_forked_from(peer.node)
+                || connections.state(peer.node).0 != PeerState::Up
+            {
                 let interval = if at == 0 { SHORT_INTERVAL } else { INTERVAL };
                 absent.push((peer.address.clone(), interval));
             }

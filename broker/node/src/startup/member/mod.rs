@@ -248,6 +248,9 @@ impl Member {
                 .forget_others(&*files.disk, &files.dir)
                 .await?;
         }
+        if !fresh {
+            cluster.repair().save_applied_boot().await;
+        }
         cluster.set_ready();
         wait_for_leaders(cluster.raft_groups()).await;
         if identity.phase == Phase::Planned {

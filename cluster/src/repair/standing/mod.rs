@@ -11,6 +11,9 @@
 //!
 //! After any start, a node refuses the Raft requests of a peer until that peer has said what it
 //! remembers. The node can also [`Hold`] a member whose log may name outdated voters.
+//! It also refuses a peer that lacks a committed membership: see the module `lineage`.
+
+mod members;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -22,14 +25,15 @@ use leveret_storage::{Journal, Location};
 use openraft::rt::AsyncRuntime;
 use parking_lot::RwLock;
 
+use super::lineage::{Lineage, Position};
 use super::message::{Mark, Report, Status};
 use super::progress::Progress;
-use crate::GroupId;
 use crate::raft::codec::Malformed;
 use crate::raft::group::RaftGroup;
 use crate::raft::state_machine::Machine;
-use crate::raft::types::{LeaderId, LogId, MemberId, Vote, generation_of, node_of};
+use crate::raft::types::{LeaderId, LogId, MemberId, Membership, Vote, generation_of, node_of};
 use crate::wire::hello::NodeId;
+use crate::{GroupId, METADATA_GROUP};
 
 /// A member of a group. A recreated group has new members, which recover separately.
 type Key = (GroupId, MemberId);
@@ -68,6 +72,10 @@ struct State {
     floors: BTreeMap<Key, Floor>,
     /// The end of the journal when all groups had reached their floors.
     caught_up_at: Option<Location>,
+    lineage: Lineage,
+    /// This node was outdated, and has no report yet from a current peer that is not recovering.
+    /// The logs of the others may end before the members changed, and so name too few voters.
+    lacks_whole_report: bool,
 }
 
 /// This node's knowledge of whether its disk has all that it acknowledged.
@@ -314,6 +322,10 @@ impl Standing {
             own: self.mark_for(state, peer, journal.durable()),
             wants_reports: state.progress.is_recovering,
             reports: Vec::new(),
+            position: state.exchanges_positions().then(|| Position {
+                logged: state.lineage.logged,
+                applied: state.progress.applied.clone(),
+            }),
         }
     }
 
@@ -326,6 +338,8 @@ impl Standing {
             progress.witness(peer, mark);
         }
         state.heard.insert(peer);
+        let position = status.position.clone().map(|position| (peer, position));
+        state.lineage.peers.extend(position);
         match status.witnessed {
             Some(mark) => state.told.insert(peer, mark),
             None => state.told.remove(&peer),
@@ -337,7 +351,8 @@ impl Standing {
         let state = self.state.read();
         let status = self.status_for(&state, peer, journal);
         let is_news = status.own.is_some() && status.own.as_ref() != state.told.get(&peer);
-        (is_news || status.wants_reports || !state.heard.contains(&peer)).then(|| status.encode())
+        let is_awaited = !state.heard.contains(&peer) || state.refuses(self.node, peer);
+        (is_news || status.wants_reports || is_awaited).then(|| status.encode())
     }
 
     /// Answers a peer's request. `reports` returns one for each group that runs.
@@ -369,10 +384,23 @@ impl Standing {
         answer: &[u8],
         journal: &Journal,
     ) -> Result<(), Malformed> {
-        let answer = Status::decode(answer)?;
+        let mut answer = Status::decode(answer)?;
         let mut state = self.state.write();
         Standing::hear(&mut state, peer, &answer, journal);
         if state.progress.is_recovering && !answer.reports.is_empty() {
+            if state.lineage.is_peer_outdated(peer) {
+                // The peer may have forked. Its term counts, so that the metadata group can elect
+                // a leader. The other groups wait until that leader has reached the peer.
+                answer
+                    .reports
+                    .retain(|report| report.group == METADATA_GROUP);
+                for report in &mut answer.reports {
+                    report.vote.committed = false;
+                    (report.last, report.membership) = (None, Membership::default());
+                }
+            } else if !answer.wants_reports {
+                state.lacks_whole_report = false;
+            }
             state.reports.insert(peer, answer.reports);
         }
         Ok(())
@@ -391,7 +419,9 @@ impl Standing {
             let own = Report::of(raft);
             let (demanded, mut floor) = {
                 let state = self.state.read();
-                let demanded = demand(self.node, &own, &state.reports, peers);
+                let has_all = peers.iter().all(|peer| state.reports.contains_key(peer));
+                let demanded = demand(self.node, &own, &state.reports, peers)
+                    .filter(|_| has_all || !state.lacks_whole_report);
                 (demanded, state.floors.get(&key).copied())
             };
             match (demanded, floor) {
@@ -458,6 +488,9 @@ impl Standing {
                 return false;
             }
             state = self.state.read();
+        }
+        if state.refuses(self.node, node_of(sender)) {
+            return false;
         }
         !state.progress.is_recovering
             || match state.floors.get(&key) {
