@@ -1,6 +1,9 @@
 //! The machine's name, boot id, cores and memory, from `/proc` and the cgroup file system.
 
+use std::fs::File;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
@@ -72,6 +75,37 @@ pub fn process_memory() -> ProcessMemory {
             resident_bytes: bytes,
         };
     }
+    memory_from_statm().unwrap_or_else(memory_from_status)
+}
+
+/// Takes one system call, because the file stays open. A node samples several times a second.
+fn memory_from_statm() -> Option<ProcessMemory> {
+    static STATM: OnceLock<Option<(File, u64)>> = OnceLock::new();
+    let open = || File::open("/proc/self/statm").ok().zip(page_bytes());
+    let (file, page_bytes) = STATM.get_or_init(open).as_ref()?;
+    let mut line = [0; 160];
+    let len = file.read_at(&mut line, 0).ok()?;
+    let mut fields = str::from_utf8(line.get(..len)?).ok()?.split(' ').skip(1);
+    let mut next_bytes = || fields.next()?.parse::<u64>().ok()?.checked_mul(*page_bytes);
+    let (resident_bytes, file_bytes) = (next_bytes()?, next_bytes()?);
+    Some(ProcessMemory {
+        anonymous_bytes: resident_bytes.saturating_sub(file_bytes),
+        resident_bytes,
+    })
+}
+
+/// The page size, from the key-value pairs of the auxiliary vector.
+fn page_bytes() -> Option<u64> {
+    const AT_PAGESZ: usize = 6;
+    let vector = std::fs::read("/proc/self/auxv").ok()?;
+    let words = vector.as_chunks::<{ size_of::<usize>() }>().0;
+    let mut pairs = words.as_chunks::<2>().0.iter();
+    let [_, value] = pairs.find(|[key, _]| *key == AT_PAGESZ.to_ne_bytes())?;
+    Some(usize::from_ne_bytes(*value) as u64)
+}
+
+/// The fallback for a process with file capabilities, which may not read its auxiliary vector.
+fn memory_from_status() -> ProcessMemory {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let bytes = |name: &str| -> Option<u64> {
         let line = status.lines().find_map(|line| line.strip_prefix(name))?;
@@ -137,6 +171,18 @@ fn memory_limits(groups: &str) -> Vec<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn both_sources_report_memory_that_is_touched_later() {
+        const BYTES: u64 = 64 << 20;
+        let read = || [memory_from_statm().unwrap(), memory_from_status()];
+        let before = read();
+        let _touched = std::hint::black_box(vec![1u8; BYTES as usize]);
+        for (before, after) in before.into_iter().zip(read()) {
+            let grown = after.anonymous_bytes - before.anonymous_bytes;
+            assert!(grown.abs_diff(BYTES) < BYTES / 2, "{grown}");
+        }
+    }
 
     #[test]
     fn memory_limits_include_ancestor_cgroups() {
