@@ -207,7 +207,12 @@ impl Groups {
     pub fn voters(&self) -> BTreeSet<u64> {
         let metadata = self.metadata.get();
         metadata.map_or_else(BTreeSet::new, |raft| {
-            raft.membership().voter_ids().map(node_of).collect()
+            raft.with_membership(|membership| {
+                let mut nodes = BTreeSet::new();
+                let voters = membership.get_joint_config().iter().flatten();
+                nodes.extend(voters.copied().map(node_of));
+                nodes
+            })
         })
     }
 

@@ -316,9 +316,14 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
 
     /// The latest membership in the log, committed or not.
     pub fn membership(&self) -> Membership {
+        self.with_membership(Membership::clone)
+    }
+
+    /// Reads [`RaftGroup::membership`] without copying it.
+    pub fn with_membership<T>(&self, read: impl FnOnce(&Membership) -> T) -> T {
         let metrics = self.raft.server_metrics();
-        let membership = metrics.borrow_watched().membership_config.clone();
-        membership.membership().clone()
+        let stored = metrics.borrow_watched().membership_config.clone();
+        read(stored.membership())
     }
 
     /// Sets the initial membership. Every initial member may call this with the same set.
