@@ -3,6 +3,7 @@
 //! Records never change and locations are never reused, so a piece cannot become stale.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 
 use leveret_queue::memory::{Area, Charge};
@@ -120,6 +121,17 @@ impl Cache {
         };
         self.pieces.insert(key, cached);
         self.charge.set(self.used_bytes + self.ahead_bytes);
+    }
+
+    /// Removes the unused pieces that lie within `passed`. Their queue has read those records itself.
+    pub fn remove_passed(&mut self, queue: QueueId, passed: Range<Location>) {
+        let within = self
+            .pieces
+            .range((queue, passed.start)..(queue, passed.end));
+        let unused = within.filter(|(_, it)| it.is_ahead && it.piece.next <= passed.end);
+        for key in unused.map(|(key, _)| *key).collect::<Vec<Key>>() {
+            self.remove(key);
+        }
     }
 
     pub fn remove(&mut self, key: Key) {

@@ -10,6 +10,7 @@
 mod cache;
 mod locator;
 mod piece;
+mod sequential;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -55,6 +56,8 @@ struct Shared {
     locators: [Arc<Locators>; 2],
     is_started: AtomicBool,
     is_tight: AtomicBool,
+    /// A reader thread continues a sequential read.
+    is_continuing: AtomicBool,
     /// Lock order: `work` first.
     cache: Mutex<Cache>,
     work: Mutex<Work>,
@@ -62,6 +65,16 @@ struct Shared {
     work_added: Condvar,
     /// Signals that a request has been answered.
     answered: Condvar,
+}
+
+/// The extent of one read.
+struct Walked {
+    /// The bytes that count against the caller's budget.
+    examined: usize,
+    /// The bytes of the messages found.
+    bytes: usize,
+    /// The end of the last piece.
+    next: Location,
 }
 
 impl Wanted {
@@ -84,6 +97,7 @@ impl Reader {
                 pager,
                 is_started: AtomicBool::new(false),
                 is_tight: AtomicBool::new(false),
+                is_continuing: AtomicBool::new(false),
                 cache: Mutex::default(),
                 work: Mutex::default(),
                 work_added: Condvar::default(),
@@ -149,7 +163,11 @@ impl Reader {
                     shared.request(wanted);
                     Err(error)
                 }
-                read => read,
+                Err(error) => Err(error),
+                Ok(walked) => {
+                    self.continue_read(wanted, &walked, out.len());
+                    Ok(walked.examined)
+                }
             }
         };
         // The messages before a damaged one are still delivered.
@@ -225,15 +243,15 @@ impl Shared {
         piece
     }
 
-    /// Appends wanted messages to `out` until it has `max` of them or `bytes_max` bytes, and returns
-    /// the bytes examined. After an error, `out` has the messages found before it.
+    /// Appends wanted messages to `out` until it has `max` of them or `bytes_max` bytes.
+    /// After an error, `out` has the messages found before it.
     fn walk(
         &self,
         wanted: &Wanted,
         mode: Mode,
         (max, bytes_max): (usize, usize),
         out: &mut Vec<Stored>,
-    ) -> Result<usize, StoreError> {
+    ) -> Result<Walked, StoreError> {
         let (mut position, mut examined, mut bytes) = (wanted.from, 0, 0);
         let take = |piece: Arc<Piece>, position, out: &mut Vec<Stored>| {
             let bytes = piece.take(wanted, position, max, out);
@@ -264,6 +282,10 @@ impl Shared {
                 return Err(StoreError::deferred());
             }
         }
-        Ok(examined.max(bytes))
+        Ok(Walked {
+            examined: examined.max(bytes),
+            bytes,
+            next: position,
+        })
     }
 }
