@@ -225,7 +225,9 @@ impl Replica {
         }
         let barrier = barrier.max(self.floor);
         let mut applied = Applied::default();
-        for part in batch::parts(payload)? {
+        let parts = batch::parts(payload)?;
+        applied.parts.reserve_exact(parts.len());
+        for part in parts {
             let outcome = match &part {
                 Part::Entry {
                     session,

@@ -11,7 +11,9 @@ use crate::rpc::{PeerRpc, kind};
 
 /// Encodes a leader's term and era as a frame prefix.
 pub(crate) fn encode_epoch(leader: Leader) -> Vec<u8> {
-    let mut out = leader.term.to_le_bytes().to_vec();
+    // The capacity is for the message that follows, such as a batch with one ack.
+    let mut out = Vec::with_capacity(128);
+    out.extend_from_slice(&leader.term.to_le_bytes());
     out.extend_from_slice(&leader.era.to_le_bytes());
     out
 }

@@ -249,8 +249,9 @@ pub fn is_batch(payload: &[u8]) -> bool {
 /// # Errors
 /// An unknown version, or lengths that do not add up.
 pub fn parts(batch: &Bytes) -> Result<Vec<Part>, EntryError> {
-    let mut parts = Vec::new();
-    for part in Headers::new(batch)? {
+    let headers = Headers::new(batch)?;
+    let mut parts = Vec::with_capacity((headers.left as usize).min(batch.len() / PART_HEADER));
+    for part in headers {
         let (at, header) = part?;
         parts.push(header.part(batch, at));
     }

@@ -68,7 +68,7 @@ impl ReplicatedGroup {
             return;
         }
         let mut builder = match entry.is_empty() {
-            true => EntryBuilder::default(),
+            true => EntryBuilder::with_capacity(0),
             false => match EntryBuilder::reopen(entry.into()) {
                 Ok(builder) => builder,
                 Err(error) => {
