@@ -196,3 +196,27 @@ fn read_ahead_leaves_nothing_to_examine() {
         assert!(examined < 100, "{examined}");
     }
 }
+
+#[test]
+fn only_a_large_read_is_continued_and_only_for_a_bounded_distance() {
+    let mut writer = Writer::new();
+    let mut write = |n: u64| run(1 + 64 * n, 64, writer.write(GROUP, &[(QUEUE, 4096); 64]));
+    let runs: Vec<Run> = (0..24).map(&mut write).collect();
+    // Without reader threads a job runs at once, and no sweep removes its pieces.
+    let reader = Reader::new(Arc::clone(&writer.journal), Arc::clone(&writer.journal));
+    let read = |run: Run| {
+        let (wanted, mut out) = (Wanted::of(GROUP, QUEUE, run), Vec::new());
+        let limits = (run.count as usize, usize::MAX);
+        let walked = reader.shared.walk(&wanted, Mode::Cached, limits, &mut out);
+        assert!(out.iter().map(|m| m.seq).eq(run.first..run.end()));
+        reader.continue_read(wanted, &walked.expect("cached"), out.len());
+        let mut cache = reader.shared.cache.lock();
+        let is_cached = |n: &usize| cache.get(QUEUE, runs[*n].location, false).is_some();
+        (0..runs.len()).filter(is_cached).collect::<Vec<_>>()
+    };
+    assert_eq!(read(run(1, 1, runs[0].location)), [0]);
+    assert_eq!(read(run(2, 63, runs[0].location)), [1, 2, 3, 4]);
+    assert_eq!(read(runs[1]), [2, 3, 4, 5]);
+    assert_eq!(read(runs[8]), [9, 10, 11, 12], "passed pieces are dropped");
+    assert_eq!(read(runs[23]), [0usize; 0]);
+}

@@ -37,7 +37,7 @@ fn read(
     };
     (0..2).for_each(|_| shared.cache.lock().sweep());
     let mut out = Vec::new();
-    let examined = shared.walk(&wanted, Mode::Blocking, (usize::MAX, usize::MAX), &mut out);
+    let walked = shared.walk(&wanted, Mode::Blocking, (usize::MAX, usize::MAX), &mut out);
     assert!(
         out.iter()
             .all(|m| m.message.body().iter().all(|b| *b == queue as u8))
@@ -45,7 +45,7 @@ fn read(
     let found = out
         .iter()
         .map(|m| (m.seq, m.location, m.message.body_len()));
-    (found.collect(), examined.expect("read"))
+    (found.collect(), walked.expect("read").examined)
 }
 
 fn file_of(reader: &Reader, at: Location) -> Option<std::path::PathBuf> {
