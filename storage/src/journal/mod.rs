@@ -27,6 +27,7 @@ use crate::error::{AppendError, Failure, JournalError, ReadError, ReplayError};
 use crate::location::Location;
 use crate::record::{self, PAYLOAD_BYTES_MAX, Record, RecordHeader, RecordKind};
 use append::Wait;
+use background_sync::BackgroundSync;
 use config::{JournalConfig, SyncPolicy};
 use damage::DamageRegister;
 use reader::{SegmentReader, Unread};
@@ -39,6 +40,7 @@ use walk::{Verify, Walk};
 use writer::Writer;
 
 pub(crate) mod append;
+mod background_sync;
 mod buffers;
 mod checksum;
 pub(crate) mod config;
@@ -91,6 +93,7 @@ pub(crate) struct Shared {
     segments: RwLock<BTreeMap<u32, Arc<Segment>>>,
     damage: DamageRegister,
     supply: Supply,
+    background_sync: BackgroundSync,
     counters: Counters,
     events: Events,
     waiters: Mutex<usize>,
@@ -200,6 +203,7 @@ impl Journal {
             durable: AtomicU64::new(end.to_u64()),
             segments: RwLock::new(recovered.segments),
             supply: recovered.supply,
+            background_sync: BackgroundSync::default(),
             counters: Counters::default(),
             events,
             waiters: Mutex::new(0),
@@ -245,6 +249,7 @@ impl Journal {
             let writer = thread::spawn("journal-writer", move || {
                 let guard = PanicGuard(&shared);
                 writer::run(&writer, &shared);
+                shared.background_sync.close();
                 std::mem::forget(guard);
             });
             if writer.is_err() {
@@ -253,8 +258,15 @@ impl Journal {
             Ok((writer?, supply))
         };
         let (writer, supply) = spawn().map_err(failed)?;
-        self.writer_thread = Some(writer.thread().clone());
+        let (shared, writer_thread) = (Arc::clone(&self.shared), writer.thread().clone());
+        self.writer_thread = Some(writer_thread.clone());
         *self.threads.get_mut() = vec![writer, supply];
+        if shared.config.syncs() {
+            // The writer ends this thread, and waits for its last sync unless the journal fails.
+            let run = move || shared.background_sync.run(&writer_thread);
+            let failed = JournalError::io("start the threads of", &self.shared.config.dir);
+            thread::spawn("journal-sync", run).map_err(failed)?;
+        }
         Ok(())
     }
 

@@ -250,6 +250,11 @@ impl Tail {
         !self.pending.is_empty() && self.wake()
     }
 
+    /// Whether any caller has waited for a write without a sync, as non-durable Raft groups do.
+    pub(crate) fn has_awaited_writes(&self) -> bool {
+        self.write_wanted != Location::ZERO
+    }
+
     /// Takes the pending batch for an inline write, if it is small, lies within `segment`, and no
     /// sync is requested.
     pub(crate) fn take_small(
@@ -264,6 +269,7 @@ impl Tail {
         {
             return None;
         }
+        self.write_wanted = self.end;
         let recycled = std::mem::take(&mut self.recycled);
         let batch = Arc::new(std::mem::replace(&mut self.pending, recycled));
         self.inflight = Some(Arc::clone(&batch));

@@ -5,6 +5,7 @@
 //! arrive during the sync form the next batch. The same code runs on the writer thread or, without
 //! one, inline ([`super::Journal::step`]). A caller also writes a small batch inline while the
 //! thread sleeps ([`super::Journal::write_soon`]), but leaves syncs and new segments to the thread.
+//! If callers wait for writes, a long sync runs [in the background](super::background_sync).
 //!
 //! Ordering guarantees:
 //! - Headers, and the checksums that callers have left out, are computed just before the write.
@@ -42,6 +43,13 @@ const BUFFER_KEPT_BYTES: usize = 1 << 20;
 const PAGER_INTERVAL: Duration = Duration::from_millis(100);
 /// The longest sleep of a writer's thread, so that an idle one calls [`BEFORE_SLEEP`] too.
 const SLEEP_MAX: Duration = Duration::from_secs(5);
+/// A sync of fewer bytes is too short to be worth the two wakeups of a background sync.
+const BACKGROUND_BYTES_MIN: u32 = 128 << 10;
+/// The unsynced bytes at which a background sync starts although none is due. This shortens the
+/// next sync that a confirm or a new segment waits for.
+const EARLY_SYNC_BYTES: u32 = 1 << 20;
+/// The unsynced bytes at which the writer waits for the background sync.
+const UNSYNCED_BYTES_MAX: u32 = 16 << 20;
 
 static BEFORE_SLEEP: OnceLock<fn()> = OnceLock::new();
 
@@ -70,6 +78,10 @@ pub(super) struct Writer {
     /// cuts an incomplete unit even if its first records are durable.
     units_end: Location,
     durable_units_end: Location,
+    /// The values of `written` and `units_end` that the background sync in flight covers.
+    syncing: Option<(Location, Location)>,
+    /// Whether long syncs run in the background.
+    overlaps: bool,
     watermark: Option<Watermark>,
     buffer: Vec<u8>,
     pieces: Vec<Piece>,
@@ -85,6 +97,9 @@ pub(super) struct Writer {
 pub(super) fn run(writer: &WaitMutex<Writer>, shared: &Shared) {
     loop {
         let mut writer = writer.lock();
+        if let Err(Failed(action, error)) = writer.collect_sync(shared, false) {
+            shared.fail(action, &writer.segment.path, &error);
+        }
         let work = writer.next_work(shared, Some(leveret_host::now()), false);
         match work {
             // The journal was poisoned outside this thread's cycles, such as by an inline write.
@@ -133,6 +148,8 @@ impl Writer {
             durable: end,
             units_end: end,
             durable_units_end: end,
+            syncing: None,
+            overlaps: false,
             watermark: None,
             buffer: Vec::new(),
             pieces: Vec::new(),
@@ -165,6 +182,10 @@ impl Writer {
     /// Returns `false` if the batch is left to that thread. A failed write poisons the journal and
     /// returns `true`, because no work remains.
     pub(super) fn write_in_line(&mut self, shared: &Shared) -> bool {
+        if self.syncing.is_some() {
+            // A stalled sync can block writes to its file.
+            return false;
+        }
         let batch = {
             let mut tail = shared.tail.lock();
             tail.recycle(std::mem::take(&mut self.emptied));
@@ -207,7 +228,10 @@ impl Writer {
             return Work::Over;
         }
         tail.recycle(std::mem::take(&mut self.emptied));
-        tail.next_work(self.durable, interval, now, force)
+        self.overlaps = self.threaded && tail.has_awaited_writes();
+        // The next sync cannot start before the one in flight has ended, which wakes this thread.
+        let settled = self.syncing.map_or(self.durable, |_| self.written);
+        tail.next_work(settled, interval, now, force)
     }
 
     /// Writes a batch and syncs it if requested. On failure, poisons the journal and returns
@@ -256,7 +280,23 @@ impl Writer {
         if !batch.is_empty() {
             shared.publish(self.written, self.durable);
         }
-        if self.durable < self.written && (self.durable < sync_below || closing) {
+        self.collect_sync(
+            shared,
+            closing || self.unsynced_bytes() >= UNSYNCED_BYTES_MAX,
+        )?;
+        if self.syncing.is_some() {
+            return Ok(());
+        }
+        let is_due = self.durable < sync_below || closing;
+        let background_bytes = match is_due {
+            true => BACKGROUND_BYTES_MIN.min(shared.config.segment_size_bytes / 512),
+            false => EARLY_SYNC_BYTES,
+        };
+        if self.overlaps && !closing && self.unsynced_bytes() >= background_bytes {
+            leveret_host::reached("the journal syncs in the background");
+            self.syncing = Some((self.written, self.units_end));
+            shared.background_sync.start(Arc::clone(&self.file));
+        } else if is_due && self.durable < self.written {
             self.sync(shared)?;
             shared.publish(self.written, self.durable);
         }
@@ -270,13 +310,48 @@ impl Writer {
         let start = leveret_host::now();
         self.file.sync_data().map_err(|e| Failed("sync", e))?;
         shared.counters.synced(start.age());
-        self.durable_units_end = self.units_end;
+        // The kernel reports a failed write to only one of two concurrent syncs.
+        self.collect_sync(shared, true)?;
+        self.set_durable(self.written, self.units_end)
+    }
+
+    /// Publishes the result of the background sync if it has ended, or with `blocks` once it ends.
+    fn collect_sync(&mut self, shared: &Shared, blocks: bool) -> Result<(), Failed> {
+        if let Some((end, units_end)) = self.syncing
+            && let Some(result) = shared.background_sync.take_result(blocks)
+        {
+            self.syncing = None;
+            shared
+                .counters
+                .synced(result.map_err(|e| Failed("sync", e))?);
+            if shared.tail.lock().failure().is_none() {
+                self.set_durable(end, units_end)?;
+                shared.publish(self.written, self.durable);
+            }
+        }
+        Ok(())
+    }
+
+    fn set_durable(&mut self, end: Location, units_end: Location) -> Result<(), Failed> {
+        self.durable_units_end = units_end;
         if let Some(watermark) = &mut self.watermark {
-            let updated = watermark.update(self.units_end);
+            let updated = watermark.update(units_end);
             updated.map_err(|e| Failed("write the watermark file for", e))?;
         }
-        self.durable = self.written;
+        self.durable = end;
         Ok(())
+    }
+
+    /// The offset up to which the current segment is durable. Earlier segments are synced.
+    fn durable_offset(&self) -> u32 {
+        match self.durable.segment() == self.segment.id {
+            true => self.durable.offset(),
+            false => SEGMENT_HEADER_BYTES,
+        }
+    }
+
+    fn unsynced_bytes(&self) -> u32 {
+        self.written.offset() - self.durable_offset()
     }
 
     fn write_batch(&mut self, shared: &Shared, batch: &[Pending]) -> Result<(), Failed> {
@@ -299,11 +374,6 @@ impl Writer {
 
     /// Encodes a record for the next write.
     fn encode(&mut self, record: &Pending, number: usize) {
-        let durable_offset = if self.durable.segment() == self.segment.id {
-            self.durable.offset()
-        } else {
-            SEGMENT_HEADER_BYTES
-        };
         let header = RawHeader {
             kind: record.kind,
             flags: record.flags,
@@ -311,7 +381,7 @@ impl Writer {
             index: record.index,
             term: record.term,
             len: record.payload.len() as u32,
-            durable_offset,
+            durable_offset: self.durable_offset(),
         };
         let crc = match record.checksum {
             Some(known) if known.seed == self.segment.seed => known.crc,
