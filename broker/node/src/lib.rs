@@ -16,6 +16,7 @@ pub mod backup;
 mod base;
 mod beat;
 mod blocking_wait;
+mod bulk_limit;
 mod checkpoints;
 mod clock;
 pub mod cluster;

@@ -261,7 +261,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: ProtocolConnection + ?Sized> Task<S, 
     /// Whether the publisher is throttled. Starts the throttle if a queue reported congestion.
     fn is_throttled(&mut self, cx: &mut Context<'_>) -> bool {
         if self.connection.client_mut().take_congested() {
-            self.throttle = Some(Box::pin(sleep(THROTTLE)));
+            let pause = THROTTLE.max(self.connection.client().congestion_pause());
+            self.throttle = Some(Box::pin(sleep(pause)));
         }
         let is_throttled = self
             .throttle

@@ -66,6 +66,13 @@ pub(super) fn dispatch(
             let session = groups.session(group).ok_or("unknown group")?;
             session.pause_publishers(input.u64().or(Err(SHORT))?, input.u8().or(Err(SHORT))?);
         }
+        kind::QUIET_DELAY => {
+            let delay_ms = input.u64().or(Err(SHORT))?;
+            if let Some(upper) = parts.responders.get() {
+                let mut limit = upper.sessions.bulk_limit.lock();
+                limit.receive(from, delay_ms, base.now_ms());
+            }
+        }
         kind::PROPOSE => groups.propose_metadata(input.u64().or(Err(SHORT))?, body.slice(8..)),
         kind::APPLIED => groups
             .proposals()

@@ -166,6 +166,11 @@ impl Confirms {
         mine.map(|p| p.tag - p.first + 1).sum()
     }
 
+    /// The bytes in flight.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// Whether nothing is in flight.
     #[inline]
     pub fn is_empty(&self) -> bool {

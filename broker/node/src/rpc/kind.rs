@@ -38,3 +38,6 @@ pub const ALARMS: u8 = 34;
 pub const REPLY: u8 = 35;
 /// Pauses or resumes a queue's bulk publishers, from cluster version 6 on: `queue u64, pause_ms u8`.
 pub const THROTTLE: u8 = 36;
+/// The wait of a quiet client, from cluster version 6 on: `delay_ms u64`. With 0, the sender has
+/// bulk publishers and subscribes to these reports.
+pub const QUIET_DELAY: u8 = 37;

@@ -70,7 +70,13 @@ impl ClientSession {
         };
         match reply.take() {
             Some(Answer::Unavailable(text)) => Err(Fault::new(ReplyCode::InternalError, text)),
-            Some(answer) => Ok(answer),
+            Some(answer) => {
+                if matches!(question, Question::Counts | Question::Get) {
+                    self.bulk
+                        .waited(&self.parts, self.waits.answer_ms, self.now_ms);
+                }
+                Ok(answer)
+            }
             None => Err(Fault::wait()),
         }
     }

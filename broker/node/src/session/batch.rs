@@ -179,6 +179,11 @@ impl ClientSession {
 
     /// Queues the confirms of the submitted batch, one range of tags for each channel.
     fn confirm_batch(&mut self, generation_of: impl Fn(u16) -> u32) {
+        if self.batch.bytes > 0 && !self.batch.sessions.is_empty() {
+            let (bytes, in_flight) = (self.batch.bytes, self.confirms.bytes());
+            self.bulk
+                .submitted(&self.parts, bytes, in_flight, self.now_ms);
+        }
         let Some(mut sealed) = self.publisher.seal(&mut self.batch) else {
             return;
         };
@@ -241,6 +246,7 @@ impl ClientSession {
             .pop(durable, |group| self.publisher.committed(group))
         {
             self.waits.confirm_ms = self.now_ms;
+            self.bulk.committed(&self.parts, pending.bytes, self.now_ms);
             let channel = pending.channel;
             if generation_of(channel) != pending.generation {
                 continue;

@@ -27,6 +27,7 @@
 mod ask;
 mod audit;
 mod batch;
+mod bulk;
 mod channel;
 mod channels;
 mod connection;
@@ -85,6 +86,8 @@ pub use stored::Claim;
 /// Fan-out of one read at which the remaining input waits for the next poll: a few milliseconds of
 /// work. A read can hold 2,000 small messages, and a fanout exchange can have 10,000 queues.
 const FAN_OUT_MAX: usize = 16 * 1024;
+/// The same bound while bulk publishers are slowed for quiet clients.
+const LIMITED_FAN_OUT_MAX: usize = 1024;
 
 /// One client's connection to the node, in any protocol. See the [module](self) for its use.
 ///
@@ -118,6 +121,7 @@ pub struct ClientSession {
     /// Fan-out of the current read: the sum of the destination queues of its messages. Messages
     /// with a single destination are not counted.
     pub places: usize,
+    bulk: bulk::BulkMeter,
     /// The node's uptime at the current poll, in seconds.
     pub uptime_s: u32,
     /// Counter increments, added to the node's counters at the end of the poll.
@@ -225,6 +229,7 @@ impl ClientSession {
             pacing: Pacing::default(),
             fanout_bytes: 0,
             places: 0,
+            bulk: Default::default(),
             uptime_s: 0,
             counts: Counts::default(),
             deliveries: Vec::new(),
@@ -301,7 +306,7 @@ impl ClientSession {
     /// Whether this read has done so much work that its remaining input should wait for the next.
     #[inline]
     pub fn should_yield(&self) -> bool {
-        self.places >= FAN_OUT_MAX
+        self.places >= LIMITED_FAN_OUT_MAX && (self.places >= FAN_OUT_MAX || self.bulk.is_limited())
     }
 
     /// Whether this read has published a request or a reply, and sent a confirm.
@@ -322,10 +327,18 @@ impl ClientSession {
         self.confirms.is_full() || self.pacing.is_full(&self.confirms)
     }
 
-    /// Whether the client publishes faster than consumers receive. Clears the flag.
+    /// Whether the client publishes faster than consumers receive, or than quiet clients can bear.
+    /// Clears the flag.
     #[inline]
     pub fn take_congested(&mut self) -> bool {
-        std::mem::take(&mut self.congested) || self.pacing.is_paused(&self.publisher)
+        std::mem::take(&mut self.congested)
+            || self.pacing.is_paused(&self.publisher)
+            || self.bulk.is_paused(&self.parts)
+    }
+
+    /// The least time that the congestion lasts, after [`Self::take_congested`] has reported it.
+    pub fn congestion_pause(&self) -> std::time::Duration {
+        std::time::Duration::from_millis(self.bulk.recheck_ms())
     }
 
     /// Wakes the protocol's task for deliveries, events, commits and answers.

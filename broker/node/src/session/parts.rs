@@ -5,8 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use leveret_config::Protocols;
 use leveret_topology::OwnerId;
+use parking_lot::Mutex;
 
 use super::peers::Peers;
+use crate::bulk_limit::BulkLimit;
 use crate::resources::incoming::IncomingBodies;
 use crate::search::Finder;
 use crate::{Base, InFlightBudget, MetadataLog, Queues, ReplyRoutes, Rules};
@@ -22,6 +24,7 @@ pub struct Sessions {
     pub(crate) peers: Peers,
     pub(crate) reply_routes: Arc<ReplyRoutes>,
     pub(crate) in_flight_budget: InFlightBudget,
+    pub(crate) bulk_limit: Mutex<BulkLimit>,
     pub(crate) next_id: AtomicU64,
     pub(super) refusals: super::refusals::Refusals,
     pub(super) surveys: super::holds::Surveys,
@@ -51,6 +54,7 @@ impl Sessions {
             finder: Arc::new(Finder::new(base, queues)),
             peers: Peers::new(base),
             reply_routes: Arc::default(),
+            bulk_limit: Mutex::default(),
             refusals: Default::default(),
             surveys: Default::default(),
             in_flight_budget: InFlightBudget::new(

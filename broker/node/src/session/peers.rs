@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use leveret_cluster::version::V6;
 use leveret_queue::Message;
 use leveret_topology::OwnerId;
 
@@ -9,7 +10,7 @@ use crate::failure_detector::FailureDetector;
 use crate::groups::Groups;
 use crate::lease::Leases;
 use crate::pending_reply::{Answer, PendingReply};
-use crate::rpc::{PeerRpc, RequestKind};
+use crate::rpc::{PeerRpc, RequestKind, kind};
 use crate::{Base, InUse, Taken};
 
 /// What this node knows about the connection that owns an exclusive queue.
@@ -78,6 +79,25 @@ impl Peers {
         self.cluster
             .get()
             .is_some_and(|it| it.leases.has_lost_deliveries())
+    }
+
+    /// Asks the other nodes to report the waits of their quiet clients.
+    pub(super) fn subscribe_to_delays(&self) {
+        if let Some(cluster) = self.cluster.get() {
+            self.send_delay(&cluster.rpc.others(), 0);
+        }
+    }
+
+    /// Reports the wait of a quiet client to `nodes`.
+    pub(super) fn send_delay(&self, nodes: &[u64], delay_ms: u64) {
+        if let Some(cluster) = self.cluster.get()
+            && self.base.store().data_version() >= V6
+        {
+            for node in nodes {
+                let body = delay_ms.to_le_bytes().to_vec();
+                cluster.rpc.push(*node, kind::QUIET_DELAY, 0, body, None);
+            }
+        }
     }
 
     /// Whether this node is connected to a majority of its cluster, or is standalone.
