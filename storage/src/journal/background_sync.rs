@@ -57,11 +57,15 @@ impl BackgroundSync {
     pub(super) fn run(&self, writer: &Thread) {
         while let Some(file) = self.next_request() {
             let start = leveret_host::now();
-            let result = file.sync_data().map(|()| start.age());
-            self.state.lock().result = Some(result);
-            self.changed.notify_all();
+            self.finish(file.sync_data().map(|()| start.age()));
             writer.unpark();
         }
+    }
+
+    /// Hands the result of a sync to the writer.
+    pub(super) fn finish(&self, result: io::Result<Duration>) {
+        self.state.lock().result = Some(result);
+        self.changed.notify_all();
     }
 
     fn next_request(&self) -> Option<Arc<dyn DiskFile>> {

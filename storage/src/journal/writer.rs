@@ -14,6 +14,9 @@
 //!
 //! The first error poisons the journal.
 
+#[cfg(test)]
+mod tests;
+
 use std::io::{self, IoSlice};
 use std::path::Path;
 use std::sync::atomic::Ordering::{Relaxed, Release};

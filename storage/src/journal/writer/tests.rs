@@ -1,0 +1,70 @@
+//! Tests of background syncs. They play the sync thread, so a sync lasts until they end it.
+
+use super::*;
+use crate::Journal;
+use crate::disk::sim::SimDisk;
+use crate::journal::config::JournalConfig;
+
+/// Writes a record whose caller waits for the write, or with `sync` for the sync. Returns its end.
+fn write(journal: &Journal, bytes: u32, sync: bool) -> Location {
+    let payload = vec![7; bytes as usize].into();
+    journal
+        .append(RecordKind::Entry, 0, 1, 1, 0, payload, sync)
+        .unwrap();
+    journal.write_soon();
+    journal.writer.lock().step(&journal.shared, false, true);
+    journal.end()
+}
+
+/// A journal whose only record is being synced in the background.
+fn syncing_journal() -> Arc<Journal> {
+    let mut config = JournalConfig::new("j");
+    config.segment_size_bytes = 2 * EARLY_SYNC_BYTES;
+    let (disk, events) = (Arc::new(SimDisk::new()), Box::new(|_| {}));
+    let opened = Journal::open_manual(config, disk, events, Location::ZERO, &mut |_| Ok(()));
+    let journal = opened.unwrap().0;
+    journal.writer.lock().threaded = true;
+    write(&journal, EARLY_SYNC_BYTES, false);
+    assert!(journal.writer.lock().syncing.is_some());
+    journal
+}
+
+#[test]
+fn records_are_written_during_a_sync_and_need_the_next_one() {
+    let journal = syncing_journal();
+    let (before, first) = (journal.durable(), journal.end());
+    let second = write(&journal, 10, true);
+    assert_eq!((journal.written(), journal.durable()), (second, before));
+    assert!(
+        !journal.step(false),
+        "the writer sleeps until the sync ends"
+    );
+    journal.shared.background_sync.finish(Ok(Duration::ZERO));
+    assert!(
+        journal
+            .writer
+            .lock()
+            .collect_sync(&journal.shared, false)
+            .is_ok()
+    );
+    assert_eq!(journal.durable(), first);
+    assert_eq!(journal.writer.lock().durable_units_end(), first);
+    journal.step(false);
+    assert_eq!(journal.durable(), second);
+}
+
+#[test]
+fn failed_background_sync_is_not_hidden_by_a_later_sync() {
+    // The larger record starts a new segment.
+    for bytes in [10, EARLY_SYNC_BYTES] {
+        let journal = syncing_journal();
+        let before = journal.durable();
+        journal
+            .shared
+            .background_sync
+            .finish(Err(io::Error::other("broken")));
+        let end = write(&journal, bytes, true);
+        assert!(journal.wait_durable(end).is_err());
+        assert_eq!(journal.durable(), before);
+    }
+}
