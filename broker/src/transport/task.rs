@@ -18,6 +18,7 @@ use std::time::Duration;
 use leveret_config::Protocol;
 use leveret_net::worker;
 use leveret_node::Node;
+use leveret_node::scheduler::TrafficMeter;
 use leveret_node::session::{Flow, Lifecycle, ProtocolConnection, Reading};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
@@ -84,6 +85,7 @@ struct Task<S, C: ProtocolConnection + ?Sized> {
     has_yielded: bool,
     /// The wait of a connection that has used up its time slice.
     next_slice: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+    meter: TrafficMeter,
     stage: Stage,
     timer: Pin<Box<Sleep>>,
     /// While this timer runs, the publisher is throttled and the socket is not read.
@@ -143,6 +145,7 @@ where
         is_standalone: node.cluster().is_none(),
         has_yielded: false,
         next_slice: None,
+        meter: TrafficMeter::default(),
         stage: Stage::Open,
         timer: Box::pin(sleep(Duration::from_secs(1))),
         throttle: None,
@@ -165,6 +168,11 @@ impl<S, C: ProtocolConnection + ?Sized> Drop for Task<S, C> {
 
 impl<S: AsyncRead + AsyncWrite + Unpin, C: ProtocolConnection + ?Sized> Task<S, C> {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let scheduler = self.node.base().scheduler();
+        let polled_ms = self.connection.client().polled_ms();
+        if self.next_slice.is_none() && self.meter.must_queue(scheduler, polled_ms) {
+            self.next_slice = Some(Box::pin(Arc::clone(scheduler).next_slice()));
+        }
         if self.awaits_slice(cx) {
             return Poll::Pending;
         }
@@ -241,9 +249,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: ProtocolConnection + ?Sized> Task<S, 
         Poll::Pending
     }
 
-    /// Publishes the socket's totals for the listings.
-    fn set_traffic(&self) {
-        let client = self.connection.client();
+    /// Publishes the socket's totals for the scheduler and the listings.
+    fn set_traffic(&mut self) {
+        let (client, scheduler) = (self.connection.client(), self.node.base().scheduler());
+        self.meter
+            .update(scheduler, self.received.0, self.sent.0, client.polled_ms());
         if let Some(info) = client.info() {
             let flow = self.connection.flow();
             info.traffic

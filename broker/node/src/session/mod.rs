@@ -86,8 +86,8 @@ pub use stored::Claim;
 /// Fan-out of one read at which the remaining input waits for the next poll: a few milliseconds of
 /// work. A read can hold 2,000 small messages, and a fanout exchange can have 10,000 queues.
 const FAN_OUT_MAX: usize = 16 * 1024;
-/// The same bound while bulk publishers are slowed for quiet clients.
-const LIMITED_FAN_OUT_MAX: usize = 1024;
+/// The same bound while quiet clients are active on this node, or wait too long on any.
+const LIMITED_FAN_OUT_MAX: usize = 2048;
 
 /// One client's connection to the node, in any protocol. See the [module](self) for its use.
 ///
@@ -306,7 +306,10 @@ impl ClientSession {
     /// Whether this read has done so much work that its remaining input should wait for the next.
     #[inline]
     pub fn should_yield(&self) -> bool {
-        self.places >= LIMITED_FAN_OUT_MAX && (self.places >= FAN_OUT_MAX || self.bulk.is_limited())
+        self.places >= LIMITED_FAN_OUT_MAX
+            && (self.places >= FAN_OUT_MAX
+                || self.bulk.is_limited()
+                || self.base.scheduler().has_quiet_clients(self.now_ms))
     }
 
     /// Whether this read has published a request or a reply, and sent a confirm.
