@@ -183,6 +183,8 @@ impl Watch<'_> {
     /// Looks on until publishing has ended and all is drained, or `dead` says that a thread failed.
     fn run(&self, shared: &Shared, dead: impl Fn() -> bool) -> Watched {
         let mut measured = Snapshot::take(shared, self.broker, shared.start_ns);
+        // The load threads are already running, and their first messages belong to the run.
+        measured.counts = Counts::default();
         let mut warming = shared.measure_from_ns > shared.start_ns;
         let mut published = None;
         let mut series = Series::new(shared.start_ns, self.progress);
@@ -395,11 +397,9 @@ impl Watched {
 mod tests {
     use super::*;
 
-    #[test]
-    fn what_comes_again_does_not_make_up_for_what_is_missing() {
-        let broker = Broker::default();
-        let watch = Watch {
-            broker: &broker,
+    fn watch(broker: &Broker) -> Watch<'_> {
+        Watch {
+            broker,
             peak_is_new: false,
             goal: Goal::Received,
             publishes: true,
@@ -407,7 +407,28 @@ mod tests {
             prior: 0,
             drain_s: 30.0,
             progress: false,
+        }
+    }
+
+    #[test]
+    fn messages_count_even_if_the_watcher_starts_after_them() {
+        let shared = Shared::new(1, 0, 0, 0);
+        let counts = Counts {
+            sent: 100,
+            received: 40,
+            ..Counts::default()
         };
+        shared.thread(0).store(&counts, 1, 0, 0);
+        let watched = watch(&Broker::default()).run(&shared, || true);
+        let outcome = watched.outcome(counts, Latency::new(), Latency::new(), None);
+        assert_eq!(outcome.counts.sent, 100);
+        assert_eq!(outcome.consumed_percent, Some(40.0));
+    }
+
+    #[test]
+    fn what_comes_again_does_not_make_up_for_what_is_missing() {
+        let broker = Broker::default();
+        let watch = watch(&broker);
         let shared = Shared::new(1, 0, 0, 0);
         let later_ns = 1_000_000_000;
         let is_over = |received, repeated| {
