@@ -255,7 +255,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: ProtocolConnection + ?Sized> Task<S, 
         self.meter
             .update(scheduler, self.received.0, self.sent.0, client.polled_ms());
         if let Some(info) = client.info() {
-            let flow = self.connection.flow();
+            let flow = match self.connection.flow() {
+                Flow::Running if !client.congestion_pause().is_zero() => Flow::Flow,
+                flow => flow,
+            };
             info.traffic
                 .set(self.received, self.sent, flow, client.polled_ms());
         }

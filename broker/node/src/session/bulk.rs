@@ -45,7 +45,7 @@ impl BulkMeter {
         let is_large = bytes + in_flight >= BULK_BYTES;
         self.is_bulk = self.is_busy(now_ms) && is_large;
         self.level = (self.level + bytes as u64).min(4 * BUSY_BYTES);
-        self.turn = None;
+        (self.turn, self.recheck_ms) = (None, 0);
         if self.is_bulk {
             let place = node.bulk_limit.lock().charge(bytes, now_ms);
             self.turn = place.map(|place| (place, now_ms + PAUSE_MS_MAX));
@@ -93,11 +93,11 @@ impl BulkMeter {
             true => node.bulk_limit.lock().pause_ms(place, now_ms),
             false => 0,
         };
-        self.recheck_ms = RECHECK_MS_MAX.min(pause_ms / 2);
+        self.recheck_ms = RECHECK_MS_MAX.min(pause_ms.div_ceil(2));
         pause_ms > 0
     }
 
-    /// For how long the last result of [`BulkMeter::is_paused`] holds.
+    /// When to call [`BulkMeter::is_paused`] again, or 0 if it returned `false`.
     pub(super) fn recheck_ms(&self) -> u64 {
         self.recheck_ms
     }
