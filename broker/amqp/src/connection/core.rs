@@ -3,11 +3,10 @@
 use std::sync::Arc;
 
 use leveret_node::Node;
-use leveret_node::session::{ClientSession, Location};
+use leveret_node::session::{ClientSession, Location, WriteProgress};
 use leveret_protocol::{Method, encode};
 
 use super::frames::Frames;
-use super::output::Output;
 
 /// Replies that must not be sent until a journal record is durable. The connection processes no
 /// input in the meantime.
@@ -29,7 +28,7 @@ pub struct Core {
     /// Encoded frames waiting to be written to the socket.
     pub out: Vec<u8>,
     /// How much of `out` is written, and the large bodies that belong between its frames.
-    pub(crate) output: Output,
+    pub(crate) output: WriteProgress,
     /// Replies that wait for the journal.
     pub hold: Option<Hold>,
     /// The negotiated maximum frame size in bytes, including the frame overhead; 0 means unlimited.
@@ -47,7 +46,7 @@ impl Core {
             node,
             client,
             out: Vec::new(),
-            output: Output::default(),
+            output: WriteProgress::default(),
             hold: None,
             frame_max,
             published: false,

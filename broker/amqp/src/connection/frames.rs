@@ -1,10 +1,8 @@
 //! Encodes what the session sends: basic.deliver, get-ok, ack, nack and return.
 
-use leveret_node::session::{Content, Encoder, Outgoing, Recipient};
+use leveret_node::session::{Content, Encoder, Outgoing, Recipient, WriteProgress};
 use leveret_protocol::ReplyCode;
 use leveret_protocol::encode::{self, Deliver, GetOk, Return};
-
-use super::output::Output;
 
 /// Unwritten output bytes at which deliveries wait: enough for one write.
 const DELIVER_BYTES_MAX: usize = 128 << 10;
@@ -21,14 +19,14 @@ pub(crate) fn deliver_flag(consumer_tag: &[u8]) -> usize {
 /// The output of a connection, borrowed apart from its session.
 pub(crate) struct Frames<'a> {
     pub out: &'a mut Vec<u8>,
-    pub output: &'a mut Output,
+    pub output: &'a mut WriteProgress,
     pub frame_max: u32,
 }
 
 impl Encoder for Frames<'_> {
     #[inline]
     fn is_full(&self) -> bool {
-        self.output.bytes(self.out) >= DELIVER_BYTES_MAX
+        self.output.held_bytes(self.out) >= DELIVER_BYTES_MAX
     }
 
     // Each caller has one kind of recipient, so inlining removes the match.
@@ -37,11 +35,11 @@ impl Encoder for Frames<'_> {
         let (delivery_tag, redelivered) = (outgoing.delivery_tag, outgoing.redelivered);
         let (exchange, routing_key, properties, body) = outgoing.content;
         let content = (outgoing.message, properties, body);
-        let (output, channel) = (&mut *self.output, outgoing.channel);
+        let channel = outgoing.channel;
         match outgoing.recipient {
             Recipient::Consumer(consumer_tag) => {
                 if outgoing.is_leased {
-                    output.note_first_delivery(self.out, deliver_flag(consumer_tag));
+                    self.note_first_delivery(deliver_flag(consumer_tag));
                 }
                 let method = Deliver {
                     consumer_tag,
@@ -50,11 +48,11 @@ impl Encoder for Frames<'_> {
                     exchange,
                     routing_key,
                 };
-                output.put_content(self.out, channel, &method, content, self.frame_max);
+                self.put_content(channel, &method, content);
             }
             Recipient::Get(remaining) => {
                 if outgoing.is_leased {
-                    output.note_first_delivery(self.out, GET_OK_FLAG);
+                    self.note_first_delivery(GET_OK_FLAG);
                 }
                 let method = GetOk {
                     delivery_tag,
@@ -63,7 +61,7 @@ impl Encoder for Frames<'_> {
                     routing_key,
                     message_count: u32::try_from(remaining).unwrap_or(u32::MAX),
                 };
-                output.put_content(self.out, channel, &method, content, self.frame_max);
+                self.put_content(channel, &method, content);
             }
         }
     }

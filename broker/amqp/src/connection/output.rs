@@ -1,181 +1,48 @@
 //! The output of a connection: encoded frames, with large bodies shared instead of copied.
 //!
-//! The frames are in one buffer, `Core::out`. A large body is left out of it: [`Output`] keeps a
-//! reference to the message and the offset at which the body belongs, and a vectored write joins
-//! the two. A message for many slow consumers is therefore in memory once.
+//! The frames are in one buffer, `Core::out`, and a [`WriteProgress`] holds the large bodies. A
+//! message for many slow consumers is therefore in memory once.
 
-use std::collections::VecDeque;
 use std::io::IoSlice;
 
-use leveret_node::session::Message;
+use leveret_node::session::{Message, WriteProgress};
 use leveret_protocol::encode::{self, ContentMethod};
 use leveret_protocol::frame::FRAME_OVERHEAD;
 
+use super::frames::Frames;
 use super::{Connection, Core};
 
-/// Bodies of this size and larger are shared. A smaller one is cheaper to copy.
-const SHARED_BYTES_MIN: usize = 16 << 10;
-/// An output buffer with more capacity than this is freed when it is empty.
-const KEEP_BYTES: usize = 256 << 10;
-
-/// A body that is sent from its message.
-#[derive(Debug)]
-struct SharedBody {
-    message: Message,
-    /// The position in the frames at which the next unwritten byte of the body belongs.
-    position: u64,
-    /// The bytes of the body that are written.
-    written: usize,
-    /// The payload size of a full body frame.
-    part_max: usize,
-}
-
-/// The write progress of a connection's frames, and the shared bodies between them.
-///
-/// A *position* counts the bytes appended to the frame buffer since the connection opened. Shared
-/// bodies do not count.
-#[derive(Debug, Default)]
-pub(crate) struct Output {
-    /// The position of the buffer's first byte.
-    start: u64,
-    /// The bytes at the front of the buffer that are written.
-    written: usize,
-    bodies: VecDeque<SharedBody>,
-    /// The unwritten bytes of `bodies`.
-    shared_bytes: usize,
-    /// The positions of the redelivered flags that are not set, in ascending order.
-    first_deliveries: Vec<u64>,
-}
-
-impl Output {
-    /// The size of `frames` and the shared bodies.
+impl Frames<'_> {
+    /// Appends a message. `properties` replace those of the message.
     #[inline]
-    pub(super) fn bytes(&self, frames: &[u8]) -> usize {
-        frames.len() + self.shared_bytes
-    }
-
-    /// Appends a message to `frames`. `properties` replace those of the message.
-    #[inline]
-    pub(crate) fn put_content(
+    pub(super) fn put_content(
         &mut self,
-        frames: &mut Vec<u8>,
         channel: u16,
         method: &impl ContentMethod,
         (message, properties, body): (&Message, &[u8], &[u8]),
-        frame_max: u32,
     ) {
-        if body.len() < SHARED_BYTES_MIN {
-            return encode::put_content(frames, channel, method, properties, body, frame_max);
+        let (size, frame_max) = (body.len(), self.frame_max);
+        if size < WriteProgress::SHARED_BYTES_MIN {
+            return encode::put_content(self.out, channel, method, properties, body, frame_max);
         }
-        let at =
-            encode::put_content_frames(frames, channel, method, properties, body.len(), frame_max);
-        self.shared_bytes += body.len();
-        self.bodies.push_back(SharedBody {
-            message: message.clone(),
-            position: self.start + at as u64,
-            written: 0,
-            part_max: encode::body_part_max(frame_max),
-        });
+        let at = encode::put_content_frames(self.out, channel, method, properties, size, frame_max);
+        let part_max = encode::body_part_max(frame_max);
+        self.output
+            .share(message, 0..size, at, part_max, FRAME_OVERHEAD);
     }
 
     /// Notes that the next frame is a first delivery, with its redelivered flag at `flag_offset`.
     #[inline]
-    pub(crate) fn note_first_delivery(&mut self, frames: &[u8], flag_offset: usize) {
-        self.first_deliveries
-            .push(self.start + (frames.len() + flag_offset) as u64);
+    pub(super) fn note_first_delivery(&mut self, flag_offset: usize) {
+        self.output
+            .note_first_delivery(self.out.len() + flag_offset);
     }
+}
 
-    #[inline]
-    pub(super) fn has_first_deliveries(&self) -> bool {
-        !self.first_deliveries.is_empty()
-    }
-
-    /// Sets the redelivered flag of all first deliveries in `frames`.
-    pub(super) fn mark_redelivered(&mut self, frames: &mut [u8]) {
-        for position in self.first_deliveries.drain(..) {
-            if let Some(flag) = frames.get_mut((position - self.start) as usize) {
-                *flag |= 1;
-            }
-        }
-    }
-
-    /// The unwritten bytes, in order.
-    fn slices<'a>(&'a self, frames: &'a [u8], mut put: impl FnMut(&'a [u8]) -> bool) {
-        let mut from = self.written;
-        for shared in &self.bodies {
-            let mut at = (shared.position - self.start) as usize;
-            let mut rest = shared.message.body().get(shared.written..);
-            let mut size = shared.part_max - shared.written % shared.part_max;
-            while let Some(body) = rest.filter(|body| !body.is_empty()) {
-                let (part, later) = body.split_at(size.min(body.len()));
-                let before = frames.get(from..at).unwrap_or_default();
-                if !(before.is_empty() || put(before)) || !put(part) {
-                    return;
-                }
-                (from, at) = (at, at + FRAME_OVERHEAD);
-                (rest, size) = (Some(later), shared.part_max);
-            }
-        }
-        if let Some(rest) = frames.get(from..).filter(|rest| !rest.is_empty()) {
-            put(rest);
-        }
-    }
-
-    /// Records that `count` more bytes are written, and releases them.
-    fn advance(&mut self, frames: &mut Vec<u8>, mut count: usize) {
-        while count > 0
-            && let Some(shared) = self.bodies.front_mut()
-        {
-            let before = count.min((shared.position - self.start) as usize - self.written);
-            self.written += before;
-            let len = shared.message.body_len() as usize;
-            let part_end = len.min((shared.written / shared.part_max + 1) * shared.part_max);
-            let of_body = (count - before).min(part_end - shared.written);
-            shared.written += of_body;
-            self.shared_bytes -= of_body;
-            count -= before + of_body;
-            if shared.written == len {
-                self.bodies.pop_front();
-            } else if shared.written == part_end {
-                shared.position += FRAME_OVERHEAD as u64;
-            }
-        }
-        self.written = frames.len().min(self.written + count);
-        // Dropping the written prefix moves the remainder, so it waits until half is written.
-        if self.written == frames.len() || self.written > KEEP_BYTES.max(frames.len() / 2) {
-            frames.drain(..self.written);
-            self.start += std::mem::take(&mut self.written) as u64;
-            let dropped = self.first_deliveries.partition_point(|at| *at < self.start);
-            self.first_deliveries.drain(..dropped);
-        }
-        if frames.is_empty() && frames.capacity() > KEEP_BYTES {
-            *frames = Vec::new();
-            self.first_deliveries = Vec::new();
-        }
-    }
-
-    /// Drops everything that is not written.
-    fn discard(&mut self, frames: &mut Vec<u8>) {
-        *self = Output {
-            start: self.start + std::mem::take(frames).len() as u64,
-            ..Output::default()
-        };
-    }
-
-    /// Copies the shared bodies into `frames` and drops the written prefix.
-    pub(super) fn flatten(&mut self, frames: &mut Vec<u8>) {
-        // The caller may remove bytes, which voids all positions.
-        self.first_deliveries.clear();
-        if self.written == 0 && self.bodies.is_empty() {
-            return;
-        }
-        let mut flat = Vec::with_capacity(frames.len() + self.shared_bytes);
-        self.slices(frames, |slice| {
-            flat.extend_from_slice(slice);
-            true
-        });
-        self.discard(frames);
-        *frames = flat;
+/// Sets the redelivered flag with which `bytes` start.
+fn set_redelivered(bytes: &mut [u8]) {
+    if let Some(flag) = bytes.first_mut() {
+        *flag |= 1;
     }
 }
 
@@ -183,7 +50,7 @@ impl Core {
     /// The size of the output, with shared bodies. It may include a written prefix.
     #[inline]
     pub(crate) fn output_bytes(&self) -> usize {
-        self.output.bytes(&self.out)
+        self.output.held_bytes(&self.out)
     }
 }
 
@@ -195,7 +62,8 @@ impl Connection {
         let core = &mut self.core;
         let has_leased = core.output.has_first_deliveries();
         if core.client.take_lost_deliveries(has_leased) {
-            core.output.mark_redelivered(&mut core.out);
+            core.output
+                .mark_first_deliveries(&mut core.out, set_redelivered);
         }
     }
 
@@ -208,14 +76,7 @@ impl Connection {
     /// Fills `slices` with the next unwritten bytes, in order. Returns how many it filled.
     #[inline]
     pub fn output_slices<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
-        let mut filled = 0;
-        self.core.output.slices(&self.core.out, |bytes| {
-            let slot = slices.get_mut(filled);
-            let fits = slot.map(|slot| *slot = IoSlice::new(bytes)).is_some();
-            filled += usize::from(fits);
-            fits
-        });
-        filled
+        self.core.output.slices(&self.core.out, usize::MAX, slices)
     }
 
     /// Records that the socket took the first `count` bytes of [`Connection::output_slices`].
@@ -266,7 +127,12 @@ mod tests {
 
         let message = message(100);
         let (_, _, properties, body) = message.content();
-        let encode = |output: &mut Output, frames: &mut Vec<u8>, redelivered| {
+        let encode = |output: &mut WriteProgress, out: &mut Vec<u8>, redelivered| {
+            let mut frames = Frames {
+                out,
+                output,
+                frame_max: 0,
+            };
             let content = (&message, properties, body);
             let deliver = encode::Deliver {
                 consumer_tag: b"tag",
@@ -275,27 +141,23 @@ mod tests {
                 exchange: b"e",
                 routing_key: b"k",
             };
-            output.note_first_delivery(frames, deliver_flag(b"tag"));
-            output.put_content(frames, 1, &deliver, content, 0);
-            output.note_first_delivery(frames, GET_OK_FLAG);
-            output.put_content(
-                frames,
-                1,
-                &GetOk {
-                    redelivered,
-                    ..METHOD
-                },
-                content,
-                0,
-            );
+            frames.note_first_delivery(deliver_flag(b"tag"));
+            frames.put_content(1, &deliver, content);
+            let get_ok = GetOk {
+                redelivered,
+                ..METHOD
+            };
+            frames.note_first_delivery(GET_OK_FLAG);
+            frames.put_content(1, &get_ok, content);
         };
-        let (mut output, mut frames, mut expected) = (Output::default(), Vec::new(), Vec::new());
-        encode(&mut Output::default(), &mut expected, true);
+        let (mut output, mut frames, mut expected) =
+            (WriteProgress::default(), Vec::new(), Vec::new());
+        encode(&mut WriteProgress::default(), &mut expected, true);
         encode(&mut output, &mut frames, false);
         output.advance(&mut frames, expected.len());
         assert!(!output.has_first_deliveries());
         encode(&mut output, &mut frames, false);
-        output.mark_redelivered(&mut frames);
+        output.mark_first_deliveries(&mut frames, set_redelivered);
         assert_eq!(frames, expected);
     }
 
@@ -304,7 +166,7 @@ mod tests {
         let messages = [20_000, 5, 5 * 4088, 0, 70_000, 70_001].map(message);
         for frame_max in [0, 4096, 131_072] {
             for step in [7, 4088, 4096, 50_000, usize::MAX] {
-                let (mut output, mut frames) = (Output::default(), Vec::new());
+                let (mut output, mut frames) = (WriteProgress::default(), Vec::new());
                 let (mut expected, mut sent) = (Vec::new(), Vec::new());
                 let mut pending = messages.iter();
                 loop {
@@ -312,21 +174,26 @@ mod tests {
                         let (_, _, properties, body) = message.content();
                         encode::put_content(&mut expected, 1, &METHOD, properties, body, frame_max);
                         let content = (message, properties, body);
-                        output.put_content(&mut frames, 1, &METHOD, content, frame_max);
+                        let mut encoder = Frames {
+                            out: &mut frames,
+                            output: &mut output,
+                            frame_max,
+                        };
+                        encoder.put_content(1, &METHOD, content);
                         assert!(frames.len() < 2000, "a body was copied");
                     } else if frames.is_empty() {
                         break;
                     }
                     let before = sent.len();
-                    output.slices(&frames, |slice| {
-                        let room = step - (sent.len() - before);
-                        sent.extend_from_slice(&slice[..slice.len().min(room)]);
-                        slice.len() < room
-                    });
+                    let mut slices = [IoSlice::new(&[]); 64];
+                    let filled = output.slices(&frames, step, &mut slices);
+                    for slice in &slices[..filled] {
+                        sent.extend_from_slice(slice);
+                    }
                     output.advance(&mut frames, sent.len() - before);
                 }
                 assert!(sent == expected, "frame_max {frame_max}, step {step}");
-                assert_eq!((output.shared_bytes, output.bodies.len()), (0, 0));
+                assert_eq!(output.held_bytes(&frames), 0);
             }
         }
     }

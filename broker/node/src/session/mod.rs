@@ -49,6 +49,7 @@ mod replies;
 mod routes;
 mod spread;
 mod stored;
+mod write_progress;
 
 use std::borrow::BorrowMut;
 use std::sync::Arc;
@@ -82,6 +83,7 @@ pub use refusals::{RefusalRun, RefusedClient, RefusedStep};
 #[doc(hidden)]
 pub use routes::RouteCache;
 pub use stored::Claim;
+pub use write_progress::WriteProgress;
 
 /// Fan-out of one read at which the remaining input waits for the next poll: a few milliseconds of
 /// work. A read can hold 2,000 small messages, and a fanout exchange can have 10,000 queues.

@@ -1,40 +1,20 @@
 //! A protocol's unwritten bytes, with large bodies shared instead of copied.
 
-use std::collections::VecDeque;
 use std::io::IoSlice;
-use std::ops::Range;
 
-use super::{ClientSession, Message};
+use super::{ClientSession, Message, WriteProgress};
 
-/// Parts of bodies of this size and larger are shared. A smaller one is cheaper to copy.
-const SHARED_BYTES_MIN: usize = 16 << 10;
 /// Unwritten bytes at which deliveries wait: enough for one write.
 const DELIVER_BYTES_MAX: usize = 128 << 10;
 /// Unwritten bytes at which the broker stops reading from the socket.
 const BACKLOG_BYTES_MAX: usize = 4 << 20;
-/// A buffer with more capacity than this is freed when it is empty.
-const KEEP_BYTES: usize = 256 << 10;
-
-/// The unwritten part of a body, and its offset in the buffer.
-#[derive(Debug)]
-struct SharedBody {
-    at: usize,
-    message: Message,
-    range: Range<usize>,
-}
 
 /// The output of a [`ProtocolConnection`](super::ProtocolConnection). A message for many slow
 /// consumers is in memory once.
 #[derive(Debug, Default)]
 pub struct Output {
     buffer: Vec<u8>,
-    /// The bytes at the front of the buffer that are written.
-    written: usize,
-    bodies: VecDeque<SharedBody>,
-    /// The unwritten bytes of `bodies`.
-    shared_bytes: usize,
-    /// The offsets that `note_first_delivery` was given.
-    first_deliveries: Vec<usize>,
+    progress: WriteProgress,
 }
 
 impl Output {
@@ -47,17 +27,13 @@ impl Output {
     /// Appends `part`. A large slice of the body of `message` is not copied.
     #[inline]
     pub fn put_body(&mut self, message: &Message, part: &[u8]) {
-        if part.len() >= SHARED_BYTES_MIN
+        if part.len() >= WriteProgress::SHARED_BYTES_MIN
             && let body = message.body()
             && let Some(start) = part.as_ptr().addr().checked_sub(body.as_ptr().addr())
             && start + part.len() <= body.len()
         {
-            self.shared_bytes += part.len();
-            return self.bodies.push_back(SharedBody {
-                at: self.buffer.len(),
-                message: message.clone(),
-                range: start..start + part.len(),
-            });
+            let (range, at) = (start..start + part.len(), self.buffer.len());
+            return self.progress.share(message, range, at, part.len(), 0);
         }
         self.buffer.extend_from_slice(part);
     }
@@ -65,7 +41,7 @@ impl Output {
     /// The number of unwritten bytes.
     #[inline]
     pub fn len(&self) -> usize {
-        self.buffer.len() - self.written + self.shared_bytes
+        self.progress.unwritten_bytes(&self.buffer)
     }
 
     /// Whether everything is written.
@@ -89,7 +65,7 @@ impl Output {
     /// Notes the offset in the buffer at which a leased delivery says that it is a first one.
     #[inline]
     pub fn note_first_delivery(&mut self, at: usize) {
-        self.first_deliveries.push(at);
+        self.progress.note_first_delivery(at);
     }
 
     /// If the node has lost its hold on the deliveries, calls `mark` with the buffer from each
@@ -104,15 +80,13 @@ impl Output {
     /// Whether a noted offset is still unwritten.
     #[inline]
     pub fn has_first_deliveries(&self) -> bool {
-        !self.first_deliveries.is_empty()
+        self.progress.has_first_deliveries()
     }
 
     /// The marking of [`Output::mark_lost_deliveries`], for a protocol that holds further deliveries
     /// and so asks the session itself.
     pub fn mark_first_deliveries(&mut self, mark: impl Fn(&mut [u8])) {
-        for at in self.first_deliveries.drain(..) {
-            mark(self.buffer.get_mut(at..).unwrap_or_default());
-        }
+        self.progress.mark_first_deliveries(&mut self.buffer, mark);
     }
 
     /// Fills `slices` with the next unwritten bytes, and returns how many it filled.
@@ -121,58 +95,13 @@ impl Output {
     }
 
     /// Like [`Output::slices`], for at most `left` bytes.
-    pub fn slices_up_to<'a>(&'a self, mut left: usize, slices: &mut [IoSlice<'a>]) -> usize {
-        let mut from = self.written;
-        let last = self.bodies.back().map_or(from, |shared| shared.at);
-        let parts = self.bodies.iter().flat_map(|shared| {
-            let before = std::mem::replace(&mut from, shared.at)..shared.at;
-            let body = shared.message.body().get(shared.range.clone());
-            [self.buffer.get(before), body]
-        });
-        let parts = parts.chain([self.buffer.get(last..)]).flatten();
-        let parts = parts.map(|part| {
-            let part = part.get(..left).unwrap_or(part);
-            left -= part.len();
-            part
-        });
-        let mut filled = 0;
-        for (slot, part) in slices.iter_mut().zip(parts.filter(|it| !it.is_empty())) {
-            *slot = IoSlice::new(part);
-            filled += 1;
-        }
-        filled
+    pub fn slices_up_to<'a>(&'a self, left: usize, slices: &mut [IoSlice<'a>]) -> usize {
+        self.progress.slices(&self.buffer, left, slices)
     }
 
     /// Records that `count` more bytes are written, and releases them.
-    pub fn advance(&mut self, mut count: usize) {
-        while count > 0
-            && let Some(shared) = self.bodies.front_mut()
-        {
-            let before = count.min(shared.at - self.written);
-            let of_body = (count - before).min(shared.range.len());
-            self.written += before;
-            shared.range.start += of_body;
-            self.shared_bytes -= of_body;
-            count -= before + of_body;
-            if shared.range.is_empty() {
-                self.bodies.pop_front();
-            }
-        }
-        let written = self.buffer.len().min(self.written + count);
-        self.written = written;
-        self.first_deliveries.retain(|at| *at >= written);
-        // Dropping the written prefix moves the remainder, so it waits until half is written.
-        if written == self.buffer.len() || written > KEEP_BYTES.max(self.buffer.len() / 2) {
-            self.buffer.drain(..written);
-            self.written = 0;
-            let bodies = self.bodies.iter_mut().map(|shared| &mut shared.at);
-            for at in bodies.chain(&mut self.first_deliveries) {
-                *at -= written;
-            }
-        }
-        if self.buffer.capacity() > KEEP_BYTES {
-            self.free();
-        }
+    pub fn advance(&mut self, count: usize) {
+        self.progress.advance(&mut self.buffer, count);
     }
 
     /// Drops everything that is not written.

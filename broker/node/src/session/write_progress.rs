@@ -1,0 +1,200 @@
+//! Tracks the writing of an output buffer, and the large bodies that belong between its bytes.
+//!
+//! A large body is left out of the buffer. [`WriteProgress`] keeps a reference to the message and
+//! the offset at which the body belongs, and a vectored write joins the two.
+
+use std::collections::VecDeque;
+use std::io::IoSlice;
+use std::ops::Range;
+
+use super::Message;
+
+/// A buffer with more capacity than this is freed when it is empty.
+const KEEP_BYTES: usize = 256 << 10;
+
+/// Bytes of a body that are sent from their message, in one or more parts.
+#[derive(Debug)]
+struct SharedBody {
+    message: Message,
+    /// The unwritten bytes of the body.
+    range: Range<usize>,
+    /// The offset in the buffer at which the current part belongs.
+    at: usize,
+    /// The unwritten bytes of the current part.
+    part_left: usize,
+    /// The size of a full part.
+    part_max: usize,
+    /// The bytes of the buffer between two parts.
+    gap: usize,
+}
+
+/// An [`Output`](super::Output) without its buffer, for a protocol that owns the buffer itself.
+/// Every call must pass the same buffer, and the owner may only append to it.
+#[derive(Debug, Default)]
+pub struct WriteProgress {
+    /// The bytes at the front of the buffer that are written.
+    written: usize,
+    bodies: VecDeque<SharedBody>,
+    /// The unwritten bytes of `bodies`.
+    shared_bytes: usize,
+    /// The offsets that `note_first_delivery` was given.
+    first_deliveries: Vec<usize>,
+}
+
+impl WriteProgress {
+    /// Bodies of this size and larger are worth sharing. A smaller one is cheaper to copy.
+    pub const SHARED_BYTES_MIN: usize = 16 << 10;
+
+    /// Inserts `range` of the message's body in parts of `part_max` bytes, which must not be 0. The
+    /// first part belongs at the offset `at` of the buffer, and each further one `gap` bytes later.
+    pub fn share(
+        &mut self,
+        message: &Message,
+        range: Range<usize>,
+        at: usize,
+        part_max: usize,
+        gap: usize,
+    ) {
+        self.shared_bytes += range.len();
+        self.bodies.push_back(SharedBody {
+            message: message.clone(),
+            part_left: part_max.min(range.len()),
+            range,
+            at,
+            part_max,
+            gap,
+        });
+    }
+
+    /// The size of the buffer and the shared bodies. It may include a written prefix.
+    #[inline]
+    pub fn held_bytes(&self, buffer: &[u8]) -> usize {
+        buffer.len() + self.shared_bytes
+    }
+
+    #[inline]
+    pub(super) fn unwritten_bytes(&self, buffer: &[u8]) -> usize {
+        self.held_bytes(buffer) - self.written
+    }
+
+    /// Notes the offset in the buffer at which a leased delivery says that it is a first one.
+    #[inline]
+    pub fn note_first_delivery(&mut self, at: usize) {
+        self.first_deliveries.push(at);
+    }
+
+    /// Whether a noted offset is still unwritten.
+    #[inline]
+    pub fn has_first_deliveries(&self) -> bool {
+        !self.first_deliveries.is_empty()
+    }
+
+    /// Calls `mark` with the buffer from each noted offset that is still unwritten.
+    pub fn mark_first_deliveries(&mut self, buffer: &mut [u8], mark: impl Fn(&mut [u8])) {
+        for at in self.first_deliveries.drain(..) {
+            mark(buffer.get_mut(at..).unwrap_or_default());
+        }
+    }
+
+    /// Passes the unwritten bytes to `put` in order, until it returns false. No slice is empty.
+    fn visit<'a>(&'a self, buffer: &'a [u8], mut put: impl FnMut(&'a [u8]) -> bool) {
+        let mut from = self.written;
+        for shared in &self.bodies {
+            let (mut at, mut size) = (shared.at, shared.part_left);
+            let body = shared.message.body();
+            let mut rest = body.get(shared.range.clone()).unwrap_or_default();
+            while !rest.is_empty() {
+                let (part, later) = rest.split_at(size.min(rest.len()));
+                let before = buffer.get(from..at).unwrap_or_default();
+                if !(before.is_empty() || put(before)) || !put(part) {
+                    return;
+                }
+                (from, at) = (at, at + shared.gap);
+                (rest, size) = (later, shared.part_max);
+            }
+        }
+        if let Some(rest) = buffer.get(from..).filter(|rest| !rest.is_empty()) {
+            put(rest);
+        }
+    }
+
+    /// Fills `slices` with at most `left` of the next unwritten bytes. Returns how many it filled.
+    #[inline]
+    pub fn slices<'a>(
+        &'a self,
+        buffer: &'a [u8],
+        mut left: usize,
+        slices: &mut [IoSlice<'a>],
+    ) -> usize {
+        let mut filled = 0;
+        self.visit(buffer, |bytes| {
+            let Some(slot) = slices.get_mut(filled).filter(|_| left > 0) else {
+                return false;
+            };
+            *slot = IoSlice::new(bytes.get(..left).unwrap_or(bytes));
+            left -= slot.len();
+            filled += 1;
+            true
+        });
+        filled
+    }
+
+    /// Records that `count` more bytes are written, and releases them.
+    pub fn advance(&mut self, buffer: &mut Vec<u8>, mut count: usize) {
+        while count > 0
+            && let Some(shared) = self.bodies.front_mut()
+        {
+            let before = count.min(shared.at - self.written);
+            let of_body = (count - before).min(shared.part_left);
+            self.written += before;
+            shared.range.start += of_body;
+            shared.part_left -= of_body;
+            self.shared_bytes -= of_body;
+            count -= before + of_body;
+            if shared.range.is_empty() {
+                self.bodies.pop_front();
+            } else if shared.part_left == 0 {
+                shared.at += shared.gap;
+                shared.part_left = shared.part_max.min(shared.range.len());
+            }
+        }
+        let written = buffer.len().min(self.written + count);
+        self.written = written;
+        match written == buffer.len() {
+            true => self.first_deliveries.clear(),
+            false => self.first_deliveries.retain(|at| *at >= written),
+        }
+        // Dropping the written prefix moves the remainder, so it waits until half is written.
+        if written == buffer.len() || written > KEEP_BYTES.max(buffer.len() / 2) {
+            buffer.drain(..written);
+            self.written = 0;
+            let bodies = self.bodies.iter_mut().map(|shared| &mut shared.at);
+            for at in bodies.chain(&mut self.first_deliveries) {
+                *at -= written;
+            }
+        }
+        if buffer.capacity() > KEEP_BYTES && self.held_bytes(buffer) == 0 {
+            self.discard(buffer);
+        }
+    }
+
+    /// Drops everything that is not written, and frees the buffer.
+    pub fn discard(&mut self, buffer: &mut Vec<u8>) {
+        (*self, *buffer) = Default::default();
+    }
+
+    /// Copies the shared bodies into the buffer, drops its written prefix and forgets the noted
+    /// offsets. The owner may then remove bytes from the buffer.
+    pub fn flatten(&mut self, buffer: &mut Vec<u8>) {
+        self.first_deliveries.clear();
+        if self.written == 0 && self.bodies.is_empty() {
+            return;
+        }
+        let mut flat = Vec::with_capacity(self.unwritten_bytes(buffer));
+        self.visit(buffer, |bytes| {
+            flat.extend_from_slice(bytes);
+            true
+        });
+        (*self, *buffer) = (WriteProgress::default(), flat);
+    }
+}
