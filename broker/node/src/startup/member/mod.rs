@@ -12,6 +12,7 @@ use std::sync::Arc;
 use bootstrap::Joining;
 use catch_up::{ensure_defaults, restart_if_epoch_is_stale, wait_for_leaders};
 use files::ClusterFiles;
+use futures_util::future::BoxFuture;
 use leveret_cluster::identity::{Identity, Phase};
 use leveret_cluster::name::{NodeAddress, NodeName};
 use leveret_cluster::wire::hello::Cookie;
@@ -162,6 +163,17 @@ impl Member {
     /// # Errors
     /// Returns the reason why the node cannot take part in its cluster.
     pub async fn take_part(self) -> Result<(), String> {
+        self.start_boxed().await
+    }
+
+    /// An `async fn` is compiled in each crate that awaits it. Without this box, the caller's crate
+    /// would get a second copy of openraft.
+    #[inline(never)]
+    fn start_boxed(self) -> BoxFuture<'static, Result<(), String>> {
+        Box::pin(self.start())
+    }
+
+    async fn start(self) -> Result<(), String> {
         let Member {
             node,
             fresh,
