@@ -97,15 +97,31 @@ impl View {
         self,
         rows: Vec<T>,
         order: &[&str],
-        mut item: impl FnMut(&T) -> Value,
+        item: impl FnMut(&T) -> Value,
     ) -> Result<Selection<T>> {
+        let selected = self.select_indexes(&mut rows.iter().map(item), order)?;
+        let mut rows: Vec<Option<T>> = rows.into_iter().map(Some).collect();
+        let take = |at: usize| rows.get_mut(at)?.take();
+        Ok(Selection {
+            rows: selected.rows.into_iter().filter_map(take).collect(),
+            open: selected.open,
+            close: selected.close,
+            columns: selected.columns,
+        })
+    }
+
+    /// The part of [`View::select`] that is compiled once for all types of rows.
+    fn select_indexes(
+        self,
+        items: &mut dyn ExactSizeIterator<Item = Value>,
+        order: &[&str],
+    ) -> Result<Selection<usize>> {
         let mut columns: Vec<&str> = self.sort.as_deref().into_iter().collect();
         columns.extend(order.iter().filter(|c| self.sort.as_deref() != Some(**c)));
         let filter = self.page.as_ref().and_then(|page| page.name.as_ref());
-        let (total, width) = (rows.len(), columns.len());
+        let (total, width) = (items.len(), columns.len());
         let (mut keys, mut names) = (Vec::with_capacity(total * width), Vec::new());
-        for (at, row) in rows.iter().enumerate() {
-            let item = item(row);
+        for (at, item) in items.enumerate() {
             keys.extend(columns.iter().map(|column| Key::of(dotted(&item, column))));
             if filter.is_some() {
                 let fields = FILTERED.iter().filter_map(|f| dotted(&item, f)?.as_str());
@@ -140,10 +156,8 @@ impl View {
                 r#"],"page":{number},"page_count":{pages},"page_size":{size},"total_count":{total}}}"#
             );
         }
-        let mut rows: Vec<Option<T>> = rows.into_iter().map(Some).collect();
-        let rows = sorted.into_iter().filter_map(|at| rows.get_mut(at)?.take());
         Ok(Selection {
-            rows: rows.collect(),
+            rows: sorted,
             open,
             close,
             columns: self.columns,
