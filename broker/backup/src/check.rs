@@ -4,20 +4,20 @@ use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use clap::{Arg, ArgMatches, Command, value_parser};
+use leveret_ctl::options::flag;
 use leveret_ctl::protocol::exit;
 use leveret_node::damage::offline::{Verdict, check_dir};
 
 /// The subcommand `check` of the `leveret` command line.
 pub fn command() -> Command {
-    let flag = |name: &'static str| Arg::new(name).long(name).action(ArgAction::SetTrue);
     let dir = Arg::new("dir").value_name("DIR").required(true);
     Command::new("check")
         .about("Verifies the data directory of a stopped node, and says what damage affects")
         .after_help("Examples:\n  leveret check /var/lib/leveret\n  leveret check --repair /var/lib/leveret")
         .arg(dir.value_parser(value_parser!(PathBuf)).help("The data directory"))
-        .arg(flag("repair").help("Lists what must be given up for the node to start, asks, and gives it up"))
-        .arg(flag("yes").requires("repair").help("Repairs without asking"))
+        .arg(flag("repair", "Lists what must be given up for the node to start, asks, and gives it up"))
+        .arg(flag("yes", "Repairs without asking").requires("repair"))
 }
 
 fn ask() -> bool {

@@ -38,6 +38,7 @@ pub mod long_output;
 pub mod message_tools;
 pub mod messages;
 pub mod offline;
+pub mod options;
 pub mod progress;
 pub mod protocol;
 pub mod remote;

@@ -8,6 +8,7 @@ use std::process::ExitCode;
 
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use leveret_config::{Config, Loaded};
+use leveret_ctl::options::option;
 use leveret_net::tls::TlsState;
 use leveret_node::DefinitionsTrial;
 use leveret_node::data_dir::join_file;
@@ -30,7 +31,6 @@ const RABBITMQ_4_ADVICE: &str = "set `leveret.compatibility = rabbitmq-4` before
 
 /// The definition of `leveret config`.
 pub(crate) fn command() -> Command {
-    let option = |name, value, help| Arg::new(name).long(name).value_name(value).help(help);
     let check = Command::new("check")
         .about("Prints the settings in effect, their origins and the ignored ones; fails if a node would refuse them")
         .after_help("Examples:\n  leveret config check --config /etc/leveret/rabbitmq.conf\n  leveret config check --rabbitmq-server")

@@ -8,23 +8,13 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use clap::{Arg, ArgMatches, Command, value_parser};
+use leveret_ctl::options::{flag, option};
 use leveret_ctl::progress::Progress;
 use leveret_ctl::protocol::{Failure, exit};
 use leveret_ctl::remote::Remote;
 
 use crate::protocol::{Done, Step};
-
-fn option(name: &'static str, value: &'static str, help: &'static str) -> Arg {
-    Arg::new(name).long(name).value_name(value).help(help)
-}
-
-fn flag(name: &'static str, help: &'static str) -> Arg {
-    Arg::new(name)
-        .long(name)
-        .action(ArgAction::SetTrue)
-        .help(help)
-}
 
 fn seconds(name: &'static str, default: &'static str, help: &'static str) -> Arg {
     let range = value_parser!(u64).range(1..=3600);

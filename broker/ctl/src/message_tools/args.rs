@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::{Arg, ArgAction, ArgGroup, ArgMatches, Command, value_parser};
 use serde_json::{Map, Value, json};
 
+use crate::options::{flag, option};
 use crate::remote::Remote;
 
 const EXAMPLES: &str = "Examples:
@@ -31,17 +32,6 @@ const TEXTS: [(&str, &str, &str); 5] = [
         "Why it last died: rejected, expired, maxlen or delivery_limit",
     ),
 ];
-
-fn option(name: &'static str, value: &'static str, help: &'static str) -> Arg {
-    Arg::new(name).long(name).value_name(value).help(help)
-}
-
-fn flag(name: &'static str, help: &'static str) -> Arg {
-    Arg::new(name)
-        .long(name)
-        .action(ArgAction::SetTrue)
-        .help(help)
-}
 
 fn count(name: &'static str, help: &'static str) -> Arg {
     option(name, "N", help).value_parser(value_parser!(u64).range(1..))

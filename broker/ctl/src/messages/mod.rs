@@ -16,6 +16,7 @@ use leveret_client::amqp::{Client, Closed, short};
 use leveret_protocol::{FieldTable, FieldValue, ShortStr};
 
 use crate::console::printable;
+use crate::options::flag;
 
 /// The environment variable with the broker's URL. Unlike a command line, it is hidden from other
 /// users.
@@ -105,11 +106,6 @@ fn text<'a>(matches: &'a ArgMatches, name: &str) -> Option<&'a str> {
 /// The value of an argument as an AMQP name, or the empty name if it is absent.
 fn name(matches: &ArgMatches, argument: &str) -> Result<ShortStr> {
     Ok(short(text(matches, argument).unwrap_or_default())?)
-}
-
-fn flag(name: &'static str, help: &'static str) -> Arg {
-    let argument = Arg::new(name).long(name);
-    argument.action(ArgAction::SetTrue).help(help)
 }
 
 /// A repeatable `--NAME KEY=VALUE` option, which [`table`] reads.
