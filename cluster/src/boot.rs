@@ -1,9 +1,9 @@
 //! The boot number, which identifies one run of a node's process and rises with each start.
 //!
-//! It is the start time in milliseconds since 1970, or the previous number plus one if the clock
-//! went back. The file `boot` in the node's cluster directory holds it as 8 little-endian bytes and
-//! their CRC-32C, and is replaced atomically before the number is used. Peers compare boot numbers
-//! to tell which of two runs has ended.
+//! It is the start time in milliseconds since 1970, or the previous number plus a random step if
+//! the clock went back. The file `boot` in the node's cluster directory holds it as 8 little-endian
+//! bytes and their CRC-32C, and is replaced atomically before the number is used. Peers compare
+//! boot numbers to tell which of two runs has ended.
 
 use std::io;
 use std::path::Path;
@@ -12,6 +12,11 @@ use leveret_storage::disk::{Disk, small};
 
 /// The largest boot number. It has 48 bits because it is part of a connection id.
 pub const BOOT_MAX: u64 = (1 << 48) - 1;
+
+/// The largest step while the clock is behind. With a fixed step, an older copy of the directory
+/// would repeat a number, and leaders would skip its commands and publishes as resent. A larger
+/// step would keep the numbers ahead of the clock for longer.
+const STEP_MAX: u64 = 1 << 16;
 
 const FILE: &str = "boot";
 const BYTES: usize = 12;
@@ -28,7 +33,11 @@ pub fn next(disk: &dyn Disk, dir: &Path, now_ms: u64) -> io::Result<u64> {
         }
         None => 0,
     };
-    let boot = now_ms.max(last + 1);
+    let boot = if now_ms > last {
+        now_ms
+    } else {
+        last.saturating_add(1 + leveret_host::random::fast() % STEP_MAX)
+    };
     if boot > BOOT_MAX {
         return Err(io::Error::other(
             "the boot number in the file `boot` is at its maximum",
@@ -61,11 +70,22 @@ mod tests {
     #[test]
     fn boot_number_rises_even_if_clock_goes_back() {
         let (disk, dir) = (SimDisk::new(), Path::new("d"));
-        let numbers = [1000, 900, 0, 5000].map(|now| next(&disk, dir, now).unwrap());
-        assert_eq!(numbers, [1000, 1001, 1002, 5000]);
+        let numbers = [1000, 900, 0, 500_000].map(|now| next(&disk, dir, now).unwrap());
+        assert!(numbers.is_sorted_by(|a, b| a < b));
+        assert_eq!((numbers[0], numbers[3]), (1000, 500_000));
         assert!(next(&disk, dir, BOOT_MAX + 1).is_err());
         disk.flip_bit(&dir.join(FILE), 9);
         assert!(next(&disk, dir, 6000).is_err());
+    }
+
+    #[test]
+    fn copies_of_a_directory_take_different_numbers_while_the_clock_is_behind() {
+        let numbers = [(); 8].map(|()| {
+            let (disk, dir) = (SimDisk::new(), Path::new("d"));
+            next(&disk, dir, 1000).unwrap();
+            next(&disk, dir, 900).unwrap()
+        });
+        assert_ne!(numbers, [numbers[0]; 8]);
     }
 
     #[test]

@@ -480,13 +480,30 @@ def test_intact_node_keeps_its_data_beside_a_majority_of_copies(make):
     assert waiting(intact) == [b"between"]
 
 
+def stop_with_boot_of_tomorrow(node):
+    node.stop()
+    tomorrow = struct.pack("<Q", int(time.time() + 86400) * 1000)
+    (node.data_dir / "cluster" / "boot").write_bytes(tomorrow + struct.pack("<I", crc32c(tomorrow)))
+
+
+def test_copy_does_not_repeat_a_boot_number_while_its_clock_is_behind(make):
+    cluster = make(3).start()
+    node = cluster.nodes[2]
+    stop_with_boot_of_tomorrow(node)
+    declare(node.start())
+    take_copy(node)
+    node.stop()
+    publish(node.start(), b"between")
+    put_back(node)
+    publish(node.start(), b"after")
+    assert waiting(cluster.nodes[0]) == [b"between", b"after"]
+
+
 def test_copy_starts_although_its_clock_is_behind_its_last_boot(make):
     cluster = make(3).start()
     node = cluster.nodes[2]
     take_copy(node)
-    node.stop()
-    tomorrow = struct.pack("<Q", int(time.time() + 86400) * 1000)
-    (node.data_dir / "cluster" / "boot").write_bytes(tomorrow + struct.pack("<I", crc32c(tomorrow)))
+    stop_with_boot_of_tomorrow(node)
     put_back(node.start())
     declare(node.start())
     publish(node, b"after")
