@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use leveret_cluster::GroupId;
@@ -84,6 +85,7 @@ impl Drop for Slice {
 pub struct TimedMutex<T> {
     group: GroupId,
     mutex: Mutex<T>,
+    holder_may_block: AtomicBool,
 }
 
 /// Holds a [`TimedMutex`].
@@ -100,7 +102,13 @@ impl<T> TimedMutex<T> {
         TimedMutex {
             group,
             mutex: Mutex::new(value),
+            holder_may_block: AtomicBool::new(false),
         }
+    }
+
+    /// Lets later holders wait for the disk. The simulation otherwise reports that as a fault.
+    pub fn allow_blocking(&self) {
+        self.holder_may_block.store(true, Ordering::Relaxed);
     }
 
     /// Locks for an operation without a name.
@@ -112,7 +120,7 @@ impl<T> TimedMutex<T> {
     /// Locks for the named operation.
     #[inline]
     pub fn lock_for(&self, operation: &'static str) -> TimedGuard<'_, T> {
-        let guard = self.mutex.lock();
+        let guard = self.lock_untimed();
         let slice = Slice::start(operation, self.group);
         TimedGuard { guard, slice }
     }
@@ -126,7 +134,11 @@ impl<T> TimedMutex<T> {
     }
 
     /// Locks without measuring, for a caller that maps the guard.
+    #[inline]
     pub fn lock_untimed(&self) -> MutexGuard<'_, T> {
+        while self.holder_may_block.load(Ordering::Relaxed) && self.mutex.is_locked() {
+            leveret_host::thread::sleep(Duration::from_millis(1));
+        }
         self.mutex.lock()
     }
 }

@@ -178,6 +178,12 @@ impl QueueGroup {
         MutexGuard::map(self.state.lock_untimed(), |state| &mut state.machine)
     }
 
+    /// Like [`QueueGroup::lock_machine`], for a stopping node that syncs files under the lock.
+    pub(crate) fn lock_machine_across_syncs(&self) -> MappedMutexGuard<'_, Machine> {
+        self.state.allow_blocking();
+        self.lock_machine()
+    }
+
     /// Journals an entry with new copies of `messages`, and points the group to it.
     pub(crate) fn store_copies(
         &self,

@@ -8,9 +8,10 @@ mod settings;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use leveret_cluster::GroupId;
+use leveret_host::sync::WaitMutex;
 use leveret_queue::{SessionId, Settings};
 use leveret_topology::{Command, NodeInfo, Outcome, Topology};
-use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use parking_lot::{MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use self::changes::RouteChanges;
 use self::log::Metadata;
@@ -46,7 +47,7 @@ fn session_id(node: &NodeInfo) -> SessionId {
 
 /// The topology behind its read-write lock.
 pub(crate) struct SharedTopology {
-    metadata: Mutex<Metadata>,
+    metadata: WaitMutex<Metadata>,
     topology: RwLock<Topology>,
     /// No other lock is taken while this one is held.
     route_changes: RwLock<RouteChanges>,
@@ -62,7 +63,7 @@ pub(crate) struct SharedTopology {
 impl SharedTopology {
     pub(crate) fn new(metadata: Metadata, topology: Topology) -> Self {
         SharedTopology {
-            metadata: Mutex::new(metadata),
+            metadata: WaitMutex::new(metadata),
             route_changes: RwLock::new(RouteChanges::new(&topology)),
             topology: RwLock::new(topology),
             version: AtomicU64::new(1),

@@ -58,7 +58,7 @@ impl Formation {
             .queues
             .groups()
             .iter()
-            .map(|g| g.lock_machine())
+            .map(|g| g.lock_machine_across_syncs())
             .collect();
         for machine in &machines {
             check_sizes(&self.base, machine).map_err(|error| error.describe(&topology))?;
