@@ -63,6 +63,7 @@ pub(crate) fn run(seed: u64, options: Options) -> ! {
             await_members(&world, "a node does not return").await;
             workload.verify(&world).await;
             operator.verify(&world).await;
+            world.check_damage_reports();
             trace::finish(None);
         });
         kernel::sleep(RUN_TIMEOUT_MS).await;

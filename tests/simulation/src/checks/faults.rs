@@ -4,6 +4,8 @@ use crate::world::{Disturbance, DisturbanceKind, NodeId, Stored, World};
 
 /// How long the effects of a fault outlast it: elections, reattaching consumers, returning shovels.
 const AFTERMATH_MS: u64 = 5000;
+/// The time in which all peers connect to a node that listens again.
+const RECONNECT_MS: u64 = 1500;
 
 pub(crate) struct Faults {
     pub(super) disturbances: Vec<Disturbance>,
@@ -47,7 +49,7 @@ impl Faults {
     pub(super) fn spares(&self, node: NodeId, from_ms: u64, until_ms: u64) -> bool {
         self.during(from_ms, until_ms).all(|it| {
             matches!(it.kind, DisturbanceKind::Planned | DisturbanceKind::Exit)
-                && it.node != Some(node)
+                && (it.node != Some(node) || it.until_ms.saturating_add(RECONNECT_MS) < from_ms)
         })
     }
 

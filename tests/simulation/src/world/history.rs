@@ -12,6 +12,14 @@ const LOSS_REPORTS: [&str; 3] = [
     "log: the nodes of a group were forgotten while they were down",
 ];
 
+/// The ways in which a node reports that its synced data is incomplete.
+const DAMAGE_REPORTS: [&str; 4] = [
+    "branch: a journal continues after damage",
+    "log: found damaged data",
+    "log: the store is damaged",
+    "log: the only replica of a group is an older copy or damaged",
+];
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Event {
     Started(NodeId),
@@ -73,6 +81,7 @@ impl World {
     pub(crate) fn record(&self, event: Event) {
         self.note(format_args!("{event:?}"));
         if let Event::DataLost(node) = event {
+            self.check_damage_reports();
             crate::checks::raft::forget(node);
         }
         self.0.history.borrow_mut().push(Recorded {
@@ -80,6 +89,17 @@ impl World {
             event,
             was_standalone: self.is_standalone(),
         });
+    }
+
+    /// Fails if a node has found damage that no fault caused. Its peers repair the effect of a
+    /// missing record or sync, so clients do not notice one.
+    pub(crate) fn check_damage_reports(&self) {
+        let is_loss = |it: &Recorded| matches!(it.event, Event::DataLost(_));
+        if !self.0.history.borrow().iter().any(is_loss)
+            && let Some(report) = DAMAGE_REPORTS.into_iter().find(|it| has_reached(it))
+        {
+            self.fail("a node finds damage on an intact disk", report);
+        }
     }
 
     /// Whether a message that was confirmed at `since_ms` may be gone, or an acked one back.
