@@ -14,6 +14,7 @@ use crate::host::Hardware;
 use crate::kernel::os::entropy;
 use crate::kernel::{self, Process};
 
+pub(crate) const JOURNAL_DIR: &str = "/data/journal";
 /// Only a fault leaves less free space than this.
 const FULL_BYTES: u64 = 64 << 20;
 const OUTLIER_MS: u64 = 40;
@@ -45,7 +46,12 @@ impl TimedDisk {
         })
     }
 
-    fn sync(&self, operation: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+    fn is_stalled(&self, is_journal: bool) -> bool {
+        let hardware = self.0.lock();
+        hardware.stalls > 0 || is_journal && hardware.journal_stalls > 0
+    }
+
+    fn sync(&self, is_journal: bool, operation: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let (longest, start) = (self.0.lock().sync_ms, kernel::now_ms());
         // An outlier lets the syncs of other files overtake this one.
         let outlier_ms = if entropy().is_multiple_of(50) {
@@ -55,7 +61,7 @@ impl TimedDisk {
         };
         kernel::block_on(async {
             kernel::sleep(outlier_ms + longest - entropy() % (longest.div_ceil(2) + 1)).await;
-            while self.0.lock().stalls > 0 {
+            while self.is_stalled(is_journal) {
                 self.0.lock().has_disk_failed |= kernel::now_ms() - start > FATAL_STALL_MS;
                 kernel::sleep(STALL_POLL_MS).await;
             }
@@ -63,9 +69,13 @@ impl TimedDisk {
         self.change(operation)
     }
 
-    fn wrap(&self, file: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
+    fn wrap(&self, path: &Path, file: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
         let disk = self.clone();
-        Arc::new(TimedFile { disk, file })
+        Arc::new(TimedFile {
+            disk,
+            file,
+            is_journal: path.starts_with(JOURNAL_DIR),
+        })
     }
 }
 
@@ -79,11 +89,11 @@ impl Disk for TimedDisk {
     }
 
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(self.wrap(self.change(|| self.disk().create(path))?))
+        Ok(self.wrap(path, self.change(|| self.disk().create(path))?))
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(self.wrap(self.disk().open(path)?))
+        Ok(self.wrap(path, self.disk().open(path)?))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -95,7 +105,7 @@ impl Disk for TimedDisk {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.sync(|| self.disk().sync_dir(dir))
+        self.sync(false, || self.disk().sync_dir(dir))
     }
 
     fn space(&self, dir: &Path) -> io::Result<Space> {
@@ -119,6 +129,7 @@ impl Disk for TimedDisk {
 
 struct TimedFile {
     disk: TimedDisk,
+    is_journal: bool,
     file: Arc<dyn DiskFile>,
 }
 
@@ -152,7 +163,7 @@ impl DiskFile for TimedFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.disk.sync(|| self.file.sync_data())
+        self.disk.sync(self.is_journal, || self.file.sync_data())
     }
 
     fn map(&self, len: u64) -> io::Result<Arc<dyn Mapping>> {

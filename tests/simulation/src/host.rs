@@ -33,6 +33,8 @@ pub(crate) struct Hardware {
     pub(crate) sync_ms: u64,
     /// Syncs do not end while this is above zero.
     pub(crate) stalls: u64,
+    /// Like `stalls`, but syncs outside the journal still end.
+    pub(crate) journal_stalls: u64,
     /// After this many further disk operations, the process halts and the sender is notified.
     pub(crate) halt: Option<(u64, oneshot::Sender<()>)>,
     /// One cached read in this many misses the page cache; 0 means none.

@@ -43,7 +43,7 @@ pub(crate) fn run(seed: u64, options: Options) -> ! {
         let operator = Operator::draw(&mut random.fork(), &mut plan);
         let workload = Workload::draw(&mut random.fork(), &mut plan);
         let faults = Faults::draw(&mut random.fork(), &plan, options.faults.as_deref());
-        trace::note(format_args!("{plan:?}"));
+        trace::note(format_args!("{plan:?}, {faults:?}"));
         let world = World::new(plan, random);
         world.clone().spawn(async move {
             for node in world.members() {

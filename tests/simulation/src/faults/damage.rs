@@ -12,10 +12,10 @@ use leveret_storage::record::HEADER_BYTES;
 use leveret_storage::{Location, Record, RecordKind};
 
 use super::Fault;
+use crate::disk::JOURNAL_DIR;
 use crate::operator::ctl;
 use crate::world::{DATA_DIR, Event, NodeId, Outage, Role};
 
-const JOURNAL_DIR: &str = "/data/journal";
 /// The files that a start does not repair. The last holds the data version.
 const IDENTITY_FILES: [&str; 5] = [
     "cluster/identity",

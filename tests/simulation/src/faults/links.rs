@@ -83,6 +83,12 @@ impl Fault {
         self.last().await;
         change(&links, |link| link.cuts -= 1);
         self.world.note(format_args!("fault: healed {links:?}"));
+        // A firewall that was down has forgotten its connections.
+        if self.random.one_in(3) {
+            self.world
+                .note("fault: reset the connections on those links");
+            network::with(|network| network.reset_links(&links));
+        }
     }
 
     pub(super) async fn slow_link(&mut self) {

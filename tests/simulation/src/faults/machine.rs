@@ -61,8 +61,8 @@ impl Fault {
         self.world.note(format_args!("fault: thawed {nodes:?}"));
     }
 
-    /// Adds `amount` to a figure of some machines while the fault lasts.
-    async fn raise(&mut self, amount: u64, figure: fn(&mut Hardware) -> &mut u64) {
+    /// Adds `amount` to a figure of some machines while the fault lasts. Returns those machines.
+    async fn raise(&mut self, amount: u64, figure: fn(&mut Hardware) -> &mut u64) -> Vec<NodeId> {
         let (nodes, name) = (self.some_nodes(), self.kind.name());
         self.world
             .note(format_args!("fault: {name} +{amount} on {nodes:?}"));
@@ -75,6 +75,7 @@ impl Fault {
         }
         self.world
             .note(format_args!("fault: {name} -{amount} on {nodes:?}"));
+        nodes
     }
 
     pub(super) async fn slow_disk(&mut self) {
@@ -83,7 +84,15 @@ impl Fault {
     }
 
     pub(super) async fn stall_disk(&mut self) {
-        self.raise(1, |hardware| &mut hardware.stalls).await;
+        let nodes = match self.random.one_in(2) {
+            true => self.raise(1, |it| &mut it.stalls).await,
+            false => self.raise(1, |it| &mut it.journal_stalls).await,
+        };
+        // A hung machine is often reset, and has much unsynced data by then.
+        if self.random.one_in(3) && !self.world.has_faults_ended() {
+            let _outages = Vec::from_iter(nodes.iter().map(|node| self.world.cut_power(*node)));
+            self.last().await;
+        }
     }
 
     /// Exceeds the memory budget, or also the alarm's watermark.

@@ -64,12 +64,15 @@ pub(crate) fn expected() -> Vec<String> {
 }
 
 /// The faults of one seed.
+#[derive(Debug)]
 pub(crate) struct Faults {
     kinds: Vec<Kind>,
     /// The longest pause between two faults.
     interval_ms: u64,
     /// The share of the faults that hit a node right after it has done something rare.
     follows_permille: u64,
+    /// The share of the faults that hit the same node as the one before.
+    repeats_permille: u64,
     /// A last fault that no later one interrupts. It outlasts the timeouts of the node's peers.
     long_kind: Option<Kind>,
 }
@@ -85,9 +88,10 @@ impl Faults {
         }
         random.shuffle(&mut kinds);
         kinds.truncate(random.choose([0, 0, 1, 1, 2, 2, 3, 3, 4, 4, 6, 6, 9, Kind::ALL.len()]));
-        // Kills alone leave the most guarantees to check.
-        if random.one_in(12) {
-            kinds = vec![Kind::Kill];
+        // Failovers alone leave the most guarantees to check.
+        if plan.nodes > 2 && random.one_in(4) {
+            kinds = vec![random.choose([Kind::Kill, Kind::Freeze, Kind::Partition])];
+            kinds.extend(random.one_in(3).then_some(Kind::SlowDisk));
         }
         kinds.retain(|kind| allowed.is_none_or(|allowed| allowed.contains(kind)));
         let interval_ms = random.skewed(400, 4000);
@@ -98,12 +102,13 @@ impl Faults {
             kinds,
             interval_ms,
             follows_permille: random.choose([0, 300, 800]),
+            repeats_permille: random.choose([0, 0, 800]),
         }
     }
 
     /// Injects faults for the plan's time, and returns when all are undone or repaired.
     pub(crate) async fn run(&self, world: &World) {
-        world.note(format_args!("faults: {:?}", self.kinds));
+        world.note("the faults begin");
         let (mut random, mut tasks) = (world.random(), Vec::new());
         let shared = Rc::new(Shared::default());
         let fault = |random: &mut Random, kind, node| Fault {
@@ -115,7 +120,7 @@ impl Faults {
             is_long: false,
             copy: None,
         };
-        let mut left_ms = world.plan().fault_ms;
+        let (mut left_ms, mut last_node) = (world.plan().fault_ms, None);
         while left_ms > 0 {
             // Bursts hit the recovery from the previous fault.
             let longest = random.choose([100, self.interval_ms, self.interval_ms]);
@@ -134,8 +139,12 @@ impl Faults {
             left_ms = left_ms.saturating_sub(world.now_ms() - start_ms);
             world.wait_until(u64::MAX, || !shared.is_paused.get()).await;
             let mut targets = targets(world);
-            targets.retain(|node| busy.is_none_or(|busy| busy == *node));
+            let chosen = last_node
+                .filter(|_| random.permille(self.repeats_permille))
+                .or(busy);
+            targets.retain(|node| chosen.is_none_or(|chosen| chosen == *node));
             if let (Some(&kind), Some(&node)) = (random.pick(&self.kinds), random.pick(&targets)) {
+                last_node = Some(node);
                 tasks.push(world.spawn(fault(&mut random, kind, node).run()));
             }
         }

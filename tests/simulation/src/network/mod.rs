@@ -187,6 +187,16 @@ impl Network {
         }
     }
 
+    /// Resets the connections that use one of `links`, and drops their segments in flight.
+    pub(crate) fn reset_links(&mut self, links: &[(usize, usize)]) {
+        for end in 0..self.ends.len() {
+            if self.ends[end].error.is_none() && links.contains(&self.route(end)) {
+                self.ends[end].abort(ErrorKind::ConnectionReset);
+                self.send(end, Segment::Reset);
+            }
+        }
+    }
+
     fn route(&self, end: usize) -> (usize, usize) {
         let machine = |end: usize| self.ends[end].process.machine;
         (machine(end), machine(end ^ 1))

@@ -69,6 +69,7 @@ pub(crate) struct Workload {
 impl Workload {
     pub(crate) fn draw(random: &mut Random, plan: &mut Plan) -> Rc<Workload> {
         let features = Features::draw(random, plan.version);
+        crate::trace::note(format_args!("{features:?}"));
         let (mut topology, topology_features) = draw::topology(random, &features);
         if plan.standalone {
             draw::make_upstreams_durable(&mut topology);
