@@ -57,7 +57,10 @@ impl Habits {
                 || (is_plain && !auto_ack && cx.uses(Feature::Transactions, 5)),
             cancels_on_failover: is_plain && cx.uses(Feature::ConsumerArguments, 8),
             prefetch: cx.skewed(1, 60) as u16,
-            hold_ms: cx.skewed(20, 3000),
+            hold_ms: match cx.uses(Feature::SlowConsumers, 4) {
+                true => 3000,
+                false => cx.skewed(20, 3000),
+            },
         }
     }
 }

@@ -203,6 +203,8 @@ impl Draw<'_> {
         };
         queue.consumers = if is_unattended {
             0
+        } else if self.uses(Feature::CompetingConsumers, 3) {
+            5
         } else {
             self.pick(&[1, 1, 2, 2, 3])
         };

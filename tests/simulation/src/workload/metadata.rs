@@ -17,6 +17,9 @@ use super::topology::{Address, VHOST};
 use crate::checks::Faults;
 use crate::world::{NodeId, Stored};
 
+/// The longest pause between operations that follow each other closely.
+const BURST_MS: u64 = 100;
+
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 struct State {
     exchange: bool,
@@ -112,7 +115,8 @@ impl Metadata {
                 ..Pair::default()
             });
             tasks.push(cx.world.spawn(self.clone().step(cx.clone(), pair)));
-            cx.world.sleep(cx.between(1, pause_ms)).await;
+            let longest_ms = if cx.one_in(2) { BURST_MS } else { pause_ms };
+            cx.world.sleep(cx.between(1, longest_ms)).await;
         }
         join_all(tasks).await;
         self.idle_connections.take();
@@ -150,7 +154,7 @@ impl Metadata {
     /// Runs one operation, sometimes through two nodes at once.
     async fn step(self: Rc<Self>, cx: Context, mut pair: Pair) {
         let mut connections = Vec::new();
-        for _ in 0..if cx.one_in(4) { 2 } else { 1 } {
+        for _ in 0..if cx.one_in(2) { 2 } else { 1 } {
             connections.extend(self.connection(&cx, cx.any_node()).await);
         }
         if !connections.is_empty() {
@@ -177,6 +181,8 @@ impl Metadata {
         method: &Method,
         pair: &Pair,
     ) -> Result<bool> {
+        // The later of two nodes may find the change applied, while a third node still lacks it.
+        cx.world.sleep(cx.skewed(1, BURST_MS)).await;
         let what = format!(
             "{} of {} on node {}",
             method.name(),
