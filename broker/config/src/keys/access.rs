@@ -139,6 +139,6 @@ pub(super) const KEYS: &[KeySpec] = &[
         "definitions.skip_if_unchanged",
         "false",
         Kind::Flag(|c, on| c.definitions.skip_if_unchanged = on),
-        "Do not import at a start what was imported at the last, so that what was changed since stays.",
+        "Skips the import at startup if the definitions are unchanged, so that later changes to their objects stay.",
     ),
 ];

@@ -30,7 +30,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         "cluster.cookie_file",
         "",
         Kind::Existing(|c, path| c.cluster.cookie_file = Some(path)),
-        "Leveret's own: a file with the secret that all nodes share. A cluster needs one. A node that has it and no list of nodes listens for other nodes too, as it may be a member that lost its disk; its first start waits 4 s for their word.",
+        "Leveret's own: a file with the secret that all nodes share. A cluster needs one. A node that has it and no list of nodes listens for other nodes too, as it may be a member that lost its disk; its first start waits 4 s for them to contact it.",
     ),
     KeySpec::used(
         "cluster.second_cookie",
@@ -62,7 +62,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         "cluster.queue_groups",
         "8",
         Kind::Int(1, 32, "groups", |c, n| c.cluster.queue_groups = n as u8),
-        "Leveret's own: Raft groups that durable queues are spread over, and as many for the others. Each has one leader, which works on one core at a time. What the first founder by name has when the cluster is founded counts, for all nodes and for ever. A standalone node spreads new queues over 4 groups, or over more if this is set higher.",
+        "Leveret's own: Raft groups that durable queues are spread over, and as many for the others. Each has one leader, which works on one core at a time. The cluster permanently uses the value of the initial member whose name sorts first. A standalone node spreads new queues over 4 groups, or over more if this is set higher.",
     ),
     KeySpec::used(
         "cluster.zone",
@@ -96,7 +96,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         Kind::Bytes(1 << 16, 1 << 40, |c, n| {
             c.cluster.catch_up_bytes_per_second = n
         }),
-        "Leveret's own: how fast this node sends the messages that nodes lack which are new or were away for long, to all of them together.",
+        "Leveret's own: the total rate at which this node sends snapshots to new nodes and to nodes that are far behind.",
     ),
     KeySpec::used(
         "cluster.log_keep_bytes",
@@ -108,7 +108,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         "cluster.silence_ms",
         "900",
         Kind::Int(900, 5000, "milliseconds", |c, n| c.cluster.silence_ms = n),
-        "Leveret's own: how long another node is not heard before this one goes on without it: its queues get other leaders, and what its consumers hold is delivered again. Clients pause for about so long if a node hangs or is cut off; the end of a process is noticed at once. Raise it if the log often says `node was heard late`, or `node is silent` of one that was well. Set the same on all nodes; it can be changed on one after the other.",
+        "Leveret's own: the failure-detection timeout. After it, an unreachable node's queues get other leaders, and its unacknowledged messages are redelivered. Clients pause for about this long if a node hangs or is cut off; the end of a process is noticed at once. Raise it if the log often says `node was heard late`, or `node is silent` for a healthy node. Set the same on all nodes; it can be changed one node at a time.",
     ),
     KeySpec::used(
         "cluster.minority_grace_ms",
@@ -116,14 +116,14 @@ pub(super) const KEYS: &[KeySpec] = &[
         Kind::Int(2000, 8000, "milliseconds", |c, n| {
             c.cluster.minority_grace_ms = n
         }),
-        "Leveret's own: how long a node that hears no majority keeps its clients, blocked, before it sends them away. Health checks do not wait for it. It cannot be longer: after 10 s the others count the node as down, and its clients have to go in any case.",
+        "Leveret's own: how long a node in a minority keeps its clients blocked before it disconnects them. Health checks do not wait for it. It cannot be longer: after 10 s the others count the node as down, and its clients must reconnect in any case.",
     ),
     KeySpec::used(
         ALARM_SCOPE,
         "node",
         // `Config::has_cluster_wide_alarms` reads the value.
         Kind::Choice(&[("node", |_| {}), ("cluster", |_| {})]),
-        "Leveret's own: whom a memory or disk alarm affects. With `node`, the other nodes go on without the node that has it, as long as they are a majority. With `cluster`, it blocks the publishers of all nodes, as in RabbitMQ. Set the same on all nodes.",
+        "Leveret's own: whom a memory or disk alarm affects. With `node`, the other nodes continue without the node that has it, as long as they are a majority. With `cluster`, it blocks the publishers of all nodes, as in RabbitMQ. Set the same on all nodes.",
     ),
     KeySpec::used(
         "cluster_partition_handling",
@@ -142,7 +142,7 @@ pub(super) const KEYS: &[KeySpec] = &[
                 c.cluster.partition_handling = PartitionHandling::PauseMinority;
             }),
         ]),
-        "What a node does that hears no majority of its cluster: send its clients away after `cluster.minority_grace_ms`, or keep them, blocked (`ignore`). The last two mean `pause_minority`. (RabbitMQ's default: `ignore`.)",
+        "The behaviour of a node in a minority: disconnect its clients after `cluster.minority_grace_ms`, or keep them, blocked (`ignore`). The last two mean `pause_minority`. (RabbitMQ's default: `ignore`.)",
     ),
     KeySpec::used(
         "cluster_formation.peer_discovery_backend",
@@ -175,7 +175,7 @@ pub(super) const KEYS: &[KeySpec] = &[
             |c| c.cluster.nodes.clear(),
             Kind::Text(|c, node| c.cluster.nodes.push(node)),
         ),
-        "The nodes that found the cluster, this one among them, as `name@host` or `name@host:port` (the port between nodes, 25672 when not given). Without any the node is alone.",
+        "The initial members of the cluster, including this node, as `name@host` or `name@host:port` (the port between nodes, 25672 when not given). Without any, the node is standalone.",
     ),
     KeySpec::used(
         "cluster_formation.target_cluster_size_hint",

@@ -26,7 +26,7 @@ const LEADER_LOCATOR: Kind = Kind::Choice(&[
     }),
 ]);
 
-const LEADER_LOCATOR_MEANING: &str = "Of a cluster. `client-local`: a client's new queue goes to a group that its node leads then, so that messages need not go by way of another node. Other values spread queues over all groups. Without this key, only temporary non-durable queues and those named `reply_*` are client-local.";
+const LEADER_LOCATOR_MEANING: &str = "In a cluster. `client-local`: a client's new queue goes to a group that its node leads then, so that messages need not pass through another node. Other values spread queues over all groups. Without this key, only temporary non-durable queues and those named `reply_*` are client-local.";
 
 pub(super) const KEYS: &[KeySpec] = &[
     KeySpec::used(
@@ -133,7 +133,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         Kind::IntOrInfinity(1, u64::MAX, "milliseconds", |c, ms| {
             c.queues.consumer_timeout_ms = ms.map(|ms| ms.min(CONSUMER_TIMEOUT_MS_MAX));
         }),
-        "How long a delivery may stay unacknowledged before its channel is closed. A queue's own time, `x-consumer-timeout` or a policy's `consumer-timeout`, goes before it.",
+        "How long a delivery may stay unacknowledged before its channel is closed. A queue's own time, `x-consumer-timeout` or a policy's `consumer-timeout`, overrides it.",
     ),
     KeySpec::used(
         "default_queue_type",

@@ -40,7 +40,7 @@ pub(super) const KEYS: &[KeySpec] = &[
             ("json", |c| c.log.console_format = LogFormat::Json),
             ("rabbitmq", |c| c.log.console_format = LogFormat::RabbitMq),
         ]),
-        "How lines look on the console; `rabbitmq`, Leveret's own value, begins them as RabbitMQ does, for what collects logs.",
+        "How lines look on the console; `rabbitmq`, Leveret's own value, begins them as RabbitMQ does, for log collectors.",
     ),
     KeySpec::used(
         "log.dir",

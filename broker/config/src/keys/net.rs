@@ -198,7 +198,7 @@ pub(super) const TLS_KEYS: &[KeySpec] = &[
                 c.tls.login_from = CertLogin::SubjectAltName
             }),
         ]),
-        "What of a client certificate is the user name of an EXTERNAL login.",
+        "The part of a client certificate that is the user name of an EXTERNAL login.",
     ),
     KeySpec::used(
         "ssl_cert_login_san_type",

@@ -9,7 +9,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         "leveret.data_dir",
         "./leveret-data",
         Kind::Path(|c, path| c.node.data_dir = path),
-        "The folder of everything that is kept. `--data-dir` goes before it.",
+        "The data directory. `--data-dir` overrides it.",
     ),
     KeySpec::used(
         "leveret.node_name",
@@ -21,7 +21,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         "leveret.pid_file",
         "",
         Kind::Path(|c, path| c.node.pid_file = Some(path)),
-        "A file that holds the number of the node's process while it runs, for `rabbitmqctl wait`; none when not given. The variable `RABBITMQ_PID_FILE` goes before it.",
+        "The node's PID file, for `rabbitmqctl wait`; none when not given. The variable `RABBITMQ_PID_FILE` overrides it.",
     ),
     KeySpec::used(
         "cluster_name",
@@ -111,7 +111,7 @@ pub(super) const KEYS: &[KeySpec] = &[
             |c| c.net.proxy_trusted.clear(),
             Kind::Network(|c, network| c.net.proxy_trusted.push(network)),
         ),
-        "Networks whose PROXY headers are believed; others are disconnected. Without any, everyone is believed.",
+        "Networks that may send PROXY headers; others are disconnected. Without any, all networks are trusted.",
     ),
     KeySpec::used(
         "journal.segment_size_bytes",
@@ -125,7 +125,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         Kind::Int(1, 60_000, "milliseconds", |c, ms| {
             c.journal.sync_interval_ms = ms
         }),
-        "How old a write may get before it is synced when nobody waits for it. Confirms always wait for their sync.",
+        "The longest delay of an fsync that no client waits for. Confirms always wait for their sync.",
     ),
     KeySpec::used(
         "journal.checkpoint_interval_ms",
@@ -133,7 +133,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         Kind::Int(100, TIME_MS_MAX, "milliseconds", |c, ms| {
             c.journal.checkpoint_interval_ms = ms
         }),
-        "How often what changed is checkpointed; what is newer is replayed at the next start.",
+        "The interval between checkpoints; newer records are replayed at the next start.",
     ),
     KeySpec::used(
         "journal.scrub_interval_ms",
