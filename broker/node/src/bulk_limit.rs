@@ -9,29 +9,34 @@
 use std::collections::BTreeMap;
 
 /// The wait of a quiet client above which bulk publishers slow down.
-pub(crate) const DELAY_TARGET_MS: u64 = 5;
+pub(crate) const DELAY_TARGET_MS: u64 = 7;
+/// Below this share of the peak rate, little queues behind bulk work. The target then doubles.
+const LIGHT_SHARE: f64 = 1.0 / 3.0;
 /// The period over which the committed bytes are counted.
 const SAMPLE_MS: u64 = 100;
 /// The lowest limit, in bytes per millisecond.
 const RATE_MIN: f64 = 4000.0;
 /// The lowest limit, as a share of the peak rate.
 const FLOOR_SHARE: f64 = 1.0 / 8.0;
-/// If the limit stays below this share of the peak for [`FUTILE_MS`], the delays have another cause,
-/// such as a slow disk or link. The limit then ends and the target rises.
-const FUTILE_SHARE: f64 = 1.0 / 5.0;
+/// If the limit stays below twice its floor for this time, the delays have another cause, such as a
+/// slow disk or link. The limit then ends and the target rises.
 const FUTILE_MS: u64 = 3000;
 /// A raised target halves after this time.
 const RAISED_MS: u64 = 60_000;
-/// The time in which the limit doubles.
-const DOUBLING_MS: f64 = 1000.0;
+/// The time in which the limit doubles, below and above half of the peak rate.
+const DOUBLING_MS: [f64; 2] = [1000.0, 4000.0];
 /// The depth of the bucket, which makes up for late timers.
 const BURST_MS: f64 = 2.0;
 /// The longest pause between two reads, so that heartbeats and methods still get through.
 pub(crate) const PAUSE_MS_MAX: u64 = 500;
 /// The shortest interval between two reports to peers, and between two decreases.
 const REPORT_MS: u64 = 20;
-/// A load or a subscription has ended after this time. A subscription is renewed after half of it.
-const IDLE_MS: u64 = 2000;
+/// A load has ended after this time without a commit.
+const IDLE_MS: u64 = PAUSE_MS_MAX + 2 * SAMPLE_MS;
+/// A limit begins with the second delay within this time.
+const REPEATED_MS: u64 = 2000;
+/// How long a subscription lasts. It is renewed after half of that.
+const SUBSCRIPTION_MS: u64 = 2000;
 
 /// One period of bulk publishing. Rates are in bytes per millisecond.
 #[derive(Debug, Default)]
@@ -41,8 +46,9 @@ struct Load {
     rate: f64,
     peak: f64,
     limit: Option<f64>,
-    decreased_ms: u64,
-    /// When the limit fell below [`FUTILE_SHARE`], and the shortest delay reported since.
+    /// When the last delay above the target was counted.
+    delayed_ms: Option<u64>,
+    /// When the limit fell below twice its floor, and the shortest delay reported since.
     futile: Option<(u64, u64)>,
 }
 
@@ -71,8 +77,9 @@ impl BulkLimit {
             *load = Load::default();
             load.sample_began_ms = now_ms;
         }
-        let grown = load.limit.map(|it| it * (elapsed / DOUBLING_MS).exp2());
-        load.limit = grown.filter(|limit| *limit < 2.0 * load.peak);
+        let doubling_ms = |limit: f64| DOUBLING_MS[usize::from(limit > load.peak / 2.0)];
+        let grown = load.limit.map(|it| it * (elapsed / doubling_ms(it)).exp2());
+        load.limit = grown.filter(|limit| *limit < 1.25 * load.peak);
         self.paid = load.limit.map_or(self.charged, |limit| {
             (self.paid + limit * elapsed).min(self.charged + limit * BURST_MS)
         });
@@ -109,7 +116,7 @@ impl BulkLimit {
         }
         let renews = now_ms >= self.next_subscription_ms;
         if renews {
-            self.next_subscription_ms = now_ms + IDLE_MS / 2;
+            self.next_subscription_ms = now_ms + SUBSCRIPTION_MS / 2;
         }
         renews
     }
@@ -118,16 +125,22 @@ impl BulkLimit {
     pub(crate) fn delayed(&mut self, delay_ms: u64, now_ms: u64) {
         self.advance(now_ms);
         let halvings = now_ms.saturating_sub(self.raised_at_ms) / RAISED_MS;
-        let target_ms = DELAY_TARGET_MS.max(self.raised_target_ms >> halvings.min(63));
         let load = &mut self.load;
+        let current = load.limit.unwrap_or(f64::MAX);
+        let target_ms = DELAY_TARGET_MS << u8::from(current < load.peak * LIGHT_SHARE);
+        let target_ms = target_ms.max(self.raised_target_ms >> halvings.min(63));
         // A wait that began before the last decrease says nothing about the new limit.
-        let is_new = now_ms.saturating_sub(delay_ms.max(REPORT_MS)) >= load.decreased_ms;
+        let is_new = Some(now_ms.saturating_sub(delay_ms.max(REPORT_MS))) >= load.delayed_ms;
         if delay_ms <= target_ms || !is_new || load.peak <= RATE_MIN {
             return;
         }
-        let current = load.limit.unwrap_or(f64::MAX);
+        let previous_ms = load.delayed_ms.replace(now_ms);
+        if load.limit.is_none() && previous_ms.is_none_or(|at| now_ms > at + REPEATED_MS) {
+            return;
+        }
+        let floor = RATE_MIN.max(load.peak * FLOOR_SHARE);
         let (since_ms, least_ms) = load.futile.unwrap_or((now_ms, delay_ms));
-        let is_low = current < load.peak * FUTILE_SHARE;
+        let is_low = current < 2.0 * floor;
         load.futile = is_low.then_some((since_ms, least_ms.min(delay_ms)));
         if is_low && now_ms >= since_ms + FUTILE_MS {
             (self.raised_target_ms, self.raised_at_ms) = (least_ms.saturating_mul(2), now_ms);
@@ -136,15 +149,13 @@ impl BulkLimit {
         }
         leveret_host::reached("bulk publishers slow down for a quiet client");
         let factor = (target_ms as f64 / delay_ms as f64).clamp(0.5, 0.875);
-        let floor = RATE_MIN.max(load.peak * FLOOR_SHARE);
         load.limit = Some(floor.max(current.min(load.peak) * factor));
-        load.decreased_ms = now_ms;
     }
 
     /// Handles a peer's `QUIET_DELAY` frame.
     pub(crate) fn receive(&mut self, from: u64, delay_ms: u64, now_ms: u64) {
         match delay_ms {
-            0 => _ = self.subscribers.insert(from, now_ms + IDLE_MS),
+            0 => _ = self.subscribers.insert(from, now_ms + SUBSCRIPTION_MS),
             _ => self.delayed(delay_ms, now_ms),
         }
     }
@@ -189,6 +200,10 @@ mod tests {
     #[test]
     fn publishers_are_not_limited_without_delays() {
         assert_eq!(run(|_, _| DELAY_TARGET_MS), (100, 0));
+        assert_eq!(
+            run(|_, now_ms| if now_ms % 5000 == 0 { 50 } else { 1 }).0,
+            100
+        );
         assert!(run(|_, now_ms| if now_ms < 1000 { 50 } else { 1 }).0 >= 90);
     }
 
@@ -210,6 +225,6 @@ mod tests {
         limit.receive(3, u64::MAX, 0);
         assert_eq!(limit.take_recipients(1), [2]);
         assert!(limit.take_recipients(2).is_empty());
-        assert!(limit.take_recipients(IDLE_MS).is_empty());
+        assert!(limit.take_recipients(SUBSCRIPTION_MS).is_empty());
     }
 }

@@ -46,7 +46,8 @@ const BUFFER_KEPT_BYTES: usize = 1 << 20;
 const PAGER_INTERVAL: Duration = Duration::from_millis(100);
 /// The longest sleep of a writer's thread, so that an idle one calls [`BEFORE_SLEEP`] too.
 const SLEEP_MAX: Duration = Duration::from_secs(5);
-/// A sync of fewer bytes is too short to be worth the two wakeups of a background sync.
+/// A sync of fewer bytes is too short to be worth the two wakeups of a background sync. Small
+/// segments lower it in proportion.
 const BACKGROUND_BYTES_MIN: u32 = 128 << 10;
 /// The unsynced bytes at which a background sync starts although none is due. This shortens the
 /// next sync that a confirm or a new segment waits for.
