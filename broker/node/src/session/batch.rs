@@ -167,7 +167,7 @@ impl ClientSession {
             .note(&self.publisher, group, &submission, is_first, self.now_ms);
         match self.publisher.submit(group, submission, self.now_ms) {
             Ok(receipt) => {
-                self.congested |= receipt.congested;
+                self.crowded |= receipt.congested;
                 self.batch.record(receipt, bytes, marks);
                 if bytes > 0 {
                     self.batch.bytes += std::mem::take(&mut self.fanout_bytes);

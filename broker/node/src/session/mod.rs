@@ -116,7 +116,8 @@ pub struct ClientSession {
     /// The time of the current poll, in milliseconds since the Unix epoch.
     pub now_ms: u64,
     /// The connection published faster than consumers receive, and should be throttled.
-    pub congested: bool,
+    /// The name is released: the `Core` of AMQP 0-9-1 dereferences to this field.
+    pub crowded: bool,
     pacing: Pacing,
     /// What the targets of fanouts add to the bytes in flight at the next submit.
     fanout_bytes: usize,
@@ -227,7 +228,7 @@ impl ClientSession {
             routes: RouteCache::default(),
             asked: Asked::default(),
             now_ms,
-            congested: false,
+            crowded: false,
             pacing: Pacing::default(),
             fanout_bytes: 0,
             places: 0,
@@ -336,7 +337,7 @@ impl ClientSession {
     /// Clears the flag.
     #[inline]
     pub fn take_congested(&mut self) -> bool {
-        std::mem::take(&mut self.congested)
+        std::mem::take(&mut self.crowded)
             || self.pacing.is_paused(&self.publisher)
             || self.bulk.is_paused(&self.parts)
     }
