@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use leveret_protocol::ReplyCode;
 
+use super::bulk::Awaited;
 use super::{ClientSession, Fault, Sessions};
 use crate::InUse;
 use crate::pending_reply::{Answer, PendingReply, Question};
@@ -72,8 +73,12 @@ impl ClientSession {
             Some(Answer::Unavailable(text)) => Err(Fault::new(ReplyCode::InternalError, text)),
             Some(answer) => {
                 if matches!(question, Question::Counts | Question::Get) {
-                    self.bulk
-                        .waited(&self.parts, self.waits.answer_ms, self.now_ms);
+                    self.bulk.waited(
+                        &self.parts,
+                        Awaited::Answer,
+                        self.waits.answer_ms,
+                        self.now_ms,
+                    );
                 }
                 Ok(answer)
             }

@@ -12,6 +12,13 @@ const BUSY_BYTES: u64 = 256 << 10;
 /// The longest time until a paused connection checks the limit again.
 const RECHECK_MS_MAX: u64 = 20;
 
+/// What a quiet client has waited for.
+#[derive(Clone, Copy)]
+pub(super) enum Awaited {
+    Commit,
+    Answer,
+}
+
 /// Classifies one connection by its publishes to replicated groups.
 #[derive(Debug, Default)]
 pub(super) struct BulkMeter {
@@ -25,6 +32,8 @@ pub(super) struct BulkMeter {
     /// Under a limit: the connection's place in the line, and the latest end of its pause.
     turn: Option<(f64, u64)>,
     recheck_ms: u64,
+    /// The shortest wait of each kind, which a slow link or disk causes without any load.
+    shortest_ms: [Option<u64>; 2],
 }
 
 impl BulkMeter {
@@ -58,16 +67,19 @@ impl BulkMeter {
     #[inline]
     pub(super) fn committed(&mut self, node: &Sessions, bytes: usize, now_ms: u64) {
         if let Some(since_ms) = self.submitted_ms.take() {
-            self.waited(node, since_ms, now_ms);
+            self.waited(node, Awaited::Commit, since_ms, now_ms);
         } else if self.is_bulk && node.bulk_limit.lock().committed(bytes, now_ms) {
             node.peers.subscribe_to_delays();
         }
     }
 
     /// Records the end of a wait for a commit or for a leader's answer.
-    pub(super) fn waited(&mut self, node: &Sessions, since_ms: u64, now_ms: u64) {
+    pub(super) fn waited(&mut self, node: &Sessions, kind: Awaited, since_ms: u64, now_ms: u64) {
         let delay_ms = now_ms.saturating_sub(since_ms);
-        if delay_ms > DELAY_TARGET_MS && !self.is_busy(now_ms) {
+        let shortest_ms = self.shortest_ms[kind as usize].get_or_insert(delay_ms);
+        *shortest_ms = delay_ms.min(*shortest_ms);
+        let usual_ms = DELAY_TARGET_MS.max(*shortest_ms * 3 / 2);
+        if delay_ms > usual_ms && !self.is_busy(now_ms) {
             let mut limit = node.bulk_limit.lock();
             limit.delayed(delay_ms, now_ms);
             let recipients = limit.take_recipients(now_ms);
