@@ -2,6 +2,7 @@
 
 import contextlib
 import itertools
+import os
 import shutil
 import signal
 import struct
@@ -76,6 +77,7 @@ def waiting(node):
 
 def take_copy(node):
     node.signal(signal.SIGSTOP)
+    os.waitid(os.P_PID, node.process.pid, os.WSTOPPED | os.WNOWAIT)
     shutil.copytree(node.data_dir, f"{node.data_dir}.copy", ignore=shutil.ignore_patterns("*.sock"))
     node.signal(signal.SIGCONT)
 

@@ -24,9 +24,8 @@ mod replaced;
 pub(crate) mod roster;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, OnceLock};
-use std::time::Instant;
 
 use leveret_cluster::GroupId;
 use parking_lot::Mutex;
@@ -72,8 +71,6 @@ pub struct Membership {
     is_leaving: AtomicBool,
     /// The nodes, possibly including this one, that are known to have been forced standalone.
     forced_standalone: Mutex<BTreeSet<u64>>,
-    /// When a roster first found that a queue group had committed before the metadata group.
-    forking_since: OnceLock<Instant>,
 }
 
 impl Membership {
@@ -99,7 +96,6 @@ impl Membership {
             forgotten: Default::default(),
             is_leaving: Default::default(),
             forced_standalone: Default::default(),
-            forking_since: OnceLock::new(),
             base,
             metadata,
             groups,

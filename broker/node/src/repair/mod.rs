@@ -19,6 +19,7 @@ use std::sync::{Arc, OnceLock};
 
 use leveret_cluster::raft::codec::Malformed;
 use leveret_cluster::raft::node::NodeGroup;
+use leveret_cluster::raft::types::MemberId;
 use leveret_cluster::repair::{Hold, Salvage, Salvaged, Standing};
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use parking_lot::Mutex;
@@ -45,6 +46,8 @@ struct State {
     review_due: Notify,
     /// The peers that have announced a leadership which the sessions did not follow.
     ignored: Mutex<BTreeSet<u64>>,
+    /// The members of base groups that were held only because the metadata had yet to catch up.
+    resumed: Mutex<BTreeSet<(GroupId, MemberId)>>,
     /// Wakes the task that fetches log entries.
     wanted: Arc<Notify>,
 }
@@ -94,6 +97,7 @@ impl Repair {
             is_forced,
             review_due: Notify::new(),
             ignored: Mutex::default(),
+            resumed: Mutex::default(),
             wanted: Arc::default(),
         });
     }
@@ -117,9 +121,12 @@ impl Repair {
             if raft.group() == METADATA_GROUP {
                 self.begin_lineage(state, raft);
             }
+            let key = (raft.group(), raft.member());
             if !state.is_forced && self.needs_check(raft, &state.standing) {
-                let key = (raft.group(), raft.member());
                 state.standing.set_hold(key, Some(Hold::Votes));
+            } else if !state.is_forced && self.awaits_metadata(raft) {
+                state.resumed.lock().insert(key);
+                state.standing.set_hold(key, Some(Hold::Elections));
             }
             let wanted = Arc::clone(&state.wanted);
             raft.guard(&state.standing, move || wanted.notify_one());

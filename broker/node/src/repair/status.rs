@@ -88,7 +88,7 @@ impl Repair {
             let mut others = peers.nodes();
             others.retain(|peer| *peer != self.groups.id());
             self.review_lineage(state, &others, &mut refused).await;
-            self.check_voters(&mut voters, standing).await;
+            self.check_voters(&mut voters, state).await;
             self.review_groups(state, &others, &mut was_recovering)
                 .await;
             let interval_for = |peer: u64| match standing.has_heard(peer) {

@@ -10,10 +10,10 @@ use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{MemberId, node_of};
 use leveret_cluster::repair::message::Report;
 use leveret_cluster::repair::{Hold, Standing};
-use leveret_cluster::{GroupId, METADATA_GROUP, is_placed};
+use leveret_cluster::{GroupId, METADATA_GROUP, is_durable, is_placed};
 use leveret_topology::{NodeInfo, NodeState, PlacementChange, Topology};
 
-use crate::repair::Repair;
+use crate::repair::{Repair, State};
 
 type Nodes = BTreeSet<u64>;
 
@@ -154,11 +154,17 @@ impl Repair {
             false => is_resumed || has_run_before,
         }
     }
-}
 
-impl Repair {
+    /// Whether a member of a base group starts no election until the metadata have caught up. Older
+    /// copies then fork in the metadata group first, where a roster can prove it.
+    pub(super) fn awaits_metadata(&self, raft: &NodeGroup) -> bool {
+        let is_base = raft.group() != METADATA_GROUP && !is_placed(raft.group());
+        is_base && !self.groups.is_ready() && logged_voters(raft).len() > 1
+    }
+
     /// Judges each held member, once the metadata have caught up.
-    pub(super) async fn check_voters(&self, check: &mut VoterCheck, standing: &Standing) {
+    pub(super) async fn check_voters(&self, check: &mut VoterCheck, state: &State) {
+        let standing = &*state.standing;
         if !self.groups.is_ready() {
             return;
         }
@@ -172,6 +178,14 @@ impl Repair {
                     continue;
                 }
             };
+            if state.resumed.lock().contains(&key) {
+                // A transient group may have been recreated with fewer voters.
+                let facts = Facts::gather(self.groups.id(), &raft, &self.base.topology(), standing);
+                if !is_durable(group) || facts.logged.is_superset(&facts.voters) {
+                    standing.set_hold(key, None);
+                }
+                continue;
+            }
             let (verdict, revision) = {
                 let topology = self.base.topology();
                 let is_holder = topology.holders_of(group).contains(&self.groups.id());

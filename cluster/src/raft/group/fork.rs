@@ -82,6 +82,12 @@ impl ForkGuard {
 }
 
 impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
+    /// The node of the last leader that was refused because it lacks applied entries.
+    pub fn refused_leader(&self) -> Option<u64> {
+        let vote = *self.fork.refused.lock();
+        vote.map(|vote| node_of(vote.leader_id.voted_for))
+    }
+
     /// The number of requests that were refused because their leader lacks applied entries.
     pub fn forked_requests(&self) -> u64 {
         self.fork.refusals.load(Ordering::Relaxed)

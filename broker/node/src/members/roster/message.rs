@@ -41,10 +41,8 @@ pub(super) struct Receiver {
     pub(super) last: Option<LogId>,
     /// Its own boot number in the metadata that it has applied.
     pub(super) boot: u64,
-    /// Its applied members, possibly from before its restart, contradict the roster's.
+    /// The sender's applied members or log contradict what it has applied.
     pub(super) has_forked: bool,
-    /// It is starting, and a queue group that does not know the sender has committed.
-    pub(super) may_be_forking: bool,
     pub(super) is_only_voter: bool,
     /// It reaches a majority of the voters that it knows.
     pub(super) has_majority: bool,
@@ -108,8 +106,7 @@ impl Roster {
         }
         // A receiver that may have forked must not meet the new members, whose logs it could
         // replace. A later roster decides, when both sides have applied their logs.
-        let is_undecided = self.boot == u64::MAX || own.may_be_forking;
-        match own.last >= Some(self.membership) || own.has_majority && is_undecided {
+        match own.last >= Some(self.membership) || own.has_majority && self.boot == u64::MAX {
             true => Finding::Nothing,
             false => Finding::Behind,
         }
@@ -161,7 +158,6 @@ mod tests {
             last: Some(log_id(3, 15)),
             boot: 100,
             has_forked: false,
-            may_be_forking: false,
             is_only_voter: false,
             has_majority: true,
         };
@@ -181,8 +177,6 @@ mod tests {
         assert_eq!(roster.judge(Receiver { boot, ..lagging }), Finding::Forked);
         assert_eq!(roster.judge(Receiver { last, ..lagging }), Finding::Nothing);
         let mut restarted = lagging;
-        restarted.may_be_forking = true;
-        assert_eq!(roster.judge(restarted), Finding::Nothing);
         restarted.has_forked = true;
         assert_eq!(roster.judge(restarted), Finding::Forked);
         (roster.boot, roster.can_restore) = (u64::MAX, false);

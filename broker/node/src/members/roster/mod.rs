@@ -18,7 +18,6 @@ use leveret_cluster::peers::PeerState;
 use leveret_cluster::raft::types::{Membership as Members, node_of};
 use leveret_cluster::ticks::beat_within;
 use leveret_cluster::version::V6;
-use leveret_host::Age;
 
 use self::message::{Finding, Receiver};
 use super::admit::peers_of;
@@ -37,8 +36,6 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const SHORT_INTERVAL: Duration = Duration::from_millis(100);
 /// Timeout for one exchange.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long the metadata group of a starting node has to commit after a queue group.
-const FORK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Whether `node` is the only voter, at least in one half of a joint membership.
 fn votes_alone(membership: &Members, node: u64) -> bool {
@@ -74,23 +71,12 @@ impl Membership {
         Some(roster)
     }
 
-    /// Whether this node is starting, and a base group without `sender` has committed. If its
-    /// voters are older copies, the metadata group commits next, which proves the fork.
-    fn may_be_forking(&self, sender: u64) -> bool {
-        let mut rafts = self
-            .groups
-            .base_groups()
-            .iter()
-            .filter_map(|m| m.raft.get());
+    /// Whether `leader` contradicts metadata that this node has applied while it starts. Copies may
+    /// have elected a leader just before they met the cluster, and committed no boot yet.
+    fn is_contradicted_by(&self, leader: u64) -> bool {
+        let metadata = self.groups.metadata_raft();
         !self.groups.is_ready()
-            && rafts.any(|raft| {
-                raft.figures().applied_index > raft.covered().applied.map_or(0, |id| id.index)
-                    && raft
-                        .membership()
-                        .nodes()
-                        .all(|(id, ())| node_of(*id) != sender)
-            })
-            && self.forking_since.get_or_init(leveret_host::now).age() < FORK_TIMEOUT
+            && metadata.is_some_and(|raft| raft.refused_leader() == Some(leader))
     }
 
     /// Acts on a roster of this node's cluster. Returns `None` if the node is starting or stopping.
@@ -109,8 +95,8 @@ impl Membership {
                 membership,
                 last: metadata.log().with_index(|log| log.last()),
                 boot,
-                has_forked: applied.has_forked_from(&roster.applied, own),
-                may_be_forking: self.may_be_forking(roster.cluster.node),
+                has_forked: applied.has_forked_from(&roster.applied, own)
+                    || self.is_contradicted_by(roster.cluster.node),
                 is_only_voter: voters.voter_ids().map(node_of).eq([own]),
                 has_majority: self.detector.missing_majority().is_none(),
             }),
@@ -171,6 +157,7 @@ impl Membership {
         for (at, peer) in members.iter().enumerate() {
             // A connected learner may know that this node is not the only voter any more.
             if is_alone
+                || self.is_contradicted_by(peer.node)
                 || self.repair.has_forked_from(peer.node)
                 || connections.state(peer.node).0 != PeerState::Up
             {
