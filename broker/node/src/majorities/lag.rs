@@ -62,9 +62,10 @@ impl Majorities {
                 let is_there = *member != raft.member() && up.contains(&node_of(*member));
                 is_there && !raft.is_near(*member)
             };
-            let membership = raft.membership();
-            let lagging = membership.voter_ids().filter(lacks);
-            now.extend(lagging.map(|member| (raft.group(), member)));
+            raft.with_membership(|membership| {
+                let voters = membership.get_joint_config().iter().flatten().copied();
+                now.extend(voters.filter(lacks).map(|member| (raft.group(), member)));
+            });
         }
         // Require two observations in a row: a new leader does not know its followers' progress
         // yet.
