@@ -17,6 +17,9 @@ use crate::random::Random;
 use crate::trace;
 use crate::world::{DisturbanceKind, NodeId, Plan, Role, World};
 
+/// The time for clients to reconnect between serial faults.
+const RECOVERY_MS: u64 = 500;
+
 macro_rules! kinds {
     ($($kind:ident $name:literal,)*) => {
         /// A kind of fault. `docs/internals/simulation.md` describes each.
@@ -73,6 +76,8 @@ pub(crate) struct Faults {
     follows_permille: u64,
     /// The share of the faults that hit the same node as the one before.
     repeats_permille: u64,
+    /// Each fault ends before the next pause, so that it meets clients that are at work.
+    is_serial: bool,
     /// A last fault that no later one interrupts. It outlasts the timeouts of the node's peers.
     long_kind: Option<Kind>,
 }
@@ -89,7 +94,8 @@ impl Faults {
         random.shuffle(&mut kinds);
         kinds.truncate(random.choose([0, 0, 1, 1, 2, 2, 3, 3, 4, 4, 6, 6, 9, Kind::ALL.len()]));
         // Failovers alone leave the most guarantees to check.
-        if plan.nodes > 2 && random.one_in(4) {
+        let has_only_failovers = plan.nodes > 2 && random.one_in(4);
+        if has_only_failovers {
             kinds = vec![random.choose([Kind::Kill, Kind::Freeze, Kind::Partition])];
             kinds.extend(random.one_in(3).then_some(Kind::SlowDisk));
         }
@@ -103,6 +109,7 @@ impl Faults {
             interval_ms,
             follows_permille: random.choose([0, 300, 800]),
             repeats_permille: random.choose([0, 0, 800]),
+            is_serial: has_only_failovers && random.one_in(2),
         }
     }
 
@@ -145,7 +152,14 @@ impl Faults {
             targets.retain(|node| chosen.is_none_or(|chosen| chosen == *node));
             if let (Some(&kind), Some(&node)) = (random.pick(&self.kinds), random.pick(&targets)) {
                 last_node = Some(node);
-                tasks.push(world.spawn(fault(&mut random, kind, node).run()));
+                let task = world.spawn(fault(&mut random, kind, node).run());
+                if self.is_serial {
+                    task.await;
+                    world.sleep(RECOVERY_MS).await;
+                    left_ms = left_ms.saturating_sub((world.now_ms() - start_ms) / 3);
+                } else {
+                    tasks.push(task);
+                }
             }
         }
         if let Some(kind) = self.long_kind {
