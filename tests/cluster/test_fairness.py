@@ -7,12 +7,14 @@ import socket
 import ssl
 import struct
 import threading
+import time
 
 import methods
 import pytest
 from harness.certificates import openssl
 from harness.cluster import name_of, rows
 from harness.servers import free_port
+from harness.switches import timing_is_checked
 from wire import BODY, HEADER, METHOD, Broker, Wire, frame
 
 pytestmark = pytest.mark.leveret_only
@@ -88,6 +90,22 @@ def test_acks_do_not_queue_behind_a_bulk_publisher(cluster):
         backlog = observer.declare("bulk", passive=True).message_count
     observer.delete("bulk")
     assert backlog < 2 * consumed
+
+
+def test_bulk_publishers_slow_down_for_a_quiet_client_of_another_node(cluster):
+    quiet, waits = channel_of(cluster.nodes[1]), []
+    quiet.declare("bulk", arguments={"x-max-length": 1000})
+    quiet.confirm()
+    with flood(cluster.nodes[0], 16):
+        for _ in range(400):
+            began = time.monotonic()
+            quiet.publish("", "bulk", b"quiet")
+            quiet.settled()
+            waits.append(time.monotonic() - began)
+            time.sleep(0.005)
+    quiet.delete("bulk")
+    if timing_is_checked():
+        assert sorted(waits[200:])[180] < 0.02
 
 
 def test_request_does_not_wait_for_tls_handshakes(launch, tmp_path):
