@@ -20,7 +20,7 @@ from harness.cluster import Cluster  # noqa: E402
 from harness.servers import Leveret  # noqa: E402
 
 WORKERS = "leveret"
-SERIAL = ("journal-writer", "journal-supply", "maintenance", "heartbeat")
+SERIAL = ("journal-writer", "journal-sync", "journal-supply", "maintenance", "heartbeat")
 COLUMNS = ("all workers", *(f"`{name}`" for name in SERIAL), "model: 8 cores", "model: 32 cores")
 # Nodes, bytes of a body, and messages.
 LOADS = ((1, 100, 2_000_000), (1, 4096, 200_000), (3, 100, 1_000_000), (3, 4096, 60_000))
