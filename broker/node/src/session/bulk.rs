@@ -11,6 +11,8 @@ const QUIET_BYTES_PER_MS: u64 = 256;
 const BUSY_BYTES: u64 = 256 << 10;
 /// The longest time until a paused connection checks the limit again.
 const RECHECK_MS_MAX: u64 = 20;
+/// A longer wait is always reported, because a client that connects under load knows no short one.
+const USUAL_MS_MAX: u64 = 100;
 
 /// What a quiet client has waited for.
 #[derive(Clone, Copy)]
@@ -78,7 +80,7 @@ impl BulkMeter {
         let delay_ms = now_ms.saturating_sub(since_ms);
         let shortest_ms = self.shortest_ms[kind as usize].get_or_insert(delay_ms);
         *shortest_ms = delay_ms.min(*shortest_ms);
-        let usual_ms = DELAY_TARGET_MS.max(*shortest_ms * 3 / 2);
+        let usual_ms = (*shortest_ms * 3 / 2).clamp(DELAY_TARGET_MS, USUAL_MS_MAX);
         if delay_ms > usual_ms && !self.is_busy(now_ms) {
             let mut limit = node.bulk_limit.lock();
             limit.delayed(delay_ms, now_ms);
