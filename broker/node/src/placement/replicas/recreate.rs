@@ -10,6 +10,7 @@ use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{MemberId, generation_of, node_of};
 use leveret_cluster::{GroupId, RecoveredGroup, is_durable, is_placed};
 use leveret_host::Age;
+use leveret_topology::{NodeState, Topology};
 
 use crate::groups::Mirrored;
 use crate::groups::log_reports::LogReport;
@@ -130,6 +131,10 @@ impl Replicas {
     /// Initialises a recreated group. All named members do so with the same set, and Raft refuses
     /// if the member already has a log.
     async fn initialise(&self, at: usize, members: BTreeSet<MemberId>) {
+        let is_current = self.groups.is_ready();
+        if !may_initialise(&self.base.topology(), is_current, &members) {
+            return;
+        }
         let raft = self.groups.base_groups().get(at).and_then(|m| m.raft.get());
         if let Some(raft) = raft.filter(|raft| members.contains(&raft.member())) {
             let _ = raft.initialize(members).await;
@@ -189,5 +194,35 @@ impl Replicas {
     fn transient(&self) -> impl Iterator<Item = &Mirrored> {
         let groups = self.groups.all_groups();
         groups.filter(|mirrored| !is_durable(mirrored.group.id()))
+    }
+}
+
+/// Whether the initial `members` of a generation may start its log. An only member elects itself.
+/// If the cluster has grown since, its empty log is that of an older copy, and it would write other
+/// entries under the terms and indexes that its peers have. Only current metadata show that.
+fn may_initialise(topology: &Topology, is_current: bool, members: &BTreeSet<MemberId>) -> bool {
+    let is_initial = |node| members.iter().any(|member| node_of(*member) == node);
+    let mut nodes = topology.nodes();
+    let has_grown = nodes.any(|n| n.state == NodeState::Member && !is_initial(n.id));
+    members.len() > 1 || is_current && !has_grown
+}
+
+#[cfg(test)]
+mod tests {
+    use leveret_cluster::raft::types::member_of;
+
+    use super::*;
+    use crate::groups::node_up;
+
+    #[test]
+    fn only_member_does_not_start_its_generation_again_after_growth() {
+        let members = |count| BTreeSet::from_iter((1..=count).map(|node| member_of(1, node, 1)));
+        let mut topology = Topology::new();
+        topology.apply(1, &node_up(1, 1)).unwrap();
+        assert!(may_initialise(&topology, true, &members(1)));
+        assert!(!may_initialise(&topology, false, &members(1)));
+        topology.apply(2, &node_up(2, 1)).unwrap();
+        assert!(!may_initialise(&topology, true, &members(1)));
+        assert!(may_initialise(&topology, false, &members(2)));
     }
 }
