@@ -24,7 +24,9 @@ impl Admin {
         };
         let state = self.base.serving_state();
         let before = state.presence();
-        self.stop_serving()
+        // No drain: it would outlast a refusal, if an earlier join completes now.
+        state.set(Presence::Stopped);
+        self.await_disconnects()
             .and_then(|()| Ok(self.formation.begin_join(member)?))
             .inspect_err(|_| state.set(before))?;
         self.base.stop().request_restart(Presence::Here);

@@ -88,7 +88,7 @@ impl Admin {
         wait_until(|| state.is_listening() || stays_closed()).ok_or(AdminError::ListenersClosed)
     }
 
-    fn await_disconnects(&self) -> Result<(), AdminError> {
+    pub(super) fn await_disconnects(&self) -> Result<(), AdminError> {
         let clients = self.base.connections();
         wait_until(|| !self.base.serving_state().is_listening() && clients.is_empty())
             .ok_or_else(|| AdminError::ClientsConnected(clients.len()))

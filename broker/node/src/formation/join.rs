@@ -35,16 +35,8 @@ impl Formation {
         let target = parse(PORT_DEFAULT)?;
         let mut addresses = vec![parse(port.unwrap_or(PORT_DEFAULT))?, target.clone()];
         addresses.dedup();
-        if self.membership.get().is_some() {
-            return match self
-                .base
-                .topology()
-                .nodes()
-                .find(|n| n.name == target.name.as_str())
-            {
-                Some(_) => Ok(Prepared::AlreadyMember),
-                None => Err(JoinError::OtherCluster(target.name.clone())),
-            };
+        if let Some(prepared) = self.prepare_as_member(&target) {
+            return prepared;
         }
         if target.name.as_str() == self.base.name() {
             return Err(JoinError::JoinsItself);
@@ -62,10 +54,25 @@ impl Formation {
             addresses = vec![known];
         }
         let Target { address, members } = join_target::contact(&self.base, addresses)?;
+        // An earlier join may have completed during that wait.
+        if let Some(prepared) = self.prepare_as_member(&target) {
+            return prepared;
+        }
         if members.iter().any(|name| name.as_str() == self.base.name()) {
             return Err(JoinError::NameInUse(self.base.name().to_string()));
         }
         Ok(Prepared::Member(address))
+    }
+
+    /// The result of [`Self::prepare_join`] if this node is a member of a cluster.
+    fn prepare_as_member(&self, target: &NodeAddress) -> Option<Result<Prepared, JoinError>> {
+        self.membership.get()?;
+        let topology = self.base.topology();
+        let is_peer = topology.nodes().any(|n| n.name == target.name.as_str());
+        Some(match is_peer {
+            true => Ok(Prepared::AlreadyMember),
+            false => Err(JoinError::OtherCluster(target.name.clone())),
+        })
     }
 
     /// Records that this node is to join a member's cluster; the process must then restart. Call
