@@ -365,7 +365,8 @@ def restore_two_after_growth(make, count):
         wait_for_voters(node, 5)
     publish(pair[0], b"between")
     equal_mirrors(cluster.nodes)
-    restart_witnessed(pair[0], cluster.nodes[2:])
+    for node in pair:
+        restart_witnessed(node, cluster.nodes[2:])
     cluster.kill()
     for node in pair:
         put_back(node)
@@ -433,12 +434,20 @@ def test_restarted_member_makes_the_copies_of_its_old_peers_rejoin(make):
     check_both_rejoin(cluster, pair)
 
 
-def test_two_copies_start_together_with_the_grown_cluster(make):
-    cluster, pair, _ = restore_two_after_growth(make, 2)
+@pytest.mark.parametrize("lead_s", [0, 1.0, 1.15, 1.3, 1.45, 1.6])
+def test_two_copies_meet_the_grown_cluster_during_their_first_elections(make, monkeypatch, lead_s):
+    monkeypatch.setitem(SETTINGS, "cluster.queue_groups", "8")
+    monkeypatch.setitem(SETTINGS, "leveret.worker_threads", "8")
+    cluster, pair, _ = restore_two_after_growth(make, 3)
+    for node in pair:
+        node.start(wait=False)
+    time.sleep(lead_s)
     cluster.start()
-    await_log(pair[0], RECOVERED)
-    assert equal_mirrors(cluster.nodes) == 3
-    assert waiting(cluster.nodes[2]) == [b"before", b"between"]
+    for node in pair:
+        await_log(node, RECOVERED)
+        node.wait_serving()
+    assert equal_mirrors(cluster.nodes) == 17
+    assert waiting(pair[0]) == [b"before", b"between"]
 
 
 def test_majority_of_copies_catches_up_from_an_intact_node(make):
