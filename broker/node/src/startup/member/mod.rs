@@ -212,7 +212,9 @@ impl Member {
             // replicate it.
             new: identity.node == 1 && identity.phase == Phase::Planned,
         };
-        let is_creator = members.new && fresh && !recovered.has_raft(METADATA_GROUP);
+        // `fresh` says only that the store has no metadata of a standalone node.
+        let has_run = !fresh || recovered.has_raft(METADATA_GROUP);
+        let is_creator = members.new && !has_run;
         node.upgrade()
             .adopt_version(&peers, &seeds, identity.cluster, is_creator)
             .await?;
@@ -242,7 +244,7 @@ impl Member {
             &members,
         )
         .await?;
-        if !fresh && !is_forced && cluster.membership().is_only_voter() {
+        if has_run && !is_forced && cluster.membership().is_only_voter() {
             cluster.membership().listen_at_start().await;
         }
         cluster.directory().connect(&peers, &known);
@@ -260,7 +262,7 @@ impl Member {
                 .forget_others(&*files.disk, &files.dir)
                 .await?;
         }
-        if !fresh {
+        if has_run {
             cluster.repair().save_applied_boot().await;
         }
         cluster.set_ready();
