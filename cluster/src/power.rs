@@ -23,6 +23,8 @@ use std::sync::Arc;
 use leveret_storage::disk::{Disk, small};
 
 const FILE: &str = "power";
+/// The file that `small::prepare` writes for `FILE`.
+const PREPARED_FILE: &str = "power-new";
 /// Maximum length of a boot id. The kernel's has 36 bytes.
 pub const BOOT_ID_MAX: usize = 64;
 const HEAD: usize = 4;
@@ -64,7 +66,7 @@ impl Power {
         let boot_id = boot_id
             .get(..boot_id.len().min(BOOT_ID_MAX))
             .unwrap_or_default();
-        let kept = read(&*disk, dir)?;
+        let kept = read(&*disk, &dir.join(FILE))?;
         let lost = match &kept {
             Some(kept) => {
                 let same = !boot_id.is_empty() && kept.boot_id == boot_id;
@@ -141,17 +143,20 @@ impl Power {
     /// Records a clean shutdown. Call it once, after the process has synced its last write.
     ///
     /// # Errors
-    /// An I/O error. The next start then decides by the boot id.
+    /// An I/O error, or the prepared file is damaged. The next start then decides by the boot id.
     pub fn end_clean(&self) -> io::Result<()> {
+        // The prepared file is as old as the process. If damaged, it would prevent the next start.
+        read(&*self.disk, &self.path.with_file_name(PREPARED_FILE))?;
         small::put(&*self.disk, &self.path)
     }
 }
 
-fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Kept>> {
-    let Some(bytes) = small::read(disk, &dir.join(FILE), HEAD + BOOT_ID_MAX + CRC)? else {
+fn read(disk: &dyn Disk, path: &Path) -> io::Result<Option<Kept>> {
+    let Some(bytes) = small::read(disk, path, HEAD + BOOT_ID_MAX + CRC)? else {
         return Ok(None);
     };
-    let damaged = || io::Error::other("the file `power` is damaged");
+    let name = path.file_name().unwrap_or_default().display();
+    let damaged = || io::Error::other(format!("the file `{name}` is damaged"));
     decode(&bytes).map(Some).ok_or_else(damaged)
 }
 
@@ -230,6 +235,15 @@ mod tests {
         disk.flip_bit(&Path::new("d").join(FILE), 9);
         let again = Power::open(Arc::new(disk), Path::new("d"), b"a", None);
         assert!(again.unwrap_err().to_string().contains("damaged"));
+    }
+
+    #[test]
+    fn damaged_shutdown_record_does_not_replace_the_intact_file() {
+        let disk = SimDisk::new();
+        let power = open(&disk, "a", None);
+        disk.flip_bit(&Path::new("d").join(PREPARED_FILE), 9);
+        assert!(power.end_clean().is_err());
+        assert!(!open(&disk, "a", Some(0)).lost());
     }
 
     #[test]
