@@ -93,6 +93,16 @@ fn remove(disk: &SimDisk, path: &Path) {
     let _ = disk.sync_dir(path.parent().unwrap_or(path));
 }
 
+/// Whether `check_damage` lists only findings that need an acknowledgement even with good replicas.
+fn has_only_notices(report: &str) -> bool {
+    const NOTICES: [&str; 2] = [
+        "any messages that only an older copy of this node had",
+        "report.json cannot be read",
+    ];
+    let mut findings = report.split("Node leveret@").skip(1).peekable();
+    findings.peek().is_some() && findings.all(|it| NOTICES.iter().any(|text| it.contains(text)))
+}
+
 impl Fault {
     pub(super) async fn damage(&mut self) {
         let world = self.world.clone();
@@ -269,7 +279,12 @@ impl Fault {
             if has_only_copy {
                 ctl(world, self.node, &["acknowledge_damage"]).await?;
             }
-            let report = ctl(world, self.node, &["check_damage"]).await?;
+            let mut report = ctl(world, self.node, &["check_damage"]).await;
+            if report.as_ref().is_err_and(|text| has_only_notices(text)) {
+                ctl(world, self.node, &["acknowledge_damage"]).await?;
+                report = ctl(world, self.node, &["check_damage"]).await;
+            }
+            let report = report?;
             // Until its next checkpoint, a start can still need the damaged record of an only copy.
             for &node in nodes.iter().filter(|_| has_only_copy) {
                 world.terminate(node).await;
