@@ -2,6 +2,7 @@
 
 use super::{Fault, Kind, targets};
 use crate::checks::raft;
+use crate::network;
 use crate::operator::ctl;
 use crate::world::{Event, NodeId, Role};
 
@@ -10,6 +11,8 @@ const REPAIR_TIMEOUT_MS: u64 = 90_000;
 const RETRY_MS: u64 = 500;
 /// Time in which each node learns how far its peers' disks have come. They report once a second.
 const MARK_MS: u64 = 2500;
+/// Time in which a connection attempt to a host without power is retransmitted.
+const RETRANSMIT_MS: u64 = 1100;
 
 impl Fault {
     /// Injects the fault, unless another loss of data awaits its repair.
@@ -84,6 +87,11 @@ impl Fault {
         self.world.hardware(self.node).disk = copy;
         self.world.record(Event::DataLost(self.node));
         self.last().await;
+        if members == 1 {
+            // The host is up before the node, so no member's roster waits for a lost SYN.
+            network::with(|network| network.power_on(self.node));
+            self.world.sleep(RETRANSMIT_MS).await;
+        }
         drop(outage);
         self.await_equal_replicas().await;
         raft::set_lone_copy(None);
