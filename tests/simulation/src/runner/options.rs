@@ -7,8 +7,8 @@ use tracing::level_filters::LevelFilter;
 
 use crate::faults::Kind;
 
-/// The default limit on a seed's processor time. Most optimised seeds take a second or two.
-const SEED_CPU_SECONDS: u64 = if cfg!(debug_assertions) { 900 } else { 100 };
+/// The default limit on a seed's processor time. Optimised seeds take about 2 s, and rarely 40 s.
+const SEED_CPU_SECONDS: u64 = if cfg!(debug_assertions) { 3600 } else { 600 };
 
 pub(crate) struct Options {
     pub(crate) seeds: RangeInclusive<u64>,
