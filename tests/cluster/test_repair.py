@@ -434,3 +434,23 @@ def test_cluster_of_one_is_repaired_although_the_damage_leaves_no_gap(start):
     cluster.start()
     assert_consumes(one, 50)
     await_loss(one, "in the damaged records")
+
+
+def test_only_copy_is_repaired_although_the_damage_hides_the_end_of_a_term(start):
+    cluster = start(count=1)
+    one = cluster.nodes[0]
+    publish(one, range(51))
+    with connect(one) as connection:
+        connection.channel().exchange_declare("later", durable=True)
+    cluster.kill()
+    cluster.start()
+    publish(one, range(51, 100))
+    cluster.kill()
+    path, end = find(one, 50)
+    begin = find(one, 49)[1] + len(body(49))
+    begin += -begin % 8
+    overwrite(path, begin + 16, bytes(end - begin))
+    check(one, "--repair", "--yes", code=0)
+    cluster.start()
+    assert_consumes(one, 100, lost={50})
+    await_loss(one, QUEUE)

@@ -259,6 +259,21 @@ impl PiecedLog {
         (is_missing && answers.iter().all(lacks_it)).then_some(id)
     }
 
+    /// Gives the wanted entry a predecessor, if damage hides where its term began. The lost entries
+    /// get the term before the gap. That is a guess, so call only if no other node has the group.
+    pub(super) fn link_across_terms(&mut self) -> bool {
+        let is_intact = |id: &LogId| !matches!(self.payload(*id), Payload::Missing);
+        let wanted = self.wanted().filter(|_| !self.lacks_checkpoint);
+        let Some(id) = wanted.filter(is_intact) else {
+            return false;
+        };
+        let mut earlier = self.pieces.range(..id).map(|(id, _)| *id);
+        let earlier = earlier.rfind(|earlier| earlier.index < id.index);
+        let term = earlier.max(self.head.applied).unwrap_or(id).leader_id.term;
+        self.pieces.entry(id).or_default().previous = Some(log_id(term, id.index - 1));
+        true
+    }
+
     /// The entries after `id` in ascending order. Call only for the wanted entry.
     pub(super) fn after(&self, id: LogId) -> Vec<LogId> {
         let ids = std::iter::successors(self.last(), |later| self.previous(*later));

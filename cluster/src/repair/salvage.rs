@@ -330,8 +330,8 @@ impl Salvage {
 
     /// Replaces the entry of a group that none of the `peers` has. Call with the answers for which
     /// [`Salvage::take`] returned `false`. `filler` makes the replacement from the later entries.
-    /// The only replica of a placed group is deleted if it has no checkpoint. Returns whether it
-    /// did either. Blocks.
+    /// The only replica of a placed group is deleted if it has no checkpoint. Returns whether the
+    /// repair has advanced. Blocks.
     pub fn replace_lost(
         &self,
         group: GroupId,
@@ -340,11 +340,14 @@ impl Salvage {
     ) -> bool {
         let (answers, is_everyone) = holders_answers(answers, peers);
         let mut logs = self.logs.write();
-        let log = logs.get_mut(&group).filter(|_| is_everyone);
+        let mut log = logs.get_mut(&group).filter(|_| is_everyone);
         let is_only_replica = is_placed(group) && answers.is_empty();
         if is_only_replica && log.as_ref().is_some_and(|log| log.lacks_checkpoint) {
             logs.remove(&group);
             self.deleted.lock().push(group);
+            return true;
+        }
+        if answers.is_empty() && log.as_mut().is_some_and(|log| log.link_across_terms()) {
             return true;
         }
         let Some((id, log)) = log.and_then(|log| Some((log.lost_entry(&answers)?, log))) else {

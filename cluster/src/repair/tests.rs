@@ -65,6 +65,23 @@ fn whole(last: LogId) -> Offered {
 }
 
 #[test]
+fn only_copy_is_completed_across_a_lost_change_of_term() {
+    let mut log = log();
+    for (term, index) in [(1, 2), (3, 5), (4, 6)] {
+        log.interrupt();
+        replay(&mut log, term, index, Some(PAYLOAD));
+    }
+    assert_eq!(log.lost_entry(&[]), None);
+    assert!(log.link_across_terms() && log.link_across_terms());
+    for lost in [log_id(1, 4), log_id(1, 3)] {
+        assert!(!log.link_across_terms());
+        assert_eq!(log.lost_entry(&[]), Some(lost));
+        log.replace(lost, PAYLOAD.into());
+    }
+    assert_eq!(log.chain().map(|ids| ids.len()), Ok(5));
+}
+
+#[test]
 fn damaged_payload_is_fetched_by_its_id() {
     let mut log = log();
     replay(&mut log, 1, 2, None);
