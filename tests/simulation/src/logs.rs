@@ -13,6 +13,8 @@ use crate::trace;
 
 /// Characters of a message that name it in the coverage report.
 const NAME_CHARS: usize = 80;
+/// The name under which the planner's cancellations are counted.
+pub(crate) const CANCELLED_MOVE: &str = "recovery: a move is cancelled";
 
 /// Prints the events up to `printed`. The level `trace` includes openraft's debug events.
 pub(crate) fn install(printed: LevelFilter) {
@@ -52,6 +54,9 @@ impl Subscriber for Logs {
             let name = clause.chars().filter(|c| !c.is_ascii_digit());
             let name: String = name.take(NAME_CHARS).collect();
             trace::reached(&format!("log: {}", name.trim_end()));
+            if line.fields.contains(" reason=Cancel") {
+                trace::reached(CANCELLED_MOVE);
+            }
         }
         if level <= self.printed {
             let (node, Line { message, fields }) = (Process::current().machine, line);

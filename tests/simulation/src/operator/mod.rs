@@ -19,6 +19,7 @@ use leveret_cluster::version::{self, NEWEST};
 
 use crate::random::Random;
 use crate::world::{DisturbanceKind, HTTP_IP, NodeId, Plan, Role, World};
+use crate::{logs, trace};
 use archive::Archive;
 pub(crate) use commands::{ctl, message_tool};
 use migration::Migration;
@@ -26,6 +27,8 @@ use migration::Migration;
 const NODES_MAX: usize = 7;
 /// The time within which a repeated step must succeed after the faults have ended.
 const STEP_TIMEOUT_MS: u64 = 120_000;
+/// That time after a cancelled move. If an alarm caused it, its node gets no replica for 300 s.
+const BACKOFF_TIMEOUT_MS: u64 = 330_000;
 const RETRY_MS: u64 = 300;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -245,8 +248,12 @@ impl Procedure {
             if world.has_faults_ended() {
                 healed_ms.get_or_insert(world.now_ms());
             }
+            let timeout_ms = match trace::has_reached(logs::CANCELLED_MOVE) {
+                true => BACKOFF_TIMEOUT_MS,
+                false => STEP_TIMEOUT_MS,
+            };
             // One attempt can take minutes, and `forget_cluster_node` may need a second one.
-            let is_last = healed_ms.is_some_and(|ms| world.now_ms() > ms + STEP_TIMEOUT_MS);
+            let is_last = healed_ms.is_some_and(|ms| world.now_ms() > ms + timeout_ms);
             match step().await {
                 Ok(output) => return output,
                 Err(error) if is_last => {
