@@ -20,6 +20,8 @@ pub(crate) struct ConnectionRecord {
     pub(crate) is_closed_in_order: bool,
     /// Its consumer gives up its messages at any change of leader, even if acks are in flight.
     pub(crate) cancels_on_failover: bool,
+    /// The broker has cancelled its consumer.
+    pub(crate) is_cancelled: bool,
     /// When and how the broker ended the connection or failed to reply.
     pub(crate) failure: Option<(u64, String)>,
     pub(crate) subscription: Option<Subscription>,

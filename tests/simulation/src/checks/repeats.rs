@@ -164,6 +164,8 @@ impl Checker<'_> {
             return Some("a delivery without the redelivered flag follows one with it");
         }
         let holder = &self.history.connections[first.connection];
+        // Leader balancing is no fault, but triggers `x-cancel-on-ha-failover`, which requeues.
+        let is_calm = |until_ms| !holder.is_cancelled && self.faults.is_calm(first.at_ms, until_ms);
         let is_open_at = |ms: u64| {
             holder
                 .ended_ms
@@ -172,7 +174,7 @@ impl Checker<'_> {
         // The second delivery may be the older one if its node was held up.
         let is_spared = |until_ms| {
             if holder.cancels_on_failover {
-                return self.faults.is_calm(first.at_ms, until_ms);
+                return is_calm(until_ms);
             }
             [holder.node, receiver]
                 .iter()
@@ -185,11 +187,7 @@ impl Checker<'_> {
         let is_read = holder.is_closed_in_order || is_open_at(second.at_ms);
         let is_final = match settled.committed_ms {
             Some(committed_ms) => self.faults.is_standalone || is_spared(committed_ms),
-            None => {
-                is_read
-                    && (is_spared(second.at_ms)
-                        || self.faults.is_calm(first.at_ms, settled.at_ms + DURABLE_MS))
-            }
+            None => is_read && (is_spared(second.at_ms) || is_calm(settled.at_ms + DURABLE_MS)),
         };
         let queue = &self.topology.queues[first.queue];
         match settled.verdict {

@@ -247,7 +247,10 @@ impl Consumer<'_> {
     fn accept(&mut self, at_ms: u64, incoming: Incoming) {
         let delivery = match Event::from(incoming) {
             Event::Delivery(delivery) => delivery,
-            Event::Method(Method::BasicCancel(_)) => return self.is_cancelled = true,
+            Event::Method(Method::BasicCancel(_)) => {
+                self.cx.history().connections[self.connection.id].is_cancelled = true;
+                return self.is_cancelled = true;
+            }
             other => panic!("a consumer received {other:?}"),
         };
         let (world, mut history) = (&self.cx.world, self.cx.history());
