@@ -400,7 +400,9 @@ impl Queue {
         // Doubt makes a deadline later, and the earlier leader may have had none.
         let (mut clock, now_ms) = (ctx.store.clock(), ctx.now_ms);
         clock.doubt_ms = 0;
-        hot.seq < self.restored_below
+        // A clean restart resets `restored_below`. `redelivered_below` still covers the messages
+        // that went through an earlier crash.
+        hot.seq < self.restored_below.max(self.redelivered_below)
             && match reason {
                 // A message that a consumer held throughout cannot have been rejected before.
                 DeadReason::Rejected | DeadReason::DeliveryLimit => hot.redelivered,

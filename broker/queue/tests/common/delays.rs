@@ -137,6 +137,25 @@ fn parked_messages_survive_restarts_and_relocation_and_wait_for_the_disk() {
     }
 }
 
+/// A stalled journal can lose both the routing of a message and the time that had passed.
+#[test]
+fn clean_restart_after_a_crash_still_flags_due_messages() {
+    for has_crashed in [false, true] {
+        let mut exchange = Exchange::new();
+        exchange.publish([1000], 16);
+        let node = &mut exchange.node;
+        if has_crashed {
+            node.crash(false, false);
+        }
+        node.take_checkpoint();
+        node.crash(true, true);
+        node.now += 1000;
+        let effects = node.call(|m, now, s, e| m.tick(now, 9, s, e)).1;
+        let flags = Vec::from_iter(effects.dead.iter().map(|dead| dead.again));
+        assert_eq!(flags, [has_crashed]);
+    }
+}
+
 #[test]
 fn evicted_fronts_of_other_lanes_are_not_read_again() {
     let mut exchange = Exchange::new();
