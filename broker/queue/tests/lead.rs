@@ -1153,6 +1153,26 @@ fn delivery_limit_counts_only_deliveries_that_were_lost_with_their_leader() {
 }
 
 #[test]
+fn requeue_that_is_resent_to_a_new_leader_counts_once() {
+    let mut group = Group::new(Settings {
+        delivery_limit: Some(1),
+        count_deliveries: true,
+        ..Settings::default()
+    });
+    group.publish(1..2);
+    let link = FakeLink::new(1 << 20);
+    group.consume(windowed(&link, 1, 1));
+    assert_eq!(seen(&link), [(1, false)]);
+
+    group.next_leader();
+    group.settle(None, (1, 1, 1), Settle::Requeue);
+    group.consume(windowed(&link, 1, 1));
+    group.go();
+    let counts = Vec::from_iter(link.take().iter().map(|d| d.delivery_count));
+    assert_eq!(counts, [Some(1)]);
+}
+
+#[test]
 fn delivery_count_means_what_it_did_while_an_older_release_may_lead() {
     let mut group = Group::new(Settings {
         delivery_limit: Some(5),

@@ -279,7 +279,14 @@ impl Machine {
                     queue.take_held_seqs(slot, SeqRange { number, ..*item }, ctx, taken);
                 }
                 if taken.len() - before < item.count as usize {
+                    let held = taken.len();
                     let result = queue.take_waiting(item.first, item.count, ctx, taken);
+                    if how == Settle::Requeue {
+                        // The delivery of a claimable message was already counted as lost.
+                        for hot in taken.iter_mut().skip(held).filter(|hot| hot.claimable) {
+                            queue.uncount_delivery(hot, ctx);
+                        }
+                    }
                     if let Err(error) = result {
                         ctx.effects.failure.get_or_insert(error);
                     }

@@ -33,8 +33,8 @@ impl Queue {
         }
     }
 
-    /// Takes back the logged count of a message whose consumer has reattached.
-    pub(super) fn uncount_delivery(&self, hot: &mut Hot, ctx: &Ctx<'_>) {
+    /// Takes back the logged count of a message whose consumer has reattached or resent its requeue.
+    pub fn uncount_delivery(&self, hot: &mut Hot, ctx: &Ctx<'_>) {
         if self.counts_ahead(ctx) && marked(hot.returns).is_none() {
             hot.returns = hot.returns.saturating_sub(1);
         }
