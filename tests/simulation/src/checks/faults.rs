@@ -14,6 +14,7 @@ pub(crate) struct Faults {
     pub(crate) may_have_wrong_time: bool,
     /// The run began with a standalone node.
     pub(super) is_standalone: bool,
+    pub(super) standalone_until_ms: u64,
 }
 
 impl Faults {
@@ -24,6 +25,7 @@ impl Faults {
             may_have_lost: Box::new(move |stored, since_ms| losses.may_have_lost(stored, since_ms)),
             may_have_wrong_time: world.may_have_wrong_time(),
             is_standalone: world.plan().standalone,
+            standalone_until_ms: world.standalone_until_ms(),
         }
     }
 

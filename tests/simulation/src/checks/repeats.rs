@@ -186,7 +186,9 @@ impl Checker<'_> {
         };
         let is_read = holder.is_closed_in_order || is_open_at(second.at_ms);
         let is_final = match settled.committed_ms {
-            Some(committed_ms) => self.faults.is_standalone || is_spared(committed_ms),
+            Some(committed_ms) => {
+                committed_ms < self.faults.standalone_until_ms || is_spared(committed_ms)
+            }
             None => is_read && (is_spared(second.at_ms) || is_calm(settled.at_ms + DURABLE_MS)),
         };
         let queue = &self.topology.queues[first.queue];

@@ -60,6 +60,7 @@ impl Run {
                 may_have_lost: Box::new(|_, _| false),
                 may_have_wrong_time: false,
                 is_standalone: false,
+                standalone_until_ms: 0,
             },
         }
     }
@@ -232,6 +233,18 @@ fn consumer_keeps_its_messages_and_acks_when_another_node_exits() {
         run.disturb(DisturbanceKind::Exit, 2);
         run.passes();
     }
+}
+
+#[test]
+fn committed_ack_is_final_under_any_fault_until_the_node_grows() {
+    let mut run = Run::new(&[], 1);
+    run.ack(0).settlement.as_mut().unwrap().committed_ms = Some(600);
+    run.ack(0).is_redelivered = true;
+    run.disturb(DisturbanceKind::Other, 1);
+    run.faults.standalone_until_ms = 700;
+    run.fails("settled message");
+    run.faults.standalone_until_ms = 100;
+    run.passes();
 }
 
 #[test]

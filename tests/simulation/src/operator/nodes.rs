@@ -59,6 +59,7 @@ impl Procedure {
         spares.truncate(if grows && by_list { 2 } else { 1 });
         let list = [world.members(), spares.clone()].concat();
         let _planned = self.planned(if grows { 1 } else { node });
+        world.begin_join();
         for &spare in &spares {
             if by_list {
                 world.set_node_list(spare, &list);

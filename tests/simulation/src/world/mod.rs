@@ -55,6 +55,7 @@ struct State {
     clients: Rc<Process>,
     machines: Vec<Machine>,
     is_standalone: Cell<bool>,
+    standalone_until_ms: Cell<u64>,
     fewest_members: Cell<usize>,
     /// The nodes that the operator may have taken out of groups.
     excluded: RefCell<BTreeSet<NodeId>>,
@@ -74,6 +75,7 @@ impl World {
             random: RefCell::new(random),
             clients: new_process(CLIENTS, &Arc::default()),
             is_standalone: Cell::new(plan.standalone),
+            standalone_until_ms: Cell::new(if plan.standalone { u64::MAX } else { 0 }),
             fewest_members: Cell::new(plan.nodes),
             excluded: RefCell::default(),
             members_lock: Arc::default(),
@@ -183,6 +185,17 @@ impl World {
 
     pub(crate) fn is_standalone(&self) -> bool {
         self.0.is_standalone.get()
+    }
+
+    /// When the standalone node began to grow into a cluster. It is 0 for a run that began as a
+    /// cluster.
+    pub(crate) fn standalone_until_ms(&self) -> u64 {
+        self.0.standalone_until_ms.get()
+    }
+
+    pub(crate) fn begin_join(&self) {
+        let until_ms = self.standalone_until_ms().min(self.now_ms());
+        self.0.standalone_until_ms.set(until_ms);
     }
 
     pub(crate) fn set_standalone(&self, is_standalone: bool) {
