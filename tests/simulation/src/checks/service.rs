@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Checked, Checker, Outcome, Violation};
+use super::{Checked, Checker, Delivery, Outcome, Violation};
 use crate::workload::topology::Queue;
 
 impl Checker<'_> {
@@ -73,7 +73,18 @@ impl Checker<'_> {
             {
                 continue;
             }
-            if delivery.unsettled >= subscription.prefetch {
+            // A message that its queue has lost takes no prefetch slot.
+            let is_held_and_lost = |it: &&Delivery| {
+                it.connection == delivery.connection
+                    && it.at_ms < delivery.at_ms
+                    && it
+                        .settlement
+                        .is_none_or(|settled| settled.at_ms >= delivery.at_ms)
+                    && self.may_have_lost(&self.history.messages[it.message], it.queue)
+            };
+            let lost = self.history.deliveries.iter().filter(is_held_and_lost);
+            let excess = delivery.unsettled.checked_sub(subscription.prefetch);
+            if excess.is_some_and(|excess| excess >= lost.count()) {
                 return fail("a consumer gets more than its prefetch count");
             }
             if self.topology.queues[subscription.queue].has_single_active_consumer {

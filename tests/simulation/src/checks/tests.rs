@@ -355,6 +355,17 @@ fn consumer_settings_are_honoured() {
 }
 
 #[test]
+fn lost_message_frees_one_prefetch_slot() {
+    let mut run = Run::new(&[], 2);
+    run.faults.may_have_lost = Box::new(|_, _| true);
+    run.deliver(0, 1, None);
+    run.ack(1).unsettled = 5;
+    run.passes();
+    run.history.deliveries[1].unsettled = 6;
+    run.fails("prefetch");
+}
+
+#[test]
 fn connection_fails_only_under_a_fault() {
     let mut run = Run::new(&[], 0);
     run.history.connections[1].failure = Some((500, "no reply".to_owned()));
