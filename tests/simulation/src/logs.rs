@@ -1,5 +1,7 @@
 //! Receives the nodes' log events: counts them for the coverage report, and prints them on request.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::fmt::{self, Write};
 
 use tracing::field::{Field, Visit};
@@ -8,13 +10,32 @@ use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 
 use crate::checks::raft;
-use crate::kernel::Process;
+use crate::kernel::{self, Process};
 use crate::trace;
 
 /// Characters of a message that name it in the coverage report.
 const NAME_CHARS: usize = 80;
 /// The name under which the planner's cancellations are counted.
 pub(crate) const CANCELLED_MOVE: &str = "recovery: a move is cancelled";
+
+thread_local! {
+    /// The node on which each shovel or link started last, by the fields of its log line.
+    static MOVER_NODES: RefCell<BTreeMap<String, usize>> = const { RefCell::new(BTreeMap::new()) };
+    static MOVER_MOVES_MS: RefCell<Vec<u64>> = const { RefCell::new(Vec::new()) };
+}
+
+/// The times at which a shovel or link started on another node than before.
+pub(crate) fn mover_moves_ms() -> Vec<u64> {
+    MOVER_MOVES_MS.with_borrow(Vec::clone)
+}
+
+fn record_mover_start(fields: &str) {
+    let node = Process::current().machine;
+    let before = MOVER_NODES.with_borrow_mut(|nodes| nodes.insert(fields.to_owned(), node));
+    if before.is_some_and(|before| before != node) {
+        MOVER_MOVES_MS.with_borrow_mut(|moves| moves.push(kernel::now_ms()));
+    }
+}
 
 /// Prints the events up to `printed`. The level `trace` includes openraft's debug events.
 pub(crate) fn install(printed: LevelFilter) {
@@ -54,6 +75,9 @@ impl Subscriber for Logs {
             let name = clause.chars().filter(|c| !c.is_ascii_digit());
             let name: String = name.take(NAME_CHARS).collect();
             trace::reached(&format!("log: {}", name.trim_end()));
+            if matches!(clause, "shovel started" | "federation link started") {
+                record_mover_start(&line.fields);
+            }
             if line.fields.contains(" reason=Cancel") {
                 trace::reached(CANCELLED_MOVE);
             }

@@ -6,6 +6,8 @@ use crate::world::{Disturbance, DisturbanceKind, NodeId, Stored, World};
 const AFTERMATH_MS: u64 = 5000;
 /// The time in which all peers connect to a node that listens again.
 const RECONNECT_MS: u64 = 1500;
+/// How long a shovel or link that moves may run on both nodes, or on neither.
+const MOVE_MS: u64 = 1000;
 
 pub(crate) struct Faults {
     pub(super) disturbances: Vec<Disturbance>,
@@ -15,6 +17,8 @@ pub(crate) struct Faults {
     /// The run began with a standalone node.
     pub(super) is_standalone: bool,
     pub(super) standalone_until_ms: u64,
+    /// The times at which a shovel or link moved to another node.
+    pub(super) mover_moves_ms: Vec<u64>,
 }
 
 impl Faults {
@@ -26,6 +30,7 @@ impl Faults {
             may_have_wrong_time: world.may_have_wrong_time(),
             is_standalone: world.plan().standalone,
             standalone_until_ms: world.standalone_until_ms(),
+            mover_moves_ms: crate::logs::mover_moves_ms(),
         }
     }
 
@@ -39,6 +44,12 @@ impl Faults {
     /// Whether no fault or operation had an effect in this period.
     pub(crate) fn is_calm(&self, from_ms: u64, until_ms: u64) -> bool {
         self.during(from_ms, until_ms).next().is_none()
+    }
+
+    /// Whether this period was calm, and no shovel or link moved. Leader balancing moves them too.
+    pub(super) fn spares_movers(&self, from_ms: u64, until_ms: u64) -> bool {
+        let period = from_ms.saturating_sub(MOVE_MS)..=until_ms.saturating_add(MOVE_MS);
+        self.is_calm(from_ms, until_ms) && !self.mover_moves_ms.iter().any(|ms| period.contains(ms))
     }
 
     /// Whether all disturbances in this period were planned.

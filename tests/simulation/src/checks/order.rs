@@ -43,12 +43,15 @@ impl Checker<'_> {
     fn is_ordered(&self, delivery: &Delivery) -> bool {
         let message = &self.history.messages[delivery.message];
         let is_calm = self.faults.is_calm(message.published_ms(), delivery.at_ms);
+        let spares_movers = self
+            .faults
+            .spares_movers(message.published_ms(), delivery.at_ms);
         let keeps_order = |id: usize| {
             let queue = &self.topology.queues[id];
             let accepts = !queue.may_refuse() && !self.history.unbound.contains(&id);
             let enters = match queue.inlet {
                 Inlet::Delayed => message.delay_ms.is_none(),
-                Inlet::Shovel => is_calm && accepts,
+                Inlet::Shovel => spares_movers && accepts,
                 _ => true,
             };
             let arrives = self.topology.fed_by(id).is_none_or(|outlet| {
@@ -61,7 +64,7 @@ impl Checker<'_> {
                             && message.expiration_ms.is_none()
                             && (is_calm || !queue.is_stream())
                     }
-                    Outlet::Shovel { .. } => is_fifo && is_calm,
+                    Outlet::Shovel { .. } => is_fifo && spares_movers,
                     Outlet::Federation { .. } | Outlet::Worker => false,
                 }
             });
@@ -73,7 +76,7 @@ impl Checker<'_> {
         };
         !delivery.is_redelivered
             && message.publishes.len() == 1
-            && (is_calm || self.topology.routes[message.route].entry != Entry::Federated)
+            && (spares_movers || self.topology.routes[message.route].entry != Entry::Federated)
             && (self.topology.locate(delivery.queue).1.start..=delivery.queue).all(keeps_order)
             && !self.may_have_lost_before(message, delivery.queue)
     }

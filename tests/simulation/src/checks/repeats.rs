@@ -14,7 +14,7 @@ pub(super) enum Duplicates {
     Never,
     /// Dead letters and due messages: after a failure, and with the redelivered flag.
     Flagged,
-    /// Shovels and links: after any disturbance, as new messages.
+    /// Shovels and links: after any disturbance or a move to another node, as new messages.
     AfterDisturbance,
     /// Any number of times, by design.
     Always,
@@ -120,7 +120,7 @@ impl Checker<'_> {
             Duplicates::Flagged => self.faults.is_planned(from_ms, until_ms),
             Duplicates::AfterDisturbance => self
                 .faults
-                .is_calm(from_ms, if circulates { until_ms } else { moved_ms }),
+                .spares_movers(from_ms, if circulates { until_ms } else { moved_ms }),
             Duplicates::Always => false,
         };
         if queue.is_stream() {

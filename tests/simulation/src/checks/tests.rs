@@ -61,6 +61,7 @@ impl Run {
                 may_have_wrong_time: false,
                 is_standalone: false,
                 standalone_until_ms: 0,
+                mover_moves_ms: Vec::new(),
             },
         }
     }
@@ -270,6 +271,17 @@ fn shovel_repeats_only_recent_messages() {
         run.faults.disturbances[0].until_ms,
     ) = (8000, 8500);
     run.fails("repeated without");
+}
+
+#[test]
+fn shovel_that_moves_repeats_only_recent_messages() {
+    let mut run = Run::new(&[SHOVEL], 1);
+    run.ack(0);
+    run.ack(0).at_ms = 9000;
+    run.faults.mover_moves_ms = vec![8000];
+    run.fails("repeated without");
+    run.faults.mover_moves_ms = vec![900];
+    run.passes();
 }
 
 #[test]
