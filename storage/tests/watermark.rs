@@ -70,6 +70,17 @@ fn damage_in_the_last_synced_record_is_refused_until_it_is_patched() {
 }
 
 #[test]
+fn refused_damage_is_still_refused_after_a_power_cut() {
+    for seed in 0..20 {
+        let (disk, last) = killed_after(2);
+        flip_payload(&disk, &last);
+        assert!(open_sim(&disk, Location::ZERO).is_err());
+        disk.crash(seed);
+        assert!(open_sim(&disk, Location::ZERO).is_err(), "{seed}");
+    }
+}
+
+#[test]
 fn one_intact_copy_is_enough_and_a_lost_file_is_replaced() {
     let path = dir().join("watermark");
     for byte in (0..12).chain(512..524) {

@@ -31,7 +31,7 @@ use super::segment::{
     segment_path,
 };
 use super::supply::{Ready, Supply};
-use super::watermark::read_watermark;
+use super::watermark::{read_watermark, sync_watermark};
 use crate::disk::{DirLock, Disk, DiskFile};
 use crate::error::JournalError;
 use crate::location::Location;
@@ -179,7 +179,10 @@ pub(super) fn recover(
         segments,
         report,
     };
-    let end = recovery.read(replay)?;
+    // The proof of damage must survive a power cut, or the next start would discard the records.
+    let end = recovery
+        .read(replay)
+        .inspect_err(|_| sync_watermark(&**disk, dir))?;
     remove_spares(config, disk, &names)?;
     let (active, active_file) = recovery.settle(end, &supply, &identity)?;
     let Recovery {

@@ -50,6 +50,12 @@ pub fn read_watermark(disk: &dyn Disk, dir: &Path, uuid: &[u8; 16]) -> Option<Lo
     copies.max()
 }
 
+/// Syncs the watermark file in `dir`, if there is one. A killed process leaves its last update in
+/// the page cache. Errors are ignored, because the caller already reports one.
+pub(super) fn sync_watermark(disk: &dyn Disk, dir: &Path) {
+    let _ = disk.open(&dir.join(FILE)).and_then(|file| file.sync_data());
+}
+
 /// The open watermark file.
 pub(super) struct Watermark {
     file: Arc<dyn DiskFile>,
