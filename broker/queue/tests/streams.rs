@@ -154,6 +154,20 @@ fn reader_starts_at_the_requested_offset() {
     assert_eq!(got(&link), [2001; 3]);
 }
 
+#[test]
+fn reader_at_an_offset_from_the_clock_continues_in_a_recreated_group() {
+    // A standalone node continues at this number after a crash in 2096.
+    let mut last: Seq = 4_000_000_000_000 << 10;
+    for generation in 1..3 {
+        let mut node = node_with(stream());
+        node.machine.number_from((generation << 40) + 1);
+        let link = FakeLink::new(1 << 20);
+        reader(&mut node, &link, Start::After(last), 2);
+        node.publish_ids(S, 1..2, true);
+        last = link.take().first().expect("a delivery").seq;
+    }
+}
+
 /// Consumers that read old messages together share one scan and use bounded memory.
 #[test]
 fn old_messages_are_read_once_for_all() {

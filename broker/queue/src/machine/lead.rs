@@ -78,8 +78,18 @@ impl Machine {
 
     /// Starts new sequence numbers at `first` or higher. A recreated group needs this so that
     /// deliveries that clients still hold are not mistaken for new messages.
+    ///
+    /// If `first` exceeds 1, streams also skip the numbers that a standalone node takes from its
+    /// clock after a crash. A reader at such an offset would otherwise miss all new messages.
     pub fn number_from(&mut self, first: Seq) {
+        /// Exceeds the numbers of `Queue::pass_over_lost` until the year 2109.
+        const CLOCK_NUMBERS_END: Seq = 1 << 52;
         for queue in self.queues.values_mut() {
+            // A held stream has had no readers.
+            let first = match first > 1 && queue.settings.stream && !queue.settings.is_held() {
+                true => first.saturating_add(CLOCK_NUMBERS_END),
+                false => first,
+            };
             queue.next_seq = queue.next_seq.max(first);
         }
     }
