@@ -2,11 +2,13 @@
 
 import subprocess
 from contextlib import closing
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import quote
 
 import pika
 import pytest
 from harness.bridge import Bridge, until
+from harness.logins import running
 from harness.management import DEADLINE_S, Three, start
 
 pytestmark = pytest.mark.leveret_only
@@ -73,6 +75,21 @@ def test_plain_migration_leaves_a_consumed_queue_alone(pair):
     assert done.returncode == 1
     assert "leveret.compatibility" not in done.stdout
     server.wait_for(range(160))
+
+
+def test_bridge_tries_the_next_node_if_one_fails_during_its_start(pair):
+    class FailingNode(BaseHTTPRequestHandler):
+        def do_GET(self):
+            if self.path == "/api/overview":
+                self.send_response(200)
+                self.end_headers()
+                self.wfile.write(b"{}")
+
+    _, _, bridge = pair
+    with running(ThreadingHTTPServer(("127.0.0.1", 0), FailingNode)) as node:
+        at = bridge.migrate.index("--from") + 1
+        bridge.migrate[at] = f"amqp+http://guest:guest@127.0.0.1:{node.server_port},{bridge.migrate[at]}"
+        bridge.start()
 
 
 def test_messages_follow_a_consumer_that_moves_and_moves_back(pair):

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use leveret_client::amqp::Client;
+use leveret_client::amqp::uri::Uri;
 use serde_json::Value;
 use tokio::time::timeout;
 
@@ -14,7 +15,7 @@ use crate::migrate::pair::NAME;
 use crate::migrate::{Address, count, text};
 
 /// The time after which the next node is tried.
-const NODE_TIMEOUT: Duration = Duration::from_secs(20);
+pub const NODE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The limit on discovered nodes.
 const NODES_MAX: usize = 32;
 
@@ -61,8 +62,8 @@ impl Broker {
     /// Learns the user's rights and the other nodes of the cluster.
     pub async fn discover(&self) -> Result<(), String> {
         let overview = self.get("/overview").await?;
-        self.may_impersonate
-            .set(self.http().may_impersonate().await?);
+        let may_impersonate = self.on_any(async |http| http.may_impersonate().await);
+        self.may_impersonate.set(may_impersonate.await?);
         let protocol = self.first.tls().map_or("http", |_| "https");
         let listeners = overview["listeners"].as_array().into_iter().flatten();
         for listener in listeners
@@ -136,6 +137,11 @@ impl Broker {
             Value::Array(items) => Ok(items),
             _ => Err(format!("{}: {path} is not a list", self.role)),
         }
+    }
+
+    /// The AMQP URI of a node that answers.
+    pub async fn amqp(&self) -> Result<Uri, String> {
+        self.on_any(async |http| http.amqp().await).await
     }
 
     /// Connects to a node that serves AMQP.

@@ -81,10 +81,7 @@ pub async fn finish(
             }
         }
     }
-    let (from, to) = (
-        brokers[OLD].http().amqp().await?,
-        brokers[NEW].http().amqp().await?,
-    );
+    let (from, to) = (brokers[OLD].amqp().await?, brokers[NEW].amqp().await?);
     let mover = Mover::new(
         from,
         to,

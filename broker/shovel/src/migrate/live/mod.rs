@@ -27,10 +27,10 @@ use std::process::ExitCode;
 use std::rc::Rc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use self::bridge::Bridge;
-use self::broker::Broker;
+use self::broker::{Broker, NODE_TIMEOUT};
 use self::report::Report;
 use super::definitions::Definitions;
 use super::state::State;
@@ -66,7 +66,9 @@ pub async fn run(
     if !options.dry_run {
         new.discover().await?;
     }
-    advise_compatibility(&old.http(), &new.http(), options.dry_run).await;
+    let (source, destination) = (old.http(), new.http());
+    let advice = advise_compatibility(&source, &destination, options.dry_run);
+    let _ = timeout(NODE_TIMEOUT, advice).await;
     let report = Rc::new(Report::default());
     if !state.definitions_done() {
         let definitions = Definitions::fetch(&old.http(), vhost.as_deref()).await?;
