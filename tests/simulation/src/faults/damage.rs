@@ -69,6 +69,11 @@ fn proven_records(disk: &SimDisk) -> (Vec<Record>, Location) {
     let (mut records, mut watermark) = (Vec::new(), None);
     if let Ok(survey) = survey(disk, Path::new(JOURNAL_DIR), Covered::default()) {
         watermark = read_watermark(disk, Path::new(JOURNAL_DIR), &survey.uuid());
+        // The kernel writes the file back, so that a later power cut cannot take the proof away.
+        let path = Path::new(JOURNAL_DIR).join("watermark");
+        if let Some(bytes) = disk.content(&path) {
+            disk.set_content(&path, &bytes);
+        }
         for segment in &survey.segments {
             let _ = survey.records(*segment, &mut |record| records.push(record));
         }
