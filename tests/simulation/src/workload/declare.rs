@@ -51,7 +51,14 @@ pub(super) async fn route(cx: &Context, index: usize) -> Result<()> {
     if route.entry == Entry::Federated {
         federate_exchange(cx, &entry).await?;
     }
-    connection.close().await
+    connection.close().await?;
+    let is_shovelled = |id: QueueId| topology.queues[id].inlet == Inlet::Shovel;
+    let is_probed = route.entry == Entry::Federated || route.queues().any(is_shovelled);
+    if is_probed && !cx.world.is_standalone() {
+        // A probe shows a mover's binding on one node. The others can lag by a metadata lease.
+        cx.world.sleep(1000).await;
+    }
+    Ok(())
 }
 
 /// Handles a queue or exchange of `route` that a client did not find.

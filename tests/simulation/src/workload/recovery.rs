@@ -1,7 +1,7 @@
 //! The end of a run: every route serves through every node, all messages arrive, the queues empty,
 //! the replicas are equal and the accounts balance, each in bounded time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
 
@@ -32,7 +32,7 @@ pub(super) async fn verify(cx: &Context) {
     await_messages(cx).await;
     cx.workload.metadata.verify(cx).await;
     cx.workload.mqtt.verify(cx).await;
-    let lengths = await_empty_queues(cx).await;
+    let lengths = await_delay_queues(cx).await;
     judge(cx, |checker| {
         checker
             .check()
@@ -146,10 +146,18 @@ async fn await_confirm(cx: &Context, node: NodeId, route: usize) {
 }
 
 /// Waits for the messages that the broker owes. The bound starts again with each one that arrives,
-/// because a shovel fills a short queue only once a second.
+/// because a shovel fills a short queue only once a second. It also starts again when another
+/// message first arrives from a queue, because owed messages can wait behind those that are not.
 async fn await_messages(cx: &Context) {
     let (mut fewest, mut progress_ms) = (usize::MAX, cx.now());
+    let (mut arrived, mut seen) = (BTreeSet::new(), 0);
     loop {
+        for delivery in cx.history().deliveries.iter().skip(seen) {
+            if arrived.insert((delivery.message, delivery.queue)) {
+                progress_ms = cx.now();
+            }
+        }
+        seen = cx.history().deliveries.len();
         match with_checker(cx, |checker| checker.missing().len()) {
             0 => return,
             count if count < fewest => (fewest, progress_ms) = (count, cx.now()),
@@ -160,6 +168,18 @@ async fn await_messages(cx: &Context) {
         }
         cx.world.sleep(250 + (cx.now() - progress_ms) / 4).await;
     }
+}
+
+/// Like [`await_empty_queues`], but also gives the delay queues time to show their messages. A
+/// shovel or link may still carry one, and a queue is listed without a length while its leader moves.
+async fn await_delay_queues(cx: &Context) -> BTreeMap<String, usize> {
+    let mut lengths = await_empty_queues(cx).await;
+    let until_ms = cx.now() + RECOVERY_MS;
+    while cx.now() < until_ms && with_checker(cx, |it| it.check_delay_queues(&lengths).is_err()) {
+        cx.world.sleep(1000).await;
+        lengths = await_empty_queues(cx).await;
+    }
+    lengths
 }
 
 /// Waits until the queues are empty and the temporary ones are deleted. Returns all queue lengths.
