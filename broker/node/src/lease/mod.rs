@@ -190,16 +190,10 @@ impl MetadataLease {
             }
             progress.index > applied
         });
-        let time = |voter: &u64| match *voter == own {
-            true => now_ms,
-            false => inner.reached.get(voter).copied().unwrap_or(0),
-        };
-        let mut times: Vec<u64> = voters.iter().map(time).collect();
-        times.sort_unstable_by(|a, b| b.cmp(a));
-        if let Some(majority_ms) = times.get(voters.len() / 2)
+        if let Some(majority_ms) = majority_time(&inner.reached, (own, voters), now_ms)
             && self.is_valid(now_ms)
         {
-            self.extend_from(*majority_ms);
+            self.extend_from(majority_ms);
         }
     }
 
@@ -260,7 +254,12 @@ impl MetadataLease {
         let applied = view.index().load(Ordering::Acquire);
         self.record_progress((view.id(), &voters), progress, applied, view.now_ms());
         if leads && may_restore {
-            self.record_leader_index(asked_ms, index, view.index());
+            // A leader that is cut off together with this node keeps its own lease for a moment,
+            // but the majority's failure-detection timeout is running already.
+            let answered_ms =
+                majority_time(&self.inner.lock().answered, (view.id(), &voters), asked_ms);
+            let since_ms = answered_ms.map_or(asked_ms, |ms| ms.min(asked_ms));
+            self.record_leader_index(since_ms, index, view.index());
         }
     }
 
@@ -310,6 +309,22 @@ impl MetadataLease {
         inner.waiting.push(Arc::clone(reply));
         None
     }
+}
+
+/// The latest time that a majority of `voters` has reached in `peer_ms`, or `None` without voters.
+/// This node, `own`, counts with `own_ms`.
+fn majority_time(
+    peer_ms: &BTreeMap<u64, u64>,
+    (own, voters): (u64, &BTreeSet<u64>),
+    own_ms: u64,
+) -> Option<u64> {
+    let time = |voter: &u64| match *voter == own {
+        true => own_ms,
+        false => peer_ms.get(voter).copied().unwrap_or(0),
+    };
+    let mut times: Vec<u64> = voters.iter().map(time).collect();
+    times.sort_unstable_by(|a, b| b.cmp(a));
+    times.get(voters.len() / 2).copied()
 }
 
 /// The nodes that this node cannot reach but a reachable peer can. They may still hold a lease.

@@ -104,6 +104,7 @@ fn pending_replies_of_closed_connections_are_swept() {
 
 /// The view of node 1, which cannot reach node 3. Node 2 can.
 struct Seen {
+    voters: BTreeSet<u64>,
     now_ms: u64,
     second: PeerState,
     polled_ms: Option<u64>,
@@ -150,7 +151,7 @@ impl ClusterView for Seen {
     }
 
     fn voters(&self) -> BTreeSet<u64> {
-        voters()
+        self.voters.clone()
     }
 
     fn led_since(&self) -> Option<u64> {
@@ -175,6 +176,7 @@ fn changes_wait_for_lease_granted_by_exited_node() {
         incarnation: 1,
     };
     let mut seen = Seen {
+        voters: voters(),
         now_ms: 10_000,
         second: PeerState::Up,
         polled_ms: None,
@@ -203,6 +205,7 @@ fn changes_wait_for_unreachable_node_that_has_polled() {
         incarnation: 1,
     };
     let mut seen = Seen {
+        voters: voters(),
         now_ms: 10_000,
         second: PeerState::Silent,
         polled_ms: Some(10_000),
@@ -216,4 +219,31 @@ fn changes_wait_for_unreachable_node_that_has_polled() {
     seen.now_ms += LEASE_MS;
     history.advance(&seen);
     assert!(seen.proposals.is_propagated(7));
+}
+
+#[test]
+fn leader_in_a_minority_does_not_extend_lease() {
+    let session = SessionId {
+        node: 1,
+        incarnation: 1,
+    };
+    let mut seen = Seen {
+        voters: (1..=5).collect(),
+        now_ms: 0,
+        second: PeerState::Up,
+        polled_ms: None,
+        index: AtomicU64::new(7),
+        proposals: Proposals::new(session, Arc::new(Nowhere)),
+    };
+    let lease = MetadataLease::default();
+    let polls = [(9_950, &[2, 3][..]), (10_000, &[2, 3]), (10_400, &[2])];
+    for (now_ms, responders) in polls {
+        seen.now_ms = now_ms;
+        let (round, _) = lease.start_poll(&seen);
+        for &node in responders {
+            let (index, leads) = (7, node == 2);
+            lease.record_response(&seen, round, node, PollResponse { index, leads });
+        }
+    }
+    assert!(lease.is_valid(9_999 + LEASE_MS) && !lease.is_valid(10_000 + LEASE_MS));
 }
