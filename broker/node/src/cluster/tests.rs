@@ -9,6 +9,7 @@ use leveret_cluster::name::{NodeAddress, NodeName};
 use leveret_cluster::peers::{
     Handler, Handlers, Inbound, Link, Me, Nobody, Peer, Peers, PeersConfig,
 };
+use leveret_cluster::version::V6;
 use leveret_cluster::wire::frame::{Frame, Header};
 use leveret_cluster::wire::hello::Cookie;
 use leveret_cluster::wire::sender::Lane;
@@ -137,21 +138,66 @@ impl Handler for Greeter {
     }
 }
 
+fn name(node: u64) -> NodeName {
+    NodeName::parse(&format!("n{node}@127.0.0.1")).expect("a name")
+}
+
+fn config(node: u64) -> PeersConfig {
+    let me = Me {
+        cluster: [7; 16],
+        node,
+        incarnation: node,
+        boot: node,
+        name: name(node),
+    };
+    PeersConfig::new(me, Cookie::new("a secret"))
+}
+
+fn peer(node: u64, port: u16) -> Peer {
+    Peer {
+        node,
+        incarnation: Some(node),
+        address: NodeAddress {
+            name: name(node),
+            host: "127.0.0.1".into(),
+            port,
+        },
+    }
+}
+
+#[tokio::test]
+async fn reconnecting_peer_counts_for_the_lease_but_not_as_connected() {
+    let (reporter, reader) = (cluster(), cluster());
+    let store = reporter.parts().base.store();
+    store.raise_data_version(V6).expect("a writable folder");
+    let [here, there] = [1, 2].map(|node| Peers::new(config(node), Handlers::default()));
+    for (node, listens, dials) in [(1, &here, &there), (2, &there, &here)] {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let port = listener.local_addr().expect("an address").port();
+        listens.listen(listener);
+        dials.set_peers([peer(node, port)]);
+    }
+    reporter.rpc().connect(here.clone());
+    reader.rpc().connect(there.clone());
+    let connected = BTreeSet::from([1]);
+    let reported = async {
+        while !crate::lease::ClusterView::reach(&**reader.leases(), 1).contains(&2) {
+            reporter.leadership().advertise_reachability(&connected);
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    let result = tokio::time::timeout(Duration::from_secs(60), reported).await;
+    result.expect("a report that lists node 2");
+    assert_eq!(reader.detector().reach(1), connected);
+    assert!(!reader.detector().direct_reach(1).contains(&2));
+    there.stop().await;
+    here.stop().await;
+}
+
 /// Responses that a peer sends without a connection to this node are lost, and a publisher may
 /// be waiting for one.
 #[tokio::test]
 async fn new_inbound_connection_fails_earlier_requests() {
-    let name = |node| NodeName::parse(&format!("n{node}@127.0.0.1")).expect("a name");
-    let config = |node| {
-        let me = Me {
-            cluster: [7; 16],
-            node,
-            incarnation: node,
-            boot: node,
-            name: name(node),
-        };
-        PeersConfig::new(me, Cookie::new("a secret"))
-    };
     let service = Arc::new(SessionService::default());
     let cluster = cluster();
     service.0.set(Arc::clone(&cluster)).expect("set once");
@@ -163,15 +209,6 @@ async fn new_inbound_connection_fails_earlier_requests() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let port = listener.local_addr().expect("an address").port();
     here.listen(listener);
-    let peer = |node, port| Peer {
-        node,
-        incarnation: Some(node),
-        address: NodeAddress {
-            name: name(node),
-            host: "127.0.0.1".into(),
-            port,
-        },
-    };
     // Node 2 is a known peer, but dialling it fails.
     here.set_peers([peer(2, 1)]);
     let (sender, told) = tokio::sync::oneshot::channel();

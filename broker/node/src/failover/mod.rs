@@ -18,7 +18,7 @@ use crate::failover::log::FailoverLog;
 use crate::failure_detector::FailureDetector;
 use crate::groups::Groups;
 use crate::leadership::Leadership;
-use crate::lease::{Leases, is_given_up, is_reachable_only_by_peers};
+use crate::lease::{Leases, is_given_up, is_reachable_only_by_peers, reachable_only_by_peers};
 use crate::majorities::Majorities;
 use crate::rpc::PeerRpc;
 
@@ -91,6 +91,11 @@ impl Failover {
                     self.log.lock().peer_returned(node);
                     // The peer serves clients again, so metadata changes must wait for it.
                     self.groups.proposals().peer_applied(node, 0);
+                    // A change can commit through this peer before the next tick, and must wait for
+                    // the nodes whose leases the peer has renewed.
+                    for other in reachable_only_by_peers(&*self.leases) {
+                        self.groups.proposals().peer_applied(other, 0);
+                    }
                     // This peer may complete the majority that an election needs.
                     self.leadership.elect_after_timeout();
                 }

@@ -24,6 +24,9 @@ pub(crate) use relay::RelaySelector;
 pub(crate) const CUT_OFF_TIMEOUT: Duration = Duration::from_millis(2000);
 /// Flag on a node id in a reachability report: the node is reached through a relay.
 pub(crate) const RELAYED: u64 = 1 << 63;
+/// Flags on a node id in a reachability report, from cluster version 6: the node has not timed out,
+/// but there is no `session` connection to it. It may still hold a metadata lease.
+pub(crate) const RECONNECTING: u64 = RELAYED | (1 << 62);
 
 /// This node's view of which nodes are reachable.
 pub struct FailureDetector {
@@ -134,10 +137,17 @@ impl FailureDetector {
         (0..).map_while(id)
     }
 
-    /// The nodes that a peer reports as reachable.
+    /// The nodes that a peer reports as connected, directly or through a relay.
     pub(crate) fn reach(&self, node: u64) -> BTreeSet<u64> {
         let ids = self.reported_ids(node);
-        ids.map(|id| id & !RELAYED).collect()
+        let connected = ids.filter(|id| id & RECONNECTING != RECONNECTING);
+        connected.map(|id| id & !RELAYED).collect()
+    }
+
+    /// Like [`Self::reach`], and the nodes to which the peer is reconnecting.
+    pub(crate) fn reach_with_reconnecting(&self, node: u64) -> BTreeSet<u64> {
+        let ids = self.reported_ids(node);
+        ids.map(|id| id & !RECONNECTING).collect()
     }
 
     /// Whether `peer` reports `node` as reachable.

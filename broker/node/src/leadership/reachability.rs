@@ -9,10 +9,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use leveret_cluster::version::V6;
 use leveret_host::Age;
 use leveret_replication::leader::ReplicatedGroup;
 
-use crate::failure_detector::RELAYED;
+use crate::failure_detector::{RECONNECTING, RELAYED};
 use crate::leadership::Leadership;
 
 /// How long a peer must reach more nodes than this one before leaderships are transferred to it.
@@ -103,6 +104,12 @@ impl Leadership {
             true => *node,
             false => node | RELAYED,
         };
-        up.iter().map(id).collect()
+        let mut report: Vec<u64> = up.iter().map(id).collect();
+        if self.base.store().data_version() >= V6 {
+            let mut peers = self.detector.reachable_nodes();
+            peers.remove(&self.groups.id());
+            report.extend(peers.difference(up).map(|node| node | RECONNECTING));
+        }
+        report
     }
 }

@@ -328,7 +328,7 @@ fn majority_time(
 }
 
 /// The nodes that this node cannot reach but a reachable peer can. They may still hold a lease.
-fn reachable_only_by_peers(view: &impl ClusterView) -> BTreeSet<u64> {
+pub(crate) fn reachable_only_by_peers(view: &impl ClusterView) -> BTreeSet<u64> {
     let others = view.others().into_iter();
     let (up, away): (Vec<u64>, Vec<u64>) = others.partition(|node| view.hears(*node));
     let heard = |node: &u64| up.iter().any(|other| view.reach(*other).contains(node));

@@ -238,7 +238,7 @@ impl ClusterView for Leases {
     }
 
     fn reach(&self, node: u64) -> BTreeSet<u64> {
-        self.detector.reach(node)
+        self.detector.reach_with_reconnecting(node)
     }
 
     fn voters(&self) -> BTreeSet<u64> {
