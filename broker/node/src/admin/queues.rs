@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use leveret_replication::proposals::no_op;
 use leveret_topology::{Command, DeleteQueue, QueueInfo, Refusal};
 
 use super::{Admin, AdminError, GroupCheck};
@@ -31,7 +32,16 @@ impl Admin {
         } else if if_empty || if_unused {
             // The queue's leader checks the condition and deletes in one step, to avoid a race.
             match self.queues.delete_and_wait(queue, if_empty, if_unused) {
-                Some(Answer::Purged(messages)) => (messages, None),
+                Some(Answer::Purged(messages)) => {
+                    // A leader that finds the queue deleted answers at once. If this node still
+                    // has the queue, a no-op gives it an index after the delete to wait for.
+                    if self.base.topology().queue_by_id(queue.id).is_some() {
+                        self.metadata.propose_and_wait(&no_op())?;
+                    } else {
+                        self.metadata.wait_for_propagation()?;
+                    }
+                    (messages, None)
+                }
                 Some(Answer::Counts(ready, consumers)) => {
                     check(ready, consumers).map_err(AdminError::QueueKept)?;
                     return Err(AdminError::DeleteFailed);

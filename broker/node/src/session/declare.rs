@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use leveret_protocol::{FieldTable, ReplyCode};
+use leveret_replication::proposals::no_op;
 use leveret_storage::Location;
 use leveret_topology::{
     Actor, Arguments, ChangeBinding, Command, DeclareExchange, DeclareQueue, DeleteExchange,
@@ -457,7 +458,13 @@ impl ClientSession {
                     .delete_for(found.as_deref()?, if_empty, if_unused, reply)
             })?;
             return match decided {
-                Answer::Purged(messages) => Ok((messages, None)),
+                Answer::Purged(messages) => {
+                    // A leader that finds the queue deleted answers at once. If this node still
+                    // has the queue, a no-op gives it an index after the delete to wait for.
+                    let is_behind = self.asked.was_asked(Question::Proposal)
+                        || self.base.topology().queue(&vhost, &queue).is_some();
+                    Ok((messages, self.propose_if(is_behind, no_op())?))
+                }
                 Answer::Counts(messages, consumers) => {
                     check_conditions(messages, consumers)?;
                     let text = "the queue could not be deleted";
