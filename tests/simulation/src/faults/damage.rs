@@ -64,8 +64,13 @@ impl Damage {
 }
 
 /// The records that a later one or the watermark file proves durable, and their end. Damage in
-/// the others can pass for a torn write.
+/// the others can pass for a torn write. Syncs the watermark file, so that the proof survives a
+/// power cut.
 fn proven_records(disk: &SimDisk) -> (Vec<Record>, Location) {
+    let path = Path::new(JOURNAL_DIR).join("watermark");
+    if let Some(bytes) = disk.content(&path) {
+        disk.set_content(&path, &bytes);
+    }
     let (mut records, mut watermark) = (Vec::new(), None);
     if let Ok(survey) = survey(disk, Path::new(JOURNAL_DIR), Covered::default()) {
         watermark = read_watermark(disk, Path::new(JOURNAL_DIR), &survey.uuid());
