@@ -151,7 +151,8 @@ impl Round<'_> {
             .map_or(Ok(()), |error| Err(error.to_owned()))
     }
 
-    /// Like [`Procedure::insist`], but gives up once a fault may have destroyed the queues.
+    /// Like [`Procedure::insist`], but gives up once a fault may have destroyed the queues, or if
+    /// the step needs a finalize, which may never come.
     async fn insist<T>(
         &self,
         name: &str,
@@ -159,7 +160,11 @@ impl Round<'_> {
     ) -> Option<T> {
         let attempt = async || {
             let result = step().await;
-            if self.may_have_lost() {
+            let needs_finalize = !self.procedure.world.plan().is_finalized()
+                && result
+                    .as_ref()
+                    .is_err_and(|it| it.contains("needs cluster version"));
+            if needs_finalize || self.may_have_lost() {
                 Ok(None)
             } else {
                 result.map(Some)
