@@ -266,7 +266,13 @@ impl Fault {
     /// Scrubs the nodes. A node with the only copy of some data may need `leveret check --repair`.
     async fn await_repair(&self, nodes: &[NodeId]) {
         let world = &self.world;
-        let has_only_copy = world.members().len() == 1 || world.plan().has_single_replicas;
+        // Placed groups keep their single replica for a while after a cluster of one has grown.
+        let has_only_copy = world.members().len() == 1
+            || world.has_had_one_member()
+            || world.plan().has_single_replicas;
+        // One peer cannot elect the leader that permits a cut of uncommitted entries.
+        let may_need_operator = has_only_copy || world.members().len() == 2;
+        let mut may_report_loss = has_only_copy;
         let mut down_since_ms = world.now_ms();
         self.insist("a damaged node is not repaired", async || {
             let mut down = nodes.to_vec();
@@ -274,9 +280,10 @@ impl Fault {
             if down.is_empty() || self.shared.active.get() > 1 {
                 down_since_ms = world.now_ms();
             }
-            if has_only_copy && world.now_ms() - down_since_ms > OPERATOR_DELAY_MS {
+            if may_need_operator && world.now_ms() - down_since_ms > OPERATOR_DELAY_MS {
                 for &node in &down {
                     self.repair_offline(node).await;
+                    may_report_loss = true;
                 }
                 down_since_ms = world.now_ms();
             }
@@ -286,7 +293,7 @@ impl Fault {
             for &node in nodes {
                 ctl(world, node, &["scrub", "--full-speed"]).await?;
             }
-            if has_only_copy {
+            if may_report_loss {
                 ctl(world, self.node, &["acknowledge_damage"]).await?;
             }
             let mut report = ctl(world, self.node, &["check_damage"]).await;
@@ -319,6 +326,8 @@ impl Fault {
             format!("{verdict:?}\n{}", String::from_utf8_lossy(&text))
         });
         let text = repair.await.unwrap_or_default();
+        // A filler may replace an entry that the node applied from memory after the damage.
+        crate::checks::raft::forget(node);
         self.world
             .note(format_args!("n{node} check --repair: {text}"));
         self.world.reached("recovery: check --repair");

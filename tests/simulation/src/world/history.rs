@@ -132,6 +132,10 @@ impl World {
         }
     }
 
+    pub(crate) fn has_had_one_member(&self) -> bool {
+        self.0.fewest_members.get() == 1
+    }
+
     /// Whether a fault was active or a process ended, at any time from `since_ms` on.
     fn is_disturbed_since(&self, since_ms: u64) -> bool {
         self.0
