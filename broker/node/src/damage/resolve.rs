@@ -41,6 +41,15 @@ pub(super) struct Resolver {
     retry_at: Option<Instant>,
 }
 
+impl Resolver {
+    /// When to retry after an attempt. An early attempt has skipped the pending segments, so it
+    /// must not postpone them.
+    fn next_retry(&self, is_early: bool, now: Instant) -> Instant {
+        let planned = self.retry_at.filter(|_| is_early);
+        planned.unwrap_or(now + RETRY_INTERVAL)
+    }
+}
+
 /// What one attempt at a segment has achieved.
 #[derive(Default)]
 struct Attempt {
@@ -135,7 +144,7 @@ impl Scrubber {
             );
         }
         let is_stuck = !resolver.pending.is_empty() || resolver.unexplained > 1;
-        resolver.retry_at = is_stuck.then(|| leveret_host::now() + RETRY_INTERVAL);
+        resolver.retry_at = is_stuck.then(|| resolver.next_retry(is_early, leveret_host::now()));
         for group in std::mem::take(&mut resolver.stalled) {
             self.with_machine(group, |machine, _| machine.resume_all(self.base.now_ms()));
         }
@@ -306,5 +315,22 @@ impl ReadRepair for Scrubber {
                 self.resolve_damage();
                 self.resolver.lock().retry_at.is_none()
             })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn early_attempt_does_not_postpone_the_retry() {
+        let now = leveret_host::now();
+        let due = now + RETRY_INTERVAL / 2;
+        let resolver = Resolver {
+            retry_at: Some(due),
+            ..Resolver::default()
+        };
+        assert_eq!(resolver.next_retry(true, now), due);
+        assert_eq!(resolver.next_retry(false, due), due + RETRY_INTERVAL);
     }
 }
