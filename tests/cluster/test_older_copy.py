@@ -331,6 +331,15 @@ def test_copy_of_a_forgotten_node_does_not_disturb_the_only_member(make):
     assert waiting(first) == [b"before", b"between"] and SETS_ASIDE not in first.log()
 
 
+def test_member_returns_although_it_had_not_saved_the_new_addresses(make):
+    first = grow_after_a_copy(make, "listed", 3).nodes[0]
+    first.kill()
+    shutil.copy(f"{first.data_dir}.copy/cluster/members", first.data_dir / "cluster" / "members")
+    first.start()
+    first.wait_serving()
+    assert waiting(first) == [b"before", b"between"]
+
+
 def test_member_returns_after_all_its_peers_were_replaced(make):
     cluster = make(3).start()
     away, *old = cluster.nodes

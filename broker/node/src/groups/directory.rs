@@ -33,7 +33,7 @@ pub struct AddressSources {
 pub struct Directory {
     sources: OnceLock<AddressSources>,
     identity: OnceLock<Identity>,
-    /// The members in the last roster that was later than this node's log.
+    /// The members that rosters have introduced.
     learned: Mutex<Vec<Peer>>,
     changed: Notify,
 }
@@ -72,6 +72,19 @@ impl Directory {
     pub(crate) fn learn(&self, members: Vec<Peer>) {
         *self.learned.lock() = members;
         self.changed();
+    }
+
+    /// Adds those of `members` that are neither known nor forgotten.
+    pub(crate) fn learn_missing(&self, mut members: Vec<Peer>, topology: &Topology) {
+        let known = self.known(topology);
+        members.retain(|member| {
+            topology.forgotten_node(member.node).is_none()
+                && known.iter().all(|peer| peer.node != member.node)
+        });
+        if !members.is_empty() {
+            self.learned.lock().append(&mut members);
+            self.changed();
+        }
     }
 
     /// The known members. An address in this node's configuration overrides the advertised one.

@@ -90,7 +90,12 @@ impl Membership {
             .node(own)
             .map_or(0, |own| own.incarnation);
         let applied = self.repair.applied_members().await;
-        let finding = match metadata.last_membership().await {
+        let logged = metadata.last_membership().await;
+        let logged_nodes: Vec<u64> = logged
+            .iter()
+            .flat_map(|(_, members, _)| members.nodes().map(|(id, _)| node_of(*id)))
+            .collect();
+        let finding = match logged {
             Some((membership, voters, _)) => roster.judge(Receiver {
                 membership,
                 last: metadata.log().with_index(|log| log.last()),
@@ -106,6 +111,13 @@ impl Membership {
             listed.node == own && [0, identity.incarnation].contains(&listed.incarnation)
         });
         match finding {
+            // The node may have stopped before it saved the addresses of the members in its log.
+            // It cannot apply that log until it reaches them.
+            Finding::Nothing if is_listed => {
+                let mut members = peers_of(&roster.cluster);
+                members.retain(|peer| logged_nodes.contains(&peer.node));
+                self.directory.learn_missing(members, &self.base.topology());
+            }
             Finding::Nothing => {}
             _ if !is_listed => self.ask_whether_forgotten().await,
             Finding::Behind => {
