@@ -81,6 +81,19 @@ def find(node, number):
     raise AssertionError(f"message {number} is not in the journal")
 
 
+def records(node, group, record_kind):
+    """The segment and the offset of each record of one kind in a group."""
+    found = []
+    for path in sorted((node.data_dir / "journal").glob("*.journal")):
+        data, offset = path.read_bytes(), 4096
+        while any(header := data[offset : offset + 40]):
+            length, *key = struct.unpack_from("<IB3xI", header, 8)
+            if key == [record_kind, group]:
+                found.append((path, offset))
+            offset += 40 + length + -length % 8
+    return found
+
+
 def overwrite(path, offset, data):
     with path.open("r+b") as file:
         file.seek(offset)
@@ -454,3 +467,22 @@ def test_only_copy_is_repaired_although_the_damage_hides_the_end_of_a_term(start
     cluster.start()
     assert_consumes(one, 100, lost={50})
     await_loss(one, QUEUE)
+
+
+@pytest.mark.parametrize("count", [1, 2])
+@pytest.mark.parametrize("record", ["first entry", "last vote"])
+def test_only_replica_is_repaired_after_damage_to_a_header_without_messages(start, count, record):
+    """With two nodes, the intact one has no majority until the repair is done."""
+    cluster = start(count=count, **{"cluster.default_replicas": "1"})
+    publish(cluster.nodes[0], range(50))
+    cluster.kill()
+    cluster.start()
+    publish(cluster.nodes[0], range(50, 100))
+    cluster.kill()
+    holder = next(node for node in cluster.nodes if (node.data_dir / "checkpoints" / "group-288.checkpoint").exists())
+    entry, vote = 1, 2
+    place = records(holder, 288, entry)[0] if record == "first entry" else records(holder, 288, vote)[-1]
+    overwrite(*place, b"damaged!")
+    check(holder, "--repair", "--yes", code=0)
+    cluster.start()
+    assert_consumes(holder, 100)

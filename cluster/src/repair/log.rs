@@ -262,6 +262,11 @@ impl PiecedLog {
     /// Gives the wanted entry a predecessor, if damage hides where its term began. The lost entries
     /// get the term before the gap. That is a guess, so call only if no other node has the group.
     pub(super) fn link_across_terms(&mut self) -> bool {
+        self.link_over(u64::MAX)
+    }
+
+    /// Like [`Self::link_across_terms`], but only if at most `missing_max` indexes are missing.
+    pub(super) fn link_over(&mut self, missing_max: u64) -> bool {
         let is_intact = |id: &LogId| !matches!(self.payload(*id), Payload::Missing);
         let wanted = self.wanted().filter(|_| !self.lacks_checkpoint);
         let Some(id) = wanted.filter(is_intact) else {
@@ -269,7 +274,11 @@ impl PiecedLog {
         };
         let mut earlier = self.pieces.range(..id).map(|(id, _)| *id);
         let earlier = earlier.rfind(|earlier| earlier.index < id.index);
-        let term = earlier.max(self.head.applied).unwrap_or(id).leader_id.term;
+        let earlier = earlier.max(self.head.applied);
+        if id.index - earlier.map_or(0, |earlier| earlier.index + 1) > missing_max {
+            return false;
+        }
+        let term = earlier.unwrap_or(id).leader_id.term;
         self.pieces.entry(id).or_default().previous = Some(log_id(term, id.index - 1));
         true
     }

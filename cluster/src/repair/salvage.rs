@@ -33,7 +33,8 @@ use crate::bootstrap::message::kind;
 use crate::identity::Identity;
 use crate::peers::{Handler, Inbound};
 use crate::raft::checkpoint::Head;
-use crate::raft::types::{LogId, log_id, member_id};
+use crate::raft::codec::encode_body;
+use crate::raft::types::{Body, LogId, Membership, log_id, member_id};
 use crate::version::{self, V6};
 use crate::{GroupId, LogStoreConfig, OpenError, is_placed, is_raft};
 
@@ -353,6 +354,12 @@ impl Salvage {
         let Some((id, log)) = log.and_then(|log| Some((log.lost_entry(&answers)?, log))) else {
             return false;
         };
+        if id.index == 0 && answers.is_empty() {
+            // A log begins with its members. With a filler there, the group would have no voter.
+            let members = Membership::new_with_defaults(vec![[log.head.member].into()], []);
+            log.replace(id, encode_body(&Body::Membership(members)));
+            return true;
+        }
         let (mut records, mut is_readable) = (self.records(), true);
         let payload = filler(&mut log.after(id).into_iter().map_while(|later| {
             let payload = read_payload(log, &mut records, later);
@@ -363,6 +370,14 @@ impl Salvage {
             log.replace(id, payload);
         }
         is_readable
+    }
+
+    /// Links two entries of a group that have consecutive indexes, different terms, and damage
+    /// between them. That damage could hide a truncation, so call only if the node has no peer to
+    /// ask. Returns whether the repair has advanced.
+    pub fn link_consecutive(&self, group: GroupId) -> bool {
+        let mut logs = self.logs.write();
+        logs.get_mut(&group).is_some_and(|log| log.link_over(0))
     }
 
     /// The groups that have a checkpoint.

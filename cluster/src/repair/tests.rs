@@ -72,7 +72,8 @@ fn only_copy_is_completed_across_a_lost_change_of_term() {
         replay(&mut log, term, index, Some(PAYLOAD));
     }
     assert_eq!(log.lost_entry(&[]), None);
-    assert!(log.link_across_terms() && log.link_across_terms());
+    assert!(log.link_over(0) && !log.link_over(0));
+    assert!(log.link_across_terms());
     for lost in [log_id(1, 4), log_id(1, 3)] {
         assert!(!log.link_across_terms());
         assert_eq!(log.lost_entry(&[]), Some(lost));

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use leveret_cluster::GroupId;
 use leveret_cluster::bootstrap::message::kind;
 use leveret_cluster::name::NodeAddress;
 use leveret_cluster::peers::{PeerState, Peers};
@@ -17,8 +16,11 @@ use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::repair::message::{Fetch, Report};
 use leveret_cluster::repair::{Supplied, Unread, answer_as_outsider, answer_entries};
 use leveret_cluster::version::V3;
+use leveret_cluster::{GroupId, is_placed};
 use leveret_queue::{QueueId, Seq};
 use leveret_replication::leader::Copies;
+use leveret_storage::checkpoint;
+use leveret_storage::disk::RealDisk;
 
 use crate::repair::{AnswerError, Repair};
 
@@ -48,6 +50,19 @@ pub(crate) struct Restored {
 }
 
 impl Repair {
+    /// Whether this node has no replica of a group. A starting node goes by its disk, because its
+    /// metadata may be unable to catch up without the peer that asks. Blocks.
+    fn lacks_replica(&self, group: GroupId) -> bool {
+        if self.groups.is_ready() {
+            return self.holders.is_outside(group);
+        }
+        let dir = self.base.config().node.data_dir.join("checkpoints");
+        is_placed(group)
+            && self.groups.rafts().all(|raft| raft.group() != group)
+            && checkpoint::list(&RealDisk, &dir)
+                .is_ok_and(|names| !names.contains(&format!("group-{group}")))
+    }
+
     /// Answers a peer's request for entries or messages. Blocks.
     pub(crate) fn answer_fetch(&self, request: &[u8]) -> Result<Vec<u8>, AnswerError> {
         let running = |group| {
@@ -55,9 +70,7 @@ impl Repair {
             raft.ok_or(AnswerError::GroupNotRunning(group))
         };
         match Fetch::decode(request)? {
-            Fetch::Entries(wanted) if self.holders.is_outside(wanted.group) => {
-                Ok(answer_as_outsider())
-            }
+            Fetch::Entries(wanted) if self.lacks_replica(wanted.group) => Ok(answer_as_outsider()),
             Fetch::Entries(wanted) => {
                 let repaired = self.state.get().and_then(|r| r.repaired.as_ref());
                 let salvage = repaired.map(|(salvage, _)| &**salvage);

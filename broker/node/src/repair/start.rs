@@ -167,6 +167,7 @@ async fn fetch_missing(
             let may_replace = may_give_up && group != METADATA_GROUP;
             salvage.take(group, &answers, others.len())
                 || may_replace && salvage.replace_lost(group, (&answers, others.len()), filler)
+                || may_give_up && others.is_empty() && salvage.link_consecutive(group)
         });
         if join_all(asked).await.contains(&true) {
             reported = leveret_host::now();

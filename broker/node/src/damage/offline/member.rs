@@ -10,7 +10,7 @@ use std::sync::Arc;
 use leveret_cluster::identity::Identity;
 use leveret_cluster::repair::Salvage;
 use leveret_cluster::version::{self, V3};
-use leveret_cluster::{LogStoreConfig, METADATA_GROUP, address_book};
+use leveret_cluster::{LogStoreConfig, METADATA_GROUP, address_book, is_placed};
 use leveret_replication::index::verify_checkpoint;
 use leveret_replication::lost::Gaps;
 use leveret_replication::proposals::{Applied, split_entry};
@@ -97,7 +97,12 @@ fn losses(disk: &dyn Disk, data_dir: &Path, salvage: &Salvage) -> Vec<Loss> {
         losses.push(general_loss(text));
     }
     // The last entries of a log leave no gap, and only a peer could tell that they existed.
-    if losses.is_empty() && is_only_member(disk, data_dir) {
+    // Damage between two terms leaves none either, and stops a placed group's only replica.
+    let needs_holder = salvage
+        .requests()
+        .iter()
+        .any(|(group, _)| is_placed(*group));
+    if losses.is_empty() && (needs_holder || is_only_member(disk, data_dir)) {
         let text = "any messages, acknowledgements or definitions in the damaged records";
         losses.push(general_loss(text.to_owned()));
     }
