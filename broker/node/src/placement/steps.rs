@@ -7,7 +7,8 @@ use leveret_cluster::raft::reconcile::Wanted;
 use leveret_cluster::raft::types::{MemberId, admission_of, member_of, node_of, with_admission};
 use leveret_cluster::{GroupId, is_durable};
 use leveret_topology::{
-    Command, FormGroup, InitialMember, PlacedGroup, PlacementChange, ReplicaState, Topology,
+    Command, FormGroup, InitialMember, NodeState, PlacedGroup, PlacementChange, ReplicaState,
+    Topology,
 };
 
 use crate::groups::member_ids::{generation, member};
@@ -127,7 +128,17 @@ pub(crate) fn placed_target(
     (group, placed): (GroupId, &PlacedGroup),
     present: impl Iterator<Item = MemberId>,
 ) -> Wanted {
-    let member_of = |node: u64| Some(member(topology, group, topology.node(node)?));
+    // A voter that is down and is to be replaced keeps the member ids that it has. If it has lost
+    // its log, its new id would never catch up, and the addition of its successor would not settle.
+    let member_of = |node: u64| {
+        let info = topology.node(node)?;
+        let is_given_up = !info.up
+            && placed.voters().any(|voter| voter == node)
+            && (info.state == NodeState::Leaving
+                || topology.node_placement(node).is_evacuated()
+                || placed.rules.excluded.contains(&node));
+        (!is_given_up).then(|| member(topology, group, info))
+    };
     let goes = |id: &MemberId| {
         let node = node_of(*id);
         let leaves = placed.replicas.get(&node).is_some_and(|replica| {
@@ -174,7 +185,9 @@ pub fn recreation(topology: &Topology, form: FormGroup) -> Command {
 
 #[cfg(test)]
 mod tests {
-    use leveret_topology::{ChangeNode, DeclareQueue, DefaultContent, NodeDown, PLACED_DURABLE};
+    use leveret_topology::{
+        ChangeNode, DeclareQueue, DefaultContent, NodeDown, PLACED_DURABLE, PLACED_TRANSIENT,
+    };
 
     use super::*;
     use crate::groups::log_reports::has_lost_majority;
@@ -350,6 +363,33 @@ mod tests {
             cluster.apply(Command::NodeDown(NodeDown { node, incarnation }));
         }
         assert!(!is_lost(&cluster, 0) && is_lost(&cluster, 3));
+    }
+
+    #[test]
+    fn replacement_does_not_wait_for_a_dead_voter_that_had_lost_its_log() {
+        let (group, node, incarnation) = (PLACED_TRANSIENT.start, 3, 1);
+        let forget = Command::ForgetNode(ChangeNode { node });
+        for give_up in [forget, PlacementChange::MarkAbsent { node }.into()] {
+            let mut cluster = Cluster::new();
+            let mut placed = cluster.0.placed_group(GROUP).expect("placed").clone();
+            let learner = member_of(0, node, 1);
+            let present = [id(1, 0), id(2, 0), id(node, 0), learner];
+            let target = |cluster: &Cluster, placed: &PlacedGroup| {
+                placed_target(&cluster.0, (group, placed), present.into_iter())
+            };
+            cluster.apply(up(node, 1));
+            cluster.apply(Command::NodeDown(NodeDown { node, incarnation }));
+            assert!(target(&cluster, &placed).voters.contains(&learner));
+            cluster.apply(give_up);
+            let wanted = target(&cluster, &placed);
+            assert!(wanted.voters.iter().map(|id| node_of(*id)).eq([1, 2]));
+            assert!(wanted.gone.is_empty());
+            placed.replicas.get_mut(&node).expect("a replica").state = ReplicaState::Removing;
+            assert_eq!(
+                target(&cluster, &placed).gone,
+                [id(node, 0), learner].into()
+            );
+        }
     }
 
     #[test]
