@@ -600,3 +600,23 @@ def test_learner_with_a_longer_log_continues_for_a_restored_only_voter(make, tmp
     publish(third, b"after")
     assert [body for body in waiting(third) if body != b"filler"] == [b"before", b"between", b"after"]
     assert "its only replica is an older copy" in ctl(third, "check_damage", code=69)
+
+
+def test_copy_of_an_empty_learner_continues_as_the_only_replica(make, tmp_path):
+    cluster = make(3).start()
+    declare(cluster.nodes[0], replicas(1))
+    holder, (learner, third) = holder_and_others(cluster)
+    slow = tmp_path / "slow"
+    learner.stop()
+    learner.start(prefix=["env", f"LD_PRELOAD={compiled('slow.c', tmp_path)}", f"SLOW_DISK={slow}", "SYNC_MS=500"])
+    slow.touch()
+    with subprocess.Popen([holder.binary, "ctl", "--data-dir", holder.data_dir, "add_member", QUEUE, name_of(learner)]):
+        until((learner.data_dir / "checkpoints" / f"group-{FIRST_PLACED_GROUPS[0]}.checkpoint").exists, "the learner has a replica")
+        take_copy(learner)
+        slow.unlink()
+    ctl(third, "delete_member", QUEUE, name_of(holder))
+    restart_witnessed(learner, [holder, third])
+    put_back(learner)
+    await_log(learner.start(), "the only replica of a group is an older copy")
+    publish(third, b"after")
+    assert waiting(holder) == [b"after"]

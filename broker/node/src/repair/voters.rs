@@ -149,6 +149,8 @@ impl Repair {
             replica.is_some_and(|replica| replica.started)
         };
         match logged.is_empty() {
+            // The disk may be a copy from before the first snapshot, which only a peer can reveal.
+            true if is_resumed && is_durable(group) => true,
             // Damage may have taken the whole log. No leader would refill that of an only replica.
             true => (is_resumed || has_run_before) && standing.is_recovering(),
             false => is_resumed || has_run_before,
