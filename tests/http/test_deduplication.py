@@ -151,3 +151,14 @@ def test_dead_letter_that_is_moved_back_is_enqueued_once(own):
             channel.publish_raw(letter.raw_properties, letter.body, routing_key="work")
             channel.expect("basic.ack")
         assert count(channel, "work") == 1
+
+
+def test_at_least_once_dead_letter_passes_a_smaller_drop_head_queue_that_deduplicates(own):
+    channel = confirming(own.server)
+    at_least_once = {"x-queue-type": "quorum", "x-dead-letter-strategy": "at-least-once", "x-overflow": "reject-publish"}
+    channel.declare("last", durable=True)
+    for name, target, arguments in [("small", "last", {TYPE: True, "x-max-length-bytes": 2}), ("work", "small", at_least_once)]:
+        channel.declare(name, durable=True, arguments={"x-dead-letter-exchange": "", "x-dead-letter-routing-key": target, **arguments})
+    assert is_acked(channel, "", "work", key="too large")
+    channel.reject(channel.get("work", no_ack=False).delivery_tag, requeue=False)
+    wait_count(channel, "last", 1)

@@ -177,7 +177,10 @@ impl Attempt {
         }
         for queue in limited {
             let (id, bytes_max) = (queue.id.0, queue.settings.max_length_bytes);
-            if bytes_max.is_some_and(|max| body_bytes as u64 > max) {
+            // A `drop-head` queue refuses only duplicates. It accepts a message of any size.
+            if bytes_max.is_some_and(|max| body_bytes as u64 > max)
+                && settings(&queue).overflow != Overflow::DropHead
+            {
                 // The message never fits, and must not hold back those that do.
                 self.postpone(Obstacle::Unroutable, &[id]);
             } else if copies == 0 || self.is_behind(Obstacle::Refused(id)) {
