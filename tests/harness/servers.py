@@ -39,7 +39,8 @@ class StartFailed(Exception):
 
 # Ports of the tests, outside the range that outgoing connections take theirs from. Each worker of pytest has some of its own: a node of a cluster
 # listens only once it has found the others, and another worker would have taken its port for free until then.
-PORTS_FROM, PORTS_OF_WORKER, WORKERS = 10000, 1000, 20
+# Browsers and Node's fetch refuse some ports, of which 10080 is the highest.
+PORTS_FROM, PORTS_OF_WORKER, WORKERS = 10100, 1000, 20
 ports_given = itertools.count(int.from_bytes(os.urandom(4)))
 
 
