@@ -6,7 +6,7 @@ import subprocess
 
 import pika
 import pytest
-from harness.cluster import Cluster, ctl, equal_mirrors, status, wipe
+from harness.cluster import Cluster, ctl, equal_mirrors, name_of, status, wait_for_voters, wipe
 from harness.options import kind
 from harness.servers import StartFailed
 from test_nodes import PERSISTENT, connect, until
@@ -486,3 +486,23 @@ def test_only_replica_is_repaired_after_damage_to_a_header_without_messages(star
     check(holder, "--repair", "--yes", code=0)
     cluster.start()
     assert_consumes(holder, 100)
+
+
+@pytest.mark.parametrize("part", ["header", "payload"])
+def test_cluster_that_shrank_to_one_is_repaired_after_damage_to_its_last_membership(start, part):
+    cluster = start(count=2)
+    one, two = cluster.nodes
+    publish(one, range(50))
+    ctl(one, "forget_cluster_node", name_of(two))
+    two.wait()
+    wait_for_voters(one, 1)
+    until(lambda: b"node2" not in (one.data_dir / "cluster" / "members").read_bytes(), "the address is removed")
+    publish(one, range(50, 100))
+    one.kill()
+    entry, membership, header_bytes = 1, 3, 40
+    path, offset = next((path, at) for path, at in reversed(records(one, 256, entry)) if path.read_bytes()[at + header_bytes] == membership)
+    overwrite(path, offset + (header_bytes if part == "payload" else 0), b"damaged!")
+    check(one, "--repair", "--yes", code=0)
+    one.start()
+    wait_for_voters(one, 1)
+    assert_consumes(one, 100)

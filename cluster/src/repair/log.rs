@@ -16,7 +16,7 @@ use super::standing::vote_rank;
 use crate::is_placed;
 use crate::raft::checkpoint::Head;
 use crate::raft::codec::{self, Reader};
-use crate::raft::types::{LogId, body_kind, generation_of, log_id};
+use crate::raft::types::{Body, LogId, Membership, body_kind, generation_of, log_id};
 
 /// Where the payload of an entry is.
 #[derive(Clone, Debug, Default)]
@@ -301,6 +301,19 @@ impl PiecedLog {
 
     pub(super) fn replace(&mut self, id: LogId, payload: Bytes) {
         self.pieces.entry(id).or_default().payload = Payload::Fetched(payload);
+    }
+
+    /// Appends the final membership if `latest`, the log's last one, is joint and leaves only this
+    /// member. Call only if no other node has the group.
+    pub(super) fn complete_shrink(&mut self, latest: &Membership) {
+        let (Some(last), [_, target]) = (self.last(), latest.get_joint_config().as_slice()) else {
+            return;
+        };
+        if target.iter().eq([&self.head.member]) {
+            let members = Membership::new_with_defaults(vec![target.clone()], []);
+            let id = log_id(last.leader_id.term, last.index + 1);
+            self.replace(id, codec::encode_body(&Body::Membership(members)));
+        }
     }
 
     /// Cuts the log before its first gap, or empties it if it has no checkpoint.

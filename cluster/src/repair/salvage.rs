@@ -33,10 +33,10 @@ use crate::bootstrap::message::kind;
 use crate::identity::Identity;
 use crate::peers::{Handler, Inbound};
 use crate::raft::checkpoint::Head;
-use crate::raft::codec::encode_body;
+use crate::raft::codec::{decode_body, encode_body};
 use crate::raft::types::{Body, LogId, Membership, log_id, member_id};
 use crate::version::{self, V6};
-use crate::{GroupId, LogStoreConfig, OpenError, is_placed, is_raft};
+use crate::{GroupId, LogStoreConfig, METADATA_GROUP, OpenError, is_placed, is_raft};
 
 /// Limit on the bytes of copied entries that wait in memory for the disk.
 const UNWRITTEN_BYTES_MAX: u64 = 8 << 20;
@@ -138,6 +138,16 @@ fn read_payload(log: &PiecedLog, records: &mut Records, id: LogId) -> Option<Byt
         Payload::Stored(location) => records.read(*location).map(|record| record.payload),
         Payload::Fetched(payload) => Some(payload.clone()),
     }
+}
+
+/// The last membership of a log, unless an entry is missing or unreadable.
+fn last_membership(log: &PiecedLog, records: &mut Records) -> Option<Membership> {
+    for id in log.chain().ok()?.into_iter().rev() {
+        if let Ok(Body::Membership(members)) = decode_body(read_payload(log, records, id)?) {
+            return Some(members);
+        }
+    }
+    Some(log.head.membership.membership().clone())
 }
 
 /// The logs during the replay of a damaged journal.
@@ -378,6 +388,19 @@ impl Salvage {
     pub fn link_consecutive(&self, group: GroupId) -> bool {
         let mut logs = self.logs.write();
         logs.get_mut(&group).is_some_and(|log| log.link_over(0))
+    }
+
+    /// Completes each base queue group's change to this member alone, if its final membership is
+    /// lost. The joint one needs the vote of a removed node. Call only if the node has no peer, and
+    /// once no request is left. Blocks.
+    pub fn complete_shrinks(&self) {
+        let (mut logs, mut records) = (self.logs.write(), self.records());
+        for (group, log) in logs.iter_mut() {
+            let is_base = *group != METADATA_GROUP && !is_placed(*group);
+            if is_base && let Some(latest) = last_membership(log, &mut records) {
+                log.complete_shrink(&latest);
+            }
+        }
     }
 
     /// The groups that have a checkpoint.

@@ -83,6 +83,21 @@ fn only_copy_is_completed_across_a_lost_change_of_term() {
 }
 
 #[test]
+fn only_a_joint_membership_that_leaves_this_member_is_completed() {
+    let appended = |configs: &[&[u64]]| {
+        let mut log = log();
+        log.head.member = 1;
+        let configs = configs.iter().map(|ids| ids.iter().copied().collect());
+        log.complete_shrink(&Membership::new_with_defaults(configs.collect(), []));
+        log.chain().expect("a whole log")
+    };
+    assert_eq!(appended(&[&[1, 2], &[1]]), [log_id(1, 2)]);
+    assert!(appended(&[&[1, 2], &[2]]).is_empty());
+    assert!(appended(&[&[1], &[1, 2]]).is_empty());
+    assert!(appended(&[&[1]]).is_empty());
+}
+
+#[test]
 fn damaged_payload_is_fetched_by_its_id() {
     let mut log = log();
     replay(&mut log, 1, 2, None);

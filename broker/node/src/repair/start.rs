@@ -107,6 +107,9 @@ pub(crate) async fn repair_store(
         if may_give_up {
             member::record_losses(&(Arc::new(RealDisk) as _), &data_dir, &finishing)?;
         }
+        if others.is_empty() {
+            finishing.complete_shrinks();
+        }
         finishing.finish()
     });
     let salvaged = salvaged.await;
