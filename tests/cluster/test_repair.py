@@ -506,3 +506,33 @@ def test_cluster_that_shrank_to_one_is_repaired_after_damage_to_its_last_members
     one.start()
     wait_for_voters(one, 1)
     assert_consumes(one, 100)
+
+
+def test_node_exits_and_cuts_a_damaged_entry_that_its_peer_never_received(start, tmp_path):
+    cluster = start(count=2)
+    one, two = cluster.nodes
+    publish(one, range(50))
+    cluster.kill()
+    progress = one.data_dir / "cluster" / "progress"
+    marks = progress.read_bytes()
+    shutil.copytree(two.data_dir, tmp_path / "copy", ignore=shutil.ignore_patterns("*.sock", "boot"))
+    cluster.start()
+    publish(one, range(1000, 1050))
+    cluster.kill()
+    # Node 2 goes back, and node 1 forgets how far it had come, so the last entries look uncommitted.
+    shutil.copy(two.data_dir / "cluster" / "boot", tmp_path / "copy" / "cluster")
+    wipe(two)
+    shutil.copytree(tmp_path / "copy", two.data_dir)
+    progress.write_bytes(marks)
+
+    one.start(wait=False)
+    wait_for_log(one, "waiting for a majority of the cluster")
+    flip_byte(one, 1010)
+    two.start(wait=False)
+    until(lambda: one.look() is not None, "node 1 exits")
+    assert one.wait() != 0 and "never received it" in one.log()
+    one.start()
+    two.wait_serving()
+    publish(two, range(50, 100))
+    assert_consumes(one, 100)
+    assert equal_mirrors(cluster.nodes) == 3

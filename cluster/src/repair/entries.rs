@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use leveret_storage::RecordKind;
+use leveret_storage::{ReadError, RecordKind};
 use openraft::rt::{AsyncRuntime, WatchReceiver};
 
 use super::Salvage;
@@ -14,9 +14,10 @@ use super::message::{Fetch, Offered, WantedEntries};
 use crate::raft::group::RaftGroup;
 use crate::raft::log_storage::{READ_BYTES_MAX, RaftLog};
 use crate::raft::state_machine::Machine;
-use crate::raft::types::{LogId, generation_of, log_id, node_of};
+use crate::raft::types::{LogId, MemberId, Membership, generation_of, log_id, node_of};
 use crate::timeouts::LEADER_LEASE;
 use crate::wire::hello::NodeId;
+use crate::{GroupId, is_placed};
 
 /// Limit on the entries of one answer.
 const ENTRIES_MAX: usize = 4096;
@@ -116,6 +117,26 @@ pub(super) fn holders_answers(answers: &[Bytes], peers: usize) -> (Vec<Offered>,
     (offered, is_everyone)
 }
 
+/// Whether the next start of the member `own` can cut an entry that the nodes in `lacking` have not
+/// received. The entry is uncommitted if all other voters lack it. In a placed group, the cut also
+/// needs a leader, so those voters must be a majority.
+pub(super) fn can_cut_uncommitted(
+    (group, own): (GroupId, MemberId),
+    membership: &Membership,
+    lacking: &BTreeSet<NodeId>,
+) -> bool {
+    let voters_min = if is_placed(group) { 3 } else { 2 };
+    let sizes = membership.get_joint_config().iter().map(BTreeSet::len);
+    let mut others = membership.voter_ids().filter(|id| *id != own);
+    sizes.min() >= Some(voters_min) && others.all(|id| lacking.contains(&node_of(id)))
+}
+
+/// Whether reading an entry fails because of damage, and not for a transient reason.
+fn is_damaged(log: &RaftLog, index: u64) -> bool {
+    let location = log.with_index(|log| log.location_of(index));
+    location.is_some_and(|at| matches!(log.journal().read(at), Err(ReadError::Damaged(_))))
+}
+
 /// The entries that the readers of a running group wait for.
 #[derive(Debug)]
 pub struct Unread {
@@ -136,8 +157,8 @@ pub enum Supplied {
     /// This node has applied the entries, and the given voter has purged them. If this node leads,
     /// the voter should take over, because it sends a snapshot to a follower that needs them.
     PurgedBy(u64),
-    /// This node has yet to apply the entries, and a peer has purged them. Only a restart, which
-    /// cuts the log before them, lets the group continue here.
+    /// This node has yet to apply the entries, and a peer has purged them or no other voter has
+    /// received them. Only a restart, which cuts the log before them, lets the group continue here.
     NeedsRestart,
 }
 
@@ -171,6 +192,7 @@ impl Unread {
     ) -> Supplied {
         let mut copies = BTreeMap::new();
         let mut purged_by = None;
+        let (first, mut lacking) = (self.ids.first().copied(), BTreeSet::new());
         for (peer, answer) in answers {
             let offered = Offered::decode(answer).ok();
             let Some(offered) = offered.filter(|o| o.generation == self.wanted.generation) else {
@@ -178,6 +200,9 @@ impl Unread {
             };
             if offered.is_whole && offered.first > self.wanted.anchor.index {
                 purged_by = Some(*peer);
+            }
+            if offered.is_whole && offered.last < first {
+                lacking.insert(*peer);
             }
             let entries = offered.entries.into_iter();
             let entries = entries.filter(|(id, _)| self.ids.contains(id));
@@ -189,10 +214,16 @@ impl Unread {
             return Supplied::Entries(count);
         }
         let applied = raft.raft().data_metrics().borrow_watched().last_applied;
+        let membership = raft.membership();
+        if applied < first
+            && can_cut_uncommitted((raft.group(), raft.member()), &membership, &lacking)
+            && is_damaged(raft.log(), self.wanted.first)
+        {
+            return Supplied::NeedsRestart;
+        }
         if applied < Some(self.wanted.anchor) {
             return purged_by.map_or(Supplied::Nothing, |_| Supplied::NeedsRestart);
         }
-        let membership = raft.membership();
         let mut voters = membership.voter_ids();
         let voter = voters.find(|id| Some(node_of(*id)) == purged_by && raft.is_near(*id));
         voter.map_or(

@@ -8,7 +8,7 @@ use leveret_storage::disk::Disk;
 use leveret_storage::disk::sim::SimDisk;
 use leveret_storage::{Location, RecordHeader, RecordKind};
 
-use super::entries::holders_answers;
+use super::entries::{can_cut_uncommitted, holders_answers};
 use super::log::PiecedLog;
 use super::message::{Fetch, Mark, Offered, Report, Status};
 use super::progress::Progress;
@@ -282,6 +282,19 @@ fn report(nodes: u64, (term, leader): (u64, u64), last: u64) -> Report {
         last: Some(log_id(term, last)),
         membership: Membership::new(vec![voters], members).expect("a membership"),
     }
+}
+
+#[test]
+fn node_exits_for_an_uncommitted_entry_only_if_its_next_start_can_cut_it() {
+    let exits = |group, nodes, lacking: &[u64]| {
+        let membership = report(nodes, (1, 1), 1).membership;
+        let lacking = lacking.iter().copied().collect();
+        can_cut_uncommitted((group, member_id(1, 0)), &membership, &lacking)
+    };
+    assert!(exits(256, 2, &[2]) && exits(288, 3, &[2, 3]));
+    assert!(!exits(256, 3, &[2]), "node 3 may have the entry");
+    assert!(!exits(256, 1, &[2]), "an only voter commits alone");
+    assert!(!exits(288, 2, &[2]), "node 2 cannot elect a leader");
 }
 
 #[test]

@@ -228,7 +228,7 @@ impl Repair {
             }
             Supplied::PurgedBy(_) | Supplied::Nothing => {}
             Supplied::NeedsRestart => self.base.stop().request(&format!(
-                "a log entry of group {group} is damaged, and the other nodes have purged it. The next start repairs the group from a snapshot"
+                "a log entry of group {group} is damaged, and the other nodes have purged it or never received it. The next start repairs the group from their replicas"
             )),
         }
         false
