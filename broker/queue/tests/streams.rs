@@ -168,6 +168,28 @@ fn reader_at_an_offset_from_the_clock_continues_in_a_recreated_group() {
     }
 }
 
+#[test]
+fn reader_of_a_restored_stream_continues_when_offsets_fall_back() {
+    let number = |generation: u64, nth: u64| (1 << 52) + (generation << 40) + nth;
+    for (last, expected) in [
+        (number(3, 1), &[1, 2, 3, 4][..]),
+        (number(1, 900), &[2, 3, 4]),
+        (number(1, 2), &[3, 4]),
+        (number(1, 3), &[4]),
+    ] {
+        let mut node = node_with(stream());
+        // Two leaders of generation 1 take messages before the reader reattaches.
+        for ids in [1..2, 2..4] {
+            node.machine.number_from((1 << 40) + 1);
+            node.publish_ids(S, ids, true);
+        }
+        let link = FakeLink::new(1 << 20);
+        reader(&mut node, &link, Start::After(last), 10);
+        node.publish_ids(S, 4..5, true);
+        assert_eq!(got(&link), expected, "after {last}");
+    }
+}
+
 /// Consumers that read old messages together share one scan and use bounded memory.
 #[test]
 fn old_messages_are_read_once_for_all() {

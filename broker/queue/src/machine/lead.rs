@@ -86,11 +86,15 @@ impl Machine {
         const CLOCK_NUMBERS_END: Seq = 1 << 52;
         for queue in self.queues.values_mut() {
             // A held stream has had no readers.
-            let first = match first > 1 && queue.settings.stream && !queue.settings.is_held() {
+            let had_readers = first > 1 && queue.settings.stream && !queue.settings.is_held();
+            let first = match had_readers {
                 true => first.saturating_add(CLOCK_NUMBERS_END),
                 false => first,
             };
             queue.next_seq = queue.next_seq.max(first);
+            if had_readers && let Some(stream) = &mut queue.stream {
+                stream.recreated = Some((first, queue.next_seq));
+            }
         }
     }
 

@@ -37,6 +37,8 @@ const NUMBERS_A_MS: u64 = 1 << 10;
 /// Sequence numbers skipped instead if the clock went back. That many messages cannot have been
 /// lost, since each takes over 40 bytes of memory until it is on disk.
 const NUMBERS_LOST_MAX: u64 = 1 << 32;
+/// Sequence numbers of one group generation differ only in this many low bits.
+const GENERATION_BITS: u32 = 40;
 
 /// A stream's consumer cursors and read caches.
 #[derive(Debug)]
@@ -62,6 +64,8 @@ pub(crate) struct Stream {
     slowest: Option<(Seq, u32)>,
     /// The searches for a time that a deferred read has interrupted, by consumer index.
     seeks: BTreeMap<u32, Seek>,
+    /// In a recreated group, the first sequence numbers of the generation and of this leader.
+    pub recreated: Option<(Seq, Seq)>,
 }
 
 /// A consumer's position in the stream.
@@ -113,6 +117,19 @@ impl Stream {
             cursors: Vec::new(),
             slowest: None,
             seeks: BTreeMap::new(),
+            recreated: None,
+        }
+    }
+
+    /// The number at which a consumer resumes that has received message `last`.
+    ///
+    /// A restored stream can have the numbers of a later generation, which fall back when its group
+    /// is recreated. A consumer past the end then resumes with the messages that it cannot have had.
+    fn resume_after(&self, last: Seq) -> Seq {
+        match self.recreated.filter(|_| last >= self.end) {
+            Some((first, _)) if last >> GENERATION_BITS > self.end >> GENERATION_BITS => first,
+            Some((_, first_of_leader)) => first_of_leader,
+            None => last.saturating_add(1),
         }
     }
 
@@ -289,7 +306,7 @@ impl Queue {
             Start::Last => Cursor::at(self.ready.last_seq().unwrap_or(end)),
             Start::Next => Cursor::at(end),
             Start::From(seq) => Cursor::at(seq.min(end)),
-            Start::After(seq) => Cursor::at(seq.saturating_add(1)),
+            Start::After(seq) => Cursor::at(stream.resume_after(seq)),
             Start::Since(since_ms) => Cursor {
                 since_ms: Some(since_ms),
                 ..Cursor::at(end)
