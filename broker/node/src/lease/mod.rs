@@ -348,6 +348,13 @@ fn is_returning(view: &impl ClusterView, node: u64) -> bool {
     view.state(node) == PeerState::Silent && view.polled_ms(node).is_some_and(is_recent)
 }
 
+/// Whether this node reaches no peer and is not the only voter. It then cannot know which peers
+/// hold a lease.
+fn is_isolated(view: &impl ClusterView) -> bool {
+    !view.others().into_iter().any(|node| view.hears(node))
+        && view.voters().iter().any(|voter| *voter != view.id())
+}
+
 /// Whether metadata changes may stop waiting for a lost node at once. A node that only timed out is
 /// left to [`AppliedHistory`].
 pub fn is_given_up(view: &impl ClusterView, node: u64) -> bool {
@@ -369,6 +376,8 @@ pub struct AppliedHistory {
     /// Per node, when a process that reached it exited. That process's last response may keep the
     /// node's lease valid for `METADATA_LEASE`.
     left: BTreeMap<u64, u64>,
+    /// The applied index at which this node became isolated, while it is.
+    isolated_at: Option<u64>,
 }
 
 impl AppliedHistory {
@@ -397,6 +406,8 @@ impl AppliedHistory {
     /// Advances the applied index assumed for unreachable nodes. Once all reachable nodes have had
     /// an index for `METADATA_LEASE`, the others have it too or have lost their lease. Call frequently.
     pub fn advance(&mut self, view: &impl ClusterView) {
+        let applied_here = || view.index().load(Ordering::Acquire);
+        self.isolated_at = is_isolated(view).then(|| self.isolated_at.unwrap_or_else(applied_here));
         let (mut nodes, now_ms) = (reachable_only_by_peers(view), view.now_ms());
         nodes.extend(self.left(view, now_ms));
         let holders = view.other_lease_holders().into_iter();
@@ -409,13 +420,24 @@ impl AppliedHistory {
                 || is_returning(view, node)
                 || view.other_lease_holders().contains(&node)
         };
-        view.proposals().retain_peers(is_awaited);
+        // When a partition heals, this node can apply a command before the failure detector reports
+        // any peer. Such a command must wait for the peers that had timed out.
+        let mut timed_out = Vec::new();
+        if let Some(index) = self.isolated_at {
+            timed_out = view.others();
+            timed_out.retain(|node| view.state(*node) == PeerState::Silent && !is_awaited(*node));
+            for node in &timed_out {
+                view.proposals().peer_applied(*node, index);
+            }
+        }
+        view.proposals()
+            .retain_peers(|node| is_awaited(node) || timed_out.contains(&node));
         if nodes.is_empty() {
             return self.applied.clear();
         }
         let applied = view.proposals().applied_without(&nodes);
-        let here = view.index().load(Ordering::Acquire);
-        self.applied.push_back((now_ms, applied.min(here)));
+        self.applied
+            .push_back((now_ms, applied.min(applied_here())));
         let mut index = 0;
         let lease_ms = METADATA_LEASE.as_millis() as u64;
         let is_over = |(since_ms, _): &(u64, u64)| now_ms > since_ms + lease_ms;

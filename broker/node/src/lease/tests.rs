@@ -222,6 +222,38 @@ fn changes_wait_for_unreachable_node_that_has_polled() {
 }
 
 #[test]
+fn change_applied_just_after_a_heal_waits_for_the_peers() {
+    let session = SessionId {
+        node: 1,
+        incarnation: 1,
+    };
+    for voters in [voters(), BTreeSet::from([1])] {
+        let is_only_voter = voters.len() == 1;
+        let mut seen = Seen {
+            voters,
+            now_ms: 10_000,
+            second: PeerState::Silent,
+            polled_ms: None,
+            index: AtomicU64::new(7),
+            proposals: Proposals::new(session, Arc::new(Nowhere)),
+        };
+        let mut history = AppliedHistory::default();
+        history.advance(&seen);
+        seen.index.store(8, Ordering::Relaxed);
+        history.advance(&seen);
+        assert!(seen.proposals.is_propagated(7));
+        assert_eq!(seen.proposals.is_propagated(8), is_only_voter);
+        seen.second = PeerState::Up;
+        seen.proposals.peer_applied(2, 8);
+        history.advance(&seen);
+        assert!(!seen.proposals.is_propagated(8));
+        seen.now_ms += LEASE_MS + 1;
+        history.advance(&seen);
+        assert!(seen.proposals.is_propagated(8));
+    }
+}
+
+#[test]
 fn leader_in_a_minority_does_not_extend_lease() {
     let session = SessionId {
         node: 1,
