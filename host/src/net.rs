@@ -35,6 +35,8 @@ pub trait Socket: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin {
     fn peer_addr(&self) -> SocketAddr;
     /// See [`TcpStream::set_user_timeout`].
     fn set_user_timeout(&self, timeout: Duration);
+    /// See [`TcpStream::set_keepalive`].
+    fn set_keepalive(&self, _interval: Duration) {}
 }
 
 /// A simulated listening socket.
@@ -173,6 +175,16 @@ impl TcpStream {
         #[cfg(any(target_os = "linux", target_os = "android"))]
         self.configure(|socket| socket.set_tcp_user_timeout(Some(timeout)))?;
         Ok(())
+    }
+
+    /// Sends a TCP keepalive probe every `interval` while the connection is idle. The connection
+    /// fails if the peer has rebooted, or answers no probe within the user timeout.
+    pub fn set_keepalive(&self, interval: Duration) -> io::Result<()> {
+        if let Self::Simulated(socket) = self {
+            socket.set_keepalive(interval);
+        }
+        let keepalive = socket2::TcpKeepalive::new().with_time(interval);
+        self.configure(|socket| socket.set_tcp_keepalive(&keepalive.with_interval(interval)))
     }
 
     /// Sets options of an operating system's socket. A simulated socket has none.

@@ -20,6 +20,11 @@ pub use hyper::Method;
 use crate::tls::Connector;
 use crate::uri::host_and_port;
 
+/// The interval of TCP keepalive probes while a response is pending.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
+/// A request fails once the server's host has acknowledged nothing for this time.
+const DEAD_HOST_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// An HTTP server and the credentials to use there.
 #[derive(Clone)]
 pub struct Server {
@@ -191,9 +196,10 @@ impl Server {
             let attempt = timeout(limit, TcpStream::connect(address)).await;
             match attempt.map_err(timed_out).flatten() {
                 Ok(socket) => {
-                    return socket
-                        .configure(|it| it.set_tcp_nodelay(true))
-                        .map(|()| socket);
+                    socket.configure(|it| it.set_tcp_nodelay(true))?;
+                    socket.set_keepalive(KEEPALIVE_INTERVAL)?;
+                    socket.set_user_timeout(DEAD_HOST_TIMEOUT)?;
+                    return Ok(socket);
                 }
                 Err(error) => last_error = error,
             }
@@ -299,6 +305,21 @@ mod tests {
             assert!(matches!(response, Err(Error::Invalid(_))), "{response:?}");
         }
         assert!(matches!(post("").await.1, Err(Error::Closed)));
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn connection_probes_for_a_dead_host() {
+        let (_listener, server) = listen().await;
+        let socket = server.connect(LIMITS.connect_timeout).await.unwrap();
+        let checked = socket.configure(|it| {
+            assert!(it.keepalive()?);
+            assert_eq!(it.tcp_keepalive_time()?, KEEPALIVE_INTERVAL);
+            assert_eq!(it.tcp_keepalive_interval()?, KEEPALIVE_INTERVAL);
+            assert_eq!(it.tcp_user_timeout()?, Some(DEAD_HOST_TIMEOUT));
+            Ok(())
+        });
+        checked.unwrap();
     }
 
     #[tokio::test]

@@ -50,6 +50,7 @@ pub(crate) struct Link {
 
 enum Segment {
     Data(Bytes),
+    Keepalive,
     Fin,
     Reset,
 }
@@ -290,6 +291,7 @@ impl Network {
                 Segment::Reset => receiver.abort(ErrorKind::ConnectionReset),
                 _ if receiver.error.is_some() => self.send(end ^ 1, Segment::Reset),
                 Segment::Data(bytes) => receiver.received.push_back(bytes),
+                Segment::Keepalive => {}
                 Segment::Fin => receiver.has_received_fin = true,
             }
         }

@@ -152,6 +152,19 @@ impl Socket for Stream {
         with(|network| network.ends[self.0 ^ 1].address)
     }
 
+    fn set_keepalive(&self, interval: Duration) {
+        let end = self.0;
+        Process::current().spawn(async move {
+            loop {
+                sleep(interval.as_millis() as u64).await;
+                if with(|network| network.ends[end].error.is_some()) {
+                    return;
+                }
+                with(|network| network.send(end, Segment::Keepalive));
+            }
+        });
+    }
+
     fn set_user_timeout(&self, timeout: Duration) {
         with(|network| network.ends[self.0].user_timeout_ms = timeout.as_millis() as u64);
     }
