@@ -11,9 +11,11 @@ use std::time::Duration;
 
 use leveret_cluster::GroupId;
 use leveret_cluster::version::V6;
+use leveret_host::Age;
 use leveret_queue::{GetResult, QueueId, QueueView, StoreError};
 use leveret_stats::StuckReport;
 use leveret_topology::{NodeInfo, QueueInfo};
+use rustc_hash::FxHashSet;
 
 use self::codec::{decode_views, encode_views};
 use crate::queues::GroupHandle;
@@ -58,13 +60,55 @@ impl QueueReports {
             .collect()
     }
 
-    /// Stats snapshots of all queues of the cluster. Blocks, so runtime threads must not call it.
+    /// Stats snapshots of all queues of the cluster. It waits up to 2 s for groups whose leader
+    /// changes. Blocks, so runtime threads must not call it.
     pub fn views_everywhere(&self) -> Vec<QueueView> {
+        let start = leveret_host::now();
         let mut views = self.views();
         for (_, bytes) in self.ask_peers(RequestKind::Views, &[]) {
             views.extend(decode_views(&bytes));
         }
+        let Some(cluster) = self.queues.cluster() else {
+            return views;
+        };
+        let left = || ELECTION_TIMEOUT.saturating_sub(start.age());
+        let mut seen: FxHashSet<QueueId> = views.iter().map(|view| view.id).collect();
+        for queue in self.unreported_groups(&seen) {
+            if seen.contains(&queue.id.0) || left().is_zero() {
+                continue;
+            }
+            self.queues.ask_leader(&queue, left(), |peer| {
+                let more = match peer {
+                    Some(peer) => {
+                        let rpc = &cluster.rpc;
+                        decode_views(&rpc.request_blocking(
+                            peer,
+                            RequestKind::Views,
+                            &[],
+                            left(),
+                        )?)
+                    }
+                    None => self.views(),
+                };
+                views.extend(more.into_iter().filter(|view| seen.insert(view.id)));
+                seen.contains(&queue.id.0).then_some(())
+            });
+        }
         views
+    }
+
+    /// One queue of each replicated group that has none of its queues in `seen`.
+    fn unreported_groups(&self, seen: &FxHashSet<QueueId>) -> Vec<Arc<QueueInfo>> {
+        let topology = self.base.topology();
+        let mut groups = BTreeMap::new();
+        for queue in topology.queues() {
+            let unreported = groups.entry(queue.group).or_insert(Some(queue));
+            if seen.contains(&queue.id.0) {
+                *unreported = None;
+            }
+        }
+        groups.retain(|group, _| self.queues.replicated_group(*group).is_some());
+        groups.into_values().flatten().cloned().collect()
     }
 
     /// The stats snapshot of one queue, or `None` if its leader does not answer. Blocks, so runtime
