@@ -1,5 +1,5 @@
 //! Planned changes of leader. They wait for the group's dead letters and due messages in flight,
-//! which the next leader would repeat.
+//! which the next leader would repeat, and then for the delivery counts, which it would miss.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use leveret_cluster::raft::group::GroupError;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::MemberId;
 use leveret_host::Age;
-use leveret_replication::leader::DeadLetterPause;
+use leveret_replication::leader::{DeadLetterPause, DeliveryPause};
 
 use crate::groups::Mirrored;
 use crate::leadership::Leadership;
@@ -17,12 +17,14 @@ use crate::leadership::Leadership;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// The longest wait for the next of them. Its target may be unavailable.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest wait for delivery counts to commit. Consumers wait meanwhile.
+const COUNTS_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// After this time, a leader whose transfer has failed sends dead letters again.
+/// After this time, a leader whose transfer has failed resumes dead letters and deliveries.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Transfers the leadership of `raft`, whose queue group is `queues`. If dead letters are in flight,
-/// it returns at once and leaves the transfer to a task.
+/// Transfers the leadership of `raft`, whose queue group is `queues`. If dead letters or delivery
+/// counts are in flight, it returns at once and leaves the transfer to a task.
 pub(crate) async fn transfer(
     queues: Option<&Mirrored>,
     raft: &Arc<NodeGroup>,
@@ -32,17 +34,23 @@ pub(crate) async fn transfer(
     let Some((group, mut pause)) = paused else {
         return raft.transfer_leader(to).await;
     };
-    let (raft, term, is_drained) = (
-        Arc::clone(raft),
-        group.leader_term(),
-        pause.outstanding() == 0,
-    );
+    let (raft, term) = (Arc::clone(raft), group.leader_term());
+    // Deliveries pause last, because dead letters can take seconds.
+    let mut deliveries = match pause.outstanding() {
+        0 => DeliveryPause::begin(&group),
+        _ => None,
+    };
+    let is_drained = deliveries.as_ref().is_some_and(DeliveryPause::is_drained);
     if is_drained {
         raft.transfer_leader(to).await?;
     }
     leveret_host::spawn(async move {
         if !is_drained {
             drain(std::slice::from_mut(&mut pause), || ()).await;
+            if deliveries.is_none() && group.leader_term() == term {
+                deliveries = DeliveryPause::begin(&group);
+            }
+            commit_counts(deliveries.as_slice(), || ()).await;
             if group.leader_term() == term
                 && let Err(error) = raft.transfer_leader(to).await
             {
@@ -58,8 +66,11 @@ pub(crate) async fn transfer(
     Ok(())
 }
 
-/// Finishes the dead letters of a node that stops. It sends no others while the result lives.
-pub(super) async fn before_stop(leadership: &Leadership) -> Vec<DeadLetterPause> {
+/// Holds back the dead letters and counted deliveries of a node that stops.
+pub(crate) type Pauses = (Vec<DeadLetterPause>, Vec<DeliveryPause>);
+
+/// Finishes the dead letters of a node that stops, and commits its delivery counts.
+pub(super) async fn before_stop(leadership: &Leadership) -> Pauses {
     let Leadership {
         base,
         groups,
@@ -77,7 +88,21 @@ pub(super) async fn before_stop(leadership: &Leadership) -> Vec<DeadLetterPause>
     if detector.has_majority() {
         drain(&mut pauses, propose).await;
     }
-    pauses
+    let pause = |it: &Mirrored| DeliveryPause::begin(&it.group);
+    let deliveries: Vec<_> = groups.all_groups().filter_map(pause).collect();
+    if detector.has_majority() {
+        commit_counts(&deliveries, propose).await;
+    }
+    (pauses, deliveries)
+}
+
+/// Waits until the paused groups have committed their delivery counts, and calls `poll` meanwhile.
+async fn commit_counts(pauses: &[DeliveryPause], poll: impl Fn()) {
+    let start = leveret_host::now();
+    while !pauses.iter().all(DeliveryPause::is_drained) && start.age() < COUNTS_TIMEOUT {
+        poll();
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }
 
 /// Waits until the paused groups have no dead letters in flight, and calls `poll` meanwhile.

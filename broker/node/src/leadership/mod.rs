@@ -16,7 +16,7 @@ use leveret_cluster::peers::PeerState;
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{MemberId, node_of};
-use leveret_replication::leader::{DeadLetterPause, ReplicatedGroup};
+use leveret_replication::leader::ReplicatedGroup;
 use parking_lot::Mutex;
 
 use crate::Base;
@@ -126,9 +126,9 @@ impl Leadership {
         }
     }
 
-    /// Transfers the leaderships of a process that is about to exit. It sends no dead letters while
-    /// the result lives.
-    pub(crate) async fn resign(&self) -> Vec<DeadLetterPause> {
+    /// Transfers the leaderships of a process that is about to exit. It sends no dead letters and
+    /// no counted deliveries while the result lives.
+    pub(crate) async fn resign(&self) -> handover::Pauses {
         // Advertise the shutdown first, or a peer that now leads more groups would transfer one
         // back.
         self.groups.begin_shutdown();

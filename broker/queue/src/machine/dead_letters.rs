@@ -48,6 +48,13 @@ impl Effects {
         self.dead_letter_pause = Arc::downgrade(&token);
         token
     }
+
+    /// Keeps queues with a delivery limit from delivering until all returned tokens are dropped.
+    pub fn pause_counted_deliveries(&mut self) -> Arc<()> {
+        let token = self.delivery_pause.upgrade().unwrap_or_default();
+        self.delivery_pause = Arc::downgrade(&token);
+        token
+    }
 }
 
 impl QueueRef<'_> {

@@ -102,7 +102,7 @@ impl Queue {
         {
             return Ok(true);
         }
-        if self.pauses_for_letters(ctx) {
+        if self.pauses_for_letters(ctx) || self.pauses_for_handover(ctx) {
             return Ok(true);
         }
         let turn = self.turn;

@@ -3,12 +3,16 @@
 //! A leader counts a delivery when the message returns, which a dead leader never sees. A queue
 //! with a limit therefore logs the next count when it delivers. The next leader, or the restarted
 //! node, reads that count for each message, and takes it back if the consumer still holds the
-//! message. The delivery does not wait for the log, so a crash right after it can miss one count.
+//! message. The delivery does not wait for the log, so a crash right after it can miss its count.
+//! A planned change of leader misses none, because deliveries pause before it.
 //! A cluster does this only once its upgrade is finalized.
 
 use super::dead::marked;
 use super::{Ctx, Queue};
 use crate::ready::Hot;
+
+/// How often a queue checks whether a pause of its deliveries has ended.
+const PAUSE_POLL_MS: u64 = 20;
 
 impl Queue {
     /// The count that a held message has if its consumer and this leader are both lost.
@@ -20,6 +24,20 @@ impl Queue {
     #[inline]
     fn counts_ahead(&self, ctx: &Ctx<'_>) -> bool {
         self.settings.delivery_limit.is_some() && ctx.store.counts_deliveries_ahead()
+    }
+
+    /// Whether ready messages wait, because the leader hands over and could not commit their
+    /// counts. It then sets the timer to check again, since the transfer may fail.
+    #[inline]
+    pub(super) fn pauses_for_handover(&mut self, ctx: &mut Ctx<'_>) -> bool {
+        let pauses = self.settings.delivery_limit.is_some()
+            && ctx.effects.delivery_pause.strong_count() > 0
+            && !self.ready.is_empty();
+        if pauses {
+            self.offer(ctx.now_ms);
+            self.ring(ctx.now_ms.saturating_add(PAUSE_POLL_MS), ctx);
+        }
+        pauses
     }
 
     /// Logs a delivery in a queue with a limit.

@@ -500,7 +500,7 @@ impl Queue {
                 Err(error) if error.is_deferred() => false,
                 loaded => loaded?,
             };
-        if !is_at_front {
+        if !is_at_front || self.pauses_for_handover(ctx) {
             ctx.effects.is_unfinished = true;
             // Send pending dead letters meanwhile.
             self.run(ctx);

@@ -1,5 +1,6 @@
-//! Lets a leader finish its dead letters before a planned change of leader. The next leader sends
-//! every dead letter again whose settlement is not committed.
+//! Lets a leader finish its dead letters and commit its delivery counts before a planned change of
+//! leader. The next leader sends every dead letter again whose settlement is not committed, and
+//! knows only the committed counts.
 
 use std::sync::Arc;
 
@@ -51,5 +52,45 @@ impl DeadLetterPause {
         self.barrier
             .as_ref()
             .map_or(0, |it| Arc::strong_count(it) - 1)
+    }
+}
+
+/// Keeps a leader's queues with a delivery limit from delivering until it is dropped.
+#[derive(Debug)]
+pub struct DeliveryPause {
+    _token: Arc<()>,
+    /// Shared with the leader until the last delivery count has committed.
+    barrier: Arc<()>,
+}
+
+impl DeliveryPause {
+    /// Returns `None` if this node does not lead the group.
+    pub fn begin(group: &ReplicatedGroup) -> Option<DeliveryPause> {
+        let mut state = group.state.lock();
+        let leading = state.leading.as_mut()?;
+        let barrier = Arc::default();
+        let has_limit = leading
+            .machine
+            .queues()
+            .any(|queue| queue.settings().delivery_limit.is_some());
+        if has_limit {
+            let release = AfterCommit::Release(Arc::clone(&barrier));
+            // A batch with the count of a delivery is always due at once.
+            if !leading.batch.is_empty() && leading.due_ms == 0 {
+                leading.after_batch.push((SessionId::LEADER, release));
+            } else if leading.proposals > 0 {
+                let step = (leading.proposals, SessionId::LEADER, release);
+                leading.after_proposed.push(step);
+            }
+        }
+        Some(DeliveryPause {
+            _token: leading.effects.pause_counted_deliveries(),
+            barrier,
+        })
+    }
+
+    /// Whether all delivery counts are committed, or this node has stopped leading.
+    pub fn is_drained(&self) -> bool {
+        Arc::strong_count(&self.barrier) == 1
     }
 }

@@ -49,7 +49,7 @@ mod views;
 mod window;
 
 pub use self::change::PendingChange;
-pub use handover::DeadLetterPause;
+pub use handover::{DeadLetterPause, DeliveryPause};
 pub use repair::Copies;
 pub use rounds::{CONCURRENT_FLOWS, Flow};
 

@@ -137,7 +137,7 @@ impl Checker<'_> {
             return None;
         }
         let is_counted =
-            queue.retry_ms.is_none() && !circulates && self.faults.is_calm(from_ms, until_ms);
+            queue.retry_ms.is_none() && !circulates && self.faults.is_planned(from_ms, until_ms);
         if is_counted
             && queue
                 .delivery_limit

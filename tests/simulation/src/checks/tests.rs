@@ -332,6 +332,18 @@ fn requeue_obeys_the_retry_delay_and_the_delivery_limit() {
 }
 
 #[test]
+fn only_a_failure_excuses_a_delivery_over_the_limit() {
+    let mut run = Run::new(&[], 1);
+    run.deliver(0, 1, Some(Verdict::Requeue));
+    run.ack(0).is_redelivered = true;
+    run.topology.queues[0].delivery_limit = Some(0);
+    run.disturb(DisturbanceKind::Planned, 3);
+    run.fails("delivery limit");
+    run.disturb(DisturbanceKind::Exit, 3);
+    run.passes();
+}
+
+#[test]
 fn stream_readers_agree_and_miss_nothing() {
     let read = |reads: &[(MessageId, u64)]| {
         let mut run = Run::new(&[], 3);
