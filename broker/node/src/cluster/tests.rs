@@ -17,21 +17,25 @@ use leveret_cluster::{METADATA_GROUP, MIRRORED_DURABLE};
 use leveret_queue::SessionId;
 use leveret_replication::leader::{LeaderInit, ReplicatedGroup};
 use leveret_replication::message::FromLeader;
+use leveret_replication::proposals::no_op;
 use leveret_replication::session::Leader;
-use leveret_topology::{Command, NodeDown, Outcome};
+use leveret_topology::{Command, DeclareQueue, DefaultContent, NodeDown, Outcome, Topology};
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
 
 use crate::Node;
+use crate::auth::Principal;
 use crate::cluster::frames::dispatch;
 use crate::cluster::{ClusterNode, SessionService};
 use crate::failure_detector::RELAYED;
+use crate::pending_reply::{Answer, PendingReply, Question};
 use crate::rpc::kind;
+use crate::session::ClientSession;
 
 /// The runtime of node 1, without peers.
 struct Fixture {
     cluster: Arc<ClusterNode>,
-    _node: Node,
+    node: Node,
     _dir: tempfile::TempDir,
 }
 
@@ -56,7 +60,7 @@ fn cluster_of(groups_per_class: u32) -> Fixture {
     node.set_cluster(Arc::clone(&cluster));
     Fixture {
         cluster,
-        _node: node,
+        node,
         _dir: dir,
     }
 }
@@ -356,4 +360,53 @@ fn late_frame_of_lost_node_does_not_block_metadata_changes() {
         .applied(10, cluster.session_id(), 1, outcome);
     assert!(*told.lock());
     assert!(cluster.failover().late_peers.lock().contains(&2));
+}
+
+/// A new leader that finds the queue deleted answers a resent delete at once.
+#[test]
+fn conditional_delete_waits_until_every_node_has_applied_it() {
+    const DELETE_INDEX: u64 = 100;
+    let topology = |has_queue: bool| {
+        let mut topology = Topology::new();
+        let declare = has_queue.then(|| Command::DeclareQueue(DeclareQueue::new("/", "q")));
+        let defaults = DefaultContent::default().commands([1, 2, 3, 4]);
+        for (index, command) in (1..).zip(defaults.into_iter().chain(declare)) {
+            topology.apply(index, &command).expect("applied");
+        }
+        topology
+    };
+    for is_behind in [false, true] {
+        let cluster = cluster();
+        let (node, proposals) = (&cluster.node, cluster.proposals());
+        let mut applied = DELETE_INDEX - u64::from(is_behind);
+        node.metadata()
+            .replace_topology(applied, topology(is_behind));
+        proposals.peer_applied(2, DELETE_INDEX - 1);
+        let principal = Principal {
+            vhost: "/".into(),
+            ..Principal::default()
+        };
+        let (parts, owner) = (node.sessions(), node.sessions().new_owner());
+        let mut client = ClientSession::with_principal(parts, Arc::default(), owner, principal);
+        let reply = PendingReply::new(Question::Delete, Arc::default());
+        reply.set(Answer::Purged(0));
+        client.asked.push(reply);
+        let mut waits = || {
+            client.asked.restart();
+            let fault = client.delete_queue(&"q".into(), true, false).err();
+            assert!(fault.as_ref().is_none_or(|it| it.waits), "{fault:?}");
+            fault.is_some()
+        };
+        assert!(waits());
+        if is_behind {
+            applied = DELETE_INDEX + 1;
+            let mut current = topology(false);
+            let outcome = current.apply(applied, &no_op());
+            node.metadata().replace_topology(applied, current);
+            proposals.applied(applied, cluster.session_id(), 1, outcome);
+            assert!(waits());
+        }
+        proposals.peer_applied(2, applied);
+        assert!(!waits());
+    }
 }
