@@ -173,6 +173,38 @@ def test_check_says_what_a_repair_gives_up_and_repairs_only_when_told(launch):
     assert "is not a data directory" in leveret(node, "check", folder / "journal", code=69)
 
 
+def repair_first_message(node):
+    node.server.kill()
+    flip(node, 1)
+    assert "Repaired" in leveret(node, "check", "--repair", "--yes", node.server.data_dir, code=0)
+    node.server.start()
+
+
+def test_messages_expire_after_a_repair_gives_up_the_first_one_with_their_ttl(launch):
+    node = start(launch, **SETTINGS)
+    arguments = {"x-message-ttl": 1000, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
+    with node.connect() as connection:
+        connection.channel().queue_declare("dead", durable=True)
+    fill(node, arguments)
+    repair_first_message(node)
+    assert set(consume(node, "dead")) >= set(all_but(1))
+
+
+@pytest.mark.parametrize("policy", [{"message-ttl": 3_600_000}, {"max-length": 1000}], ids=["raised", "removed"])
+def test_repair_does_not_bring_back_a_shorter_ttl(launch, policy):
+    node = start(launch, **SETTINGS)
+    ctl(node.server, "set_policy", "p", "^q$", json.dumps({"message-ttl": 1}))
+    with node.connect() as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        channel.queue_declare("q", durable=True)
+        channel.basic_publish("", "q", b"expires", pika.BasicProperties(delivery_mode=2))
+    ctl(node.server, "set_policy", "p", "^q$", json.dumps(policy))
+    fill(node)
+    repair_first_message(node)
+    assert consume(node) == all_but(1)
+
+
 def test_queue_continues_when_a_repair_overwrites_a_message_of_its_checkpoint(launch):
     node = start(launch, **SETTINGS)
     folder = node.server.data_dir

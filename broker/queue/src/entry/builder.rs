@@ -645,10 +645,21 @@ impl EntryBuilder {
         ))
     }
 
+    /// The size of the queue table and the key records.
+    fn tail_bytes(&self) -> usize {
+        self.slots.len() * super::TABLE_ITEM + self.keys.len() * RECORD_BYTES
+    }
+
+    /// Reserves space for `count` final Ttl ops, so that they do not double a large buffer.
+    pub(crate) fn reserve_ttls(&mut self, count: usize) {
+        const OP_BYTES: usize = 32;
+        self.buf.reserve_exact(count * OP_BYTES + self.tail_bytes());
+    }
+
     /// Writes header and queue table. The numbers of the table must have been given by `Machine::admit`.
     pub fn finish(mut self, gauge: Option<Arc<MemoryGauge>>) -> Arc<EntryBuf> {
         let table = self.buf.len();
-        let tail = self.slots.len() * super::TABLE_ITEM + self.keys.len() * RECORD_BYTES;
+        let tail = self.tail_bytes();
         // Every length, offset and count of 32 bits in the entry is below its size.
         assert!(u32::try_from(table + tail).is_ok(), "entry is too large");
         self.buf.reserve_exact(tail);

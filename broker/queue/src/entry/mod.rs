@@ -45,7 +45,7 @@
 //!         8  slot u16, 6 reserved
 //!        16  end u64, reserved u64      numbers up to here (exclusive) may be delivered from now on
 //!
-//! Ttl (6)       slots = 1; beside the first message that has another `message-ttl` than the ones before
+//! Ttl (6)       slots = 1; beside the messages of a queue that has, or had, a `message-ttl`
 //!         8  slot u16, 6 reserved
 //!        16  first u64, ttl_ms u64      messages with numbers from `first` on have this one; all ones: none
 //!

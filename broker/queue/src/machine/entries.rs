@@ -44,14 +44,14 @@ impl Machine {
         } else if has_keys || self.any_may_refuse(entry) {
             self.refuse(entry, now_ms, store, effects, &mut outcome);
         }
-        let (mut has_stream, mut has_new_ttl) = (false, false);
+        let (mut has_stream, mut ttls) = (false, 0);
         for slot in &mut entry.slots {
             if let Some(queue) = self.queues.get_mut(&slot.queue) {
                 slot.seq_first = queue.next_seq;
                 queue.next_seq += u64::from(slot.enqueues);
                 // The confirm of a duplicate waits for the journal too, and so for its original.
                 has_stream |= queue.stream.is_some() && (slot.enqueues > 0 || has_keys);
-                has_new_ttl |= slot.enqueues > 0 && queue.has_new_ttl(is_mirrored);
+                ttls += usize::from(slot.enqueues > 0 && queue.logs_ttl(is_mirrored));
             } else if is_mirrored {
                 // Use an invalid number, so that a scan cannot find these messages if the queue is
                 // created later.
@@ -63,7 +63,8 @@ impl Machine {
             // A stream also journals transient messages.
             entry.set_durable();
         }
-        if has_new_ttl && (is_mirrored || entry.is_durable()) {
+        if ttls > 0 && (is_mirrored || entry.is_durable()) {
+            entry.reserve_ttls(ttls);
             self.log_ttls(entry);
         }
         if is_mirrored {
@@ -100,14 +101,14 @@ impl Machine {
         }
     }
 
-    /// Adds TTLs that are not logged yet to the entry, so that they are recovered with its
-    /// messages.
+    /// Adds the queues' TTLs to the entry, so that they are recovered with its messages.
     fn log_ttls(&mut self, entry: &mut EntryBuilder) {
         let is_mirrored = self.lead != Lead::Local;
-        for slot in entry.slots.clone() {
-            if slot.enqueues > 0
+        for at in 0..entry.slots.len() {
+            if let Some(&slot) = entry.slots.get(at)
+                && slot.enqueues > 0
                 && let Some(queue) = self.queues.get_mut(&slot.queue)
-                && queue.has_new_ttl(is_mirrored)
+                && queue.logs_ttl(is_mirrored)
             {
                 entry.ttl(slot.queue, slot.seq_first, queue.log_ttl());
             }

@@ -133,12 +133,13 @@ impl Queue {
         self.has_expiration || self.ttls.any()
     }
 
-    /// Whether the current `message-ttl` still has to be logged.
+    /// Whether an entry with messages for this queue has to state their `message-ttl`. Every such
+    /// entry does once the queue has had a TTL, because a repair can give up any earlier entry.
     #[inline]
-    pub fn has_new_ttl(&self, is_mirrored: bool) -> bool {
+    pub fn logs_ttl(&self, is_mirrored: bool) -> bool {
         let ttls = &self.ttls;
-        let is_new = !ttls.is_stream && ttls.history.now_ms() != ttls.logged_ms;
-        is_new && (is_mirrored || self.settings.durable)
+        let has_had_ttl = ttls.any() || ttls.logged_ms.is_some();
+        has_had_ttl && !ttls.is_stream && (is_mirrored || self.settings.durable)
     }
 
     /// Marks the current TTL as logged and returns it.
@@ -147,9 +148,9 @@ impl Queue {
         self.ttls.logged_ms
     }
 
-    /// The TTL history for a checkpoint. It ends with the logged TTL, because the log records only
-    /// changes to that. An unlogged change would otherwise apply to later messages even if it was
-    /// reverted.
+    /// The TTL history for a checkpoint. It ends with the logged TTL, because an entry without
+    /// a TTL continues that one. An unlogged change would otherwise apply to later messages even if
+    /// it was reverted.
     pub fn ttl_history(&self) -> TtlHistory {
         if self.ttls.is_stream {
             return TtlHistory::default();
