@@ -23,8 +23,8 @@ def node(launch):
 
 
 @pytest.fixture
-def nodes(pytestconfig, tmp_path):
-    made = Cluster(pytestconfig.getoption("--binary"), tmp_path, **{"cluster.queue_groups": 3})
+def nodes(pytestconfig, tmp_path, request):
+    made = Cluster(pytestconfig.getoption("--binary"), tmp_path, getattr(request, "param", 3), **{"cluster.queue_groups": 3})
     yield made.nodes
     print(made.report())
     made.close()
@@ -130,6 +130,30 @@ def test_real_downtime_counts_once_the_clock_has_settled(node):
     until(lambda: {queue: count(channel, queue) for queue in expected} == expected, "the hour has passed")
     channel.put("window", b"m", message_id="id")
     assert count(channel, "window") == 2
+
+
+@pytest.mark.parametrize("nodes", [1], indirect=True)
+def test_only_member_saves_the_time_before_it_dates_a_message(nodes):
+    (node,) = nodes
+    node.settings["leveret.clock_settle_ms"] = 0
+    start(nodes, 0)
+    channel = channel_of(node)
+    channel.declare("end", durable=True)
+    for queue, ttl_ms, target in (("second", 2000, "end"), ("first", HOUR_MS, "second")):
+        channel.declare(queue, durable=True, arguments={"x-message-ttl": ttl_ms, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": target})
+    channel.put("first", b"m", delivery_mode=2)
+    until((node.data_dir / "clock").exists, "the time is saved")
+    node.kill()
+    # After a power cut, durable queues run while the start still waits for the non-durable ones.
+    clock, node.boot_id = HostClock(node), "second"
+    clock.set(2)
+    node.start(clock.prefix, wait=False)
+    segment = min((node.data_dir / "journal").glob("*.journal"))
+    until(lambda: b"x-first-death-queue" in segment.read_bytes(), "the dead letter is dated two hours ahead")
+    node.kill()
+    start(nodes, 0, boot_id="third")
+    channel = channel_of(node)
+    until(lambda: channel.get("end"), "the dead letter has expired")
 
 
 def test_stream_timestamps_and_backups_follow_the_corrected_clock(node, launch, tmp_path):

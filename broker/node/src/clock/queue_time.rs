@@ -26,6 +26,8 @@ const SAVE_RETRY_MS: u64 = 10_000;
 pub struct QueueTime {
     clock: Clock,
     boot: u64,
+    /// The start took the downtime from the host's clock.
+    was_estimated: bool,
     timeline: Mutex<Timeline>,
     bodies: Arc<BodyStore>,
     /// The queues' timers were computed with an earlier [`QueueClock`].
@@ -91,6 +93,7 @@ impl QueueTime {
         QueueTime {
             clock,
             boot,
+            was_estimated: timeline.basis == Basis::Estimated,
             timeline: Mutex::new(timeline),
             bodies,
             has_changed: AtomicBool::new(false),
@@ -141,6 +144,15 @@ impl QueueTime {
         self.update(|timeline| timeline.agree(peers, is_voter, voters, self.clock.now_ms()));
     }
 
+    /// Saves the time if it is agreed and the downtime was estimated. Blocks on the disk. Call this
+    /// before the queues date a message: a later start could otherwise estimate a shorter downtime,
+    /// and the message would lie in its future.
+    pub(crate) fn save_estimate(&self) {
+        if self.was_estimated {
+            self.follow_host_and_save(true);
+        }
+    }
+
     fn update(&self, change: impl FnOnce(&mut Timeline)) {
         let mut timeline = self.timeline.lock();
         let before = timeline.clock;
@@ -158,6 +170,11 @@ impl QueueTime {
     /// Reads the host's clock, and saves the time if that is due or the node `is_stopping`. Blocks
     /// on the disk. Returns `true` if the queues have to compute their timers again.
     pub(crate) fn poll(&self, is_stopping: bool) -> bool {
+        self.follow_host_and_save(is_stopping);
+        self.has_changed.swap(false, Ordering::AcqRel)
+    }
+
+    fn follow_host_and_save(&self, must_save: bool) {
         let now = read(&self.clock, self.boot);
         self.update(|timeline| timeline.follow_host(now));
         let mut upkeep = self.upkeep.lock();
@@ -168,7 +185,7 @@ impl QueueTime {
             tracing::info!(by_ms, "the host's clock was set; messages keep their age");
         }
         let current = self.timeline.lock().saved(now);
-        if let Some(current) = current.filter(|it| is_stopping || upkeep.is_due(it)) {
+        if let Some(current) = current.filter(|it| must_save || upkeep.is_due(it)) {
             let result = current.write(&*self.disk, &self.dir);
             if let Err(error) = &result
                 && !upkeep.has_failed
@@ -181,7 +198,6 @@ impl QueueTime {
             }
             (upkeep.saved, upkeep.has_failed) = (Some(current), result.is_err());
         }
-        self.has_changed.swap(false, Ordering::AcqRel)
     }
 }
 

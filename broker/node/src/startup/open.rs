@@ -89,6 +89,7 @@ pub(super) fn open(
     let queue_time = crate::QueueTime::open(&config, host, Arc::clone(&bodies), is_empty);
     if !clustered {
         queue_time.agree(&[], true, 1);
+        queue_time.save_estimate();
     }
     if scaling::workers_compute_checksums(&config) {
         store.journal().checksum_in_callers();

@@ -14,12 +14,18 @@ use crate::checks::{Checker, Faults, raft};
 use crate::operator::ctl;
 use crate::world::{NodeId, Role};
 
+/// How long a queue has to empty by its TTL, if [`may_expire_late`], before it gets a consumer.
+const LATE_EXPIRY_MS: u64 = 30_000;
+
 pub(super) async fn verify(cx: &Context) {
     let (topology, members) = (cx.topology(), cx.world.members());
     // Empty queues are equal more easily, so the first comparison precedes the consumers.
     await_equal_replicas(cx).await;
     for id in (0..topology.queues.len()).filter(|&id| topology.is_drained(id)) {
         cx.world.spawn(consumer::run(cx.clone(), id, true));
+    }
+    if may_expire_late(cx) {
+        cx.world.spawn(drain_expiring_queues(cx.clone()));
     }
     for route in 0..topology.routes.len() {
         await_route(cx, route).await;
@@ -48,6 +54,25 @@ pub(super) async fn verify(cx: &Context) {
     }
     for outcome in cx.history().outcomes() {
         cx.world.reached(outcome);
+    }
+}
+
+/// Whether messages may be dated by a wrong clock that a later start did not continue. A single
+/// node that trusts its clock at once saves the time before it dates a message.
+fn may_expire_late(cx: &Context) -> bool {
+    let plan = cx.world.plan();
+    let mut settings = plan.settings.iter();
+    let trusts_clock = settings.any(|it| it.0 == "leveret.clock_settle_ms" && it.1 == "0");
+    let saves_first = trusts_clock && plan.nodes == 1 && plan.spares == 0;
+    cx.world.may_have_wrong_time() && !saves_first
+}
+
+async fn drain_expiring_queues(cx: Context) {
+    cx.world.sleep(LATE_EXPIRY_MS).await;
+    for (id, queue) in cx.topology().queues.iter().enumerate() {
+        if queue.has_dead_letters() && !cx.topology().is_drained(id) {
+            cx.world.spawn(consumer::run(cx.clone(), id, true));
+        }
     }
 }
 

@@ -264,6 +264,14 @@ impl Member {
         }
         if has_run {
             cluster.repair().save_applied_boot().await;
+            // A ready node leads queue groups, which date due messages and dead letters.
+            let base = Arc::clone(&node.base);
+            if cluster.membership().is_only_voter() {
+                base.queue_time.agree(&[], true, 1);
+            }
+            leveret_host::spawn_blocking(move || base.queue_time.save_estimate())
+                .await
+                .map_err(|e| e.to_string())?;
         }
         cluster.set_ready();
         wait_for_leaders(cluster.raft_groups()).await;
