@@ -91,6 +91,27 @@ impl Fault {
         }
     }
 
+    /// Drops the traffic in flight between a node and its peers. Each cut is short, so that leaders
+    /// continue to send into it and clients stay connected.
+    pub(super) async fn flap(&mut self) {
+        let shape = self.random.choose([Shape::Isolated, Shape::Inbound]);
+        let links = self.links(shape);
+        for _ in 0..self.random.between(1, 3) {
+            let (cut_ms, pause_ms) = (
+                self.random.between(100, 700),
+                self.random.between(200, 1000),
+            );
+            self.world.note(format_args!("fault: cut {links:?}"));
+            change(&links, |link| link.cuts += 1);
+            self.wait(cut_ms).await;
+            change(&links, |link| link.cuts -= 1);
+            self.world
+                .note(format_args!("fault: healed and reset {links:?}"));
+            network::with(|network| network.reset_links(&links));
+            self.wait(pause_ms).await;
+        }
+    }
+
     pub(super) async fn slow_link(&mut self) {
         let shape = self.random.choose(Shape::ALL);
         let links = self.links(shape);

@@ -45,6 +45,7 @@ kinds! {
     Blackout "blackout",
     Freeze "freeze",
     Partition "partition",
+    Flap "flap",
     Reset "reset",
     SlowLink "slow-link",
     SlowDisk "slow-disk",
@@ -88,15 +89,19 @@ impl Faults {
         // These have many variants and exclude each other, so they need more seeds than the others.
         kinds.extend([Kind::Damage, Kind::OlderCopy]);
         if plan.nodes + plan.spares == 1 {
-            kinds
-                .retain(|kind| !matches!(kind, Kind::Partition | Kind::LostDisk | Kind::OlderCopy));
+            kinds.retain(|kind| {
+                !matches!(
+                    kind,
+                    Kind::Partition | Kind::Flap | Kind::LostDisk | Kind::OlderCopy
+                )
+            });
         }
         random.shuffle(&mut kinds);
         kinds.truncate(random.choose([0, 0, 1, 1, 2, 2, 3, 3, 4, 4, 6, 6, 9, Kind::ALL.len()]));
         // Failovers alone leave the most guarantees to check.
         let has_only_failovers = plan.nodes > 2 && random.one_in(4);
         if has_only_failovers {
-            kinds = vec![random.choose([Kind::Kill, Kind::Freeze, Kind::Partition])];
+            kinds = vec![random.choose([Kind::Kill, Kind::Freeze, Kind::Partition, Kind::Flap])];
             kinds.extend(random.one_in(3).then_some(Kind::SlowDisk));
         }
         kinds.retain(|kind| allowed.is_none_or(|allowed| allowed.contains(kind)));
@@ -229,6 +234,7 @@ impl Fault {
             Kind::Blackout => self.blackout().await,
             Kind::Freeze => self.freeze().await,
             Kind::Partition => self.partition().await,
+            Kind::Flap => self.flap().await,
             Kind::Reset => self.reset().await,
             Kind::SlowLink => self.slow_link().await,
             Kind::SlowDisk => self.slow_disk().await,

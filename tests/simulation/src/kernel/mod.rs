@@ -146,6 +146,10 @@ impl Process {
         self.is_dead.set(true);
     }
 
+    pub(crate) fn is_frozen(&self) -> bool {
+        self.freezes.get() > 0
+    }
+
     pub(crate) fn is_dead(&self) -> bool {
         self.is_dead.get()
     }

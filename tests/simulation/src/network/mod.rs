@@ -21,7 +21,7 @@ use bytes::Bytes;
 use crate::kernel::{Process, now_ms};
 use crate::random::Random;
 use crate::world::CLIENTS;
-pub(crate) use socket::{Sockets, Stream, connect};
+pub(crate) use socket::{RemoteEnd, Sockets, Stream, connect};
 
 /// TCP's shortest retransmission timeout.
 const RETRANSMIT_MS: u64 = 200;
@@ -66,6 +66,8 @@ struct End {
     received: VecDeque<Bytes>,
     has_sent_fin: bool,
     has_received_fin: bool,
+    /// The process has closed its socket. It may not yet know of an `error` alone.
+    is_closed: bool,
     /// Set once the end is closed or broken.
     error: Option<ErrorKind>,
     user_timeout_ms: u64,
@@ -219,6 +221,7 @@ impl Network {
     }
 
     fn close(&mut self, end: usize) {
+        self.ends[end].is_closed = true;
         if self.ends[end].error.is_some() {
             return;
         }

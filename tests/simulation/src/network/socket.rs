@@ -18,6 +18,9 @@ use crate::trace;
 /// A connect sends this many SYN segments, a second apart.
 const CONNECT_ATTEMPTS: u32 = 120;
 const FIRST_EPHEMERAL_PORT: usize = 32768;
+/// The running time in which a process cleans up after it has closed a socket.
+const CLEANUP_MS: u64 = 300;
+const CLEANUP_POLL_MS: u64 = 20;
 
 /// The socket calls of the running process.
 pub(crate) struct Sockets;
@@ -84,6 +87,7 @@ impl Network {
                 received: VecDeque::new(),
                 has_sent_fin: false,
                 has_received_fin: false,
+                is_closed: false,
                 error: None,
                 user_timeout_ms: u64::MAX,
                 reader: None,
@@ -133,9 +137,33 @@ impl Drop for Listener {
     }
 }
 
+/// The other end of a [`Stream`], which can outlive it.
+#[derive(Clone, Copy)]
+pub(crate) struct RemoteEnd(usize);
+
+impl RemoteEnd {
+    /// Waits until the process at this end has died, or has closed the socket and cleaned up.
+    pub(crate) async fn released(self) {
+        let process = with(|network| Rc::clone(&network.ends[self.0].process));
+        let mut cleanup_ms = 0;
+        while !process.is_dead() && cleanup_ms < CLEANUP_MS {
+            if !process.is_frozen() && with(|network| network.ends[self.0].is_closed) {
+                cleanup_ms += CLEANUP_POLL_MS;
+            }
+            sleep(CLEANUP_POLL_MS).await;
+        }
+    }
+}
+
 /// One end of a connection.
 #[derive(Debug)]
 pub(crate) struct Stream(usize);
+
+impl Stream {
+    pub(crate) fn remote_end(&self) -> RemoteEnd {
+        RemoteEnd(self.0 ^ 1)
+    }
+}
 
 impl Drop for Stream {
     fn drop(&mut self) {

@@ -46,6 +46,7 @@ pub(super) fn login(vhost: &str) -> Login<'_> {
 pub(super) struct Connection {
     pub(super) id: ConnectionId,
     pub(super) node: NodeId,
+    pub(super) remote_end: network::RemoteEnd,
     cx: Context,
     client: Link,
     /// Deliveries and cancels that arrived during a call, with their times of arrival.
@@ -70,13 +71,15 @@ impl Connection {
             let lost = |error: std::io::Error| Closed::Lost(error.to_string());
             let Some(mut dialect) = dialect else {
                 let stream = cx.world.connect(node).await.map_err(lost)?;
+                let remote_end = stream.remote_end();
                 let client = Client::open(Box::new(stream), &login).await?;
-                return Ok(Link::Amqp(Box::new(client)));
+                return Ok((Link::Amqp(Box::new(client)), remote_end));
             };
             let address = std::net::SocketAddr::new(network::ip(node), dialect.port());
             cx.world
                 .note(format_args!("a client connects to {address}"));
             let stream = network::connect(address).await.map_err(lost)?;
+            let remote_end = stream.remote_end();
             let (input, mut output) = (Vec::new(), Vec::new());
             let open = ConnectionOpen {
                 virtual_host: short(vhost),
@@ -89,10 +92,13 @@ impl Connection {
                 input,
                 output,
             };
-            client.receive().await.map(|_| Link::Other(client))
+            client
+                .receive()
+                .await
+                .map(|_| (Link::Other(client), remote_end))
         };
         let opened_ms = cx.now();
-        let client = timeout(CONNECT_TIMEOUT, open)
+        let (client, remote_end) = timeout(CONNECT_TIMEOUT, open)
             .await
             .map_err(|_| Closed::Lost("timed out connecting".to_owned()))??;
         let id = cx.history().connections.len();
@@ -106,6 +112,7 @@ impl Connection {
         Ok(Connection {
             id,
             node,
+            remote_end,
             cx: cx.clone(),
             client,
             deferred: VecDeque::new(),

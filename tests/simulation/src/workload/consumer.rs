@@ -74,6 +74,8 @@ struct Consumer<'a> {
     /// The unsettled deliveries: their tags, and their indexes in the history unless they are probes.
     held: VecDeque<(u64, Option<usize>)>,
     is_cancelled: bool,
+    /// A `basic.get` awaits its reply, or a `basic.consume` is not yet followed by `cancel-ok`.
+    expects_deliveries: bool,
 }
 
 /// Consumes until the faults end or, if `drains` is set, until the run does.
@@ -108,22 +110,31 @@ async fn use_connection(cx: &Context, id: QueueId, drains: bool) -> Result<()> {
         connection,
         held: VecDeque::new(),
         is_cancelled: false,
+        expects_deliveries: false,
     };
     let result = consumer.consume().await;
     consumer.accept_deferred();
-    if result.is_err() && consumer.habits.auto_ack {
-        // A node that still runs may send into the broken connection until it learns of the end.
-        let is_running = cx.world.is_running(consumer.connection.node);
-        let until_ms = if is_running { u64::MAX } else { cx.now() };
-        cx.history().gaps.push(Gap {
-            queue: id,
-            until_ms,
-        });
+    if result.is_err() && consumer.habits.auto_ack && consumer.expects_deliveries {
+        consumer.record_gap();
     }
     result
 }
 
 impl Consumer<'_> {
+    /// Records that automatic acks may lose messages until the node drops the broken connection.
+    fn record_gap(&self) {
+        let (cx, remote_end) = (self.cx.clone(), self.connection.remote_end);
+        let gap = cx.history().gaps.len();
+        cx.history().gaps.push(Gap {
+            queue: self.id,
+            until_ms: u64::MAX,
+        });
+        self.cx.world.spawn(async move {
+            remote_end.released().await;
+            cx.history().gaps[gap].until_ms = cx.now();
+        });
+    }
+
     async fn consume(&mut self) -> Result<()> {
         let cx = self.cx;
         if self.habits.transactional {
@@ -219,6 +230,7 @@ impl Consumer<'_> {
             arguments,
             ..Default::default()
         };
+        self.expects_deliveries = true;
         self.connection.call(consume).await.map(drop)
     }
 
@@ -229,7 +241,9 @@ impl Consumer<'_> {
                 queue: short(&queue_name(self.id)),
                 no_ack: self.habits.auto_ack,
             };
+            self.expects_deliveries = true;
             let reply = self.connection.call(get).await?;
+            self.expects_deliveries = false;
             if reply.content.is_none() {
                 break;
             }
@@ -399,6 +413,7 @@ impl Consumer<'_> {
                     no_wait: false,
                 })
                 .await?;
+            self.expects_deliveries = false;
             self.accept_deferred();
             self.settle().await?;
         }
