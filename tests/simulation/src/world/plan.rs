@@ -58,7 +58,9 @@ impl Plan {
         );
         draw("journal.sync_interval_ms", &["", "", "10"]);
         draw("journal.scrub_interval_ms", &["", "", "2000"]);
-        draw("cluster.log_keep_bytes", &["0", "0", "64kB", ""]);
+        // A simulated disk has each byte in memory twice. With the default of 128 MiB, the logs of
+        // seven nodes would take 1.75 GiB of a run's 2 GiB.
+        draw("cluster.log_keep_bytes", &["0", "0", "64kB", "16MiB"]);
         draw("cluster.catch_up_bytes_per_second", &["", "", "1MiB"]);
         draw("cluster.replace_after", &["", "", "2s"]);
         draw("cluster.alarm_scope", &["", "", "", "cluster"]);
