@@ -89,6 +89,12 @@ impl Repair {
         }
     }
 
+    /// Whether this node is recovering because a peer remembers more than its disk has.
+    pub(crate) fn is_older_copy(&self) -> bool {
+        let state = self.state.get();
+        state.is_some_and(|state| state.standing.is_older_copy())
+    }
+
     /// Whether `peer` has shown that this node has committed metadata without the cluster.
     pub(crate) fn has_forked_from(&self, peer: u64) -> bool {
         let state = self.state.get();

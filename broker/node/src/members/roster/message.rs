@@ -41,7 +41,7 @@ pub(super) struct Receiver {
     pub(super) last: Option<LogId>,
     /// Its own boot number in the metadata that it has applied.
     pub(super) boot: u64,
-    /// The sender's applied members or log contradict what it has applied.
+    /// The sender's applied members or log contradict what it has applied or, as a copy, logged.
     pub(super) has_forked: bool,
     pub(super) is_only_voter: bool,
     /// It reaches a majority of the voters that it knows.
@@ -91,6 +91,11 @@ impl Roster {
         members
             .filter(|m| m.name.as_str() == name)
             .max_by_key(|m| m.node)
+    }
+
+    /// Whether a log that ends at `last` outranks a membership that the sender has applied.
+    pub(super) fn is_outranked_by(&self, last: Option<LogId>) -> bool {
+        self.boot != u64::MAX && last >= Some(self.membership)
     }
 
     pub(super) fn judge(&self, own: Receiver) -> Finding {
@@ -148,6 +153,16 @@ mod tests {
         let bytes = roster().encode();
         assert_eq!(Roster::decode(&bytes).ok(), Some(roster()));
         assert!((0..bytes.len()).all(|len| Roster::decode(&bytes[..len]).is_err()));
+    }
+
+    #[test]
+    fn only_an_applied_membership_is_outranked() {
+        let mut roster = roster();
+        assert!(roster.is_outranked_by(Some(log_id(4, 11))));
+        assert!(!roster.is_outranked_by(Some(log_id(3, 19))));
+        assert!(!roster.is_outranked_by(None));
+        roster.boot = u64::MAX;
+        assert!(!roster.is_outranked_by(Some(log_id(4, 11))));
     }
 
     #[test]

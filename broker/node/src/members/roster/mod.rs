@@ -90,6 +90,10 @@ impl Membership {
             .node(own)
             .map_or(0, |own| own.incarnation);
         let applied = self.repair.applied_members().await;
+        // Copies may have elected a leader and applied nothing. Their recovery needs the new members,
+        // which they must not meet with that log. The log is read before the membership too.
+        let is_outranking_copy = self.repair.is_older_copy()
+            && roster.is_outranked_by(metadata.log().with_index(|log| log.last()));
         let logged = metadata.last_membership().await;
         let logged_nodes: Vec<u64> = logged
             .iter()
@@ -101,7 +105,8 @@ impl Membership {
                 last: metadata.log().with_index(|log| log.last()),
                 boot,
                 has_forked: applied.has_forked_from(&roster.applied, own)
-                    || self.is_contradicted_by(roster.cluster.node),
+                    || self.is_contradicted_by(roster.cluster.node)
+                    || is_outranking_copy,
                 is_only_voter: voters.voter_ids().map(node_of).eq([own]),
                 has_majority: self.detector.missing_majority().is_none(),
             }),
