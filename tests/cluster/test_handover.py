@@ -1,0 +1,53 @@
+"""Delivery counts and queue listings while leaders move as planned."""
+
+from concurrent.futures import ThreadPoolExecutor
+
+from harness.cluster import ctl, rows
+from test_nodes import connect
+from test_redelivery import fill
+
+QUEUES = [f"work{n}" for n in range(8)]
+
+
+def start(cluster_of):
+    # A long timeout keeps a loaded machine from causing a failover.
+    nodes = cluster_of({"cluster.silence_ms": 5000}).nodes
+    for queue in QUEUES:
+        fill(nodes[0], queue, [queue.encode()], {"x-queue-type": "quorum", "x-delivery-limit": 1_000_000})
+    return nodes
+
+
+def move_leaders(nodes):
+    """Leaves the clients of the first node connected."""
+    for node in nodes[1:]:
+        ctl(node, "drain")
+        ctl(node, "revive")
+        ctl(nodes[0], "rebalance", "all")
+
+
+def test_every_delivery_is_counted_while_leaders_move(cluster_of):
+    nodes, counts = start(cluster_of), {queue: [] for queue in QUEUES}
+
+    def requeue(channel, method, properties, body):
+        counts[body.decode()].append((properties.headers or {}).get("x-delivery-count", 0))
+        channel.basic_nack(method.delivery_tag)
+
+    with connect(nodes[0]) as connection, ThreadPoolExecutor() as pool:
+        channel = connection.channel()
+        for queue in QUEUES:
+            channel.basic_consume(queue, requeue)
+        moves = pool.submit(move_leaders, nodes)
+        while not moves.done():
+            connection.process_data_events(0.05)
+        moves.result()
+    for seen in counts.values():
+        assert 0 < len(seen) == len(set(seen))
+
+
+def test_listing_has_every_length_while_leaders_move(cluster_of):
+    nodes = start(cluster_of)
+    with ThreadPoolExecutor() as pool:
+        moves = pool.submit(move_leaders, nodes)
+        while not moves.done():
+            assert [row["messages"] for row in rows(nodes[0], "list_queues", "messages")] == [1] * len(QUEUES)
+        moves.result()
