@@ -1,12 +1,17 @@
 """A standalone node becomes the first member of a cluster, with its data."""
 
+import contextlib
+import select
 import socket
+import socketserver
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pika
 import pytest
 from harness.cluster import Cluster, ctl, equal_mirrors, name_of, rows, status, wait_for_voters
+from harness.logins import running
 from harness.options import kind
 from harness.servers import serves
 from test_nodes import PERSISTENT, connect, until
@@ -274,3 +279,39 @@ def test_target_without_a_cookie_is_reported_as_such(trio):
     one.start()
     start(two)
     assert "has the cookie" in ctl(two, "join_cluster", address(trio), code=69)
+
+
+def test_repeated_join_cluster_that_outlasts_the_first_leaves_the_node_serving(trio):
+    one, two, _ = trio.nodes
+    start(one, two)
+    fill(one, "kept")
+    has_joined = threading.Event()
+
+    class Proxy(socketserver.BaseRequestHandler):
+        """Hides the target from its conversion until the first join is complete."""
+
+        def handle(self):
+            with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", trio.ports[0])) as target:
+                other = {self.request: target, target: self.request}
+                while is_standalone(one) or has_joined.is_set():
+                    source = select.select(list(other), [], [])[0][0]
+                    if not (data := source.recv(65536)):
+                        return
+                    other[source].sendall(data)
+
+    # The first join_cluster has left this file and restarted the node.
+    two.stop()
+    (two.data_dir / "cluster").mkdir(exist_ok=True)
+    (two.data_dir / "cluster" / "join").write_text(address(trio))
+    two.start(wait=False)
+    until(lambda: "succeeded" in ctl(two, "ping", code=None), "the node answers commands")
+    with running(socketserver.ThreadingTCPServer(("127.0.0.1", 0), Proxy)) as proxy, ThreadPoolExecutor() as pool:
+        repeated = pool.submit(ctl, two, "join_cluster", f"{name_of(one)}:{proxy.server_address[1]}")
+        try:
+            two.wait_serving()
+            assert not repeated.done(), repeated.result()
+        finally:
+            has_joined.set()
+        assert "already" in repeated.result()
+    two.wait_serving()
+    keeps(two, "kept")
