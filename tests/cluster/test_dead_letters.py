@@ -5,7 +5,7 @@ import signal
 
 import pytest
 from harness import management
-from harness.cluster import ctl, name_of, rows
+from harness.cluster import balance_leaders, ctl, name_of, rows
 from harness.federation import until
 from wire import Broker, Refused, Wire
 
@@ -141,7 +141,7 @@ def test_unavailable_target_holds_back_only_its_own_dead_letters(cluster_of, fau
     cluster = cluster_of({"cluster.queue_groups": 1, "cluster.silence_ms": 5000})
     nodes, sources = cluster.nodes, [f"source{at}" for at in range(5)]
     # Otherwise the sources' leader could move to the node that fails, and a failover may repeat letters.
-    ctl(nodes[0], "rebalance", "all")
+    balance_leaders(nodes)
     channel = channel_of(nodes[0])
     channel.declare("arrived", durable=True)
     node = leader_of(nodes, "arrived")

@@ -11,7 +11,7 @@ import time
 
 import pika
 import pytest
-from harness.cluster import Cluster, equal_mirrors, rows, status
+from harness.cluster import Cluster, balance_leaders, equal_mirrors, rows, status
 from harness.options import kind
 from harness.switches import missing_tool
 from wire import Broker, Refused, Wire
@@ -452,6 +452,7 @@ def test_readers_of_a_stream_miss_nothing_and_get_nothing_twice_over_a_failover(
 
 
 def test_only_what_somebody_had_is_marked_by_a_failover(nodes, open_channel, name):
+    balance_leaders(nodes)
     names = [f"{name}-{at}" for at in range(MANY)]
     channel = open_channel(nodes[0])
     channel.confirm_delivery()
@@ -474,6 +475,7 @@ def test_only_what_somebody_had_is_marked_by_a_failover(nodes, open_channel, nam
 
 def test_what_clients_of_a_killed_node_held_comes_to_others_marked(nodes, open_channel, name):
     """Whoever led the queue: the node that was killed, or another one."""
+    balance_leaders(nodes)
     names = [f"{name}-{at}" for at in range(MANY)]
     publisher = open_channel(nodes[0])
     publisher.confirm_delivery()

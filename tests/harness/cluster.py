@@ -168,6 +168,25 @@ def equal_mirrors(nodes, deadline_s=90):
         assert time.monotonic() < deadline, f"mirrors could not be compared: {said}"
 
 
+def balance_leaders(nodes, deadline_s=150):
+    """Spreads the leaders of the base groups, so that none moves during a test. After a node's start they move one a second, and each move
+    can flag first deliveries as redelivered. One `rebalance` is not enough: it ends after 10 s, and skips a node that is not ready to lead."""
+    deadline = time.monotonic() + deadline_s
+
+    def is_even(groups):
+        counts = [sum(group["leader"] == name_of(node) for group in groups) for node in nodes]
+        return sum(counts) == len(groups) and max(counts) - min(counts) <= 1
+
+    while True:
+        ctl(nodes[0], "rebalance", "all", code=None)
+        groups = status(nodes[0])["groups"]
+        durable, transient = ([group for group in groups if first <= group["group"] < first + 32] for first in (256, 512))
+        if durable and all(map(is_even, (durable, transient, durable + transient))):
+            return
+        assert time.monotonic() < deadline, f"the leaders are not balanced: {groups}"
+        time.sleep(0.1)
+
+
 def wait_for_voters(node, count, deadline_s=60):
     """Waits until every group has so many voters, nobody who only learns, and no change under way, and returns the status."""
     deadline = time.monotonic() + deadline_s

@@ -21,7 +21,7 @@ from pathlib import Path
 
 from harness import accounts, plan
 from harness.background import Background
-from harness.cluster import Cluster, ctl
+from harness.cluster import Cluster, balance_leaders
 from harness.paths import ROOT, TARGET, TESTS
 from harness.plan import BROKER_PARTS, CHECKS, PARTS, WORKSPACE
 from harness.programs import install_python_packages, provide
@@ -220,8 +220,8 @@ class Run:
         cluster = Cluster(self.binary(), self.folder / "mirrored-nodes", **{"cluster.alarm_scope": "cluster", "leveret.worker_threads": 1})
         try:
             cluster.start()
-            # By themselves leaderships come to rest after some seconds. With each that moves a queue's consumers take turns anew.
-            ctl(cluster.nodes[0], "rebalance", "all", code=None)
+            # A change of leader also restarts the round robin of a queue's consumers.
+            balance_leaders(cluster.nodes)
             options = ["--broker", cluster.url(), "--ctl", cluster.ctl()]
             # What is about one node whatever its neighbours are is not done again; what a connection leaves behind is.
             again = "not test_handshake and (not test_connection or test_close)"

@@ -7,7 +7,7 @@ from contextlib import closing, suppress
 import pika
 import pytest
 from harness import accounts
-from harness.cluster import ctl
+from harness.cluster import balance_leaders, ctl
 from harness.management import Three, start
 from harness.page import opened
 from playwright.sync_api import expect
@@ -62,7 +62,7 @@ def single(launch):
 @pytest.fixture(scope="module")
 def member(three):
     # A change of leader can count a refusal twice.
-    ctl(three.nodes[0], "rebalance", "all")
+    balance_leaders(three.nodes)
     return three.managed(0)
 
 

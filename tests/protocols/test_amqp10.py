@@ -5,7 +5,7 @@ import uuid
 import pika
 import pytest
 from harness.amqp10 import Client
-from harness.cluster import Cluster, ctl, name_of
+from harness.cluster import Cluster, balance_leaders, ctl, name_of
 from harness.federation import until
 from proton import UNDESCRIBED, Array, Data, Delivery, Described, Link, Message, int32, symbol, ulong
 from proton.reactor import AtMostOnce, Filter, LinkOption
@@ -16,7 +16,8 @@ from proton.utils import LinkDetached
 def three(shared, tmp_path_factory):
     cluster = Cluster(shared.binary, tmp_path_factory.mktemp("three"), **{"leveret.worker_threads": 8})
     try:
-        yield cluster.start()
+        balance_leaders(cluster.start().nodes)
+        yield cluster
     finally:
         cluster.close()
 
