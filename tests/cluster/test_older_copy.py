@@ -443,6 +443,21 @@ def test_restarted_member_makes_the_copies_of_its_old_peers_rejoin(make):
     check_both_rejoin(cluster, pair)
 
 
+def test_copy_rejoins_after_an_election_of_which_it_has_applied_nothing(make):
+    cluster, pair, intact = restore_two_after_growth(make, 3)
+    first = pair[0]
+    progress = (first.data_dir / "cluster" / "progress").read_bytes()
+    fork(pair)
+    for node in pair:
+        node.kill()
+    # Without the applied boot, only the term in the log shows the fork.
+    (first.data_dir / "cluster" / "progress").write_bytes(progress)
+    for node in (first, *intact):
+        node.start(wait=False)
+    await_log(first, SETS_ASIDE)
+    check_both_rejoin(cluster, pair)
+
+
 @pytest.mark.parametrize("lead_s", [0, 1.0, 1.15, 1.3, 1.45, 1.6])
 def test_two_copies_meet_the_grown_cluster_during_their_first_elections(make, monkeypatch, lead_s):
     monkeypatch.setitem(SETTINGS, "cluster.queue_groups", "8")
