@@ -399,16 +399,25 @@ def test_full_and_slow_member(make, tmp_path):
     cure(first, "slow_node", "drain", meanwhile=lambda: [client.put("jobs", b"x", delivery_mode=2) for _ in range(5)], client=client)
 
 
-def test_lagging_member(make):
+@pytest.mark.parametrize("leaders", ["running", "restarted"])
+def test_lagging_member(make, leaders):
     cluster = make()
     for node in cluster.nodes:
         node.settings |= {"cluster.catch_up_bytes_per_second": 1 << 20, "cluster.log_keep_bytes": 1 << 20, "journal.checkpoint_interval_ms": 500}
-    first, _, late = cluster.start().nodes
+    first, second, late = cluster.start().nodes
     client = connect(first)
     fill(client, "jobs")
     late.stop()
     for _ in range(700):
         client.put("jobs", bytes(40_000), delivery_mode=2)
+    if leaders == "restarted":
+        # The new leaders have never heard from the late node.
+        first.kill()
+        second.kill()
+        second.start(wait=False)
+        first.start()
+        first.wait_serving(DEADLINE_S)
+        client = connect(first)
     late.start(wait=False)
     cure(first, "replica_lagging", client=client)
     late.wait_serving(DEADLINE_S)

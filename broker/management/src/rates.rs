@@ -385,8 +385,8 @@ fn absence(node: &NodeReport) -> u64 {
     }
 }
 
-/// The most entries by which `node` lags in any group, as the leaders in `nodes` see it. Returns
-/// `None` if no leader knows, or if the node is not running and has never answered some leader.
+/// The most entries by which `node` lags in any group, behind the leaders in `nodes`. Returns
+/// `None` if no lag is known, or if the node is not running and has never answered some leader.
 pub fn entries_behind(nodes: &[NodeReport], node: &NodeReport) -> Option<u64> {
     if node.running && node.groups.is_empty() {
         return Some(0);
@@ -402,7 +402,13 @@ pub fn entries_behind(nodes: &[NodeReport], node: &NodeReport) -> Option<u64> {
     let lags = groups.filter(concerns).map(|group| {
         let lag = group.lags.iter().find(|(name, _)| *name == node.name);
         let leads = group.leader.as_ref() == Some(&node.name);
-        lag.map(|(_, lag)| *lag).or(leads.then_some(0))
+        let known = lag.map(|(_, lag)| *lag).or(leads.then_some(0));
+        // A new leader knows no lag of a member until that member has installed its snapshot.
+        known.or_else(|| {
+            let own = node.groups.iter().find(|own| own.group == group.group)?;
+            let lag = group.commit_index.saturating_sub(own.last_log_index);
+            node.running.then_some(lag)
+        })
     });
     if !node.running && lags.clone().any(|lag| lag.is_none()) {
         return None;
