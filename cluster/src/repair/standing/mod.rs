@@ -6,7 +6,7 @@
 //!
 //! 1. It refuses all Raft requests until enough peers have reported their votes and logs.
 //! 2. It adopts the highest vote, and follows. It acts as if its log ended at the *floor*, the
-//!    highest log id reported: it starts no election, and refuses candidates below the floor.
+//!    voters' highest log id: it starts no election, and refuses candidates below the floor.
 //! 3. Its log has reached the floor, and nothing is restricted.
 //!
 //! After any start, a node refuses the Raft requests of a peer until that peer has said what it
@@ -145,7 +145,7 @@ pub(super) fn demand(
     peers: &[NodeId],
 ) -> Option<(Vote, Option<LogId>)> {
     let mut answered = BTreeSet::new();
-    let mut current = vec![own];
+    let mut current = vec![(node, own)];
     for (peer, reports) in reports {
         let Some(report) = reports.iter().find(|report| report.group == own.group) else {
             continue;
@@ -154,10 +154,10 @@ pub(super) fn demand(
             return None;
         }
         answered.insert(*peer);
-        current.extend((report.generation == own.generation).then_some(report));
+        current.extend((report.generation == own.generation).then_some((*peer, report)));
     }
-    let vote = current.iter().map(|r| r.vote).max_by_key(vote_rank)?;
-    let latest = current.iter().max_by_key(|report| report.last)?;
+    let vote = current.iter().map(|(_, r)| r.vote).max_by_key(vote_rank)?;
+    let (_, latest) = current.iter().max_by_key(|(_, report)| report.last)?;
     let has_leader = vote.committed && answered.contains(&node_of(vote.leader_id.voted_for));
     let is_enough = |voters: &BTreeSet<MemberId>| {
         let others = voters.iter().map(|id| node_of(*id));
@@ -172,7 +172,26 @@ pub(super) fn demand(
         [] => peers.iter().all(|peer| answered.contains(peer)),
         configs => configs.iter().all(is_enough),
     };
-    is_enough.then_some((vote, latest.last))
+    is_enough.then(|| (vote, floor_of(node, latest, &current)))
+}
+
+/// The highest log id that may be committed with the help of `node`. `latest` has the most recent of
+/// the `logs`.
+///
+/// An entry that only a learner has is uncommitted, unless `node` could commit alone. No candidate
+/// would pass a floor at that entry.
+fn floor_of(node: NodeId, latest: &Report, logs: &[(NodeId, &Report)]) -> Option<LogId> {
+    let configs = latest.membership.get_joint_config();
+    let is_alone = |voters: &BTreeSet<MemberId>| voters.iter().all(|id| node_of(*id) == node);
+    if configs.is_empty() || configs.iter().any(is_alone) {
+        return latest.last;
+    }
+    let counted = logs.iter().filter(|(holder, report)| {
+        // A leader that has removed itself can still commit.
+        let leads = report.vote.committed && node_of(report.vote.leader_id.voted_for) == *holder;
+        leads || configs.iter().flatten().any(|id| node_of(*id) == *holder)
+    });
+    counted.filter_map(|(_, report)| report.last).max()
 }
 
 impl Standing {
