@@ -59,7 +59,12 @@ pub(crate) fn check_sessions() -> Checked {
     }
 }
 
-/// Drops the facts that only `node` knew, because it has lost data.
+/// Records that `node` may have lost its logs of non-durable groups.
+pub(crate) fn note_power_cut(node: NodeId) {
+    FACTS.with_borrow_mut(|facts| facts.note_power_cut(node));
+}
+
+/// Drops the facts that no other node is sure to have, because `node` has lost data.
 pub(crate) fn forget(node: NodeId) {
     FACTS.with_borrow_mut(|facts| facts.forget(node));
 }
@@ -123,6 +128,7 @@ struct Fact {
     term: u64,
     /// The leader, the entry's checksum, or the command's index.
     value: u64,
+    /// The nodes that are sure to have the fact.
     witnesses: BTreeSet<NodeId>,
 }
 
@@ -191,6 +197,15 @@ impl Facts {
         Ok(())
     }
 
+    /// Power cuts alone never change a fact, so one without witnesses stays until a loss of data.
+    fn note_power_cut(&mut self, node: NodeId) {
+        for ((group, _, subject), fact) in &mut self.0 {
+            if !is_durable(*group as u32) && matches!(subject, Subject::EntryAtIndex(_)) {
+                fact.witnesses.remove(&node);
+            }
+        }
+    }
+
     fn forget(&mut self, node: NodeId) {
         self.0.retain(|_, fact| {
             fact.witnesses.remove(&node);
@@ -233,6 +248,24 @@ mod tests {
         facts.add(2, &command(1, 5)).unwrap();
         facts.add(1, &command(1, 6)).unwrap_err();
         facts.add(1, &command(2, 6)).unwrap();
+    }
+
+    #[test]
+    fn only_a_non_durable_entry_is_lost_by_a_power_cut_and_damage() {
+        for (group, is_lost) in [(0, false), (288, false), (544, true)] {
+            let entry = |checksum| Report {
+                group,
+                index: Some(5),
+                checksum,
+                ..Report::default()
+            };
+            let mut facts = Facts::default();
+            facts.add(1, &entry(7)).unwrap();
+            facts.note_power_cut(1);
+            facts.add(2, &entry(8)).unwrap_err();
+            facts.forget(2);
+            assert_eq!(facts.add(2, &entry(8)).is_ok(), is_lost, "{group}");
+        }
     }
 
     #[test]

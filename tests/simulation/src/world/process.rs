@@ -232,6 +232,7 @@ impl World {
         }
         let outage = self.crash(node);
         self.record(Event::PowerCut(node));
+        crate::checks::raft::note_power_cut(node);
         let mut hardware = self.hardware(node);
         hardware.disk.crash(self.random().draw());
         hardware.boots += 1;
