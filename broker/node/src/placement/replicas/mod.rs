@@ -88,4 +88,14 @@ impl Replicas {
             damage,
         })
     }
+
+    /// Stops the node after a failed change of a replica, and never returns. The caller thus keeps
+    /// the group busy and reclaim held. Otherwise the stopping node could replace the stored replica
+    /// with an empty one, or free its records.
+    async fn halt(&self, group: GroupId, reason: LifecycleError) {
+        self.base
+            .stop()
+            .request(&format!("group {group}: {reason}"));
+        std::future::pending().await
+    }
 }

@@ -106,18 +106,16 @@ impl Replicas {
                 true
             }
             ReplicaStep::Stop => {
+                let _no_reclaim = self.groups.generations().hold_reclaim();
                 if let Err(reason) = self.delete_replica(mirrored).await {
-                    self.base
-                        .stop()
-                        .request(&format!("group {group}: {reason}"));
+                    self.halt(group, reason).await;
                 }
                 true
             }
             ReplicaStep::Inherit(member) => {
+                let _no_reclaim = self.groups.generations().hold_reclaim();
                 if let Err(reason) = self.inherit_replica(mirrored, member).await {
-                    self.base
-                        .stop()
-                        .request(&format!("group {group}: {reason}"));
+                    self.halt(group, reason).await;
                 }
                 true
             }
@@ -174,7 +172,6 @@ impl Replicas {
         mirrored: &Mirrored,
         member: MemberId,
     ) -> Result<(), LifecycleError> {
-        let _no_reclaim = self.groups.generations().hold_reclaim();
         let Some(old) = self.stop_group(mirrored).await? else {
             return Ok(());
         };
@@ -218,7 +215,6 @@ impl Replicas {
 
     async fn delete_replica(&self, mirrored: &Mirrored) -> Result<(), LifecycleError> {
         let group = mirrored.group.id();
-        let _no_reclaim = self.groups.generations().hold_reclaim();
         let Some(old) = self.stop_group(mirrored).await? else {
             return Ok(());
         };

@@ -115,9 +115,7 @@ impl Replicas {
                         let _no_reclaim = this.groups.generations().hold_reclaim();
                         let switched = this.switch_generation(at, formed.generation).await;
                         if let Err(reason) = switched {
-                            this.base
-                                .stop()
-                                .request(&format!("group {group}: {reason}"));
+                            this.halt(group, reason).await;
                         }
                     }
                     this.initialise(at, formed.members.into_iter().collect())
