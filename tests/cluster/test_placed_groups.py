@@ -226,11 +226,12 @@ def test_only_replica_without_its_log_is_reported_as_lost_and_its_queue_works_ag
     assert bodies(channel, name, 1) == [b"new"]
 
 
-def test_only_replica_without_its_last_entry_reports_the_loss(cluster_of, name):
+def lose_last_entry(cluster_of, name):
+    """Kills the only holder of two messages, and damages the second. Returns it and the other nodes."""
     cluster = cluster_of({**FEW_GROUPS, "journal.checkpoint_interval_ms": 3_600_000})
     connection, channel = opened(cluster.nodes[0])
     channel.queue_declare(name, durable=True, arguments=quorum(1))
-    (holder,), (outsider, _) = split(cluster, DURABLE, replicas=1)
+    (holder,), outsiders = split(cluster, DURABLE, replicas=1)
     for number in range(2):
         channel.basic_publish("", name, numbered(number), PERSISTENT, mandatory=True)
     # The journal continues after the damage, so the peers cannot tell that it has lost anything.
@@ -244,11 +245,40 @@ def test_only_replica_without_its_last_entry_reports_the_loss(cluster_of, name):
     headers = [at for at in range(0, len(content), 8) if content[at + 14 : at + 20] == bytes(2) + group]
     for header in headers[sum(at < offset for at in headers) - 1 :]:
         overwrite(segment, header, b"damage")
-    holder.start()
+    return holder, outsiders
+
+
+def assert_first_message_is_kept(outsider, name):
     await_loss(outsider, f"messages of group {DURABLE}")
     _, channel = opened(outsider)
     channel.basic_publish("", name, b"new", PERSISTENT, mandatory=True)
     assert bodies(channel, name, 2) == [numbered(0), b"new"]
+
+
+def test_only_replica_without_its_last_entry_reports_the_loss(cluster_of, name):
+    holder, outsiders = lose_last_entry(cluster_of, name)
+    holder.start()
+    assert_first_message_is_kept(outsiders[0], name)
+
+
+def test_heir_that_cannot_write_its_checkpoint_keeps_its_replica(cluster_of, name):
+    holder, outsiders = lose_last_entry(cluster_of, name)
+    # Without a majority, the holder repairs its store but does not inherit the group yet.
+    for node in outsiders:
+        node.kill()
+    holder.start(wait=False)
+    wait_for_log(holder, "repaired damaged data")
+    obstacle = checkpoint(holder, DURABLE).with_suffix(".checkpoint-new")
+    obstacle.mkdir()
+    for node in outsiders:
+        node.start(wait=False)
+    wait_for_log(holder, "cannot continue from this replica")
+    assert holder.wait() != 0
+    assert checkpoint(holder, DURABLE).exists()
+    obstacle.rmdir()
+    holder.start()
+    outsiders[0].wait_serving()
+    assert_first_message_is_kept(outsiders[0], name)
 
 
 @pytest.mark.parametrize("damaged", ["entry", "checkpoint"])
