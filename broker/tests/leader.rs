@@ -44,6 +44,8 @@ const SHORT_SINGLE: QueueId = 11;
 const STREAM: QueueId = 12;
 /// A queue with a delivery limit.
 const LIMITED: QueueId = 13;
+/// Queues with a delivery limit that drop waiting messages: by count, by bytes and by age.
+const DROPPING: [QueueId; 3] = [14, 15, 16];
 const NOW_MS: u64 = 1_000_000;
 /// The number of replies after which the clients of a busy group stop.
 const BUSY_TOLD: usize = 1000;
@@ -226,6 +228,27 @@ impl Group {
                 (SHORT_SINGLE, short_single),
                 (STREAM, stream),
                 (LIMITED, limited),
+                (
+                    DROPPING[0],
+                    Settings {
+                        max_length: Some(1),
+                        ..limited
+                    },
+                ),
+                (
+                    DROPPING[1],
+                    Settings {
+                        max_length_bytes: Some(1),
+                        ..limited
+                    },
+                ),
+                (
+                    DROPPING[2],
+                    Settings {
+                        message_ttl_ms: Some(TTL_MS),
+                        ..limited
+                    },
+                ),
             ],
             metadata: 100,
             formed: 0,
@@ -1740,6 +1763,18 @@ fn handover_commits_delivery_counts_and_pauses_only_queues_with_a_limit() {
     drop(pause);
     group.group.tick(NOW_MS + 100);
     assert_eq!(group.delivered(), [(from, 1)]);
+}
+
+#[test]
+fn handover_pauses_no_queue_that_drops_waiting_messages() {
+    for queue in DROPPING {
+        let (group, from) = claimed();
+        group.consumes(from, 7, queue);
+        let _pause = DeliveryPause::begin(&group.group).expect("a leader");
+        group.publishes_to(queue, from, 1);
+        group.commit();
+        assert_eq!(group.delivered(), [(from, 1)], "queue {queue}");
+    }
 }
 
 #[test]

@@ -178,8 +178,8 @@ pub(super) fn demand(
 /// The highest log id that may be committed with the help of `node`. `latest` has the most recent of
 /// the `logs`.
 ///
-/// An entry that only a learner has is uncommitted, unless `node` could commit alone. No candidate
-/// would pass a floor at that entry.
+/// An entry that only a learner has is uncommitted, unless `node` could commit alone or a majority
+/// has lost it. No candidate would pass a floor at that entry.
 fn floor_of(node: NodeId, latest: &Report, logs: &[(NodeId, &Report)]) -> Option<LogId> {
     let configs = latest.membership.get_joint_config();
     let is_alone = |voters: &BTreeSet<MemberId>| voters.iter().all(|id| node_of(*id) == node);

@@ -138,10 +138,17 @@ impl Checker<'_> {
         }
         let is_counted =
             queue.retry_ms.is_none() && !circulates && self.faults.is_planned(from_ms, until_ms);
+        let pauses_for_handovers = || {
+            let mut messages = self.history.messages.iter();
+            queue.limit.is_none()
+                && queue.ttl_ms.is_none()
+                && messages.all(|it| it.expiration_ms.is_none())
+        };
         if is_counted
             && queue
                 .delivery_limit
                 .is_some_and(|limit| deliveries.len() as u64 > limit + 1)
+            && (pauses_for_handovers() || self.faults.is_calm(from_ms, until_ms))
         {
             return Some("a message exceeds its delivery limit");
         }
