@@ -138,6 +138,7 @@ impl Checker<'_> {
         }
         let is_counted =
             queue.retry_ms.is_none() && !circulates && self.faults.is_planned(from_ms, until_ms);
+        // Leader balancing can cost other queues a count at any time.
         let pauses_for_handovers = || {
             let mut messages = self.history.messages.iter();
             queue.limit.is_none()
@@ -148,7 +149,7 @@ impl Checker<'_> {
             && queue
                 .delivery_limit
                 .is_some_and(|limit| deliveries.len() as u64 > limit + 1)
-            && (pauses_for_handovers() || self.faults.is_calm(from_ms, until_ms))
+            && pauses_for_handovers()
         {
             return Some("a message exceeds its delivery limit");
         }
