@@ -396,7 +396,8 @@ def check_both_rejoin(cluster, pair):
         await_log(node, RECOVERED)
         node.wait_serving()
     assert waiting(pair[0]) == [b"before", b"between"]
-    assert set_aside_bodies(cluster, pair[0]) == [b"before", b"alone"]
+    for node in pair:
+        assert set_aside_bodies(cluster, node) == [b"before", b"alone"]
     assert equal_mirrors(cluster.nodes) == 3
 
 

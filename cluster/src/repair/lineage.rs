@@ -34,13 +34,19 @@ impl AppliedMembers {
         self.membership < other.membership && boots.is_some_and(|(own, theirs)| own > theirs)
     }
 
-    /// Advances to `next`. A restarted node applies its log again, so `next` may be earlier.
-    pub(super) fn advance(&mut self, mut next: AppliedMembers) {
-        if next.membership >= self.membership {
-            for (node, boot) in &mut next.boots {
-                *boot = self.boots.get(node).map_or(*boot, |known| *known.max(boot));
-            }
-            *self = next;
+    /// Advances to `next`. A restarted node applies its log again, so `next` may be earlier and may
+    /// lack nodes. Only a later membership therefore removes a node.
+    pub(super) fn advance(&mut self, next: AppliedMembers) {
+        if next.membership < self.membership {
+            return;
+        }
+        if next.membership > self.membership {
+            self.membership = next.membership;
+            self.boots.retain(|node, _| next.boots.contains_key(node));
+        }
+        for (node, boot) in next.boots {
+            let known = self.boots.entry(node).or_default();
+            *known = boot.max(*known);
         }
     }
 
@@ -143,5 +149,16 @@ mod tests {
         assert!(lineage.is_lost(&[2]) && !lineage.is_lost(&[2, 3]));
         lineage.logged = 9;
         assert!(!lineage.is_lost(&[2]) && lineage.is_peer_outdated(2));
+    }
+
+    #[test]
+    fn restart_with_empty_metadata_keeps_the_boots_of_the_first_membership() {
+        let saved = AppliedMembers {
+            membership: 0,
+            boots: [(1, 7), (2, 9)].into(),
+        };
+        let mut known = saved.clone();
+        known.advance(AppliedMembers::default());
+        assert_eq!(known, saved);
     }
 }

@@ -38,7 +38,8 @@ impl Repair {
     async fn read_applied(&self, known: &AppliedMembers) -> Option<AppliedMembers> {
         let metadata = self.groups.metadata_raft()?;
         let (_, membership) = metadata.membership_indexes();
-        if membership == known.membership && self.boots() == known.boots {
+        let is_known = |(node, boot)| known.boots.get(&node) >= Some(&boot);
+        if membership == known.membership && self.boots().into_iter().all(is_known) {
             return None;
         }
         // This order of reads places the boot numbers between the membership and the next one.
