@@ -1778,6 +1778,33 @@ fn handover_pauses_no_queue_that_drops_waiting_messages() {
 }
 
 #[test]
+fn handover_pauses_a_restored_queue_until_a_message_with_a_ttl_arrives() {
+    let (mut group, from) = claimed();
+    let (request, queue) = (1, LIMITED);
+    group.publishes_to(queue, from, 1);
+    group.commit();
+    group.hears(from, ToLeader::Purge { request, queue });
+    group.commit();
+
+    group.leads(&[1]);
+    let own = session(1, 1);
+    group.claims(own, 0, Vec::new());
+    group.consumes(own, 7, queue);
+    let _pause = DeliveryPause::begin(&group.group).expect("a leader");
+    group.publishes_to(queue, own, 1);
+    group.commit();
+    assert_eq!(group.delivered(), []);
+
+    let expiring = NewMessage {
+        expiration_ms: Some(60_000),
+        ..message()
+    };
+    group.publishes_these(&[expiring], queue, own, 2);
+    group.commit();
+    assert_eq!(group.delivered().len(), 2);
+}
+
+#[test]
 fn handover_defers_a_get_from_a_queue_with_a_limit() {
     let (group, from) = claimed();
     group.publishes_to(LIMITED, from, 1);

@@ -294,7 +294,7 @@ impl Queue {
         self.delivered_end = delivered_end;
         self.redelivered_below = delivered_end;
         self.journaled_bytes = state.bytes;
-        self.has_expiration = self.stream.is_none();
+        self.may_have_restored_expiration = self.stream.is_none();
         self.returns = state
             .returns
             .iter()

@@ -37,7 +37,7 @@ impl Queue {
             && ctx.effects.delivery_pause.strong_count() > 0
             && self.settings.max_length.is_none()
             && self.settings.max_length_bytes.is_none()
-            && !self.expires()
+            && !self.is_known_to_expire()
             && !self.ready.is_empty();
         if pauses {
             self.offer(ctx.now_ms);

@@ -129,7 +129,13 @@ impl Ttls {
 }
 
 impl Queue {
+    /// Whether messages have to be checked for expiry.
     pub(super) fn expires(&self) -> bool {
+        self.may_have_restored_expiration || self.is_known_to_expire()
+    }
+
+    /// Whether the queue has a `message-ttl`, or has received a message with a TTL of its own.
+    pub(super) fn is_known_to_expire(&self) -> bool {
         self.has_expiration || self.ttls.any()
     }
 

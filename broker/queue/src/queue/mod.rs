@@ -121,8 +121,10 @@ pub(crate) struct Queue {
     pub fresh_from: Seq,
     /// The value of `turn` when the queue was last congested.
     congested_turn: u64,
-    /// The queue may hold a message with a per-message TTL.
+    /// A message with a per-message TTL has arrived since the queue was created or restored.
     pub has_expiration: bool,
+    /// The queue was restored without reading its messages, so any of them may have a TTL.
+    pub may_have_restored_expiration: bool,
     /// The queue was announced to the replica, which precedes any admission.
     pub announced: bool,
     pub had_consumer: bool,
@@ -222,6 +224,7 @@ impl Queue {
             turn: 0,
             congested_turn: 0,
             has_expiration: false,
+            may_have_restored_expiration: false,
             fresh_from: Seq::MAX,
             offered_until_ms: 0,
             timer_ms: u64::MAX,
