@@ -7,7 +7,7 @@ from harness.management import q
 from harness.page import opened
 
 QUEUES = 10_000
-# Seconds, on a slow machine that does other things as well; docs/benchmarks.md has what was measured.
+# Seconds, on a slow machine that does other things as well.
 WHOLE_S = 3
 PAGE_S = 1
 TRIES, TRIES_MAX = 3, 15

@@ -111,3 +111,7 @@ def test_each_load_and_figure_has_its_own_title():
     for section in SECTIONS.values():
         for items in (section.loads, *(load.figures for load in section.loads)):
             assert len({item.title for item in items}) == len(items)
+
+
+def test_the_pages_have_the_stored_figures():
+    assert tables.render(ROOT, Results.load(ROOT)) == pages(ROOT), "run bench/measure figures --write-only"
