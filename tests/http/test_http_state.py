@@ -11,6 +11,7 @@ import pika
 import pytest
 from harness.cluster import ctl
 from harness.management import DEADLINE_S, q, start
+from harness.slow_disk import slow_syncs
 
 
 def test_overview(api, managed):
@@ -167,7 +168,14 @@ def test_an_alarm_holds_up_no_request(api, managed):
 
 
 @pytest.mark.leveret_only
-def test_who_publishes_faster_than_the_disk_is_in_flow(api, managed, name):
+def test_who_publishes_faster_than_the_disk_is_in_flow(launch, tmp_path, name):
+    managed = start(launch, "slow-disk")
+    api = managed.api
+    set_delay_ms = slow_syncs([managed.server], tmp_path)
+    managed.server.restart()
+    api.eventually("/whoami", lambda _: True)
+    # A real disk may be faster than this client.
+    set_delay_ms(managed.server, 1000)
     url = managed.server.url() + "?heartbeat=0&client_properties=" + q(str({"connection_name": name}))
     connection = pika.BlockingConnection(pika.URLParameters(url))
     channel = connection.channel()
@@ -183,10 +191,12 @@ def test_who_publishes_faster_than_the_disk_is_in_flow(api, managed, name):
     until(flows)
     (of,) = [c for c in api.get("/channels").json if c["connection_details"]["name"] == seen["name"]]
     assert of["state"] == "flow"
+    set_delay_ms(managed.server, 0)
     # It is told for five seconds.
     until(lambda: connection_of(api, name)["state"] == "running")
     channel.queue_delete(name)
     connection.close()
+    managed.server.close()
 
 
 def test_what_a_channel_has_open(api, connection, name):
