@@ -47,6 +47,7 @@ GATE_PROGRAMS = {
 }
 FULL_PROGRAMS = {
     "interop": ["epmd"],
+    "cluster": ["ocf-tester", "xmllint"],
     "http": ["prometheus", "epmd", "oauth2-mock-server"],
     "partition": ["haproxy", "keepalived", "helm"],
 }

@@ -32,9 +32,11 @@ PRIVATE = {
     "keepalived": "keepalived",
     "mosquitto_pub": "mosquitto-clients",
     "mosquitto_sub": "mosquitto-clients",
+    "ocf-tester": "resource-agents",
     "prometheus": "prometheus",
     "shellcheck": "shellcheck",
     "slapd": "slapd",
+    "xmllint": "libxml2-utils",
 }
 # Programs that Debian lacks, and their packages in conda-forge. They are provided only if micromamba is installed.
 FROM_CONDA = {"helm": "kubernetes-helm"}
@@ -72,6 +74,8 @@ def provide(programs: Iterable[str]) -> None:
                 unpack(PRIVATE[program])
                 if program == "epmd":
                     relocate_erlang()
+                elif program == "ocf-tester":
+                    relocate_ocf_tester()
                 wrap(program)
             elif program in NPM_LIBRARIES:
                 node_modules(program)
@@ -147,6 +151,13 @@ def relocate_erlang() -> None:
     script.write_text(script.read_text().replace("ROOTDIR=/usr/lib/erlang", f"ROOTDIR={shlex.quote(str(ERLANG))}"))
     wrap("erl")
     wrap("escript")
+
+
+def relocate_ocf_tester() -> None:
+    """Points `ocf-tester`, a script with fixed folders, at the unpacked files."""
+    script = UNPACKED / "usr/sbin/ocf-tester"
+    usr = shlex.quote(str(UNPACKED / "usr"))
+    script.write_text(script.read_text().replace("DATADIR=/usr/share", f"DATADIR={usr}/share\nexport OCF_ROOT={usr}/lib/ocf"))
 
 
 def wrap(program: str) -> None:
