@@ -15,6 +15,7 @@ import pytest
 from harness.clock import HostClock
 from harness.cluster import Cluster, ctl, equal_mirrors, name_of, runs, wait_for_voters, wipe
 from harness.federation import until
+from harness.marks import has_mark
 from harness.options import kind
 from harness.servers import Leveret, free_port, serves
 
@@ -95,8 +96,7 @@ def await_log(node, text):
 def restart_witnessed(node, peers):
     """Restarts a node until its peers have saved a mark of the new boot, which no earlier copy knows."""
     node.restart()
-    boot = (node.data_dir / "cluster" / "boot").read_bytes()[:8]
-    until(lambda: all(boot in (peer.data_dir / "cluster" / "progress").read_bytes() for peer in peers), "the peers have a mark")
+    until(lambda: all(has_mark(peer.data_dir, node.data_dir) for peer in peers), "the peers have a mark")
 
 
 def holder_and_others(cluster):

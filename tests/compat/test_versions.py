@@ -9,6 +9,7 @@ import below_version_5
 import pytest
 import upgrade_steps
 from harness.cluster import Cluster, ctl, equal_mirrors, name_of, rows, status
+from harness.marks import has_mark
 from harness.servers import StartFailed
 from stored_data import BOOT_ID, Nodes
 from test_stored_data import check_definitions, unpack  # noqa: F401 (a fixture)
@@ -191,9 +192,7 @@ def test_copy_from_before_the_finalize_is_recognised(unpack, tmp_path):  # noqa:
     shutil.copytree(one.data_dir, tmp_path / "copy")
     nodes.start()
     ctl(one, "finalize_upgrade")
-    boot = (one.data_dir / "cluster" / "boot").read_bytes()[:8]
-    progress = three.data_dir / "cluster" / "progress"
-    nodes.apis[2].eventually("/whoami", lambda _: progress.exists() and boot in progress.read_bytes())
+    nodes.apis[2].eventually("/whoami", lambda _: has_mark(three.data_dir, one.data_dir))
     one.kill()
     two.kill()
     shutil.rmtree(one.data_dir)
