@@ -560,6 +560,24 @@ def test_nodes_that_are_drained_at_once_leave_a_majority(cluster):
     assert all(done or "is drained too" in answer for done, answer in zip(drained, answers, strict=True)), answers
 
 
+def test_start_app_overrides_a_stop_app_that_commits_late(cluster_of):
+    nodes = cluster_of({"cluster.silence_ms": 2000}).nodes
+    leader = next(group["leader"] for group in status(nodes[0])["groups"] if group["group"] == 0)
+    node, *peers = sorted(nodes, key=lambda node: name_of(node) != leader)
+    for peer in peers:
+        peer.signal(signal.SIGSTOP)
+    try:
+        assert "the change may be made" in ctl(node, "stop_app", code=None)
+        assert "majority" in ctl(node, "start_app", code=69)
+    finally:
+        for peer in peers:
+            peer.signal(signal.SIGCONT)
+    until(lambda: "Error" not in ctl(node, "start_app", code=None), "the majority is back")
+    ctl(node, "add_vhost", "later")
+    assert status(node)["maintenance_status"][leader] == "not under maintenance"
+    node.wait_serving()
+
+
 def test_a_drained_node_leads_nothing_and_is_safe_to_stop(cluster, load):
     one, two, three = cluster.nodes
     client = connect(three)

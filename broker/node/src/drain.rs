@@ -6,12 +6,14 @@
 //! majority.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::node_of;
 use leveret_host::Age;
+use leveret_protocol::ReplyCode;
 use leveret_topology::{Command, NodeInfo, OtherVoters, Refusal, SetMaintenance};
 
 use crate::failure_detector::FailureDetector;
@@ -55,6 +57,10 @@ pub struct Drainer {
     majorities: Arc<Majorities>,
     leadership: Arc<Leadership>,
     metadata: Arc<MetadataLog>,
+    /// The number of the last change of the drained state that this process has proposed.
+    proposed: AtomicU64,
+    /// The number of the last such change whose outcome is known. Earlier ones cannot follow it.
+    decided: AtomicU64,
 }
 
 impl Drainer {
@@ -75,6 +81,8 @@ impl Drainer {
             majorities,
             leadership,
             metadata,
+            proposed: AtomicU64::new(0),
+            decided: AtomicU64::new(0),
         })
     }
 
@@ -169,6 +177,12 @@ impl Drainer {
         !voters.any(|id| id != self.groups.id() && takes(id))
     }
 
+    /// Whether this node is drained, or a drain with an unknown outcome can still be committed.
+    pub(crate) fn may_be_drained(&self) -> bool {
+        self.decided.load(Ordering::Acquire) < self.proposed.load(Ordering::Acquire)
+            || self.holders.is_drained_node(self.groups.id())
+    }
+
     /// Clears the drained state, so that the node serves clients again.
     ///
     /// # Errors
@@ -186,7 +200,16 @@ impl Drainer {
             on,
             beside,
         });
-        self.metadata.propose_and_wait(&set)?;
-        Ok(())
+        let number = self.proposed.fetch_add(1, Ordering::AcqRel) + 1;
+        let result = self.metadata.propose_and_wait(&set).map(drop);
+        let code = result.as_ref().err().map(|refusal| refusal.reply_code);
+        // These two errors do not come from the state machine.
+        if !matches!(
+            code,
+            Some(ReplyCode::InternalError | ReplyCode::ResourceError)
+        ) {
+            self.decided.fetch_max(number, Ordering::AcqRel);
+        }
+        Ok(result?)
     }
 }

@@ -54,7 +54,7 @@ impl Admin {
     /// # Errors
     /// The metadata cannot be changed, or the listeners stay closed.
     pub fn revive(&self) -> Result<(), AdminError> {
-        if let Some(cluster) = self.cluster.get().filter(|it| it.leadership.is_drained()) {
+        if let Some(cluster) = self.cluster.get().filter(|it| it.drainer.may_be_drained()) {
             cluster.drainer.revive()?;
         }
         let state = self.base.serving_state();
