@@ -60,10 +60,9 @@ impl Fault {
     async fn take_copy(&mut self) {
         self.world
             .note(format_args!("fault: copied the disk of n{}", self.node));
-        self.copy = Some((
-            self.world.disk(self.node).copy(),
-            self.world.members().len(),
-        ));
+        // A node that is leaving may have lost its votes already.
+        let members = self.world.with_roles(&[Role::Member]).len();
+        self.copy = Some((self.world.disk(self.node).copy(), members));
         // Only a peer that has seen the node since can recognise the copy.
         self.calm_down().await;
         self.world.sleep(MARK_MS).await;
