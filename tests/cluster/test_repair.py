@@ -7,6 +7,7 @@ import subprocess
 import pika
 import pytest
 from harness.cluster import Cluster, ctl, equal_mirrors, name_of, status, wait_for_voters, wipe
+from harness.marks import has_mark
 from harness.options import kind
 from harness.servers import StartFailed
 from test_nodes import PERSISTENT, connect, until
@@ -116,17 +117,6 @@ def remove_segment(node, number):
 
 def wait_for_log(node, text):
     until(lambda: text in node.log(), text)
-
-
-def witnessed(node, peer):
-    """The boot number and durable location that `node` has saved of the node with id `peer`."""
-    data = (node.data_dir / "cluster" / "progress").read_bytes()
-    marks = 14 + 16 * struct.unpack_from("<H", data, 10)[0]
-    for offset in range(marks, marks + 33 * struct.unpack_from("<H", data, marks - 2)[0], 33):
-        node_id, _, _, boot, durable = struct.unpack_from("<QBQQQ", data, offset)
-        if node_id == peer:
-            return boot, durable
-    return 0, 0
 
 
 def check_damage_on_each_node(cluster, count, when, damage):
@@ -243,8 +233,7 @@ def test_older_copy_does_not_count_for_a_majority(start, tmp_path):
     assert one.stop() == 0
     shutil.copytree(one.data_dir, tmp_path / "copy", ignore=shutil.ignore_patterns("*.sock"))
     one.start()
-    boot = struct.unpack_from("<Q", (one.data_dir / "cluster" / "boot").read_bytes())[0]
-    until(lambda: witnessed(three, 1)[0] == boot, "node 3 remembers the second boot")
+    until(lambda: has_mark(three.data_dir, one.data_dir), "node 3 remembers the second boot")
     three.kill()
     publish(one, range(100, 200))
     cluster.kill()
@@ -315,15 +304,15 @@ def test_scrub_repairs_messages_and_checkpoints_on_every_node(start):
     assert_consumes(cluster.start().nodes[0], 1500)
 
 
+def has_purged(node):
+    return next(group["log_first"] for group in status(node)["groups"] if group["group"] == 256) > 55
+
+
 def test_snapshot_continues_after_its_sender_has_repaired_a_message(start):
     cluster = start(**SHORT_LOG)
     one, two, three = cluster.nodes
     assert three.stop() == 0
     publish(one, range(3000))
-
-    def has_purged(node):
-        return next(group["log_first"] for group in status(node)["groups"] if group["group"] == 256) > 55
-
     until(lambda: has_purged(one) and has_purged(two), "the logs are purged")
     restart([one, two])
     flip_byte(one, 2000)
@@ -374,6 +363,26 @@ def test_message_without_a_good_copy_is_set_aside(start, third):
         flip_byte(node, 1510)
     cluster.start()
     assert_consumes(one, 2000, lost=range(1500, 1550))
+    await_loss(one, "queue 'orders' in vhost '/' lost 50 messages, numbers 1501-1550")
+    assert equal_mirrors(cluster.nodes) == 3
+
+
+def test_message_without_a_good_copy_does_not_block_the_snapshot_that_a_majority_needs(start):
+    cluster = start(**SHORT_LOG)
+    one, two, three = cluster.nodes
+    publish(one, range(100))
+    three.kill()
+    publish(one, range(100, 3000))
+    until(lambda: has_purged(one) and has_purged(two), "the logs are purged")
+    restart([one, two])
+    two.kill()
+    flip_byte(one, 1510)
+    three.start(wait=False)
+    wait_for_log(one, "cannot read a message that a follower needs")
+    # The second node returns without its replica, so only the first and the third can vote.
+    (two.data_dir / "checkpoints" / "group-256.checkpoint").write_bytes(b"damaged")
+    two.start()
+    assert_consumes(one, 3000, lost=range(1500, 1550))
     await_loss(one, "queue 'orders' in vhost '/' lost 50 messages, numbers 1501-1550")
     assert equal_mirrors(cluster.nodes) == 3
 

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use leveret_cluster::{GroupId, METADATA_GROUP, STAGED};
 use leveret_queue::entry::{EntryReader, Op, batch};
 use leveret_queue::{QueueId, Run, Seq, StoreError};
-use leveret_storage::{Record, RecordKind};
+use leveret_storage::{Journal, Record, RecordKind};
 use parking_lot::Mutex;
 
 /// Consecutive live messages of one queue that this node cannot read.
@@ -64,6 +64,7 @@ pub(crate) fn visit_payload(payload: &Bytes, visit: &mut dyn FnMut(QueueId, Seq,
 pub struct Unseen {
     /// By queue and one past the last number: the first number, the run's offset and the group.
     runs: BTreeMap<(QueueId, Seq), (Seq, u32, GroupId)>,
+    placeholder_bytes: u32,
 }
 
 impl Unseen {
@@ -79,6 +80,9 @@ impl Unseen {
     pub fn see(&mut self, record: &Record) {
         if self.runs.is_empty() {
             return;
+        }
+        if let Some(bytes) = Journal::placeholder_bytes(record) {
+            self.placeholder_bytes = self.placeholder_bytes.saturating_add(bytes);
         }
         let at = record.location.offset();
         let header = &record.header;
@@ -101,6 +105,11 @@ impl Unseen {
                 self.runs.insert((queue, seq), (first, offset, group));
             }
         });
+    }
+
+    /// An upper bound on the body bytes of the messages at the placeholders that were seen.
+    pub fn placeholder_bytes(&self) -> u32 {
+        self.placeholder_bytes
     }
 
     /// Whether every message was seen.

@@ -5,7 +5,9 @@
 //! appends these to its journal as they arrive, and finally replaces the sender's journal locations
 //! in the replica with its own. Messages that the receiver already has are not sent (see
 //! `staging`). A message that several queues hold is sent once, and stays shared at the receiver.
+//! From data version 6, chunks of kind `3` come last and list the messages without a good copy.
 
+mod lost;
 mod messages;
 
 use std::any::Any;
@@ -21,12 +23,14 @@ use leveret_queue::entry::{EntryReader, Op};
 use leveret_queue::{EntryBuf, QueueId, Replica, Seq};
 use leveret_storage::RecordKind;
 
+pub(crate) use self::lost::LostBySegment;
 use self::messages::Outgoing;
 use super::staging;
 use crate::leader::ReplicatedGroup;
 
 const REPLICA: u8 = 1;
 const MESSAGES: u8 = 2;
+const LOST: u8 = 3;
 
 struct Source {
     group: Arc<ReplicatedGroup>,
@@ -48,7 +52,7 @@ impl SnapshotSource for Source {
         Ok(Box::new(Chunks {
             group: Arc::clone(&self.group),
             state: Bytes::from(self.replica.encode_as(format)),
-            messages: Outgoing::new(self.group.id(), &self.replica, &have),
+            messages: Outgoing::new(self.group.id(), &self.replica, &have, &self.group.lost()),
             _pinned: Arc::clone(&self.replica),
         }))
     }
@@ -85,7 +89,9 @@ impl Chunks {
         }
         let entry = self.messages.next_entry(self.group.store().journal())?;
         if entry.is_empty() {
-            return Ok(None);
+            let mut chunk = BytesMut::from(&[LOST][..]);
+            let has_lost = self.messages.lost.encode_next(&mut chunk);
+            return Ok(has_lost.then(|| chunk.freeze()));
         }
         let entry = entry.finish(None);
         let mut chunk = BytesMut::with_capacity(entry.len() + 1);
@@ -199,6 +205,19 @@ impl SnapshotSink for Sink {
                 }
                 self.came += messages.len();
                 self.group.staging().put(messages, at);
+                Ok(())
+            }
+            Some(&LOST) => {
+                let (bytes_max, messages) = lost::decode(chunk.get(1..).unwrap_or_default())
+                    .map_err(|_| io::Error::other("a list of lost messages is truncated"))?;
+                let journal = self.group.store().journal();
+                if !journal.has_room(chunk.len() as u64) {
+                    return Err(io::ErrorKind::StorageFull.into());
+                }
+                let at = journal.append_placeholder(bytes_max);
+                self.group
+                    .staging()
+                    .put(messages, at.map_err(io::Error::other)?);
                 Ok(())
             }
             _ => Err(io::Error::other("unknown type of snapshot chunk")),
@@ -322,6 +341,7 @@ mod tests {
 
     use super::*;
     use crate::BodyStore;
+    use crate::damage::Unreadable;
     use crate::leader::GroupHost;
     use crate::message::FromLeader;
     use crate::session::Leader;
@@ -456,6 +476,61 @@ mod tests {
             sink.chunk(chunk).expect("good");
         }
         install(to, sink.finish().expect("all is there")).expect("a snapshot of queues");
+    }
+
+    #[test]
+    fn snapshot_lists_messages_only_once_they_are_known_to_be_lost() {
+        let disk = SimDisk::new();
+        let (leader, late) = (member_on(disk.clone(), 8), member(8));
+        let journal = leader.store().journal();
+        for index in 1..=7 {
+            let payload = journal.end().offset() as usize + 100;
+            apply(&leader, index);
+            journal.wait_durable(journal.end()).expect("synced");
+            if (2..=6).contains(&index) {
+                disk.flip_bit(Path::new("data/0000000001.journal"), payload * 8);
+            }
+        }
+        let note_lost = |seqs| {
+            let (queue, bytes_max) = (QUEUE, 40_000);
+            leader.note_lost(
+                1,
+                &[Unreadable {
+                    queue,
+                    seqs,
+                    bytes_max,
+                }],
+            );
+        };
+        let damaged = MANY + 1..6 * MANY + 1;
+        note_lost(damaged.start..damaged.end - 1);
+        let mut chunks = source(&leader).open(&[]).expect("a snapshot");
+        assert!(std::iter::from_fn(|| chunks.next_chunk().transpose()).any(|it| it.is_err()));
+
+        note_lost(damaged.clone());
+        send(&leader, &late);
+        assert_eq!(late.pin_replica().digest(), leader.pin_replica().digest());
+        let read = |seq: Seq| late.copies(QUEUE, seq..seq + 1).expect("no I/O error");
+        for seq in [1, MANY, MANY + 1, 6 * MANY, 6 * MANY + 1, 7 * MANY] {
+            assert_eq!(read(seq).unreadable.is_empty(), !damaged.contains(&seq));
+        }
+        let reported = late.store().journal().damage().take_new();
+        let record = late.store().journal().read(reported[0].start);
+        assert_eq!(
+            Journal::placeholder_bytes(&record.expect("intact")),
+            Some(40_000)
+        );
+    }
+
+    #[test]
+    fn staged_or_unapplied_message_is_not_listed_as_missing() {
+        let late = member(8);
+        let at = late.store().journal().end();
+        late.staging().put([(QUEUE, 5), (QUEUE, 6)], at);
+        let answer = late
+            .copies_and_missing(QUEUE, 1..10, 3)
+            .expect("nothing to read");
+        assert_eq!(answer.unreadable, [3..5, 7..10]);
     }
 
     /// A snapshot may have more messages than fit into memory, so the receiver tracks runs

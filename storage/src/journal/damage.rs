@@ -16,6 +16,8 @@ use crate::{AppendError, Damage, Location, Record, RecordKind};
 pub(crate) const FILLER_KIND: RecordKind = RecordKind::Checkpoint;
 /// The group of a filler record. No group has this id.
 pub(crate) const FILLER_GROUP: u32 = u32::MAX;
+/// The index of a filler that is a placeholder for messages without a good copy.
+const PLACEHOLDER_INDEX: u64 = 1;
 /// Limit on the payload of one filler record.
 pub(crate) const FILLER_BYTES_MAX: usize = 16 << 20;
 /// Limit on the ranges that the register keeps for one segment.
@@ -108,6 +110,11 @@ impl DamageRegister {
     }
 }
 
+#[inline]
+fn is_placeholder(record: &Record) -> bool {
+    record.header.group == FILLER_GROUP && record.header.index == PLACEHOLDER_INDEX
+}
+
 impl Journal {
     /// The register to which every failed read of this journal is reported.
     pub fn damage(&self) -> &DamageRegister {
@@ -131,11 +138,43 @@ impl Journal {
         range
     }
 
-    /// The range of `record`, if it is a filler with which an offline repair has overwritten damage.
-    /// A checkpoint can still have messages there.
+    /// Appends a record that is the location of messages without a good copy, whose bodies had at
+    /// most `bytes_max` bytes. A walk that meets it reports damage.
+    ///
+    /// # Errors
+    /// The journal is poisoned or closed.
+    pub fn append_placeholder(&self, bytes_max: u32) -> Result<Location, AppendError> {
+        let (index, term, payload) = (PLACEHOLDER_INDEX, bytes_max.into(), Bytes::new());
+        self.append(FILLER_KIND, 0, FILLER_GROUP, index, term, payload, false)
+    }
+
+    /// The `bytes_max` of `record`, if it is a placeholder.
+    pub fn placeholder_bytes(record: &Record) -> Option<u32> {
+        is_placeholder(record).then(|| u32::try_from(record.header.term).unwrap_or(u32::MAX))
+    }
+
+    /// Reports `record` as damage if it is a placeholder.
+    #[inline]
+    pub(super) fn report_placeholder(&self, record: &Record) {
+        if is_placeholder(record)
+            && let Some(range) = self.patched_range(record)
+        {
+            self.damage().report(range);
+        }
+    }
+
+    /// The range of `record`, if it is a placeholder, or a filler with which an offline repair has
+    /// overwritten damage. A checkpoint can still have messages there.
     pub fn patched_range(&self, record: &Record) -> Option<DamagedRange> {
         let (header, start) = (&record.header, record.location);
-        (header.group == FILLER_GROUP && header.flags & FLAG_CONTINUES != 0).then(|| DamagedRange {
+        let reason = if is_placeholder(record) {
+            "these messages were damaged on another node before this node received them"
+        } else if header.group == FILLER_GROUP && header.flags & FLAG_CONTINUES != 0 {
+            "a repair has given up these records"
+        } else {
+            return None;
+        };
+        Some(DamagedRange {
             start,
             end: start.offset() + (HEADER_BYTES + record.payload.len()) as u32,
             group: Some(FILLER_GROUP),
@@ -143,7 +182,7 @@ impl Journal {
             damage: Damage {
                 path: segment_path(&self.shared.config.dir, start.segment()),
                 offset: start.offset().into(),
-                reason: "a repair has given up these records".into(),
+                reason: reason.into(),
             },
         })
     }

@@ -265,7 +265,10 @@ impl Walk<'_> {
     ) -> Option<Result<Record, ReadError>> {
         while !self.failed {
             match self.next_in_file(&is_read) {
-                Ok(Some(record)) => return Some(Ok(record)),
+                Ok(Some(record)) => {
+                    self.journal.report_placeholder(&record);
+                    return Some(Ok(record));
+                }
                 Ok(None) => {}
                 Err(error) => return self.fail(error),
             }

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use leveret_cluster::GroupId;
+use leveret_cluster::version::V6;
 use leveret_queue::{Effects, EntryBuilder, Location, Machine, Message, QueueId, Run, Seq, Store};
-use leveret_replication::damage::Unseen;
+use leveret_replication::damage::{Unreadable, Unseen};
 use leveret_replication::leader::ReplicatedGroup;
 
 use crate::damage::Scrubber;
@@ -58,6 +59,15 @@ impl Scrubber {
             live.add(group.id(), runs);
         }
         live
+    }
+
+    /// Lets the snapshots of a replicated group continue without the bodies of `lost`.
+    pub(super) fn note_lost(&self, id: GroupId, segment: u32, lost: &[Unreadable]) {
+        if self.base.store.data_version() >= V6
+            && let Some(group) = self.replicas().find(|group| group.id() == id)
+        {
+            group.note_lost(segment, lost);
+        }
     }
 
     /// Calls `f` with a group's queue machine. Returns `None` if another node leads the group.

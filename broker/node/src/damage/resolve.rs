@@ -197,6 +197,7 @@ impl Scrubber {
         let lengths = ranges.iter();
         let lengths = lengths.map(|r| r.end.min(file_bytes).saturating_sub(r.start.offset()));
         let bytes_max = lengths.reduce(u32::saturating_add).unwrap_or(file_bytes);
+        let bytes_max = bytes_max.saturating_add(unseen.placeholder_bytes());
         let attempts = resolver.pending.get(&segment).copied().unwrap_or(0) + 1;
         let is_final = attempts >= IO_ERROR_ATTEMPTS || !ranges.iter().any(|r| r.is_io_error);
         for (group, unreadable) in unseen.finish(bytes_max) {
@@ -229,7 +230,9 @@ impl Scrubber {
                 }
             };
             attempt.resolved += repaired;
-            if is_final {
+            // An attempt finds nothing lost while a member is down. An earlier finding still holds.
+            if is_final && !lost.is_empty() {
+                self.note_lost(group, segment, &lost);
                 attempt.resolved += self.set_aside(group, segment, &lost, &ranges);
             }
         }

@@ -18,6 +18,7 @@ use leveret_cluster::repair::{Supplied, Unread, answer_as_outsider, answer_entri
 use leveret_cluster::version::V3;
 use leveret_cluster::{GroupId, is_placed};
 use leveret_queue::{QueueId, Seq};
+use leveret_replication::damage::visit_messages;
 use leveret_replication::leader::Copies;
 use leveret_storage::checkpoint;
 use leveret_storage::disk::RealDisk;
@@ -28,6 +29,8 @@ use crate::repair::{AnswerError, Repair};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// Pause after a round in which no peer supplied an entry.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Limit on the unapplied entries that one answer examines.
+const UNAPPLIED_BYTES_MAX: usize = 256 << 20;
 
 /// Sends a request to all of `nodes`, and returns their answers in the same order.
 pub(super) async fn ask_all(
@@ -38,6 +41,29 @@ pub(super) async fn ask_all(
     let ask = |address| peers.ask(address, kind::FETCH, request.to_vec(), REQUEST_TIMEOUT);
     let answers = join_all(nodes.iter().map(ask)).await.into_iter();
     answers.map(|answer| Some(answer.ok()?.1)).collect()
+}
+
+/// The number after the last message of `queue` in the entries that are not applied, or 0 without
+/// one. Returns `None` if the entries are too many or cannot be read. Blocks.
+fn unapplied_end(raft: &NodeGroup, queue: QueueId) -> Option<Seq> {
+    let (figures, log) = (raft.figures(), raft.log());
+    let (mut end, mut bytes) = (0, 0);
+    // The log can grow during the scan.
+    let is_stored = |index: &u64| *index < log.with_index(|log| log.next_index());
+    for index in (figures.applied_index + 1..).take_while(is_stored) {
+        let at = log.with_index(|log| log.location_of(index))?;
+        let record = log.journal().read(at).ok()?;
+        bytes += record.payload.len();
+        if bytes > UNAPPLIED_BYTES_MAX {
+            return None;
+        }
+        visit_messages(&record, &mut |id, seq, _| {
+            if id == queue {
+                end = seq.saturating_add(1).max(end);
+            }
+        });
+    }
+    Some(end)
 }
 
 /// The outcome of fetching one range of messages.
@@ -77,15 +103,11 @@ impl Repair {
                 Ok(answer_entries(&*running(wanted.group)?, salvage, &wanted))
             }
             Fetch::Messages { group, queue, seqs } => {
-                let figures = running(group)?.figures();
+                let unapplied = unapplied_end(&*running(group)?, queue);
                 let mirrored = self.groups.mirrored(group).ok_or(AnswerError::NoQueues)?;
                 // An entry that is not applied yet may hold a good copy.
-                let is_applied = figures.applied_index >= figures.last_log_index;
-                let received = mirrored.group.received(queue);
-                let mut copies = mirrored.group.copies(queue, seqs.clone())?;
-                if is_applied {
-                    copies.add_missing(seqs.start.max(received));
-                }
+                let first = unapplied.unwrap_or(Seq::MAX);
+                let copies = mirrored.group.copies_and_missing(queue, seqs, first)?;
                 Ok(copies.encode())
             }
             Fetch::Report { group } => {

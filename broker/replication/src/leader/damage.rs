@@ -1,10 +1,14 @@
 //! Access to a group's replica and queue machine for the handling of damage.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use leveret_queue::{Effects, Location, Machine, QueueId, Replica, Seq};
 use leveret_storage::{AppendError, RecordKind};
 
 use super::ReplicatedGroup;
+use crate::damage::Unreadable;
+use crate::transfer::LostBySegment;
 
 impl ReplicatedGroup {
     /// Calls `f` with the replica, under the group's lock.
@@ -23,6 +27,22 @@ impl ReplicatedGroup {
         let result = f(&mut leading.machine, &mut leading.effects);
         self.unlock_and_flush(guard, now_ms);
         Some(result)
+    }
+
+    /// Records which messages of a segment no member can read, so that snapshots do not wait for
+    /// their repair. The data version must be at least 6.
+    pub fn note_lost(&self, segment: u32, lost: &[Unreadable]) {
+        let live: BTreeSet<u32> = self.inspect_replica(|replica| {
+            let levels = replica.queues().flat_map(|(_, state)| &state.levels);
+            levels.flat_map(|it| it.segments()).map(|it| it.0).collect()
+        });
+        let mut known = self.lost.lock();
+        known.retain(|segment, _| live.contains(segment));
+        known.insert(segment, lost.to_vec());
+    }
+
+    pub(crate) fn lost(&self) -> LostBySegment {
+        self.lost.lock().clone()
     }
 
     /// Journals an entry with new copies of `messages`, and points the group to it.

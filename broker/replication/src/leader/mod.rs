@@ -211,6 +211,8 @@ pub struct ReplicatedGroup {
     lease_blocked: AtomicBool,
     /// A message needed for a snapshot could not be read from the local disk.
     unreadable: AtomicBool,
+    /// The messages that the latest repairs found no good copy of.
+    lost: Mutex<crate::transfer::LostBySegment>,
     /// Messages received from snapshots that are not installed.
     staging: Staging,
     /// The first sequence number of the group's current generation.
@@ -259,6 +261,7 @@ impl ReplicatedGroup {
             awaits_metadata: AtomicBool::new(false),
             lease_blocked: AtomicBool::new(false),
             unreadable: AtomicBool::new(false),
+            lost: Mutex::default(),
             staging: Staging::default(),
             first_seq: AtomicU64::new(1),
         }

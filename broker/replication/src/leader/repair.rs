@@ -19,6 +19,7 @@ use leveret_queue::{EntryBuilder, Location, QueueId, QueueState, Run, Seq, Store
 use leveret_storage::RecordKind;
 
 use super::ReplicatedGroup;
+use crate::staging::subtract;
 
 /// An answer ends with the message that makes it this large.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
@@ -131,6 +132,29 @@ impl ReplicatedGroup {
         copies.end = next;
         if !entry.is_empty() {
             copies.entry = entry.finish(None).to_bytes();
+        }
+        Ok(copies)
+    }
+
+    /// Like [`Self::copies`], but also lists the messages from `first` on that this replica has
+    /// neither applied nor staged. Blocks.
+    ///
+    /// # Errors
+    /// As for [`Self::copies`].
+    pub fn copies_and_missing(
+        &self,
+        queue: QueueId,
+        seqs: Range<Seq>,
+        first: Seq,
+    ) -> io::Result<Copies> {
+        // Read these first: an installation moves the staged messages into the replica.
+        let staged = self.staging().runs_in(queue, seqs.clone());
+        let staged: Vec<_> = staged.iter().map(|run| run.first..run.end()).collect();
+        let first = first.max(seqs.start).max(self.received(queue));
+        let mut copies = self.copies(queue, seqs)?;
+        let listed = copies.unreadable.last().map_or(0, |range| range.end);
+        for missing in subtract(first.max(listed)..copies.end, &staged) {
+            copies.add_unreadable(missing);
         }
         Ok(copies)
     }

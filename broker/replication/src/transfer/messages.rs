@@ -10,6 +10,7 @@ use leveret_queue::{EntryBuilder, Message, QueueId, QueueState, Replica};
 use leveret_storage::{Journal, Location};
 use rustc_hash::FxHashMap;
 
+use super::lost::{Lost, LostBySegment};
 use crate::live::{LiveMessages, Reference, Source};
 use crate::staging::Ranges;
 
@@ -21,6 +22,8 @@ struct Extent {
     last: u32,
     /// The references that have yet to be found.
     missing: u64,
+    /// The references that are known to have no good copy.
+    lost: Lost,
 }
 
 /// The messages of a replica that a receiver lacks. Memory grows with segments, not with messages.
@@ -29,6 +32,8 @@ pub(super) struct Outgoing {
     extents: BTreeMap<u32, Extent>,
     /// Messages that were read and did not fit into the last entry.
     found: VecDeque<(Vec<Reference>, Message)>,
+    /// The messages without a good copy in the extents that were read.
+    pub(super) lost: Lost,
 }
 
 impl Outgoing {
@@ -36,6 +41,7 @@ impl Outgoing {
         group: GroupId,
         replica: &Replica,
         have: &FxHashMap<QueueId, Ranges>,
+        lost: &LostBySegment,
     ) -> Self {
         let queues = replica.queues().filter(|(_, state)| state.messages() > 0);
         let queues = queues.map(|(id, state)| (id, without(state, have.get(&id))));
@@ -44,11 +50,12 @@ impl Outgoing {
         let mut extents = BTreeMap::new();
         let levels = queues.iter().flat_map(|(_, state)| &state.levels);
         for run in levels.flat_map(|level| level.iter()) {
-            let first = run.location.offset();
-            let extent = extents.entry(run.location.segment()).or_insert(Extent {
+            let (segment, first) = (run.location.segment(), run.location.offset());
+            let extent = extents.entry(segment).or_insert_with(|| Extent {
                 next: first,
                 last: first,
                 missing: 0,
+                lost: Lost::new(lost, segment, &queues),
             });
             extent.next = extent.next.min(first);
             extent.last = extent.last.max(first.saturating_add(run.span));
@@ -58,6 +65,7 @@ impl Outgoing {
             live: LiveMessages::new(Source::Journal(group), Cow::Owned(queues)),
             extents,
             found: VecDeque::new(),
+            lost: Lost::default(),
         }
     }
 
@@ -108,9 +116,14 @@ impl Outgoing {
                 break;
             }
         }
-        match first.remove().missing {
+        let Extent { missing, lost, .. } = first.remove();
+        match missing {
             0 => Ok(()),
-            missing => Err(io::Error::other(format!(
+            _ if missing == lost.count() => {
+                self.lost.append(lost);
+                Ok(())
+            }
+            _ => Err(io::Error::other(format!(
                 "{missing} messages are damaged or missing in journal segment {segment}"
             ))),
         }

@@ -8,7 +8,7 @@ use leveret_cluster::{METADATA_GROUP, STAGED};
 use leveret_queue::entry::{EntryError, EntryReader, Op, batch};
 use leveret_queue::{QueueId, Run, Seq};
 use leveret_storage::record::{HEADER_BYTES, stored_bytes};
-use leveret_storage::{Location, ReadError, Record, RecordHeader, RecordKind};
+use leveret_storage::{Journal, Location, ReadError, Record, RecordHeader, RecordKind};
 
 use super::Locators;
 use super::format::{Item, Stretch};
@@ -222,8 +222,9 @@ impl LocatorBuilder {
                 if add_items(&record, &mut items).is_err() {
                     return Built::Until(next_segment(start));
                 }
-            } else if has_messages(&record.header) {
-                // A large record belongs to no stretch.
+            } else if has_messages(&record.header) || Journal::placeholder_bytes(&record).is_some()
+            {
+                // A large record belongs to no stretch, nor does a placeholder: a read must meet it.
                 break walk.position();
             }
             end = walk.position();
