@@ -943,14 +943,48 @@ fn a_dead_letter_that_an_earlier_leader_may_have_sent_is_marked() {
     });
     group.claim(slot, &[2]);
     group.go();
-    // The first reject is resent because it was uncommitted. The second message was held until now.
+    // The first reject is resent because it was uncommitted. The leader does not know whether the
+    // second message was rejected before its consumer got it.
     assert_eq!(reject(&mut group, slot, 1), [(1, true)]);
-    assert_eq!(reject(&mut group, slot, 2), [(2, false)]);
+    assert_eq!(reject(&mut group, slot, 2), [(2, true)]);
     group.publish(5..6);
     group.now = 2000;
     let (_, effects) = group.call(|m, now, s, e| m.tick(now, usize::MAX, s, e));
     let expired: Vec<_> = effects.dead.iter().map(|d| (d.seq, d.again)).collect();
     assert_eq!(expired, [(4, true), (5, false)]);
+}
+
+#[test]
+fn repeated_dead_letter_is_marked_after_two_leader_changes() {
+    let mut group = Group::new(Settings {
+        dead_letter: true,
+        ..Settings::default()
+    });
+    let link = FakeLink::new(1 << 20);
+    let reject = |group: &mut Group, slot| {
+        let item = SeqRange {
+            number: 0,
+            first: 1,
+            count: 1,
+        };
+        let (_, effects) = group
+            .call(|m, now, s, e| m.settle_seqs(Q, Some(slot), &[item], Settle::Drop, now, s, e));
+        Vec::from_iter(effects.dead.iter().map(|dead| dead.again))
+    };
+    let slot = group.consume(spec(&link, 1));
+    group.publish(1..2);
+    assert_eq!(reject(&mut group, slot), [false]);
+
+    group.next_leader();
+    group.go();
+    group.consume(spec(&link, 2));
+    assert_eq!(seen(&link), [(1, false), (1, true)]);
+
+    group.next_leader();
+    let slot = group.consume(spec(&link, 2));
+    group.claim(slot, &[1]);
+    group.go();
+    assert_eq!(reject(&mut group, slot), [true]);
 }
 
 /// A possible duplicate counts as redelivered, even after it is read back from disk.

@@ -407,8 +407,10 @@ impl Queue {
         // that went through an earlier crash.
         hot.seq < self.restored_below.max(self.redelivered_below)
             && match reason {
-                // A message that a consumer held throughout cannot have been rejected before.
-                DeadReason::Rejected | DeadReason::DeliveryLimit => hot.redelivered,
+                // A reattached consumer does not report whether its messages were redelivered.
+                DeadReason::Rejected | DeadReason::DeliveryLimit => {
+                    hot.redelivered || hot.seq < self.redelivered_below
+                }
                 DeadReason::Expired if self.settings.is_delay_queue() => {
                     let message = hot.message.as_ref();
                     message.is_none_or(|message| message.leaves_lane_ms(&clock, now_ms) <= until_ms)
