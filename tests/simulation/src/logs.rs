@@ -1,7 +1,7 @@
 //! Receives the nodes' log events: counts them for the coverage report, and prints them on request.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write};
 
 use tracing::field::{Field, Visit};
@@ -22,6 +22,18 @@ thread_local! {
     /// The node on which each shovel or link started last, by the fields of its log line.
     static MOVER_NODES: RefCell<BTreeMap<String, usize>> = const { RefCell::new(BTreeMap::new()) };
     static MOVER_MOVES_MS: RefCell<Vec<u64>> = const { RefCell::new(Vec::new()) };
+    /// The node and the group field of each replica that has received a snapshot.
+    static FILLED: RefCell<BTreeSet<(usize, String)>> = const { RefCell::new(BTreeSet::new()) };
+}
+
+/// The number of replicas that have received at least one snapshot.
+pub(crate) fn filled_replicas() -> usize {
+    FILLED.with_borrow(BTreeSet::len)
+}
+
+fn record_snapshot(fields: &str) {
+    let group = fields.split_whitespace().next().unwrap_or_default();
+    FILLED.with_borrow_mut(|all| all.insert((Process::current().machine, group.to_owned())));
 }
 
 /// The times at which a shovel or link started on another node than before.
@@ -77,6 +89,9 @@ impl Subscriber for Logs {
             trace::reached(&format!("log: {}", name.trim_end()));
             if matches!(clause, "shovel started" | "federation link started") {
                 record_mover_start(&line.fields);
+            }
+            if clause == "snapshot received" {
+                record_snapshot(&line.fields);
             }
             if line.fields.contains(" reason=Cancel") {
                 trace::reached(CANCELLED_MOVE);

@@ -11,6 +11,7 @@ use super::publisher::Publisher;
 use super::topology::{VHOST, queue_name};
 use super::{Context, changes, consumer};
 use crate::checks::{Checker, Faults, raft};
+use crate::logs::filled_replicas;
 use crate::operator::ctl;
 use crate::world::{NodeId, Role};
 
@@ -89,9 +90,14 @@ pub(super) async fn monitor(cx: Context) {
     }
 }
 
+/// The bound starts again with the first snapshot of each replica, because a new node gets its
+/// replicas one at a time, at a limited rate.
 async fn await_equal_replicas(cx: &Context) {
-    let deadline = cx.deadline();
+    let (mut deadline, mut filled) = (cx.deadline(), filled_replicas());
     while let Err(error) = compare_replicas(cx).await {
+        if filled_replicas() > filled {
+            (deadline, filled) = (cx.deadline(), filled_replicas());
+        }
         deadline.pause(error).await;
     }
 }
