@@ -6,14 +6,25 @@ raises AdminError when it refuses.
 """
 
 import base64
+import fcntl
 import json
 import shlex
 import subprocess
 import urllib.error
 import urllib.request
+from collections.abc import Iterator
+from contextlib import contextmanager
 from urllib.parse import quote
 
 CALL_DEADLINE_S = 30
+
+
+@contextmanager
+def tracing_lock() -> Iterator[None]:
+    """RabbitMQ rewrites its list of traced virtual hosts without a lock, so concurrent test processes can undo each other's change."""
+    with open(__file__, "rb") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
 
 
 class AdminError(Exception):
@@ -94,7 +105,8 @@ class CtlAdmin:
         self.run("clear_operator_policy" if operator else "clear_policy", "-p", vhost, name)
 
     def trace(self, vhost, on):
-        self.run("trace_on" if on else "trace_off", "-p", vhost)
+        with tracing_lock():
+            self.run("trace_on" if on else "trace_off", "-p", vhost)
 
 
 class HttpAdmin:
@@ -119,7 +131,8 @@ class HttpAdmin:
         self.request("PUT", "vhosts", vhost, body={})
 
     def trace(self, vhost, on):
-        self.request("PUT", "vhosts", vhost, body={"tracing": on})
+        with tracing_lock():
+            self.request("PUT", "vhosts", vhost, body={"tracing": on})
 
     def delete_vhost(self, vhost):
         self.request("DELETE", "vhosts", vhost)

@@ -4,6 +4,7 @@ import time
 
 import pytest
 
+import rabbitmq_4
 from support import count, refused, wait_count, wait_until
 
 
@@ -13,7 +14,9 @@ def gone(connect, name):
     channel = wire.channel()
     channel.confirm()
     channel.publish("", name, b"probe", mandatory=True)
-    answer = channel.expect("basic.return", "basic.ack").name
+    # RabbitMQ 4 can nack a publish whose queue expires meanwhile.
+    nack = ["basic.nack"] if rabbitmq_4.is_running else []
+    answer = channel.expect("basic.return", "basic.ack", *nack).name
     wire.close()
     return answer == "basic.return"
 
