@@ -240,7 +240,12 @@ class Run:
             cluster.close()
 
     def abuse(self):
-        return self.pytest("abuse", TESTS / "abuse", self.server_options())
+        options = self.server_options()
+        count = self.pytest("abuse", TESTS / "abuse", [*options, "-k", "not test_soak"])
+        if self.options.full:
+            # One soak at a time and no other test: it measures a client's longest wait.
+            count.add(self.pytest("soak", TESTS / "abuse", [*options, "-k", "test_soak"], workers=1))
+        return count
 
     def selection(self):
         if self.options.long:
