@@ -23,7 +23,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
-pub use task::{block_on, spawn, spawn_blocking, spawn_blocking_on, spawn_on};
+pub use task::{block_on, set_blocking_hook, spawn, spawn_blocking, spawn_blocking_on, spawn_on};
 pub use time::{Age, now, origin, wall_time};
 
 /// A task, as a [`Host`] receives it.

@@ -5,6 +5,7 @@
 
 use std::future::{pending, poll_fn};
 use std::pin::{Pin, pin};
+use std::sync::OnceLock;
 use std::task::Poll;
 
 use tokio::runtime::Handle;
@@ -57,6 +58,14 @@ fn pass_on<T: Send + 'static>(runtime: &Handle, result: oneshot::Receiver<T>) ->
     }))
 }
 
+static AFTER_BLOCKING: OnceLock<fn()> = OnceLock::new();
+
+/// Makes the threads of [`spawn_blocking`] call `hook` after each piece of work. Only the first call
+/// has an effect.
+pub fn set_blocking_hook(hook: fn()) {
+    AFTER_BLOCKING.get_or_init(|| hook);
+}
+
 /// Runs `work` on a thread of the current runtime that may block.
 pub fn spawn_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
@@ -77,7 +86,13 @@ fn spawn_boxed_work<T: Send + 'static>(
     work: Box<dyn FnOnce() -> T + Send>,
 ) -> JoinHandle<T> {
     let Some(host) = crate::current() else {
-        return runtime.spawn_blocking(work);
+        return runtime.spawn_blocking(move || {
+            let output = work();
+            if let Some(hook) = AFTER_BLOCKING.get() {
+                hook();
+            }
+            output
+        });
     };
     let (sender, result) = oneshot::channel();
     let work = Box::new(move || drop(sender.send(work())));

@@ -22,6 +22,7 @@ pub mod record;
 
 pub use error::{AppendError, Damage, Failure, JournalError, ReadError, ReplayError};
 pub use journal::append::{NewRecord, Wait};
+pub use journal::buffers::release_read_buffers;
 pub use journal::config::{JournalConfig, SyncPolicy};
 pub use journal::damage::{DamageRegister, DamagedRange};
 pub use journal::offline;

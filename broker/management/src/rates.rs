@@ -275,6 +275,9 @@ impl Samples {
         reports: &FxHashMap<u64, QueueReport>,
     ) -> (u64, u64) {
         self.queues.retain(|id, _| declared.contains(id));
+        if self.queues.capacity() > 4 * self.queues.len().max(8) {
+            self.queues.shrink_to(2 * self.queues.len());
+        }
         let changing = self.queues.values().filter(|q| q.series.has_history());
         let samples_max = (QUEUE_SAMPLES_MAX / changing.count().max(1)).min(DAY_SAMPLES_MAX);
         let since_ms = self.messages.known_since_ms();

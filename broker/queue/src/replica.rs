@@ -153,6 +153,9 @@ impl Replica {
     /// Removes a queue and returns whether it existed. [`Part::Remove`] does this in log order.
     pub fn remove(&mut self, id: QueueId) -> bool {
         self.keys.remove_queue(id);
+        if self.queues.capacity() > 4 * self.queues.len().max(8) {
+            self.queues.shrink_to(2 * self.queues.len());
+        }
         self.queues.remove(&id).is_some()
     }
 

@@ -82,6 +82,9 @@ impl<T> Registry<T> {
     /// Removes an entry, and frees its slot for reuse.
     pub fn remove(&mut self, name: &str) -> Option<T> {
         let slot = self.by_name.remove(name)?;
+        if self.by_name.capacity() > 4 * self.by_name.len().max(32) {
+            self.by_name.shrink_to(2 * self.by_name.len());
+        }
         let entry = self.entries[slot as usize].take();
         self.free.push(slot);
         entry

@@ -189,6 +189,9 @@ impl VHost {
         outcome: &mut Outcome,
     ) {
         let incoming = self.incoming.remove(&destination).unwrap_or_default();
+        if self.incoming.capacity() > 4 * self.incoming.len().max(32) {
+            self.incoming.shrink_to(2 * self.incoming.len());
+        }
         for binding in in_order(incoming.into_iter()) {
             self.detach(&binding, outcome);
             emptied.push(binding.id.source.clone());

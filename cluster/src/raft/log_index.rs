@@ -236,6 +236,9 @@ impl LogIndex {
         if let Some(last) = self.slots.drain(..gone as usize).next_back() {
             self.bytes_start = last.bytes_end;
         }
+        if self.slots.capacity() > 4 * self.slots.len().max(64) {
+            self.slots.shrink_to(2 * self.slots.len());
+        }
         self.purged = Some(id);
         self.first = next;
         while self.terms.get(1).is_some_and(|(first, _)| *first <= next) {

@@ -16,6 +16,11 @@ const STEP_BYTES: usize = 8 << 10;
 /// The buffers that are not in use, the most recently used last.
 static SPARE: Mutex<Vec<Vec<u8>>> = Mutex::new(Vec::new());
 
+/// Frees the read buffers that are not in use.
+pub fn release_read_buffers() {
+    SPARE.lock().clear();
+}
+
 /// A buffer with arbitrary contents.
 pub(super) struct ReadBuffer {
     bytes: Vec<u8>,

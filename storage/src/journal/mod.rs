@@ -41,7 +41,7 @@ use writer::Writer;
 
 pub(crate) mod append;
 mod background_sync;
-mod buffers;
+pub(crate) mod buffers;
 mod checksum;
 pub(crate) mod config;
 pub(crate) mod damage;

@@ -25,6 +25,7 @@ pub(crate) fn release_expired() {
 
 /// Returns all free memory now, and asks the other threads to return their pages.
 pub(crate) fn release_all() {
+    leveret_storage::release_read_buffers();
     RELEASES.fetch_add(1, Ordering::Relaxed);
     mimalloc::collect(true);
 }

@@ -123,6 +123,8 @@ pub(super) struct SessionState {
 /// The lowest number of pending requests that triggers a sweep for abandoned ones. They pile up
 /// while there is no leader.
 const REQUESTS_SWEEP_MIN: usize = 1024;
+/// The most cells that a session without consumers keeps.
+const CELLS_KEPT: usize = 32;
 
 /// Appends a message to a list of (delivery number, sequence number, count) ranges.
 fn add(items: &mut Vec<(u64, Seq, u32)>, Unacked { number, seq }: Unacked) {
@@ -173,6 +175,9 @@ impl SessionState {
         self.consumer(key)?;
         let gone = self.consumers.get_mut(split_key(key).0)?.take()?;
         self.free_cells.push(split_key(key).0);
+        if self.free_cells.len() == self.consumers.len() && self.consumers.len() > CELLS_KEPT {
+            (self.consumers, self.free_cells) = Default::default();
+        }
         self.pools.leave(key, &gone);
         self.free_slots(&gone.spec.limiter.clone(), gone.prefetch_slots());
         Some(gone)
