@@ -36,6 +36,8 @@ pub(crate) fn run(seed: u64, options: Options) -> ! {
         trace::fail(&format!("panic at {}", place.unwrap_or_default()), panic);
     }));
     std::thread::spawn(watch_progress);
+    // The certificate watcher is a real thread. Its polls would compete with a node for locks.
+    leveret_tls::poll_at_least_every(Duration::MAX);
     Process::new(0, None).spawn(limit_cpu(options.seed_cpu_seconds));
     let order = random.fork();
     Process::new(0, None).spawn(async move {
