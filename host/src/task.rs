@@ -60,8 +60,8 @@ fn pass_on<T: Send + 'static>(runtime: &Handle, result: oneshot::Receiver<T>) ->
 
 static AFTER_BLOCKING: OnceLock<fn()> = OnceLock::new();
 
-/// Makes the threads of [`spawn_blocking`] call `hook` after each piece of work. Only the first call
-/// has an effect.
+/// Makes the threads of [`spawn_blocking`] call `hook` after each piece of work. Only the first
+/// call has an effect.
 pub fn set_blocking_hook(hook: fn()) {
     AFTER_BLOCKING.get_or_init(|| hook);
 }

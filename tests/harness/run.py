@@ -243,7 +243,7 @@ class Run:
         options = self.server_options()
         count = self.pytest("abuse", TESTS / "abuse", [*options, "-k", "not test_soak"])
         if self.options.full:
-            # One soak at a time and no other test: it measures a client's longest wait.
+            # A soak measures a client's longest wait, so each one runs alone.
             count.add(self.pytest("soak", TESTS / "abuse", [*options, "-k", "test_soak"], workers=1))
         return count
 

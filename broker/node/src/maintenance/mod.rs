@@ -89,7 +89,7 @@ impl Maintenance {
         damage: &Arc<Damage>,
     ) -> std::io::Result<Maintenance> {
         leveret_storage::set_writer_sleep_hook(release_thread_pages);
-        // The threads of the blocking pool take turns, so a few jobs a second keep many alive.
+        // Tokio rotates work among its blocking threads, so they rarely exit and free their pages.
         leveret_host::set_blocking_hook(release_thread_pages);
         monitor.check_memory();
         monitor.check_disk();
