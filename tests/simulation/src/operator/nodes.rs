@@ -109,14 +109,14 @@ impl Procedure {
         }
         let has_left = resets && self.reset(node).await.is_ok();
         // The command gives up the only replicas of a node that it cannot reach.
-        let record_loss = |asked_ms| {
+        let record_loss = |asked_ms, event| {
             let had_fault = world.disturbances().into_iter().any(|it| {
                 it.kind != DisturbanceKind::Planned
                     && it.from_ms <= asked_ms
                     && it.until_ms.saturating_add(RECONNECT_MS) >= since_ms
             });
             if !has_left && (is_dead || had_fault) {
-                world.record(Event::DataLost(node));
+                world.record(event);
             }
         };
         let mut asked_ms = since_ms;
@@ -125,7 +125,7 @@ impl Procedure {
             if self.membership(via).await?.contains_key(&name) {
                 asked_ms = world.now_ms();
                 // Clients can see the emptied queues before the command returns.
-                record_loss(asked_ms);
+                record_loss(asked_ms, Event::RemovalStarted(node));
                 self.ctl(via, &["forget_cluster_node", &name]).await?;
             }
             // One member's metadata can be behind, and not have the node yet.
@@ -137,7 +137,7 @@ impl Procedure {
             Ok(())
         })
         .await;
-        record_loss(asked_ms);
+        record_loss(asked_ms, Event::DataLost(node));
         world.set_role(node, Role::Retired);
         world.kill(node);
         self.completed(match (has_left, is_dead) {

@@ -28,6 +28,8 @@ pub(crate) enum Event {
     PowerCut(NodeId),
     /// The node may lack data that it had synced.
     DataLost(NodeId),
+    /// The operator has begun to remove the node, and may give up its replicas.
+    RemovalStarted(NodeId),
     ClockStepped(NodeId),
 }
 
@@ -112,10 +114,14 @@ impl World {
                     return true;
                 }
                 // An earlier loss counts too, because the node may not have rejoined the group.
-                Event::PowerCut(node) | Event::DataLost(node) if !stored.durable => {
+                Event::PowerCut(node) | Event::DataLost(node) | Event::RemovalStarted(node)
+                    if !stored.durable =>
+                {
                     losers.insert(node);
                 }
-                Event::DataLost(node) if is_later => drop(losers.insert(node)),
+                Event::DataLost(node) | Event::RemovalStarted(node) if is_later => {
+                    losers.insert(node);
+                }
                 _ => {}
             }
         }
