@@ -1,8 +1,8 @@
 //! The metadata lease: the time for which this node may route messages by its own metadata.
 //!
-//! A metadata change waits for every reachable node, but not for an unreachable one, which
-//! therefore must not route by stale metadata. The lease lasts `METADATA_LEASE` from the moment this node
-//! polled its peers:
+//! A metadata change waits for every reachable node. If those are a majority, it does not wait for
+//! an unreachable node, which therefore must not route by stale metadata. The lease lasts
+//! `METADATA_LEASE` from the moment this node polled its peers:
 //!
 //! - While the lease is valid, it is renewed once a majority has responded and the local metadata
 //!   has reached their indexes.
@@ -348,11 +348,12 @@ fn is_returning(view: &impl ClusterView, node: u64) -> bool {
     view.state(node) == PeerState::Silent && view.polled_ms(node).is_some_and(is_recent)
 }
 
-/// Whether this node reaches no peer and is not the only voter. It then cannot know which peers
-/// hold a lease.
-fn is_isolated(view: &impl ClusterView) -> bool {
-    !view.others().into_iter().any(|node| view.hears(node))
-        && view.voters().iter().any(|voter| *voter != view.id())
+/// Whether this node and the `reachable` peers are not a majority of the voters. The other nodes
+/// may then renew each other's leases.
+fn is_in_minority(view: &impl ClusterView, reachable: &[u64]) -> bool {
+    let voters = view.voters();
+    let is_here = |voter: &&u64| **voter == view.id() || reachable.contains(voter);
+    !voters.is_empty() && voters.iter().filter(is_here).count() * 2 <= voters.len()
 }
 
 /// Whether metadata changes may stop waiting for a lost node at once. A node that only timed out is
@@ -373,11 +374,12 @@ pub struct AppliedHistory {
     applied: VecDeque<(u64, u64)>,
     /// The last report of each reachable peer.
     reach: BTreeMap<u64, Reach>,
-    /// Per node, when a process that reached it exited. That process's last response may keep the
-    /// node's lease valid for `METADATA_LEASE`.
+    /// Per node, when a process that reached it exited, or could have exited unnoticed because this
+    /// node was in a minority. Its last response may keep the lease valid for `METADATA_LEASE`.
     left: BTreeMap<u64, u64>,
-    /// The applied index at which this node became isolated, while it is.
-    isolated_at: Option<u64>,
+    /// While this node is in a minority, the index that had propagated when it lost the majority.
+    /// This node assumes no later index for an unreachable node.
+    frozen_index: Option<u64>,
 }
 
 impl AppliedHistory {
@@ -404,40 +406,51 @@ impl AppliedHistory {
     }
 
     /// Advances the applied index assumed for unreachable nodes. Once all reachable nodes have had
-    /// an index for `METADATA_LEASE`, the others have it too or have lost their lease. Call frequently.
+    /// an index for `METADATA_LEASE`, the others have it too or have lost their lease. In a
+    /// minority, the index does not advance. Call frequently.
     pub fn advance(&mut self, view: &impl ClusterView) {
-        let applied_here = || view.index().load(Ordering::Acquire);
-        self.isolated_at = is_isolated(view).then(|| self.isolated_at.unwrap_or_else(applied_here));
+        let applied_without = |nodes: &BTreeSet<u64>| {
+            let applied_here = view.index().load(Ordering::Acquire);
+            view.proposals().applied_without(nodes).min(applied_here)
+        };
+        // A peer that times out during this call is handled by the next call.
+        let (reachable, away): (Vec<u64>, Vec<u64>) =
+            view.others().iter().partition(|node| view.hears(**node));
+        self.frozen_index = is_in_minority(view, &reachable).then(|| {
+            self.frozen_index
+                .unwrap_or_else(|| applied_without(&BTreeSet::new()))
+        });
         let (mut nodes, now_ms) = (reachable_only_by_peers(view), view.now_ms());
         nodes.extend(self.left(view, now_ms));
         let holders = view.other_lease_holders().into_iter();
         nodes.extend(holders.filter(|node| !view.hears(*node)));
+        // Register even a peer that was given up: when a partition heals, this node can apply
+        // a command before the failure detector reports that peer.
+        if let Some(index) = self.frozen_index {
+            let has_timed_out = |node: &u64| view.state(*node) == PeerState::Silent;
+            for node in away.iter().copied().filter(has_timed_out) {
+                self.left.insert(node, now_ms);
+                nodes.insert(node);
+            }
+            for node in &nodes {
+                view.proposals().peer_applied(*node, index);
+            }
+            // A peer that only others have ever reached stays registered too.
+            nodes.extend(away.iter().filter(|it| view.state(**it) != PeerState::Gone));
+        }
         // Stop waiting for all other nodes: a late frame may have registered one again after it was
         // given up. A poll may have been reported since `nodes` was read.
-        let is_awaited = |node| {
+        view.proposals().retain_peers(|node| {
             nodes.contains(&node)
+                || reachable.contains(&node)
                 || view.hears(node)
                 || is_returning(view, node)
                 || view.other_lease_holders().contains(&node)
-        };
-        // When a partition heals, this node can apply a command before the failure detector reports
-        // any peer. Such a command must wait for the peers that had timed out.
-        let mut timed_out = Vec::new();
-        if let Some(index) = self.isolated_at {
-            timed_out = view.others();
-            timed_out.retain(|node| view.state(*node) == PeerState::Silent && !is_awaited(*node));
-            for node in &timed_out {
-                view.proposals().peer_applied(*node, index);
-            }
-        }
-        view.proposals()
-            .retain_peers(|node| is_awaited(node) || timed_out.contains(&node));
-        if nodes.is_empty() {
+        });
+        if nodes.is_empty() || self.frozen_index.is_some() {
             return self.applied.clear();
         }
-        let applied = view.proposals().applied_without(&nodes);
-        self.applied
-            .push_back((now_ms, applied.min(applied_here())));
+        self.applied.push_back((now_ms, applied_without(&nodes)));
         let mut index = 0;
         let lease_ms = METADATA_LEASE.as_millis() as u64;
         let is_over = |(since_ms, _): &(u64, u64)| now_ms > since_ms + lease_ms;

@@ -107,9 +107,26 @@ struct Seen {
     voters: BTreeSet<u64>,
     now_ms: u64,
     second: PeerState,
+    /// The state of the nodes from 4 on, which report no other node as reachable.
+    rest: PeerState,
     polled_ms: Option<u64>,
     index: AtomicU64,
     proposals: Proposals,
+}
+
+impl Seen {
+    fn new(voters: u64, second: PeerState) -> Seen {
+        let (node, incarnation) = (1, 1);
+        Seen {
+            voters: (1..=voters).collect(),
+            now_ms: 10_000,
+            second,
+            rest: PeerState::Up,
+            polled_ms: None,
+            index: AtomicU64::new(7),
+            proposals: Proposals::new(SessionId { node, incarnation }, Arc::new(Nowhere)),
+        }
+    }
 }
 
 struct Nowhere;
@@ -128,13 +145,14 @@ impl ClusterView for Seen {
     }
 
     fn others(&self) -> Vec<u64> {
-        vec![2, 3]
+        (2..=self.voters.len().max(3) as u64).collect()
     }
 
     fn state(&self, node: u64) -> PeerState {
         match node {
             2 => self.second,
-            _ => PeerState::Silent,
+            3 => PeerState::Silent,
+            _ => self.rest,
         }
     }
 
@@ -146,8 +164,11 @@ impl ClusterView for Seen {
         self.polled_ms.filter(|_| node == 3)
     }
 
-    fn reach(&self, _: u64) -> BTreeSet<u64> {
-        voters()
+    fn reach(&self, node: u64) -> BTreeSet<u64> {
+        match node {
+            2 => voters(),
+            _ => BTreeSet::new(),
+        }
     }
 
     fn voters(&self) -> BTreeSet<u64> {
@@ -171,18 +192,7 @@ impl ClusterView for Seen {
 /// valid for a while.
 #[test]
 fn changes_wait_for_lease_granted_by_exited_node() {
-    let session = SessionId {
-        node: 1,
-        incarnation: 1,
-    };
-    let mut seen = Seen {
-        voters: voters(),
-        now_ms: 10_000,
-        second: PeerState::Up,
-        polled_ms: None,
-        index: AtomicU64::new(7),
-        proposals: Proposals::new(session, Arc::new(Nowhere)),
-    };
+    let mut seen = Seen::new(5, PeerState::Up);
     let mut history = AppliedHistory::default();
     history.advance(&seen);
     (seen.now_ms, seen.second) = (10_050, PeerState::Gone);
@@ -200,18 +210,8 @@ fn changes_wait_for_lease_granted_by_exited_node() {
 /// A resumed node can poll, and regain its lease, before the failure detector marks it as reachable.
 #[test]
 fn changes_wait_for_unreachable_node_that_has_polled() {
-    let session = SessionId {
-        node: 1,
-        incarnation: 1,
-    };
-    let mut seen = Seen {
-        voters: voters(),
-        now_ms: 10_000,
-        second: PeerState::Silent,
-        polled_ms: Some(10_000),
-        index: AtomicU64::new(7),
-        proposals: Proposals::new(session, Arc::new(Nowhere)),
-    };
+    let mut seen = Seen::new(5, PeerState::Silent);
+    seen.polled_ms = Some(10_000);
     let mut history = AppliedHistory::default();
     PollResponse::to(3, &seen);
     history.advance(&seen);
@@ -223,20 +223,9 @@ fn changes_wait_for_unreachable_node_that_has_polled() {
 
 #[test]
 fn change_applied_just_after_a_heal_waits_for_the_peers() {
-    let session = SessionId {
-        node: 1,
-        incarnation: 1,
-    };
-    for voters in [voters(), BTreeSet::from([1])] {
-        let is_only_voter = voters.len() == 1;
-        let mut seen = Seen {
-            voters,
-            now_ms: 10_000,
-            second: PeerState::Silent,
-            polled_ms: None,
-            index: AtomicU64::new(7),
-            proposals: Proposals::new(session, Arc::new(Nowhere)),
-        };
+    for voters in [3, 1] {
+        let is_only_voter = voters == 1;
+        let mut seen = Seen::new(voters, PeerState::Silent);
         let mut history = AppliedHistory::default();
         history.advance(&seen);
         seen.index.store(8, Ordering::Relaxed);
@@ -255,18 +244,8 @@ fn change_applied_just_after_a_heal_waits_for_the_peers() {
 
 #[test]
 fn leader_in_a_minority_does_not_extend_lease() {
-    let session = SessionId {
-        node: 1,
-        incarnation: 1,
-    };
-    let mut seen = Seen {
-        voters: (1..=5).collect(),
-        now_ms: 0,
-        second: PeerState::Up,
-        polled_ms: None,
-        index: AtomicU64::new(7),
-        proposals: Proposals::new(session, Arc::new(Nowhere)),
-    };
+    let mut seen = Seen::new(5, PeerState::Up);
+    seen.rest = PeerState::Silent;
     let lease = MetadataLease::default();
     let polls = [(9_950, &[2, 3][..]), (10_000, &[2, 3]), (10_400, &[2])];
     for (now_ms, responders) in polls {
@@ -278,4 +257,33 @@ fn leader_in_a_minority_does_not_extend_lease() {
         }
     }
     assert!(lease.is_valid(9_999 + LEASE_MS) && !lease.is_valid(10_000 + LEASE_MS));
+}
+
+/// The majority side of a partition keeps its leases, but may not know of the last commit.
+#[test]
+fn node_in_a_minority_waits_for_peers_that_timed_out() {
+    use PeerState::{Silent, Unknown, Up};
+    for (second, rest) in [(Up, Silent), (Silent, Silent), (Up, Unknown)] {
+        let mut seen = Seen::new(5, second);
+        let mut history = AppliedHistory::default();
+        seen.index.store(8, Ordering::Relaxed);
+        for (node, index) in [(2, 8), (3, 8), (4, 7), (5, 7)] {
+            seen.proposals.peer_applied(node, index);
+        }
+        seen.rest = rest;
+        for _ in 0..3 {
+            seen.now_ms += LEASE_MS + 1;
+            history.advance(&seen);
+            assert!(seen.proposals.is_propagated(7) && !seen.proposals.is_propagated(8));
+        }
+        // Nodes 4 and 5 return. They may have renewed node 3's lease just before they restarted.
+        (seen.second, seen.rest) = (Silent, Up);
+        seen.proposals.peer_applied(4, 9);
+        seen.proposals.peer_applied(5, 9);
+        history.advance(&seen);
+        assert!(seen.proposals.is_propagated(8) && !seen.proposals.is_propagated(9));
+        seen.now_ms += LEASE_MS + 1;
+        history.advance(&seen);
+        assert!(seen.proposals.is_propagated(9));
+    }
 }
