@@ -283,11 +283,16 @@ async fn send_pulses(peers: Peers, store: Weak<LogStore>) {
             }
         }
         let own = inner.timings().1;
-        let (kind, body) = match inner.versions.own().min >= V3 {
+        let is_prompt = !own.is_busy && own.sync.max(own.majority_round_trip) < PROMPT;
+        // A founder raises its data version only after the first commit, for which the leader must
+        // know of slow disks. Any member's data version shows that all members support pulses.
+        let is_raised = |node| peers.release(node).is_some_and(|it| it.versions.min >= V3);
+        let sends_pulse = inner.versions.own().min >= V3
+            || own.sync >= PROMPT && peers.nodes().into_iter().any(is_raised);
+        let (kind, body) = match sends_pulse {
             true => (kind::PULSE, encode_pulse(inner.start.elapsed(), &own)),
             false => (kind::HEARTBEAT, Vec::new()),
         };
-        let is_prompt = !own.is_busy && own.sync.max(own.majority_round_trip) < PROMPT;
         let is_routine = std::mem::replace(&mut was_prompt, is_prompt) && is_prompt;
         let nodes = peers.nodes().into_iter().filter(|node| {
             let entries = inner.entries.read();
