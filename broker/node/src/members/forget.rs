@@ -34,7 +34,7 @@ impl Membership {
         }
         self.check_removable(known.id, name)?;
         // A node that fails while its replicas move may return, so nothing is given up for it.
-        let is_given_up = !self.detector.reachable_nodes().contains(&known.id);
+        let is_given_up = self.is_unreachable(known.id);
         let forget = Command::ForgetNode(ChangeNode { node: known.id });
         self.metadata.propose_and_wait(&forget)?;
         let until = leveret_host::now() + timeout;
@@ -58,6 +58,19 @@ impl Membership {
             leveret_host::thread::sleep(leveret_cluster::ticks::BEAT / 4);
         }
         Ok(())
+    }
+
+    /// Whether node `id` is unreachable. The status lists a node as down as soon as its connection
+    /// breaks, so this waits briefly until such a node has reconnected or has been found dead.
+    fn is_unreachable(&self, id: u64) -> bool {
+        let until = leveret_host::now() + Duration::from_secs(2);
+        while self.detector.reachable_nodes().contains(&id) {
+            if self.detector.up_nodes().contains(&id) || leveret_host::now() >= until {
+                return false;
+            }
+            leveret_host::thread::sleep(leveret_cluster::ticks::BEAT / 4);
+        }
+        true
     }
 
     /// Checks that the remaining voters have a reachable majority without node `id`.
