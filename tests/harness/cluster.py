@@ -194,7 +194,9 @@ def wait_for_voters(node, count, deadline_s=60):
         seen = status(node)
         groups = seen["groups"]
         settled = lambda g: len(g["members"]) == count and all(m["voter"] for m in g["members"]) and not g["changing"]
-        if groups and all(map(settled, groups)):
+        # A node is recorded as a member only after its last promotion.
+        joined = sum(state != "joining" for state in seen["membership"].values())
+        if groups and all(map(settled, groups)) and joined >= count:
             return seen
         assert time.monotonic() < deadline, f"not {count} voters everywhere: {seen}"
         time.sleep(0.1)
