@@ -7,8 +7,8 @@
 //! sent_us u64 | sync_us u32 | majority_round_trip_us u32 | is_busy u8        little-endian
 //! ```
 //!
-//! The receiver echoes `sent_us`. Below data version 3 the pulse is an empty heartbeat. The thread
-//! sends nothing once the workers have been stuck for [`STUCK_TIMEOUT`].
+//! The receiver echoes `sent_us`. Below data version 3 a routine pulse is an empty heartbeat. The
+//! thread sends nothing once the workers have been stuck for [`STUCK_TIMEOUT`].
 
 use std::collections::VecDeque;
 use std::io;
@@ -284,8 +284,8 @@ async fn send_pulses(peers: Peers, store: Weak<LogStore>) {
         }
         let own = inner.timings().1;
         let is_prompt = !own.is_busy && own.sync.max(own.majority_round_trip) < PROMPT;
-        // A founder raises its data version only after the first commit, for which the leader must
-        // know of slow disks. Any member's data version shows that all members support pulses.
+        // An initial member may raise its data version only after the first commit, for which the
+        // leader must know of slow disks. A peer that was rolled back to 0.1.0 ignores pulses.
         let is_raised = |node| peers.release(node).is_some_and(|it| it.versions.min >= V3);
         let sends_pulse = inner.versions.own().min >= V3
             || own.sync >= PROMPT && peers.nodes().into_iter().any(is_raised);

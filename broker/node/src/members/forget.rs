@@ -61,7 +61,7 @@ impl Membership {
     }
 
     /// Whether node `id` is unreachable. The status lists a node as down as soon as its connection
-    /// breaks, so this waits briefly until such a node has reconnected or has been found dead.
+    /// breaks, so this waits up to 2 s for the failure detector, and returns `false` after that.
     fn is_unreachable(&self, id: u64) -> bool {
         let until = leveret_host::now() + Duration::from_secs(2);
         while self.detector.reachable_nodes().contains(&id) {
