@@ -78,6 +78,7 @@ def test_cluster_forms_and_fails_over_with_slow_syncs(start, tmp_path, sync_ms):
     waits = confirm_waits(urls(nodes[1:]), queues, 4, 1)
     after = terms(nodes[1])
     print(f"syncs of {sync_ms} ms: formed in {formed_s:.1f} s, confirms {waits[-1]:.1f} s after a kill; {before} {after}")
+    assert max(before.values()) <= 2, "slow syncs caused repeated elections while the cluster formed"
     assert all(after[group] <= term + 3 for group, term in before.items())
     (tmp_path / "slow").unlink()
     equal_mirrors(nodes)
