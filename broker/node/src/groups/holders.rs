@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 
 use crate::Base;
 use crate::groups::directory::Directory;
-use crate::groups::member_ids::must_not_lead;
+use crate::groups::member_ids::{must_not_lead, must_not_lead_group};
 use crate::groups::{Groups, Mirrored};
 use crate::topology::lives_up;
 
@@ -52,6 +52,11 @@ impl Holders {
     /// Whether a node must not lead, because it is drained, leaving or queued to join.
     pub(crate) fn must_not_lead(&self, id: u64) -> bool {
         must_not_lead(&self.base.topology(), id)
+    }
+
+    /// Whether a node would pass the leadership of `group` on at once.
+    pub(crate) fn must_not_lead_group(&self, group: GroupId, id: u64) -> bool {
+        must_not_lead_group(&self.base.topology(), group, id)
     }
 
     /// Tells all queue groups that a node has started with a new boot number.

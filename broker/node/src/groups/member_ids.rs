@@ -57,3 +57,10 @@ pub fn must_not_lead(topology: &Topology, node: u64) -> bool {
         NodeState::Leaving => true,
     })
 }
+
+/// Like [`must_not_lead`], but also true if the node's replica of `group` is being removed. Such a
+/// replica transfers the leadership back, and the two transfers can prevent its removal.
+pub(crate) fn must_not_lead_group(topology: &Topology, group: GroupId, node: u64) -> bool {
+    let placed = topology.placed_group(group);
+    must_not_lead(topology, node) || placed.is_some_and(|it| it.targets().all(|id| id != node))
+}

@@ -206,7 +206,7 @@ impl Health {
                 Candidate {
                     member,
                     is_willing: self.detector.accepts_leadership(id)
-                        && !self.holders.must_not_lead(id),
+                        && !self.holders.must_not_lead_group(raft.group(), id),
                     leads: (
                         all.clone().filter(|(_, of)| *of == class).count(),
                         all.count(),

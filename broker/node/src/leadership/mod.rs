@@ -103,7 +103,7 @@ impl Leadership {
             let node = node_of(*member);
             (
                 !self.detector.accepts_leadership(node),
-                self.holders.must_not_lead(node),
+                self.holders.must_not_lead_group(raft.group(), node),
                 behind,
             )
         })
@@ -117,7 +117,8 @@ impl Leadership {
                 continue;
             }
             let successor = self.successor(&raft, &up);
-            if let Some(to) = successor.filter(|to| !self.holders.must_not_lead(node_of(*to)))
+            let declines = |to| self.holders.must_not_lead_group(raft.group(), node_of(to));
+            if let Some(to) = successor.filter(|to| !declines(*to))
                 && let Err(error) =
                     handover::transfer(self.groups.mirrored(raft.group()), &raft, to).await
             {

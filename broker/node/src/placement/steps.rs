@@ -191,6 +191,7 @@ mod tests {
 
     use super::*;
     use crate::groups::log_reports::has_lost_majority;
+    use crate::groups::member_ids::must_not_lead_group;
     use crate::groups::node_up as up;
     use crate::members::force_standalone::claim_placed_group;
     use crate::placement::target_members;
@@ -273,6 +274,21 @@ mod tests {
         cluster.report(3);
         assert_eq!(cluster.step(1, Some(1)), Some(ReplicaStep::Elect));
         assert_eq!(cluster.step(3, Some(1)), None);
+    }
+
+    #[test]
+    fn replica_of_a_cancelled_move_must_not_lead() {
+        let mut cluster = Cluster::new();
+        cluster.change(4, true);
+        assert!(!must_not_lead_group(&cluster.0, GROUP, 4));
+        cluster.change(4, false);
+        assert!(must_not_lead_group(&cluster.0, GROUP, 4));
+        assert!(!must_not_lead_group(&cluster.0, GROUP, 3));
+        assert!(!must_not_lead_group(
+            &cluster.0,
+            leveret_cluster::METADATA_GROUP,
+            4
+        ));
     }
 
     #[test]
