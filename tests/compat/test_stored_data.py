@@ -14,11 +14,13 @@ import stored_delays
 import stored_mqtt
 import stored_pause
 import stored_rabbitmq_4
-from harness.cluster import equal_mirrors
+from harness.cluster import ctl, equal_mirrors
+from harness.federation import until
 from harness.options import passed
 from stored_data import BOOT_ID, DATA, Nodes, digest
 from stored_keys import check_keys
 from wire import Refused
+from write_placeholder import body
 
 pytestmark = pytest.mark.leveret_only
 
@@ -242,3 +244,28 @@ def test_stored_data_opens_whole_and_takes_new_messages(unpack, version, fixture
     check_new_messages(channel, expected, ids)
     check_expiry(channel, expected)
     channel.wire.close()
+
+
+def test_stored_placeholder_costs_only_the_damaged_message(unpack):
+    nodes, expected = unpack("v6-placeholder", "cluster-killed", rebooted=False)
+    for node in nodes.nodes:
+        node.settings["cluster.queue_groups"] = 1
+    nodes.start()
+    assert equal_mirrors(nodes.nodes)
+    # The first node has the damaged record. Without it, a node with a placeholder leads the queue.
+    first, second, _ = nodes.nodes
+    until(lambda: "has caught up in all groups" in second.log(), "the second node votes")
+    first.kill()
+    channel = nodes.connect(2).channel()
+    channel.consume(expected["queue"])
+    received = dict.fromkeys(message.body for message in channel.deliveries(expected["damaged"]))
+    # A message is set aside only after every member has reported that it has no good copy.
+    first.start()
+    intact = [body(number) for number in range(expected["messages"]) if number != expected["damaged"]]
+    while intact[-1] not in received:
+        (message,) = channel.deliveries(1, timeout=60)
+        assert message.redelivered or message.body not in received
+        received[message.body] = None
+    assert list(received) == intact
+    assert "lost 1 message" in ctl(first, "check_damage", code=None)
+    assert equal_mirrors(nodes.nodes)

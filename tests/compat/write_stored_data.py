@@ -419,16 +419,20 @@ def checkpoints(folder: Path) -> dict[Path, bytes]:
     return {file: file.read_bytes() for file in folder.rglob("*.checkpoint")}
 
 
+def configure_peers(nodes: Nodes) -> None:
+    founders = {
+        f"cluster_formation.classic_config.nodes.{number}": f"node{number}@127.0.0.1:{port}"
+        for number, port in enumerate(PEER_PORTS, 1)
+    }
+    for node, port in zip(nodes.nodes, PEER_PORTS, strict=True):
+        node.settings.update({**founders, "cluster.listen": f"127.0.0.1:{port}", "cluster.log_keep_bytes": 0})
+        node.settings["cluster.zone"] = f"zone-{port}"
+
+
 def write_folders(binary: str, folder: Path, count: int, killed: bool) -> Json:
     nodes = Nodes(binary, folder, count, BOOT_ID)
     if count > 1:
-        founders = {
-            f"cluster_formation.classic_config.nodes.{number}": f"node{number}@127.0.0.1:{port}"
-            for number, port in enumerate(PEER_PORTS, 1)
-        }
-        for node, port in zip(nodes.nodes, PEER_PORTS, strict=True):
-            node.settings.update({**founders, "cluster.listen": f"127.0.0.1:{port}", "cluster.log_keep_bytes": 0})
-            node.settings["cluster.zone"] = f"zone-{port}"
+        configure_peers(nodes)
 
     def start(checkpoint_interval_ms: int, compatibility: str) -> None:
         for node in nodes.nodes:
@@ -484,18 +488,22 @@ def lines(value: Any, indent: str = "") -> str:
     return json.dumps(value)
 
 
+def pack(folder: Path, expected: Json, fixture: Path) -> None:
+    fixture.parent.mkdir(parents=True, exist_ok=True)
+    with tarfile.open(fixture.with_suffix(".tar.xz"), "w:xz") as archive:
+        for number in range(1, expected["nodes"] + 1):
+            archive.add(folder / f"node{number}", f"node{number}", filter=anonymous)
+    fixture.with_suffix(".json").write_text(lines(expected) + "\n")
+
+
 def main() -> None:
     binary, output = sys.argv[1], Path(sys.argv[2])
-    output.mkdir(parents=True, exist_ok=True)
     for layout, count in (("standalone", 1), ("cluster", 3)):
         for end in ("stopped", "killed"):
             with tempfile.TemporaryDirectory() as temporary:
                 folder = Path(temporary)
                 expected = write_folders(binary, folder, count, end == "killed")
-                with tarfile.open(output / f"{layout}-{end}.tar.xz", "w:xz") as archive:
-                    for number in range(1, count + 1):
-                        archive.add(folder / f"node{number}", f"node{number}", filter=anonymous)
-            (output / f"{layout}-{end}.json").write_text(lines(expected) + "\n")
+                pack(folder, expected, output / f"{layout}-{end}")
 
 
 if __name__ == "__main__":
