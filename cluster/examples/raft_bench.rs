@@ -124,11 +124,11 @@ async fn run(dir: &Path, kind: u32, window: u64, seconds: u64, bytes: usize) {
         tokio::time::sleep(Duration::from_millis(5)).await;
     };
     let data = Payload::copied(&vec![7; bytes]);
-    let (tell, mut told) = mpsc::unbounded_channel();
+    let (result_tx, mut result_rx) = mpsc::unbounded_channel();
     let propose = || {
-        let (tell, at) = (tell.clone(), Instant::now());
+        let (result_tx, at) = (result_tx.clone(), Instant::now());
         let answer = move |result: Result<_, _>| {
-            let _ = tell.send((at, result.is_ok()));
+            let _ = result_tx.send((at, result.is_ok()));
         };
         leader
             .propose(term, data.clone(), answer)
@@ -141,7 +141,7 @@ async fn run(dir: &Path, kind: u32, window: u64, seconds: u64, bytes: usize) {
         propose();
     }
     while start.elapsed() < Duration::from_secs(seconds) {
-        let (at, ok) = told.recv().await.expect("an answer");
+        let (at, ok) = result_rx.recv().await.expect("an answer");
         assert!(ok, "the leader lost its place");
         delays.push(at.elapsed());
         propose();

@@ -56,7 +56,7 @@ impl Measured {
         }
     }
 
-    fn tell(self, what: &str, count: u64, bytes: u64) {
+    fn report(self, what: &str, count: u64, bytes: u64) {
         let (took, cpu) = (self.start.elapsed().as_secs_f64(), cpu() - self.cpu);
         println!(
             "{what:<40} {:>9.0} /s {:>8.1} MB/s {:>8.2} us of CPU each",
@@ -117,7 +117,7 @@ async fn round_trips(link: &Link, at_once: usize, count: u64) -> Result<(), Fail
         answer.await?;
         times.push(begun.elapsed());
     }
-    measured.tell(
+    measured.report(
         &format!("requests of 32 bytes, {at_once} at once"),
         count,
         32,
@@ -145,7 +145,7 @@ async fn bulk(link: &Link, came: &AtomicU64, size: usize, count: u64) -> Result<
     while came.load(Ordering::Acquire) < count {
         tokio::time::sleep(Duration::from_micros(200)).await;
     }
-    measured.tell(&format!("frames of {size} bytes"), count, size as u64);
+    measured.report(&format!("frames of {size} bytes"), count, size as u64);
     Ok(())
 }
 

@@ -49,7 +49,7 @@ struct World {
     /// Whether the metadata group has a log there.
     logs: [bool; NODES],
     /// The replies that the first node has received in its current round.
-    heard: BTreeMap<usize, Answer>,
+    replies: BTreeMap<usize, Answer>,
     plans: BTreeSet<(usize, u64)>,
     sent: Vec<Plan>,
     /// The clusters whose metadata group was initialised, and their members.
@@ -65,7 +65,7 @@ impl World {
         World {
             disks: [candidate(0, 1), candidate(1, 2), candidate(2, 3)],
             logs: [false; NODES],
-            heard: BTreeMap::new(),
+            replies: BTreeMap::new(),
             plans: BTreeSet::new(),
             sent: Vec::new(),
             initialised: Vec::new(),
@@ -92,9 +92,9 @@ impl World {
         })
     }
 
-    /// Executes the step that `node` decides on from the replies in `heard`.
-    fn decide(&mut self, node: usize, heard: &BTreeMap<usize, Answer>) {
-        let answers = heard
+    /// Executes the step that `node` decides on from the replies in `replies`.
+    fn decide(&mut self, node: usize, replies: &BTreeMap<usize, Answer>) {
+        let answers = replies
             .iter()
             .map(|(from, answer)| (name(1 + *from as u64), answer.clone()));
         let fresh = [self.uuids + 1; 16];
@@ -147,20 +147,20 @@ impl World {
             all.push(world);
         };
         for node in 1..NODES {
-            let heard = self.answer(node);
-            happens(&|world| _ = world.heard.insert(node, heard.clone()));
+            let replies = self.answer(node);
+            happens(&|world| _ = world.replies.insert(node, replies.clone()));
         }
         // Discarding the replies without a step also models a crash.
-        happens(&|world| world.heard.clear());
+        happens(&|world| world.replies.clear());
         happens(&|world| {
-            let heard = std::mem::take(&mut world.heard);
-            world.decide(0, &heard);
+            let replies = std::mem::take(&mut world.replies);
+            world.decide(0, &replies);
         });
         for node in 1..NODES {
             for reached in [0b001, 0b111] {
                 let others = (0..NODES).filter(|other| *other != node && reached & 1 << other != 0);
-                let heard = others.map(|other| (other, self.answer(other))).collect();
-                happens(&|world| world.decide(node, &heard));
+                let replies = others.map(|other| (other, self.answer(other))).collect();
+                happens(&|world| world.decide(node, &replies));
             }
         }
         for (to, number) in &self.plans {
@@ -184,7 +184,7 @@ impl World {
                     world.disks[node] = candidate(node, 10 * u64::from(world.wipes));
                     world.logs[node] = false;
                     if node == 0 {
-                        world.heard.clear();
+                        world.replies.clear();
                     }
                 });
             }
@@ -231,8 +231,8 @@ impl World {
     /// Runs without further faults, and asserts that bootstrap completes.
     fn heal(mut self) {
         for _ in 0..8 {
-            let heard = (1..NODES).map(|node| (node, self.answer(node))).collect();
-            self.decide(0, &heard);
+            let replies = (1..NODES).map(|node| (node, self.answer(node))).collect();
+            self.decide(0, &replies);
             for (to, number) in std::mem::take(&mut self.plans) {
                 let plan = &self.sent[number as usize];
                 if let Ok(Some(identity)) =
@@ -727,7 +727,7 @@ async fn standalone_node_learns_that_it_replaces_a_member() {
     let (member, _) = node(config(1), Handlers::default()).await;
     let (stranger, _) = start(3, "another secret", &Arc::new(Standalone::new(1, None))).await;
     let two = address(2, port);
-    let word = |incarnation, sure| Replaced {
+    let notice = |incarnation, sure| Replaced {
         incarnation,
         sure,
         members: vec![address(1, 5), address(3, 6)],
@@ -739,23 +739,23 @@ async fn standalone_node_learns_that_it_replaces_a_member() {
         None
     );
     assert_eq!(standalone_incarnation(&stranger, &two).await, None);
-    assert!(tell(&stranger, &two, &word(77, true)).await.is_err());
+    assert!(tell(&stranger, &two, &notice(77, true)).await.is_err());
     // A notice for an earlier process is rejected.
-    assert!(tell(&member, &two, &word(76, true)).await.is_err());
+    assert!(tell(&member, &two, &notice(76, true)).await.is_err());
     let mut serves = Box::pin(alone.replaced(true));
-    tell(&member, &two, &word(77, false)).await.expect("told");
-    assert_eq!(soon(alone.replaced(false)).await, word(77, false));
+    tell(&member, &two, &notice(77, false)).await.expect("told");
+    assert_eq!(soon(alone.replaced(false)).await, notice(77, false));
     assert!(futures_util::poll!(&mut serves).is_pending());
-    tell(&member, &two, &word(77, true)).await.expect("told");
-    assert_eq!(soon(serves).await, word(77, true));
+    tell(&member, &two, &notice(77, true)).await.expect("told");
+    assert_eq!(soon(serves).await, notice(77, true));
     // A bootstrapping node is not standalone.
     let (listener, port) = bind().await;
-    let looks = Node::start(5, listener, &[1, 2, 3], SimDisk::new()).await;
+    let bootstrapping = Node::start(5, listener, &[1, 2, 3], SimDisk::new()).await;
     assert_eq!(
         standalone_incarnation(&member, &address(5, port)).await,
         None
     );
-    assert!(looks.is_some());
+    assert!(bootstrapping.is_some());
 }
 
 async fn listen_again(address: &NodeAddress) -> TcpListener {

@@ -205,11 +205,11 @@ impl Cluster {
 }
 
 async fn propose(group: &Group, term: Term, data: &str) -> Result<(), ProposeError> {
-    let (tell, mut told) = mpsc::unbounded_channel();
+    let (result_tx, mut result_rx) = mpsc::unbounded_channel();
     group.propose(term, Payload::copied(data.as_bytes()), move |result| {
-        let _ = tell.send(result);
+        let _ = result_tx.send(result);
     })?;
-    let answer = tokio::time::timeout(WAIT_TIMEOUT, told.recv()).await;
+    let answer = tokio::time::timeout(WAIT_TIMEOUT, result_rx.recv()).await;
     answer.expect("an answer").expect("an answer").map(|_| ())
 }
 
@@ -218,19 +218,19 @@ async fn three_groups_replicate_independently_in_one_journal() {
     let cluster = Cluster::founded(&[0, DURABLE, TRANSIENT], Timing::default()).await;
     for kind in 0..3 {
         let (group, term) = cluster.led(kind).await;
-        let (tell, mut told) = mpsc::unbounded_channel();
+        let (result_tx, mut result_rx) = mpsc::unbounded_channel();
         for number in 0..60 {
-            let tell = tell.clone();
+            let result_tx = result_tx.clone();
             let payload = Payload::copied(format!("{kind} {number}").as_bytes());
             group
                 .propose(term, payload, move |result| {
-                    let _ = tell.send((number, result));
+                    let _ = result_tx.send((number, result));
                 })
                 .expect("room for sixty");
         }
         for number in 0..60 {
-            let (told, result) = told.recv().await.unwrap();
-            assert_eq!(told, number, "answers come in order");
+            let (answered_number, result) = result_rx.recv().await.unwrap();
+            assert_eq!(answered_number, number, "answers come in order");
             result.expect("applied");
         }
     }
@@ -437,13 +437,13 @@ async fn proposals_in_flight_are_bounded() {
         let member = member_id(node.id, 0);
         cluster.router.cut(member, member != leader.member());
     }
-    let (tell, mut told) = mpsc::unbounded_channel();
+    let (result_tx, mut result_rx) = mpsc::unbounded_channel();
     let mut taken = 0;
     let full = loop {
-        let tell = tell.clone();
+        let result_tx = result_tx.clone();
         let payload = Payload::copied(b"x");
         match leader.propose(term, payload, move |result| {
-            let _ = tell.send(result);
+            let _ = result_tx.send(result);
         }) {
             Ok(()) => taken += 1,
             Err(error) => break error,
@@ -453,7 +453,8 @@ async fn proposals_in_flight_are_bounded() {
     assert_eq!((full, taken), (ProposeError::Full, IN_FLIGHT_MAX));
     leader.shutdown().await;
     for _ in 0..IN_FLIGHT_MAX {
-        told.recv()
+        result_rx
+            .recv()
             .await
             .unwrap()
             .expect_err("nothing was committed");

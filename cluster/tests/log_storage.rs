@@ -174,11 +174,11 @@ impl Run {
                         location,
                     });
                 }
-                let (tell, told) = <NodeRuntime as AsyncRuntime>::Oneshot::channel();
+                let (done_tx, done_rx) = <NodeRuntime as AsyncRuntime>::Oneshot::channel();
                 let appended = drive(
                     store,
                     disk,
-                    log.append(entries.clone(), IOFlushed::signal(tell)),
+                    log.append(entries.clone(), IOFlushed::signal(done_tx)),
                 );
                 let Some(Ok(())) = appended else {
                     self.failed = true;
@@ -193,7 +193,7 @@ impl Run {
                         .push((entry.log_id, payload.data()));
                     self.note();
                 }
-                self.open.push((group, self.history.len() - 1, told));
+                self.open.push((group, self.history.len() - 1, done_rx));
             }
             9..=11 => {
                 let term = state.vote.map_or(1, |vote| vote.leader_id.term);
@@ -523,12 +523,12 @@ fn transient_group_acknowledges_without_sync() {
             body: Body::Blank,
             location: Location::ZERO,
         };
-        let (tell, told) = <NodeRuntime as AsyncRuntime>::Oneshot::channel();
-        let appended = run.logs[group].append([entry], IOFlushed::signal(tell));
+        let (done_tx, done_rx) = <NodeRuntime as AsyncRuntime>::Oneshot::channel();
+        let appended = run.logs[group].append([entry], IOFlushed::signal(done_tx));
         drive(&run.store, &run.disk, appended)
             .expect("at once")
             .expect("appended");
-        answers.push(told);
+        answers.push(done_rx);
         if group == 2 {
             break;
         }
@@ -540,8 +540,8 @@ fn transient_group_acknowledges_without_sync() {
     run.store.step(false);
     assert_eq!(journal.durable(), durable, "nobody waits for the sync");
     assert_eq!(journal.written(), journal.end());
-    for told in &mut answers {
-        assert!(matches!(told.try_recv(), Ok(Ok(()))));
+    for done_rx in &mut answers {
+        assert!(matches!(done_rx.try_recv(), Ok(Ok(()))));
     }
     assert!(run.disk.operations() > before);
 }
@@ -838,20 +838,20 @@ fn stalled_disk_blocks_snapshot_data_but_not_log_appends() {
     };
     append(1, &Bytes::new());
     stalls.recv_timeout(TIME).expect("the writer stands");
-    let (tell, told) = mpsc::channel();
+    let (done_tx, done_rx) = mpsc::channel();
     std::thread::spawn(move || {
         let payload = Bytes::from(vec![0; 1 << 20]);
         (2..400).for_each(|index| append(index, &payload));
-        let _ = tell.send(());
+        let _ = done_tx.send(());
     });
-    let all = told.recv_timeout(TIME);
+    let all = done_rx.recv_timeout(TIME);
     let journal = Arc::clone(store.journal());
-    let (tell, told) = mpsc::channel();
+    let (done_tx, done_rx) = mpsc::channel();
     std::thread::spawn(move || {
         let _ = journal.append(RecordKind::Relocated, 0, 256, 0, 0, Bytes::new(), false);
-        let _ = tell.send(());
+        let _ = done_tx.send(());
     });
-    let message = told.recv_timeout(Duration::from_millis(100));
+    let message = done_rx.recv_timeout(Duration::from_millis(100));
     // Avoid writing the queued records.
     disk.fail(1, Fault::PowerCut);
     drop(go);

@@ -171,12 +171,12 @@ impl Cluster {
 /// Proposes an entry, retrying while the in-flight limit is reached.
 async fn begin(group: &Group, term: Term, data: &[u8]) -> oneshot::Receiver<bool> {
     loop {
-        let (tell, told) = oneshot::channel();
+        let (result_tx, result_rx) = oneshot::channel();
         let proposed = group.propose(term, Payload::copied(data), move |result| {
-            let _ = tell.send(result.is_ok());
+            let _ = result_tx.send(result.is_ok());
         });
         match proposed {
-            Ok(()) => return told,
+            Ok(()) => return result_rx,
             Err(ProposeError::Full) => tokio::time::sleep(Duration::from_millis(1)).await,
             Err(error) => panic!("{error}"),
         }
@@ -210,8 +210,8 @@ async fn entries_arrive_in_order_whole_and_once() {
         let large = vec![7; 20 << 10];
         waiting.push(begin(&leader, term, &large).await);
         sent.push(large.into());
-        for told in waiting {
-            assert!(soon(told).await.expect("an answer"));
+        for result_rx in waiting {
+            assert!(soon(result_rx).await.expect("an answer"));
         }
         expected.push(sent);
     }
@@ -409,12 +409,12 @@ async fn outgoing_snapshots_share_rate_limit() {
 #[tokio::test]
 async fn old_answer_does_not_renew_the_lease_of_a_paused_leader() {
     const BRIEF: Duration = Duration::from_millis(50);
-    let (tell, mut asked) = mpsc::unbounded_channel();
+    let (asked_tx, mut asked) = mpsc::unbounded_channel();
     let serve = move |mut inbound: Inbound| {
-        let tell = tell.clone();
+        let asked_tx = asked_tx.clone();
         async move {
             while let Ok(Some(frame)) = inbound.next().await {
-                let _ = tell.send((inbound.answers().clone(), frame.header));
+                let _ = asked_tx.send((inbound.answers().clone(), frame.header));
             }
         }
     };

@@ -244,10 +244,10 @@ async fn restarted_process_is_reported_with_new_boot_number() {
 
 #[tokio::test]
 async fn status_is_sent_with_next_heartbeat() {
-    let heard = Arc::new(Mutex::new(Vec::new()));
-    let told = Arc::clone(&heard);
+    let statuses = Arc::new(Mutex::new(Vec::new()));
+    let sink = Arc::clone(&statuses);
     let handlers = Handlers {
-        on_status: Box::new(move |node, status| told.lock().push((node, status.blob.clone()))),
+        on_status: Box::new(move |node, status| sink.lock().push((node, status.blob.clone()))),
         ..Handlers::default()
     };
     let nodes = [
@@ -265,7 +265,7 @@ async fn status_is_sent_with_next_heartbeat() {
     .await;
     nodes[1].0.set_status(Bytes::from_static(b"second"));
     until("the second status", || {
-        heard.lock().last() == Some(&(2, Bytes::from_static(b"second")))
+        statuses.lock().last() == Some(&(2, Bytes::from_static(b"second")))
     })
     .await;
     assert_eq!(

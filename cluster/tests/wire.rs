@@ -159,8 +159,8 @@ async fn proof_cannot_be_replayed() {
         let mut again = dial(port).await;
         let whole = [&mine[..], proof, &[0]].concat();
         again.write_all(&whole).await.expect("room");
-        let heard = rest(&mut again).await;
-        assert!(heard.len() <= theirs.len(), "no proof and no verdict");
+        let received = rest(&mut again).await;
+        assert!(received.len() <= theirs.len(), "no proof and no verdict");
     }
     assert_eq!(served.load(Ordering::Relaxed), 1);
 }
@@ -258,10 +258,13 @@ async fn rejected_peer_gets_reason() {
     ];
     for (wrong, reason) in cases {
         let refused = shake(&mut dial(port).await, &wrong).await;
-        let Err(HandshakeError::Refused { reason: told, .. }) = refused else {
+        let Err(HandshakeError::Refused {
+            reason: refusal, ..
+        }) = refused
+        else {
             panic!("{refused:?}");
         };
-        assert!(told.contains(reason), "{told}");
+        assert!(refusal.contains(reason), "{refusal}");
     }
     assert_eq!(served.load(Ordering::Relaxed), 0);
     still_works(port, &served).await;

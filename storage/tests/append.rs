@@ -74,8 +74,8 @@ fn with_thread(disk: &Arc<dyn Disk>, dir: &Path) -> (Arc<Journal>, Arc<Mutex<Vec
     config.sync = SyncPolicy::Always {
         interval_ms: 3_600_000,
     };
-    let told = Arc::new(Mutex::new(Vec::new()));
-    let sink = Arc::clone(&told);
+    let callback_threads = Arc::new(Mutex::new(Vec::new()));
+    let sink = Arc::clone(&callback_threads);
     let events = Box::new(move |_| sink.lock().push(thread::current().id()));
     let mut replay = |_| Ok(());
     let opened = Journal::open(
@@ -85,13 +85,13 @@ fn with_thread(disk: &Arc<dyn Disk>, dir: &Path) -> (Arc<Journal>, Arc<Mutex<Vec
         Location::ZERO,
         &mut replay,
     );
-    (opened.unwrap().0, told)
+    (opened.unwrap().0, callback_threads)
 }
 
 #[test]
 fn small_write_runs_inline_while_the_writer_sleeps() {
     on_each_disk(|disk, dir| {
-        let (journal, told) = with_thread(disk, dir);
+        let (journal, callback_threads) = with_thread(disk, dir);
         let me = thread::current().id();
         let mut number = 0;
         until("no write in line", || {
@@ -103,21 +103,22 @@ fn small_write_runs_inline_while_the_writer_sleeps() {
                 journal.read(kept.location).unwrap().payload,
                 payload(kept.index, 100)
             );
-            told.lock().last() == Some(&me)
+            callback_threads.lock().last() == Some(&me)
         });
         let synced = journal.durable();
         assert!(synced < journal.written(), "nobody waits for a sync");
         // Large batches and batches that need a sync are left to the writer thread.
-        let mine = |told: &[ThreadId]| told.iter().filter(|id| **id == me).count();
-        let before = mine(&told.lock());
+        let mine =
+            |callback_threads: &[ThreadId]| callback_threads.iter().filter(|id| **id == me).count();
+        let before = mine(&callback_threads.lock());
         append(&journal, number, 20_000, false).unwrap();
         journal.write_soon();
         until("a large one", || journal.written() == journal.end());
-        assert_eq!(mine(&told.lock()), before);
+        assert_eq!(mine(&callback_threads.lock()), before);
         append(&journal, number + 1, 10, true).unwrap();
         journal.write_soon();
         until("a synced one", || journal.durable() == journal.end());
-        assert_eq!(mine(&told.lock()), before);
+        assert_eq!(mine(&callback_threads.lock()), before);
     });
 }
 

@@ -587,17 +587,17 @@ impl Consumers {
         if let Some(index) = before
             && self.get(index).is_some_and(|c| c.state != State::Holding)
         {
-            self.tell_standing(index);
+            self.report_standing(index);
             self.deactivate(index, State::Standby);
         }
         if let Some(index) = next {
-            self.tell_standing(index);
+            self.report_standing(index);
             self.activate(index);
         }
     }
 
     /// Notifies a consumer of its `Standing`.
-    pub fn tell_standing(&mut self, index: u32) {
+    pub fn report_standing(&mut self, index: u32) {
         let active = self.single == Some(index);
         if let Some(consumer) = self.get(index) {
             let (spec, arrival) = (&consumer.spec, consumer.arrival);
@@ -648,7 +648,7 @@ impl Consumers {
         }
         for (_, index) in attached {
             if single {
-                self.tell_standing(index);
+                self.report_standing(index);
             } else if let Some(consumer) = self.get(index) {
                 consumer.spec.link.stands(consumer.spec.handle, None);
             }

@@ -1,6 +1,6 @@
 //! The queue arguments and policy settings that the machine acts on.
 
-/// What happens to a message that does not fit a length limit (RabbitMQ extension, `x-overflow`).
+/// The handling of a message that does not fit a length limit (RabbitMQ extension, `x-overflow`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Overflow {
     /// The oldest ready message is dropped.

@@ -18,7 +18,7 @@ use leveret_protocol::method::{
 use leveret_protocol::{FieldTable, FieldValue, FrameKind, Method, ShortStr, encode, parse_frame};
 
 /// The timeout for a condition.
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A node on an empty folder.
 pub fn node(dir: &Path) -> Arc<Node> {
@@ -136,7 +136,7 @@ impl Wire {
 
     /// Runs the connection until a condition holds.
     pub fn until(&mut self, what: &str, mut holds: impl FnMut(&mut Wire) -> bool) {
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + WAIT_TIMEOUT;
         while !holds(self) {
             assert!(
                 Instant::now() < end,

@@ -369,11 +369,11 @@ pub struct SetPermissions {
     pub user: Name,
     /// The vhost.
     pub vhost: Name,
-    /// What the user may declare and delete.
+    /// The pattern of names that the user may declare and delete.
     pub configure: String,
-    /// What the user may publish and bind to.
+    /// The pattern of names that the user may publish and bind to.
     pub write: String,
-    /// What the user may consume and bind from.
+    /// The pattern of names that the user may consume and bind from.
     pub read: String,
 }
 

@@ -131,7 +131,7 @@ struct QueueRecord {
 /// The state of a [`Topology`] at one moment.
 pub struct FrozenTopology {
     snapshot: Snapshot,
-    /// What each vhost of `snapshot` still lacks.
+    /// The objects that each vhost of `snapshot` still lacks.
     objects: Vec<Objects>,
 }
 

@@ -249,7 +249,7 @@ impl Bootstrap {
         addresses: &[NodeAddress],
         waiting: impl Fn(&Waiting),
     ) -> Result<Bootstrapped, IdentityError> {
-        let mut told: Option<Waiting> = None;
+        let mut last_reported: Option<Waiting> = None;
         let mut identities = self.identity.subscribe();
         loop {
             let before = identities.borrow_and_update().clone();
@@ -294,9 +294,9 @@ impl Bootstrap {
                 Step::Join { via } if !self.host.may_join() => {
                     drop(writing);
                     let why = Waiting::Stopped(via);
-                    if told.as_ref() != Some(&why) {
+                    if last_reported.as_ref() != Some(&why) {
                         waiting(&why);
-                        told = Some(why);
+                        last_reported = Some(why);
                     }
                 }
                 Step::Join { via } => {
@@ -306,18 +306,18 @@ impl Bootstrap {
                         None => continue,
                         Some(reason) => {
                             let why = Waiting::Refused(via, reason);
-                            if told.as_ref() != Some(&why) {
+                            if last_reported.as_ref() != Some(&why) {
                                 waiting(&why);
-                                told = Some(why);
+                                last_reported = Some(why);
                             }
                         }
                     }
                 }
                 Step::Wait(why) => {
                     drop(writing);
-                    if told.as_ref() != Some(&why) {
+                    if last_reported.as_ref() != Some(&why) {
                         waiting(&why);
-                        told = Some(why);
+                        last_reported = Some(why);
                     }
                 }
             }
@@ -371,9 +371,9 @@ impl Bootstrap {
             Err(reason) => return Ok(Some(reason)),
         };
         let host = Arc::clone(&self.host);
-        let noted = joined.clone();
-        let noted = leveret_host::spawn_blocking(move || host.joined(&noted)).await;
-        if let Err(reason) = noted.unwrap_or_else(|error| Err(error.to_string())) {
+        let to_record = joined.clone();
+        let record_result = leveret_host::spawn_blocking(move || host.joined(&to_record)).await;
+        if let Err(reason) = record_result.unwrap_or_else(|error| Err(error.to_string())) {
             return Ok(Some(reason));
         }
         let member = Identity {

@@ -275,10 +275,10 @@ pub fn decode_standing(bytes: &[u8]) -> Result<(NodeId, u64), Malformed> {
 }
 
 /// Encodes a replacement notice.
-pub fn encode_replaced(word: &Replaced) -> Vec<u8> {
-    let members = &word.members[..word.members.len().min(MEMBERS_MAX)];
-    let mut out = word.incarnation.to_le_bytes().to_vec();
-    out.extend_from_slice(&[u8::from(word.sure), members.len() as u8]);
+pub fn encode_replaced(notice: &Replaced) -> Vec<u8> {
+    let members = &notice.members[..notice.members.len().min(MEMBERS_MAX)];
+    let mut out = notice.incarnation.to_le_bytes().to_vec();
+    out.extend_from_slice(&[u8::from(notice.sure), members.len() as u8]);
     for address in members {
         out.extend_from_slice(&address.port.to_le_bytes());
         put_text(&mut out, address.name.as_str());
@@ -405,7 +405,7 @@ mod tests {
         };
         let (_, address) = joined.addresses().nth(1).expect("two");
         assert_eq!((address.host.as_str(), address.port), ("::1", 25672));
-        let word = Replaced {
+        let notice = Replaced {
             incarnation: 9,
             sure: true,
             members: vec![
@@ -413,8 +413,8 @@ mod tests {
                 NodeAddress::parse("b@h", 25672).expect("an address"),
             ],
         };
-        let bytes = encode_replaced(&word);
-        assert_eq!(decode_replaced(&bytes), Ok(word));
+        let bytes = encode_replaced(&notice);
+        assert_eq!(decode_replaced(&bytes), Ok(notice));
         for cut in 0..bytes.len() {
             assert!(decode_replaced(&bytes[..cut]).is_err());
         }

@@ -51,7 +51,7 @@ pub struct Standalone {
     commands: Option<Commands>,
     convert: Option<Convert>,
     rosters: Option<Commands>,
-    told: watch::Sender<Option<Replaced>>,
+    last_notice: watch::Sender<Option<Replaced>>,
 }
 
 impl Standalone {
@@ -63,7 +63,7 @@ impl Standalone {
             commands,
             convert: None,
             rosters: None,
-            told: watch::Sender::new(None),
+            last_notice: watch::Sender::new(None),
         }
     }
 
@@ -88,14 +88,14 @@ impl Standalone {
     /// Waits for a notice that this node replaces a member. If `sure`, the sender must reach a
     /// majority.
     pub async fn replaced(&self, sure: bool) -> Replaced {
-        let mut told = self.told.subscribe();
+        let mut last_notice = self.last_notice.subscribe();
         loop {
-            let word = told.borrow_and_update().clone();
-            if let Some(word) = word.filter(|word| word.sure || !sure) {
-                return word;
+            let notice = last_notice.borrow_and_update().clone();
+            if let Some(notice) = notice.filter(|notice| notice.sure || !sure) {
+                return notice;
             }
             // This cannot fail, because `self` owns the sender.
-            let _ = told.changed().await;
+            let _ = last_notice.changed().await;
         }
     }
 
@@ -107,11 +107,11 @@ impl Standalone {
             })),
             kind::CONVERT => Ok(vec![0]),
             kind::REPLACED => {
-                let word = message::decode_replaced(&frame.body).map_err(|e| e.to_string())?;
-                if word.incarnation != self.incarnation {
+                let notice = message::decode_replaced(&frame.body).map_err(|e| e.to_string())?;
+                if notice.incarnation != self.incarnation {
                     return Err("that was another process".into());
                 }
-                self.told.send_replace(Some(word));
+                self.last_notice.send_replace(Some(notice));
                 Ok(Vec::new())
             }
             _ => Err(UNKNOWN_REQUEST.into()),
@@ -154,8 +154,12 @@ pub async fn standalone_incarnation(peers: &Peers, address: &NodeAddress) -> Opt
 ///
 /// # Errors
 /// The node is unreachable or rejects the notice.
-pub async fn tell(peers: &Peers, address: &NodeAddress, word: &Replaced) -> Result<(), DialError> {
-    let body = message::encode_replaced(word);
+pub async fn tell(
+    peers: &Peers,
+    address: &NodeAddress,
+    notice: &Replaced,
+) -> Result<(), DialError> {
+    let body = message::encode_replaced(notice);
     peers
         .ask(address, kind::REPLACED, body, ASK)
         .await

@@ -1,4 +1,4 @@
-//! What an operator can do about a store that does not open. Each text follows the error's own.
+//! Advice for the operator on a store that does not open. Each text follows the error's own.
 
 use leveret_storage::JournalError;
 use leveret_storage::checkpoint::CheckpointError;

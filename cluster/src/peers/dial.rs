@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout};
 
 use super::link::{Link, PeerId, RequestError};
 use super::open::open;
-use super::{Entry, Heard, Inner, Peer, PeerState, heartbeat, kind, pulse, relay, slot};
+use super::{ContactRecorder, Entry, Inner, Peer, PeerState, heartbeat, kind, pulse, relay, slot};
 use crate::name::NodeAddress;
 use crate::wire::frame::{FrameReader, flags};
 use crate::wire::handshake::{self, HandshakeError};
@@ -22,7 +22,7 @@ use crate::wire::{ReadHalf, WriteHalf, tls};
 
 /// How long a newly bootstrapped peer, which may not know this node yet, may refuse it without a
 /// warning.
-const FOUNDING: std::time::Duration = std::time::Duration::from_secs(10);
+const BOOTSTRAP_GRACE: std::time::Duration = std::time::Duration::from_secs(10);
 /// How long a restarted peer may refuse this node without a warning. It listens before it has read
 /// the list of members.
 pub(super) const RESTART_GRACE: std::time::Duration = std::time::Duration::from_secs(3);
@@ -357,7 +357,7 @@ pub(super) async fn keep(
                 // The exit of a peer has its own warning.
                 let is_restarting = inner.board.state(entry.peer.node).0 == PeerState::Gone
                     && (is_starting || matches!(error, DialError::Nobody(_)));
-                if is_restarting || refused && begun.elapsed() < FOUNDING {
+                if is_restarting || refused && begun.elapsed() < BOOTSTRAP_GRACE {
                     tracing::debug!(peer = %entry.address(), "{text}");
                 } else if text != complaint && purpose == Purpose::Raft {
                     tracing::warn!(
@@ -405,13 +405,13 @@ async fn run(inner: &Arc<Inner>, entry: &Arc<Entry>, purpose: Purpose, connected
     let bounds = inner.bounds.of(purpose);
     let (sender, writer) = FrameSender::new(connected.write, bounds);
     let link = Link::new(peer.clone(), purpose, sender);
-    let heard = Heard {
+    let contact = ContactRecorder {
         inner: Arc::clone(inner),
         entry: Some(Arc::clone(entry)),
         peer: peer.clone(),
         purpose,
     };
-    heard.now();
+    contact.record();
     // Send this node's status first, ahead of any frame that depends on it.
     if let Some(frame) = heartbeat(inner.status.read().clone()) {
         let _ = link.sender().try_send(Lane::Urgent, frame);
@@ -442,7 +442,7 @@ async fn run(inner: &Arc<Inner>, entry: &Arc<Entry>, purpose: Purpose, connected
                 if frame.header.flags & flags::ANSWER != 0 {
                     link.answered(frame);
                 } else if frame.header.kind >= kind::OF_CONNECTIONS {
-                    heard.frame(frame);
+                    contact.frame(frame);
                 } else {
                     handler.pushed(&link, frame);
                 }
@@ -450,7 +450,7 @@ async fn run(inner: &Arc<Inner>, entry: &Arc<Entry>, purpose: Purpose, connected
             if !reader.advance().await? {
                 return io::Result::Ok(());
             }
-            heard.now();
+            contact.record();
         }
     };
     let ended: io::Result<()> = tokio::select! {

@@ -26,7 +26,7 @@ pub(super) struct Entry {
     /// Outgoing connections, indexed like [`Purpose::OF_MEMBERS`].
     pub(super) links: Mutex<[Option<Link>; 3]>,
     /// The time of the last traffic from the peer, in ms of [`Inner::clock`].
-    pub(super) heard_ms: AtomicU64,
+    pub(super) last_contact_ms: AtomicU64,
     /// Interrupts the reconnect backoff when the peer shows that it is running.
     pub(super) wake: Notify,
     pub(super) tasks: Mutex<Vec<AbortHandle>>,

@@ -139,7 +139,7 @@ impl Board {
                 (PeerState::Silent, _) if !same || *before != PeerState::Up => return,
                 (PeerState::Gone, false) => return,
                 (PeerState::Up, false) if *before != PeerState::Gone => {
-                    self.tell(PeerState::Gone, old);
+                    self.emit(PeerState::Gone, old);
                 }
                 _ => {}
             }
@@ -148,10 +148,10 @@ impl Board {
         }
         entry.state = Some((state, peer.clone()));
         // Under the lock: events come in the order of the changes.
-        self.tell(state, peer);
+        self.emit(state, peer);
     }
 
-    fn tell(&self, state: PeerState, peer: &PeerId) {
+    fn emit(&self, state: PeerState, peer: &PeerId) {
         tracing::debug!(peer = %peer.name, node = peer.node, ?state, "peer state changed");
         if let Some(event) = PeerEvent::new(state, peer) {
             // There may be no subscribers.
@@ -237,7 +237,7 @@ mod tests {
         }
     }
 
-    fn told(events: &mut PeerEvents) -> Vec<(char, u64)> {
+    fn drain_events(events: &mut PeerEvents) -> Vec<(char, u64)> {
         let mut all = Vec::new();
         while let Some(event) = events.next().now_or_never() {
             let letter = format!("{event:?}").chars().next().unwrap_or_default();
@@ -252,7 +252,7 @@ mod tests {
         let mut events = board.subscribe();
         board.set(PeerState::Silent, &peer(1));
         board.set(PeerState::Gone, &peer(1));
-        assert_eq!(told(&mut events), []);
+        assert_eq!(drain_events(&mut events), []);
         board.set(PeerState::Up, &peer(1));
         board.set(PeerState::Up, &peer(1));
         board.set(PeerState::Silent, &peer(1));
@@ -260,12 +260,12 @@ mod tests {
         board.set(PeerState::Silent, &peer(1));
         board.set(PeerState::Gone, &peer(1));
         let expected = [('U', 1), ('S', 1), ('G', 1), ('U', 2)];
-        assert_eq!(told(&mut events), expected);
+        assert_eq!(drain_events(&mut events), expected);
         board.set(PeerState::Gone, &peer(2));
         board.set(PeerState::Silent, &peer(2));
         board.set(PeerState::Up, &peer(3));
-        assert_eq!(told(&mut events), [('G', 2), ('U', 3)]);
-        assert_eq!(told(&mut board.subscribe()), [('U', 3)]);
+        assert_eq!(drain_events(&mut events), [('G', 2), ('U', 3)]);
+        assert_eq!(drain_events(&mut board.subscribe()), [('U', 3)]);
     }
 
     #[test]
@@ -275,8 +275,8 @@ mod tests {
         for boot in 1..2000 {
             board.set(PeerState::Up, &peer(boot));
         }
-        let told = told(&mut events);
-        assert!(told.len() <= EVENTS_MAX + 1);
-        assert_eq!(told.last(), Some(&('U', 1999)));
+        let drained = drain_events(&mut events);
+        assert!(drained.len() <= EVENTS_MAX + 1);
+        assert_eq!(drained.last(), Some(&('U', 1999)));
     }
 }

@@ -5,7 +5,7 @@ use std::io;
 use tokio::time::Instant;
 
 use super::link::PeerId;
-use super::{Heard, kind, pulse};
+use super::{ContactRecorder, kind, pulse};
 use crate::version::VersionRange;
 use crate::wire::ReadHalf;
 use crate::wire::frame::{Body, Frame, FrameReader, Header, OutFrame, flags};
@@ -20,7 +20,7 @@ pub struct Inbound {
     pub(super) versions: VersionRange,
     pub(super) reader: FrameReader<ReadHalf>,
     pub(super) answers: Answers,
-    pub(super) heard: Heard,
+    pub(super) contact: ContactRecorder,
 }
 
 impl Inbound {
@@ -37,7 +37,7 @@ impl Inbound {
     /// Checks that the peer has a version in common with this node. The handshake does so only for
     /// members, so that an older CLI can still send commands.
     pub(crate) fn check_versions(&self) -> Result<(), String> {
-        let inner = &self.heard.inner;
+        let inner = &self.contact.inner;
         let peer = (self.peer.name.as_str(), self.versions);
         inner
             .versions
@@ -49,7 +49,7 @@ impl Inbound {
     /// range.
     fn is_outdated(&self) -> bool {
         self.purpose != Purpose::Founding
-            && !self.heard.inner.versions.own().overlaps(self.versions)
+            && !self.contact.inner.versions.own().overlaps(self.versions)
     }
 
     /// The cloneable handle for sending replies.
@@ -74,15 +74,15 @@ impl Inbound {
                     // The next pulse makes up for a lost echo.
                     let _ = self.answers.0.try_send(Lane::Urgent, echo);
                 }
-                self.heard.frame(frame);
+                self.contact.frame(frame);
             }
-            let idle = Instant::now() + self.heard.inner.timing.idle;
+            let idle = Instant::now() + self.contact.inner.timing.idle;
             match tokio::time::timeout_at(idle, self.reader.advance()).await {
                 Err(_) => return Err(io::ErrorKind::TimedOut.into()),
                 Ok(Err(error)) => return Err(error),
                 Ok(Ok(false)) => return Ok(None),
                 Ok(Ok(true)) if self.is_outdated() => return Ok(None),
-                Ok(Ok(true)) => self.heard.now(),
+                Ok(Ok(true)) => self.contact.record(),
             }
         }
     }

@@ -138,7 +138,7 @@ impl Link {
         group: u16,
         body: impl Into<Body>,
     ) -> Result<(), RequestError> {
-        let frame = told(kind, group, body)?;
+        let frame = one_way_frame(kind, group, body)?;
         Ok(self.0.sender.try_send(lane, frame)?)
     }
 
@@ -153,7 +153,7 @@ impl Link {
         group: u16,
         body: impl Into<Body>,
     ) -> Result<(), RequestError> {
-        let frame = told(kind, group, body)?;
+        let frame = one_way_frame(kind, group, body)?;
         Ok(self.0.sender.try_send_later(lane, frame)?)
     }
 
@@ -169,7 +169,7 @@ impl Link {
         body: impl Into<Body>,
         may_delay: bool,
     ) -> Result<(), RequestError> {
-        let frame = told(kind, group, body)?.in_sequence(sequence);
+        let frame = one_way_frame(kind, group, body)?.in_sequence(sequence);
         Ok(match may_delay {
             true => self.0.sender.try_send_later(Lane::Bulk, frame),
             false => self.0.sender.try_send(Lane::Bulk, frame),
@@ -251,7 +251,7 @@ impl Link {
 }
 
 /// Builds a one-way frame.
-fn told(kind: u8, group: u16, body: impl Into<Body>) -> Result<OutFrame, FrameError> {
+fn one_way_frame(kind: u8, group: u16, body: impl Into<Body>) -> Result<OutFrame, FrameError> {
     let header = Header {
         kind,
         group,

@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout};
 use super::complaints::Complaints;
 use super::inbound::{Answers, Inbound};
 use super::link::PeerId;
-use super::{Heard, Inner, dial, relay};
+use super::{ContactRecorder, Inner, dial, relay};
 use crate::wire::frame::FrameReader;
 use crate::wire::handshake::{self, HandshakeError};
 use crate::wire::hello::{Hello, Purpose};
@@ -149,13 +149,13 @@ fn admit(
         return entry.keep(task.abort_handle());
     }
     let (sender, writer) = FrameSender::new(write, inner.bounds);
-    let heard = Heard {
+    let contact = ContactRecorder {
         inner: Arc::clone(&inner),
         entry: entry.clone(),
         peer: peer.clone(),
         purpose,
     };
-    heard.now();
+    contact.record();
     let inbound = Inbound {
         address,
         peer: peer.clone(),
@@ -163,7 +163,7 @@ fn admit(
         versions: hello.versions(),
         reader: FrameReader::new(read),
         answers: Answers(sender.clone()),
-        heard,
+        contact,
     };
     let handler = Arc::clone(inner.handlers.of(purpose));
     let serving = Arc::clone(&handler);

@@ -24,18 +24,18 @@ const STALL: Duration = Duration::from_millis(500);
 const KEEPALIVE_HEARTBEATS: u32 = 5;
 
 /// Records a peer's liveness and control frames for one connection.
-pub(super) struct Heard {
+pub(super) struct ContactRecorder {
     pub(super) inner: Arc<Inner>,
     pub(super) entry: Option<Arc<Entry>>,
     pub(super) peer: PeerId,
     pub(super) purpose: Purpose,
 }
 
-impl Heard {
-    pub(super) fn now(&self) {
+impl ContactRecorder {
+    pub(super) fn record(&self) {
         let Some(entry) = &self.entry else { return };
         let now_ms = self.inner.clock();
-        let gap_ms = now_ms.saturating_sub(entry.heard_ms.swap(now_ms, Ordering::Relaxed));
+        let gap_ms = now_ms.saturating_sub(entry.last_contact_ms.swap(now_ms, Ordering::Relaxed));
         let silent_ms = self.inner.timing.silent.as_millis() as u64;
         if gap_ms > silent_ms / 2 && self.inner.board.state(self.peer.node).0 == PeerState::Up {
             tracing::info!(
@@ -166,15 +166,17 @@ pub(super) async fn watch(inner: Arc<Inner>) {
             let (state, peer) = inner.board.state(entry.peer.node);
             if gap > STALL.as_millis() as u64 && state == PeerState::Up {
                 entry
-                    .heard_ms
+                    .last_contact_ms
                     .fetch_max(now.saturating_sub(silent / 2), Ordering::Relaxed);
             }
             // A lost packet holds up a connection for about two round trips.
             let round_trip = entry.measured.lock().round_trip().min(ROUND_TRIP_MAX);
             let timeout = silent + 2 * round_trip.as_millis() as u64;
-            let unheard = now.saturating_sub(entry.heard_ms.load(Ordering::Relaxed));
-            let quiet = unheard > timeout;
-            let is_late = state == PeerState::Up && unheard + BEAT.as_millis() as u64 > timeout;
+            let since_contact_ms =
+                now.saturating_sub(entry.last_contact_ms.load(Ordering::Relaxed));
+            let quiet = since_contact_ms > timeout;
+            let is_late =
+                state == PeerState::Up && since_contact_ms + BEAT.as_millis() as u64 > timeout;
             if is_late || state == PeerState::Silent {
                 due = next_tick();
             }

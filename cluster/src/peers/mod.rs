@@ -61,7 +61,7 @@ pub use versions::Release;
 
 use entry::{Entry, slot};
 use events::Board;
-use liveness::{Heard, heartbeat, heartbeats, watch};
+use liveness::{ContactRecorder, heartbeat, heartbeats, watch};
 use places::Places;
 use versions::Versions;
 
@@ -252,8 +252,8 @@ impl Peers {
         entries.retain(|node, entry| {
             let stays = wanted.get(node).is_some_and(|peer| {
                 let incarnation = entry.peer.incarnation.and(peer.incarnation);
-                let (known, told) = (&entry.peer.address, &peer.address);
-                (&known.name, &known.host) == (&told.name, &told.host)
+                let (known, announced) = (&entry.peer.address, &peer.address);
+                (&known.name, &known.host) == (&announced.name, &announced.host)
                     && entry.peer.incarnation == incarnation
             });
             if !stays {
@@ -273,7 +273,7 @@ impl Peers {
                 places: Places::new(peer.address.port),
                 peer,
                 links: Mutex::default(),
-                heard_ms: AtomicU64::new(self.0.clock()),
+                last_contact_ms: AtomicU64::new(self.0.clock()),
                 wake: Notify::new(),
                 tasks: Mutex::default(),
                 dialling: Mutex::default(),
@@ -420,12 +420,12 @@ impl Peers {
             }
             link.sender().close();
         }
-        let told = async {
+        let all_ended = async {
             for link in &links {
                 link.sender().ended().await;
             }
         };
-        let _ = tokio::time::timeout(Duration::from_secs(1), told).await;
+        let _ = tokio::time::timeout(Duration::from_secs(1), all_ended).await;
         for entry in entries {
             entry.end();
         }

@@ -30,7 +30,7 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// The result of a relay request. On the wire: never renumber.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-enum Told {
+enum RelayOutcome {
     /// The relay is connected and forwards bytes.
     Reached = 0,
     /// The target refused the connection, so its process has exited.
@@ -55,10 +55,10 @@ pub(super) async fn ask(
         write.flush().await?;
         read.read_u8().await
     };
-    let told: u8 = timeout(inner.timing.handshake, asked).await??;
-    match told {
-        _ if told == Told::Reached as u8 => Ok(()),
-        _ if told == Told::Nobody as u8 => Err(io::ErrorKind::ConnectionRefused.into()),
+    let outcome: u8 = timeout(inner.timing.handshake, asked).await??;
+    match outcome {
+        _ if outcome == RelayOutcome::Reached as u8 => Ok(()),
+        _ if outcome == RelayOutcome::Nobody as u8 => Err(io::ErrorKind::ConnectionRefused.into()),
         _ => Err(io::ErrorKind::HostUnreachable.into()),
     }
 }
@@ -72,12 +72,12 @@ pub(super) async fn serve(inner: Arc<Inner>, mut read: ReadHalf, mut write: Writ
             Ok(_) => reach(&inner, wanted).await,
             Err(_) => Err(io::ErrorKind::ResourceBusy.into()),
         };
-        let told = match &reached {
-            Ok(_) => Told::Reached,
-            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => Told::Nobody,
-            Err(_) => Told::NotReached,
+        let outcome = match &reached {
+            Ok(_) => RelayOutcome::Reached,
+            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => RelayOutcome::Nobody,
+            Err(_) => RelayOutcome::NotReached,
         };
-        write.write_all(&[told as u8]).await?;
+        write.write_all(&[outcome as u8]).await?;
         write.flush().await?;
         let mut near = tokio::io::join(read, write);
         copy_bidirectional_with_sizes(&mut near, &mut reached?, BUFFER_BYTES, BUFFER_BYTES).await

@@ -19,7 +19,7 @@ const BUILD_CHARS_MAX: usize = 64;
 /// The build of a peer that announces no range.
 const FIRST_BUILD: &str = "0.1.0";
 
-/// What a peer's most recent process has announced.
+/// The release announced by a peer's most recent process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Release {
@@ -144,7 +144,7 @@ impl Peers {
         self.0.versions.own().min
     }
 
-    /// What a member announced last, even if it has stopped or was refused since.
+    /// The release that a member announced last, even if it has stopped or was refused since.
     pub fn release(&self, node: NodeId) -> Option<Release> {
         self.0.entry(node)?.release.lock().clone()
     }

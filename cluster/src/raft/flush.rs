@@ -126,14 +126,15 @@ mod tests {
 
     #[test]
     fn callbacks_run_in_order_as_watermarks_advance() {
-        let told = Arc::new(Mutex::new(Vec::new()));
+        let notified = Arc::new(Mutex::new(Vec::new()));
         let queue = FlushQueue::default();
         let push = |place, wait, name: &'static str| {
-            let told = Arc::clone(&told);
-            let flushed = move |result: io::Result<()>| told.lock().push((name, result.is_ok()));
+            let notified = Arc::clone(&notified);
+            let flushed =
+                move |result: io::Result<()>| notified.lock().push((name, result.is_ok()));
             queue.push(at(place), wait, Box::new(flushed));
         };
-        let take = || std::mem::take(&mut *told.lock());
+        let take = || std::mem::take(&mut *notified.lock());
         push(8, Wait::Durable, "a");
         push(16, Wait::Written, "b");
         push(24, Wait::Durable, "c");

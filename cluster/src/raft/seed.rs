@@ -84,13 +84,13 @@ impl LogStore {
             }
         }
         let applied = Some(log_id(0, 0));
-        let alone = Membership::new_with_defaults(vec![BTreeSet::from([member])], []);
+        let sole_voter = Membership::new_with_defaults(vec![BTreeSet::from([member])], []);
         let head = Head {
             member,
             vote: None,
             purged: applied,
             applied,
-            membership: StoredMembership::new(applied, alone),
+            membership: StoredMembership::new(applied, sole_voter),
         };
         let state = Bytes::from(machine.checkpoint());
         let replay_from = self.journal().end();

@@ -26,8 +26,8 @@ impl LogStore {
                 continue;
             };
             let id = log_id(last.leader_id.term, last.index + 1);
-            let alone = Membership::new_with_defaults(vec![BTreeSet::from([member])], []);
-            let body = encode_body(&Body::Membership(alone));
+            let sole_voter = Membership::new_with_defaults(vec![BTreeSet::from([member])], []);
+            let body = encode_body(&Body::Membership(sole_voter));
             let bytes = body.len();
             let term = id.leader_id.term;
             let kind = RecordKind::Entry;

@@ -71,7 +71,7 @@ pub struct Unapplied {
     pub reason: String,
 }
 
-/// What an operator can do about an entry or a snapshot that a replica cannot apply.
+/// Advice for the operator on an entry or a snapshot that a replica cannot apply.
 const UNAPPLIED_ADVICE: &str = "If other nodes run a newer release, upgrade this node. Otherwise run \
     `leveret ctl forget_cluster_node` for it on another node, and start it with an empty data directory";
 
@@ -242,11 +242,11 @@ impl<R: AsyncRuntime> Writer<R> {
         mut pending: Pending,
         position: Position,
     ) -> io::Result<()> {
-        let (told, waits) = R::Oneshot::channel();
+        let (result_tx, waits) = R::Oneshot::channel();
         let last = Location::from_u64(position.end.to_u64().saturating_sub(1));
         if self.store.journal().durable() < position.end {
             let flushed = Box::new(move |result| {
-                let _ = told.send(result);
+                let _ = result_tx.send(result);
             });
             self.store.flushes().push(last, Wait::Durable, flushed);
             self.store.journal().request_sync();

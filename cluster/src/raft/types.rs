@@ -48,7 +48,7 @@ pub type Membership = openraft::Membership<MemberId, ()>;
 /// A membership and its log id.
 pub type StoredMembership = openraft::StoredMembership<CommittedLeaderId, MemberId, ()>;
 
-/// What an entry carries: data, nothing, or a membership.
+/// An entry's content: data, nothing, or a membership.
 pub type Body = EntryPayload<Payload, MemberId, ()>;
 
 /// A snapshot's last log id and membership.
@@ -252,9 +252,9 @@ impl openraft::entry::RaftEntry for Entry {
 pub struct Answer<T>(Box<dyn FnOnce(T) + Send>);
 
 impl<T> Answer<T> {
-    /// Calls `tell` with the result.
-    pub fn new(tell: impl FnOnce(T) + Send + 'static) -> Self {
-        Answer(Box::new(tell))
+    /// Calls `on_done` with the result.
+    pub fn new(on_done: impl FnOnce(T) + Send + 'static) -> Self {
+        Answer(Box::new(on_done))
     }
 }
 

@@ -112,7 +112,7 @@ impl Report {
     }
 }
 
-/// What two members tell each other when they connect, and then about once a second.
+/// The status that two members exchange when they connect, and then about once a second.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Status {
     /// The last mark that the sender has of the receiver.

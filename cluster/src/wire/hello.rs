@@ -52,7 +52,7 @@ pub type ClusterId = [u8; 16];
 /// A node's id in its cluster, from 1; zero until assigned.
 pub type NodeId = u64;
 
-/// What a connection is for. On the wire: never renumber.
+/// The purpose of a connection. On the wire: never renumber.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Purpose {
@@ -87,7 +87,7 @@ impl Purpose {
 /// The identity that a node presents in the handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
-    /// What the connection is for.
+    /// The purpose of the connection.
     pub purpose: Purpose,
     /// The node's cluster; zero if it has none.
     pub cluster: ClusterId,

@@ -18,16 +18,16 @@ const FRAGMENT_BYTES: usize = 256 << 10;
 pub(super) fn cut(parts: &[Bytes]) -> Vec<Vec<Bytes>> {
     let mut pieces = Vec::new();
     let mut piece = Vec::new();
-    let mut room = FRAGMENT_BYTES;
+    let mut free_bytes = FRAGMENT_BYTES;
     for part in parts {
         let mut rest = part.clone();
         while !rest.is_empty() {
-            let taken = rest.split_to(rest.len().min(room));
-            room -= taken.len();
+            let taken = rest.split_to(rest.len().min(free_bytes));
+            free_bytes -= taken.len();
             piece.push(taken);
-            if room == 0 {
+            if free_bytes == 0 {
                 pieces.push(std::mem::take(&mut piece));
-                room = FRAGMENT_BYTES;
+                free_bytes = FRAGMENT_BYTES;
             }
         }
     }

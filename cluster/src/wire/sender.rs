@@ -4,7 +4,7 @@
 //!
 //! The urgent lane goes first. An urgent frame waits only for the current
 //! batch ([`BATCH_BYTES`], or one frame of at most a fragment's size), the socket's buffer, and one
-//! yield to other tasks (`Looks`).
+//! yield to other tasks (`YieldBatcher`).
 
 use std::io::{self, IoSlice};
 use std::sync::Arc;
@@ -89,31 +89,32 @@ pub enum SendError {
 ///
 /// With one request in flight no other frame comes, and a yield only adds latency. After a few such
 /// yields most are skipped.
-struct Looks {
+struct YieldBatcher {
     from: Instant,
     /// Wakeups since a yield last brought another frame.
     fruitless: u32,
 }
 
-impl Looks {
+impl YieldBatcher {
     /// A yield that takes longer than this is slow.
     const LONG: Duration = Duration::from_millis(5);
     /// How long yielding is suspended after a slow yield.
-    const REST: Duration = Duration::from_secs(1);
-    /// After this many fruitless yields in a row, one wakeup in [`Looks::PROBE_INTERVAL`] yields.
+    const SUSPENSION: Duration = Duration::from_secs(1);
+    /// After this many fruitless yields in a row, one wakeup in [`YieldBatcher::PROBE_INTERVAL`]
+    /// yields.
     const FRUITLESS_MAX: u32 = 8;
     const PROBE_INTERVAL: u32 = 8;
 
     /// Makes the next wakeup yield, however many yields were fruitless.
     fn insist(&mut self) {
-        self.fruitless = self.fruitless.min(Looks::FRUITLESS_MAX - 1);
+        self.fruitless = self.fruitless.min(YieldBatcher::FRUITLESS_MAX - 1);
     }
 
     /// Lets the other tasks run if that may pay. `waiting` counts the frames that wait.
-    async fn look(&mut self, waiting: impl Fn() -> usize) {
+    async fn maybe_yield(&mut self, waiting: impl Fn() -> usize) {
         self.fruitless = self.fruitless.wrapping_add(1);
-        if self.fruitless > Looks::FRUITLESS_MAX
-            && !self.fruitless.is_multiple_of(Looks::PROBE_INTERVAL)
+        if self.fruitless > YieldBatcher::FRUITLESS_MAX
+            && !self.fruitless.is_multiple_of(YieldBatcher::PROBE_INTERVAL)
         {
             return;
         }
@@ -126,8 +127,8 @@ impl Looks {
             self.fruitless = 0;
         }
         let now = leveret_host::now();
-        if now - began > Looks::LONG {
-            self.from = now + Looks::REST;
+        if now - began > YieldBatcher::LONG {
+            self.from = now + YieldBatcher::SUSPENSION;
         }
     }
 }
@@ -324,7 +325,7 @@ impl FrameSender {
     }
 
     /// Fills `batch` with the next frames to write. Returns false when the writer should stop.
-    async fn gather(&self, batch: &mut Vec<(Lane, OutFrame)>, looks: &mut Looks) -> bool {
+    async fn gather(&self, batch: &mut Vec<(Lane, OutFrame)>, batcher: &mut YieldBatcher) -> bool {
         loop {
             let later = {
                 let mut state = self.0.state.lock();
@@ -372,21 +373,21 @@ impl FrameSender {
                 state.urgent.len() + state.bulk.len()
             };
             if std::mem::take(&mut self.0.state.lock().expects_more) {
-                looks.insist();
+                batcher.insist();
             }
-            looks.look(waiting).await;
+            batcher.maybe_yield(waiting).await;
         }
     }
 
     async fn write<W: AsyncWrite + Send + Unpin>(self, mut stream: W) -> io::Result<()> {
         let _end = AbortOnDrop(&self);
         let mut batch = Vec::new();
-        let mut looks = Looks {
+        let mut batcher = YieldBatcher {
             from: leveret_host::now(),
             fruitless: 0,
         };
         let (mut slice, mut written) = (ByteSlice::FIRST, 0);
-        while self.gather(&mut batch, &mut looks).await {
+        while self.gather(&mut batch, &mut batcher).await {
             let mut slices = Vec::with_capacity(2 * batch.len());
             for (_, frame) in &batch {
                 slices.push(IoSlice::new(&frame.head));

@@ -18,7 +18,7 @@ use leveret_storage::disk::sim::SimDisk;
 use leveret_storage::{Location, Record, ReplayError};
 use parking_lot::Mutex;
 
-/// What a [`Remember`] has applied.
+/// The state that a [`Remember`] has applied.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Applied {
     /// Index, term and data of every entry with data.

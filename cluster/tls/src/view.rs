@@ -40,7 +40,7 @@ pub(crate) struct View {
     signed: Vec<u8>,
 }
 
-/// What the view of a peer's own certificate changes besides the version.
+/// The changes, besides the version, in the view of a peer's own certificate.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Leaf {
     /// Without a `subjectAltName`, the common names are the host names (RFC 6125, 6.4.4).

@@ -146,7 +146,7 @@ impl<T: Loaded, E: From<FileError> + fmt::Display + 'static> Watched<T, E> {
         THREAD.call_once(start_thread);
     }
 
-    /// What is wrong with the value in use.
+    /// The problems with the value in use.
     fn flaws(&self) -> Vec<String> {
         let current = self.current();
         let lists = current.credentials().map(Credentials::overdue_lists);

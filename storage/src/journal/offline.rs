@@ -23,7 +23,7 @@ pub use resume::Records;
 /// The free space that a patched segment has after its last record, at least.
 const SPARE_BYTES: u64 = 1 << 20;
 
-/// What the checkpoints say about a journal.
+/// A journal's state according to the checkpoints.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Covered {
     /// The journal's uuid, if there is a checkpoint.

@@ -77,7 +77,7 @@ enum WriterState {
     Idle,
 }
 
-/// What the writer has to do next.
+/// The writer's next task.
 pub(crate) enum Work {
     /// Write `batch`, and make all records below `sync_below` durable.
     Cycle {

@@ -14,7 +14,7 @@ use crate::record::{Record, RecordHeader, RecordKind};
 /// The most records that are copied from the tail under one lock.
 const TAIL_BATCH: usize = 64;
 
-/// What a walk verifies.
+/// The parts of a record that a walk verifies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verify {
     /// Header and payload.

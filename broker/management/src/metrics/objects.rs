@@ -173,7 +173,7 @@ pub(super) fn own_queues(api: &Api, wanted: &[&str]) -> Vec<Named> {
 
 /// Writes one series per object. Objects with equal labels are summed, because a new connection may
 /// reuse the name of one that is closing.
-fn told<'a, T: 'a>(
+fn write_series<'a, T: 'a>(
     text: &mut Text,
     families: &[Family<T>],
     all: impl Iterator<Item = (String, &'a T)>,
@@ -240,7 +240,7 @@ pub(super) fn connections(
     all: &[ConnectionReport],
 ) {
     let named = |c: &ConnectionReport| labels(&[("channel", &c.name)]);
-    told(text, families, all.iter().map(|c| (named(c), c)));
+    write_series(text, families, all.iter().map(|c| (named(c), c)));
 }
 
 fn channel_name(channel: &ChannelReport) -> String {
@@ -395,7 +395,7 @@ pub(super) fn channels(text: &mut Text, all: &[ChannelReport]) {
         ),
     ];
     let named = |c: &ChannelReport| labels(&[("channel", &channel_name(c))]);
-    told(text, families, all.iter().map(|c| (named(c), c)));
+    write_series(text, families, all.iter().map(|c| (named(c), c)));
 }
 
 /// Writes each channel's publishes by exchange.

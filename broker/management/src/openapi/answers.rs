@@ -149,9 +149,9 @@ mod tests {
     fn every_get_has_a_response_schema() {
         for route in ROUTES {
             let has_get = route.ops.iter().any(|op| op.method == "GET");
-            let told = content("GET", route.path, LISTS.contains(&route.path)).is_some();
+            let is_documented = content("GET", route.path, LISTS.contains(&route.path)).is_some();
             let expected = has_get && !NOTHING.contains(&route.path);
-            assert_eq!(told, expected, "{}", route.path);
+            assert_eq!(is_documented, expected, "{}", route.path);
         }
     }
 

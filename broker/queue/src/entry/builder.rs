@@ -43,7 +43,7 @@ pub(crate) struct Slot {
     pub seq_first: Seq,
 }
 
-/// What a queue does with a message at admission.
+/// A queue's decision on a message at admission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Take,

@@ -16,7 +16,7 @@ const SWEPT_MAX: usize = 8192;
 /// The most keys that the admission of one entry indexes, besides its own.
 const INDEXED_MAX: usize = 16_384;
 
-/// What the admission of one entry needs to know, and the records that replace its checks.
+/// The inputs to the admission of one entry, and the records that replace its checks.
 struct Admission {
     now_ms: u64,
     clock: QueueClock,

@@ -49,7 +49,7 @@ impl Machine {
             if let Some(state) = state {
                 queue.announced = true;
                 queue.had_consumer = replica.was_used(id);
-                queue.use_noted = queue.had_consumer;
+                queue.use_recorded = queue.had_consumer;
                 let delivered_end = state.delivered_end.min(state.next_seq);
                 queue.adopt(state.clone(), delivered_end);
             }
@@ -161,7 +161,7 @@ impl Machine {
                 Part::Entry { session, entry, .. } => (session, entry),
                 Part::Used(id) => {
                     if let Some(queue) = self.queues.get_mut(id) {
-                        queue.use_noted = true;
+                        queue.use_recorded = true;
                     }
                     continue;
                 }

@@ -67,7 +67,7 @@ impl Machine {
         let Some(queue) = self.queues.get(&id) else {
             return false;
         };
-        if !queue.settings.auto_delete || queue.use_noted {
+        if !queue.settings.auto_delete || queue.use_recorded {
             return false;
         }
         self.announce(id, effects);
@@ -501,20 +501,20 @@ impl Machine {
     /// between calls.
     pub fn unpin(&mut self, queues: &mut Vec<QueueId>) -> usize {
         /// Messages examined per call: one or two milliseconds of work.
-        const LOOKS_MAX: usize = 16 * 1024;
-        let (mut looks, mut moved) = (0, 0);
-        while looks < LOOKS_MAX
+        const EXAMINED_MAX: usize = 16 * 1024;
+        let (mut examined, mut moved) = (0, 0);
+        while examined < EXAMINED_MAX
             && let Some(id) = queues.pop()
         {
             let Some(queue) = self.queues.get_mut(&id) else {
                 continue;
             };
             if queue.consumers.attached == 0 && queue.stream.is_none() {
-                looks += queue.ready.pack_heads(queue.redelivered_below);
+                examined += queue.ready.pack_heads(queue.redelivered_below);
             }
             let held = queue.consumers.iter_mut().flat_map(|c| c.held_mut());
             for hot in queue.ready.hot_mut().chain(held) {
-                looks += 1;
+                examined += 1;
                 moved += usize::from(hot.unpin());
             }
             if let Some(stream) = &mut queue.stream {

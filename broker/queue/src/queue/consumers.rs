@@ -17,8 +17,9 @@ impl Queue {
         if spec.passive {
             return Ok(self.consumers.add(spec).1);
         }
-        let alone = self.consumers.attached == 0 && !self.settings.single_active_consumer;
-        if self.consumers.exclusive || (spec.exclusive && !alone) {
+        let is_sole_consumer =
+            self.consumers.attached == 0 && !self.settings.single_active_consumer;
+        if self.consumers.exclusive || (spec.exclusive && !is_sole_consumer) {
             return Err(());
         }
         self.used(now_ms);
@@ -38,7 +39,7 @@ impl Queue {
             } else if before.is_none_or(|b| b.active) {
                 // The consumer is new or was replaced while away. Update it, so that the next
                 // leader does not see two active consumers.
-                self.consumers.tell_standing(index);
+                self.consumers.report_standing(index);
             }
         } else {
             if before.is_some()

@@ -129,7 +129,7 @@ pub(crate) struct Queue {
     pub announced: bool,
     pub had_consumer: bool,
     /// The replica records that the queue has had a consumer.
-    pub use_noted: bool,
+    pub use_recorded: bool,
     /// An operator has paused the deliveries.
     pub is_paused: bool,
     /// The additional state of a stream.
@@ -220,7 +220,7 @@ impl Queue {
             last_used_ms: now_ms,
             expired: false,
             had_consumer: false,
-            use_noted: false,
+            use_recorded: false,
             turn: 0,
             congested_turn: 0,
             has_expiration: false,

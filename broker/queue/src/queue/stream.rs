@@ -46,7 +46,7 @@ pub(crate) struct Stream {
     /// One past the last message's number.
     end: Seq,
     /// The value of `end` when the consumers at the end were last woken.
-    told: Seq,
+    notified_end: Seq,
     /// All messages from `recent_from` on.
     recent: VecDeque<Stored>,
     recent_from: Seq,
@@ -107,7 +107,7 @@ impl Stream {
     pub fn new(next: Seq) -> Stream {
         Stream {
             end: next,
-            told: next,
+            notified_end: next,
             recent: VecDeque::new(),
             recent_from: next,
             recent_bytes: 0,
@@ -405,7 +405,7 @@ impl Queue {
             return Ok(true);
         };
         let end = stream.end;
-        if std::mem::replace(&mut stream.told, end) < end {
+        if std::mem::replace(&mut stream.notified_end, end) < end {
             self.consumers.wake_read();
         }
         let mut left = DELIVERIES_MAX;
@@ -471,7 +471,7 @@ impl Queue {
         let Some(stream) = self.stream.as_mut().filter(|_| error.is_deferred()) else {
             return Err(error);
         };
-        stream.told = 0;
+        stream.notified_end = 0;
         self.consumers.deactivate(index, State::AtEnd);
         Ok(())
     }

@@ -7,7 +7,7 @@ use crate::{Location, Run, Seq, StoreError};
 const READ_MESSAGES: u64 = 64;
 
 /// Collects peeked messages in delivery order.
-struct Look<'a> {
+struct PeekCollector<'a> {
     refill: &'a Refill<'a>,
     /// The number of messages still to skip.
     skip: u64,
@@ -18,7 +18,7 @@ struct Look<'a> {
     found: Vec<Hot>,
 }
 
-impl Look<'_> {
+impl PeekCollector<'_> {
     fn is_over(&self) -> bool {
         self.found.len() >= self.messages_max || self.bytes >= self.bytes_max
     }
@@ -127,7 +127,7 @@ impl Ready {
         messages_max: usize,
         bytes_max: u64,
     ) -> Result<Vec<Hot>, StoreError> {
-        let mut look = Look {
+        let mut collector = PeekCollector {
             refill,
             skip,
             messages_max,
@@ -136,11 +136,11 @@ impl Ready {
             found: Vec::new(),
         };
         for (level, of) in self.levels.iter().enumerate().rev() {
-            if look.is_over() {
+            if collector.is_over() {
                 break;
             }
-            look.level(of, level as u8)?;
+            collector.level(of, level as u8)?;
         }
-        Ok(look.found)
+        Ok(collector.found)
     }
 }

@@ -157,8 +157,8 @@ impl Model {
     pub fn attach(&mut self, key: Key, taker: Taker) -> bool {
         if !taker.passive {
             let exclusive = self.takers.values().any(|t| t.attached && t.exclusive);
-            let alone = self.attached() == 0 && !self.settings.single_active_consumer;
-            if exclusive || (taker.exclusive && !alone) {
+            let is_sole_consumer = self.attached() == 0 && !self.settings.single_active_consumer;
+            if exclusive || (taker.exclusive && !is_sole_consumer) {
                 return false;
             }
             self.had_consumer = true;

@@ -200,9 +200,9 @@ impl World {
     /// Whether an attached session has batches that the leader has not proposed.
     fn is_owed(&self, node: usize) -> bool {
         let session = &self.sessions[node];
-        let told = self.leader.proposed.get(&session.id).copied();
+        let last_proposed = self.leader.proposed.get(&session.id).copied();
         let last = session.sent.back().map_or(0, |sent| sent.number);
-        session.attached && last > told.unwrap_or(0)
+        session.attached && last > last_proposed.unwrap_or(0)
     }
 
     /// Closes a channel, requeuing its consumer's messages.

@@ -486,13 +486,13 @@ impl World {
         if removed.depth.ready != model.ready().0 {
             return Err(format!("{removed:?}"));
         }
-        let mut told: BTreeSet<u64> = BTreeSet::new();
+        let mut notified: BTreeSet<u64> = BTreeSet::new();
         for connection in &self.connections {
-            told.extend(connection.link.take_cancelled());
+            notified.extend(connection.link.take_cancelled());
         }
         let attached = model.takers.iter().filter(|(_, t)| t.attached);
-        if told != attached.map(|(k, _)| *k).collect() {
-            return Err(format!("cancelled {told:?}"));
+        if notified != attached.map(|(k, _)| *k).collect() {
+            return Err(format!("cancelled {notified:?}"));
         }
         self.node.queues.remove(&id);
         self.limbo.retain(|(q, ..)| *q != id);

@@ -261,14 +261,14 @@ mod tests {
     #[test]
     fn large_imports_are_split_with_users_last() {
         let many = |count| vec![json!({"name": "q"}); count];
-        let told = Definitions {
+        let exported = Definitions {
             value: json!({
                 "rabbit_version": "3.10.8", "users": many(1), "vhosts": many(3),
                 "queues": many(OBJECTS_MAX + 1), "bindings": many(2),
             }),
             remarks: Vec::new(),
         };
-        let parts = told.parts();
+        let parts = exported.parts();
         let count = |part: &Value| {
             let kinds = ["users", "vhosts", "queues", "bindings"];
             kinds.map(|kind| part[kind].as_array().map_or(0, Vec::len))
@@ -317,7 +317,7 @@ mod tests {
     fn unsupported_objects_and_their_dependents_are_dropped_and_reported() {
         let queue = |name: &str, arguments: Value| json!({"vhost": "/", "name": name, "arguments": arguments});
         let bound = |source: &str, to: &str| json!({"vhost": "/", "source": source, "destination": to, "destination_type": "queue"});
-        let told = Definitions::of(json!({
+        let exported = Definitions::of(json!({
             "rabbit_version": "3.10.8",
             "users": [{"name": "ann", "password_hash": "x"}],
             "queues": [
@@ -333,18 +333,24 @@ mod tests {
                 {"vhost": "/", "component": "odd", "name": "o", "value": 1},
             ],
         }));
-        assert_eq!(told.counts(), "1 users, 1 exchanges, 1 queues, 1 bindings");
-        assert_eq!(told.value["bindings"], json!([bound("x", "kept")]));
-        assert_eq!(told.value["parameters"].as_array().map(Vec::len), Some(1));
-        assert_eq!(told.value["users"][0]["password_hash"], json!("x"));
-        let remarks = told.remarks().join("\n");
+        assert_eq!(
+            exported.counts(),
+            "1 users, 1 exchanges, 1 queues, 1 bindings"
+        );
+        assert_eq!(exported.value["bindings"], json!([bound("x", "kept")]));
+        assert_eq!(
+            exported.value["parameters"].as_array().map(Vec::len),
+            Some(1)
+        );
+        assert_eq!(exported.value["users"][0]["password_hash"], json!("x"));
+        let remarks = exported.remarks().join("\n");
         for word in ["x-odd", "x-recent-history", "shovel //s", "component odd"] {
             assert!(remarks.contains(word), "{word}: {remarks}");
         }
         assert!(!remarks.contains("s3cret"), "{remarks}");
         // A later run imports only the missing objects.
         let key = |name: &str| ("/".to_owned(), name.to_owned());
-        let kept = told.only(&[key("kept"), key("other")].into());
+        let kept = exported.only(&[key("kept"), key("other")].into());
         let names = |kind: &str| kept.value[kind].as_array().map_or(0, Vec::len);
         assert_eq!(
             ["queues", "exchanges", "bindings", "users"].map(names),

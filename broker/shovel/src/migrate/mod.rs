@@ -147,11 +147,11 @@ async fn migrate(options: &Options) -> Result<ExitCode, String> {
     let (vhost, mut state) = open(options, &from, &to)?;
     let source = Http::new(from.clone());
     let destination = Http::new(to.clone());
-    let told = Definitions::fetch(&source, vhost.as_deref()).await?;
+    let exported = Definitions::fetch(&source, vhost.as_deref()).await?;
     let found = queues::list(&source, vhost.as_deref()).await?;
     let (queues, skipped): (Vec<Queue>, Vec<Queue>) =
         found.into_iter().partition(|queue| queue.why_not.is_none());
-    tell_plan(&told, &queues, &skipped);
+    print_plan(&exported, &queues, &skipped);
     advise_compatibility(&source, &destination, options.dry_run).await;
     if options.dry_run {
         println!("Nothing was changed (--dry-run).");
@@ -164,10 +164,10 @@ async fn migrate(options: &Options) -> Result<ExitCode, String> {
     match state.definitions_done() {
         true => {
             println!("The definitions were imported by the run before.");
-            import_new(told, &queues, &destination, vhost.as_deref()).await?;
+            import_new(exported, &queues, &destination, vhost.as_deref()).await?;
         }
         false => {
-            told.import(&destination, vhost.as_deref()).await?;
+            exported.import(&destination, vhost.as_deref()).await?;
             state.set_definitions_done()?;
             println!("The definitions are imported.");
         }
@@ -201,9 +201,9 @@ async fn move_all(mut mover: Mover<'_>, queues: &[Queue]) -> Result<(Outcome, bo
     Ok((mover.end(), moved > 0))
 }
 
-fn tell_plan(told: &Definitions, queues: &[Queue], skipped: &[Queue]) {
-    println!("Definitions: {}.", told.counts());
-    for line in told.remarks() {
+fn print_plan(exported: &Definitions, queues: &[Queue], skipped: &[Queue]) {
+    println!("Definitions: {}.", exported.counts());
+    for line in exported.remarks() {
         println!("  {line}");
     }
     let messages: u64 = queues.iter().map(|queue| queue.messages).sum();
@@ -295,7 +295,7 @@ fn summary(
 /// Imports queues created at the source since the definitions were imported, so that their messages
 /// have a destination. Existing queues are left unchanged.
 async fn import_new(
-    told: Definitions,
+    exported: Definitions,
     queues: &[Queue],
     destination: &Http,
     vhost: Option<&str>,
@@ -317,7 +317,7 @@ async fn import_new(
     };
     let new: BTreeSet<_> = queues.iter().filter(is_new).map(named).collect();
     if !new.is_empty() {
-        told.only(&new).import(destination, vhost).await?;
+        exported.only(&new).import(destination, vhost).await?;
         println!("Queues made since then are imported: {}.", new.len());
     }
     Ok(())

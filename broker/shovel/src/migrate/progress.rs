@@ -20,7 +20,7 @@ pub struct Progress {
     moved: u64,
     queue: String,
     started: Instant,
-    told: Instant,
+    last_printed: Instant,
 }
 
 impl Progress {
@@ -33,7 +33,7 @@ impl Progress {
             moved: 0,
             queue: String::new(),
             started: now,
-            told: now,
+            last_printed: now,
         }
     }
 
@@ -49,10 +49,10 @@ impl Progress {
         // Statistics of the source lag behind.
         self.total = self.total.max(self.moved);
         let now = Instant::now();
-        if now.duration_since(self.told) < if self.terminal { DRAW } else { LINE } {
+        if now.duration_since(self.last_printed) < if self.terminal { DRAW } else { LINE } {
             return;
         }
-        self.told = now;
+        self.last_printed = now;
         let seconds = now.duration_since(self.started).as_secs_f64().max(0.001);
         let rate = (self.moved as f64 / seconds) as u64;
         let percent = self.moved * 100 / self.total.max(1);

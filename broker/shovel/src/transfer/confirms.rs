@@ -94,7 +94,7 @@ impl<W: Watch> Transfer<'_, W> {
             self.ack(tag);
         }
         if count > 0 {
-            self.heard = Instant::now();
+            self.last_activity = Instant::now();
             self.watch.moved(count);
         }
         let InFlight { messages, kept, .. } = &mut self.in_flight;

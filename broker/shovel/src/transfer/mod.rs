@@ -51,7 +51,7 @@ pub struct Transfer<'a, W> {
     to_take: Option<u64>,
     /// Consuming is paused until this time.
     pause: Option<Instant>,
-    heard: Instant,
+    last_activity: Instant,
     was_blocked: bool,
 }
 
@@ -77,7 +77,7 @@ pub async fn transfer(
         .call(consume)
         .await
         .map_err(Failure::Source)?;
-    transfer.heard = Instant::now();
+    transfer.last_activity = Instant::now();
     transfer.finish().await
 }
 
@@ -117,7 +117,7 @@ impl<'a, W: Watch> Transfer<'a, W> {
             published: None,
             to_take: plan.limit,
             pause: None,
-            heard: Instant::now(),
+            last_activity: Instant::now(),
             was_blocked: false,
         })
     }
@@ -162,9 +162,9 @@ impl<'a, W: Watch> Transfer<'a, W> {
     /// The deadline for the next delivery. There is none while messages are in flight, since they
     /// may fill the prefetch window while the destination is slow.
     fn patient_until(&self, takes: bool) -> Option<Instant> {
-        let patience = self.plan.patience?;
+        let idle_timeout = self.plan.patience?;
         let can_come = takes && self.in_flight.messages.is_empty();
-        can_come.then(|| self.heard + patience)
+        can_come.then(|| self.last_activity + idle_timeout)
     }
 
     /// Handles one event of either connection. Cancel-safe.
@@ -198,7 +198,7 @@ impl<'a, W: Watch> Transfer<'a, W> {
             }
             () = timer(stall_at) => self.in_flight.stall.is_overdue = true,
             () = timer(wake) => match self.pause.take() {
-                Some(_) => self.heard = Instant::now(),
+                Some(_) => self.last_activity = Instant::now(),
                 None => return Err(self.set_aside_failure().unwrap_or(Failure::Silent)),
             },
         }

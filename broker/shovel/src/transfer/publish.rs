@@ -24,7 +24,7 @@ impl<W: Watch> Transfer<'_, W> {
     }
 
     pub(super) fn publish(&mut self, delivery: &Delivery) -> Result<(), Failure> {
-        self.heard = Instant::now();
+        self.last_activity = Instant::now();
         if self.watch.skips(delivery) {
             if self.plan.ack_mode != AckMode::NoAck {
                 // Earlier messages may still await their confirms.

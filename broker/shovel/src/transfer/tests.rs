@@ -70,7 +70,7 @@ async fn on_publish_acks_only_written_messages() {
         published: None,
         to_take: None,
         pause: None,
-        heard: Instant::now(),
+        last_activity: Instant::now(),
         was_blocked: false,
     };
     for tag in [3, 4] {
@@ -122,7 +122,7 @@ fn source_times_out_only_with_nothing_in_flight() {
         published: None,
         to_take: Some(1),
         pause: None,
-        heard: Instant::now(),
+        last_activity: Instant::now(),
         was_blocked: false,
     };
     assert!(run.takes());

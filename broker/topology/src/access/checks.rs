@@ -35,7 +35,7 @@ impl<'a> Actor<'a> {
     }
 }
 
-/// What a user wants to do with a queue or exchange.
+/// The kind of access to a queue or exchange that a user requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Permission {
     /// Declare and delete.

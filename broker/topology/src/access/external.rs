@@ -14,7 +14,7 @@ use super::Permission;
 use crate::model::Resource;
 use crate::refusal::Refusal;
 
-/// What a user asks for.
+/// A user's request for access.
 #[derive(Debug, Clone, Copy)]
 pub enum AccessRequest<'a> {
     /// To enter a virtual host.

@@ -4,7 +4,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::pattern::{Pattern, PatternError};
 
-/// What a user may do in a vhost.
+/// A user's permissions in a vhost.
 #[derive(Debug, Clone, PartialEq)]
 pub struct UserPermissions {
     /// Declare and delete.
@@ -61,7 +61,7 @@ impl<'de> Deserialize<'de> for UserPermissions {
     }
 }
 
-/// What a user may do with the routing keys of one topic exchange.
+/// A user's permissions for the routing keys of one topic exchange.
 #[derive(Debug, Clone, PartialEq)]
 pub struct TopicPermissions {
     /// Keys to publish with.

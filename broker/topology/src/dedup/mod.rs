@@ -17,7 +17,7 @@ use crate::outcome::Outcome;
 use crate::policy::Effective;
 use crate::state::VHost;
 
-/// What a queue compares to recognise a duplicate.
+/// The key that a queue compares to recognise a duplicate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DedupBy {
     /// The `x-deduplication-header` of the messages that came through the exchange with this

@@ -2,7 +2,7 @@
 
 use super::{Key, Name};
 
-/// What happens to a publish when the queue is at its limit (`x-overflow`).
+/// The handling of a publish when the queue is at its limit (`x-overflow`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum Overflow {
     /// The oldest message is dropped.

@@ -17,7 +17,8 @@ pub(crate) const VERSION: u16 = 6;
 /// The argument of a declare with `keep_existing` that holds a [`Given`] as JSON. It is not stored.
 pub(crate) const ARGUMENT: &str = "x-internal-given";
 
-/// What an existing queue got at its declare. Policies and defaults decide a missing field.
+/// The settings that an existing queue got at its declare. Policies and defaults decide a missing
+/// field.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Given {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -58,8 +59,8 @@ impl Topology {
         self.nodes.is_empty() || self.cluster_version() >= VERSION
     }
 
-    /// What a restore needs besides a queue's arguments and policies, if anything. The replicas of a
-    /// standalone node's queue are those that it asks for.
+    /// The settings, if any, that a restore needs besides a queue's arguments and policies. The
+    /// replicas of a standalone node's queue are those that it asks for.
     pub fn given_to(&self, queue: &QueueInfo) -> Option<Given> {
         let requested = |_| self.replica_class(&queue.arguments, queue.settings.ha_mode.as_ref());
         let class = match self.nodes.is_empty() {

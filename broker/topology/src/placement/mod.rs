@@ -133,7 +133,7 @@ impl PlacedGroup {
     }
 }
 
-/// What placement knows of a node.
+/// The attributes of a node that placement uses.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]

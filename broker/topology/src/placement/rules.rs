@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{GroupTable, PlacedGroup};
 
-/// What `add_member`, `delete_member`, `grow` and `shrink` have asked of a group.
+/// The changes to a group requested by `add_member`, `delete_member`, `grow` and `shrink`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]

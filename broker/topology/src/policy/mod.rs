@@ -16,7 +16,7 @@ pub use keys::parse_max_age;
 pub(crate) use keys::{STREAM_UNSUPPORTED, validate_definition};
 pub(crate) use merge::{Effective, merged_definition};
 
-/// What a policy applies to.
+/// The kinds of object that a policy applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ApplyTo {

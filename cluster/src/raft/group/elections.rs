@@ -25,7 +25,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// From this round trip on, a leader renews its waiting heartbeat at every check.
 const SLOW_ROUND_TRIP: Duration = Duration::from_millis(75);
 
-/// What one member knows about the elections of its group.
+/// One member's view of the elections of its group.
 pub(super) struct Elections<I> {
     source: OnceLock<TimingSource>,
     /// When the member started. The vote that it loaded then shows no living leader.
@@ -83,8 +83,8 @@ impl<I: Instant> Elections<I> {
     }
 
     /// Decides whether a pre-vote that openraft would grant is granted. `vote` is this member's,
-    /// and `heard` the last sign of life of that leader or candidate.
-    fn admits(&self, candidate: LeaderId, vote: Vote, heard: Option<I>, now: I) -> bool {
+    /// and `last_contact` the last sign of life of that leader or candidate.
+    fn admits(&self, candidate: LeaderId, vote: Vote, last_contact: Option<I>, now: I) -> bool {
         let timings = self.timings();
         let is_awaited = |leader: LeaderId, since: I, allowance: Duration| {
             timings.nodes.contains_key(&node_of(leader.voted_for))
@@ -95,12 +95,13 @@ impl<I: Instant> Elections<I> {
             false => timings.allowance(),
         };
         let mut state = self.state.lock();
-        let heard = heard.filter(|at| *at > self.started && state.ended != Some(vote));
+        let last_contact =
+            last_contact.filter(|at| *at > self.started && state.ended != Some(vote));
         // The vote covers a candidate from the moment at which this member has stored it.
         let rival = state
             .candidate
             .filter(|(known, _)| *known != candidate && known.term > vote.leader_id.term);
-        if heard.is_some_and(|at| is_awaited(vote.leader_id, at, allowance))
+        if last_contact.is_some_and(|at| is_awaited(vote.leader_id, at, allowance))
             || rival.is_some_and(|(known, at)| is_awaited(known, at, timings.allowance()))
         {
             return false;
@@ -126,12 +127,12 @@ pub(super) async fn admits<R: AsyncRuntime, M: Machine>(
     candidate: LeaderId,
 ) -> Result<bool, Fatal<Types<R>>> {
     let read = raft.with_raft_state(|state| (*state.vote_ref(), state.vote_last_modified()));
-    let (vote, heard) = read.await?;
+    let (vote, last_contact) = read.await?;
     // A leader's sign of life is the last reply of a majority.
     let acked = raft.data_metrics().borrow_watched().last_quorum_acked;
-    let heard = heard.max(acked.map(|acked| *acked));
-    let heard = heard.max(elections.quiet.extended_at(vote));
-    Ok(elections.admits(candidate, vote, heard, R::Instant::now()))
+    let last_contact = last_contact.max(acked.map(|acked| *acked));
+    let last_contact = last_contact.max(elections.quiet.extended_at(vote));
+    Ok(elections.admits(candidate, vote, last_contact, R::Instant::now()))
 }
 
 impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
@@ -252,10 +253,10 @@ mod tests {
 
     /// Asks for a pre-vote for `node` in `term`, `ms` after the leader's last message.
     fn asks(elections: &Elections<Clock>, term: u64, node: u64, ms: u64) -> bool {
-        let heard = elections.started + Duration::from_millis(1);
+        let last_contact = elections.started + Duration::from_millis(1);
         let candidate = Vote::new(term, member_id(node, 0)).leader_id;
-        let now = heard + Duration::from_millis(ms);
-        elections.admits(candidate, leader(), Some(heard), now)
+        let now = last_contact + Duration::from_millis(ms);
+        elections.admits(candidate, leader(), Some(last_contact), now)
     }
 
     #[test]

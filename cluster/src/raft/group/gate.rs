@@ -118,7 +118,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         };
         let membership = self.membership();
         let mut configs = membership.get_joint_config().iter();
-        configs.all(|voters| standing.has_heard_majority(voters))
+        configs.all(|voters| standing.has_status_from_majority(voters))
             && !self.is_recovering()
             && !standing.is_outdated()
             && standing.hold((self.group(), self.member())).is_none()

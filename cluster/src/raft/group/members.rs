@@ -112,28 +112,28 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         read.await.ok()?
     }
 
-    /// Whether a member has answered this leader lately.
-    fn hears(&self, member: MemberId) -> bool {
+    /// Whether a member has answered this leader recently.
+    fn is_responsive(&self, member: MemberId) -> bool {
         /// Five heartbeats.
-        const LATELY: Duration = Duration::from_secs(1);
+        const CONTACT_TIMEOUT: Duration = Duration::from_secs(1);
         if self.is_quiet() {
             // A leader is quiet only while all members answer.
             return true;
         }
         let metrics = self.raft.data_metrics();
         let metrics = metrics.borrow_watched();
-        let heard = metrics
+        let last_contact = metrics
             .heartbeat
             .as_ref()
-            .and_then(|heard| heard.get(&member)?.as_ref());
-        heard.is_some_and(|at| openraft::Instant::elapsed(&**at) < LATELY)
+            .and_then(|contacts| contacts.get(&member)?.as_ref());
+        last_contact.is_some_and(|at| openraft::Instant::elapsed(&**at) < CONTACT_TIMEOUT)
     }
 
     /// The leader's next step towards `wanted`. An unresponsive learner is not promoted.
     pub fn next_step(&self, wanted: &Wanted) -> Step {
         let membership = self.membership();
         let members = membership.nodes().map(|(member, ())| *member);
-        let members = members.filter(|member| self.hears(*member));
+        let members = members.filter(|member| self.is_responsive(*member));
         let lag = members.filter_map(|member| Some((member, self.lag(member)?)));
         reconcile::next(
             &Present {

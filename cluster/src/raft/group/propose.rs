@@ -68,14 +68,14 @@ impl InFlight {
 }
 
 /// Runs a proposal's callback exactly once, on drop at the latest.
-struct Told<F: FnOnce(Result<LogId, ProposeError>)> {
+struct Completion<F: FnOnce(Result<LogId, ProposeError>)> {
     answer: Option<F>,
     flight: Arc<InFlight>,
     bytes: u64,
 }
 
-impl<F: FnOnce(Result<LogId, ProposeError>)> Told<F> {
-    fn tell(&mut self, result: Result<LogId, ProposeError>) {
+impl<F: FnOnce(Result<LogId, ProposeError>)> Completion<F> {
+    fn finish(&mut self, result: Result<LogId, ProposeError>) {
         if let Some(answer) = self.answer.take() {
             self.flight.count.fetch_sub(1, Ordering::AcqRel);
             self.flight.bytes.fetch_sub(self.bytes, Ordering::AcqRel);
@@ -84,9 +84,9 @@ impl<F: FnOnce(Result<LogId, ProposeError>)> Told<F> {
     }
 }
 
-impl<F: FnOnce(Result<LogId, ProposeError>)> Drop for Told<F> {
+impl<F: FnOnce(Result<LogId, ProposeError>)> Drop for Completion<F> {
     fn drop(&mut self) {
-        self.tell(Err(ProposeError::Stopped));
+        self.finish(Err(ProposeError::Stopped));
     }
 }
 
@@ -130,17 +130,17 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
             self.flight.bytes.fetch_sub(bytes, Ordering::AcqRel);
             return Err(ProposeError::Full);
         }
-        let mut told = Told {
+        let mut completion = Completion {
             answer: Some(answer),
             flight: Arc::clone(&self.flight),
             bytes,
         };
         let begun = <R::Instant as openraft::Instant>::now();
         let answer = Answer::new(move |result: ClientWriteResult<Types<R>>| {
-            told.tell(match result {
+            completion.finish(match result {
                 Ok(response) => {
                     let took = openraft::Instant::elapsed(&begun);
-                    told.flight.committed(took);
+                    completion.flight.committed(took);
                     Ok(response.log_id)
                 }
                 Err(ClientWriteError::LogEntryDiscarded(to)) => {

@@ -209,7 +209,7 @@ impl<R: AsyncRuntime> RaftLogStorage<Types<R>> for LogStorage<R> {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         history::voted(self.log.group, vote);
-        let (told, waits) = R::Oneshot::channel();
+        let (result_tx, waits) = R::Oneshot::channel();
         {
             let mut inner = self.log.inner.lock();
             let term = vote.leader_id.term;
@@ -220,7 +220,7 @@ impl<R: AsyncRuntime> RaftLogStorage<Types<R>> for LogStorage<R> {
             inner.index.vote = Some(*vote);
             drop(inner);
             let flushed = Box::new(move |result| {
-                let _ = told.send(result);
+                let _ = result_tx.send(result);
             });
             self.log.flushes.push(location, Wait::Durable, flushed);
         }

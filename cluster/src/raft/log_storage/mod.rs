@@ -69,9 +69,9 @@ pub trait Keeper: Send + Sync {
         false
     }
 
-    /// The local log is flushed up to `last`. `tell` notifies Raft, and may be dropped in favour of
-    /// a later entry's callback.
-    fn flushed(&self, last: LogId, tell: Box<dyn FnOnce() + Send>);
+    /// The local log is flushed up to `last`. `on_flushed` notifies Raft, and may be dropped in
+    /// favour of a later entry's callback.
+    fn flushed(&self, last: LogId, on_flushed: Box<dyn FnOnce() + Send>);
 }
 
 /// The log of one group on this node.
@@ -95,7 +95,7 @@ impl fmt::Debug for RaftLog {
     }
 }
 
-/// What a checkpoint must know of the log; see [`RaftLog::position`].
+/// The log state that a checkpoint needs; see [`RaftLog::position`].
 #[derive(Clone, Copy, Debug)]
 pub struct Position {
     /// The vote.
@@ -176,9 +176,9 @@ impl RaftLog {
         &self.journal
     }
 
-    /// Calls `look` with the index locked. It must return quickly.
-    pub fn with_index<T>(&self, look: impl FnOnce(&LogIndex) -> T) -> T {
-        look(&self.inner.lock().index)
+    /// Calls `inspect` with the index locked. It must return quickly.
+    pub fn with_index<T>(&self, inspect: impl FnOnce(&LogIndex) -> T) -> T {
+        inspect(&self.inner.lock().index)
     }
 
     /// Records `member` as the log's owner, before any other record of the log. Idempotent.

@@ -34,7 +34,7 @@ const COMMIT_HOLD: Duration = Duration::from_millis(50);
 /// when the log grows. A commit then does not wake it.
 const COMMIT_IGNORED: Duration = Duration::from_millis(100);
 /// The initial timeout of an append in the metadata group.
-const METADATA_PATIENCE: Duration = Duration::from_millis(500);
+const METADATA_APPEND_TIMEOUT: Duration = Duration::from_millis(500);
 /// The lowest supported link throughput. It extends the timeout for large appends.
 const SLOWEST_BYTES_PER_SECOND: usize = 1 << 20;
 /// The limit on bytes in flight. The last request may exceed it.
@@ -78,7 +78,7 @@ pub(super) struct Pipeline<'c, S> {
     progress: Instant,
     /// The time after which a reply is late; `None` if one already is.
     late_after: Option<Duration>,
-    /// What slow disks and links add to the timeout; read when the timeout expires.
+    /// The time that slow disks and links add to the timeout; read when the timeout expires.
     allowance: Duration,
     /// The leader's term, set by each request.
     term: Term,
@@ -150,7 +150,7 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
             // timeout while changes continue.
             METADATA_GROUP => {
                 let times = client.given_up.load(Ordering::Relaxed).min(5);
-                append.min(METADATA_PATIENCE * (1 << times))
+                append.min(METADATA_APPEND_TIMEOUT * (1 << times))
             }
             _ => append,
         };
@@ -205,7 +205,7 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
                     let owed = self.window.pop_front();
                     self.window_bytes -= owed.as_ref().map_or(0, |owed| owed.bytes);
                     let now = Instant::now();
-                    if now - self.progress < METADATA_PATIENCE {
+                    if now - self.progress < METADATA_APPEND_TIMEOUT {
                         client.given_up.store(0, Ordering::Relaxed);
                     }
                     self.late_after = Some(quorum.answered(client.target, now - self.progress));

@@ -65,14 +65,14 @@ struct State {
     /// The highest log id that a follower has acknowledged.
     answered: Option<LogId>,
     /// The highest local flush reported to Raft.
-    told: Option<LogId>,
+    reported: Option<LogId>,
     /// A deferred local flush and its callback.
-    kept: Option<(LogId, Tell)>,
+    kept: Option<(LogId, FlushCallback)>,
     /// Since when followers have been ahead of the local flushes.
     unflushed_since: Option<Instant>,
 }
 
-type Tell = Box<dyn FnOnce() + Send>;
+type FlushCallback = Box<dyn FnOnce() + Send>;
 
 impl State {
     /// Whether this node leads and needs a follower's reply to commit.
@@ -82,13 +82,13 @@ impl State {
     }
 
     /// Takes the deferred flush callback if it is due.
-    fn take_due(&mut self) -> Option<Tell> {
-        if self.needs_answers() && self.answered <= self.told {
+    fn take_due(&mut self) -> Option<FlushCallback> {
+        if self.needs_answers() && self.answered <= self.reported {
             return None;
         }
-        let (last, tell) = self.kept.take()?;
-        self.told = self.told.max(Some(last));
-        Some(tell)
+        let (last, on_flushed) = self.kept.take()?;
+        self.reported = self.reported.max(Some(last));
+        Some(on_flushed)
     }
 }
 
@@ -105,16 +105,16 @@ struct Streamed {
 
 impl Quorum {
     /// Releases the lock, then runs the deferred flush callback if it is due.
-    fn tell_due(&self, mut state: MutexGuard<'_, State>) {
+    fn run_due_callback(&self, mut state: MutexGuard<'_, State>) {
         let due = state.take_due();
-        let is_unflushed = state.answered > state.told;
+        let is_unflushed = state.answered > state.reported;
         if is_unflushed != state.unflushed_since.is_some() {
             state.unflushed_since = is_unflushed.then(Instant::now);
             self.flush_changed.notify_waiters();
         }
         drop(state);
-        if let Some(tell) = due {
-            tell();
+        if let Some(on_flushed) = due {
+            on_flushed();
         }
     }
 
@@ -138,14 +138,14 @@ impl Quorum {
         let mut state = self.state.lock();
         state.voters = voters;
         self.changed.notify_waiters();
-        self.tell_due(state);
+        self.run_due_callback(state);
     }
 
     /// Records that Raft has received a follower's acknowledgement up to `last`.
     pub(super) fn has(&self, last: LogId) {
         let mut state = self.state.lock();
         state.answered = state.answered.max(Some(last));
-        self.tell_due(state);
+        self.run_due_callback(state);
     }
 
     /// Registers an append stream. The member is late until its first reply, which may never come.
@@ -170,7 +170,7 @@ impl Quorum {
             state.streams.remove(&member);
             self.changed.notify_waiters();
         }
-        self.tell_due(state);
+        self.run_due_callback(state);
     }
 
     /// Marks a member late, because a reply is overdue or the member lags.
@@ -254,16 +254,16 @@ impl Keeper for Quorum {
         !self.state.lock().streams.is_empty()
     }
 
-    fn flushed(&self, last: LogId, tell: Tell) {
+    fn flushed(&self, last: LogId, on_flushed: FlushCallback) {
         let mut state = self.state.lock();
         if state.kept.as_ref().is_some_and(|(kept, _)| *kept > last) {
             // Two threads raced to notify, or a new leader's entries replaced this leader's.
             drop(state);
-            return tell();
+            return on_flushed();
         }
         // This notification also covers earlier entries.
-        state.kept = Some((last, tell));
-        self.tell_due(state);
+        state.kept = Some((last, on_flushed));
+        self.run_due_callback(state);
     }
 }
 
@@ -376,13 +376,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn local_flush_is_deferred_until_follower_replies() {
         let quorum = of(3);
-        let told = Arc::new(Mutex::new(Vec::new()));
+        let reported = Arc::new(Mutex::new(Vec::new()));
         let flushed = |index| {
-            let told = Arc::clone(&told);
-            let tell = Box::new(move || told.lock().push(index));
-            quorum.flushed(log_id(1, index), tell);
+            let reported = Arc::clone(&reported);
+            let on_flushed = Box::new(move || reported.lock().push(index));
+            quorum.flushed(log_id(1, index), on_flushed);
         };
-        let take = || std::mem::take(&mut *told.lock());
+        let take = || std::mem::take(&mut *reported.lock());
         flushed(1);
         flushed(2);
         assert!(take().is_empty());

@@ -35,7 +35,7 @@ use super::{C, WINDOW_CHUNKS, WINDOW_REQUESTS, blocking, leases};
 /// Maximum concurrent incoming snapshots, counted separately for queue groups and the metadata.
 const TRANSFERS_MAX: usize = 2;
 /// The delay before a chunk is rejected for lack of disk space, since the sender retries at once.
-const NO_ROOM: Duration = Duration::from_secs(10);
+const DISK_FULL_DELAY: Duration = Duration::from_secs(10);
 /// Maximum pending single requests across all groups. Further ones are rejected.
 pub(super) const ANSWERING_MAX: usize = 1024;
 /// The timeout for handling a single request; its sender has long given up by then. A group does
@@ -324,13 +324,13 @@ impl Streaming {
                 let Some(header) = asked.lock().pop_front() else {
                     return;
                 };
-                let told = match result {
+                let replied = match result {
                     Ok(result) => {
                         answers.answer(Lane::Urgent, &header, rpc::encode_appended(&result))
                     }
                     Err(fatal) => answers.fail(Lane::Urgent, &header, &fatal.to_string()),
                 };
-                if told.is_err() {
+                if replied.is_err() {
                     // Replies are ordered, so send none after a dropped one.
                     return;
                 }
@@ -399,7 +399,7 @@ impl Receiver {
                 Ok(sink) => sink,
                 Err(error) => {
                     if error.kind() == io::ErrorKind::StorageFull {
-                        tokio::time::sleep(NO_ROOM).await;
+                        tokio::time::sleep(DISK_FULL_DELAY).await;
                     }
                     return self.fail(&header, &error);
                 }

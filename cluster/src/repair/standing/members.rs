@@ -95,6 +95,6 @@ impl Standing {
     pub fn trusts(&self, peer: NodeId) -> bool {
         let state = self.state.read();
         let is_awaited = self.awaits_peers && state.exchanges_positions();
-        (!is_awaited || state.heard.contains(&peer)) && !state.refuses(self.node, peer)
+        (!is_awaited || state.status_received.contains(&peer)) && !state.refuses(self.node, peer)
     }
 }

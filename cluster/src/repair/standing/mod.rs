@@ -63,11 +63,11 @@ struct State {
     /// The content of the file, once this process has written it.
     saved: Option<Progress>,
     /// The peers that have said what they remember of this node.
-    heard: BTreeSet<NodeId>,
+    status_received: BTreeSet<NodeId>,
     /// Without `awaits_peers`: whether each peer kept marks when it sent its first request.
     kept_marks: BTreeMap<NodeId, bool>,
     /// The last mark that each peer has received.
-    told: BTreeMap<NodeId, Mark>,
+    sent_marks: BTreeMap<NodeId, Mark>,
     reports: BTreeMap<NodeId, Vec<Report>>,
     floors: BTreeMap<Key, Floor>,
     /// The end of the journal when all groups had reached their floors.
@@ -182,8 +182,8 @@ pub(super) fn demand(
 /// has lost it. No candidate would pass a floor at that entry.
 fn floor_of(node: NodeId, latest: &Report, logs: &[(NodeId, &Report)]) -> Option<LogId> {
     let configs = latest.membership.get_joint_config();
-    let is_alone = |voters: &BTreeSet<MemberId>| voters.iter().all(|id| node_of(*id) == node);
-    if configs.is_empty() || configs.iter().any(is_alone) {
+    let is_sole_voter = |voters: &BTreeSet<MemberId>| voters.iter().all(|id| node_of(*id) == node);
+    if configs.is_empty() || configs.iter().any(is_sole_voter) {
         return latest.last;
     }
     let counted = logs.iter().filter(|(holder, report)| {
@@ -230,8 +230,8 @@ impl Standing {
         let _ = self.keeps_marks.set(Box::new(keeps_marks));
     }
 
-    /// Whether the requests of `peer` are refused until it has been heard. A peer that is finalized
-    /// after its first request is not awaited, because that would interrupt its groups.
+    /// Whether the requests of `peer` are refused until its status arrives. A peer that is
+    /// finalized after its first request is not awaited, because that would interrupt its groups.
     fn awaits(&self, peer: NodeId) -> bool {
         let Some(keeps_marks) = self.keeps_marks.get().filter(|_| !self.awaits_peers) else {
             return self.awaits_peers;
@@ -309,7 +309,7 @@ impl Standing {
 
     /// Whether `peer` has said what it remembers of this node.
     pub fn has_heard(&self, peer: NodeId) -> bool {
-        self.state.read().heard.contains(&peer)
+        self.state.read().status_received.contains(&peer)
     }
 
     /// The changes that must be written. Call only after all groups have started.
@@ -320,7 +320,7 @@ impl Standing {
     }
 
     /// The mark to send to `peer`. It replaces what the peer remembers, so there is none until the
-    /// peer has been heard and the consequences are on disk.
+    /// peer has sent its status and the consequences are on disk.
     fn mark_for(&self, state: &State, peer: NodeId, durable: Location) -> Option<Mark> {
         if state.is_older_copy && !state.holds.is_empty() {
             // After a restart, the old mark must show again that the held members have gone back.
@@ -328,7 +328,7 @@ impl Standing {
         }
         let saved = state.saved.as_ref()?;
         let is_recorded = saved.is_recovering || !state.progress.is_recovering;
-        (is_recorded && state.heard.contains(&peer)).then_some(Mark {
+        (is_recorded && state.status_received.contains(&peer)).then_some(Mark {
             disk: state.progress.disk,
             boot: self.boot,
             durable,
@@ -348,7 +348,7 @@ impl Standing {
         }
     }
 
-    fn hear(state: &mut State, peer: NodeId, status: &Status, journal: &Journal) {
+    fn record_status(state: &mut State, peer: NodeId, status: &Status, journal: &Journal) {
         let progress = &mut state.progress;
         let is_lost = |mark: &Mark| progress.contradicts(mark, journal.durable());
         state.is_older_copy |= status.witnessed.as_ref().is_some_and(is_lost);
@@ -356,12 +356,12 @@ impl Standing {
         if let Some(mark) = status.own {
             progress.witness(peer, mark);
         }
-        state.heard.insert(peer);
+        state.status_received.insert(peer);
         let position = status.position.clone().map(|position| (peer, position));
         state.lineage.peers.extend(position);
         match status.witnessed {
-            Some(mark) => state.told.insert(peer, mark),
-            None => state.told.remove(&peer),
+            Some(mark) => state.sent_marks.insert(peer, mark),
+            None => state.sent_marks.remove(&peer),
         };
     }
 
@@ -369,8 +369,8 @@ impl Standing {
     pub fn request(&self, peer: NodeId, journal: &Journal) -> Option<Vec<u8>> {
         let state = self.state.read();
         let status = self.status_for(&state, peer, journal);
-        let is_news = status.own.is_some() && status.own.as_ref() != state.told.get(&peer);
-        let is_awaited = !state.heard.contains(&peer) || state.refuses(self.node, peer);
+        let is_news = status.own.is_some() && status.own.as_ref() != state.sent_marks.get(&peer);
+        let is_awaited = !state.status_received.contains(&peer) || state.refuses(self.node, peer);
         (is_news || status.wants_reports || is_awaited).then(|| status.encode())
     }
 
@@ -388,7 +388,7 @@ impl Standing {
         let request = Status::decode(request)?;
         let reports = request.wants_reports.then(reports).unwrap_or_default();
         let mut state = self.state.write();
-        Standing::hear(&mut state, peer, &request, journal);
+        Standing::record_status(&mut state, peer, &request, journal);
         let status = self.status_for(&state, peer, journal);
         Ok(Status { reports, ..status }.encode())
     }
@@ -405,7 +405,7 @@ impl Standing {
     ) -> Result<(), Malformed> {
         let mut answer = Status::decode(answer)?;
         let mut state = self.state.write();
-        Standing::hear(&mut state, peer, &answer, journal);
+        Standing::record_status(&mut state, peer, &answer, journal);
         if state.progress.is_recovering && !answer.reports.is_empty() {
             if state.lineage.is_peer_outdated(peer) {
                 // The peer may have forked. Its term counts, so that the metadata group can elect
@@ -501,7 +501,7 @@ impl Standing {
             return false;
         }
         let mut state = self.state.read();
-        if !state.heard.contains(&node_of(sender)) {
+        if !state.status_received.contains(&node_of(sender)) {
             drop(state);
             if self.awaits(node_of(sender)) {
                 return false;
@@ -519,11 +519,12 @@ impl Standing {
             }
     }
 
-    /// Whether this node has heard a majority of `voters`, counting itself.
-    pub(crate) fn has_heard_majority(&self, voters: &BTreeSet<MemberId>) -> bool {
+    /// Whether this node has the status of a majority of `voters`, counting itself.
+    pub(crate) fn has_status_from_majority(&self, voters: &BTreeSet<MemberId>) -> bool {
         let state = self.state.read();
         let nodes = voters.iter().map(|id| node_of(*id));
-        let heard = nodes.filter(|node| *node == self.node || state.heard.contains(node));
-        !self.awaits_peers || heard.count() * 2 > voters.len()
+        let status_received =
+            nodes.filter(|node| *node == self.node || state.status_received.contains(node));
+        !self.awaits_peers || status_received.count() * 2 > voters.len()
     }
 }

@@ -1,4 +1,4 @@
-//! What the faults of a run permit. A check applies wherever no fault voids its guarantee.
+//! The outcomes that a run's faults permit. A check applies wherever no fault voids its guarantee.
 
 use crate::world::{Disturbance, DisturbanceKind, NodeId, Stored, World};
 

@@ -186,7 +186,7 @@ fn targets(world: &World) -> Vec<NodeId> {
     world.with_roles(&[Role::Joining, Role::Member, Role::Leaving])
 }
 
-/// What the faults of a run know about each other.
+/// The state that the faults of a run share.
 #[derive(Default)]
 struct Shared {
     /// No new fault starts while this is set.

@@ -1,4 +1,4 @@
-//! What has happened to the nodes, and which promises of `docs/guarantees.md` that has voided.
+//! The history of the nodes, and the promises of `docs/guarantees.md` that it has voided.
 
 use std::collections::BTreeSet;
 

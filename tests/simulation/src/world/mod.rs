@@ -35,7 +35,7 @@ pub(crate) const CLIENTS: usize = 100;
 const AMQP_PORT: u16 = 5672;
 const POLL_MS: u64 = 20;
 
-/// What the operator intends a machine to be.
+/// The role that the operator intends for a machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
     Spare,
