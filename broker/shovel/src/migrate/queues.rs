@@ -48,7 +48,7 @@ pub fn why_not(name: &str, kind: Option<&str>, exclusive: bool) -> Option<&'stat
     if exclusive {
         Some("it is exclusive to a connection of the source")
     } else if kind == Some("stream") {
-        Some("it is a stream, which keeps its messages: whoever reads it declares a new one here")
+        Some("it is a stream, which keeps its messages: its consumers declare a new one here")
     } else if name.starts_with(OWN_PREFIX) {
         Some("it belongs to a live migration")
     } else if is_reply {
