@@ -15,6 +15,7 @@
 //! Deliberately absent: BERT.
 
 #![forbid(unsafe_code)]
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 pub mod amqp;
 mod api;
@@ -41,6 +42,7 @@ mod stream;
 mod text;
 mod totals;
 mod trace_request;
+#[allow(clippy::disallowed_methods, reason = "trace files are not simulated")]
 mod traces;
 mod waiting;
 

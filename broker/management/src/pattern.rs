@@ -3,7 +3,7 @@
 //! A pattern can be crafted to be slow, so one timeout covers all names. Hold no lock while
 //! matching.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use fancy_regex::Regex;
 use leveret_topology::compile_pattern;
@@ -44,10 +44,10 @@ impl Pattern {
     /// # Errors
     /// 400 if that takes too long.
     pub fn retain<T>(&self, items: &mut Vec<T>, name: impl Fn(&T) -> &str) -> Result<()> {
-        let until = Instant::now() + self.timeout;
+        let until = leveret_host::now() + self.timeout;
         let mut is_late = false;
         items.retain(|item| {
-            is_late = is_late || Instant::now() >= until;
+            is_late = is_late || leveret_host::now() >= until;
             !is_late && self.regex.is_match(name(item)).unwrap_or(false)
         });
         match is_late {

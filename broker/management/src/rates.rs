@@ -101,7 +101,8 @@ pub fn put_depths(
 /// index the list without checking it.
 fn with_a_sample(mut details: Value, value: u64) -> Value {
     if details["samples"].as_array().is_some_and(Vec::is_empty) {
-        let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let now = leveret_host::wall_time().duration_since(std::time::UNIX_EPOCH);
+        let now = now.unwrap_or_default();
         details["samples"] = json!([{"sample": value, "timestamp": now.as_secs() * 1000}]);
         details["avg"] = json!(value as f64);
     }

@@ -4,6 +4,7 @@
 //! the reasons why QoS 2 holds when a node fails. Section numbers refer to MQTT 5.0.
 
 #![forbid(unsafe_code)]
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 mod connection;
 mod failure;
