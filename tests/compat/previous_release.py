@@ -26,7 +26,9 @@ class Release(NamedTuple):
         if not binary.exists():
             source = extract_release(self.commit, target / "source")
             command = ["cargo", "build", "--release", "--locked", "-p", "leveret", "--target-dir", str(target)]
-            subprocess.run(command, cwd=source, check=True)
+            # Cargo would apply the allocator flags of this checkout's `.cargo/config.toml` to the release below it.
+            environment = {"CFLAGS_x86_64_unknown_linux_gnu": "", **os.environ}
+            subprocess.run(command, cwd=source, env=environment, check=True)
         return binary
 
 

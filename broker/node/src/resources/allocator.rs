@@ -2,7 +2,8 @@
 //!
 //! mimalloc returns memory only from within its own calls, so an idle process would keep it. The
 //! memory thread makes these calls. Partly used pages belong to the thread that allocated them, and
-//! each long-lived thread returns its own before it next sleeps.
+//! each long-lived thread returns its own before it next sleeps. `.cargo/config.toml` sets the size
+//! of the pages.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU32, Ordering};
