@@ -5,9 +5,9 @@ existing target directory there to reuse its compiled dependencies; its `release
 """
 
 import gzip
-import json
 import os
 import re
+import shutil
 import subprocess
 import urllib.request
 from pathlib import Path
@@ -57,18 +57,12 @@ def outside_the_checkout(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
 
-def clean_own_crates(target: str | Path) -> None:
-    """Cargo assumes that the files of a git checkout never change, so it would reuse the crates of another commit."""
-    manifest = f"--manifest-path={ROOT / 'Cargo.toml'}"
-    crates = json.loads(output("cargo", "metadata", manifest, "--no-deps", "--format-version=1"))["packages"]
-    output("cargo", "clean", manifest, "--release", "--target-dir", target, *(f"--package={crate['name']}" for crate in crates))
-
-
 def test_cargo_install(tmp_path):
     target = os.environ.get("LEVERET_TEST_INSTALL_TARGET", TARGET / "install")
-    if Path(target).exists():
-        clean_own_crates(target)
-    output("cargo", "install", "--locked", "--git", ROOT.as_uri(), "leveret", "--root", tmp_path, "--target-dir", target)
+    source = tmp_path / "source"
+    output("git", "clone", "--quiet", ROOT, source)
+    output("cargo", "install", "--locked", "--path", source / "broker", "--root", tmp_path, "--target-dir", target)
+    shutil.rmtree(source)
     binary = tmp_path / "bin/leveret"
     assert list(binary.parent.iterdir()) == [binary]
     assert binary.stat().st_size < BINARY_BYTES_MAX
