@@ -26,8 +26,10 @@ class Release(NamedTuple):
         if not binary.exists():
             source = extract_release(self.commit, target / "source")
             command = ["cargo", "build", "--release", "--locked", "-p", "leveret", "--target-dir", str(target)]
-            # Cargo would apply the allocator flags of this checkout's `.cargo/config.toml` to the release below it.
-            environment = {"CFLAGS_x86_64_unknown_linux_gnu": "", **os.environ}
+            environment = dict(os.environ)
+            if not (source / ".cargo/config.toml").exists():
+                # Cargo would otherwise use the allocator flags of the enclosing checkout.
+                environment.setdefault("CFLAGS_x86_64_unknown_linux_gnu", "")
             subprocess.run(command, cwd=source, env=environment, check=True)
         return binary
 
