@@ -3,6 +3,8 @@
 //! in time.
 
 mod common;
+#[path = "log_storage/lost_checkpoint.rs"]
+mod lost_checkpoint;
 
 use std::any::Any;
 use std::future::Future;

@@ -8,6 +8,7 @@
 
 mod advice;
 pub mod compactor;
+mod continuity;
 mod group;
 pub mod reclaim;
 mod store;

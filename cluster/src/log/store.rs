@@ -16,6 +16,7 @@ use leveret_storage::{
     ReplayError, SyncPolicy,
 };
 
+use super::continuity;
 use crate::raft::checkpoint::Head;
 use crate::raft::flush::FlushQueue;
 use crate::raft::log_index::LogIndex;
@@ -296,7 +297,8 @@ impl LogStore {
             return Err(OpenError::OtherJournal(other.group));
         }
         if data_version >= version::V3 {
-            check_tail(&raft, &config.dir, report.end)?;
+            continuity::check_start(&raft, &covers, &checkpoints)?;
+            continuity::check_tail(&raft, &config.dir, report.end)?;
         }
         if data_version >= version::V6 {
             super::watermark::resume(&journal, &config.dir, mode)?;
@@ -521,25 +523,6 @@ impl LogStore {
         self.journal.close();
         self.pager.close();
     }
-}
-
-/// Refuses a journal that lacks records which were durable when a Raft group wrote its checkpoint.
-fn check_tail(
-    raft: &HashMap<GroupId, RecoveredGroup>,
-    data_dir: &Path,
-    end: Location,
-) -> Result<(), JournalError> {
-    let is_cut = |group: &&RecoveredGroup| {
-        let applied = group.checkpoint.as_ref().and_then(|(head, _)| head.applied);
-        group.replay_from > end || applied > group.index.last()
-    };
-    raft.values().find(is_cut).map_or(Ok(()), |group| {
-        Err(JournalError::ReplayBeyondEnd {
-            dir: data_dir.join("journal"),
-            from: group.replay_from.max(end),
-            end,
-        })
-    })
 }
 
 /// Name of the marker checkpoint that [`LogStore::finish_round`] writes.
