@@ -130,11 +130,17 @@ struct Fact {
     value: u64,
     /// The nodes that are sure to have the fact.
     witnesses: BTreeSet<NodeId>,
+    /// The nodes that lost data after the fact arose.
+    losers: BTreeSet<NodeId>,
 }
 
 /// The facts of each group and generation.
 #[derive(Default)]
-struct Facts(BTreeMap<(u64, u32, Subject), Fact>);
+struct Facts {
+    known: BTreeMap<(u64, u32, Subject), Fact>,
+    /// The last index that each node has applied in a group and generation since it lost data.
+    applied: BTreeMap<(NodeId, u64, u32), u64>,
+}
 
 impl Facts {
     fn add(&mut self, node: NodeId, report: &Report) -> Checked {
@@ -160,10 +166,14 @@ impl Facts {
             ),
         };
         let key = (report.group, generation_of(report.member), subject);
-        let fact = self.0.entry(key).or_insert(Fact {
+        if let (group, generation, Subject::EntryAtIndex(index)) = key {
+            self.applied.insert((node, group, generation), index);
+        }
+        let fact = self.known.entry(key).or_insert(Fact {
             term,
             value,
             witnesses: BTreeSet::new(),
+            losers: BTreeSet::new(),
         });
         if (fact.term, fact.value) != (term, value) {
             return Err(Violation {
@@ -186,9 +196,10 @@ impl Facts {
                 term: report.term,
                 value: report.member,
                 witnesses: [node].into(),
+                losers: BTreeSet::new(),
             };
-            self.0.insert(key, vote);
-        } else if let Some(saved) = self.0.get(&key).filter(|it| it.term > report.term) {
+            self.known.insert(key, vote);
+        } else if let Some(saved) = self.known.get(&key).filter(|it| it.term > report.term) {
             return Err(Violation {
                 check: "a node forgets its vote",
                 detail: format!("{report:?} on n{node} follows {saved:?}"),
@@ -197,18 +208,25 @@ impl Facts {
         Ok(())
     }
 
-    /// Power cuts alone never change a fact, so one without witnesses stays until a loss of data.
+    /// Power cuts alone never change a fact. An entry without witnesses is gone only if a node also
+    /// loses data: later, or earlier without having caught up since.
     fn note_power_cut(&mut self, node: NodeId) {
-        for ((group, _, subject), fact) in &mut self.0 {
-            if !is_durable(*group as u32) && matches!(subject, Subject::EntryAtIndex(_)) {
-                fact.witnesses.remove(&node);
-            }
-        }
+        self.known.retain(|(group, generation, subject), fact| {
+            let (false, Subject::EntryAtIndex(index)) = (is_durable(*group as u32), subject) else {
+                return true;
+            };
+            let has_caught_up =
+                |loser: &NodeId| self.applied.get(&(*loser, *group, *generation)) >= Some(index);
+            fact.witnesses.remove(&node);
+            !fact.witnesses.is_empty() || fact.losers.iter().all(has_caught_up)
+        });
     }
 
     fn forget(&mut self, node: NodeId) {
-        self.0.retain(|_, fact| {
+        self.applied.retain(|(other, ..), _| *other != node);
+        self.known.retain(|_, fact| {
             fact.witnesses.remove(&node);
+            fact.losers.insert(node);
             !fact.witnesses.is_empty()
         });
     }
@@ -265,6 +283,26 @@ mod tests {
             facts.add(2, &entry(8)).unwrap_err();
             facts.forget(2);
             assert_eq!(facts.add(2, &entry(8)).is_ok(), is_lost, "{group}");
+        }
+    }
+
+    #[test]
+    fn power_cut_after_damage_loses_an_entry_unless_the_damaged_node_has_caught_up() {
+        for (group, applied, is_lost) in [(544, 4, true), (544, 6, false), (288, 4, false)] {
+            let entry = |index, checksum| Report {
+                group,
+                index: Some(index),
+                checksum,
+                ..Report::default()
+            };
+            let mut facts = Facts::default();
+            facts.add(1, &entry(5, 7)).unwrap();
+            facts.add(2, &entry(5, 7)).unwrap();
+            facts.forget(2);
+            facts.add(2, &entry(applied, 7)).unwrap();
+            facts.note_power_cut(1);
+            let is_replaced = facts.add(3, &entry(5, 8)).is_ok();
+            assert_eq!(is_replaced, is_lost, "{group} {applied}");
         }
     }
 
