@@ -8,11 +8,12 @@ use leveret_topology::{ChangeNode, Command, NodeInfo, NodeState, Topology};
 use crate::groups::member_ids::{current_change, member};
 use crate::placement::metadata_target;
 
-/// A joining node that is not in the metadata group yet. It becomes a learner there before its join
-/// starts, because metadata changes wait for every reachable node.
+/// A node that must become a learner of the metadata group, because metadata changes wait for every
+/// reachable node. A joining node is added before its join starts. A full member is missing if the
+/// leader changed during its demotion: the next leader completes that change as a removal.
 pub(super) fn next_learner(topology: &Topology, present: &Members) -> Option<MemberId> {
-    let joining = topology.nodes().filter(|n| n.state == NodeState::Joining);
-    let mut members = joining.map(|n| member(topology, METADATA_GROUP, n));
+    let staying = topology.nodes().filter(|n| n.state != NodeState::Leaving);
+    let mut members = staying.map(|n| member(topology, METADATA_GROUP, n));
     members.find(|member| present.get_node(member).is_none())
 }
 
@@ -155,6 +156,18 @@ mod tests {
         };
         let seen = [next(&[]), next(&[4]), next(&[4, 5])];
         assert_eq!(seen, [Some(4), Some(5), None]);
+    }
+
+    /// Simulation seed 40922. A new leader completed the demotion of node 1 as a removal.
+    #[test]
+    fn member_missing_from_metadata_group_becomes_learner_again() {
+        let mut commands = Vec::from_iter((1..=6).map(|node| up(node, 0)));
+        let voters = (2..=6).map(|node| member_id(node, 0)).collect();
+        let present = Members::new_with_defaults(vec![voters], []);
+        let next = |commands: &[Command]| next_learner(&topology(commands), &present);
+        assert_eq!(next(&commands), Some(member_id(1, 0)));
+        commands.push(Command::ForgetNode(ChangeNode { node: 1 }));
+        assert_eq!(next(&commands), None);
     }
 
     #[test]
