@@ -260,13 +260,23 @@ impl PiecedLog {
     }
 
     /// Gives the wanted entry a predecessor, if damage hides where its term began. The lost entries
-    /// get the term before the gap. That is a guess, so call only if no other node has the group.
-    pub(super) fn link_across_terms(&mut self) -> bool {
-        self.link_over(u64::MAX)
+    /// get the term before the gap. That is a guess, so it is made only if every peer's log ends
+    /// before the wanted entry. `answers` are those of all peers.
+    pub(super) fn link_across_terms(&mut self, answers: &[Offered]) -> bool {
+        let Some(id) = self.wanted() else {
+            return false;
+        };
+        let generation = self.generation();
+        let current = answers.iter().filter(|peer| peer.generation == generation);
+        let ends = current.filter_map(|peer| peer.last);
+        answers.iter().all(|peer| peer.generation <= generation)
+            && ends.clone().all(|end| end < id && end.index < id.index)
+            && self.link_over(u64::MAX, ends.max())
     }
 
     /// Like [`Self::link_across_terms`], but only if at most `missing_max` indexes are missing.
-    pub(super) fn link_over(&mut self, missing_max: u64) -> bool {
+    /// The gap begins no earlier than after `peers_last`, because that entry may be committed.
+    pub(super) fn link_over(&mut self, missing_max: u64, peers_last: Option<LogId>) -> bool {
         let is_intact = |id: &LogId| !matches!(self.payload(*id), Payload::Missing);
         let wanted = self.wanted().filter(|_| !self.lacks_checkpoint);
         let Some(id) = wanted.filter(is_intact) else {
@@ -274,7 +284,7 @@ impl PiecedLog {
         };
         let mut earlier = self.pieces.range(..id).map(|(id, _)| *id);
         let earlier = earlier.rfind(|earlier| earlier.index < id.index);
-        let earlier = earlier.max(self.head.applied);
+        let earlier = earlier.max(self.head.applied).max(peers_last);
         if id.index - earlier.map_or(0, |earlier| earlier.index + 1) > missing_max {
             return false;
         }

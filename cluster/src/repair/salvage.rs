@@ -358,7 +358,10 @@ impl Salvage {
             self.deleted.lock().push(group);
             return true;
         }
-        if answers.is_empty() && log.as_mut().is_some_and(|log| log.link_across_terms()) {
+        if log
+            .as_mut()
+            .is_some_and(|log| log.link_across_terms(&answers))
+        {
             return true;
         }
         let Some((id, log)) = log.and_then(|log| Some((log.lost_entry(&answers)?, log))) else {
@@ -387,7 +390,8 @@ impl Salvage {
     /// ask. Returns whether the repair has advanced.
     pub fn link_consecutive(&self, group: GroupId) -> bool {
         let mut logs = self.logs.write();
-        logs.get_mut(&group).is_some_and(|log| log.link_over(0))
+        logs.get_mut(&group)
+            .is_some_and(|log| log.link_over(0, None))
     }
 
     /// Completes each base queue group's change to this member alone, if its final membership is

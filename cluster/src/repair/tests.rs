@@ -72,14 +72,60 @@ fn only_copy_is_completed_across_a_lost_change_of_term() {
         replay(&mut log, term, index, Some(PAYLOAD));
     }
     assert_eq!(log.lost_entry(&[]), None);
-    assert!(log.link_over(0) && !log.link_over(0));
-    assert!(log.link_across_terms());
+    assert!(log.link_over(0, None) && !log.link_over(0, None));
+    assert!(log.link_across_terms(&[]));
     for lost in [log_id(1, 4), log_id(1, 3)] {
-        assert!(!log.link_across_terms());
+        assert!(!log.link_across_terms(&[]));
         assert_eq!(log.lost_entry(&[]), Some(lost));
         log.replace(lost, PAYLOAD.into());
     }
     assert_eq!(log.chain().map(|ids| ids.len()), Ok(5));
+}
+
+/// A log that has lost the entries 3 and 4, and with them the start of term 3.
+fn log_with_lost_change_of_term() -> PiecedLog {
+    let mut log = log();
+    replay_in(544, &mut log, 1, 2, Some(PAYLOAD));
+    log.interrupt();
+    replay_in(544, &mut log, 3, 5, Some(PAYLOAD));
+    log
+}
+
+/// Simulation seed 43897. The peer has discarded its log of a transient group after a power cut.
+#[test]
+fn lost_change_of_term_is_completed_if_the_peer_has_an_empty_log() {
+    let mut log = log_with_lost_change_of_term();
+    let empty = [Offered {
+        is_whole: true,
+        ..Offered::default()
+    }];
+    assert!(!log.may_give_up(&empty, true));
+    assert!(log.link_across_terms(&empty));
+    for lost in [log_id(1, 4), log_id(1, 3)] {
+        assert_eq!(log.lost_entry(&empty), Some(lost));
+        log.replace(lost, PAYLOAD.into());
+    }
+    assert_eq!(log.wanted(), None);
+}
+
+#[test]
+fn guessed_term_continues_the_latest_log_of_the_peers() {
+    let mut log = log_with_lost_change_of_term();
+    let recreated = Offered {
+        generation: 1,
+        ..Offered::default()
+    };
+    for peer in [
+        whole(log_id(3, 5)),
+        whole(log_id(4, 3)),
+        whole(log_id(1, 5)),
+        recreated,
+    ] {
+        assert!(!log.link_across_terms(&[peer]));
+    }
+    let behind = [whole(log_id(1, 2)), whole(log_id(2, 3))];
+    assert!(log.link_across_terms(&behind));
+    assert_eq!(log.lost_entry(&behind), Some(log_id(2, 4)));
 }
 
 #[test]
