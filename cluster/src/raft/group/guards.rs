@@ -1,15 +1,18 @@
 //! Guards against defects of openraft 0.10.0-alpha.37. openraft 0.10.2 fixes them all, so this
 //! module can go when the pin moves. `docs/internals/raft.md` describes their effects.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Poll, ready};
 use std::time::Duration;
 
-use futures_util::StreamExt;
+use futures_util::{Stream, StreamExt};
 use openraft::Raft;
 use openraft::errors::{Fatal, Unreachable};
 use openraft::raft::{AppendEntriesRequest, StreamAppendResult, VoteRequest};
 use openraft::rt::{AsyncRuntime, Instant};
 
+use crate::raft::log_storage::RaftLog;
 use crate::raft::state_machine::{Machine, StateMachine};
 use crate::raft::types::{LogId, MemberId, Term, Types, Vote};
 
@@ -124,6 +127,37 @@ impl Reversions {
             false => Err(Unreachable::from_string("the member has lost entries")),
         }
     }
+}
+
+/// Returns the last purged entry of a log.
+pub(super) type LastPurged = Arc<dyn Fn() -> Option<LogId> + Send + Sync>;
+
+/// Holds `log` weakly: a stream can outlive the group, and must not keep its store open.
+pub(super) fn last_purged(log: &Arc<RaftLog>) -> LastPurged {
+    let log = Arc::downgrade(log);
+    Arc::new(move || log.upgrade()?.with_index(|index| index.purged()))
+}
+
+/// Ends a leader's stream after an empty request whose next entry is purged.
+///
+/// openraft can purge under a stream that it has given up, and a stream looks for its replacement
+/// only at the end of the log. It would repeat that request forever, because a member that has
+/// installed a snapshot meanwhile accepts it. The member would get no further entries.
+pub(super) fn until_purged<R: AsyncRuntime>(
+    mut requests: impl Stream<Item = Request<R>> + Unpin,
+    last_purged: LastPurged,
+) -> impl Stream<Item = Request<R>> + Unpin {
+    let mut is_stuck = false;
+    futures_util::stream::poll_fn(move |context| {
+        if is_stuck {
+            return Poll::Ready(None);
+        }
+        let request = ready!(requests.poll_next_unpin(context));
+        is_stuck = request
+            .as_ref()
+            .is_some_and(|it| it.entries.is_empty() && it.prev_log_id < last_purged());
+        Poll::Ready(request)
+    })
 }
 
 /// Replies to a heartbeat without waiting for the flush of entries that earlier appends brought.

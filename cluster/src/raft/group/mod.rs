@@ -237,7 +237,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         let raft = Raft::new(
             config.member,
             Arc::new(settings),
-            PausingNetwork::<R, N>::new(network, Arc::clone(&pauses)),
+            PausingNetwork::<R, N>::new(network, Arc::clone(&pauses), guards::last_purged(&log)),
             LogStorage::<R>::new(Arc::clone(&log)),
             machine,
         )

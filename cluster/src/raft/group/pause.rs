@@ -26,7 +26,7 @@ use openraft::rt::{AsyncRuntime, Select2};
 use openraft::storage::Snapshot;
 use parking_lot::Mutex;
 
-use super::guards::Reversions;
+use super::guards::{LastPurged, Reversions, until_purged};
 use super::{BoxFuture, GroupError, RaftGroup};
 use crate::raft::snapshot::{SnapshotChunks, SnapshotHandle, SnapshotSource};
 use crate::raft::state_machine::Machine;
@@ -123,21 +123,23 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
     }
 }
 
-/// A network factory whose clients obey [`Pauses`], and drop the acknowledgements that
-/// [`Reversions`] makes stale.
+/// A network factory whose clients obey [`Pauses`], drop the acknowledgements that [`Reversions`]
+/// makes stale, and end a stream whose entries are purged.
 pub(super) struct PausingNetwork<R, N> {
     inner: N,
     reversions: BTreeMap<MemberId, Arc<Reversions>>,
+    last_purged: LastPurged,
     pauses: Arc<Pauses>,
     runtime: PhantomData<fn() -> R>,
 }
 
 impl<R, N> PausingNetwork<R, N> {
-    pub(super) fn new(inner: N, pauses: Arc<Pauses>) -> Self {
+    pub(super) fn new(inner: N, pauses: Arc<Pauses>, last_purged: LastPurged) -> Self {
         let runtime = PhantomData;
         PausingNetwork {
             inner,
             reversions: BTreeMap::new(),
+            last_purged,
             pauses,
             runtime,
         }
@@ -151,6 +153,7 @@ impl<R, N> PausingNetwork<R, N> {
             target,
             pauses: Arc::clone(&self.pauses),
             reversions: Arc::clone(self.reversions.entry(target).or_default()),
+            last_purged: Arc::clone(&self.last_purged),
             is_heartbeat: false,
             runtime: PhantomData,
         }
@@ -190,6 +193,7 @@ pub(super) struct PausingClient<R, T> {
     inner: T,
     target: MemberId,
     reversions: Arc<Reversions>,
+    last_purged: LastPurged,
     is_heartbeat: bool,
     pauses: Arc<Pauses>,
     runtime: PhantomData<fn() -> R>,
@@ -222,6 +226,7 @@ impl<R: AsyncRuntime, T: NetStreamAppend<Types<R>>> NetStreamAppend<Types<R>>
         let (inner, pauses, target) = (&mut self.inner, &*self.pauses, self.target);
         let (reversions, is_heartbeat) = (&*self.reversions, self.is_heartbeat);
         let count = reversions.count();
+        let input = until_purged::<R>(input, Arc::clone(&self.last_purged));
         Box::pin(async move {
             if pauses.has(target) {
                 // The error lets openraft purge its log. It retries at once, hence the delay.
@@ -380,7 +385,7 @@ mod tests {
 
     #[tokio::test]
     async fn acknowledgement_from_before_a_log_reversion_is_dropped() {
-        let mut network = PausingNetwork::<Runtime, ()>::new((), Arc::default());
+        let mut network = PausingNetwork::<Runtime, ()>::new((), Arc::default(), Arc::new(|| None));
         let mut reverted = network.client(Replying(Ok(Some(log_id(1, 9)))), 2);
         let mut healthy = network.client(Replying(Ok(Some(log_id(1, 9)))), 3);
         let conflict = Err(StreamAppendError::Conflict(log_id(1, 5)));
@@ -394,6 +399,43 @@ mod tests {
         drop(stale);
         let fresh = open(&mut reverted).await.next().await;
         assert!(matches!(fresh, Some(Ok(Ok(_)))));
+    }
+
+    /// A member that accepts every request.
+    struct Accepting;
+
+    impl NetStreamAppend<Types<Runtime>> for Accepting {
+        fn stream_append<'s, S>(
+            &'s mut self,
+            input: S,
+            _: RPCOption,
+        ) -> BoxFuture<'s, Result<Replies<'s, Runtime>, Failure<Runtime>>>
+        where
+            S: Stream<Item = AppendEntriesRequest<Types<Runtime>>> + OptionalSend + Unpin + 'static,
+        {
+            let replies = input.map(|request| Ok(request.prev_log_id)).map(Ok);
+            Box::pin(std::future::ready(Ok(replies.boxed())))
+        }
+    }
+
+    /// openraft repeats the empty request, and starts no other stream until this one ends.
+    #[tokio::test]
+    async fn stream_ends_when_its_next_entry_is_purged() {
+        let last_purged = Arc::new(|| Some(log_id(1, 7)));
+        let mut network = PausingNetwork::<Runtime, ()>::new((), Arc::default(), last_purged);
+        let mut client = network.client(Accepting, 2);
+        for (prev, expected) in [(Some(8), 10), (Some(7), 10), (Some(6), 1), (None, 1)] {
+            let empty = move || AppendEntriesRequest::<Types<Runtime>> {
+                vote: Vote::new_committed(1, 1),
+                prev_log_id: prev.map(|index| log_id(1, index)),
+                entries: Vec::new(),
+                leader_commit: None,
+            };
+            let input = futures_util::stream::repeat_with(empty).take(10);
+            let replies = client.stream_append(input, RPCOption::new(POLL_INTERVAL));
+            let count = replies.await.expect("a stream").count().await;
+            assert_eq!(count, expected, "after entry {prev:?}");
+        }
     }
 
     #[test]
