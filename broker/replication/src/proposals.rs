@@ -431,6 +431,11 @@ impl Proposals {
         peers.map(|(_, index)| *index).min().unwrap_or(u64::MAX)
     }
 
+    /// Whether replies wait for `node` to apply their commands.
+    pub fn waits_for(&self, node: u64) -> bool {
+        self.inner.lock().peers.contains_key(&node)
+    }
+
     /// Stops waiting for a node that has stopped serving clients.
     pub fn remove_peer(&self, node: u64) {
         let mut inner = self.inner.lock();

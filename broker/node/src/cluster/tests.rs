@@ -362,6 +362,22 @@ fn late_frame_of_lost_node_does_not_block_metadata_changes() {
     assert!(cluster.failover().late_peers.lock().contains(&2));
 }
 
+/// Node 2 may have renewed its lease through other nodes. Node 3 was given up before its removal.
+#[tokio::test]
+async fn metadata_changes_wait_for_removed_node_whose_polls_were_missed() {
+    let cluster = cluster();
+    let here = Peers::new(config(1), Handlers::default());
+    cluster.rpc().connect(here.clone());
+    cluster.proposals().peer_applied(2, 9);
+    let (forgotten, before) = (BTreeSet::from([2, 3]), [peer(2, 1), peer(3, 1)]);
+    cluster.membership().update_peers(&[], forgotten, &before);
+    assert!(!cluster.proposals().is_propagated(10));
+    crate::lease::AppliedHistory::default().advance(&**cluster.leases());
+    assert!(!cluster.proposals().is_propagated(10));
+    assert!(!cluster.proposals().waits_for(3));
+    here.stop().await;
+}
+
 /// A new leader that finds the queue deleted answers a resent delete at once.
 #[test]
 fn conditional_delete_waits_until_every_node_has_applied_it() {

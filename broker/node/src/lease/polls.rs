@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use leveret_cluster::timeouts::METADATA_LEASE;
 
 const LEASE_MS: u64 = METADATA_LEASE.as_millis() as u64;
+/// Peers answer a removed node until they too have applied its removal.
+const REMOVED_MS: u64 = 2 * LEASE_MS;
 
 #[derive(Clone, Copy)]
 struct Series {
@@ -18,6 +20,8 @@ pub(super) struct Polls {
     direct: BTreeMap<u64, Series>,
     /// When a peer last reported each node's poll.
     reported_ms: BTreeMap<u64, u64>,
+    /// When each node was removed for which metadata changes still waited.
+    removed_ms: BTreeMap<u64, u64>,
 }
 
 impl Polls {
@@ -37,6 +41,11 @@ impl Polls {
         self.reported_ms.insert(node, now_ms);
     }
 
+    pub(super) fn record_removal(&mut self, node: u64, now_ms: u64) {
+        self.removed_ms.retain(|_, ms| now_ms <= *ms + REMOVED_MS);
+        self.removed_ms.insert(node, now_ms);
+    }
+
     pub(super) fn last_ms(&self, node: u64) -> Option<u64> {
         Some(self.direct.get(&node)?.last_ms)
     }
@@ -47,10 +56,11 @@ impl Polls {
             .reported_ms
             .iter()
             .filter(|(_, ms)| now_ms <= *ms + LEASE_MS);
-        // Peers answer a removed node until they too have applied its removal.
-        let removed = self.direct.iter().filter(|(node, series)| {
-            !members.contains(node) && now_ms <= series.last_ms + 2 * LEASE_MS
-        });
+        let polled = self.direct.iter().map(|(node, it)| (node, &it.last_ms));
+        let removed = polled
+            .filter(|(node, _)| !members.contains(node))
+            .chain(&self.removed_ms)
+            .filter(|(_, ms)| now_ms <= *ms + REMOVED_MS);
         reported
             .map(|it| *it.0)
             .chain(removed.map(|it| *it.0))
@@ -75,9 +85,10 @@ mod tests {
         polls.record(2, 1000);
         polls.record(3, 1000);
         polls.record_report(4, 1000);
+        polls.record_removal(5, 1000);
         let holders = |ms| Vec::from_iter(polls.holders(&[2, 4], ms));
-        assert_eq!(holders(1000 + LEASE_MS), [3, 4]);
-        assert_eq!(holders(1001 + LEASE_MS), [3]);
+        assert_eq!(holders(1000 + LEASE_MS), [3, 4, 5]);
+        assert_eq!(holders(1001 + LEASE_MS), [3, 5]);
         assert!(holders(1001 + 2 * LEASE_MS).is_empty());
     }
 }

@@ -131,6 +131,14 @@ impl Leases {
         self.proposals().peer_applied(node, 0);
     }
 
+    /// Keeps metadata changes waiting for a removed `node`, if they do now. Peers may have renewed
+    /// its lease while this node was cut off. Call before `node` leaves the list of peers.
+    pub(crate) fn record_removal(&self, node: u64) {
+        if self.proposals().waits_for(node) {
+            self.polls.lock().record_removal(node, self.base.now_ms());
+        }
+    }
+
     /// Polls the peers to renew the metadata lease.
     pub(crate) fn renew_lease(self: &Arc<Self>) {
         // The only voter of a cluster gets no response that would do this.

@@ -9,20 +9,21 @@ use leveret_cluster::peers::Peer;
 use crate::members::Membership;
 
 impl Membership {
-    pub(super) fn update_peers(&self, peers: &[Peer], forgotten: BTreeSet<u64>, before: &[Peer]) {
+    pub(crate) fn update_peers(&self, peers: &[Peer], forgotten: BTreeSet<u64>, before: &[Peer]) {
         let Some(connections) = self.rpc.peers() else {
             return;
         };
+        let is_removed = |peer: &&Peer| !peers.iter().any(|p| p.node == peer.node);
+        for peer in before.iter().filter(is_removed) {
+            self.leases.record_removal(peer.node);
+        }
         connections.set_forgotten(forgotten);
         self.directory.connect(connections, peers);
-        for peer in before {
-            if !peers.iter().any(|p| p.node == peer.node) {
-                tracing::info!(peer = %peer.address.name, "node was removed from the cluster");
-                self.failover.handle_peer_lost(peer.node);
-                // The failure detector does not watch a removed node, so release its consumers
-                // here.
-                self.failover.release_consumers(peer.node);
-            }
+        for peer in before.iter().filter(is_removed) {
+            tracing::info!(peer = %peer.address.name, "node was removed from the cluster");
+            self.failover.handle_peer_lost(peer.node);
+            // The failure detector does not watch a removed node, so release its consumers here.
+            self.failover.release_consumers(peer.node);
         }
     }
 
