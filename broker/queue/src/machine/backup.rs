@@ -183,6 +183,20 @@ mod tests {
     }
 
     #[test]
+    fn held_stream_continues_under_a_new_leader_of_a_recreated_group() {
+        let stream = Settings {
+            stream: true,
+            ..Settings::default()
+        };
+        let mut machine = Machine::new(1);
+        machine.create(1, stream.held(), NOW_MS);
+        for position in [70, 71] {
+            machine.number_from((1 << 40) + 1);
+            assert!(restore(&mut machine, position, NOW_MS));
+        }
+    }
+
+    #[test]
     fn entry_declines_a_position_that_leaves_a_gap() {
         let (mut entry, message) = (EntryBuilder::default(), message(&[b"m"], 0, None));
         let added = [7, 8, 10, 8].map(|position| entry.restore(&[(1, position)], &message, false));

@@ -85,8 +85,11 @@ impl Machine {
         /// Exceeds the numbers of `Queue::pass_over_lost` until the year 2109.
         const CLOCK_NUMBERS_END: Seq = 1 << 52;
         for queue in self.queues.values_mut() {
-            // A held stream has had no readers.
-            let had_readers = first > 1 && queue.settings.stream && !queue.settings.is_held();
+            // A held stream has had no readers, and must accept the offsets of its backup.
+            if queue.settings.stream && queue.settings.is_held() {
+                continue;
+            }
+            let had_readers = first > 1 && queue.settings.stream;
             let first = match had_readers {
                 true => first.saturating_add(CLOCK_NUMBERS_END),
                 false => first,
