@@ -1,6 +1,7 @@
 //! One run: draws a plan, starts the nodes, injects faults under load, heals, and verifies.
 
 use std::backtrace::Backtrace;
+use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -15,8 +16,10 @@ use crate::{logs, trace};
 
 /// Simulated time within which all members must listen, while there are no faults.
 const START_TIMEOUT_MS: u64 = 60_000;
-/// Simulated time within which a run must end.
+/// Simulated time within which a run must end, unless a backlog is still draining.
 const RUN_TIMEOUT_MS: u64 = 600_000;
+/// Simulated time within which a run beyond that limit must deliver a further message, or end.
+const PROGRESS_TIMEOUT_MS: u64 = 120_000;
 /// Simulated time between two checks of the processor time.
 const CPU_CHECK_MS: u64 = 100;
 /// Real time after which a single poll counts as an endless loop or a deadlock.
@@ -47,6 +50,7 @@ pub(crate) fn run(seed: u64, options: Options) -> ! {
         let faults = Faults::draw(&mut random.fork(), &plan, options.faults.as_deref());
         trace::note(format_args!("{plan:?}, {faults:?}"));
         let world = World::new(plan, random);
+        let time_limit = limit_time(world.clone(), workload.clone());
         world.clone().spawn(async move {
             for node in world.members() {
                 if !world.is_standalone() {
@@ -68,8 +72,7 @@ pub(crate) fn run(seed: u64, options: Options) -> ! {
             world.check_damage_reports();
             trace::finish(None);
         });
-        kernel::sleep(RUN_TIMEOUT_MS).await;
-        trace::fail("the run does not end", "a task waits without a timeout");
+        time_limit.await;
     });
     kernel::run(order)
 }
@@ -86,6 +89,19 @@ async fn await_members(world: &World, check: &str) {
         .await;
     if let Some(node) = absent() {
         world.fail(check, format_args!("n{node} does not listen"));
+    }
+}
+
+/// Ends a run that waits forever. A backlog that has to expire through a short queue can take
+/// longer than [`RUN_TIMEOUT_MS`], so the run continues while further messages arrive.
+async fn limit_time(world: World, workload: Rc<Workload>) {
+    kernel::sleep(RUN_TIMEOUT_MS - PROGRESS_TIMEOUT_MS).await;
+    loop {
+        let before = workload.arrivals();
+        kernel::sleep(PROGRESS_TIMEOUT_MS).await;
+        if !world.has_faults_ended() || workload.arrivals() == before {
+            trace::fail("the run does not end", "a task waits without a timeout");
+        }
     }
 }
 

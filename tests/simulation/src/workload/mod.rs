@@ -159,6 +159,12 @@ impl Workload {
         join_all(clients).await;
     }
 
+    /// The number of deliveries, without the repeats of a message from one queue.
+    pub(crate) fn arrivals(&self) -> usize {
+        let deliveries = &self.history.borrow().deliveries;
+        BTreeSet::from_iter(deliveries.iter().map(|it| (it.message, it.queue))).len()
+    }
+
     /// Empties the queues, and judges the history.
     pub(crate) async fn verify(self: &Rc<Self>, world: &World) {
         recovery::verify(&self.context(world)).await;
