@@ -261,6 +261,28 @@ def test_only_replica_without_its_last_entry_reports_the_loss(cluster_of, name):
     assert_first_message_is_kept(outsiders[0], name)
 
 
+def test_heir_deletes_only_the_auto_delete_queues_that_have_had_a_consumer(cluster_of, name):
+    cluster = cluster_of({"count": 5, **FEW_GROUPS})
+    policy = {"ha-mode": "nodes", "ha-params": [name_of(node) for node in cluster.nodes[:3]]}
+    ctl(cluster.nodes[0], "set_policy", "three", "^queue-", json.dumps(policy))
+    _, channel = opened(cluster.nodes[0])
+    used = f"{name}-used"
+    for queue in (name, used):
+        channel.queue_declare(queue, durable=True, auto_delete=True)
+    channel.basic_consume(used, lambda *_: None)
+    # The confirm also covers the record of the consumer.
+    for queue in (name, used):
+        channel.basic_publish("", queue, b"kept", PERSISTENT, mandatory=True)
+    equal_mirrors(cluster.nodes)
+    # The consumer's node goes last, so the old group cannot act on its loss.
+    lost, heir = cluster.nodes[1::-1], cluster.nodes[2]
+    for node in lost:
+        node.kill()
+    forget_both(heir, lost)
+    until(lambda: used not in ctl(heir, "list_queues", "name"), "the used queue is deleted")
+    assert bodies(opened(heir)[1], name, 1) == [b"kept"]
+
+
 def test_heir_that_cannot_write_its_checkpoint_keeps_its_replica(cluster_of, name):
     holder, outsiders = lose_last_entry(cluster_of, name)
     # Without a majority, the holder repairs its store but does not inherit the group yet.

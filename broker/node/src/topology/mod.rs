@@ -24,7 +24,7 @@ pub struct GroupMetadata {
     pub index: u64,
     /// The group's queues and their settings.
     pub queues: Vec<(u64, Settings)>,
-    /// Metadata index at which the group was last recreated, or 0 if it never was.
+    /// Metadata index at which the group was last recreated, or 0 if it has kept its log.
     pub formed: u64,
     /// The current session id (node and boot number) of every node in the metadata.
     pub lives: Vec<SessionId>,
@@ -123,10 +123,16 @@ impl SharedTopology {
         let metadata = self.metadata.lock();
         let topology = self.read();
         let queues = topology.queues().filter(|q| q.group == group);
+        // An inherited log still says which auto-delete queues have had a consumer. Counting all as
+        // used would delete the others with their messages.
+        let is_inherited = topology
+            .placed_group(group)
+            .is_some_and(|it| it.is_inherited);
+        let emptied = topology.formed(group).filter(|_| !is_inherited);
         let group_metadata = GroupMetadata {
             index: metadata.next_index.saturating_sub(1),
             queues: queues.map(|q| (q.id.0, settings(q))).collect(),
-            formed: topology.formed(group).map_or(0, |formed| formed.index),
+            formed: emptied.map_or(0, |formed| formed.index),
             lives: topology.nodes().map(session_id).collect(),
             up: lives_up(&topology),
         };

@@ -163,7 +163,7 @@ pub struct LeaderInit {
     pub queues: Vec<(QueueId, Settings)>,
     /// The applied index of the local metadata.
     pub metadata: u64,
-    /// The metadata index at which the group was last recreated, or 0 if it never was.
+    /// The metadata index at which the group was last recreated, or 0 if it has kept its log.
     pub formed: u64,
     /// The current session of each node, according to the metadata.
     pub lives: Vec<SessionId>,
