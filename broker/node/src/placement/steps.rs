@@ -171,8 +171,15 @@ pub fn recreation(topology: &Topology, form: FormGroup) -> Command {
     };
     let mut nodes: Vec<u64> = form.members.iter().copied().map(node_of).collect();
     if nodes.is_empty() {
-        // All holders are leaving. The mover adds the other replicas.
-        let running = topology.eligible_nodes().find(|node| node.up);
+        // All holders are leaving. The mover adds the other replicas. A vacated node is the last
+        // resort, because the holders cannot be removed until the group works again.
+        let members = topology
+            .nodes()
+            .filter(|node| node.state == NodeState::Member);
+        let running = topology
+            .eligible_nodes()
+            .chain(members)
+            .find(|node| node.up);
         nodes.extend(running.map(|node| node.id));
     }
     nodes.sort_by_key(|node| !topology.node(*node).is_some_and(|node| node.up));
@@ -313,6 +320,26 @@ mod tests {
         cluster.apply(change);
         let step = cluster.step(1, None);
         assert!(matches!(step, Some(ReplicaStep::Start { .. })), "{step:?}");
+    }
+
+    #[test]
+    fn group_of_leaving_nodes_is_recreated_on_a_vacated_node_if_no_other_is_left() {
+        let mut cluster = Cluster::new();
+        cluster.apply(PlacementChange::Vacate {
+            node: 4,
+            vacated: true,
+        });
+        for node in 1..=3 {
+            cluster.apply(Command::ForgetNode(ChangeNode { node }));
+        }
+        let form = FormGroup {
+            group: GROUP,
+            generation: 1,
+            members: Vec::new(),
+        };
+        cluster.apply(recreation(&cluster.0, form));
+        let placed = cluster.0.placed_group(GROUP).expect("placed");
+        assert!(placed.voters().eq([4]));
     }
 
     #[test]
