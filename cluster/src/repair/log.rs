@@ -52,6 +52,8 @@ pub(super) struct PiecedLog {
     pieces: BTreeMap<LogId, Piece>,
     /// The last entry of the log during replay, unless damage came after it.
     tail: Option<LogId>,
+    /// The latest purge that was replayed. A checkpoint had applied that entry.
+    purged: Option<LogId>,
     /// The entries from this id on were given up.
     limit: Option<LogId>,
 }
@@ -113,6 +115,7 @@ impl PiecedLog {
                 let votes = self.head.vote.into_iter().chain([vote]);
                 self.head.vote = votes.max_by_key(vote_rank);
             }
+            (RecordKind::Purge, _) => self.purged = self.purged.max(Some(id)),
             (RecordKind::GroupCreated, Some(payload)) => {
                 let member = Reader::new(payload).u64("member");
                 self.head.member = member.unwrap_or(self.head.member);
@@ -149,10 +152,10 @@ impl PiecedLog {
         self.tail = None;
     }
 
-    /// Whether the journal lacks the last entry that the checkpoint has applied.
+    /// Whether the journal lacks the last entry that the checkpoint, or a lost later one, applied.
     pub(super) fn ends_before_checkpoint(&self) -> bool {
         let last = self.pieces.keys().next_back().copied();
-        last.max(self.head.purged) < self.head.applied
+        last.max(self.head.purged) < self.head.applied.max(self.purged)
     }
 
     pub(super) fn previous(&self, id: LogId) -> Option<LogId> {
@@ -260,8 +263,8 @@ impl PiecedLog {
     }
 
     /// Gives the wanted entry a predecessor, if damage hides where its term began. The lost entries
-    /// get the term before the gap. That is a guess, so it is made only if every peer's log ends
-    /// before the wanted entry. `answers` are those of all peers.
+    /// get the latest term that any replica has before it. That is a guess, so it is made only if
+    /// every peer's log ends before the wanted entry. `answers` are those of all peers.
     pub(super) fn link_across_terms(&mut self, answers: &[Offered]) -> bool {
         let Some(id) = self.wanted() else {
             return false;
@@ -271,7 +274,7 @@ impl PiecedLog {
         let ends = current.filter_map(|peer| peer.last);
         answers.iter().all(|peer| peer.generation <= generation)
             && ends.clone().all(|end| end < id && end.index < id.index)
-            && self.link_over(u64::MAX, ends.max())
+            && self.link_over(u64::MAX, ends.filter(|end| end.index >= self.first()).max())
     }
 
     /// Like [`Self::link_across_terms`], but only if at most `missing_max` indexes are missing.

@@ -129,6 +129,33 @@ fn guessed_term_continues_the_latest_log_of_the_peers() {
 }
 
 #[test]
+fn guessed_term_ignores_a_tail_that_an_applied_entry_has_replaced() {
+    let mut log = log_with_lost_change_of_term();
+    let stale = [whole(log_id(2, 1))];
+    assert!(log.link_across_terms(&stale));
+    assert_eq!(log.wanted(), Some(log_id(1, 4)));
+}
+
+#[test]
+fn purge_beyond_the_log_shows_that_a_later_checkpoint_is_lost() {
+    for (index, is_short) in [(2, false), (100, true)] {
+        let mut log = log();
+        replay(&mut log, 1, 2, Some(PAYLOAD));
+        let purge = RecordHeader {
+            kind: RecordKind::Purge,
+            flags: 0,
+            group: 256,
+            index,
+            term: 1,
+            len: 0,
+            durable: Location::ZERO,
+        };
+        assert!(log.replay(&purge, Location::new(1, 8192), Some(&[])));
+        assert_eq!(log.ends_before_checkpoint(), is_short);
+    }
+}
+
+#[test]
 fn only_a_joint_membership_that_leaves_this_member_is_completed() {
     let appended = |configs: &[&[u64]]| {
         let mut log = log();
