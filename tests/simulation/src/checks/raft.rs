@@ -130,20 +130,22 @@ struct Fact {
     value: u64,
     /// The nodes that are sure to have the fact.
     witnesses: BTreeSet<NodeId>,
-    /// The nodes that lost data after the fact arose.
-    losers: BTreeSet<NodeId>,
+    /// The holders that lost data after the fact arose.
+    damaged: BTreeSet<NodeId>,
 }
 
 /// The facts of each group and generation.
 #[derive(Default)]
 struct Facts {
     known: BTreeMap<(u64, u32, Subject), Fact>,
-    /// The last index that each node has applied in a group and generation since it lost data.
-    applied: BTreeMap<(NodeId, u64, u32), u64>,
+    /// The last index that each holder of a group and generation has applied since it lost data.
+    applied: BTreeMap<(NodeId, u64, u32), Option<u64>>,
 }
 
 impl Facts {
     fn add(&mut self, node: NodeId, report: &Report) -> Checked {
+        let holder = (node, report.group, generation_of(report.member));
+        self.applied.entry(holder).or_default();
         if let Some(is_read) = report.is_read {
             return self.add_vote(node, report, is_read);
         }
@@ -166,14 +168,14 @@ impl Facts {
             ),
         };
         let key = (report.group, generation_of(report.member), subject);
-        if let (group, generation, Subject::EntryAtIndex(index)) = key {
-            self.applied.insert((node, group, generation), index);
+        if let Subject::EntryAtIndex(index) = key.2 {
+            self.applied.insert(holder, Some(index));
         }
         let fact = self.known.entry(key).or_insert(Fact {
             term,
             value,
             witnesses: BTreeSet::new(),
-            losers: BTreeSet::new(),
+            damaged: BTreeSet::new(),
         });
         if (fact.term, fact.value) != (term, value) {
             return Err(Violation {
@@ -196,7 +198,7 @@ impl Facts {
                 term: report.term,
                 value: report.member,
                 witnesses: [node].into(),
-                losers: BTreeSet::new(),
+                damaged: BTreeSet::new(),
             };
             self.known.insert(key, vote);
         } else if let Some(saved) = self.known.get(&key).filter(|it| it.term > report.term) {
@@ -216,17 +218,19 @@ impl Facts {
                 return true;
             };
             let has_caught_up =
-                |loser: &NodeId| self.applied.get(&(*loser, *group, *generation)) >= Some(index);
+                |holder: &NodeId| self.applied[&(*holder, *group, *generation)] >= Some(*index);
             fact.witnesses.remove(&node);
-            !fact.witnesses.is_empty() || fact.losers.iter().all(has_caught_up)
+            !fact.witnesses.is_empty() || fact.damaged.iter().all(has_caught_up)
         });
     }
 
     fn forget(&mut self, node: NodeId) {
-        self.applied.retain(|(other, ..), _| *other != node);
-        self.known.retain(|_, fact| {
+        self.known.retain(|(group, generation, _), fact| {
             fact.witnesses.remove(&node);
-            fact.losers.insert(node);
+            if let Some(applied) = self.applied.get_mut(&(node, *group, *generation)) {
+                *applied = None;
+                fact.damaged.insert(node);
+            }
             !fact.witnesses.is_empty()
         });
     }
@@ -299,6 +303,8 @@ mod tests {
             facts.add(1, &entry(5, 7)).unwrap();
             facts.add(2, &entry(5, 7)).unwrap();
             facts.forget(2);
+            // Node 4 has never held the group.
+            facts.forget(4);
             facts.add(2, &entry(applied, 7)).unwrap();
             facts.note_power_cut(1);
             let is_replaced = facts.add(3, &entry(5, 8)).is_ok();
