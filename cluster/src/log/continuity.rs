@@ -25,7 +25,7 @@ pub(super) fn check_start(
     dir: &Path,
 ) -> Result<(), CheckpointError> {
     let incomplete = raft.iter().filter(|(id, group)| {
-        // The first record of a log names its member.
+        // The first record of a base group's log names its member.
         let has_start = covers.contains_key(id) || group.index.member().is_some();
         !has_start || group.index.purged() > applied(group)
     });

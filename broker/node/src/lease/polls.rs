@@ -20,7 +20,7 @@ pub(super) struct Polls {
     direct: BTreeMap<u64, Series>,
     /// When a peer last reported each node's poll.
     reported_ms: BTreeMap<u64, u64>,
-    /// When each node was removed for which metadata changes still waited.
+    /// The removal time of each node that metadata changes still waited for.
     removed_ms: BTreeMap<u64, u64>,
 }
 

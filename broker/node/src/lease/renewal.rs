@@ -131,8 +131,8 @@ impl Leases {
         self.proposals().peer_applied(node, 0);
     }
 
-    /// Keeps metadata changes waiting for a removed `node`, if they do now. Peers may have renewed
-    /// its lease while this node was cut off. Call before `node` leaves the list of peers.
+    /// Keeps metadata changes waiting for a removed `node`, if they already wait for it. Peers may
+    /// have renewed its lease while this node was cut off. Call before `node` leaves the peer list.
     pub(crate) fn record_removal(&self, node: u64) {
         if self.proposals().waits_for(node) {
             self.polls.lock().record_removal(node, self.base.now_ms());
