@@ -12,9 +12,20 @@ use crate::Base;
 use crate::groups::Groups;
 use crate::rpc::PeerRpc;
 
-/// Number of groups checkpointed concurrently. Each waits for several fsyncs, which the disk can
-/// batch.
+/// Maximum number of groups checkpointed concurrently. Each waits for several fsyncs, which the
+/// disk can batch.
 const CONCURRENT_CHECKPOINTS: usize = 6;
+/// From this many metadata objects per group, encoding a checkpoint takes milliseconds.
+const LARGE_GROUP_OBJECTS: usize = 256;
+
+/// The number of groups to checkpoint concurrently. Each large checkpoint keeps a thread busy, so
+/// large ones leave half of the cores to the workers that serve clients.
+fn concurrency(objects: usize, groups: usize, cores: usize) -> usize {
+    match objects >= groups * LARGE_GROUP_OBJECTS {
+        true => (cores / 2).clamp(1, CONCURRENT_CHECKPOINTS),
+        false => CONCURRENT_CHECKPOINTS,
+    }
+}
 
 /// Why a round of checkpoints has failed.
 #[derive(Debug, thiserror::Error)]
@@ -79,8 +90,14 @@ impl Checkpoints {
             raft.purge_keeping(log_keep_bytes).await?;
             raft.checkpoint().await
         });
-        let covered: Vec<_> =
-            leveret_host::block_on(runtime, covered.buffered(CONCURRENT_CHECKPOINTS).collect());
+        let objects = self.base.topology().object_count();
+        let journal = self.base.store().journal();
+        let limit = match self.base.alarms().disk() || journal.is_starved() {
+            // Publishers are waiting for the space that the round may free.
+            true => CONCURRENT_CHECKPOINTS,
+            false => concurrency(objects, rafts.len(), leveret_host::machine::cores()),
+        };
+        let covered: Vec<_> = leveret_host::block_on(runtime, covered.buffered(limit).collect());
         for (raft, covered) in rafts.iter().zip(covered) {
             let covered = match covered {
                 // The group is being recreated, so this Raft instance is obsolete.
@@ -109,7 +126,6 @@ impl Checkpoints {
             return Ok(0);
         }
         needed = replay_from().fold(needed, Ord::min);
-        let journal = self.base.store().journal();
         let mut removed = 0;
         let mut kept = Vec::new();
         for segment in journal.segments() {
@@ -139,5 +155,22 @@ impl Checkpoints {
                 .map_err(|e| CheckpointError::Store(e.into()))?;
         }
         Ok(removed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::concurrency;
+
+    #[test]
+    fn large_checkpoints_leave_half_of_the_cores_free() {
+        let limits = [1, 2, 4, 8, 64].map(|cores| concurrency(20_000, 17, cores));
+        assert_eq!(limits, [1, 1, 2, 4, 6]);
+    }
+
+    #[test]
+    fn small_checkpoints_share_their_syncs_on_any_machine() {
+        assert_eq!(concurrency(100, 17, 1), 6);
+        assert_eq!(concurrency(20_000, 200, 2), 6);
     }
 }
