@@ -102,6 +102,8 @@ impl Checkpoints {
             let covered = match covered {
                 // The group is being recreated, so this Raft instance is obsolete.
                 Err(_) if self.groups.generations().is_switching() => return Ok(0),
+                // The node is shutting down. Its journal holds what the round would have written.
+                Err(_) if self.groups.is_stopping() => return Ok(0),
                 // The replica was deleted.
                 Err(_) if !self.groups.rafts().any(|now| Arc::ptr_eq(&now, raft)) => return Ok(0),
                 covered => covered.map_err(|e| CheckpointError::Group(raft.group(), e))?,
