@@ -3,8 +3,9 @@
 
 use std::future::pending;
 use std::io::{self, ErrorKind, IoSlice};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use leveret_host::disk::{DirLock, Disk, DiskFile, EntryKind, Mapping, Space};
 use leveret_storage::disk::sim::SimDisk;
@@ -21,6 +22,9 @@ const OUTLIER_MS: u64 = 40;
 const STALL_POLL_MS: u64 = 20;
 /// A node stops after 20 s without a completed write. It may have waited for an earlier sync too.
 const FATAL_STALL_MS: u64 = 15_000;
+
+/// The sum of [`Hardware::peak_disk_bytes`] over all machines.
+pub(crate) static PEAK_BYTES: AtomicU64 = AtomicU64::new(0);
 
 #[derive(Clone)]
 pub(crate) struct TimedDisk(pub(crate) Arc<Mutex<Hardware>>);
@@ -44,6 +48,16 @@ impl TimedDisk {
             let is_fault = matches!(error.kind(), ErrorKind::Other | ErrorKind::StorageFull);
             self.0.lock().has_disk_failed |= is_fault;
         })
+    }
+
+    fn record_peak(&self) {
+        let disk = self.disk();
+        let len = |path: &PathBuf| disk.open(path).and_then(|file| file.len()).ok();
+        let used: u64 = disk.paths().iter().filter_map(len).sum();
+        let peak = &mut self.0.lock().peak_disk_bytes;
+        let growth = used.saturating_sub(*peak);
+        *peak += growth;
+        PEAK_BYTES.fetch_add(growth, Ordering::Relaxed);
     }
 
     fn is_stalled(&self, is_journal: bool) -> bool {
@@ -143,7 +157,9 @@ impl DiskFile for TimedFile {
     }
 
     fn allocate(&self, len: u64) -> io::Result<bool> {
-        self.disk.change(|| self.file.allocate(len))
+        let is_reserved = self.disk.change(|| self.file.allocate(len))?;
+        self.disk.record_peak();
+        Ok(is_reserved)
     }
 
     fn write_all_at(&self, buffers: &mut [IoSlice<'_>], offset: u64) -> io::Result<()> {
@@ -168,5 +184,24 @@ impl DiskFile for TimedFile {
 
     fn map(&self, len: u64) -> io::Result<Arc<dyn Mapping>> {
         self.file.map(len)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn peak_adds_machines_and_counts_reused_space_once() {
+        let path = Path::new(JOURNAL_DIR).join("segment");
+        for sizes in [[4096, 8192, 1024], [512, 512, 512]] {
+            let disk = TimedDisk(Arc::default());
+            disk.create_dir_all(Path::new(JOURNAL_DIR)).unwrap();
+            for bytes in sizes {
+                disk.create(&path).unwrap().allocate(bytes).unwrap();
+                disk.remove(&path).unwrap();
+            }
+        }
+        assert_eq!(PEAK_BYTES.load(Ordering::Relaxed), 8192 + 512);
     }
 }

@@ -29,6 +29,8 @@ const BASE_MEMORY_BYTES: u64 = 32 << 20;
 #[derive(Default)]
 pub(crate) struct Hardware {
     pub(crate) disk: SimDisk,
+    /// The largest use of the disk after the allocation of a file.
+    pub(crate) peak_disk_bytes: u64,
     /// A sync takes between half of this time and all of it.
     pub(crate) sync_ms: u64,
     /// Syncs do not end while this is above zero.

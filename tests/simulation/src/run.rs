@@ -12,7 +12,7 @@ use crate::random::Random;
 use crate::runner::Options;
 use crate::workload::Workload;
 use crate::world::{Plan, World};
-use crate::{logs, trace};
+use crate::{disk, logs, trace};
 
 /// Simulated time within which all members must listen, while there are no faults.
 const START_TIMEOUT_MS: u64 = 60_000;
@@ -24,6 +24,8 @@ const PROGRESS_TIMEOUT_MS: u64 = 120_000;
 const CPU_CHECK_MS: u64 = 100;
 /// Real time after which a single poll counts as an endless loop or a deadlock.
 const POLL_TIMEOUT_S: u64 = 120;
+/// The memory of a run, without the allowance for the second copy of its disks.
+const MEMORY_BYTES_MAX: u64 = 2 << 30;
 
 /// Runs `seed`, prints its outcome and exits.
 pub(crate) fn run(seed: u64, options: Options) -> ! {
@@ -128,8 +130,15 @@ fn watch_progress() {
         if stuck_s > POLL_TIMEOUT_S {
             trace::fail("a poll does not return", format_args!("poll {steps}"));
         }
-        if kernel::os::has_exceeded_memory() {
-            trace::fail("the run uses too much memory", format_args!("poll {steps}"));
+        // A simulated disk holds each byte twice, as written and as durable. Its peak counts,
+        // because the allocator keeps the memory of removed files.
+        let disks = disk::PEAK_BYTES.load(Ordering::Relaxed);
+        let memory = kernel::os::resident_bytes();
+        if memory > MEMORY_BYTES_MAX + disks.min(MEMORY_BYTES_MAX) {
+            trace::fail(
+                "the run uses too much memory",
+                format_args!("{memory} bytes at poll {steps}; the disks had up to {disks}"),
+            );
         }
     }
 }

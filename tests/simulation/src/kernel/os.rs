@@ -50,15 +50,14 @@ extern "C" fn sched_yield() -> c_int {
     0
 }
 
-/// Whether this process has more than 2 GiB of 4 KiB pages in memory.
-pub(crate) fn has_exceeded_memory() -> bool {
-    const RESIDENT_PAGES_MAX: u64 = 1 << 19;
+/// The resident memory of this process, assuming pages of 4 KiB.
+pub(crate) fn resident_bytes() -> u64 {
     let figures = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
     let resident = figures
         .split(' ')
         .nth(1)
         .and_then(|pages| pages.parse().ok());
-    resident > Some(RESIDENT_PAGES_MAX)
+    resident.unwrap_or(0) * 4096
 }
 
 /// The processor time of this process.

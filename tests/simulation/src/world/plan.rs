@@ -59,7 +59,7 @@ impl Plan {
         draw("journal.sync_interval_ms", &["", "", "10"]);
         draw("journal.scrub_interval_ms", &["", "", "2000"]);
         // A simulated disk has each byte in memory twice. With the default of 128 MiB, the logs of
-        // seven nodes would take 1.75 GiB of a run's 2 GiB.
+        // seven nodes would take 1.75 GiB, which is most of a run's memory limit.
         draw("cluster.log_keep_bytes", &["0", "0", "64kB", "16MiB"]);
         draw("cluster.catch_up_bytes_per_second", &["", "", "1MiB"]);
         draw("cluster.replace_after", &["", "", "2s"]);
