@@ -249,7 +249,13 @@ async fn await_empty_queues(cx: &Context) -> BTreeMap<String, usize> {
         if left.is_empty() && with_checker(cx, |checker| checker.missing().is_empty()) {
             return lengths;
         }
-        let total = lengths.values().sum();
+        // Streams keep what they receive, so their growth would hide that the queues drain.
+        let is_stream = |name: &String| {
+            let mut queues = cx.topology().queues.iter().enumerate();
+            queues.any(|(id, queue)| queue.is_stream() && queue_name(id) == *name)
+        };
+        let draining = lengths.iter().filter(|(name, _)| !is_stream(name));
+        let total = draining.map(|(_, length)| length).sum();
         if total < fewest {
             (deadline, fewest) = (cx.deadline(), total);
         }
