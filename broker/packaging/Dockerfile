@@ -19,7 +19,7 @@ RUN groupadd --system --gid 999 rabbitmq \
     && install -d -m 1777 -o rabbitmq -g rabbitmq /var/lib/rabbitmq /var/log/rabbitmq \
     && install -d /etc/leveret /usr/share/leveret
 COPY --from=build /source/target/release/leveret /usr/bin/leveret
-COPY broker/management/page/cli/rabbitmqadmin /usr/local/bin/rabbitmqadmin
+COPY broker/operate/management/page/cli/rabbitmqadmin /usr/local/bin/rabbitmqadmin
 COPY broker/packaging/image/ /
 COPY broker/packaging/leveret.conf /etc/leveret/leveret.conf
 # The entry point compares /etc/leveret/leveret.conf with its copy to learn whether the user replaced it.

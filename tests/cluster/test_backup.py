@@ -25,7 +25,7 @@ pytestmark = pytest.mark.leveret_only
 KIB = 1024
 HOUR_MS = 3_600_000
 NO_TTL = 2**64 - 1
-FIXTURE = ROOT / "broker/backup/fixtures/version-1.backup"
+FIXTURE = ROOT / "broker/operate/backup/fixtures/version-1.backup"
 STREAM = {"x-queue-type": "stream"}
 # The journal is checkpointed and reclaimed often, and transient messages go to the pager early.
 RECLAIMING = {

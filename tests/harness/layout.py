@@ -16,9 +16,9 @@ from pathlib import Path
 from harness.paths import ROOT
 from harness.rust_source import Module, RustPath, end_of_item, expand, modules
 
-NODE = ROOT / "broker/node/src"
+NODE = ROOT / "broker/core/node/src"
 BINARY = ROOT / "broker/src"
-AMQP = ROOT / "broker/amqp/src"
+AMQP = ROOT / "broker/protocols/amqp/src"
 
 Edge = tuple[str, str]
 # For each pair of an importing and an imported module, the lines that import.
@@ -122,10 +122,10 @@ def counts() -> dict[str, int]:
         found[f"files that add methods to {name}"] = len(set(own.values()))
     shared = [module for module in node if not {"cluster", "membership", "placement"} & set(module.path[:1])]
     asks = re.compile(r"^.*\.(?:cluster|mirror|cluster\.get|is_replicated|own_id)\(\)", re.MULTILINE)
-    for name, crate in (("the node's shared modules", shared), ("broker/src", binary), ("broker/amqp", amqp)):
+    for name, crate in (("the node's shared modules", shared), ("broker/src", binary), ("broker/protocols/amqp", amqp)):
         found[f"lines that ask for the cluster in {name}"] = sum(len(asks.findall(module.code)) for module in crate)
     called = {name for module in amqp for name in re.findall(r"\bnode(?:\(\))?\s*\.(\w+)\(", module.code)}
-    found["methods of Node that broker/amqp calls"] = len(called - {"clone"})
+    found["methods of Node that broker/protocols/amqp calls"] = len(called - {"clone"})
     return found
 
 

@@ -1,6 +1,6 @@
 """`doctor` on real brokers: the gathering of facts, the exit code, access, and that its commands work.
 
-The rules themselves have unit tests in broker/doctor.
+The rules themselves have unit tests in broker/operate/doctor.
 """
 
 import json

@@ -10,7 +10,7 @@ from playwright.sync_api import expect
 
 pytestmark = pytest.mark.leveret_only
 
-RULES = Path(__file__).parents[2] / "broker/management/src/routes/access_rules.txt"
+RULES = Path(__file__).parents[2] / "broker/operate/management/src/routes/access_rules.txt"
 TAGS = ["management", "policymaker", "monitoring"]
 EVERYTHING = {"configure": ".*", "write": ".*", "read": ".*"}
 # The tags that a rule admits to the user's own objects, and to those of another tenant.

@@ -17,7 +17,7 @@ from harness.servers import RABBITMQ_HOME, free_port, have
 from harness.switches import missing_tool
 
 PLACES = f"{RABBITMQ_HOME.parent}/lib/rabbitmq_server-*/plugins/rabbitmq_management-*/priv/www/cli/rabbitmqadmin"
-SOURCE = Path(__file__).resolve().parents[2] / "broker/management/page/cli/rabbitmqadmin"
+SOURCE = Path(__file__).resolve().parents[2] / "broker/operate/management/page/cli/rabbitmqadmin"
 
 
 class Tool:
