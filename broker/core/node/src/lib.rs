@@ -3,104 +3,79 @@
 //! A protocol crate serves each client through a [`session::ClientSession`], which works the same
 //! on a standalone node and in a cluster.
 //! This crate contains no client protocol and no HTTP.
+//!
+//! Each folder is a group of parts, and uses only groups in later rows:
+//!
+//! | group | job |
+//! |---|---|
+//! | `startup` | Opens the data directory, and starts a standalone node or a cluster member. |
+//! | `wiring` | [`Node`] and `ClusterNode`, which build the parts. |
+//! | `admin` | The operator's interface. |
+//! | `membership` | Joining, leaving, placing replicas, draining and upgrading. |
+//! | `maintenance` | The background threads: checkpoints, reclaim and alarms. |
+//! | `recovery` | Journal replay, damaged data, and repair from peers. |
+//! | `tools` | Backups, definitions, message tools and the event exchange. |
+//! | `session` | Serves one client. |
+//! | `metadata` | Orders and applies changes of virtual hosts, users, exchanges and queues. |
+//! | `queues` | The queue groups, local or replicated. |
+//! | `replicas` | The Raft groups, leases, leadership and failure detection. |
+//! | `base` | Configuration, clocks, topology and alarms. |
+//! | `clients` | The registry, outboxes and counters of open connections. |
+//!
+//! `compat` keeps the items of earlier releases, and may use every group.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]
 
 pub mod admin;
-mod admin_lock;
-mod alarms;
-mod attributes;
-pub mod auth;
-pub mod backup;
 mod base;
-mod beat;
-mod blocking_wait;
-mod bulk_limit;
-mod checkpoints;
-mod clock;
-pub mod cluster;
-mod cluster_config;
+mod clients;
 mod compat;
-mod config_check;
-mod connections;
-pub mod damage;
-pub mod data_dir;
-mod dedup;
-mod definitions;
-mod drain;
-mod event_exchange;
-pub mod events;
-mod extensions;
-mod failover;
-mod failure_detector;
-pub mod formation;
-mod groups;
-mod health;
-mod in_flight;
-mod in_use;
-mod leadership;
-pub mod lease;
-pub mod link_tls;
-mod machines;
 mod maintenance;
-mod majorities;
-pub mod members;
-pub mod messages;
+pub mod membership;
 pub mod metadata;
-mod mirror_check;
-mod node;
-pub mod outbox;
-pub mod panic_scope;
-mod peer_clocks;
-pub mod pending_reply;
-pub mod placement;
-pub mod publisher;
 mod queues;
-mod random;
-mod readiness;
 mod recovery;
-mod repair;
-mod reply_routes;
-mod reports;
-mod resources;
-mod restrictions;
-mod routing;
-mod rpc;
-mod scaling;
-pub mod scheduler;
-mod search;
-mod serving_state;
+mod replicas;
 pub mod session;
-mod start_error;
 mod startup;
-mod stop;
-mod submission;
-mod subscription;
-mod topology;
-pub mod trace;
-pub mod traffic;
-mod transport;
-mod upgrade;
+mod tools;
+mod wiring;
 
-#[doc(hidden)]
-pub use crate::compat::members::membership;
-pub use admin_lock::{AdminGuard, AdminLock};
-pub use alarms::{Alarms, Limits};
-pub use attributes::Attributes;
-pub use backup::Backup;
+// The public modules. Their paths are released, so they do not show the groups.
+pub use base::{data_dir, event_backlog as events, panic_scope, scheduler};
+pub use clients::{outbox, pending_reply, traffic};
+pub use membership::{formation, members, placement};
+pub use metadata::link_tls;
+pub use recovery::local_damage as damage;
+pub use replicas::lease;
+pub use session::{principal as auth, publisher};
+pub use tools::{backup, messages};
+pub use wiring::{cluster_node as cluster, trace};
+
 pub use base::Base;
+pub use base::admin_lock::{AdminGuard, AdminLock};
+pub use base::alarms::{Alarms, Limits};
+pub use base::blocking_wait::NoMajority;
+pub use base::clock::{QueueTime, wall_ms};
+pub use base::cluster_config::SetupError;
+pub use base::readiness::Readiness;
+pub use base::resources::allocator::{Allocator, release_thread_pages};
+pub use base::resources::incoming::Reservation;
+pub use base::resources::monitor::ResourceMonitor;
+pub use base::scaling::worker_threads;
+pub use base::serving_state::{Presence, STOPPED, ServingState};
+pub use base::start_error::{StartError, StartReport};
+pub use base::stop::Stop;
+pub use base::topology::log::Metadata;
 pub(crate) use base::{DISK_FULL, default_name};
-pub use blocking_wait::NoMajority;
-pub use clock::{QueueTime, wall_ms};
-pub use cluster_config::SetupError;
-pub use config_check::{DefinitionsTrial, check_config};
-pub use connections::{ConnectionInfo, Connections, Traffic};
-pub use dedup::DuplicateChecks;
-pub use definitions::{Definitions, ImportError, Imported};
-pub use event_exchange::EventExchange;
-pub use in_flight::InFlightBudget;
-pub use in_use::InUse;
+pub use clients::connections::{ConnectionInfo, Connections, Traffic};
+pub use clients::in_use::InUse;
+pub use clients::reply_routes::{ReplyRoutes, Taken};
+pub use clients::submission::{CommitPoint, Committed, Receipt, Submission};
+pub use clients::traffic::channel::Route;
+pub use clients::traffic::counters::{Counters, Counts};
+pub use clients::traffic::exchange::{ExchangeFlow, ExchangeFlows};
 pub use leveret_cluster::GroupId;
 pub use leveret_host::machine::{ProcessMemory, machine_memory_bytes, process_memory};
 pub use leveret_queue::Settle;
@@ -108,33 +83,26 @@ pub use leveret_replication::blocking::run_blocking;
 pub use leveret_replication::session::Refused;
 pub use maintenance::Maintenance;
 pub use maintenance::storage::Storage;
+pub use membership::upgrade::{NEEDS_REVIEW, Upgrade, UpgradeError, set_build};
 pub use metadata::MetadataLog;
-pub use node::Node;
-pub use node::admin_handler::{AdminHandler, external_commands};
-pub use publisher::Publisher;
+pub use metadata::restrictions::{PasswordError, Rules, check_restrictions};
 pub use queues::Queues;
+pub use queues::attributes::Attributes;
+pub use queues::dedup::DuplicateChecks;
 pub use queues::delayed::Delayed;
 pub use queues::follow_up::FollowUp;
 pub use queues::local::{QueueGroup, Submitted};
+pub use queues::reports::QueueReports;
 pub use queues::route_entries::{EntrySink, enqueue_route, groups_of};
+pub use queues::subscription::Subscription;
 pub use queues::transaction::Transaction;
-pub use readiness::Readiness;
-pub use reply_routes::{ReplyRoutes, Taken};
-pub use reports::QueueReports;
-pub use resources::allocator::{Allocator, release_thread_pages};
-pub use resources::incoming::Reservation;
-pub use resources::monitor::ResourceMonitor;
-pub use restrictions::{PasswordError, Rules, check_restrictions};
-pub use scaling::worker_threads;
-pub use serving_state::{Presence, STOPPED, ServingState};
+pub use session::in_flight::InFlightBudget;
 pub use session::peers::OwnerStatus;
-pub use start_error::{StartError, StartReport};
+pub use session::publisher::Publisher;
+pub use startup::config_check::{DefinitionsTrial, check_config};
 pub use startup::member::Member;
-pub use stop::Stop;
-pub use submission::{CommitPoint, Committed, Receipt, Submission};
-pub use subscription::Subscription;
-pub use topology::log::Metadata;
-pub use traffic::channel::Route;
-pub use traffic::counters::{Counters, Counts};
-pub use traffic::exchange::{ExchangeFlow, ExchangeFlows};
-pub use upgrade::{NEEDS_REVIEW, Upgrade, UpgradeError, set_build};
+pub use tools::backup::Backup;
+pub use tools::definitions::{Definitions, ImportError, Imported};
+pub use tools::event_exchange::EventExchange;
+pub use wiring::node::Node;
+pub use wiring::node::admin_handler::{AdminHandler, external_commands};

@@ -2,10 +2,10 @@
 
 use leveret_topology::Refusal;
 
-use crate::data_dir::DataDirError;
-use crate::drain::DrainError;
-use crate::formation::JoinError;
-use crate::members::MembershipError;
+use crate::base::data_dir::DataDirError;
+use crate::membership::drain::DrainError;
+use crate::membership::formation::JoinError;
+use crate::membership::members::MembershipError;
 
 /// Why a procedure of [`Admin`](super::Admin) failed.
 #[derive(Debug, thiserror::Error)]

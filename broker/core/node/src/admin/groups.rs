@@ -14,7 +14,7 @@ use leveret_storage::Histogram;
 use leveret_topology::{PlacedGroup, ReplicaState};
 
 use super::{Observed, Overview};
-use crate::groups::member_ids::{generation, member};
+use crate::replicas::groups::member_ids::{generation, member};
 
 /// This node's view of a Raft group.
 #[derive(Clone, Debug)]

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::{Admin, AdminError};
 use crate::Presence;
-use crate::data_dir::{DataDirError, is_member_dir, reset};
-use crate::formation::Prepared;
+use crate::base::data_dir::{DataDirError, is_member_dir, reset};
+use crate::membership::formation::Prepared;
 
 /// Timeout for removing a node from all groups. The client's timeout is longer.
 const FORGET_TIMEOUT: Duration = Duration::from_secs(120);

@@ -4,6 +4,8 @@
 //! [`Admin`] runs the procedures that span several parts. [`Overview`] reads this node's view of the
 //! cluster, and [`Peers`] asks the other nodes. A method that changes something or asks a peer
 //! blocks, and must not run on a runtime thread.
+//!
+//! This part of the node uses `membership` and the groups below it.
 
 mod accounts;
 pub(crate) mod audit;
@@ -22,17 +24,17 @@ use std::time::Duration;
 
 use leveret_storage::Location;
 
-use crate::drain::Drainer;
-use crate::formation::Formation;
-use crate::leadership::Leadership;
-use crate::members::Membership;
-use crate::mirror_check::MirrorCheck;
+use crate::membership::drain::Drainer;
+use crate::membership::formation::Formation;
+use crate::membership::members::Membership;
+use crate::replicas::leadership::Leadership;
+use crate::replicas::mirror_check::MirrorCheck;
 use crate::{AdminGuard, AdminLock, Base, MetadataLog, Queues};
 
 #[doc(hidden)]
 pub use crate::compat::admin::{AdminHandler, ParameterValidator, handle_external};
-pub use crate::mirror_check::{GroupCheck, ReplicaCheck, Verdict};
-pub use crate::rpc::RequestKind;
+pub use crate::replicas::mirror_check::{GroupCheck, ReplicaCheck, Verdict};
+pub use crate::replicas::rpc::RequestKind;
 pub use accounts::Accounts;
 pub use audit::ClusterAudit;
 pub use error::AdminError;

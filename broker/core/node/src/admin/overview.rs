@@ -12,14 +12,14 @@ use leveret_stats::NodeCondition;
 use leveret_topology::{NodeInfo, NodeState};
 use sha2::{Digest, Sha256};
 
-use crate::failure_detector::FailureDetector;
-use crate::groups::directory::Directory;
-use crate::groups::{Groups, Holders};
-use crate::health::{self, Health};
-use crate::leadership::Leadership;
-use crate::majorities::Majorities;
-use crate::outbox::ConsumerReport;
-use crate::rpc::PeerRpc;
+use crate::clients::outbox::ConsumerReport;
+use crate::replicas::degraded_nodes::{self, DegradedNodes};
+use crate::replicas::failure_detector::FailureDetector;
+use crate::replicas::group_majorities::Majorities;
+use crate::replicas::groups::directory::Directory;
+use crate::replicas::groups::{Groups, Holders};
+use crate::replicas::leadership::Leadership;
+use crate::replicas::rpc::PeerRpc;
 use crate::{Base, Presence, Queues};
 
 /// The parts of a cluster member that [`Overview`] reads.
@@ -31,7 +31,7 @@ pub(crate) struct Observed {
     pub detector: Arc<FailureDetector>,
     pub majorities: Arc<Majorities>,
     pub leadership: Arc<Leadership>,
-    pub health: Arc<Health>,
+    pub health: Arc<DegradedNodes>,
 }
 
 /// A node, as this one sees it.
@@ -135,7 +135,7 @@ impl Overview {
 
     /// The alarms and latencies of all nodes.
     pub fn conditions(&self) -> Vec<NodeCondition> {
-        health::conditions(&self.base, self.cluster.get().map(|it| &*it.health))
+        degraded_nodes::conditions(&self.base, self.cluster.get().map(|it| &*it.health))
     }
 
     /// Whether an operator has drained or stopped this node.

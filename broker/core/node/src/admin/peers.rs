@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::Base;
-use crate::rpc::{PeerRpc, REQUEST_TIMEOUT, RequestKind};
+use crate::replicas::rpc::{PeerRpc, REQUEST_TIMEOUT, RequestKind};
 
 /// Sends requests to the peers, and waits for their answers.
 pub struct Peers {

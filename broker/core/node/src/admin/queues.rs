@@ -6,7 +6,7 @@ use leveret_replication::proposals::no_op;
 use leveret_topology::{Command, DeleteQueue, QueueInfo, Refusal};
 
 use super::{Admin, AdminError, GroupCheck};
-use crate::pending_reply::Answer;
+use crate::clients::pending_reply::Answer;
 
 /// How long `rebalance` waits for leadership transfers. Balancing continues in the background.
 const REBALANCE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -14,11 +14,11 @@ use leveret_trace::Tracing;
 use parking_lot::RwLockReadGuard;
 use tokio::sync::Notify;
 
-use crate::alarms::Blocker;
-use crate::clock::Clock;
-use crate::events::Events;
-use crate::scheduler::Scheduler;
-use crate::topology::SharedTopology;
+use crate::base::alarms::Blocker;
+use crate::base::clock::Clock;
+use crate::base::event_backlog::Events;
+use crate::base::scheduler::Scheduler;
+use crate::base::topology::SharedTopology;
 use crate::{
     Alarms, Connections, Counters, ExchangeFlows, QueueTime, Readiness, ServingState, Stop,
 };

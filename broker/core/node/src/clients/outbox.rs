@@ -15,7 +15,7 @@ use leveret_replication::MemoryBudget;
 use leveret_topology::OwnerId;
 use parking_lot::Mutex;
 
-use crate::traffic::channel::FlowTotals;
+use crate::clients::traffic::channel::FlowTotals;
 use leveret_queue::ConsumerSlot;
 use leveret_topology::QueueInfo;
 

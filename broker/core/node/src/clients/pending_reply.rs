@@ -17,7 +17,7 @@ use leveret_storage::Location;
 use leveret_topology::{Outcome, Refusal};
 use parking_lot::Mutex;
 
-use crate::outbox::Outbox;
+use crate::clients::outbox::Outbox;
 use crate::{Committed, InUse, Taken};
 use leveret_replication::{QueueReply, Reply};
 

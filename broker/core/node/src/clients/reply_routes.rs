@@ -6,7 +6,7 @@ use leveret_queue::{Delivery, Link, Message};
 use parking_lot::RwLock;
 use rustc_hash::FxHashMap;
 
-use crate::outbox::Outbox;
+use crate::clients::outbox::Outbox;
 
 /// A connection with this many undelivered bytes takes no more replies. The limit is needed because
 /// reply publishers get no backpressure.

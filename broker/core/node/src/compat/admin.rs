@@ -5,8 +5,8 @@ use std::sync::atomic::AtomicU64;
 
 use leveret_stats::{GroupCondition, NodeCondition};
 
-pub use crate::definitions::ParameterValidator;
-pub use crate::node::admin_handler::{AdminHandler, handle_external};
+pub use crate::tools::definitions::ParameterValidator;
+pub use crate::wiring::node::admin_handler::{AdminHandler, handle_external};
 use crate::{AdminLock, Node};
 
 forward! { Node => .admin; pub fn sample_resets() -> &AtomicU64; }

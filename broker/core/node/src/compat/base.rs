@@ -8,7 +8,7 @@ use leveret_storage::Location;
 use leveret_topology::Refusal;
 
 use crate::Node;
-use crate::topology::GroupMetadata;
+use crate::base::topology::GroupMetadata;
 
 forward! {
     Node => .base.topology;

@@ -17,12 +17,12 @@ use leveret_replication::session::Session;
 use leveret_storage::Histogram;
 use leveret_topology::{Command, NodeInfo, Outcome, OwnerId, Refusal};
 
-use crate::cluster::ClusterNode;
-use crate::groups::{Groups, Mirrored};
-use crate::lease::ClusterView;
-use crate::mirror_check::GroupCheck;
-use crate::pending_reply::{Answer, Orphans, PendingReply};
-use crate::rpc::{OnResponse, RequestKind};
+use crate::clients::pending_reply::{Answer, Orphans, PendingReply};
+use crate::replicas::groups::{Groups, Mirrored};
+use crate::replicas::lease::ClusterView;
+use crate::replicas::mirror_check::GroupCheck;
+use crate::replicas::rpc::{OnResponse, RequestKind};
+use crate::wiring::cluster_node::ClusterNode;
 use crate::{InUse, Node};
 
 /// Like `forward!`, for the parts that exist once a node has adopted the runtime. Until then a

@@ -10,12 +10,12 @@ use leveret_cluster::silence::Silence;
 use leveret_storage::Histogram;
 use leveret_topology::{FormGroup, Topology};
 
-use crate::cluster::ClusterNode;
-use crate::groups::generations::Generations;
-use crate::groups::log_reports::LogReport;
-use crate::groups::log_reports::LossReports;
-use crate::lease::{AppliedHistory, ClusterView, MetadataLease, PollResponse, PollRound};
-use crate::rpc::{OnResponse, RequestKind};
+use crate::replicas::groups::generations::Generations;
+use crate::replicas::groups::log_reports::LogReport;
+use crate::replicas::groups::log_reports::LossReports;
+use crate::replicas::lease::{AppliedHistory, ClusterView, MetadataLease, PollResponse, PollRound};
+use crate::replicas::rpc::{OnResponse, RequestKind};
+use crate::wiring::cluster_node::ClusterNode;
 
 #[doc(hidden)]
 impl ClusterNode {

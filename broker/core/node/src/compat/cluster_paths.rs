@@ -2,27 +2,27 @@
 
 /// The results of `check_mirrors`.
 pub mod compare {
-    pub use crate::mirror_check::{CheckState, GroupCheck, ReplicaCheck, Verdict};
+    pub use crate::replicas::mirror_check::{CheckState, GroupCheck, ReplicaCheck, Verdict};
 }
 
 /// The cluster settings in the node's configuration.
 pub mod config {
-    pub use crate::cluster_config::{founders, port_between_nodes};
+    pub use crate::base::cluster_config::{founders, port_between_nodes};
 }
 
 /// The delivery lease.
 pub mod delivery_lease {
-    pub use crate::lease::delivery::{DeliveryLease, Peers};
+    pub use crate::replicas::lease::delivery::{DeliveryLease, Peers};
 }
 
 /// The decisions about full and slow nodes.
 pub mod health {
-    pub use crate::health::{policy, slow};
+    pub use crate::replicas::degraded_nodes::{policy, slow};
 }
 
 /// Requests between nodes.
 pub mod rpc {
-    pub use crate::rpc::{OnResponse, PendingRequests, REQUEST_TIMEOUT, RequestKind};
+    pub use crate::replicas::rpc::{OnResponse, PendingRequests, REQUEST_TIMEOUT, RequestKind};
 }
 
 /// The start of a cluster member.

@@ -16,14 +16,14 @@ use leveret_stats::{DamageReport, JournalSpace, ScrubReport, VersionReport};
 use leveret_storage::disk::Disk;
 use leveret_topology::{PlacementChange, QueueInfo, Refusal};
 
-use crate::cluster::ClusterNode;
-use crate::damage::DamageError;
-use crate::data_dir::DataDirError;
+use crate::base::data_dir::DataDirError;
 use crate::external_commands;
-use crate::formation::{ConversionError, JoinError};
-use crate::members::{Membership, MembershipError};
-use crate::placement::{GrowSelection, LifecycleError, ReplicaError};
-use crate::repair::{AnswerError, RepairError};
+use crate::membership::formation::{ConversionError, JoinError};
+use crate::membership::members::{Membership, MembershipError};
+use crate::membership::placement::{GrowSelection, LifecycleError, ReplicaError};
+use crate::recovery::local_damage::DamageError;
+use crate::recovery::peer_repair::{AnswerError, RepairError};
+use crate::wiring::cluster_node::ClusterNode;
 use crate::{Limits, Maintenance, Node, UpgradeError};
 
 /// Lets `?` turn an error into the text that released functions return.
@@ -138,22 +138,22 @@ impl ClusterNode {
 
 #[allow(missing_docs)]
 pub mod membership {
-    pub use crate::groups::directory::{AddressSources, Directory as Membership};
-    pub use crate::groups::member_ids::{current_change, must_not_lead};
-    pub use crate::members::{FORGOTTEN, completion};
-    pub use crate::placement::target_members;
+    pub use crate::membership::members::{FORGOTTEN, completion};
+    pub use crate::membership::placement::target_members;
+    pub use crate::replicas::groups::directory::{AddressSources, Directory as Membership};
+    pub use crate::replicas::groups::member_ids::{current_change, must_not_lead};
     pub use crate::startup::member::host::ClusterHost;
 
     pub mod generations {
-        pub use crate::groups::generations::Generations;
-        pub use crate::groups::log_reports::{LogReport, LossReports};
-        pub use crate::groups::member_ids::{generation, global_term, lacks_log, member};
-        pub use crate::groups::raft_slot::RaftSlot;
+        pub use crate::replicas::groups::generations::Generations;
+        pub use crate::replicas::groups::log_reports::{LogReport, LossReports};
+        pub use crate::replicas::groups::member_ids::{generation, global_term, lacks_log, member};
+        pub use crate::replicas::groups::raft_slot::RaftSlot;
     }
 
     pub mod force_standalone {
         use super::super::*;
-        use crate::members::force_standalone as new;
+        use crate::membership::members::force_standalone as new;
 
         with_text! {
             fn prepare(node: &Node) -> () = node.formation().force_standalone();
@@ -170,7 +170,7 @@ pub mod membership {
         pub fn close_store(node: &Node) {
             node.formation().close_store()
         }
-        with_text! { fn finish(config: &Config) -> () = crate::formation::finish_conversion(config); }
+        with_text! { fn finish(config: &Config) -> () = crate::membership::formation::finish_conversion(config); }
 
         pub mod listed {
             use super::*;
@@ -188,9 +188,9 @@ pub mod membership {
 
     pub mod join {
         use super::super::*;
-        pub use crate::data_dir::join_file::has_joined;
-        use crate::data_dir::{self, join_file};
-        pub use crate::formation::Prepared;
+        pub use crate::base::data_dir::join_file::has_joined;
+        use crate::base::data_dir::{self, join_file};
+        pub use crate::membership::formation::Prepared;
 
         with_text! {
             fn prepare(node: &Node, target: &str) -> Prepared =
@@ -206,7 +206,7 @@ pub mod membership {
 
     pub mod replaced {
         use super::super::*;
-        use crate::data_dir::replaced_file as file;
+        use crate::base::data_dir::replaced_file as file;
 
         pub async fn wait_for_notice(node: &Arc<Node>) -> Replaced {
             node.formation()
@@ -216,7 +216,7 @@ pub mod membership {
         with_text! {
             fn may_be_member(config: &Config) -> bool = file::may_be_member(config);
             async fn wait_before_first_start(config: &Config) -> () =
-                crate::formation::wait_before_first_start(config).await;
+                crate::membership::formation::wait_before_first_start(config).await;
             fn mark(node: &Node, notice: &Replaced) -> () = node.formation().mark_replaced(notice);
             fn refusal(node: &Node) -> Option<String> = node.formation().refusal();
             fn unmark(data_dir: &Path) -> bool = file::unmark(data_dir);
@@ -225,8 +225,8 @@ pub mod membership {
 
     pub mod reset {
         use super::super::*;
-        use crate::data_dir::reset as new;
-        pub use crate::data_dir::reset::order;
+        use crate::base::data_dir::reset as new;
+        pub use crate::base::data_dir::reset::order;
 
         with_text! {
             fn check(dir: &Path) -> () = new::check(dir);

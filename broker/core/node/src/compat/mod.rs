@@ -39,12 +39,12 @@ use leveret_stats::{Look, Window};
 use leveret_storage::AppendError;
 use leveret_topology::{QueueInfo, Topology};
 
-use crate::cluster::ClusterNode;
-use crate::connections::TrafficSnapshot;
-use crate::outbox::{Event, Outbox};
-use crate::pending_reply::{Answer, Asked, Orphans, PendingReply, Question};
-use crate::topology::GroupMetadata;
-use crate::traffic::channel::{Flow, FlowTotals};
+use crate::base::topology::GroupMetadata;
+use crate::clients::connections::TrafficSnapshot;
+use crate::clients::outbox::{Event, Outbox};
+use crate::clients::pending_reply::{Answer, Asked, Orphans, PendingReply, Question};
+use crate::clients::traffic::channel::{Flow, FlowTotals};
+use crate::wiring::cluster_node::ClusterNode;
 use crate::{
     AdminGuard, AdminLock, Alarms, Connections, ExchangeFlows, FollowUp, InFlightBudget, Node,
     Presence, QueueGroup, ServingState, StartError, Stop, Submitted, Subscription, Traffic,
@@ -144,7 +144,7 @@ mod publisher {
     use leveret_queue::SettleRange;
     use leveret_storage::Location;
 
-    use crate::publisher::{Batch, Confirms, GroupBatch, Mark};
+    use crate::session::publisher::{Batch, Confirms, GroupBatch, Mark};
 
     #[doc(hidden)]
     impl GroupBatch {
@@ -482,7 +482,7 @@ mod upper_layers {
 
 /// The import check of a node whose caller has set none.
 #[cfg(feature = "compat")]
-pub(crate) const DEFAULT_VALIDATOR: crate::definitions::ParameterValidator =
+pub(crate) const DEFAULT_VALIDATOR: crate::tools::definitions::ParameterValidator =
     leveret_shovel::registry::check_import;
 #[cfg(not(feature = "compat"))]
-pub(crate) const DEFAULT_VALIDATOR: crate::definitions::ParameterValidator = |_| Ok(());
+pub(crate) const DEFAULT_VALIDATOR: crate::tools::definitions::ParameterValidator = |_| Ok(());

@@ -22,11 +22,11 @@ use leveret_topology::{
 };
 use rustc_hash::FxHashMap;
 
-use crate::backup::{Capture, ReplicaCapture};
-use crate::cluster::ClusterNode;
-use crate::machines::MetadataHost;
-use crate::pending_reply::{Answer, PendingReply, Proposed};
+use crate::clients::pending_reply::{Answer, PendingReply, Proposed};
 use crate::queues::UnusedQueues;
+use crate::replicas::state_machines::MetadataHost;
+use crate::tools::backup::{Capture, ReplicaCapture};
+use crate::wiring::cluster_node::ClusterNode;
 use crate::{Committed, FollowUp, Imported, Node, QueueGroup, Transaction};
 
 forward! {

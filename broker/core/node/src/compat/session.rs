@@ -8,14 +8,14 @@ use leveret_stats::Logins;
 use leveret_topology::{Name, OwnerId, QueueInfo, Refusal, Topology};
 use parking_lot::RwLockReadGuard;
 
-use crate::auth::Principal;
-use crate::outbox::Outbox;
-use crate::pending_reply::{Answer, PendingReply};
+use crate::clients::outbox::Outbox;
+use crate::clients::pending_reply::{Answer, PendingReply};
+use crate::clients::traffic::channel::Flow;
 use crate::session::Fault;
-use crate::traffic::channel::Flow;
+use crate::session::principal::Principal;
 use crate::{
     Attributes, DuplicateChecks, InFlightBudget, Node, OwnerStatus, Publisher, ReplyRoutes, Route,
-    Subscription, Taken, routing, subscription,
+    Subscription, Taken, queues::subscription, session::routing,
 };
 
 type Reply = Arc<PendingReply>;

@@ -11,8 +11,8 @@ use leveret_host::Age;
 use leveret_host::machine::anonymous_bytes;
 use leveret_queue::{Shed, Store};
 
-use crate::resources::allocator;
-use crate::resources::incoming::IncomingBodies;
+use crate::base::resources::allocator;
+use crate::base::resources::incoming::IncomingBodies;
 use crate::{Base, ResourceMonitor, Storage};
 
 /// The sampling interval while memory use is steady, and while it grows.

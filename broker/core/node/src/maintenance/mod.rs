@@ -1,4 +1,6 @@
 //! The background threads that check the alarms and write checkpoints.
+//!
+//! This part of the node uses `recovery`, `metadata` and the groups below them.
 
 mod breakdown;
 mod budget;
@@ -19,10 +21,10 @@ use parking_lot::Mutex;
 use self::budget::{Evictor, SHRINK_INTERVAL, Sampler};
 use self::locators::LocatorWriter;
 use self::reclaim::Reclaimer;
-use crate::damage::{Damage, Scrubber};
+use crate::base::resources::allocator::release_thread_pages;
+use crate::base::resources::incoming::IncomingBodies;
 use crate::queues::KeySweeper;
-use crate::resources::allocator::release_thread_pages;
-use crate::resources::incoming::IncomingBodies;
+use crate::recovery::local_damage::{Damage, Scrubber};
 use crate::{Base, ResourceMonitor, Storage};
 
 /// The background threads: one for checkpoints and reclaim, one that evicts messages from memory,

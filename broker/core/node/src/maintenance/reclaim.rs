@@ -8,7 +8,7 @@ use leveret_host::Age;
 use leveret_storage::Location;
 
 use super::idle::{IdleWatch, sealed_bytes};
-use crate::damage::Damage;
+use crate::recovery::local_damage::Damage;
 use crate::{Base, ResourceMonitor, Storage};
 
 /// Journal bytes after which a checkpoint round runs, regardless of the interval.

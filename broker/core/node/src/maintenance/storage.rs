@@ -5,10 +5,10 @@ use std::sync::{Arc, OnceLock};
 use leveret_cluster::log::compactor::Compactable;
 use leveret_cluster::reclaim::{self, RELOCATE_BYTES_MAX, Reclaim};
 
-use crate::checkpoints::Checkpoints;
-use crate::failure_detector::FailureDetector;
-use crate::groups::Groups;
 use crate::queues::local::Pages;
+use crate::replicas::checkpoints::Checkpoints;
+use crate::replicas::failure_detector::FailureDetector;
+use crate::replicas::groups::Groups;
 use crate::{Base, MetadataLog, Queues};
 
 struct Member {

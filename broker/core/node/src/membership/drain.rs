@@ -16,11 +16,11 @@ use leveret_host::Age;
 use leveret_protocol::ReplyCode;
 use leveret_topology::{Command, NodeInfo, OtherVoters, Refusal, SetMaintenance};
 
-use crate::failure_detector::FailureDetector;
-use crate::groups::{Groups, Holders};
-use crate::leadership::Leadership;
-use crate::majorities::Majorities;
-use crate::majorities::risk::{LAG_REPORT_DELAY, RiskRules};
+use crate::replicas::failure_detector::FailureDetector;
+use crate::replicas::group_majorities::Majorities;
+use crate::replicas::group_majorities::risk::{LAG_REPORT_DELAY, RiskRules};
+use crate::replicas::groups::{Groups, Holders};
+use crate::replicas::leadership::Leadership;
 use crate::{Base, MetadataLog};
 
 /// Poll interval while a drain is in progress.

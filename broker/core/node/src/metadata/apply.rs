@@ -4,8 +4,8 @@
 
 use leveret_topology::{Command, HOLD_POLICY, Outcome, SESSION_TAKEN_OVER, Topology};
 
-use crate::outbox::Event;
-use crate::topology::settings;
+use crate::base::topology::settings;
+use crate::clients::outbox::Event;
 use crate::{Counts, FollowUp, MetadataLog};
 
 impl MetadataLog {

@@ -48,13 +48,13 @@ impl MetadataLog {
     }
 
     /// Adds the group of its delay queue to the declare of a delayed exchange, and `verify` to the
-    /// URIs of a link where [`crate::link_tls`] needs it. A queue's declare gets this node's
+    /// URIs of a link where [`crate::metadata::link_tls`] needs it. A queue's declare gets this node's
     /// defaults.
     pub(super) fn completed<'c>(&self, command: &'c Command) -> Cow<'c, Command> {
         if let Command::SetParameter(set) = command
             && !command.is_session_change()
         {
-            return Cow::Owned(Command::SetParameter(crate::link_tls::completed(
+            return Cow::Owned(Command::SetParameter(crate::metadata::link_tls::completed(
                 &self.base, set,
             )));
         }

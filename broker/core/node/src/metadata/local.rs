@@ -15,8 +15,8 @@ use leveret_storage::Location;
 use leveret_topology::{Command, Outcome, Refusal};
 
 use super::internal;
-use crate::pending_reply::Proposed;
-use crate::topology::log::payload;
+use crate::base::topology::log::payload;
+use crate::clients::pending_reply::Proposed;
 use crate::{FollowUp, MetadataLog};
 
 impl MetadataLog {

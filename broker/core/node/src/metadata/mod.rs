@@ -5,13 +5,18 @@
 //! cluster member proposes it to the metadata leader (`proposer`) and applies it when Raft has
 //! committed it (`replicated`). `MetadataLog` chooses between the two. Both paths update the queue
 //! machines and connections through `apply`.
+//!
+//! This part of the node uses `queues` and the groups below it.
 
 mod apply;
 mod checks;
 mod delete;
+pub mod link_tls;
 mod local;
 mod proposer;
 pub mod replicated;
+pub(crate) mod restore_hold;
+pub(crate) mod restrictions;
 mod retries;
 
 use std::sync::atomic::Ordering;
@@ -21,10 +26,10 @@ use leveret_topology::{CloseConnection, Command, Outcome, OwnerId, Refusal, SetG
 
 pub(crate) use self::proposer::ReplicatedLog;
 use crate::base::KEPT_CLUSTER_NAME;
-use crate::blocking_wait::{NoMajority, await_cluster};
-pub use crate::lease;
-use crate::pending_reply::{Answer, PendingReply, Proposed, Question};
-use crate::topology::log::internal;
+use crate::base::blocking_wait::{NoMajority, await_cluster};
+use crate::base::topology::log::internal;
+use crate::clients::pending_reply::{Answer, PendingReply, Proposed, Question};
+pub use crate::replicas::lease;
 use crate::{Base, QueueGroup, Queues, Rules};
 
 /// The log that orders a node's metadata changes.

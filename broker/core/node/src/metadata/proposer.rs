@@ -11,13 +11,13 @@ use leveret_topology::{Command, Outcome, Refusal};
 
 use super::internal;
 use crate::Base;
-use crate::failover::Failover;
-use crate::failure_detector::FailureDetector;
-use crate::groups::Groups;
-use crate::groups::Holders;
-use crate::lease::Leases;
-use crate::mirror_check::MirrorCheck;
-use crate::pending_reply::{Answer, PendingReply, Proposed};
+use crate::clients::pending_reply::{Answer, PendingReply, Proposed};
+use crate::replicas::failover::Failover;
+use crate::replicas::failure_detector::FailureDetector;
+use crate::replicas::groups::Groups;
+use crate::replicas::groups::Holders;
+use crate::replicas::lease::Leases;
+use crate::replicas::mirror_check::MirrorCheck;
 
 /// Timeout for the outcome of a blocking proposal.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(60);

@@ -8,7 +8,7 @@ use leveret_topology::{Refusal, Topology};
 
 use crate::FollowUp;
 use crate::MetadataLog;
-pub use crate::machines::{MetadataHost, MetadataMachine, NowMs, QueueMachine};
+pub use crate::replicas::state_machines::{MetadataHost, MetadataMachine, NowMs, QueueMachine};
 
 impl MetadataHost for MetadataLog {
     fn life(&self) -> Option<SessionId> {

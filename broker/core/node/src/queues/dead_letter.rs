@@ -24,7 +24,7 @@ use self::pacer::{Letter, Pacer};
 use super::delayed::Delayed;
 use super::route_own_checked;
 use super::x_death::{add_death, is_cycle, original_keys};
-use crate::groups::Groups;
+use crate::replicas::groups::Groups;
 use crate::{Attributes, Base, Counts, FollowUp, Queues};
 
 /// Moves dead letters and due messages into their target queues.

@@ -64,7 +64,8 @@ impl Queues {
         match self.cluster() {
             Some(cluster) => cluster.groups.choose_group(hash, durable, client_local),
             None => {
-                1 + (hash % u64::from(crate::scaling::local_groups(&self.base.config))) as GroupId
+                1 + (hash % u64::from(crate::base::scaling::local_groups(&self.base.config)))
+                    as GroupId
             }
         }
     }

@@ -11,8 +11,8 @@ use super::follow_up::FollowUp;
 use super::local::QueueGroup;
 use super::replicated::GroupMember;
 use crate::CommitPoint;
-use crate::outbox::Outbox;
-use crate::pending_reply::{Answer, PendingReply};
+use crate::clients::outbox::Outbox;
+use crate::clients::pending_reply::{Answer, PendingReply};
 use crate::{Queues, Receipt, Submission};
 
 /// A queue group of either kind. It only borrows, so getting one costs no reference count.

@@ -4,8 +4,12 @@
 //! which apply an operation at once under the group's lock. A cluster keeps them in replicated
 //! groups (`replicated`), where an operation travels to the leader and is answered later.
 //! `GroupHandle` chooses between the two with one `match` per operation or batch.
+//!
+//! This part of the node uses `replicas`, `base` and `clients`.
 
+pub(crate) mod attributes;
 pub(crate) mod dead_letter;
+pub(crate) mod dedup;
 pub(crate) mod delayed;
 pub(crate) mod follow_up;
 mod group_choice;
@@ -13,11 +17,15 @@ mod handle;
 mod key_sweep;
 pub(crate) mod local;
 mod replicated;
+pub(crate) mod reports;
 mod requests;
 pub(crate) mod route_entries;
+pub(crate) mod search;
 mod settle_slices;
+pub(crate) mod subscription;
 mod timers;
 pub(crate) mod transaction;
+pub(crate) mod transport;
 mod x_death;
 
 use std::sync::{Arc, OnceLock, Weak};
@@ -35,7 +43,7 @@ use self::replicated::GroupMember;
 pub(crate) use self::replicated::Replication;
 pub(crate) use self::route_entries::route_own_checked;
 use crate::base::{Base, CLUSTER_MESSAGE_BYTES_MAX};
-use crate::outbox::Outbox;
+use crate::clients::outbox::Outbox;
 use crate::{CommitPoint, Receipt, Submission};
 
 /// Receives the local queues that lost their last consumer or expired.

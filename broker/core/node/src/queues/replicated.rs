@@ -14,16 +14,16 @@ use leveret_replication::session::{Refused, Session};
 use leveret_topology::{Outcome, QueueId, Refusal};
 
 use super::settle_slices;
-use crate::failure_detector::FailureDetector;
-use crate::groups::Groups;
-use crate::groups::Holders;
-use crate::groups::Mirrored;
-use crate::groups::directory::Directory;
-use crate::lease::Leases;
-use crate::majorities::Majorities;
-use crate::outbox::Outbox;
-use crate::pending_reply::PendingReply;
-use crate::rpc::PeerRpc;
+use crate::clients::outbox::Outbox;
+use crate::clients::pending_reply::PendingReply;
+use crate::replicas::failure_detector::FailureDetector;
+use crate::replicas::group_majorities::Majorities;
+use crate::replicas::groups::Groups;
+use crate::replicas::groups::Holders;
+use crate::replicas::groups::Mirrored;
+use crate::replicas::groups::directory::Directory;
+use crate::replicas::lease::Leases;
+use crate::replicas::rpc::PeerRpc;
 use crate::{CommitPoint, Queues, Receipt, Submission};
 
 /// Delay before the delete of a queue that still has to go is proposed again.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use leveret_topology::{Command, DeleteQueue, QueueId, QueueInfo};
 
 use crate::Queues;
-use crate::pending_reply::{Answer, PendingReply, Question};
+use crate::clients::pending_reply::{Answer, PendingReply, Question};
 
 /// Timeout for the answer of a queue's leader to a blocking request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);

@@ -10,7 +10,7 @@ use leveret_queue::{ConsumerSlot, ConsumerSpec, Limiter};
 use leveret_topology::QueueInfo;
 
 use crate::Queues;
-use crate::pending_reply::{Answer, PendingReply};
+use crate::clients::pending_reply::{Answer, PendingReply};
 
 /// An attached consumer. Dropping it does not detach it.
 #[derive(Debug, Clone)]

@@ -11,7 +11,7 @@ use leveret_cluster::GroupId;
 use parking_lot::{Mutex, RwLock};
 
 use crate::Queues;
-use crate::resources::allocator::release_thread_pages;
+use crate::base::resources::allocator::release_thread_pages;
 
 /// The longest sleep of the task. Each wake-up lets an idle worker return its free pages.
 const WAIT_MS_MAX: u64 = 5_000;

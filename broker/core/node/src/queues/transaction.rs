@@ -14,7 +14,7 @@ use leveret_topology::QueueInfo;
 use parking_lot::Mutex;
 
 use crate::Committed;
-use crate::pending_reply::{Answer, PendingReply};
+use crate::clients::pending_reply::{Answer, PendingReply};
 use crate::queues::local::QueueGroup;
 use crate::queues::settle_slices;
 use crate::{DuplicateChecks, EntrySink, Queues, enqueue_route};

@@ -14,10 +14,10 @@ use leveret_replication::message::{FromLeader, ToLeader};
 use leveret_replication::proposals::Carrier;
 use leveret_replication::session::{EARLY_ACKS, Leader, Transport};
 
-use crate::groups::member_ids::global_term;
-use crate::groups::{GroupTransport, Groups};
-use crate::peer_clocks::PeerClocks;
-use crate::rpc::{PeerRpc, encode_epoch, kind};
+use crate::replicas::groups::member_ids::global_term;
+use crate::replicas::groups::{GroupTransport, Groups};
+use crate::replicas::peer_clocks::PeerClocks;
+use crate::replicas::rpc::{PeerRpc, encode_epoch, kind};
 use crate::{Base, Queues};
 
 /// The parts that the traffic of the groups reaches.

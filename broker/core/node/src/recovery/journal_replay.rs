@@ -13,9 +13,9 @@ use leveret_storage::disk::Disk;
 use leveret_storage::{Record, ReplayError};
 use leveret_topology::Outcome;
 
+use crate::base::topology::log::Replayed;
+use crate::base::topology::settings;
 use crate::queues::local;
-use crate::topology::log::Replayed;
-use crate::topology::settings;
 
 /// The highest group id that recovery accepts. It bounds what a corrupt record can allocate.
 const GROUPS_MAX: u32 = 1024;

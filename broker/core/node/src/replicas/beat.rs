@@ -20,9 +20,9 @@ use leveret_host::Age;
 use parking_lot::Mutex;
 
 use crate::Base;
-use crate::groups::Groups;
-use crate::peer_clocks::PeerClocks;
-use crate::rpc::{OnResponse, PeerRpc, RequestKind};
+use crate::replicas::groups::Groups;
+use crate::replicas::peer_clocks::PeerClocks;
+use crate::replicas::rpc::{OnResponse, PeerRpc, RequestKind};
 
 /// The first byte of a request.
 const LAYOUT: u8 = 1;

@@ -9,8 +9,8 @@ use leveret_cluster::log::compactor::Compactable;
 use leveret_cluster::raft::group::GroupError;
 
 use crate::Base;
-use crate::groups::Groups;
-use crate::rpc::PeerRpc;
+use crate::replicas::groups::Groups;
+use crate::replicas::rpc::PeerRpc;
 
 /// Maximum number of groups checkpointed concurrently. Each waits for several fsyncs, which the
 /// disk can batch.

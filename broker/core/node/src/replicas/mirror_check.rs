@@ -19,10 +19,10 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::Base;
-use crate::failure_detector::FailureDetector;
-use crate::groups::Groups;
-use crate::majorities::Majorities;
-use crate::rpc::{PeerRpc, RequestKind};
+use crate::replicas::failure_detector::FailureDetector;
+use crate::replicas::group_majorities::Majorities;
+use crate::replicas::groups::Groups;
+use crate::replicas::rpc::{PeerRpc, RequestKind};
 
 /// Timeout of the first round. It doubles with each further round.
 const FIRST_ROUND_TIMEOUT: Duration = Duration::from_secs(4);

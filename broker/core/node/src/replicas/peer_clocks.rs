@@ -16,10 +16,10 @@ use leveret_queue::SessionId;
 use parking_lot::Mutex;
 
 use crate::Base;
-use crate::clock::timeline::{Basis, PeerTime, difference};
-use crate::clock::wall_ms;
-use crate::groups::Groups;
-use crate::rpc::{PeerRpc, RequestKind};
+use crate::base::clock::timeline::{Basis, PeerTime, difference};
+use crate::base::clock::wall_ms;
+use crate::replicas::groups::Groups;
+use crate::replicas::rpc::{PeerRpc, RequestKind};
 
 /// A slower response says little about when the peer read its clock: this process may have been
 /// paused.

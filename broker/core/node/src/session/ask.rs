@@ -11,7 +11,7 @@ use leveret_protocol::ReplyCode;
 use super::bulk::Awaited;
 use super::{ClientSession, Fault, Sessions};
 use crate::InUse;
-use crate::pending_reply::{Answer, PendingReply, Question};
+use crate::clients::pending_reply::{Answer, PendingReply, Question};
 
 impl ClientSession {
     /// Starts a request, or the repetition of one that had to wait.

@@ -18,7 +18,7 @@ use leveret_topology::QueueInfo;
 
 use super::channels::find_mut;
 use super::{Channels, ClientSession, Encoder, SessionChannel, generations};
-use crate::publisher::{ENTRY_BYTES_MAX, Mark, Pending};
+use crate::session::publisher::{ENTRY_BYTES_MAX, Mark, Pending};
 use crate::{DuplicateChecks, EntrySink, GroupId, Submission, enqueue_route};
 
 /// What each further target of a message counts in the in-flight budget of a cluster node. Its few

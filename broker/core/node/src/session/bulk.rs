@@ -1,10 +1,10 @@
-//! A connection's part in the node's [limit on bulk publishers](crate::bulk_limit): a busy
+//! A connection's part in the node's [limit on bulk publishers](crate::session::bulk_limit): a busy
 //! connection obeys it, and a quiet one reports its waits. A standalone node has no such limit.
 
 use leveret_replication::session::BULK_BYTES;
 
 use super::Sessions;
-use crate::bulk_limit::{DELAY_TARGET_MS, PAUSE_MS_MAX};
+use crate::session::bulk_limit::{DELAY_TARGET_MS, PAUSE_MS_MAX};
 
 /// A connection is busy once it has published [`BUSY_BYTES`] more than this rate allows.
 const QUIET_BYTES_PER_MS: u64 = 256;

@@ -9,8 +9,8 @@ use leveret_protocol::ReplyCode;
 use leveret_topology::{OwnerId, QueueId};
 
 use super::{ClientSession, Fault, SessionChannel, events};
-use crate::outbox::ChannelReport;
-use crate::pending_reply::Question;
+use crate::clients::outbox::ChannelReport;
+use crate::clients::pending_reply::Question;
 
 /// A session's channels, indexed by their numbers. The protocol owns them, so `C` can add its state.
 pub type Channels<C> = [Option<Box<C>>];

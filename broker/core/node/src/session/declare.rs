@@ -16,7 +16,7 @@ use leveret_topology::{
 use super::audit::Discard;
 use super::peers::OwnerStatus;
 use super::{ClientSession, Fault};
-use crate::pending_reply::{Answer, Question};
+use crate::clients::pending_reply::{Answer, Question};
 
 /// An exchange to declare.
 #[derive(Clone, Debug, Default)]
@@ -183,7 +183,7 @@ impl ClientSession {
         self.await_metadata()?;
         let server_named = spec.name.is_none();
         let name = spec.name.clone().or_else(|| self.declaring.take());
-        let name = name.unwrap_or_else(|| crate::random::name("amq.gen-").into());
+        let name = name.unwrap_or_else(|| crate::base::random::name("amq.gen-").into());
         if let Some(address) = self.find_reply_address(&name)? {
             return Ok(address);
         }

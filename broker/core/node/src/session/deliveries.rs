@@ -6,7 +6,7 @@ use leveret_queue::{DELIVERIES_KEPT, Delivery};
 
 use super::channels::{each, find_mut};
 use super::{Channels, ClientSession, Encoder, SessionChannel, generations};
-use crate::outbox::{Event, Outbox};
+use crate::clients::outbox::{Event, Outbox};
 
 /// Unacknowledged deliveries without a prefetch limit at which a connection gets no more, while
 /// memory is critical.

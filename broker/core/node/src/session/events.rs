@@ -9,7 +9,7 @@ use leveret_topology::{QueueInfo, arguments_from_json};
 use serde_json::{Value, json};
 
 use super::{ClientSession, Peer, Subscribe};
-use crate::events::{BY, pid, terms};
+use crate::base::event_backlog::{BY, pid, terms};
 use crate::{Base, ConnectionInfo};
 
 /// An IP address as an Erlang tuple.

@@ -16,9 +16,9 @@ use parking_lot::Mutex;
 use super::channels::each;
 use super::{Channels, ClientSession, Fault, Peer, SessionChannel};
 use crate::Base;
-use crate::auth::Principal;
-use crate::outbox::Event;
-use crate::pending_reply::{Answer, PendingReply, Question};
+use crate::clients::outbox::Event;
+use crate::clients::pending_reply::{Answer, PendingReply, Question};
+use crate::session::principal::Principal;
 
 /// The state of a connection on a node with external backends.
 #[derive(Debug)]

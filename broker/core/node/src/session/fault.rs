@@ -4,7 +4,7 @@ use leveret_protocol::ReplyCode;
 use leveret_storage::AppendError;
 use leveret_topology::Refusal;
 
-use crate::pending_reply::Answer;
+use crate::clients::pending_reply::Answer;
 
 /// The reason why a request failed, as an AMQP 0-9-1 exception that other protocols translate. The
 /// reply code decides whether the channel or the whole connection is closed.

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use super::channels::each;
 use super::{Channels, ClientSession, Location, SessionChannel, Sessions};
 use crate::ConnectionInfo;
-use crate::outbox::ChannelReport;
+use crate::clients::outbox::ChannelReport;
 
 /// Limit on the unacknowledged deliveries of a channel that are examined, oldest first.
 const EXAMINED_MAX: usize = 16 * 1024;

@@ -16,8 +16,8 @@ use leveret_topology::{Name, OwnerId, SessionChange, Will};
 
 use super::Sessions;
 use super::channel::stored_key;
-use crate::backup::is_held;
-use crate::pending_reply::{PendingReply, Question};
+use crate::clients::pending_reply::{PendingReply, Question};
+use crate::metadata::restore_hold::is_held;
 use crate::queues::route_entries::{SeparateEntries, route_own_checked};
 use crate::{Attributes, CommitPoint, DuplicateChecks, Submission, enqueue_route};
 

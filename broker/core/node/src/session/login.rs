@@ -8,7 +8,7 @@ use leveret_stats::ProtocolName;
 use leveret_topology::{INTERNAL_USER, Name, Topology};
 
 use super::{ClientSession, Fault, RefusedStep, events};
-use crate::connections::{Traffic, listener_of};
+use crate::clients::connections::{Traffic, listener_of};
 use crate::{ConnectionInfo, InUse};
 
 /// What the transport knows about the client.
@@ -355,7 +355,7 @@ impl ClientSession {
         let (topology, connections) = (self.base.topology(), self.base.connections());
         // The virtual host or a stored user may have been deleted since a backend's decision.
         self.with_known_decisions(|| topology.check_vhost_access(user, vhost))?;
-        crate::backup::check_not_held(&topology, vhost)?;
+        crate::metadata::restore_hold::check_not_held(&topology, vhost)?;
         connections.insert(Arc::clone(info), |here| {
             let open = here + elsewhere;
             topology.check_connection_limits(user, vhost, open.in_vhost, open.of_user)

@@ -23,11 +23,14 @@
 //!
 //! The protocol applies backpressure: it stops reading while `is_waiting` or `is_in_flight_full`
 //! holds, and at the first publish during an alarm.
+//!
+//! This part of the node uses `metadata` and the groups below it.
 
 mod ask;
 mod audit;
 mod batch;
 mod bulk;
+pub(crate) mod bulk_limit;
 mod channel;
 mod channels;
 mod connection;
@@ -38,15 +41,19 @@ mod events;
 mod external;
 mod fault;
 mod holds;
+pub(crate) mod in_flight;
 mod keeper;
 mod login;
 mod lookup;
 mod output;
 mod parts;
 pub(crate) mod peers;
+pub mod principal;
+pub mod publisher;
 mod refusals;
 mod replies;
 mod routes;
+pub(crate) mod routing;
 mod spread;
 mod stored;
 mod write_progress;
@@ -59,13 +66,13 @@ use leveret_config::Config;
 use leveret_topology::{Name, OwnerId};
 use leveret_trace::Tap;
 
-use crate::auth::Principal;
-use crate::outbox::{Event, Outbox};
-use crate::pending_reply::Asked;
-use crate::publisher::{Batch, Confirms, Pacing};
+use crate::clients::outbox::{Event, Outbox};
+use crate::clients::pending_reply::Asked;
+use crate::session::principal::Principal;
+use crate::session::publisher::{Batch, Confirms, Pacing};
 use crate::{Alarms, Base, ConnectionInfo, Counts, Publisher, Reservation};
 
-pub use crate::random::name as random_name;
+pub use crate::base::random::name as random_name;
 pub use channel::{MessageFilter, PSEUDO_QUEUE, Publish, SessionChannel, Subscribe};
 pub use channels::{Channels, generations};
 pub use connection::{Flow, Heartbeats, Lifecycle, ProtocolConnection, Reading};

@@ -8,9 +8,9 @@ use leveret_topology::OwnerId;
 use parking_lot::Mutex;
 
 use super::peers::Peers;
-use crate::bulk_limit::BulkLimit;
-use crate::resources::incoming::IncomingBodies;
-use crate::search::Finder;
+use crate::base::resources::incoming::IncomingBodies;
+use crate::queues::search::Finder;
+use crate::session::bulk_limit::BulkLimit;
 use crate::{Base, InFlightBudget, MetadataLog, Queues, ReplyRoutes, Rules};
 
 /// All that a protocol needs of a node to create a [`ClientSession`](super::ClientSession).
@@ -58,7 +58,7 @@ impl Sessions {
             refusals: Default::default(),
             surveys: Default::default(),
             in_flight_budget: InFlightBudget::new(
-                crate::scaling::worker_threads(base.config()),
+                crate::base::scaling::worker_threads(base.config()),
                 base.alarms().limits().memory_bytes(),
             ),
             protocols: Arc::new(base.config().protocols()),

@@ -6,11 +6,11 @@ use leveret_cluster::version::V6;
 use leveret_queue::Message;
 use leveret_topology::OwnerId;
 
-use crate::failure_detector::FailureDetector;
-use crate::groups::Groups;
-use crate::lease::Leases;
-use crate::pending_reply::{Answer, PendingReply};
-use crate::rpc::{PeerRpc, RequestKind, kind};
+use crate::clients::pending_reply::{Answer, PendingReply};
+use crate::replicas::failure_detector::FailureDetector;
+use crate::replicas::groups::Groups;
+use crate::replicas::lease::Leases;
+use crate::replicas::rpc::{PeerRpc, RequestKind, kind};
 use crate::{Base, InUse, Taken};
 
 /// What this node knows about the connection that owns an exclusive queue.
@@ -154,8 +154,8 @@ impl Peers {
     /// Generates the token for a new reply consumer. In a cluster it contains the node's id.
     pub fn new_reply_token(&self) -> String {
         match self.cluster.get() {
-            Some(cluster) => crate::random::name(&format!("g{}.", cluster.rpc.id())),
-            None => crate::random::name("g1"),
+            Some(cluster) => crate::base::random::name(&format!("g{}.", cluster.rpc.id())),
+            None => crate::base::random::name("g1"),
         }
     }
 

@@ -10,8 +10,8 @@ use leveret_queue::Message;
 
 use super::{ClientSession, Encoder};
 use crate::Taken;
-use crate::pending_reply::{Answer, PendingReply, Question};
-use crate::publisher::{Pending, SentReply};
+use crate::clients::pending_reply::{Answer, PendingReply, Question};
+use crate::session::publisher::{Pending, SentReply};
 
 /// Minimum bytes that a reply counts against the in-flight limit, so that a few connections cannot
 /// use up the requests that a node may have outstanding.

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use rustc_hash::{FxHashMap, FxHashSet};
 
-use crate::topology::SharedTopology;
-use crate::topology::changes::Changed;
+use crate::base::topology::SharedTopology;
+use crate::base::topology::changes::Changed;
 use crate::{DuplicateChecks, Route};
 
 /// Maximum number of cached routes. A full cache evicts nothing, so a connection that cycles

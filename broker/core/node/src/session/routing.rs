@@ -6,7 +6,7 @@ use leveret_topology::{
     Actor, Name, OwnerId, Permission, Publication, QueueInfo, Refusal, check_exclusive_access,
 };
 
-use crate::auth::Principal;
+use crate::session::principal::Principal;
 use crate::{Attributes, Base, DuplicateChecks, Route};
 
 /// Looks up a queue to consume from. It must exist, be readable by the user, and not be

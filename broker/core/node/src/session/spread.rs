@@ -12,7 +12,7 @@ use leveret_queue::{EntryBuilder, Message, NewMessage};
 use leveret_topology::QueueInfo;
 
 use super::ClientSession;
-use crate::publisher::ENTRY_BYTES_MAX;
+use crate::session::publisher::ENTRY_BYTES_MAX;
 use crate::{DuplicateChecks, GroupId, groups_of, run_blocking};
 
 /// The body bytes that one step submits. A larger body is a step by itself.

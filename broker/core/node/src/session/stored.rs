@@ -11,7 +11,7 @@ use leveret_topology::{
 };
 
 use super::{ClientSession, Fault, Location};
-use crate::pending_reply::{Answer, Question};
+use crate::clients::pending_reply::{Answer, Question};
 
 /// How long a claim lets the session's connection end by itself. A client that reconnects at once
 /// can overtake its own goodbye, which withdraws its will.

@@ -9,10 +9,10 @@ use leveret_topology::{
 };
 
 use crate::Rules;
-use crate::cluster_config::founders;
-use crate::cluster_config::listener::load_inter_node_tls;
-use crate::definitions::ParameterValidator;
-use crate::definitions::files as definition_files;
+use crate::base::cluster_config::founders;
+use crate::base::cluster_config::listener::load_inter_node_tls;
+use crate::tools::definitions::ParameterValidator;
+use crate::tools::definitions::files as definition_files;
 
 /// Checks the restrictions, the form of the definitions, the node names, the cookie and the
 /// inter-node certificates. Changes nothing.
@@ -31,7 +31,7 @@ pub fn check_config(config: &Config) -> Result<(), String> {
         NodeName::parse(name).map_err(|e| format!("leveret.node_name: {e}"))?;
     }
     if config.cluster.cookie_file.is_some() {
-        crate::cluster_config::load_cookie(config)?;
+        crate::base::cluster_config::load_cookie(config)?;
     }
     let flaw = load_inter_node_tls(config)?.and_then(|tls| tls.flaw());
     flaw.map_or(Ok(()), |flaw| Err(flaw.to_string()))
@@ -83,7 +83,8 @@ impl DefinitionsTrial {
         validate: ParameterValidator,
     ) -> Result<(), String> {
         let rules = Rules::new(config)?;
-        let has_store = crate::data_dir::reset::has_store(&config.node.data_dir).unwrap_or(true);
+        let has_store =
+            crate::base::data_dir::reset::has_store(&config.node.data_dir).unwrap_or(true);
         let has_more = has_store || !rules.restrictions().default_users.is_empty();
         let (mut topology, mut index, mut unbound) = (Topology::new(), 0, Vec::new());
         let mut apply = |command: &Command| {

@@ -6,7 +6,7 @@ use leveret_config::Config;
 use leveret_storage::disk::RealDisk;
 
 use crate::Node;
-use crate::data_dir::{is_member_dir, reset};
+use crate::base::data_dir::{is_member_dir, reset};
 use crate::startup::member::is_undecodable;
 
 impl Node {

@@ -1,6 +1,9 @@
 //! Node startup: opens the store, restores the metadata and the queues, and drops everything
 //! transient.
+//!
+//! This is the highest group of the node. It may use every other.
 
+pub(crate) mod config_check;
 mod listed;
 pub(crate) mod member;
 mod open;
@@ -56,7 +59,7 @@ impl Node {
         config: Config,
         memory_bytes: u64,
         disk: Arc<dyn Disk>,
-        validator: crate::definitions::ParameterValidator,
+        validator: crate::tools::definitions::ParameterValidator,
     ) -> Result<(Node, StartReport), StartError> {
         let (node, report, _) = Self::open_on(config, memory_bytes, disk, false)?;
         node.definitions().set_validator(validator);
@@ -74,8 +77,8 @@ impl Node {
         disk: Arc<dyn Disk>,
         clustered: bool,
     ) -> Result<(Node, StartReport, Recovered), StartError> {
-        let rules =
-            crate::restrictions::Rules::new(&config).map_err(crate::start_error::refused)?;
+        let rules = crate::metadata::restrictions::Rules::new(&config)
+            .map_err(crate::base::start_error::refused)?;
         let opened = open::open(config, memory_bytes, &disk, clustered)?;
         let node = Node::new(opened.base, rules, opened.groups, disk);
         overflowed::enqueue_again(&node, opened.overflowed)?;

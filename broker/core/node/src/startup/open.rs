@@ -10,14 +10,14 @@ use leveret_replication::BodyStore;
 use leveret_storage::disk::Disk;
 use tokio::sync::Notify;
 
-use crate::alarms::Blocker;
-use crate::clock::Clock;
-use crate::events::Events;
+use crate::base::alarms::Blocker;
+use crate::base::clock::Clock;
+use crate::base::event_backlog::Events;
+use crate::base::topology::SharedTopology;
+use crate::base::topology::log::{Metadata, Replayed};
 use crate::queues::local::QueueGroup;
-use crate::recovery::Recovery;
-use crate::topology::SharedTopology;
-use crate::topology::log::{Metadata, Replayed};
-use crate::{Alarms, Base, StartError, StartReport, Stop, default_name, scaling};
+use crate::recovery::journal_replay::Recovery;
+use crate::{Alarms, Base, StartError, StartReport, Stop, base::scaling, default_name};
 
 /// The recovered content of a data directory.
 pub(super) struct Opened {

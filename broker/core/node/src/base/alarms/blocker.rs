@@ -3,8 +3,8 @@
 use std::sync::{Arc, OnceLock, Weak};
 
 use super::{Alarms, Limits, Quorum};
-use crate::events::Events;
-use crate::outbox::Event;
+use crate::base::event_backlog::Events;
+use crate::clients::outbox::Event;
 use crate::{Connections, Readiness};
 
 /// The other nodes of a cluster. Both methods are called under the lock of the limits.

@@ -12,7 +12,7 @@ use leveret_queue::EntryBuilder;
 use parking_lot::Mutex;
 
 use super::Blocker;
-use crate::outbox::{Event, Outbox};
+use crate::clients::outbox::{Event, Outbox};
 
 /// Limit on the bytes that this node's clients publish to blocked groups during one alarm.
 const OVERRUN_BYTES_MAX: usize = 4 << 20;

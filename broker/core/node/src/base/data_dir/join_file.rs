@@ -12,9 +12,9 @@ use leveret_cluster::name::{BadName, NAME_BYTES_MAX, NodeAddress};
 use leveret_config::Config;
 use leveret_storage::disk::{Disk, RealDisk, small};
 
-use crate::cluster_config::PORT_DEFAULT;
-use crate::data_dir::DataDirError;
-use crate::data_dir::reset::remove_store;
+use crate::base::cluster_config::PORT_DEFAULT;
+use crate::base::data_dir::DataDirError;
+use crate::base::data_dir::reset::remove_store;
 
 const FILE: &str = "join";
 

@@ -7,7 +7,7 @@ use leveret_config::Config;
 use leveret_storage::disk::{Disk, RealDisk, small};
 
 use super::reset;
-use crate::data_dir::DataDirError;
+use crate::base::data_dir::DataDirError;
 
 const FILE: &str = "replaced";
 

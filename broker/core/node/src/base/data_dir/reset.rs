@@ -15,7 +15,7 @@ use std::path::Path;
 
 use leveret_storage::disk::{DirLock, Disk, EntryKind, RealDisk, small};
 
-use crate::data_dir::DataDirError;
+use crate::base::data_dir::DataDirError;
 
 const FILE: &str = "reset";
 /// The marker's content, which distinguishes it from an unrelated file of the same name.
@@ -65,7 +65,9 @@ const CLUSTER: &[Part] = &[Part {
 /// The saved queue time.
 pub(crate) const CLOCK: &[Part] = &[Part {
     folder: ".",
-    is_own: |name| name.strip_suffix(TEMPORARY_SUFFIX).unwrap_or(name) == crate::clock::file::FILE,
+    is_own: |name| {
+        name.strip_suffix(TEMPORARY_SUFFIX).unwrap_or(name) == crate::base::clock::file::FILE
+    },
 }];
 
 fn is_segment(name: &str) -> bool {

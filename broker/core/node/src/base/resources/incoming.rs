@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use crate::Base;
-use crate::outbox::Outbox;
+use crate::clients::outbox::Outbox;
 
 /// The interval at which one waiting body is admitted beyond the limit. Without this, a publisher
 /// that stalls in the middle of a body would block all other large messages.

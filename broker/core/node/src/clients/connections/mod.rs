@@ -16,8 +16,8 @@ use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 
 use super::in_use::{InUse, Tally};
-use crate::outbox::{ChannelReport, Event, Outbox};
-use crate::traffic::channel::FlowTotals;
+use crate::clients::outbox::{ChannelReport, Event, Outbox};
+use crate::clients::traffic::channel::FlowTotals;
 use vhost::{VhostFlows, of_channel, of_connection};
 
 /// How long a connection is reported as in `flow` after it was throttled. RabbitMQ uses the same

@@ -8,9 +8,9 @@ use leveret_cluster::raft::codec::Malformed;
 use leveret_storage::checkpoint::CheckpointError;
 use leveret_topology::Refusal;
 
-use crate::cluster_config::SetupError;
-use crate::data_dir::DataDirError;
-use crate::members::MembershipError;
+use crate::base::cluster_config::SetupError;
+use crate::base::data_dir::DataDirError;
+use crate::membership::members::MembershipError;
 
 /// Why this node cannot join or form a cluster.
 #[derive(Debug, thiserror::Error)]

@@ -8,9 +8,9 @@
 use leveret_cluster::name::NodeAddress;
 
 use super::join_target::{self, Target};
-use crate::cluster_config::{PORT_DEFAULT, listed_nodes};
-use crate::data_dir::{is_member_dir, join_file};
-use crate::formation::{Formation, JoinError};
+use crate::base::cluster_config::{PORT_DEFAULT, listed_nodes};
+use crate::base::data_dir::{is_member_dir, join_file};
+use crate::membership::formation::{Formation, JoinError};
 
 /// The result of [`Formation::prepare_join`].
 #[derive(Debug, Clone, PartialEq, Eq)]

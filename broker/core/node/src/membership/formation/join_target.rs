@@ -11,8 +11,8 @@ use leveret_cluster::wire::handshake::HandshakeError;
 use leveret_host::Age;
 
 use crate::Base;
-use crate::cluster_config::peers_config;
-use crate::formation::JoinError;
+use crate::base::cluster_config::peers_config;
+use crate::membership::formation::JoinError;
 
 /// Timeout for one response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);

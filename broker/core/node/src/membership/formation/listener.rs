@@ -14,12 +14,12 @@ use leveret_cluster::peers::{Handlers, Me, Peers};
 use leveret_config::Config;
 
 use super::grow;
-use crate::cluster_config::listener::listen_for_nodes;
-use crate::cluster_config::{PORT_DEFAULT, SetupError, peers_config};
-use crate::data_dir::{DataDirError, join_file, replaced_file};
+use crate::base::cluster_config::listener::listen_for_nodes;
+use crate::base::cluster_config::{PORT_DEFAULT, SetupError, peers_config};
+use crate::base::data_dir::{DataDirError, join_file, replaced_file};
 use crate::default_name;
-use crate::formation::{Formation, JoinError};
-use crate::members::roster;
+use crate::membership::formation::{Formation, JoinError};
+use crate::membership::members::roster;
 
 /// How long a node without data waits for a notice. This exceeds the members' probe interval plus
 /// their timeout for an unreachable node.

@@ -12,8 +12,8 @@ mod listener;
 
 use std::sync::{Arc, OnceLock};
 
-use crate::data_dir::replaced_file;
-use crate::members::Membership;
+use crate::base::data_dir::replaced_file;
+use crate::membership::members::Membership;
 use crate::{AdminLock, Base, Definitions, Queues, Storage};
 
 pub use error::{ConversionError, JoinError};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use leveret_cluster::address_book;
 use leveret_cluster::peers::Peer;
 
-use crate::members::Membership;
+use crate::membership::members::Membership;
 
 impl Membership {
     pub(crate) fn update_peers(&self, peers: &[Peer], forgotten: BTreeSet<u64>, before: &[Peer]) {

@@ -8,7 +8,7 @@ use leveret_cluster::bootstrap::message::{Joined, Joiner};
 use leveret_cluster::peers::Peer;
 use leveret_topology::{AdmitNode, Command, NodeState, Topology};
 
-use crate::members::{Membership, MembershipError};
+use crate::membership::members::{Membership, MembershipError};
 
 /// Timeout for committing a joining node's admission.
 const ADMIT_TIMEOUT: Duration = Duration::from_secs(20);

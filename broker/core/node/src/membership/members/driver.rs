@@ -21,10 +21,10 @@ use leveret_host::Age;
 use leveret_topology::{Command, Topology};
 use parking_lot::Mutex;
 
-use crate::leadership::handover;
-use crate::members::Membership;
-use crate::members::plan::{completion, keeps_metadata, next_learner, returned_leaver};
-use crate::placement::{metadata_target, settlement, target_members};
+use crate::membership::members::Membership;
+use crate::membership::members::plan::{completion, keeps_metadata, next_learner, returned_leaver};
+use crate::membership::placement::{metadata_target, settlement, target_members};
+use crate::replicas::leadership::handover;
 
 /// Retry interval for the command that ends a membership change.
 const RETRY_INTERVAL: Duration = Duration::from_secs(3);

@@ -6,7 +6,7 @@ use leveret_cluster::identity::IdentityError;
 use leveret_cluster::raft::codec::Malformed;
 use leveret_topology::Refusal;
 
-use crate::data_dir::DataDirError;
+use crate::base::data_dir::DataDirError;
 
 /// Why a change of the members was refused or did not complete.
 #[derive(Debug, thiserror::Error)]

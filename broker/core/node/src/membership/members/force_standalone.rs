@@ -22,10 +22,10 @@ use leveret_topology::{
     Topology,
 };
 
-use crate::data_dir::DataDirError;
-use crate::data_dir::forced_file::{self, FILE};
-use crate::members::{Membership, MembershipError};
-use crate::rpc::RequestKind;
+use crate::base::data_dir::DataDirError;
+use crate::base::data_dir::forced_file::{self, FILE};
+use crate::membership::members::{Membership, MembershipError};
+use crate::replicas::rpc::RequestKind;
 
 /// Timeout for a metadata command that only this node has to commit.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);

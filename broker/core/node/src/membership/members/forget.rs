@@ -8,9 +8,9 @@ use leveret_cluster::name::NodeAddress;
 use leveret_cluster::{METADATA_GROUP, MIRRORED_DURABLE};
 use leveret_topology::{ChangeNode, Command, NodeState};
 
-use crate::groups::member_ids::current_change;
-use crate::members::{Membership, MembershipError};
-use crate::placement::removal_obstacle;
+use crate::membership::members::{Membership, MembershipError};
+use crate::membership::placement::removal_obstacle;
+use crate::replicas::groups::member_ids::current_change;
 
 /// The error with which a node stops when it learns that it was removed.
 pub const FORGOTTEN: &str = "this node was removed from the cluster (forget_cluster_node): it may join again with an empty data folder";

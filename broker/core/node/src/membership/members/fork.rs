@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use leveret_replication::proposals::no_op;
 
-use crate::members::Membership;
+use crate::membership::members::Membership;
 
 /// Interval at which the refusals are counted. It outlasts the election of another leader.
 const INTERVAL: Duration = Duration::from_secs(5);

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use leveret_topology::{ChangeNode, Command, NodeState};
 
-use crate::members::{Membership, MembershipError};
+use crate::membership::members::{Membership, MembershipError};
 
 /// Interval between polls of whether the cluster has removed this node.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -31,18 +31,18 @@ use leveret_cluster::GroupId;
 use parking_lot::Mutex;
 
 use self::driver::Proposed;
-use crate::failover::Failover;
-use crate::failure_detector::FailureDetector;
-use crate::groups::directory::Directory;
-use crate::groups::{Groups, Holders};
-use crate::leadership::Leadership;
-use crate::lease::Leases;
-use crate::placement::{Placement, Replicas};
-use crate::repair::Repair;
-use crate::rpc::PeerRpc;
+use crate::membership::placement::{Placement, Replicas};
+use crate::recovery::peer_repair::Repair;
+use crate::replicas::failover::Failover;
+use crate::replicas::failure_detector::FailureDetector;
+use crate::replicas::groups::directory::Directory;
+use crate::replicas::groups::{Groups, Holders};
+use crate::replicas::leadership::Leadership;
+use crate::replicas::lease::Leases;
+use crate::replicas::rpc::PeerRpc;
 use crate::{Base, MetadataLog};
 
-pub use crate::groups::member_ids::{current_change, generation, member};
+pub use crate::replicas::groups::member_ids::{current_change, generation, member};
 pub(crate) use admit::peers_of;
 pub use error::MembershipError;
 pub use forget::FORGOTTEN;

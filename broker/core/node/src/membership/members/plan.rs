@@ -5,8 +5,8 @@ use leveret_cluster::raft::types::{MemberId, Membership as Members, node_of};
 use leveret_cluster::{GroupId, METADATA_GROUP, is_placed};
 use leveret_topology::{ChangeNode, Command, NodeInfo, NodeState, Topology};
 
-use crate::groups::member_ids::{current_change, member};
-use crate::placement::metadata_target;
+use crate::membership::placement::metadata_target;
+use crate::replicas::groups::member_ids::{current_change, member};
 
 /// A node that must become a learner of the metadata group, because metadata changes wait for every
 /// reachable node. A joining node is added before its join starts. A full member is missing if the
@@ -100,9 +100,9 @@ mod tests {
     use leveret_topology::{AdmitNode, FormGroup};
 
     use super::*;
-    use crate::groups::member_ids::must_not_lead;
-    use crate::groups::node_up as up;
-    use crate::placement::target_members;
+    use crate::membership::placement::target_members;
+    use crate::replicas::groups::member_ids::must_not_lead;
+    use crate::replicas::groups::node_up as up;
 
     fn topology(commands: &[Command]) -> Topology {
         let mut topology = Topology::new();

@@ -24,8 +24,8 @@ use leveret_storage::disk::{Disk, RealDisk, small};
 use super::admit::peers_of;
 use super::roster::Roster;
 use crate::Base;
-use crate::damage::Damage;
-use crate::data_dir::{Cause, DataDirError, forced_file, join_file, reset};
+use crate::base::data_dir::{Cause, DataDirError, forced_file, join_file, reset};
+use crate::recovery::local_damage::Damage;
 
 const FILE: &str = "cluster/rejoin";
 const FILE_BYTES_MAX: usize = 1 << 18;

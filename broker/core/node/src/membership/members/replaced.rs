@@ -12,7 +12,7 @@ use leveret_cluster::ticks::beat_within;
 use leveret_replication::proposals::no_op;
 use leveret_topology::NodeState;
 
-use crate::members::Membership;
+use crate::membership::members::Membership;
 
 /// Interval at which members probe for absent peers that run standalone.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);

@@ -16,7 +16,7 @@ use leveret_topology::{
 
 use super::planner::next_move;
 use crate::Base;
-use crate::placement::Placement;
+use crate::membership::placement::Placement;
 
 /// Poll interval while a command waits for the mover.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -27,11 +27,11 @@ use parking_lot::Mutex;
 
 use self::mover::Mover;
 use crate::Base;
-use crate::failure_detector::FailureDetector;
-use crate::groups::{Groups, Holders};
-use crate::lease::Leases;
-use crate::repair::Repair;
-use crate::rpc::PeerRpc;
+use crate::recovery::peer_repair::Repair;
+use crate::replicas::failure_detector::FailureDetector;
+use crate::replicas::groups::{Groups, Holders};
+use crate::replicas::lease::Leases;
+use crate::replicas::rpc::PeerRpc;
 
 pub(crate) use self::commands::removal_obstacle;
 pub use self::commands::{GrowSelection, ReplicaCommands, ReplicaError};
@@ -40,7 +40,7 @@ pub(crate) use self::replicas::{LifecycleError, Replicas};
 pub use self::steps::{ReplicaStep, Running, recreation, replica_step, settlement};
 pub use self::target::target_members;
 pub use self::voters::{MetadataTarget, metadata_target};
-pub use crate::groups::member_ids::METADATA_VOTERS_MAX;
+pub use crate::replicas::groups::member_ids::METADATA_VOTERS_MAX;
 
 /// How long an operator's change may take to commit.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);

@@ -7,7 +7,7 @@ use leveret_config::PlacementSettings;
 use leveret_topology::{PlacementChange, Topology};
 
 use super::planner::{Conditions, Move, Reason, next_move};
-use crate::placement::Placement;
+use crate::membership::placement::Placement;
 
 /// How long a node gets no replica after an alarm ended a copy to it. The copy may have caused the
 /// alarm, and would cause it again.
@@ -186,7 +186,7 @@ mod tests {
     use leveret_topology::{Command, NodeDown};
 
     use super::*;
-    use crate::groups::node_up;
+    use crate::replicas::groups::node_up;
 
     #[test]
     fn absence_counts_from_the_last_time_that_the_node_went_down() {

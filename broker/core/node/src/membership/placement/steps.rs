@@ -11,7 +11,7 @@ use leveret_topology::{
     Topology,
 };
 
-use crate::groups::member_ids::{generation, member};
+use crate::replicas::groups::member_ids::{generation, member};
 
 /// A replica that runs on a node.
 #[derive(Clone, Copy, Debug)]
@@ -197,11 +197,11 @@ mod tests {
     };
 
     use super::*;
-    use crate::groups::log_reports::has_lost_majority;
-    use crate::groups::member_ids::must_not_lead_group;
-    use crate::groups::node_up as up;
-    use crate::members::force_standalone::claim_placed_group;
-    use crate::placement::target_members;
+    use crate::membership::members::force_standalone::claim_placed_group;
+    use crate::membership::placement::target_members;
+    use crate::replicas::groups::log_reports::has_lost_majority;
+    use crate::replicas::groups::member_ids::must_not_lead_group;
+    use crate::replicas::groups::node_up as up;
 
     const GROUP: GroupId = PLACED_DURABLE.start;
 

@@ -11,8 +11,8 @@ use leveret_cluster::{GroupId, is_durable};
 use leveret_topology::{NodeInfo, NodeState, PlacementChange, Topology};
 
 use super::planner::{Conditions, new_members};
-use crate::groups::member_ids::generation;
-use crate::placement::Placement;
+use crate::membership::placement::Placement;
+use crate::replicas::groups::member_ids::generation;
 
 /// The last entry of a holder's log, and the latest members in it.
 pub(super) type LogEnd = (Option<LogId>, Membership);

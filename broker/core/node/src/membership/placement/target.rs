@@ -6,7 +6,7 @@ use leveret_cluster::{GroupId, is_placed};
 use leveret_topology::{NodeInfo, NodeState, Topology};
 
 use super::steps::placed_target;
-use crate::groups::member_ids::{current_change, member};
+use crate::replicas::groups::member_ids::{current_change, member};
 
 /// The target membership of a group whose current members are `present`.
 pub fn target_members(

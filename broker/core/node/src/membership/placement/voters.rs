@@ -8,7 +8,7 @@ use leveret_cluster::raft::types::{MemberId, Membership, node_of};
 use leveret_topology::{NodeInfo, NodeState, Topology};
 
 use super::target_members;
-use crate::groups::member_ids::METADATA_VOTERS_MAX;
+use crate::replicas::groups::member_ids::METADATA_VOTERS_MAX;
 
 /// The target membership of the metadata group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,7 +69,7 @@ mod tests {
     use leveret_topology::{ChangeNode, Command, NodeDown, PlacementChange};
 
     use super::*;
-    use crate::groups::node_up as up;
+    use crate::replicas::groups::node_up as up;
 
     /// The nodes that are to vote and those to demote, among seven of which `voters` vote.
     fn target(version: u16, more: &[Command], voters: &[u64]) -> (Vec<u64>, Vec<u64>) {

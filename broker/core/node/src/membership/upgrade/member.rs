@@ -15,7 +15,7 @@ use leveret_stats::NodeVersion;
 use leveret_topology::Command;
 
 use super::{POLL_INTERVAL, build, range};
-use crate::groups::Groups;
+use crate::replicas::groups::Groups;
 use crate::{Upgrade, UpgradeError};
 
 /// Timeout for committing the cluster version.

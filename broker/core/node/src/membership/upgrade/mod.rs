@@ -14,9 +14,9 @@ use leveret_stats::{NodeVersion, VersionReport};
 use leveret_storage::checkpoint::CheckpointError;
 use leveret_topology::{Command, Refusal, SetParameter};
 
-use crate::groups::Groups;
-use crate::rpc::PeerRpc;
-use crate::{Base, MetadataLog, link_tls};
+use crate::replicas::groups::Groups;
+use crate::replicas::rpc::PeerRpc;
+use crate::{Base, MetadataLog, metadata::link_tls};
 
 pub use upstreams::NEEDS_REVIEW;
 

@@ -48,7 +48,7 @@ impl Rules {
 pub fn check_restrictions(config: &Config) -> Result<(), String> {
     let rules = Rules::new(config)?;
     // An unreadable data directory stops the start with its own error.
-    let has_store = crate::data_dir::reset::has_store(&config.node.data_dir).unwrap_or(true);
+    let has_store = crate::base::data_dir::reset::has_store(&config.node.data_dir).unwrap_or(true);
     if !has_store && config.definitions.path.is_none() {
         rules.passwords.check_default_user(&config.access)?;
     }

@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 use super::Rules;
 use super::compile;
 use super::passwords::PasswordRules;
-use crate::{Base, random};
+use crate::{Base, base::random};
 
 const EVERYTHING: &str = ".*";
 

@@ -11,8 +11,8 @@ use leveret_queue::{
 };
 use leveret_topology::QueueInfo;
 
+use crate::base::topology::settings;
 use crate::queues::route_entries::SeparateEntries;
-use crate::topology::settings;
 use crate::{DuplicateChecks, Queues, enqueue_route, groups_of};
 
 /// The bytes that one attempt copies for targets that need an entry of their own.

@@ -11,7 +11,7 @@ use rustc_hash::FxHashMap;
 
 use crate::QueueReports;
 use crate::queues::GroupHandle;
-use crate::rpc::RequestKind;
+use crate::replicas::rpc::RequestKind;
 
 /// The start of a `Views` request that asks for ages. A queue's id may follow, as a little-endian
 /// `u64`. It needs cluster version 6.

@@ -7,7 +7,7 @@ use leveret_topology::{QueueId, VHost};
 use serde::{Deserialize, Serialize};
 
 use crate::QueueReports;
-use crate::rpc::RequestKind;
+use crate::replicas::rpc::RequestKind;
 
 /// A request between nodes, in JSON.
 #[derive(Serialize, Deserialize)]

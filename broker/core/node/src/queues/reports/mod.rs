@@ -19,7 +19,7 @@ use rustc_hash::FxHashSet;
 
 use self::codec::{decode_views, encode_views};
 use crate::queues::GroupHandle;
-use crate::rpc::RequestKind;
+use crate::replicas::rpc::RequestKind;
 use crate::{Base, Queues};
 
 /// Timeout for a leader's answer to a request for one queue's stats.

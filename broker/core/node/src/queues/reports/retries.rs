@@ -6,7 +6,7 @@ use leveret_stats::RetryReport;
 use rustc_hash::FxHashMap;
 
 use crate::QueueReports;
-use crate::rpc::RequestKind;
+use crate::replicas::rpc::RequestKind;
 
 /// The body of a `Views` request that asks for retry reports instead of views.
 pub(super) const RETRY_REPORTS_REQUEST: &[u8] = &[1];

@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::filter::{Death, Filter, PROPERTY_NAMES, property_named, property_number};
 use self::scan::Outcome;
 pub(crate) use self::scan::{Content, Found, Group, Mode, Page, Scan, add_group};
-use crate::rpc::{REQUEST_TIMEOUT, RequestKind};
+use crate::replicas::rpc::{REQUEST_TIMEOUT, RequestKind};
 use crate::{Base, Queues};
 
 /// The start of a `Command` request that carries a [`Step`]. It needs cluster version 6.

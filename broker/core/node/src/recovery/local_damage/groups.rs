@@ -9,7 +9,7 @@ use leveret_queue::{Effects, EntryBuilder, Location, Machine, Message, QueueId, 
 use leveret_replication::damage::{Unreadable, Unseen};
 use leveret_replication::leader::ReplicatedGroup;
 
-use crate::damage::Scrubber;
+use crate::recovery::local_damage::Scrubber;
 
 /// Size at which an entry of rewritten messages is journaled.
 const ENTRY_BYTES: usize = 256 << 10;

@@ -32,8 +32,8 @@ use leveret_storage::disk::Disk;
 use parking_lot::Mutex;
 
 use self::ledger::Ledger;
-use crate::groups::Groups;
-use crate::rpc::PeerRpc;
+use crate::replicas::groups::Groups;
+use crate::replicas::rpc::PeerRpc;
 use crate::{Base, Queues};
 
 /// The number of findings and repairs that a report lists.

@@ -17,7 +17,7 @@ use leveret_storage::disk::{DirLock, Disk, RealDisk};
 use leveret_storage::offline::{Covered, survey};
 
 use super::ledger::Ledger;
-use crate::recovery::Recovery;
+use crate::recovery::journal_replay::Recovery;
 
 /// The checkpoint name of the file that holds the data version.
 pub(super) const VERSION_CHECKPOINT: &str = "group-4294967295";
@@ -209,7 +209,10 @@ pub fn check(
     if !is_confirmed(out, data_dir, confirm)? {
         return Ok(Verdict::Damaged);
     }
-    ledger.add(&effects.given_up, crate::clock::Clock::default().now_ms())?;
+    ledger.add(
+        &effects.given_up,
+        crate::base::clock::Clock::default().now_ms(),
+    )?;
     // A time long ago makes the node scrub as soon as it has started.
     ledger.set_last_scrub(1);
     let overwritten = survey.damage.iter().filter(|r| survey.blocks_replay(r));

@@ -3,8 +3,8 @@
 use leveret_stats::DamageReport;
 use serde::{Deserialize, Serialize};
 
-use crate::damage::{DamageError, Scrubber};
-use crate::rpc::RequestKind;
+use crate::recovery::local_damage::{DamageError, Scrubber};
+use crate::replicas::rpc::RequestKind;
 
 /// Travels as a `Report` query, which a node of release 0.1.0 answers with nothing. The names are
 /// part of the wire format.

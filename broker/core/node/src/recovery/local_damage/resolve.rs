@@ -13,8 +13,8 @@ use leveret_replication::damage::{Unreadable, Unseen};
 use leveret_storage::{DamagedRange, Journal};
 
 use super::ledger::queue_loss;
-use crate::damage::Scrubber;
 use crate::queues::ReadRepair;
+use crate::recovery::local_damage::Scrubber;
 
 /// The bit that marks the number of a pager segment, as in [`Location::segment`].
 pub(super) const PAGED: u32 = (Location::PAGED >> 32) as u32;

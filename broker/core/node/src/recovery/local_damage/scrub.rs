@@ -7,7 +7,7 @@ use leveret_storage::checkpoint::{self, CheckpointError};
 use leveret_storage::{Location, record};
 
 use super::resolve::PAGED;
-use crate::damage::{DamageError, Scrubber};
+use crate::recovery::local_damage::{DamageError, Scrubber};
 
 /// How often the thread checks for reported damage.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

@@ -23,7 +23,7 @@ use leveret_replication::leader::Copies;
 use leveret_storage::checkpoint;
 use leveret_storage::disk::RealDisk;
 
-use crate::repair::{AnswerError, Repair};
+use crate::recovery::peer_repair::{AnswerError, Repair};
 
 /// Timeout for one request. An answer may hold the largest message.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);

@@ -11,7 +11,7 @@ use leveret_cluster::version::V6;
 use leveret_host::Age;
 
 use super::{Repair, State};
-use crate::rpc::kind;
+use crate::replicas::rpc::kind;
 
 /// How long a start waits for the file `progress`. A node with a full disk must start too.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(2);

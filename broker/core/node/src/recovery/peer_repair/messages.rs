@@ -6,8 +6,8 @@ use leveret_cluster::GroupId;
 use leveret_cluster::version::V3;
 use leveret_replication::damage::Unreadable;
 
-use crate::damage::{CopySource, Outcome};
-use crate::repair::Repair;
+use crate::recovery::local_damage::{CopySource, Outcome};
+use crate::recovery::peer_repair::Repair;
 
 /// Whether `next` is in the queue of `range` and starts soon after it.
 fn is_near(range: &Unreadable, next: &Unreadable) -> bool {

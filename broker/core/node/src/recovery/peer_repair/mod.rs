@@ -26,10 +26,10 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::Base;
-use crate::damage::Damage;
-use crate::groups::directory::Directory;
-use crate::groups::{Groups, Holders};
-use crate::rpc::PeerRpc;
+use crate::recovery::local_damage::Damage;
+use crate::replicas::groups::directory::Directory;
+use crate::replicas::groups::{Groups, Holders};
+use crate::replicas::rpc::PeerRpc;
 
 pub(crate) use start::{RepairError, repair_store};
 

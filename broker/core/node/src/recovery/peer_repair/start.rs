@@ -18,9 +18,9 @@ use leveret_storage::disk::RealDisk;
 
 use super::Repaired;
 use super::fetch::ask_all;
-use crate::cluster_config::listener::listen_for_nodes;
-use crate::cluster_config::{SetupError, listed_nodes, own_address, peers_config};
-use crate::damage::offline::member;
+use crate::base::cluster_config::listener::listen_for_nodes;
+use crate::base::cluster_config::{SetupError, listed_nodes, own_address, peers_config};
+use crate::recovery::local_damage::offline::member;
 use crate::{StartError, default_name};
 
 /// Pause before the peers are asked again.

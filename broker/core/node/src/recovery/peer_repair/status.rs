@@ -17,7 +17,7 @@ use tokio::task::JoinHandle;
 
 use super::voters::VoterCheck;
 use super::{Repair, State};
-use crate::repair::AnswerError;
+use crate::recovery::peer_repair::AnswerError;
 
 /// Interval at which a node sends its status and saves its peers', while they change.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);

@@ -13,7 +13,7 @@ use leveret_cluster::repair::{Hold, Standing};
 use leveret_cluster::{GroupId, METADATA_GROUP, is_durable, is_placed};
 use leveret_topology::{NodeInfo, NodeState, PlacementChange, Topology};
 
-use crate::repair::{Repair, State};
+use crate::recovery::peer_repair::{Repair, State};
 
 type Nodes = BTreeSet<u64>;
 

@@ -11,7 +11,7 @@
 
 use leveret_storage::Location;
 
-use crate::health::Health;
+use crate::replicas::degraded_nodes::DegradedNodes;
 
 /// Interval between two checks.
 const CHECK_INTERVAL_MS: u64 = 250;
@@ -59,7 +59,7 @@ impl DiskWatchdog {
     }
 }
 
-impl Health {
+impl DegradedNodes {
     /// Runs one check. Call every 250 ms.
     pub(crate) fn watch_disk(&self, watchdog: &mut DiskWatchdog) {
         let journal = self.base.store().journal();

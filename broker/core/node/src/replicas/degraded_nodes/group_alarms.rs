@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use leveret_cluster::GroupId;
 
-use crate::health::Health;
+use crate::replicas::degraded_nodes::DegradedNodes;
 
 /// Whether a group has a majority among the nodes that are `up`, but only with an `alarmed` one.
 fn needs_alarmed(voters: &BTreeSet<u64>, up: &BTreeSet<u64>, alarmed: &BTreeSet<u64>) -> bool {
@@ -12,7 +12,7 @@ fn needs_alarmed(voters: &BTreeSet<u64>, up: &BTreeSet<u64>, alarmed: &BTreeSet<
     reachable.len() * 2 > voters.len() && (&reachable - alarmed).len() * 2 <= voters.len()
 }
 
-impl Health {
+impl DegradedNodes {
     /// Brings the blocked groups in line with the alarms and the reachable nodes.
     pub(super) fn review_group_alarms(&self) {
         let alarms = self.base.alarms();

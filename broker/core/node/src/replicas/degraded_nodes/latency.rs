@@ -13,9 +13,11 @@ use leveret_storage::disk::{Disk, RealDisk, small};
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
-use crate::health::slow::{DISK_MARGIN_US, LINK_MARGIN_US, Probation, ReportedLatency, compare};
-use crate::health::{Health, decode_words, encode_words};
-use crate::rpc::kind;
+use crate::replicas::degraded_nodes::slow::{
+    DISK_MARGIN_US, LINK_MARGIN_US, Probation, ReportedLatency, compare,
+};
+use crate::replicas::degraded_nodes::{DegradedNodes, decode_words, encode_words};
+use crate::replicas::rpc::kind;
 
 /// How long a peer's report stays valid.
 const REPORT_TTL: Duration = Duration::from_secs(3);
@@ -119,7 +121,7 @@ impl LatencyWatch {
     }
 
     /// Takes one sample.
-    pub(super) fn sample(&mut self, health: &Health) {
+    pub(super) fn sample(&mut self, health: &DegradedNodes) {
         let voters = health.groups.voters();
         let mut peers = &voters & &health.detector.up_nodes();
         peers.remove(&health.groups.id());
@@ -160,7 +162,7 @@ impl LatencyWatch {
     }
 
     /// The disk's latency. An idle disk is probed, but only while it is suspected or slow.
-    fn measure_disk(&mut self, health: &Health) -> Option<u64> {
+    fn measure_disk(&mut self, health: &DegradedNodes) -> Option<u64> {
         let measured = health.rpc.peers().and_then(Peers::current_sync).map(micros);
         let finished = self.probe.take_if(|probe| probe.is_finished());
         if measured.is_some() || !self.disk.needs_samples() {

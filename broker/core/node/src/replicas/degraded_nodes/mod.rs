@@ -29,16 +29,16 @@ use leveret_stats::NodeCondition;
 use leveret_topology::NodeState;
 
 use crate::Base;
-use crate::alarms::Quorum;
-use crate::failure_detector::FailureDetector;
-use crate::groups::{Groups, Holders, Mirrored};
-use crate::health::latency::{Latencies, LatencyWatch, Slowness};
-use crate::health::pausing::{Pausing, ReplicaReports};
-use crate::health::policy::{Candidate, Cause};
-use crate::health::slow::{Probation, SAMPLE_INTERVAL, Sample};
-use crate::leadership::Leadership;
-use crate::majorities::{Majorities, WaitingLog};
-use crate::rpc::PeerRpc;
+use crate::base::alarms::Quorum;
+use crate::replicas::degraded_nodes::latency::{Latencies, LatencyWatch, Slowness};
+use crate::replicas::degraded_nodes::pausing::{Pausing, ReplicaReports};
+use crate::replicas::degraded_nodes::policy::{Candidate, Cause};
+use crate::replicas::degraded_nodes::slow::{Probation, SAMPLE_INTERVAL, Sample};
+use crate::replicas::failure_detector::FailureDetector;
+use crate::replicas::group_majorities::{Majorities, WaitingLog};
+use crate::replicas::groups::{Groups, Holders, Mirrored};
+use crate::replicas::leadership::Leadership;
+use crate::replicas::rpc::PeerRpc;
 
 pub(crate) use disk_watchdog::DiskWatchdog;
 
@@ -68,7 +68,7 @@ struct Watch {
 }
 
 /// Watches the alarms and latencies of the nodes.
-pub struct Health {
+pub struct DegradedNodes {
     base: Arc<Base>,
     groups: Arc<Groups>,
     holders: Arc<Holders>,
@@ -80,7 +80,7 @@ pub struct Health {
     pub(crate) replicas: ReplicaReports,
 }
 
-impl Health {
+impl DegradedNodes {
     pub(crate) fn new(
         base: Arc<Base>,
         groups: Arc<Groups>,
@@ -234,7 +234,7 @@ impl Health {
 
 /// How alarms and slowness affect this node and each of its peers. Sends no request.
 /// `health` is `None` on a standalone node.
-pub(crate) fn conditions(base: &Base, health: Option<&Health>) -> Vec<NodeCondition> {
+pub(crate) fn conditions(base: &Base, health: Option<&DegradedNodes>) -> Vec<NodeCondition> {
     let alarms = base.alarms();
     let is_contained = alarms.is_contained();
     let blocks_all = alarms.is_raised() && !is_contained;

@@ -16,11 +16,11 @@ use leveret_host::Age;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
-use crate::groups::Mirrored;
-use crate::groups::member_ids::member;
-use crate::health::policy::{Content, members_to_pause, refresh_limit};
-use crate::health::{Health, decode_words, encode_words};
-use crate::rpc::kind;
+use crate::replicas::degraded_nodes::policy::{Content, members_to_pause, refresh_limit};
+use crate::replicas::degraded_nodes::{DegradedNodes, decode_words, encode_words};
+use crate::replicas::groups::Mirrored;
+use crate::replicas::groups::member_ids::member;
+use crate::replicas::rpc::kind;
 
 /// A reachable peer counts as alarmed for this long after its alarm was last seen. A returning peer
 /// announces its alarm within this time.
@@ -96,7 +96,7 @@ pub(super) struct Pausing {
 
 impl Pausing {
     /// Brings the paused members of all queue groups in line with the alarms.
-    pub(super) fn review(&mut self, health: &Arc<Health>) {
+    pub(super) fn review(&mut self, health: &Arc<DegradedNodes>) {
         let alarms = health.base.alarms();
         let (others, has_own) = (alarms.others(), alarms.memory() || alarms.disk());
         if others.is_empty() && self.alarmed.is_empty() && !self.is_pausing && !has_own {
@@ -146,7 +146,12 @@ impl Pausing {
     }
 
     /// The members of a group that should be paused.
-    fn wanted(&self, health: &Health, raft: &NodeGroup, up: &BTreeSet<u64>) -> BTreeSet<MemberId> {
+    fn wanted(
+        &self,
+        health: &DegradedNodes,
+        raft: &NodeGroup,
+        up: &BTreeSet<u64>,
+    ) -> BTreeSet<MemberId> {
         let (group, membership) = (raft.group(), raft.membership());
         // A node that lost its log in a power cut has a new member id, which may not vote yet.
         let available: BTreeSet<MemberId> = {
@@ -197,7 +202,7 @@ async fn content(mirrored: &Mirrored) -> Option<Content> {
 }
 
 /// Runs one round of reports and refreshes, then rests.
-async fn upkeep(health: Arc<Health>) {
+async fn upkeep(health: Arc<DegradedNodes>) {
     let begun = leveret_host::now();
     for mirrored in health.groups.all_groups().collect::<Vec<_>>() {
         let Some(raft) = mirrored.raft.get() else {
@@ -214,7 +219,7 @@ async fn upkeep(health: Arc<Health>) {
 }
 
 /// On a leader: sends a snapshot to each paused member that it would shrink.
-async fn refresh(health: &Health, mirrored: &Mirrored, raft: &NodeGroup) {
+async fn refresh(health: &DegradedNodes, mirrored: &Mirrored, raft: &NodeGroup) {
     for member in raft.paused() {
         let reports = &health.replicas;
         if let Some(report) = reports.take_new(raft.group(), node_of(member))
@@ -229,7 +234,7 @@ async fn refresh(health: &Health, mirrored: &Mirrored, raft: &NodeGroup) {
 
 /// On a follower with an alarm: tells the peers what its replica holds. If the disk is low, it also
 /// gives up the applied log that it keeps for other members.
-async fn report(health: &Health, mirrored: &Mirrored, raft: &NodeGroup) {
+async fn report(health: &DegradedNodes, mirrored: &Mirrored, raft: &NodeGroup) {
     let store = Arc::clone(health.base.store());
     let space = leveret_host::spawn_blocking(move || store.journal().space()).await;
     let (Ok(Ok(space)), Some(content)) = (space, content(mirrored).await) else {

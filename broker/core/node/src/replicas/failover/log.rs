@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use leveret_cluster::peers::PeerState;
 
-use crate::failover::Failover;
+use crate::replicas::failover::Failover;
 
 /// The failover in progress. Peers that are lost before it completes are part of it.
 #[derive(Default)]

@@ -14,13 +14,15 @@ use leveret_topology::{Command, NodeDown, NodeUp};
 use parking_lot::Mutex;
 
 use crate::Base;
-use crate::failover::log::FailoverLog;
-use crate::failure_detector::FailureDetector;
-use crate::groups::Groups;
-use crate::leadership::Leadership;
-use crate::lease::{Leases, is_given_up, is_reachable_only_by_peers, reachable_only_by_peers};
-use crate::majorities::Majorities;
-use crate::rpc::PeerRpc;
+use crate::replicas::failover::log::FailoverLog;
+use crate::replicas::failure_detector::FailureDetector;
+use crate::replicas::group_majorities::Majorities;
+use crate::replicas::groups::Groups;
+use crate::replicas::leadership::Leadership;
+use crate::replicas::lease::{
+    Leases, is_given_up, is_reachable_only_by_peers, reachable_only_by_peers,
+};
+use crate::replicas::rpc::PeerRpc;
 
 /// A node that is unreachable for this long is marked down, which deletes the exclusive queues of
 /// its connections.

@@ -14,8 +14,8 @@ use leveret_host::Age;
 use parking_lot::Mutex;
 
 use crate::Base;
-use crate::groups::Groups;
-use crate::rpc::PeerRpc;
+use crate::replicas::groups::Groups;
+use crate::replicas::rpc::PeerRpc;
 
 pub(crate) use relay::RelaySelector;
 

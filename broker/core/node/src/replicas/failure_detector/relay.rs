@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use crate::failure_detector::FailureDetector;
+use crate::replicas::failure_detector::FailureDetector;
 
 /// How long a node must be unreachable from here, yet reachable from a peer, before a relay is
 /// used. Nodes do not all notice at the same moment that a peer hangs or starts.

@@ -13,8 +13,8 @@ use leveret_cluster::raft::types::{MemberId, node_of};
 use leveret_host::Age;
 use parking_lot::Mutex;
 
-use crate::majorities::Majorities;
-use crate::rpc::kind;
+use crate::replicas::group_majorities::Majorities;
+use crate::replicas::rpc::kind;
 
 /// How long a leader's report stays valid.
 const REPORT_TTL: Duration = Duration::from_secs(1);

@@ -15,10 +15,10 @@ use leveret_topology::{Name, PlacedGroup, ReplicaState, Topology};
 use parking_lot::Mutex;
 
 use crate::Base;
-use crate::failure_detector::FailureDetector;
-use crate::groups::member_ids::METADATA_VOTERS_MAX;
-use crate::groups::{Groups, Holders, Mirrored};
-use crate::rpc::PeerRpc;
+use crate::replicas::failure_detector::FailureDetector;
+use crate::replicas::groups::member_ids::METADATA_VOTERS_MAX;
+use crate::replicas::groups::{Groups, Holders, Mirrored};
+use crate::replicas::rpc::PeerRpc;
 
 /// A change of the waiting groups is logged once it has lasted this long.
 const LOG_DELAY: Duration = Duration::from_secs(1);

@@ -9,8 +9,8 @@ use leveret_cluster::raft::types::{MemberId, node_of};
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_host::Age;
 
-use crate::groups::member_ids::member;
-use crate::majorities::Majorities;
+use crate::replicas::group_majorities::Majorities;
+use crate::replicas::groups::member_ids::member;
 
 /// Poll interval while a check waits for reports.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use leveret_cluster::{GroupId, MIRRORED_DURABLE, MIRRORED_TRANSIENT};
 
-use crate::groups::Groups;
+use crate::replicas::groups::Groups;
 
 impl Groups {
     /// Chooses the group of a new queue from the hash of its name, within its durability class.

@@ -127,7 +127,7 @@ impl Directory {
             .collect();
         for node in topology.nodes() {
             let address =
-                NodeAddress::parse(&node.address, crate::cluster_config::PORT_DEFAULT).ok();
+                NodeAddress::parse(&node.address, crate::base::cluster_config::PORT_DEFAULT).ok();
             let before = peers.get(&node.id);
             let Some(address) = address.or_else(|| before.map(|p| p.address.clone())) else {
                 continue;

@@ -25,7 +25,7 @@ use leveret_cluster::power::Power;
 use leveret_cluster::raft::network::{Network, RaftService};
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::groups::log_reports::{LogReport, LossReports};
+use crate::replicas::groups::log_reports::{LogReport, LossReports};
 
 /// This node's log epoch, and the reports about lost logs. Clones share their state.
 #[derive(Clone, Default)]

@@ -12,10 +12,10 @@ use leveret_topology::PlacementChange;
 use parking_lot::Mutex;
 
 use crate::Base;
-use crate::groups::directory::Directory;
-use crate::groups::member_ids::{must_not_lead, must_not_lead_group};
-use crate::groups::{Groups, Mirrored};
-use crate::topology::lives_up;
+use crate::base::topology::lives_up;
+use crate::replicas::groups::directory::Directory;
+use crate::replicas::groups::member_ids::{must_not_lead, must_not_lead_group};
+use crate::replicas::groups::{Groups, Mirrored};
 
 /// Retry interval for a report to the table.
 const REPORT_RETRY_INTERVAL: Duration = Duration::from_secs(1);

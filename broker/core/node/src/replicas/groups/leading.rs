@@ -13,7 +13,7 @@ use leveret_replication::proposals::NumberedCommand;
 use leveret_replication::session::Leader;
 use leveret_storage::Histogram;
 
-use crate::groups::{Groups, Mirrored};
+use crate::replicas::groups::{Groups, Mirrored};
 
 impl Groups {
     /// This node as leader of the metadata group; `None` if it does not lead it.

@@ -8,7 +8,7 @@ use leveret_cluster::raft::types::{GENERATION_MAX, member_of};
 use leveret_cluster::timeouts::FailureTimeout;
 use leveret_topology::{FormGroup, NodeInfo, NodeState, PlacedGroup, ReplicaState, Topology};
 
-use crate::groups::member_ids::generation;
+use crate::replicas::groups::member_ids::generation;
 
 /// How long a group must be leaderless, with a majority lacking its log, before it is recreated.
 /// This must outlast several elections, so it is scaled with the lease.
@@ -185,7 +185,7 @@ mod tests {
     use leveret_topology::{AdmitNode, ChangeNode, Command, NodeDown};
 
     use super::*;
-    use crate::groups::node_up as up;
+    use crate::replicas::groups::node_up as up;
 
     const GROUP: GroupId = MIRRORED_TRANSIENT;
 

@@ -11,9 +11,9 @@ use leveret_replication::message::FromLeader;
 use leveret_replication::session::{Leader, Session, Transport};
 use parking_lot::Mutex;
 
-use crate::groups::GroupTransport;
-use crate::groups::changes::Changes;
-use crate::groups::raft_slot::RaftSlot;
+use crate::replicas::groups::GroupTransport;
+use crate::replicas::groups::changes::Changes;
+use crate::replicas::groups::raft_slot::RaftSlot;
 
 /// This node's part in one replicated queue group.
 pub struct Mirrored {

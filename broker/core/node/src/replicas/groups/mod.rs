@@ -35,11 +35,11 @@ use leveret_replication::session::{Session, Transport};
 use leveret_topology::{Command, Outcome, Refusal, Topology};
 use tokio::sync::oneshot;
 
-use crate::groups::generations::Generations;
-use crate::groups::member_ids::member;
-use crate::groups::placed::PlacedHandles;
-use crate::groups::rounds::Rounds;
-use crate::pending_reply::Orphans;
+use crate::clients::pending_reply::Orphans;
+use crate::replicas::groups::generations::Generations;
+use crate::replicas::groups::member_ids::member;
+use crate::replicas::groups::placed::PlacedHandles;
+use crate::replicas::groups::rounds::Rounds;
 
 pub use holders::Holders;
 pub use mirrored::Mirrored;

@@ -7,7 +7,7 @@ use leveret_cluster::{BASE_GROUPS_MAX, GROUPS_END, GroupId, MIRRORED_DURABLE, MI
 use leveret_replication::BodyStore;
 use leveret_topology::{PLACED_DURABLE, PLACED_TRANSIENT};
 
-use crate::groups::{GroupTransport, Groups, Mirrored};
+use crate::replicas::groups::{GroupTransport, Groups, Mirrored};
 
 const _: () = assert!(
     PLACED_DURABLE.start == MIRRORED_DURABLE + BASE_GROUPS_MAX

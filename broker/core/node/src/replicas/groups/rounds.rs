@@ -18,7 +18,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
 use crate::Base;
-use crate::groups::Groups;
+use crate::replicas::groups::Groups;
 
 /// Commits that take this multiple of the fastest one are waiting for a processor or a disk.
 const CONTENDED_FACTOR: u32 = 2;

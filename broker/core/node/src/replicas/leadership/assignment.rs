@@ -8,7 +8,7 @@
 use leveret_cluster::version::V5;
 use sha2::{Digest, Sha256};
 
-use crate::leadership::Leadership;
+use crate::replicas::leadership::Leadership;
 use crate::{Base, Presence};
 
 /// One node's view of which nodes run jobs. Equal values assign all jobs alike.

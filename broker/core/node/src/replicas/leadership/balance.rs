@@ -10,9 +10,9 @@ use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::node_of;
 use leveret_cluster::{GroupId, MIRRORED_DURABLE, MIRRORED_TRANSIENT, is_durable};
 
-use crate::leadership::placed_plan::{LedGroup, next_handover};
-use crate::leadership::{Leadership, POLL_INTERVAL, handover};
-use crate::rpc::RequestKind;
+use crate::replicas::leadership::placed_plan::{LedGroup, next_handover};
+use crate::replicas::leadership::{Leadership, POLL_INTERVAL, handover};
+use crate::replicas::rpc::RequestKind;
 
 /// How long an operator's request waits for one transfer before it re-evaluates the balance.
 const TRANSFER_WAIT: Duration = Duration::from_secs(1);

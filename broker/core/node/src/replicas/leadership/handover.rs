@@ -10,8 +10,8 @@ use leveret_cluster::raft::types::MemberId;
 use leveret_host::Age;
 use leveret_replication::leader::{DeadLetterPause, DeliveryPause};
 
-use crate::groups::Mirrored;
-use crate::leadership::Leadership;
+use crate::replicas::groups::Mirrored;
+use crate::replicas::leadership::Leadership;
 
 /// The longest wait for all dead letters in flight.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(15);

@@ -20,10 +20,10 @@ use leveret_replication::leader::ReplicatedGroup;
 use parking_lot::Mutex;
 
 use crate::Base;
-use crate::failure_detector::FailureDetector;
-use crate::groups::{Groups, Holders, Mirrored};
-use crate::leadership::balance::TransferHistory;
-use crate::rpc::PeerRpc;
+use crate::replicas::failure_detector::FailureDetector;
+use crate::replicas::groups::{Groups, Holders, Mirrored};
+use crate::replicas::leadership::balance::TransferHistory;
+use crate::replicas::rpc::PeerRpc;
 
 pub use balance::RebalanceError;
 pub use roles::Roles;

@@ -13,8 +13,8 @@ use leveret_cluster::version::V6;
 use leveret_host::Age;
 use leveret_replication::leader::ReplicatedGroup;
 
-use crate::failure_detector::{RECONNECTING, RELAYED};
-use crate::leadership::Leadership;
+use crate::replicas::failure_detector::{RECONNECTING, RELAYED};
+use crate::replicas::leadership::Leadership;
 
 /// How long a peer must reach more nodes than this one before leaderships are transferred to it.
 const BETTER_PEER_DELAY: Duration = Duration::from_millis(300);

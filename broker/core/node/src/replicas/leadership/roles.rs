@@ -16,12 +16,12 @@ use leveret_replication::leader::LeaderInit;
 use leveret_replication::session::Leader;
 
 use crate::Base;
-use crate::failure_detector::FailureDetector;
-use crate::groups::member_ids::global_term;
-use crate::groups::{Groups, Holders, Mirrored};
-use crate::leadership::POLL_INTERVAL;
-use crate::peer_clocks::PeerClocks;
-use crate::rpc::{PeerRpc, encode_epoch, kind};
+use crate::replicas::failure_detector::FailureDetector;
+use crate::replicas::groups::member_ids::global_term;
+use crate::replicas::groups::{Groups, Holders, Mirrored};
+use crate::replicas::leadership::POLL_INTERVAL;
+use crate::replicas::peer_clocks::PeerClocks;
+use crate::replicas::rpc::{PeerRpc, encode_epoch, kind};
 use leveret_queue::Location;
 
 /// How often a member rechecks its role. Role changes and the end of an era also wake it.

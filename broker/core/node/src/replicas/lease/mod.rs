@@ -32,7 +32,7 @@ use leveret_cluster::timeouts::METADATA_LEASE;
 use leveret_replication::proposals::Proposals;
 use parking_lot::Mutex;
 
-use crate::pending_reply::{Answer, PendingReply};
+use crate::clients::pending_reply::{Answer, PendingReply};
 
 pub use renewal::Leases;
 

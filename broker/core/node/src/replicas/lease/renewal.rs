@@ -13,17 +13,17 @@ use leveret_replication::proposals::Proposals;
 use parking_lot::Mutex;
 
 use crate::Base;
-use crate::beat::Beats;
-use crate::failure_detector::FailureDetector;
-use crate::groups::Groups;
-use crate::lease::barrier::Barrier;
-use crate::lease::delivery::DeliveryLease;
-use crate::lease::delivery::Peers;
-use crate::lease::polls::Polls;
-use crate::lease::{ClusterView, MetadataLease, PollResponse, PollRound};
-use crate::peer_clocks::PeerClocks;
-use crate::pending_reply::{Answer, PendingReply};
-use crate::rpc::{PeerRpc, RequestKind, kind};
+use crate::clients::pending_reply::{Answer, PendingReply};
+use crate::replicas::beat::Beats;
+use crate::replicas::failure_detector::FailureDetector;
+use crate::replicas::groups::Groups;
+use crate::replicas::lease::barrier::Barrier;
+use crate::replicas::lease::delivery::DeliveryLease;
+use crate::replicas::lease::delivery::Peers;
+use crate::replicas::lease::polls::Polls;
+use crate::replicas::lease::{ClusterView, MetadataLease, PollResponse, PollRound};
+use crate::replicas::peer_clocks::PeerClocks;
+use crate::replicas::rpc::{PeerRpc, RequestKind, kind};
 
 /// The leases of this node.
 pub struct Leases {

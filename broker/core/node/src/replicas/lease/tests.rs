@@ -3,7 +3,7 @@
 use leveret_queue::SessionId;
 
 use super::*;
-use crate::pending_reply::Question;
+use crate::clients::pending_reply::Question;
 use leveret_replication::proposals::Carrier;
 use leveret_replication::session::Leader;
 

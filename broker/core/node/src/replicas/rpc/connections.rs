@@ -7,7 +7,7 @@ use leveret_cluster::peers::PeerState;
 use leveret_topology::OwnerId;
 
 use crate::InUse;
-use crate::rpc::{PeerRpc, RequestKind};
+use crate::replicas::rpc::{PeerRpc, RequestKind};
 
 /// How long a login waits for a peer, unless the failure detector gives the peer up earlier.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(2);

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use leveret_cluster::METADATA_GROUP;
 use leveret_queue::{EntryBuf, Message};
 
-use crate::rpc::{OnResponse, PeerRpc, RequestKind, kind};
+use crate::replicas::rpc::{OnResponse, PeerRpc, RequestKind, kind};
 
 impl PeerRpc {
     /// Sends a direct reply to its consumer's node, without acknowledgement.

@@ -6,8 +6,8 @@ use leveret_cluster::wire::sender::Lane;
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_replication::session::Leader;
 
-use crate::groups::log_reports::LogReport;
-use crate::rpc::{PeerRpc, kind};
+use crate::replicas::groups::log_reports::LogReport;
+use crate::replicas::rpc::{PeerRpc, kind};
 
 /// Encodes a leader's term and era as a frame prefix.
 pub(crate) fn encode_epoch(leader: Leader) -> Vec<u8> {

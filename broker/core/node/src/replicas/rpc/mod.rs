@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
 use crate::Base;
-use crate::alarms::AlarmPeers;
+use crate::base::alarms::AlarmPeers;
 
 pub(crate) use direct_reply::decode_reply;
 pub(crate) use frames::encode_epoch;

@@ -9,7 +9,7 @@ use leveret_cluster::peers::PeerState;
 use leveret_cluster::wire::sender::{BARRIER_GROUP, Lane};
 use parking_lot::Mutex;
 
-use crate::rpc::{PeerRpc, RequestKind, kind};
+use crate::replicas::rpc::{PeerRpc, RequestKind, kind};
 
 /// Callback for a response. It gets `None` if the peer is unreachable or has no response.
 pub type OnResponse = Box<dyn FnOnce(Option<Bytes>) + Send>;

@@ -12,10 +12,10 @@ use super::credit::Credit;
 use super::settle::Unacked;
 use super::tap::{self, SentMessage};
 use super::{Getter, SessionChannel, stream};
-use crate::pending_reply::{Answer, Question};
-use crate::routing::queue_to_consume;
+use crate::clients::pending_reply::{Answer, Question};
+use crate::queues::subscription::{self, Subscription};
+use crate::session::routing::queue_to_consume;
 use crate::session::{ClientSession, Encoder, Fault, Outgoing, Recipient};
-use crate::subscription::{self, Subscription};
 
 /// Number of getters at which a channel starts to drop those of deleted queues.
 const GETTERS_SWEEP_MIN: usize = 256;
@@ -169,7 +169,7 @@ impl SessionChannel {
             return Err(tag_in_use(tag));
         }
         Ok(match tag {
-            [] => crate::random::name("amq.ctag-").into_bytes().into(),
+            [] => crate::base::random::name("amq.ctag-").into_bytes().into(),
             tag => tag.into(),
         })
     }

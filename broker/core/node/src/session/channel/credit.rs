@@ -10,7 +10,7 @@ use std::time::Duration;
 use leveret_queue::Limiter;
 
 use super::{SessionChannel, Subscribe};
-use crate::pending_reply::{Answer, PendingReply, Question};
+use crate::clients::pending_reply::{Answer, PendingReply, Question};
 use crate::session::{ClientSession, Fault};
 
 /// The bounds of the growing interval at which a drain checks again. No event reports that another
@@ -126,7 +126,11 @@ impl SessionChannel {
         }
         let query = credit.query.get_or_insert_with(|| {
             let reply = PendingReply::new(Question::Counts, Arc::clone(&client.outbox));
-            crate::subscription::backlog(&client.parts.queues, &consumer.subscription, &reply);
+            crate::queues::subscription::backlog(
+                &client.parts.queues,
+                &consumer.subscription,
+                &reply,
+            );
             reply
         });
         let backlog = match query.get()? {
@@ -176,7 +180,7 @@ impl SessionChannel {
         };
         let own = &consumer.subscription;
         consumer.emit_deleted(client, self.number);
-        crate::subscription::release(&client.parts.queues, own, client.now_ms);
+        crate::queues::subscription::release(&client.parts.queues, own, client.now_ms);
         client.forget_consumer(self.handle_of(index));
         let held = self
             .tags

@@ -8,7 +8,7 @@ use super::settle::Unacked;
 use super::tap::{self, SentMessage};
 use super::{SessionChannel, stream};
 use crate::Subscription;
-use crate::outbox::Outbox;
+use crate::clients::outbox::Outbox;
 use crate::session::{ClientSession, Encoder, Outgoing, Recipient};
 
 impl SessionChannel {

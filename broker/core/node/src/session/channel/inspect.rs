@@ -7,10 +7,10 @@ use leveret_queue::{EntryBuilder, FAILED, GetResult, NewMessage, Seq};
 use leveret_topology::{OwnerId, QueueInfo, Refusal};
 
 use super::SessionChannel;
-use crate::connections::unacked::{UnackedDelivery, UnackedQuery};
-use crate::pending_reply::{Answer, Question};
-use crate::routing::queue_to_consume;
-use crate::search::{Filter, Finder, Scan};
+use crate::clients::connections::unacked::{UnackedDelivery, UnackedQuery};
+use crate::clients::pending_reply::{Answer, Question};
+use crate::queues::search::{Filter, Finder, Scan};
+use crate::session::routing::queue_to_consume;
 use crate::session::{ClientSession, Encoder, Fault, Outgoing, Recipient};
 
 /// A `basic.get` of this prefix and a queue's name returns that queue's next message, and leaves it.

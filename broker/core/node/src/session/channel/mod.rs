@@ -20,8 +20,8 @@ use leveret_queue::{ConsumerSlot, Limiter, QueueId, Tags};
 use leveret_topology::QueueInfo;
 use rustc_hash::FxHashMap;
 
+use crate::clients::traffic::channel::Flow;
 use crate::session::{ClientSession, Fault};
-use crate::traffic::channel::Flow;
 use consume::Consumers;
 use settle::Unacked;
 
@@ -201,7 +201,11 @@ impl SessionChannel {
     /// unacknowledged messages, so that those do not pass from one closing consumer to the next.
     pub fn pause_consumers(&self, client: &ClientSession) {
         for consumer in self.consumers.iter() {
-            crate::subscription::pause(&client.parts.queues, &consumer.subscription, client.now_ms);
+            crate::queues::subscription::pause(
+                &client.parts.queues,
+                &consumer.subscription,
+                client.now_ms,
+            );
         }
     }
 
@@ -220,7 +224,11 @@ impl SessionChannel {
         let now_ms = client.now_ms;
         for consumer in self.consumers.drain() {
             consumer.emit_deleted(client, self.number);
-            crate::subscription::release(&client.parts.queues, &consumer.subscription, now_ms);
+            crate::queues::subscription::release(
+                &client.parts.queues,
+                &consumer.subscription,
+                now_ms,
+            );
         }
         for ((queue, _), getter) in self.getters.drain() {
             client

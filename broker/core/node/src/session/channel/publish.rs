@@ -380,7 +380,7 @@ impl SessionChannel {
         let attributes = Attributes::new(properties);
         let (route, checks, cacheable) = client.authorized(|client| {
             let (exchange, key) = (publish.exchange, publish.routing_key);
-            crate::routing::route(
+            crate::session::routing::route(
                 &client.base,
                 &client.session,
                 exchange,

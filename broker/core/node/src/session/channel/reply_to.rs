@@ -12,7 +12,7 @@ use leveret_topology::{Name, Refusal, Resource};
 
 use super::{Publish, SessionChannel};
 use crate::Taken;
-use crate::pending_reply::{Answer, Question};
+use crate::clients::pending_reply::{Answer, Question};
 use crate::session::{ClientSession, DeclaredQueue, Encoder, Fault, Outgoing, Recipient};
 
 /// The name of the pseudo-queue.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::SessionChannel;
-use crate::outbox::{ChannelReport, ConsumerReport};
+use crate::clients::outbox::{ChannelReport, ConsumerReport};
 
 impl SessionChannel {
     /// The queue and the node's uptime in seconds of each unacknowledged delivery, oldest first.

@@ -4,8 +4,8 @@ use leveret_queue::{ConsumerSlot, FAILED, QueueId, Settle, Store, UnackedRange};
 
 use super::{SessionChannel, tap};
 use crate::GroupId;
+use crate::clients::traffic::channel::Flow;
 use crate::session::{ClientSession, Fault};
-use crate::traffic::channel::Flow;
 
 /// A delivery that waits for acknowledgement.
 #[derive(Clone, Copy, Debug)]

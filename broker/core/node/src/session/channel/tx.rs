@@ -11,7 +11,7 @@ use leveret_topology::QueueInfo;
 
 use super::settle::{Unacked, count_ack, unknown_tag};
 use super::{SessionChannel, tap};
-use crate::pending_reply::{Answer, Question};
+use crate::clients::pending_reply::{Answer, Question};
 use crate::queues::Queues;
 use crate::session::{ClientSession, Encoder, Fault, Location};
 use crate::{DuplicateChecks, Transaction};

@@ -14,7 +14,7 @@ use leveret_storage::Location;
 
 use super::{InSession, Mark};
 use crate::InFlightBudget;
-use crate::pending_reply::PendingReply;
+use crate::clients::pending_reply::PendingReply;
 
 /// A direct reply in flight to another node.
 #[derive(Debug)]
@@ -184,7 +184,7 @@ mod tests {
 
     use super::*;
     use crate::Taken;
-    use crate::pending_reply::{Answer, Question};
+    use crate::clients::pending_reply::{Answer, Question};
 
     fn pending(at: Location, tag: u64) -> Pending {
         Pending {

@@ -16,10 +16,10 @@ use std::sync::Arc;
 use leveret_cluster::GroupId;
 use leveret_storage::AppendError;
 
-use crate::outbox::Outbox;
+use crate::clients::outbox::Outbox;
 use crate::{Base, Queues};
 
-pub use crate::submission::{Receipt, Submission};
+pub use crate::clients::submission::{Receipt, Submission};
 pub use batch::{Batch, Confirmed, ENTRY_BYTES_MAX, GroupBatch, InSession, Mark};
 pub use commit::SealedBatch;
 pub use confirms::{Confirms, Pending, SentReply};

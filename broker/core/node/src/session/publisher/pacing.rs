@@ -5,7 +5,7 @@ use leveret_queue::QueueId;
 use leveret_replication::session::BULK_BYTES;
 
 use super::{Confirms, Publisher, Submission};
-use crate::bulk_limit::PAUSE_MS_MAX;
+use crate::session::bulk_limit::PAUSE_MS_MAX;
 
 /// How long after a settlement a connection counts as a consumer. A pause would delay its acks.
 const CONSUMER_MS: u64 = 1000;

@@ -14,11 +14,11 @@ use leveret_config::Config;
 
 use super::host::ClusterHost;
 use crate::Node;
-use crate::cluster::ClusterNode;
-use crate::cluster_config::listener::{inter_node_tls, listen_for_nodes};
-use crate::cluster_config::silence;
+use crate::base::cluster_config::listener::{inter_node_tls, listen_for_nodes};
+use crate::base::cluster_config::silence;
 use crate::startup::member::Services;
 use crate::startup::member::files::ClusterFiles;
+use crate::wiring::cluster_node::ClusterNode;
 
 /// The bootstrap protocol of one process, and the handlers of its peer connections.
 pub(super) struct Joining {
@@ -114,7 +114,7 @@ impl Joining {
         let founded = self
             .founding
             .found(peers, own, seeds, |why| {
-                crate::formation::report_waiting(node.base().readiness(), why)
+                crate::membership::formation::report_waiting(node.base().readiness(), why)
             })
             .await
             .map_err(|e| e.to_string())?;

@@ -13,7 +13,7 @@ use leveret_topology::{Command, NodeUp};
 
 use super::files::ClusterFiles;
 use crate::Node;
-use crate::groups::{Groups, Mirrored};
+use crate::replicas::groups::{Groups, Mirrored};
 
 /// Poll interval during startup.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -81,7 +81,7 @@ pub async fn announce_and_catch_up(
             None => {}
         }
         if cluster.membership().was_forgotten() {
-            return Err(crate::members::FORGOTTEN.to_owned());
+            return Err(crate::membership::members::FORGOTTEN.to_owned());
         }
         waited_ms += POLL_INTERVAL.as_millis() as u64;
         if waited_ms.is_multiple_of(5000) {

@@ -16,9 +16,9 @@ use leveret_cluster::{GROUPS_END, METADATA_GROUP, MIRRORED_TRANSIENT, Recovered,
 use leveret_storage::disk::{Disk, RealDisk};
 
 use crate::Node;
-use crate::cluster::ClusterNode;
-use crate::members::force_standalone;
+use crate::membership::members::force_standalone;
 use crate::startup::member::standalone_data_error;
+use crate::wiring::cluster_node::ClusterNode;
 
 /// The `cluster` folder of the data directory.
 pub(super) struct ClusterFiles {
@@ -141,7 +141,7 @@ impl ClusterFiles {
 
 /// The machine's boot id, which changes with every reboot. Empty if the system provides none.
 fn boot_id() -> Vec<u8> {
-    if let Some(id) = std::env::var_os(crate::clock::BOOT_ID_VARIABLE) {
+    if let Some(id) = std::env::var_os(crate::base::clock::BOOT_ID_VARIABLE) {
         return id.into_encoded_bytes();
     }
     leveret_host::machine::boot_id()

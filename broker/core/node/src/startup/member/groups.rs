@@ -10,10 +10,10 @@ use leveret_cluster::raft::types::generation_of;
 use leveret_cluster::{METADATA_GROUP, Recovered, is_placed};
 
 use crate::Node;
-use crate::cluster::{Responders, SessionService};
-use crate::cluster_config::group_config;
-use crate::groups::Groups;
-use crate::machines::MetadataMachine;
+use crate::base::cluster_config::group_config;
+use crate::replicas::groups::Groups;
+use crate::replicas::state_machines::MetadataMachine;
+use crate::wiring::cluster_node::{Responders, SessionService};
 
 /// The cluster's members at startup.
 #[derive(Debug, Clone)]
@@ -88,7 +88,7 @@ pub async fn start_groups(
         let found = recovered.take_raft(id);
         // The local metadata may be older than the group's log.
         let begun = found.index.member().map_or(0, generation_of);
-        let known = crate::groups::member_ids::generation(&node.topology(), id);
+        let known = crate::replicas::groups::member_ids::generation(&node.topology(), id);
         let me = groups.own_member(id, begun.max(known));
         starts.push(cluster.replicas().run_group(mirrored, me, found));
     }

@@ -12,9 +12,9 @@ use leveret_cluster::bootstrap::message::{Joined, Joiner};
 use leveret_cluster::name::NodeName;
 use leveret_storage::disk::Disk;
 
-use crate::cluster::ClusterNode;
-use crate::members::peers_of;
-use crate::node::admin_handler::handle_external;
+use crate::membership::members::peers_of;
+use crate::wiring::cluster_node::ClusterNode;
+use crate::wiring::node::admin_handler::handle_external;
 use crate::{Node, Presence};
 
 /// Answers bootstrap and join requests from other nodes, before and after this node is a member

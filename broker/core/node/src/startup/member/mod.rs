@@ -21,11 +21,11 @@ use leveret_config::Config;
 use leveret_storage::JournalError;
 use leveret_storage::disk::RealDisk;
 
-use crate::cluster_config::{founders, own_address};
-use crate::damage::offline::member::withdraw_permit;
-use crate::groups::directory::AddressSources;
-use crate::members::rejoin;
-use crate::repair::{Repaired, repair_store};
+use crate::base::cluster_config::{founders, own_address};
+use crate::membership::members::rejoin;
+use crate::recovery::local_damage::offline::member::withdraw_permit;
+use crate::recovery::peer_repair::{Repaired, repair_store};
+use crate::replicas::groups::directory::AddressSources;
 use crate::{Node, Presence, StartError, StartReport};
 
 pub use catch_up::announce_and_catch_up;
@@ -63,7 +63,7 @@ fn explain_open_error(data_dir: &Path, error: &StartError) -> String {
 /// Checks the cluster settings, so that invalid ones are refused before any data are created.
 fn check_settings(config: &Config) -> Result<(), String> {
     founders(config)?;
-    crate::cluster_config::load_cookie(config).map(drop)
+    crate::base::cluster_config::load_cookie(config).map(drop)
 }
 
 /// The inputs for bootstrapping or joining a cluster.
@@ -88,7 +88,7 @@ impl Member {
         memory_bytes: u64,
         join_targets: Vec<NodeAddress>,
         presence: Presence,
-        validator: crate::definitions::ParameterValidator,
+        validator: crate::tools::definitions::ParameterValidator,
     ) -> Result<(Member, StartReport), String> {
         check_settings(&config)?;
         let opened = Node::start_member(config.clone(), memory_bytes);
@@ -105,7 +105,7 @@ impl Member {
         memory_bytes: u64,
         join_targets: Vec<NodeAddress>,
         presence: Presence,
-        validator: crate::definitions::ParameterValidator,
+        validator: crate::tools::definitions::ParameterValidator,
     ) -> Result<(Member, StartReport), String> {
         check_settings(&config)?;
         let mut opened = Node::start_member(config.clone(), memory_bytes);
@@ -127,10 +127,10 @@ impl Member {
         opened: Result<(Node, StartReport, Recovered), StartError>,
         join_targets: Vec<NodeAddress>,
         presence: Presence,
-        validator: crate::definitions::ParameterValidator,
+        validator: crate::tools::definitions::ParameterValidator,
     ) -> Result<(Member, StartReport), String> {
         let configured = founders(config)?;
-        let cookie = crate::cluster_config::load_cookie(config)?;
+        let cookie = crate::base::cluster_config::load_cookie(config)?;
         let (node, report, recovered) =
             opened.map_err(|e| explain_open_error(&config.node.data_dir, &e))?;
         node.definitions().set_validator(validator);

@@ -1,41 +1,18 @@
-//! Fills held queues with the messages of a backup.
-//!
-//! A restore *holds* a virtual host with the operator policy [`leveret_topology::HOLD_POLICY`]. Its
-//! queues then take only restored messages, and nothing leaves them (`Settings::held`). Because the
-//! policy is metadata, the hold survives restarts and leader changes.
+//! Fills queues with the messages of a backup, while the restore holds their virtual host
+//! (`metadata::restore_hold`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use leveret_cluster::GroupId;
-use leveret_protocol::ReplyCode;
 use leveret_queue::{EntryBuilder, NewMessage};
-use leveret_topology::{QueueInfo, Refusal, Topology, VHost, is_restore_policy};
+use leveret_topology::QueueInfo;
 
 use super::BackupError;
 use super::await_cluster;
 use crate::DuplicateChecks;
-use crate::pending_reply::{Answer, PendingReply, Question};
+use crate::clients::pending_reply::{Answer, PendingReply, Question};
 use crate::{Backup, Refused};
-
-/// Whether an unfinished restore holds this virtual host.
-pub fn is_held(vhost: &VHost) -> bool {
-    vhost
-        .operator_policies()
-        .any(|p| is_restore_policy(&p.name))
-}
-
-/// Checks that clients may connect to a virtual host.
-///
-/// # Errors
-/// Refuses with 530 while an unfinished restore holds it.
-pub fn check_not_held(topology: &Topology, vhost: &str) -> Result<(), Refusal> {
-    if topology.vhost(vhost).is_some_and(is_held) {
-        let text = format!("vhost '{vhost}' is being restored from a backup");
-        return Err(Refusal::new(ReplyCode::NotAllowed, text));
-    }
-    Ok(())
-}
 
 impl Backup {
     /// Whether an alarm blocks publishes to a group. A restore waits meanwhile.

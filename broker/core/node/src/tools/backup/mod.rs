@@ -11,11 +11,11 @@ use std::sync::Arc;
 
 use leveret_cluster::GroupId;
 
-use crate::blocking_wait::{NoMajority, await_cluster};
+use crate::base::blocking_wait::{NoMajority, await_cluster};
 use crate::{Base, MetadataLog, Queues};
 
+pub use crate::metadata::restore_hold::{check_not_held, is_held};
 pub use capture::Capture;
-pub use fill::{check_not_held, is_held};
 pub use replicas::ReplicaCapture;
 
 /// Captures the queues of a node for a backup, and fills them from one.

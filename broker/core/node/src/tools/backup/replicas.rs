@@ -22,8 +22,8 @@ use parking_lot::Mutex;
 use super::BackupError;
 use super::{Capture, await_cluster};
 use crate::Backup;
-use crate::groups::Mirrored;
 use crate::queues::Replication;
+use crate::replicas::groups::Mirrored;
 
 /// The groups that are being captured on this node. A replica has one capture at a time.
 #[derive(Clone, Default)]

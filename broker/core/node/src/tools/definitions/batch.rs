@@ -10,7 +10,7 @@ use leveret_replication::proposals::BATCH_COMMANDS_MAX;
 use leveret_topology::{Command, ImportStep, PutUser, Refusal};
 
 use super::{ImportError, Imported};
-use crate::pending_reply::Proposed;
+use crate::clients::pending_reply::Proposed;
 use crate::{Base, MetadataLog};
 
 /// Limit on the pattern matches of a batch. Other metadata commands wait while a batch is applied,

@@ -3,8 +3,8 @@
 use leveret_topology::{Command, DefaultContent, PutUser, Topology};
 
 use crate::StartError;
-use crate::start_error::refused;
-use crate::{Definitions, random};
+use crate::base::start_error::refused;
+use crate::{Definitions, base::random};
 
 impl Definitions {
     /// Whether the default virtual host and user still have to be created. As in RabbitMQ, they are

@@ -20,7 +20,7 @@ use sha2::{Digest, Sha256};
 use self::batch::Import;
 use self::files::failed;
 use crate::StartError;
-use crate::{Base, MetadataLog, Queues, Rules, random};
+use crate::{Base, MetadataLog, Queues, Rules, base::random};
 
 /// The global parameter that holds the hash of the last imported definitions. Its `internal_`
 /// prefix keeps it out of exports.
@@ -219,7 +219,7 @@ impl Definitions {
                 let vhost = topology.vhost(&set.vhost);
                 if let Some(present) = vhost.and_then(|v| v.parameter(&set.component, &set.name)) {
                     keep_passwords(&mut set.value, present);
-                    crate::link_tls::keep_exempt_passwords(&mut set.value, present);
+                    crate::metadata::link_tls::keep_exempt_passwords(&mut set.value, present);
                 }
             }
             let mut checked = validate(&step.command);

@@ -12,7 +12,7 @@ use leveret_topology::{
     Command, DeclareExchange, DeleteExchange, EVENT_EXCHANGE, INTERNAL_USER, PutVhost, Refusal,
 };
 
-use crate::events::{PLUGIN, explicit_plugins};
+use crate::base::event_backlog::{PLUGIN, explicit_plugins};
 use crate::{Base, Definitions, MetadataLog, Queues};
 
 /// The delay between attempts to enable the exchange after the start.

@@ -12,9 +12,9 @@ use leveret_queue::{EntryBuilder, NewMessage, QueueId};
 use leveret_topology::EVENT_EXCHANGE;
 
 use super::EventExchange;
-use crate::events::{Event, Events, Source};
-use crate::publisher::ENTRY_BYTES_MAX;
+use crate::base::event_backlog::{Event, Events, Source};
 use crate::queues::route_own_checked;
+use crate::session::publisher::ENTRY_BYTES_MAX;
 use crate::{Attributes, Base, CommitPoint, EntrySink, GroupId, Queues, Submission, enqueue_route};
 
 /// Limit on the work between two yields: each event and each of its queues counts as one.

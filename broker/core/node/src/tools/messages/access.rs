@@ -7,7 +7,7 @@ use leveret_auth::Identity;
 use leveret_topology::{Actor, INTERNAL_USER, Permission, QueueInfo, Refusal, Resource, Topology};
 
 use super::{Messages, Result};
-use crate::search::unavailable;
+use crate::queues::search::unavailable;
 
 const BACKEND_TIMEOUT: Duration = Duration::from_secs(60);
 

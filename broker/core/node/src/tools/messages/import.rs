@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::publish::{Destination, Publisher};
 use super::{Caller, Messages, Result, lines};
-use crate::search::Content;
+use crate::queues::search::Content;
 
 /// The limit on the messages of one request.
 const MESSAGES_MAX: usize = 100_000;

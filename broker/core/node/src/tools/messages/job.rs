@@ -16,7 +16,7 @@ use super::jobs::{Order, Status};
 use super::publish::{Destination, Publisher};
 use super::{Caller, Messages, Result, record};
 use crate::QueueReports;
-use crate::search::{Mode, Page, Removal, Scan, unavailable};
+use crate::queues::search::{Mode, Page, Removal, Scan, unavailable};
 
 /// The limit on the queues that a status names.
 const DESTINATIONS_MAX: usize = 100;

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::job::Job;
 use super::publish::Destination;
 use super::{Caller, Messages, PeerQuery, Result};
-use crate::search::{Filter, unavailable};
+use crate::queues::search::{Filter, unavailable};
 
 /// The limits on the jobs that run on a node, and on those that it remembers.
 const RUNNING_MAX: usize = 8;

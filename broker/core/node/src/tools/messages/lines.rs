@@ -9,7 +9,7 @@ use leveret_protocol::{FieldTable, FieldValue, PropertiesRef, ShortStr};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
-use crate::search::{Content, Found, PROPERTY_NAMES, property_named, property_number};
+use crate::queues::search::{Content, Found, PROPERTY_NAMES, property_named, property_number};
 
 type Result<T> = std::result::Result<T, String>;
 

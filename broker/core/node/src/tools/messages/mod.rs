@@ -27,8 +27,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub use self::access::Caller;
-use crate::rpc::RequestKind;
-use crate::search::{Finder, unavailable};
+use crate::queues::search::{Finder, unavailable};
+use crate::replicas::rpc::RequestKind;
 use crate::{Base, MetadataLog, Queues, Rules};
 
 type Result<T = Value> = std::result::Result<T, Refusal>;
@@ -153,7 +153,8 @@ impl Messages {
             _ => self.check_read(caller, vhost, name)?,
         }
         let topology = self.base.topology();
-        crate::backup::check_not_held(&topology, vhost).map_err(|it| unavailable(it.text))?;
+        crate::tools::backup::check_not_held(&topology, vhost)
+            .map_err(|it| unavailable(it.text))?;
         let queue = topology.expect_queue(vhost, name)?;
         let reads = matches!(operation, "search" | "summary" | "export" | "unacked");
         if reads && !caller.is_administrator {

@@ -11,8 +11,8 @@ use leveret_queue::{EntryBuilder, NewMessage, QueueId};
 use leveret_topology::{DedupBy, Publication, QueueInfo, Refusal};
 
 use super::{Caller, Messages, Result};
-use crate::publisher::ENTRY_BYTES_MAX;
-use crate::search::{Content, Death, unavailable};
+use crate::queues::search::{Content, Death, unavailable};
+use crate::session::publisher::ENTRY_BYTES_MAX;
 use crate::{Attributes, Delayed, DuplicateChecks, EntrySink, GroupId, Submission, enqueue_route};
 
 /// The time for which a batch waits for its commit, and for the end of an alarm.

@@ -9,7 +9,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{Messages, Result, lines, show};
-use crate::search::{Filter, Mode, Page, Scan, add_group};
+use crate::queues::search::{Filter, Mode, Page, Scan, add_group};
 
 /// A request ends after this time, or when its reply has about this size or these items.
 const REQUEST_TIME: Duration = Duration::from_secs(3);

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use super::lines;
-use crate::search::{Death, Found, PROPERTY_NAMES, property_number};
+use crate::queues::search::{Death, Found, PROPERTY_NAMES, property_number};
 
 /// A longer body is not parsed as JSON.
 pub(super) const PARSED_BYTES_MAX: u32 = 1 << 20;

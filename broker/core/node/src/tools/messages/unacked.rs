@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 
 use super::read::{ITEMS_MAX, Query, REPLY_BYTES};
 use super::{Messages, PeerQuery, Result, show};
-use crate::connections::unacked::UnackedDelivery;
-use crate::search::{Filter, Mode, Scan};
+use crate::clients::connections::unacked::UnackedDelivery;
+use crate::queues::search::{Filter, Mode, Scan};
 
 impl Messages {
     /// The number of this node's unacknowledged deliveries from a queue, and the `limit` oldest.

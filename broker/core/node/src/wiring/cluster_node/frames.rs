@@ -11,10 +11,10 @@ use leveret_queue::SessionId;
 use leveret_replication::message::ToLeader;
 use leveret_replication::session::Leader;
 
-use crate::cluster::parts::Parts;
-use crate::cluster::{ClusterNode, requests};
-use crate::groups::log_reports::LogReport;
-use crate::rpc::{RequestKind, decode_reply, encode_epoch, kind};
+use crate::replicas::groups::log_reports::LogReport;
+use crate::replicas::rpc::{RequestKind, decode_reply, encode_epoch, kind};
+use crate::wiring::cluster_node::parts::Parts;
+use crate::wiring::cluster_node::{ClusterNode, requests};
 use crate::{Counts, Taken};
 
 const SHORT: &str = "truncated frame";

@@ -14,22 +14,22 @@ use leveret_cluster::peers::Peers;
 use leveret_queue::SessionId;
 use leveret_replication::BodyStore;
 
-use crate::cluster::parts::Parts;
-use crate::groups::directory::Directory;
-use crate::groups::generations::Generations;
-use crate::transport::ClusterTransport;
+use crate::queues::transport::ClusterTransport;
+use crate::replicas::groups::directory::Directory;
+use crate::replicas::groups::generations::Generations;
+use crate::wiring::cluster_node::parts::Parts;
 
-pub use crate::checkpoints::{CheckpointError, Checkpoints};
 pub use crate::compat::cluster_paths::{compare, config, delivery_lease, health, rpc, start};
-pub use crate::drain::{DrainError, Drainer};
-pub use crate::failure_detector::FailureDetector;
-pub use crate::groups::{Groups, Holders, Mirrored};
-pub use crate::leadership::assignment::Assignment;
-pub use crate::leadership::{Leadership, RebalanceError};
-pub use crate::lease::Leases;
-pub use crate::majorities::Majorities;
-pub use crate::mirror_check::MirrorCheck;
-pub use crate::rpc::PeerRpc;
+pub use crate::membership::drain::{DrainError, Drainer};
+pub use crate::replicas::checkpoints::{CheckpointError, Checkpoints};
+pub use crate::replicas::failure_detector::FailureDetector;
+pub use crate::replicas::group_majorities::Majorities;
+pub use crate::replicas::groups::{Groups, Holders, Mirrored};
+pub use crate::replicas::leadership::assignment::Assignment;
+pub use crate::replicas::leadership::{Leadership, RebalanceError};
+pub use crate::replicas::lease::Leases;
+pub use crate::replicas::mirror_check::MirrorCheck;
+pub use crate::replicas::rpc::PeerRpc;
 pub use frames::SessionService;
 pub(crate) use requests::Responders;
 

@@ -4,28 +4,28 @@ use std::sync::{Arc, OnceLock};
 
 use leveret_replication::message::ReceivedBodies;
 
-use crate::beat::Beats;
-use crate::checkpoints::Checkpoints;
-use crate::cluster::{ClusterNode, Responders};
-use crate::damage::Damage;
-use crate::drain::Drainer;
-use crate::failover::Failover;
-use crate::failure_detector::FailureDetector;
-use crate::groups::directory::Directory;
-use crate::groups::{Groups, Holders};
-use crate::health::Health;
-use crate::leadership::{Leadership, Roles};
-use crate::lease::Leases;
-use crate::majorities::Majorities;
-use crate::members::Membership;
+use crate::membership::drain::Drainer;
+use crate::membership::members::Membership;
+use crate::membership::placement::{Placement, Replicas};
 use crate::metadata::ReplicatedLog;
-use crate::mirror_check::MirrorCheck;
-use crate::peer_clocks::PeerClocks;
-use crate::placement::{Placement, Replicas};
 use crate::queues::Replication;
-use crate::repair::Repair;
-use crate::rpc::PeerRpc;
-use crate::transport::Endpoints;
+use crate::queues::transport::Endpoints;
+use crate::recovery::local_damage::Damage;
+use crate::recovery::peer_repair::Repair;
+use crate::replicas::beat::Beats;
+use crate::replicas::checkpoints::Checkpoints;
+use crate::replicas::degraded_nodes::DegradedNodes;
+use crate::replicas::failover::Failover;
+use crate::replicas::failure_detector::FailureDetector;
+use crate::replicas::group_majorities::Majorities;
+use crate::replicas::groups::directory::Directory;
+use crate::replicas::groups::{Groups, Holders};
+use crate::replicas::leadership::{Leadership, Roles};
+use crate::replicas::lease::Leases;
+use crate::replicas::mirror_check::MirrorCheck;
+use crate::replicas::peer_clocks::PeerClocks;
+use crate::replicas::rpc::PeerRpc;
+use crate::wiring::cluster_node::{ClusterNode, Responders};
 use crate::{Base, MetadataLog, Queues, Upgrade};
 
 /// The parts that need the node's own.
@@ -41,7 +41,7 @@ pub(crate) struct Parts {
     pub(crate) leases: Arc<Leases>,
     pub(crate) roles: Arc<Roles>,
     pub(crate) leadership: Arc<Leadership>,
-    pub(crate) health: Arc<Health>,
+    pub(crate) health: Arc<DegradedNodes>,
     pub(crate) failover: Arc<Failover>,
     pub(crate) checkpoints: Arc<Checkpoints>,
     pub(crate) mirror_check: Arc<MirrorCheck>,
@@ -85,7 +85,8 @@ impl ClusterNode {
         let leases = build!(Leases: base, groups, rpc, detector, clocks, beats);
         let roles = build!(Roles: base, groups, holders, rpc, detector, clocks);
         let leadership = build!(Leadership: base, groups, holders, rpc, detector);
-        let health = build!(Health: base, groups, holders, rpc, detector, majorities, leadership);
+        let health =
+            build!(DegradedNodes: base, groups, holders, rpc, detector, majorities, leadership);
         let failover =
             build!(Failover: base, groups, rpc, detector, majorities, leases, leadership);
         let checkpoints = build!(Checkpoints: base, groups, rpc);
@@ -212,7 +213,7 @@ impl ClusterNode {
     }
 
     /// The alarms and latencies of the nodes.
-    pub fn health(&self) -> &Arc<Health> {
+    pub fn health(&self) -> &Arc<DegradedNodes> {
         &self.parts().health
     }
 

@@ -6,10 +6,10 @@ use bytes::Bytes;
 use leveret_topology::OwnerId;
 
 use crate::QueueReports;
-use crate::cluster::parts::Parts;
-use crate::panic_scope::read_only;
-use crate::rpc::{RequestKind, decode_reply};
+use crate::base::panic_scope::read_only;
+use crate::replicas::rpc::{RequestKind, decode_reply};
 use crate::session::Sessions;
+use crate::wiring::cluster_node::parts::Parts;
 
 /// Executes a request of the kind `Verb`, `Report` or `Command`. It may block.
 type AdminCallback = Box<dyn Fn(RequestKind, &[u8]) -> Option<Vec<u8>> + Send + Sync>;

@@ -24,13 +24,13 @@ use parking_lot::Mutex;
 use tokio::net::TcpListener;
 
 use crate::Node;
-use crate::auth::Principal;
-use crate::cluster::frames::dispatch;
-use crate::cluster::{ClusterNode, SessionService};
-use crate::failure_detector::RELAYED;
-use crate::pending_reply::{Answer, PendingReply, Question};
-use crate::rpc::kind;
+use crate::clients::pending_reply::{Answer, PendingReply, Question};
+use crate::replicas::failure_detector::RELAYED;
+use crate::replicas::rpc::kind;
 use crate::session::ClientSession;
+use crate::session::principal::Principal;
+use crate::wiring::cluster_node::frames::dispatch;
+use crate::wiring::cluster_node::{ClusterNode, SessionService};
 
 /// The runtime of node 1, without peers.
 struct Fixture {
@@ -185,7 +185,7 @@ async fn reconnecting_peer_counts_for_the_lease_but_not_as_connected() {
     reader.rpc().connect(there.clone());
     let connected = BTreeSet::from([1]);
     let reported = async {
-        while !crate::lease::ClusterView::reach(&**reader.leases(), 1).contains(&2) {
+        while !crate::replicas::lease::ClusterView::reach(&**reader.leases(), 1).contains(&2) {
             reporter.leadership().advertise_reachability(&connected);
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -372,7 +372,7 @@ async fn metadata_changes_wait_for_removed_node_whose_polls_were_missed() {
     let (forgotten, before) = (BTreeSet::from([2, 3]), [peer(2, 1), peer(3, 1)]);
     cluster.membership().update_peers(&[], forgotten, &before);
     assert!(!cluster.proposals().is_propagated(10));
-    crate::lease::AppliedHistory::default().advance(&**cluster.leases());
+    crate::replicas::lease::AppliedHistory::default().advance(&**cluster.leases());
     assert!(!cluster.proposals().is_propagated(10));
     assert!(!cluster.proposals().waits_for(3));
     here.stop().await;

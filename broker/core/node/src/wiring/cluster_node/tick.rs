@@ -9,12 +9,12 @@ use leveret_cluster::ticks::{BEAT, next_beat, next_tick};
 use leveret_cluster::timeouts::{CONNECTION_ENDS_AFTER, METADATA_LEASE};
 use leveret_host::Age;
 
-use crate::cluster::ClusterNode;
-use crate::cluster::parts::Parts;
-use crate::failover::LostNodes;
-use crate::failure_detector::{CUT_OFF_TIMEOUT, RelaySelector};
-use crate::health::DiskWatchdog;
-use crate::lease::AppliedHistory;
+use crate::replicas::degraded_nodes::DiskWatchdog;
+use crate::replicas::failover::LostNodes;
+use crate::replicas::failure_detector::{CUT_OFF_TIMEOUT, RelaySelector};
+use crate::replicas::lease::AppliedHistory;
+use crate::wiring::cluster_node::ClusterNode;
+use crate::wiring::cluster_node::parts::Parts;
 
 /// Interval between checks of the leader balance.
 const BALANCE_INTERVAL: Duration = Duration::from_secs(1);

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use leveret_audit::{Origin, Via};
 
 use crate::Node;
-use crate::rpc::RequestKind;
+use crate::replicas::rpc::RequestKind;
 
 /// Executes admin requests. Both methods may block, and run on a blocking thread.
 pub trait AdminHandler: Send + Sync {

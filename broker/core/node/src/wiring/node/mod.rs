@@ -18,13 +18,13 @@ use parking_lot::RwLockReadGuard;
 use self::admin_handler::AdminHandler;
 use crate::admin::Admin;
 use crate::base::Base;
-use crate::cluster::ClusterNode;
-use crate::damage::{Damage, Scrubber};
-use crate::extensions::Extensions;
-use crate::formation::Formation;
-use crate::leadership::assignment::{Assignment, serves_jobs};
-use crate::placement::ReplicaCommands;
+use crate::membership::formation::Formation;
+use crate::membership::placement::ReplicaCommands;
+use crate::recovery::local_damage::{Damage, Scrubber};
+use crate::replicas::leadership::assignment::{Assignment, serves_jobs};
 use crate::session::Sessions;
+use crate::wiring::cluster_node::ClusterNode;
+use crate::wiring::extensions::Extensions;
 use crate::{
     Alarms, Backup, Connections, Counters, Definitions, EventExchange, ExchangeFlows, Maintenance,
     MetadataLog, QueueReports, Queues, ResourceMonitor, Rules, ServingState, Stop, Storage,
@@ -40,10 +40,10 @@ pub struct Node {
     pub(crate) queue_reports: Arc<QueueReports>,
     pub(crate) definitions: Arc<Definitions>,
     pub(crate) backup: Arc<Backup>,
-    pub(crate) messages: Arc<crate::messages::Messages>,
+    pub(crate) messages: Arc<crate::tools::messages::Messages>,
     pub(crate) event_exchange: Arc<EventExchange>,
     pub(crate) sessions: Arc<Sessions>,
-    pub(crate) incoming: Arc<crate::resources::incoming::IncomingBodies>,
+    pub(crate) incoming: Arc<crate::base::resources::incoming::IncomingBodies>,
     pub(crate) damage: Arc<Damage>,
     pub(crate) monitor: Arc<ResourceMonitor>,
     pub(crate) storage: Arc<Storage>,
@@ -104,7 +104,7 @@ impl Node {
     }
 
     /// The tools that search, move and delete messages.
-    pub fn messages(&self) -> &Arc<crate::messages::Messages> {
+    pub fn messages(&self) -> &Arc<crate::tools::messages::Messages> {
         &self.messages
     }
 
@@ -244,7 +244,7 @@ impl Node {
 
     /// This node's part of the event exchange.
     #[inline]
-    pub fn events(&self) -> &crate::events::Events {
+    pub fn events(&self) -> &crate::base::event_backlog::Events {
         &self.base.events
     }
 
@@ -289,7 +289,7 @@ impl Node {
 
     /// Generates a unique name: `prefix` followed by 22 random characters.
     pub fn new_name(&self, prefix: &str) -> String {
-        crate::random::name(prefix)
+        crate::base::random::name(prefix)
     }
 
     /// The cluster runtime, or `None` on a standalone node.

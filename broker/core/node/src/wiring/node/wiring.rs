@@ -5,14 +5,14 @@ use std::sync::{Arc, OnceLock};
 use leveret_storage::disk::Disk;
 
 use crate::admin::{Admin, Controlled, Observed};
-use crate::cluster::ClusterNode;
-use crate::damage::{Damage, Scrubber};
-use crate::formation::Formation;
-use crate::messages::Messages;
-use crate::placement::ReplicaCommands;
+use crate::membership::formation::Formation;
+use crate::membership::placement::ReplicaCommands;
 use crate::queues::local::QueueGroup;
+use crate::recovery::local_damage::{Damage, Scrubber};
 use crate::session::Sessions;
 use crate::session::peers::ClusterParts;
+use crate::tools::messages::Messages;
+use crate::wiring::cluster_node::ClusterNode;
 use crate::{
     AdminLock, Backup, Base, Definitions, EventExchange, MetadataLog, Node, QueueReports,
     ResourceMonitor, Rules, Storage, Upgrade,

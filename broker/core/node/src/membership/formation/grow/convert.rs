@@ -19,10 +19,10 @@ use leveret_topology::{CloseConnection, Command, QueueId, Topology};
 use super::files;
 use crate::Base;
 use crate::base::CLUSTER_MESSAGE_BYTES_MAX;
-use crate::formation::{ConversionError, Formation};
-use crate::groups::Groups;
-use crate::topology::settings;
-use crate::transport::ClusterTransport;
+use crate::base::topology::settings;
+use crate::membership::formation::{ConversionError, Formation};
+use crate::queues::transport::ClusterTransport;
+use crate::replicas::groups::Groups;
 
 /// The lowest index at which a group's log begins. A learner with an empty log must look too far
 /// behind to vote, or the group would wait for its snapshot before it commits anything.

@@ -27,9 +27,9 @@ use leveret_storage::checkpoint::{self, Covers};
 use leveret_storage::disk::Disk;
 
 use crate::Base;
-use crate::cluster_config::{founders, own_address};
-use crate::data_dir::{Cause, DataDirError, join_file};
-use crate::formation::ConversionError;
+use crate::base::cluster_config::{founders, own_address};
+use crate::base::data_dir::{Cause, DataDirError, join_file};
+use crate::membership::formation::ConversionError;
 
 /// The first member's node id.
 pub(super) const NODE: u64 = 1;

@@ -16,9 +16,9 @@ use leveret_cluster::name::NodeName;
 use leveret_storage::disk::RealDisk;
 
 use crate::Readiness;
-use crate::cluster_config::{listed_nodes, own_address};
-use crate::formation::listener::Listening;
-use crate::formation::{Formation, JoinError};
+use crate::base::cluster_config::{listed_nodes, own_address};
+use crate::membership::formation::listener::Listening;
+use crate::membership::formation::{Formation, JoinError};
 
 /// Interval between two polls of the listed nodes.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -20,9 +20,9 @@ use leveret_cluster::name::NodeName;
 use leveret_config::Config;
 use leveret_storage::disk::RealDisk;
 
-use crate::backup::is_held;
-use crate::data_dir::DataDirError;
-use crate::formation::{ConversionError, Formation};
+use crate::base::data_dir::DataDirError;
+use crate::membership::formation::{ConversionError, Formation};
+use crate::metadata::restore_hold::is_held;
 use crate::{Base, Presence};
 
 /// The disk id that a standalone node gets as the first member of a cluster. It follows from the

@@ -16,8 +16,8 @@ use leveret_topology::{ApplyTo, Command, HOLD_POLICY, SetPolicy};
 
 use super::files;
 use super::listed::{Obstacle, obstacle};
-use crate::cluster::ClusterNode;
-use crate::machines::MetadataMachine;
+use crate::replicas::state_machines::MetadataMachine;
+use crate::wiring::cluster_node::ClusterNode;
 use crate::{Node, Presence};
 
 const DEFINITIONS: &str = r#"{"queues": [

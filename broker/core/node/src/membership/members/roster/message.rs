@@ -12,7 +12,7 @@ use leveret_cluster::raft::codec::Reader;
 use leveret_cluster::raft::types::{LogId, log_id};
 use leveret_cluster::repair::AppliedMembers;
 
-use crate::members::MembershipError;
+use crate::membership::members::MembershipError;
 
 const WHAT: &str = "roster";
 

@@ -23,8 +23,8 @@ use self::message::{Finding, Receiver};
 use super::admit::peers_of;
 use super::rejoin;
 use crate::Base;
-use crate::groups::member_ids::lacks_log;
-use crate::members::{Membership, MembershipError};
+use crate::membership::members::{Membership, MembershipError};
+use crate::replicas::groups::member_ids::lacks_log;
 
 pub(super) use self::message::Roster;
 

@@ -12,9 +12,9 @@ use leveret_topology::{
 use proptest::prelude::*;
 
 use super::*;
-use crate::groups::node_up;
-use crate::placement::Mover;
-use crate::placement::survivor::rescue;
+use crate::membership::placement::Mover;
+use crate::membership::placement::survivor::rescue;
+use crate::replicas::groups::node_up;
 
 const FIRST: GroupId = PLACED_DURABLE.start;
 /// More changes than any cluster of these tests needs.

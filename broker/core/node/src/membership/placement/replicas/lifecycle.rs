@@ -7,9 +7,9 @@ use leveret_cluster::RecoveredGroup;
 use leveret_cluster::raft::node::{NodeGroup, start_group_electing};
 use leveret_cluster::raft::types::{MemberId, generation_of};
 
-use crate::groups::Mirrored;
-use crate::machines::QueueMachine;
-use crate::placement::{LifecycleError, Replicas};
+use crate::membership::placement::{LifecycleError, Replicas};
+use crate::replicas::groups::Mirrored;
+use crate::replicas::state_machines::QueueMachine;
 
 /// Timeout for the tasks of a stopped group to finish.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -43,7 +43,7 @@ impl Replicas {
         };
         let raft = start_group_electing(
             !self.repair.guards_elections(),
-            crate::cluster_config::group_config(&self.base, group, me),
+            crate::base::cluster_config::group_config(&self.base, group, me),
             Arc::clone(self.base.store()),
             recovered,
             Box::new(machine),

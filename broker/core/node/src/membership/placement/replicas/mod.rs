@@ -16,12 +16,12 @@ use leveret_storage::checkpoint::CheckpointError;
 use parking_lot::Mutex;
 
 use crate::Base;
-use crate::damage::Damage;
-use crate::groups::directory::Directory;
-use crate::groups::{Groups, Holders};
-use crate::leadership::Roles;
-use crate::repair::Repair;
-use crate::rpc::PeerRpc;
+use crate::recovery::local_damage::Damage;
+use crate::recovery::peer_repair::Repair;
+use crate::replicas::groups::directory::Directory;
+use crate::replicas::groups::{Groups, Holders};
+use crate::replicas::leadership::Roles;
+use crate::replicas::rpc::PeerRpc;
 
 /// Why this node's replica of a group did not start or stop.
 #[derive(Debug, thiserror::Error)]

@@ -10,10 +10,10 @@ use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{MemberId, admission_of, generation_of, with_admission};
 use leveret_cluster::{GroupId, Recovered, RecoveredGroup};
 
-use crate::groups::Mirrored;
-use crate::machines::QueueMachine;
-use crate::placement::steps::{ReplicaStep, Running, replica_step};
-use crate::placement::{LifecycleError, Replicas};
+use crate::membership::placement::steps::{ReplicaStep, Running, replica_step};
+use crate::membership::placement::{LifecycleError, Replicas};
+use crate::replicas::groups::Mirrored;
+use crate::replicas::state_machines::QueueMachine;
 
 /// Pause after a replica failed to start.
 const START_RETRY_INTERVAL: Duration = Duration::from_secs(5);

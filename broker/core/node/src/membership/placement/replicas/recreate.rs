@@ -12,10 +12,10 @@ use leveret_cluster::{GroupId, RecoveredGroup, is_durable, is_placed};
 use leveret_host::Age;
 use leveret_topology::{NodeState, Topology};
 
-use crate::groups::Mirrored;
-use crate::groups::log_reports::LogReport;
-use crate::groups::member_ids::{generation, lacks_log};
-use crate::placement::{LifecycleError, Replicas};
+use crate::membership::placement::{LifecycleError, Replicas};
+use crate::replicas::groups::Mirrored;
+use crate::replicas::groups::log_reports::LogReport;
+use crate::replicas::groups::member_ids::{generation, lacks_log};
 
 /// Retry interval for proposing a generation.
 const RETRY_INTERVAL: Duration = Duration::from_secs(3);
@@ -67,13 +67,13 @@ impl Replicas {
     fn recreate_if_due(&self, group: GroupId) {
         let leads = self.groups.metadata_leader().is_some();
         let mut losses = self.groups.generations().reports();
-        let silence = crate::cluster_config::silence(self.base.config());
+        let silence = crate::base::cluster_config::silence(self.base.config());
         let topology = self.base.topology();
         let command = losses.recreation_due(&topology, group, leads, silence, leveret_host::now());
         drop(losses);
         let Some(command) = command else { return };
         let generation = command.generation;
-        let form = crate::placement::recreation(&topology, command);
+        let form = crate::membership::placement::recreation(&topology, command);
         drop(topology);
         let mut proposed = self.proposed.lock();
         if proposed
@@ -210,7 +210,7 @@ mod tests {
     use leveret_cluster::raft::types::member_of;
 
     use super::*;
-    use crate::groups::node_up;
+    use crate::replicas::groups::node_up;
 
     #[test]
     fn only_member_does_not_start_its_generation_again_after_growth() {

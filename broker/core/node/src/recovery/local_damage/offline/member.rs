@@ -19,7 +19,7 @@ use leveret_storage::disk::{Disk, small};
 use leveret_topology::{Command, QueueId, Topology};
 
 use super::{Error, Verdict, is_confirmed, list};
-use crate::damage::ledger::{Ledger, general_loss, queue_loss};
+use crate::recovery::local_damage::ledger::{Ledger, general_loss, queue_loss};
 
 fn permit_path(data_dir: &Path) -> PathBuf {
     data_dir.join("damage/give-up")
@@ -124,7 +124,7 @@ pub(crate) fn record_losses(
     salvage: &Salvage,
 ) -> io::Result<()> {
     let losses = losses(&**disk, data_dir, salvage);
-    let now_ms = crate::clock::Clock::default().now_ms();
+    let now_ms = crate::base::clock::Clock::default().now_ms();
     match losses.is_empty() {
         true => Ok(()),
         false => Ledger::open(Arc::clone(disk), data_dir).add(&losses, now_ms),

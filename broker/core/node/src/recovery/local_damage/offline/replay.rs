@@ -14,10 +14,10 @@ use leveret_storage::offline::Survey;
 use leveret_storage::{Damage, DamagedRange, Location, Record, RecordKind, record};
 
 use super::{Checkpoints, Error};
-use crate::damage::groups::state_runs;
-use crate::damage::ledger::{general_loss, queue_loss};
-use crate::damage::resolve::cause;
-use crate::recovery::Recovery;
+use crate::recovery::journal_replay::Recovery;
+use crate::recovery::local_damage::groups::state_runs;
+use crate::recovery::local_damage::ledger::{general_loss, queue_loss};
+use crate::recovery::local_damage::resolve::cause;
 
 /// What damage does to a node's data.
 #[derive(Default)]

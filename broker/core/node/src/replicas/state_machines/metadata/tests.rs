@@ -8,10 +8,10 @@ use parking_lot::Mutex;
 
 use super::*;
 use crate::Node;
-use crate::cluster::ClusterNode;
-use crate::groups::node_up as up;
-use crate::machines::QueueMachine;
-use crate::pending_reply::{PendingReply, Question};
+use crate::clients::pending_reply::{PendingReply, Question};
+use crate::replicas::groups::node_up as up;
+use crate::replicas::state_machines::QueueMachine;
+use crate::wiring::cluster_node::ClusterNode;
 use leveret_replication::leader::LeaderInit;
 
 /// A host that records the node and number of each applied or refused command.

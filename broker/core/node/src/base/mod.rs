@@ -1,0 +1,26 @@
+//! The state and services that all parts of a node share: configuration, data directory, clocks,
+//! topology, alarms and resource limits. [`Base`] holds most of them.
+//!
+//! This group knows no queue group and no peer. It uses only `clients`.
+
+pub(crate) mod admin_lock;
+pub(crate) mod alarms;
+pub(crate) mod blocking_wait;
+pub(crate) mod clock;
+pub(crate) mod cluster_config;
+pub mod data_dir;
+pub mod event_backlog;
+pub mod panic_scope;
+pub(crate) mod random;
+pub(crate) mod readiness;
+pub(crate) mod resources;
+pub(crate) mod scaling;
+pub mod scheduler;
+pub(crate) mod serving_state;
+mod shared;
+pub(crate) mod start_error;
+pub(crate) mod stop;
+pub(crate) mod topology;
+
+pub use shared::Base;
+pub(crate) use shared::{CLUSTER_MESSAGE_BYTES_MAX, DISK_FULL, KEPT_CLUSTER_NAME, default_name};

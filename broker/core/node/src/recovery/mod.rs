@@ -1,0 +1,13 @@
+//! Gets a node's data back after a restart, damage or loss.
+//!
+//! | module | source of the data |
+//! |---|---|
+//! | `journal_replay` | this node's checkpoints and journal, at each start |
+//! | `local_damage` | finds damaged records here, and replaces them or sets their messages aside |
+//! | `peer_repair` | the logs and messages that other members still have |
+//!
+//! This group uses `queues` and the groups below it.
+
+pub(crate) mod journal_replay;
+pub mod local_damage;
+pub(crate) mod peer_repair;

@@ -1,0 +1,27 @@
+//! This node's replicas of the Raft groups, and what it knows about its peers. A standalone node
+//! runs none of this.
+//!
+//! Four neighbours deal with trouble in a cluster:
+//!
+//! | module | question |
+//! |---|---|
+//! | `failure_detector` | Which nodes are reachable? |
+//! | `group_majorities` | Which groups have a reachable majority? |
+//! | `failover` | What must happen after a node is lost? |
+//! | `degraded_nodes` | Which nodes are reachable but full or slow, and must not lead? |
+//!
+//! This group uses `base` and `clients`.
+
+pub(crate) mod beat;
+pub(crate) mod checkpoints;
+pub(crate) mod degraded_nodes;
+pub(crate) mod failover;
+pub(crate) mod failure_detector;
+pub(crate) mod group_majorities;
+pub(crate) mod groups;
+pub(crate) mod leadership;
+pub mod lease;
+pub(crate) mod mirror_check;
+pub(crate) mod peer_clocks;
+pub(crate) mod rpc;
+pub(crate) mod state_machines;
