@@ -2,6 +2,29 @@
 
 #![allow(missing_docs, deprecated, reason = "hidden re-exports")]
 
+/// Gives `Node::api`, `Node::set_api` and `Node::shovels` their released types.
+mod upper_layers {
+    use std::sync::Arc;
+
+    use leveret_management::{Api, ApiSlot};
+    use leveret_node::{Node, UpperLayers};
+
+    pub struct Broker;
+
+    impl UpperLayers<Broker> for Node {
+        type Api = Api;
+        type Shovels = leveret_shovel::registry::Shovels;
+
+        fn store_api(&self, api: &Arc<Api>) {
+            self.extension::<ApiSlot>().set(api);
+        }
+
+        fn stored_api(&self) -> Option<Arc<Api>> {
+            self.extension::<ApiSlot>().get()
+        }
+    }
+}
+
 pub mod aside {
     pub use leveret_replication::blocking::{LONG_BYTES, run_blocking as aside};
 }

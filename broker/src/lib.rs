@@ -12,7 +12,7 @@
 //! - `doctor`: gathers the facts for a diagnosis.
 //! - `status`: the reports of this node and of its peers.
 //! - [`shovels`]: runs the shovels that are placed on this node.
-//! - `transport`: drives AMQP connections over byte streams.
+//! - `listeners`: opens the listeners of the optional protocols.
 //! - [`logging`]: the log's outputs and formats.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
@@ -22,6 +22,7 @@ pub mod admin;
 pub mod cli;
 mod compat;
 mod doctor;
+mod listeners;
 pub mod local_cluster;
 pub mod logging;
 pub mod management;
@@ -29,8 +30,8 @@ pub mod rabbitmq_server;
 pub mod server;
 pub mod shovels;
 mod status;
-mod transport;
 mod version;
 
 #[doc(hidden)]
 pub use compat::*;
+pub use version::set_commit;

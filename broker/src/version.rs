@@ -1,14 +1,22 @@
 //! The release and commit of this binary.
 
-use std::sync::LazyLock;
+use std::sync::{LazyLock, OnceLock};
 
 use leveret_cluster::version::VersionRange;
 
 const RELEASE: &str = env!("CARGO_PKG_VERSION");
 
+static COMMIT: OnceLock<&str> = OnceLock::new();
+
+/// Sets the commit that `leveret --version` and `cluster_status` show. Call it before anything else
+/// in this crate. Only the first call counts, and an empty text means that the commit is unknown.
+pub fn set_commit(commit: &'static str) {
+    COMMIT.get_or_init(|| commit.trim());
+}
+
 /// The commit, unless the binary was built without git.
 fn commit() -> Option<&'static str> {
-    option_env!("LEVERET_COMMIT").filter(|commit| !commit.is_empty())
+    COMMIT.get().copied().filter(|commit| !commit.is_empty())
 }
 
 /// The build as `cluster_status` shows it, such as `0.2.0+1a2b3c4`.

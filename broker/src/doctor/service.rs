@@ -10,7 +10,7 @@ use leveret_node::{ConnectionInfo, Node};
 use serde::{Deserialize, Serialize};
 
 use super::clients::{counter, increase};
-use crate::transport::admission;
+use crate::listeners::admission;
 
 /// Limit on the sessions in an answer.
 const SESSIONS_MAX: usize = 5_000;

@@ -115,10 +115,8 @@ async fn reconcile(node: &Arc<Node>) {
         match bound {
             Ok(listeners) => {
                 let node = Arc::clone(node);
-                let serve = move |accepted| super::serve(Arc::clone(&node), accepted, protocol);
-                sockets
-                    .open
-                    .insert(protocol, listeners.within(limit).accept(serve));
+                let serving = leveret_transport::accept(listeners.within(limit), node, protocol);
+                sockets.open.insert(protocol, serving);
             }
             Err(error) => tracing::error!(
                 plugin = protocol.plugin(),

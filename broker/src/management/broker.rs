@@ -329,7 +329,7 @@ impl Broker for NodeBroker {
     }
 
     fn dial(&self, caller: Option<SocketAddr>, trusted: bool) -> DuplexStream {
-        crate::transport::dial(&self.node, &self.amqp, caller, trusted)
+        leveret_transport::dial(&self.node, &self.amqp, caller, trusted)
     }
 
     fn account(&self, queue: Option<&QueueInfo>) -> Option<leveret_stats::AccountReport> {
@@ -417,7 +417,7 @@ impl Broker for NodeBroker {
     }
 
     fn reached_limit(&self) -> Option<&'static str> {
-        crate::transport::admission::reached_limit(&self.node)
+        crate::listeners::admission::reached_limit(&self.node)
     }
 
     fn damage(&self, reach: Reach) -> Vec<leveret_stats::DamageReport> {

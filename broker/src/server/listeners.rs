@@ -7,7 +7,7 @@ use leveret_config::{PartitionHandling, Protocol};
 use leveret_net::{Listeners, Serving};
 use leveret_node::{ConnectionInfo, Node, Presence, STOPPED};
 
-use crate::transport::{self, admission, optional};
+use crate::listeners::{admission, optional};
 
 /// The connection.close text when a node pauses in a minority.
 const MINORITY_REASON: &str = "broker forced connection closure with reason 'partition: this node hears no majority of the cluster'";
@@ -141,5 +141,5 @@ pub(super) async fn serve_listeners(listeners: Listeners, node: &Arc<Node>) -> S
     admission::record(node, Protocol::Amqp, Ok(&listeners));
     optional::open(node, listeners.limit()).await;
     let node = Arc::clone(node);
-    listeners.accept(move |accepted| transport::serve(Arc::clone(&node), accepted, Protocol::Amqp))
+    leveret_transport::accept(listeners, node, Protocol::Amqp)
 }

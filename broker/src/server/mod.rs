@@ -12,9 +12,9 @@ mod serve;
 mod signal;
 
 pub use crate::logging;
-pub use crate::transport::{dial, serve_stream};
 #[doc(hidden)]
 pub use leveret_node::STOPPED;
+pub use leveret_transport::{dial, serve_stream};
 pub use lifecycle::{Exit, Frontend, run_node};
 pub use signal::{ENDS_WITH_VARIABLE, Signals, signals};
 

@@ -155,7 +155,7 @@ pub(super) async fn serve(
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     drop((ctl, management, shovels));
-    crate::transport::optional::close(&node).await;
+    crate::listeners::optional::close(&node).await;
     if let Some(serving) = serving {
         serving.stop().await;
     }

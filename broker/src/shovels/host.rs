@@ -67,7 +67,7 @@ impl Host for InProcess {
     }
 
     fn dial(&self, trusted: bool) -> DuplexStream {
-        crate::transport::dial(&self.node, &self.amqp, None, trusted)
+        leveret_transport::dial(&self.node, &self.amqp, None, trusted)
     }
 
     fn verifies_bare_uris(&self) -> bool {

@@ -39,7 +39,7 @@ pub fn tls_files(node: &Node) -> Vec<TlsFiles> {
     let mut all: Vec<_> = amqp
         .filter_map(|(address, _)| of(address.port(), &config.tls))
         .collect();
-    for (protocol, at) in crate::transport::optional::addresses(node)
+    for (protocol, at) in crate::listeners::optional::addresses(node)
         .into_iter()
         .filter(|it| it.1.tls)
     {

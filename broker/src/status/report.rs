@@ -220,7 +220,7 @@ pub fn listeners(node: &Node) -> Vec<ListenerReport> {
             let protocol = if tls { "amqp/ssl" } else { "amqp" };
             (address, protocol.to_owned())
         });
-    let optional = crate::transport::optional::addresses(node).into_iter();
+    let optional = crate::listeners::optional::addresses(node).into_iter();
     let mut listeners: Vec<ListenerReport> = amqp
         .chain(optional.map(|(protocol, at)| (at.address, protocol.listener(at.tls).to_owned())))
         .chain(node.admin().addresses().http_listeners())

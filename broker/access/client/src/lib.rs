@@ -4,6 +4,7 @@
 //! - [`tls`] builds the client side of TLS from certificate files.
 //! - [`http`] sends one request to a management API or an authentication service.
 //! - [`amqp`] is an AMQP 0-9-1 client with one connection and one channel.
+//! - [`link`] checks the parameters of shovels and federation upstreams.
 //!
 //! The AMQP client is not lapin for three reasons. In-process connections run over a pipe, which
 //! lapin cannot use. Shovels pass message properties through as raw bytes. And lapin would bring
@@ -14,5 +15,6 @@
 
 pub mod amqp;
 pub mod http;
+pub mod link;
 pub mod tls;
 pub mod uri;

@@ -76,6 +76,8 @@ pub use clients::submission::{CommitPoint, Committed, Receipt, Submission};
 pub use clients::traffic::channel::Route;
 pub use clients::traffic::counters::{Counters, Counts};
 pub use clients::traffic::exchange::{ExchangeFlow, ExchangeFlows};
+#[doc(hidden)]
+pub use compat::upper_layers::UpperLayers;
 pub use leveret_cluster::GroupId;
 pub use leveret_host::machine::{ProcessMemory, machine_memory_bytes, process_memory};
 pub use leveret_queue::Settle;

@@ -20,13 +20,13 @@
 mod compat;
 pub mod connect;
 pub mod definition;
-pub mod federation;
 pub mod migrate;
 mod position;
 pub mod registry;
 pub mod shovel;
 pub mod transfer;
-pub mod validate;
+
+pub use leveret_client::link::{federation, shovel as validate};
 
 #[doc(hidden)]
 pub use compat::*;

@@ -1,21 +1,18 @@
-//! The shovels that run on one node, and the check of the parameter that defines a shovel.
+//! The shovels that run on one node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use leveret_protocol::ReplyCode;
-use leveret_topology::{Command, Name, Refusal};
+use leveret_topology::Name;
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
-use crate::federation;
 use crate::shovel::Status;
-use crate::validate::validate;
 
-/// The component name of shovel parameters.
-pub const COMPONENT: &str = "shovel";
+pub use leveret_client::link::shovel::COMPONENT;
+pub use leveret_client::link::{check, check_import};
 
 /// A shovel's virtual host and name.
 pub type Key = (Name, Name);
@@ -91,45 +88,4 @@ impl Shovels {
         self.restart_requested.notify_one();
         found
     }
-}
-
-/// Checks a command that sets a shovel or federation parameter; every other command passes.
-/// `may_enter` says whether the caller may use a virtual host that the parameter names.
-///
-/// # Errors
-/// The parameter is invalid; the text is RabbitMQ's.
-pub fn check(
-    command: &Command,
-    may_enter: &dyn Fn(&str) -> Result<(), String>,
-) -> Result<(), Refusal> {
-    let Command::SetParameter(set) = command else {
-        return Ok(());
-    };
-    let errors = match set.component.as_str() {
-        COMPONENT => validate(&set.name, &set.value, may_enter),
-        federation::UPSTREAM => {
-            let mut errors = federation::validate(&set.component, &set.name, &set.value);
-            if errors.is_empty() {
-                errors.extend(federation::check_addresses(&set.value));
-            }
-            errors.extend(federation::check_access(&set.vhost, &set.value, may_enter));
-            errors
-        }
-        other => federation::validate(other, &set.name, &set.value),
-    };
-    match errors.is_empty() {
-        true => Ok(()),
-        false => Err(Refusal::new(
-            ReplyCode::PreconditionFailed,
-            format!("Validation failed\n\n{}\n", errors.join("\n")),
-        )),
-    }
-}
-
-/// [`check`] for a definitions import, which may use every virtual host.
-///
-/// # Errors
-/// As [`check`].
-pub fn check_import(command: &Command) -> Result<(), Refusal> {
-    check(command, &|_| Ok(()))
 }

@@ -1,12 +1,15 @@
-//! Drives client connections over sockets and in-process pipes.
+//! Drives client connections over sockets, WebSockets and in-process pipes.
+//!
+//! One task serves each connection, whatever its protocol. [`accept`] and [`dial`] are not generic,
+//! so the tasks are compiled here, with this crate's optimisation level.
 
-pub(crate) mod admission;
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+#![forbid(unsafe_code)]
+
 mod in_process;
-pub(crate) mod optional;
 mod protocols;
 mod task;
 mod websocket;
 
 pub use in_process::dial;
-pub(crate) use protocols::serve;
-pub use protocols::serve_stream;
+pub use protocols::{accept, serve_stream};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use leveret_config::Protocol;
 use leveret_host::net::TcpStream;
-use leveret_net::Accepted;
+use leveret_net::{Accepted, Listeners, Serving};
 use leveret_node::Node;
 use leveret_node::session::{Peer, ProtocolConnection, Sessions};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
@@ -37,8 +37,13 @@ fn connect(
     }
 }
 
+/// Accepts clients of `protocol` on `listeners`, and serves each in a task of the current runtime.
+pub fn accept(listeners: Listeners, node: Arc<Node>, protocol: Protocol) -> Serving {
+    listeners.accept(move |accepted| serve(Arc::clone(&node), accepted, protocol))
+}
+
 /// Serves an accepted connection until it closes.
-pub(crate) async fn serve(node: Arc<Node>, accepted: Accepted<TcpStream>, protocol: Protocol) {
+async fn serve(node: Arc<Node>, accepted: Accepted<TcpStream>, protocol: Protocol) {
     let certificate = accepted.tls.as_ref().and_then(|tls| tls.peer.as_ref());
     let peer = Peer {
         peer: accepted.peer,

@@ -16,7 +16,7 @@ use leveret_topology::Pattern;
 use serde_json::{Value, json};
 
 use super::{Handled, Result, arg, backends::is_in_use, refused};
-use crate::transport::optional;
+use crate::listeners::optional;
 use leveret_ctl::offline::{BUILT_IN_PLUGINS, check_plugins_exist};
 
 fn file_error(error: std::io::Error) -> Failure {

@@ -1,9 +1,9 @@
 //! Validates the parameters of federation as RabbitMQ does.
 
-use leveret_client::amqp::uri::Uri;
+use crate::amqp::uri::Uri;
 use serde_json::Value;
 
-use crate::validate::{
+use super::shovel::{
     Check, MayEnter, Wrong, ack_mode, boolean, hidden, number, one_of, pair, should, term, text,
     unrecognised,
 };

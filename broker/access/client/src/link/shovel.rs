@@ -2,9 +2,12 @@
 
 use std::fmt::Write;
 
-use leveret_client::amqp::uri::{Uri, VHOST};
+use crate::amqp::uri::{Uri, VHOST};
 use leveret_protocol::properties::Property;
 use serde_json::{Map, Value};
+
+/// The component name of shovel parameters.
+pub const COMPONENT: &str = "shovel";
 
 /// Checks that the user who sets the parameter can access a local virtual host. A URI without a
 /// host needs no password, so only this check protects a virtual host from the shovels of others.
@@ -135,7 +138,7 @@ fn delete_after(name: &str, value: &Value) -> Wrong {
 }
 
 /// The properties that `dest-publish-properties` can set, by their names, and whether they are numbers.
-pub(crate) const PROPERTIES: &[(&str, Property, bool)] = &[
+pub const PROPERTIES: &[(&str, Property, bool)] = &[
     ("content_type", Property::ContentType, false),
     ("content_encoding", Property::ContentEncoding, false),
     ("delivery_mode", Property::DeliveryMode, true),

@@ -48,7 +48,12 @@ impl Node {
         memory_bytes: u64,
         disk: Arc<dyn Disk>,
     ) -> Result<(Node, StartReport), StartError> {
-        Self::start_with(config, memory_bytes, disk, crate::compat::DEFAULT_VALIDATOR)
+        Self::start_with(
+            config,
+            memory_bytes,
+            disk,
+            leveret_client::link::check_import,
+        )
     }
 
     /// [`Node::start_on`] with a check for the parameters in imported definitions.

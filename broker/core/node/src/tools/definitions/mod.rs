@@ -83,7 +83,7 @@ impl Definitions {
             rules: Arc::clone(rules),
             queues: Arc::clone(queues),
             metadata: Arc::clone(metadata),
-            validator: Mutex::new(|_| Ok(())),
+            validator: Mutex::new(leveret_client::link::check_import),
         }
     }
 

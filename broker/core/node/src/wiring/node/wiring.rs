@@ -28,7 +28,6 @@ impl Node {
         let rules = Arc::new(rules);
         let (metadata, queues) = MetadataLog::new(&base, &rules, groups);
         let definitions = Arc::new(Definitions::new(&base, &rules, &queues, &metadata));
-        definitions.set_validator(crate::compat::DEFAULT_VALIDATOR);
         let incoming = Arc::default();
         let damage = Arc::new(Damage::open(&base, disk));
         let scrubber = Scrubber::new(base.clone(), queues.clone(), damage.clone());
