@@ -1,7 +1,5 @@
 //! Checks that a confirm covers earlier acknowledgements, on a simulated disk that loses power.
 
-mod wire;
-
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -11,7 +9,7 @@ use leveret_protocol::method::{BasicAck, QueueDeclare};
 use leveret_protocol::{Method, encode};
 use leveret_storage::disk::sim::{Fault, SimDisk};
 
-use wire::{Wire, declare, publish};
+use crate::wire::{Wire, declare, publish};
 
 /// The queues span several groups, and some share one.
 const QUEUES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];

@@ -1,7 +1,5 @@
 //! A connection from bytes to bytes: no socket, no server.
 
-mod wire;
-
 use std::sync::Arc;
 
 use leveret_amqp::connection::{Connection, OUTPUT_BYTES_MAX, Peer, Reading};
@@ -14,7 +12,8 @@ use leveret_protocol::method::{
 };
 use leveret_protocol::{Method, encode};
 
-use wire::{Came, Wire, consume, declare, get, handshake, node, publish, short};
+use crate::wire;
+use crate::wire::{Came, Wire, consume, declare, get, handshake, node, publish, short};
 
 fn put(bytes: &mut Vec<u8>, channel: u16, method: impl Into<Method>) {
     encode::put_method(bytes, channel, &method.into());

@@ -1,7 +1,5 @@
 //! A standalone node: queues that are created and deleted while in use, and paging on a full disk.
 
-mod wire;
-
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,7 +18,8 @@ use leveret_storage::disk::{DirLock, Disk, DiskFile, Space};
 use leveret_storage::{Journal, JournalConfig, SyncPolicy};
 use parking_lot::Mutex;
 
-use wire::{Wire, declare};
+use crate::wire;
+use crate::wire::{Wire, declare};
 
 fn client(node: &Arc<Node>) -> Wire {
     let mut wire = Wire::open(node);

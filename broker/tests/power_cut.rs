@@ -1,9 +1,7 @@
 //! A node on a simulated disk that loses power at every operation in turn. Transactions over
 //! several groups are atomic, and committed transactions and confirmed publishes survive.
 
-#[path = "power_cut/damage.rs"]
 mod damage;
-mod wire;
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -17,7 +15,8 @@ use leveret_protocol::method::{
 };
 use leveret_storage::disk::sim::{Fault, SimDisk};
 
-use wire::{Wire, declare, get};
+use crate::wire;
+use crate::wire::{Wire, declare, get};
 
 /// Queues that every transaction writes to; they lie in several groups.
 const QUEUES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];

@@ -1,7 +1,5 @@
 //! Journal reclaim: removal of segments and relocation of messages, also after a restart.
 
-mod wire;
-
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -12,7 +10,7 @@ use leveret_node::Node;
 use leveret_protocol::encode::put_method;
 use leveret_protocol::method::{BasicAck, BasicPublish, QueueBind, QueueDeclare, QueuePurge};
 
-use wire::{Wire, declare, get, put_frame, short};
+use crate::wire::{Wire, declare, get, put_frame, short};
 
 const SEGMENT_BYTES: u64 = 64 << 10;
 /// About fifteen messages of this size fill a segment.

@@ -1,7 +1,5 @@
 //! The task of a connection, over a pipe in place of a socket.
 
-mod wire;
-
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Waker};
@@ -12,7 +10,7 @@ use leveret_protocol::encode;
 use leveret_protocol::method::{ChannelOpen, ConnectionClose, QueueDeclare};
 use tokio::io::AsyncWriteExt;
 
-use wire::{Wire, declare, get, handshake, handshake_with, node, peer, publish};
+use crate::wire::{Wire, declare, get, handshake, handshake_with, node, peer, publish};
 
 /// Bytes that the pipe holds.
 const PIPE_BYTES: usize = 64 << 10;

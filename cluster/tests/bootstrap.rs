@@ -1,8 +1,6 @@
 //! Bootstrap creates at most one cluster, despite faults. The steps are checked by exhaustive
 //! search over event orders, and the driver over loopback with simulated disks.
 
-mod nodes;
-
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::path::Path;
 use std::sync::Arc;
@@ -19,9 +17,10 @@ use leveret_cluster::name::NodeAddress;
 use leveret_cluster::peers::{Handlers, Me, Peers, PeersConfig};
 use leveret_cluster::wire::hello::Cookie;
 use leveret_storage::disk::sim::{Fault, SimDisk};
-use nodes::{LONG, address, bind, boot, config, me, name, node, soon, until};
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
+
+use crate::nodes::{LONG, address, bind, boot, config, me, name, node, soon, until};
 
 const NODES: usize = 3;
 

@@ -1,9 +1,6 @@
 //! Tests leadership, replication and restarts with three in-process members, in real time.
 
-mod common;
-#[path = "group/fork.rs"]
 mod fork;
-#[path = "group/guards.rs"]
 mod guards;
 
 use std::collections::BTreeSet;
@@ -13,8 +10,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use common::network::Router;
-use common::*;
 use leveret_cluster::raft::group::{
     GroupConfig, GroupError, ProposeError, RaftGroup, Role, Timing,
 };
@@ -24,6 +19,9 @@ use leveret_cluster::{GroupId, LogStore, Recovered};
 use leveret_storage::disk::sim::{Fault, SimDisk};
 use openraft_rt_tokio::TokioRuntime;
 use tokio::sync::mpsc;
+
+use crate::common::network::Router;
+use crate::common::*;
 
 type Group = Arc<RaftGroup<TokioRuntime, Remember>>;
 

@@ -2,8 +2,6 @@
 //! Recovery must keep all acknowledged data, invent none, and restore all groups to the same point
 //! in time.
 
-mod common;
-#[path = "log_storage/lost_checkpoint.rs"]
 mod lost_checkpoint;
 
 use std::any::Any;
@@ -15,7 +13,6 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
-use common::*;
 use leveret_cluster::raft::checkpoint::Head;
 use leveret_cluster::raft::log_storage::{LogStorage, RaftLog};
 use leveret_cluster::raft::runtime::NodeRuntime;
@@ -33,6 +30,8 @@ use openraft::rt::{AsyncRuntime, Oneshot, Watch};
 use openraft::storage::{
     IOFlushed, RaftLogReader, RaftLogStorage, RaftSnapshotBuilder, RaftStateMachine,
 };
+
+use crate::common::*;
 
 type Storage = LogStorage<NodeRuntime>;
 type Answer = <<NodeRuntime as AsyncRuntime>::Oneshot as Oneshot>::Receiver<std::io::Result<()>>;

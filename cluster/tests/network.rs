@@ -1,10 +1,6 @@
 //! Tests three-node Raft groups over loopback: pipelining, large entries, failover and snapshots.
 
-#[path = "network/clock.rs"]
 mod clock;
-mod common;
-mod nodes;
-#[path = "network/quiet.rs"]
 mod quiet;
 
 use std::collections::BTreeSet;
@@ -14,7 +10,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clock::Clock;
-use common::{Remember, open, sim};
 use futures_util::{StreamExt, stream};
 use leveret_cluster::peers::{Handlers, Inbound, Peers};
 use leveret_cluster::raft::group::{GroupConfig, ProposeError, RaftGroup, Role};
@@ -25,13 +20,15 @@ use leveret_cluster::raft::types::{Payload, Term, TokioTypes, Vote, member_id, n
 use leveret_cluster::wire::sender::Lane;
 use leveret_cluster::{GroupId, LogStore, METADATA_GROUP};
 use leveret_storage::disk::sim::SimDisk;
-use nodes::{LONG, Serve, all_up, bind, config, connected, peer, soon, until};
 use openraft::RaftNetworkFactory;
 use openraft::network::{RPCOption, RaftNetworkV2};
 use openraft::raft::AppendEntriesRequest;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
+
+use crate::common::{Remember, open, sim};
+use crate::nodes::{LONG, Serve, all_up, bind, config, connected, peer, soon, until};
 
 type Group = Arc<RaftGroup<NodeRuntime, Remember>>;
 

@@ -1,8 +1,6 @@
 //! Tests failure detection, requests, lanes and statuses. Some peers run as child processes, so
 //! that they can be killed or paused.
 
-mod nodes;
-
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
@@ -15,10 +13,12 @@ use leveret_cluster::peers::{
 };
 use leveret_cluster::wire::hello::Purpose;
 use leveret_cluster::wire::sender::{Lane, SendError};
-use nodes::*;
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::net::TcpStream;
+
+use crate::nodes;
+use crate::nodes::*;
 
 /// Not a test: the child process that runs node 2. It exits when its stdin closes.
 #[test]
@@ -64,7 +64,12 @@ impl Process {
     fn start(first: u16, own: u16) -> Process {
         let program = std::env::current_exe().expect("this test");
         let mut child = Command::new(program)
-            .args(["--exact", "child_process", "--ignored", "--nocapture"])
+            .args([
+                "--exact",
+                "peers::child_process",
+                "--ignored",
+                "--nocapture",
+            ])
             .env("LEVERET_TEST_PORTS", format!("{first} {own}"))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

@@ -1,11 +1,8 @@
 //! Runs openraft's storage test suite against our log and state machine.
 
-mod common;
-
 use std::path::Path;
 use std::sync::Arc;
 
-use common::*;
 use leveret_cluster::raft::log_storage::{LogStorage, RaftLog};
 use leveret_cluster::raft::runtime::NodeRuntime;
 use leveret_cluster::raft::state_machine::StateMachine;
@@ -15,6 +12,8 @@ use leveret_storage::disk::sim::SimDisk;
 use openraft::StorageError;
 use openraft::rt::{AsyncRuntime, Watch};
 use openraft::testing::log::{StoreBuilder, Suite};
+
+use crate::common::*;
 
 type Log = LogStorage<NodeRuntime>;
 type Machine = StateMachine<NodeRuntime, Remember>;

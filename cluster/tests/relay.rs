@@ -1,7 +1,5 @@
 //! Tests relaying between two nodes whose direct link is broken.
 
-mod nodes;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -12,8 +10,9 @@ use leveret_cluster::peers::{
 };
 use leveret_cluster::wire::hello::Purpose;
 use leveret_cluster::wire::sender::Lane;
-use nodes::*;
 use tokio::net::TcpStream;
+
+use crate::nodes::*;
 
 /// A proxy to port `to` that accepts connections, but forwards only those made after the flag is
 /// set.

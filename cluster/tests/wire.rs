@@ -1,7 +1,5 @@
 //! Tests the authentication and rejection of incoming connections.
 
-mod nodes;
-
 use std::io::ErrorKind;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -11,9 +9,10 @@ use leveret_cluster::peers::{DialError, Handlers, PeerState, Peers, PeersConfig}
 use leveret_cluster::wire::frame::{Header, OutFrame};
 use leveret_cluster::wire::handshake::{self, HandshakeError};
 use leveret_cluster::wire::hello::{Cookie, Hello, Purpose, Role};
-use nodes::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+
+use crate::nodes::*;
 
 fn hello(node: u64, purpose: Purpose) -> Hello {
     let me = me(node);

@@ -1,7 +1,5 @@
 //! Tests of batch appends, wait levels and inline writes.
 
-mod common;
-
 use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
@@ -9,11 +7,12 @@ use std::thread::{self, ThreadId};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use common::*;
 use leveret_storage::disk::Disk;
 use leveret_storage::disk::sim::{Fault, SimDisk};
 use leveret_storage::{Journal, Location, NewRecord, RecordKind, SyncPolicy, Wait};
 use parking_lot::Mutex;
+
+use crate::common::*;
 
 #[test]
 fn an_append_that_waits_for_the_write_is_written_and_not_synced() {

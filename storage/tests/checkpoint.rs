@@ -1,16 +1,15 @@
 //! Tests of checkpoints. A power cut must leave either the old or the new one intact.
 
-mod common;
-
 use std::io::ErrorKind;
 use std::path::Path;
 
 use bytes::Bytes;
-use common::*;
 use leveret_storage::Location;
 use leveret_storage::checkpoint::{self, CheckpointError, Covers};
 use leveret_storage::disk::Disk;
 use leveret_storage::disk::sim::{Fault, SimDisk};
+
+use crate::common::*;
 
 fn covers(index: u64) -> Covers {
     Covers {

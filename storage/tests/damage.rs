@@ -1,16 +1,15 @@
 //! Tests of corruption. Damage to durable bytes is reported by file and offset. Damage to other
 //! bytes counts as a torn tail.
 
-mod common;
-
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use common::*;
 use leveret_storage::disk::Disk;
 use leveret_storage::disk::sim::SimDisk;
 use leveret_storage::{JournalError, Location, RecordKind, SyncPolicy};
+
+use crate::common::*;
 
 /// A journal that was synced batch by batch and then lost power.
 struct Made {

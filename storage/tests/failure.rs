@@ -1,16 +1,15 @@
 //! Failed writes and syncs, a full disk, and a panic in the event callback. A failure is permanent,
 //! is reported once, and no later record is confirmed.
 
-mod common;
-
 use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
-use common::*;
 use leveret_storage::disk::Disk;
 use leveret_storage::disk::sim::{Fault, SimDisk};
 use leveret_storage::{AppendError, Journal, JournalError, Location, SyncPolicy};
+
+use crate::common::*;
 
 fn poisoned_by(fault: Fault, manual: bool) {
     let sim = SimDisk::new();

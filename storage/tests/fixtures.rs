@@ -4,15 +4,14 @@
 //!
 //! `LEVERET_WRITE_FIXTURES=1` regenerates the files. Use it only before a format is released.
 
-mod common;
-
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use common::*;
 use leveret_storage::disk::{Disk, RealDisk};
 use leveret_storage::{Location, checkpoint};
+
+use crate::common::*;
 
 const FILES: [&str; 4] = [
     "0000000001.journal",

@@ -1,16 +1,15 @@
 //! Tests of the threaded journal, run on both the simulated and the real disk.
 
-mod common;
-
 use std::sync::Arc;
 use std::sync::mpsc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use common::*;
 use leveret_storage::{
     AppendError, Journal, JournalError, Location, ReadError, RecordKind, SyncPolicy, Verify,
 };
+
+use crate::common::*;
 
 /// Lengths around every boundary: empty, odd, copied and uncopied, large, oversize.
 fn length(number: u64) -> usize {

@@ -1,16 +1,15 @@
 //! The watermark file tells damage in the last synced records from a torn write.
 
-mod common;
-
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use common::{Kept, UUID, append, append_unit, config, open_as, open_sim, segment_file};
 use leveret_storage::disk::Disk;
 use leveret_storage::disk::sim::{Fault, SimDisk};
 use leveret_storage::offline::{Covered, read_watermark, survey};
 use leveret_storage::{Journal, Location};
+
+use crate::common::{Kept, UUID, append, append_unit, config, open_as, open_sim, segment_file};
 
 fn dir() -> &'static Path {
     Path::new("j")

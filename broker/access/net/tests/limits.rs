@@ -1,14 +1,13 @@
 //! Tests of handshake timeouts, of the connection limit, and of stopping the listeners.
 
-mod support;
-
 use std::time::{Duration, Instant};
 
 use leveret_config::{Config, ListenAddr, ListenHost};
 use leveret_net::{ListenError, Listeners};
-use support::{Authority, Client, Files, Server, closed, converse, plain_config, within};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+
+use crate::support::{Authority, Client, Files, Server, closed, converse, plain_config, within};
 
 /// Timeout of a TLS handshake or PROXY header, long enough for a normal client on a busy machine.
 const LIMIT: Duration = Duration::from_secs(1);

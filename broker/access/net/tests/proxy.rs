@@ -1,11 +1,10 @@
 //! Connections that begin with a PROXY header, and those that should and do not.
 
-mod support;
-
 use leveret_config::Config;
 use leveret_net::proxy::V2_SIGNATURE;
-use support::{Authority, Client, Files, Server, closed, plain_config, within};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use crate::support::{Authority, Client, Files, Server, closed, plain_config, within};
 
 const V1: &[u8] = b"PROXY TCP4 192.0.2.1 198.51.100.2 56324 5672\r\n";
 

@@ -1,12 +1,12 @@
 //! Certificates that change while the listener is open.
 
-mod support;
-
 use std::time::Duration;
 
 use leveret_net::Listeners;
 use leveret_net::tls::{Reload, TlsState};
-use support::{Authority, Client, Files, Server, converse, shown, within};
+
+use crate::support;
+use crate::support::{Authority, Client, Files, Server, converse, shown, within};
 
 #[test]
 fn reload_reports_unchanged_new_and_unusable_files() {

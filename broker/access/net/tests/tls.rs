@@ -1,14 +1,13 @@
 //! TLS: sessions, client certificates, and clients that are none.
 
-mod support;
-
 use std::net::{IpAddr, Ipv4Addr};
 
 use leveret_config::{CertLogin, SanKind, TlsVersion};
 use leveret_net::{ListenError, Listeners, Stream};
 use rcgen::SanType;
-use support::{Authority, Client, Files, Server, closed, converse, plain_config, within};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use crate::support::{Authority, Client, Files, Server, closed, converse, plain_config, within};
 
 const ONLY_1_2: &[&rustls::SupportedProtocolVersion] = &[&rustls::version::TLS12];
 

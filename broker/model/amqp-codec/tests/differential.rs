@@ -5,13 +5,13 @@
 //! Reserved arguments, names that are not UTF-8, duplicate names and the order
 //! of fields are left out: it does not keep them.
 
-mod common;
-
 use amq_protocol::frame::{gen_frame, parse_frame};
 use leveret_protocol::encode::{Return, put_content, put_method};
 use leveret_protocol::{BasicProperties, Method};
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
+
+use crate::common;
 
 /// Decodes the frames with the other crate and encodes them again with it.
 fn through_the_other(octets: &[u8]) -> Vec<u8> {

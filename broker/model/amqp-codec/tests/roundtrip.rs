@@ -1,13 +1,13 @@
 //! Random methods, tables and properties survive decoding and encoding, and
 //! every truncation of them is an error.
 
-mod common;
-
 use leveret_protocol::encode::put_method;
 use leveret_protocol::field_table::{TableRef, decode_table, encode_table_body, validate_table};
 use leveret_protocol::method::method_name;
 use leveret_protocol::{BasicProperties, Method, MethodError, PropertiesRef, fuzzing, parse_frame};
 use proptest::prelude::*;
+
+use crate::common;
 
 proptest! {
     #[test]

@@ -1,6 +1,5 @@
 //! Dead letters: in-flight limits and retries after a refusal.
 
-mod common;
 #[path = "common/delays.rs"]
 mod delays;
 #[path = "common/stuck.rs"]
@@ -10,11 +9,12 @@ use std::collections::VecDeque;
 use std::sync::LazyLock;
 use std::sync::atomic::Ordering;
 
-use common::{FakeLink, Node, body_of, durable, id_of, message, spec};
 use leveret_queue::{
     DeadLetter, DeadReason, Effects, EntryBuilder, NewMessage, Overflow, QueueId, Seq, Settings,
     UnackedRange, UnderWay,
 };
+
+use crate::common::{FakeLink, Node, body_of, durable, id_of, message, spec};
 
 const Q: QueueId = 1;
 const MIB: usize = 1 << 20;

@@ -1,17 +1,16 @@
 //! Leading a replicated group: consumer reattach, settles by sequence number, and work deferred
 //! until the leader resumes.
 
-mod common;
-
 use std::sync::Arc;
 
-use common::{FakeLink, FakeStore, body_of, id_of, limited, message, spec};
 use leveret_queue::entry::MemoryGauge;
 use leveret_queue::{
     BatchBuilder, ConsumerSlot, ConsumerSpec, Effects, EntryBuilder, Limiter, Location, Machine,
     NewMessage, Overflow, QueueId, Replica, Seq, SeqRange, SessionId, Settings, Settle, Standing,
     Start, Waiter,
 };
+
+use crate::common::{FakeLink, FakeStore, body_of, id_of, limited, message, spec};
 
 const Q: QueueId = 5;
 const SESSION: SessionId = SessionId {

@@ -1,15 +1,14 @@
 //! Listing, reserving and removing chosen messages, against a model.
 
-mod common;
-
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::atomic::Ordering::Relaxed;
 
-use common::{Node, body_of, durable, id_of, message};
 use leveret_queue::account::Reason;
 use leveret_queue::listing::Pick;
 use leveret_queue::{NewMessage, Seq, Settings};
+
+use crate::common::{Node, body_of, durable, id_of, message};
 
 const QUEUE: u64 = 1;
 const LEASE_MS: u64 = 1000;

@@ -1,21 +1,20 @@
 //! Replicated state: batch and checkpoint encodings, repeated and out-of-order parts, runs next to
 //! truncated entries, and replica equality under random input.
 
-mod common;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use common::barriers::Barriers;
-use common::rng::{Rng, seeds};
-use common::{FakeStore, body_of, id_of, message};
 use leveret_queue::entry::{EntryReader, SETTLED_ACKED, batch};
 use leveret_queue::{
     BatchBuilder, Effects, EntryBuf, EntryBuilder, EntryError, Location, Machine, NewMessage,
     Outcome, Overflow, Part, PartOutcome, QueueId, Replica, Seq, SessionId, Settings, Store,
     fuzzing,
 };
+
+use crate::common::barriers::Barriers;
+use crate::common::rng::{Rng, seeds};
+use crate::common::{FakeStore, body_of, id_of, message};
 
 const Q: QueueId = 5;
 const ONE: SessionId = SessionId {

@@ -1,6 +1,5 @@
 //! Machine scenarios: regressions, and cases too large or too rare for random commands.
 
-mod common;
 #[path = "common/slices.rs"]
 mod slices;
 
@@ -8,11 +7,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use common::{FakeLink, Node, body_of, durable, holder, id_of, limited, message, spec};
 use leveret_queue::{
     ConsumerSpec, DeadLetter, DeadReason, Effects, EntryBuilder, Limiter, Location, NewMessage,
     NoStore, Overflow, RunSet, Settings, Settle, Shed, UnackedRange,
 };
+
+use crate::common;
+use crate::common::{FakeLink, Node, body_of, durable, holder, id_of, limited, message, spec};
 
 const Q: u64 = 1;
 

@@ -1,15 +1,14 @@
 //! Streams on a standalone node: consumer offsets, caching and retention.
 
-mod common;
-
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use common::rng::{Rng, seeds};
-use common::{FakeLink, Node, body_of, durable, id_of, message, spec};
 use leveret_queue::{
     ConsumerSlot, ConsumerSpec, NewMessage, QueueId, Seq, Settings, Settle, Start, UnackedRange,
 };
+
+use crate::common::rng::{Rng, seeds};
+use crate::common::{FakeLink, Node, body_of, durable, id_of, message, spec};
 
 const S: QueueId = 3;
 

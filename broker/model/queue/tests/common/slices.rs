@@ -9,8 +9,8 @@ use leveret_queue::{
     ConsumerSpec, Effects, EntryBuilder, Limiter, NewMessage, Settings, Settle, Start, UnackedRange,
 };
 
+use super::{Q, attach, ids, node};
 use crate::common::{FakeLink, Node, body_of, durable, id_of, message, spec};
-use crate::{Q, attach, ids, node};
 
 /// Publishes in entries of 100 messages. A message's time is its id.
 fn publish(node: &mut Node, count: u64, priority: impl Fn(u64) -> u8) {

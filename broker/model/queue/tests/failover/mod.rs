@@ -8,13 +8,11 @@
 //!
 //! `SEED=n` runs one case, `CASES=n` that many.
 
-#[path = "../common/mod.rs"]
-mod common;
 mod mirror;
 mod oracle;
 mod world;
 
-use common::rng::seeds;
+use crate::common::rng::seeds;
 use world::World;
 
 #[test]

@@ -14,8 +14,8 @@ use leveret_queue::{
 use self::session::{Consumer, Session};
 use crate::common::rng::Rng;
 use crate::common::{FakeLink, body_of, message, spec};
-use crate::mirror::Mirror;
-use crate::oracle::Oracle;
+use crate::failover::mirror::Mirror;
+use crate::failover::oracle::Oracle;
 
 const NODES: usize = 3;
 const GROUP: u32 = 300;

@@ -3,8 +3,6 @@
 //! `PROPTEST_CASES` sets how many sequences are tried.
 
 mod commands;
-#[path = "../common/mod.rs"]
-mod common;
 mod world;
 
 use commands::{QUEUES, command, settings};

@@ -12,9 +12,9 @@ use leveret_queue::{
     Overflow, QueueId, Seq, Settings, Store, UnackedRange, Waiter,
 };
 
-use crate::commands::{CONNECTIONS, Command, Publish, QUEUES, policy};
 use crate::common::model::{Key, Model, Msg, Place, Seen, Taker};
 use crate::common::{FakeLink, Node, body_of, id_of, naive_live};
+use crate::random_commands::commands::{CONNECTIONS, Command, Publish, QUEUES, policy};
 
 struct Connection {
     link: Arc<FakeLink>,

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use leveret_queue::{Delivery, QueueId, Seq, SeqRange, SessionId, Settle};
 
 use super::Key;
-use crate::oracle::Oracle;
+use crate::failover::oracle::Oracle;
 
 pub struct Consumer {
     pub queue: QueueId,

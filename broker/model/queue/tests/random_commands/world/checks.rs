@@ -6,9 +6,9 @@ use std::sync::atomic::Ordering;
 use leveret_queue::{Link, QueueId, QueueState, Seq};
 
 use super::World;
-use crate::commands::Command;
 use crate::common::model::{Key, Model, Place, Taker};
 use crate::common::{Live, id_of, naive_live};
+use crate::random_commands::commands::Command;
 
 /// Checks that each run's messages lie within its span, in order.
 fn runs_lead_to(live: &Live, id: QueueId, state: &QueueState) -> Result<(), String> {

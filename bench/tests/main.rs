@@ -1,0 +1,4 @@
+//! The integration tests of this crate, in one binary because each binary costs build time.
+
+mod peers;
+mod signals;
