@@ -242,6 +242,7 @@ impl Asked {
     }
 
     /// Whether the last request still waits for its answer.
+    #[inline]
     pub fn is_waiting(&self) -> bool {
         self.replies.last().is_some_and(|last| !last.is_answered())
     }

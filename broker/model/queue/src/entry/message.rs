@@ -27,6 +27,7 @@ const SPARES_MAX: usize = 8;
 
 impl MemoryGauge {
     /// Bytes now held.
+    #[inline]
     pub fn bytes(&self) -> i64 {
         self.bytes.load(Ordering::Relaxed)
     }
@@ -360,6 +361,7 @@ impl Message {
     }
 
     /// Bytes of the op that holds it.
+    #[inline]
     pub fn encoded_len(&self) -> usize {
         u32_at(self.op(), 4).unwrap_or(0) as usize
     }

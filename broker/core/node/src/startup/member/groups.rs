@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use futures_util::future::{join_all, try_join_all};
 use leveret_cluster::peers::Peers;
 use leveret_cluster::raft::network::{Network, NetworkConfig, RaftService};
@@ -51,6 +52,29 @@ pub(crate) fn responders(node: &Arc<Node>) -> Responders {
 /// # Errors
 /// Returns an error if a group cannot be started.
 pub async fn start_groups(
+    node: &Arc<Node>,
+    peers: Peers,
+    services: &Services,
+    recovered: Recovered,
+    members: &Members,
+) -> Result<(), String> {
+    start_boxed(node, peers, services, recovered, members).await
+}
+
+/// An `async fn` is compiled in each crate that awaits it. Without this box, the caller's crate
+/// would get a second copy of openraft.
+#[inline(never)]
+fn start_boxed<'a>(
+    node: &'a Arc<Node>,
+    peers: Peers,
+    services: &'a Services,
+    recovered: Recovered,
+    members: &'a Members,
+) -> BoxFuture<'a, Result<(), String>> {
+    Box::pin(start(node, peers, services, recovered, members))
+}
+
+async fn start(
     node: &Arc<Node>,
     peers: Peers,
     services: &Services,

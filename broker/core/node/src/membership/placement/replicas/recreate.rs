@@ -1,4 +1,4 @@
-//! Recreates the transient groups whose log a majority has lost. `cluster::generations` has the
+//! Recreates the transient groups whose log a majority has lost. `groups::generations` has the
 //! protocol.
 
 use std::collections::BTreeSet;
