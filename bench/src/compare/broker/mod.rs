@@ -78,7 +78,7 @@ pub enum Clients {
 
 impl Candidate {
     /// `--leveret PATH`, `--leveret-args TEMPLATE`, `--rabbitmq` (or `--rabbitmq-script PATH`), `--rabbitmq-env DIR`, `--leveret-cluster PATH`,
-    /// `--rabbitmq-mirrored`, `--rabbitmq-quorum`, `--command NAME=TEMPLATE`, `--address NAME=URI[,URI]`; the last two may repeat.
+    /// `--rabbitmq-mirrored`, `--rabbitmq-quorum`, `--command NAME=TEMPLATE`, `--address NAME=URI[,URI]`; the last two and `--leveret-cluster` may repeat.
     ///
     /// # Errors
     /// A value without its `=`, no free port, or RabbitMQ cannot be installed.
@@ -98,10 +98,12 @@ impl Candidate {
                 Kind::Command(format!("{path} {arguments}"))
             })?;
         }
-        if let Some(path) = flags.text("leveret-cluster")? {
-            add("Leveret, 3 nodes", &|_, _| {
-                Kind::LeveretCluster(path.clone())
-            })?;
+        for (path, number) in flags.all("leveret-cluster")?.iter().zip(1..) {
+            let name = match number {
+                1 => "Leveret, 3 nodes".to_owned(),
+                _ => format!("Leveret #{number}, 3 nodes"),
+            };
+            add(&name, &|_, _| Kind::LeveretCluster(path.clone()))?;
         }
         let sources = install::Sources::take(flags)?;
         let alone = flags.switch("rabbitmq") || sources.script.is_some();
