@@ -95,7 +95,7 @@ class Workspace:
         shutil.rmtree(self.folder, ignore_errors=True)
         members = [self.add_paths(), *filter(None, map(self.add_programs, self.released.values()))]
         # The checkout's profile and lock file, so that cargo reuses what it has built for the checkout.
-        profile = {"dev": {"debug": "line-tables-only"}}
+        profile = {"dev": {"debug": False}}
         write_manifest(self.folder, {"workspace": {"resolver": "3", "members": members}, "profile": profile})
         shutil.copy(checkout / "Cargo.lock", self.folder)
 

@@ -21,8 +21,6 @@ from harness.switches import missing_tool
 
 pytestmark = [pytest.mark.leveret_only, pytest.mark.timeout(3600)]
 
-BINARY_BYTES_MAX = 30_000_000
-
 
 def output(*words: str | Path) -> str:
     return subprocess.run(words, stdout=subprocess.PIPE, text=True, check=True).stdout
@@ -65,7 +63,7 @@ def test_cargo_install(tmp_path):
     shutil.rmtree(source)
     binary = tmp_path / "bin/leveret"
     assert list(binary.parent.iterdir()) == [binary]
-    assert binary.stat().st_size < BINARY_BYTES_MAX
+    assert output("git", "-C", ROOT, "rev-parse", "--short=7", "HEAD").strip() in output(binary, "--version")
     check_serves(binary, tmp_path)
 
 

@@ -1,5 +1,7 @@
 """Rust code that was written against a release still compiles. Collected only with `--long`."""
 
+import subprocess
+
 import pytest
 from public_api import COMMITS, ROOT, Workspace, default_target_dir
 
@@ -18,3 +20,7 @@ def test_released_examples_benches_and_tests_compile(result):
 
 def test_released_public_paths_resolve(result):
     assert not result.broken_paths, "\n".join(result.broken_paths)
+
+
+def test_released_feature_of_the_node_compiles():
+    subprocess.run(["cargo", "check", "--workspace", "--locked", "--features=leveret-node/compat"], cwd=ROOT, check=True)

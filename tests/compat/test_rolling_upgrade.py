@@ -85,6 +85,19 @@ def check_refuses_its_data(node, old):
     assert contents(node) == before
 
 
+def await_upgraded(cluster, release):
+    """Waits until the first node sees this build on all nodes, and checks whether it asks for a finalize."""
+    first, is_due = cluster.nodes[0], release.version < NEWEST
+    until(lambda: release.name not in builds_of(first), "all nodes report the new build")
+    cluster.apis[0].eventually("/cluster-version", lambda versions: versions["finalize_due"] == is_due)
+    assert f"\nleveret_finalize_due {is_due:d}\n" in cluster.metrics[0].send("GET", "/metrics").body.decode()
+
+
+def builds_of(node):
+    """The release of each member, in the order of their names."""
+    return [(version.get("build") or "").partition("+")[0] for _, version in sorted(status(node)["versions"].items())]
+
+
 def restart_with(node, binary):
     assert node.stop() == 0
     node.binary = binary
@@ -168,7 +181,7 @@ def step(trial, calls, pauses, name, victim=None):
 @EVERY_RELEASE
 def test_cluster_goes_up_back_up_and_is_finalized_under_load(release, old, new, tmp_path, closing, capsys):
     cluster = closing(Three(old, tmp_path)).start()
-    nodes, api = cluster.nodes, cluster.apis[0]
+    nodes = cluster.nodes
     calls, pauses = Calls(cluster, tmp_path), []
 
     def replace(name, at, binary):
@@ -180,9 +193,10 @@ def test_cluster_goes_up_back_up_and_is_finalized_under_load(release, old, new, 
     with contextlib.closing(calls), Trial(TrialNodes(nodes), per_second=50) as trial:
         calls.await_progress()
         replace("upgrade", 0, new)
-        builds = [version["build"].partition("+")[0] for _, version in sorted(status(nodes[0])["versions"].items())]
+        builds = builds_of(nodes[0])
         assert builds[0] != release.name and builds[1:] == [release.name] * 2
-        assert f"{name_of(nodes[1])} has build {release.name}" in ctl(nodes[0], "finalize_upgrade", code=69)
+        if release.version < NEWEST:
+            assert f"{name_of(nodes[1])} has build {release.name}" in ctl(nodes[0], "finalize_upgrade", code=69)
         ctl(nodes[0], "enable_feature_flag", "all")
         # Statistics and commands cross between the releases in both directions.
         for at in (0, 1):
@@ -191,8 +205,7 @@ def test_cluster_goes_up_back_up_and_is_finalized_under_load(release, old, new, 
             ctl(nodes[at], "list_connections")
         replace("upgrade", 1, new)
         replace("upgrade", 2, new)
-        api.eventually("/cluster-version", lambda versions: versions["finalize_due"])
-        assert "\nleveret_finalize_due 1\n" in cluster.metrics[0].send("GET", "/metrics").body.decode()
+        await_upgraded(cluster, release)
 
         for at in (2, 1, 0):
             replace("rollback", at, old)
@@ -208,17 +221,20 @@ def test_cluster_goes_up_back_up_and_is_finalized_under_load(release, old, new, 
             nodes[1].start()
         replace("second upgrade", 2, new)
 
-        api.eventually("/cluster-version", lambda versions: versions["finalize_due"])
+        await_upgraded(cluster, release)
         assert status(nodes[0])["cluster_version"] == release.version
         with step(trial, calls, pauses, "finalize"):
             upgrade_steps.run(nodes[0], upgrade_steps.FINALIZE)
         assert [status(node)["cluster_version"] for node in nodes] == [NEWEST] * 3
 
-        with step(trial, calls, pauses, "refused rollback of node 3", 2):
-            assert nodes[2].stop() == 0
-            check_refuses_its_data(nodes[2], old)
-            nodes[2].binary = new
-            nodes[2].start()
+        if release.version < NEWEST:
+            with step(trial, calls, pauses, "refused rollback of node 3", 2):
+                assert nodes[2].stop() == 0
+                check_refuses_its_data(nodes[2], old)
+                nodes[2].binary = new
+                nodes[2].start()
+        else:
+            replace("rollback after the finalize", 2, old)
         trial.accept()
 
     with capsys.disabled():
@@ -230,7 +246,7 @@ def test_cluster_goes_up_back_up_and_is_finalized_under_load(release, old, new, 
 
 
 @EVERY_RELEASE
-def test_standalone_node_goes_back_until_it_is_finalized(old, new, tmp_path, closing):
+def test_standalone_node_goes_back_until_it_is_finalized(release, old, new, tmp_path, closing):
     node = closing(Leveret(old, tmp_path / "node")).start()
     for number, binary in enumerate((new, old, new)):
         channel = Wire.opened(address(node)).channel()
@@ -241,8 +257,9 @@ def test_standalone_node_goes_back_until_it_is_finalized(old, new, tmp_path, clo
         restart_with(node, binary)
     ctl(node, "enable_feature_flag", "all")
     node.kill()
-    check_refuses_its_data(node, old)
-    node.binary = new
+    if release.version < NEWEST:
+        check_refuses_its_data(node, old)
+    node.binary = new if release.version < NEWEST else old
     channel = Wire.opened(address(node.start())).channel()
     assert [channel.get("q").body for _ in range(3)] == [b"0", b"1", b"2"]
 

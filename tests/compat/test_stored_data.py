@@ -5,8 +5,11 @@ folder. Their names and the machine's boot id are given to them, so nothing depe
 """
 
 import json
+import lzma
+import subprocess
 import tarfile
 import time
+from contextlib import closing
 
 import pytest
 import stored_amqp10
@@ -24,7 +27,7 @@ from write_placeholder import body
 
 pytestmark = pytest.mark.leveret_only
 
-VERSIONS = ["v1", "v2", "v3", "v4", "v5", "v6", "v6-protocols", "v6-members"]
+VERSIONS = ["v1", "v2", "v3", "v4", "v5", "v6", "v6-protocols", "v6-members", "v6-0.3.0"]
 # A fixture, and whether the machine has rebooted since it was written. Only a cluster reads the boot id.
 CASES = [
     ("standalone-stopped", True),
@@ -244,6 +247,20 @@ def test_stored_data_opens_whole_and_takes_new_messages(unpack, version, fixture
     check_new_messages(channel, expected, ids)
     check_expiry(channel, expected)
     channel.wire.close()
+
+
+def test_backup_of_a_release_is_restored_whole(pytestconfig, tmp_path):
+    binary, file = pytestconfig.getoption("--binary"), tmp_path / "backup"
+    expected = json.loads((DATA / "v6-0.3.0/standalone-stopped.json").read_text())
+    file.write_bytes(lzma.decompress((DATA / "v6-0.3.0/standalone-stopped.backup.xz").read_bytes()))
+    for queue in expected["queues"].values():
+        if time.time() > queue.get("expires_s", float("inf")):
+            queue["messages"] = []
+    with closing(Nodes(binary, tmp_path, 1, BOOT_ID)) as nodes:
+        nodes.start()
+        subprocess.run([binary, "restore", file, "--data-dir", nodes.nodes[0].data_dir], check=True)
+        check_logins(nodes, expected)
+        check_messages(nodes.connect().channel(), expected)
 
 
 def test_stored_placeholder_costs_only_the_damaged_message(unpack):

@@ -2,7 +2,8 @@
 
     PYTHONPATH=tests:tests/spec python tests/compat/write_stored_data.py BINARY tests/compat/data/vN
 
-Each fixture is NAME.tar.xz (the data folders) and NAME.json (what they must hold). The nodes run
+Each fixture is NAME.tar.xz (the data folders) and NAME.json (what they must hold), and the stopped standalone node
+also gives a backup file. The nodes run
 twice, after a short start with RabbitMQ 4's behaviour, which the second run has too. The first run ends in checkpoints, after segments were reclaimed. The second run writes no
 checkpoint until it ends, so after a kill its changes are in the journal only.
 
@@ -11,11 +12,14 @@ are what the HTTP API listed before the nodes ended.
 """
 
 import json
+import lzma
+import subprocess
 import sys
 import tarfile
 import tempfile
 import time
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -496,6 +500,14 @@ def pack(folder: Path, expected: Json, fixture: Path) -> None:
     fixture.with_suffix(".json").write_text(lines(expected) + "\n")
 
 
+def write_backup(binary: str, folder: Path, output: Path) -> None:
+    """Starts the standalone node in `folder`, and saves its backup."""
+    with closing(Nodes(binary, folder, 1, BOOT_ID)) as nodes:
+        nodes.start()
+        backup = subprocess.check_output([binary, "backup", "-", "--data-dir", nodes.nodes[0].data_dir])
+    output.write_bytes(lzma.compress(backup))
+
+
 def main() -> None:
     binary, output = sys.argv[1], Path(sys.argv[2])
     for layout, count in (("standalone", 1), ("cluster", 3)):
@@ -504,6 +516,8 @@ def main() -> None:
                 folder = Path(temporary)
                 expected = write_folders(binary, folder, count, end == "killed")
                 pack(folder, expected, output / f"{layout}-{end}")
+                if (layout, end) == ("standalone", "stopped"):
+                    write_backup(binary, folder, output / "standalone-stopped.backup.xz")
 
 
 if __name__ == "__main__":
