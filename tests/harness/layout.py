@@ -1,4 +1,4 @@
-"""Prints the import cycles among the top-level modules of a crate, and the size of the node's central types.
+"""Prints the import cycles of a crate, among its top-level modules and inside each group, and the size of the node's central types.
 
 Run it in `tests` as `python -m harness.layout [SOURCE_FOLDER...]`. Tests and the `compat` module, which keeps
 the paths of earlier releases, are ignored.
@@ -9,8 +9,9 @@ import graphlib
 import os
 import re
 import sys
+import tomllib
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 
 from harness.paths import ROOT
@@ -37,26 +38,78 @@ def from_root(path: RustPath, module: RustPath) -> RustPath:
     return module[: len(module) - parents] + tuple(name for name in path[parents:] if name != "self")
 
 
-def imports(source: Path) -> Imports:
-    """The imports between top-level modules. A name that the root re-exports counts for its module."""
-    *children, root = product_modules(source)
-    tops = {module.path[0] for module in children}
-    owners = {top: top for top in tops}
-    for found in re.finditer(r"\buse\s", root.code):
-        for path, name, _ in expand(root.code, found.end()):
-            if (top := from_root(path, ())[0]) in tops:
-                if name == "*":
-                    raise ValueError(f"{root.file}: name the items that the root re-exports from `{top}`")
-                owners[name] = top
-    edges: Imports = defaultdict(list)
-    for module in children:
+def is_group(module: Module) -> bool:
+    """Whether a module only declares modules and re-exports their items."""
+    return not re.search(r"\b(fn|struct|enum|trait|impl|type|const|static)\b", module.code)
+
+
+def re_exports(crate: list[Module]) -> dict[RustPath, RustPath]:
+    """For each name that the root or a group imports from a module of this crate, the path that it stands for."""
+    paths = {module.path for module in crate}
+    found = {}
+    for module in crate:
+        if module.path and not is_group(module):
+            continue
+        for use in re.finditer(r"\buse\s", module.code):
+            for path, name, _ in expand(module.code, use.end()):
+                target = from_root(path, module.path)
+                if target[: 1 if path[0] == "crate" else len(module.path) + 1] in paths:
+                    if name == "*":
+                        raise ValueError(f"{module.file}: name the items that are re-exported from `{'::'.join(target[:-1])}`")
+                    found[*module.path, name] = target
+    return found
+
+
+def resolve(path: RustPath, aliases: Mapping[RustPath, RustPath]) -> RustPath:
+    """Replaces each re-exported name in `path` by the path of its definition."""
+    for length in range(1, len(path) + 1):
+        if path[:length] in aliases:
+            return resolve(aliases[path[:length]] + path[length:], aliases)
+    return path
+
+
+def imports(source: Path) -> dict[RustPath, Imports]:
+    """The imports between the children of the root, whose path is empty, and between those of each top-level group."""
+    crate = product_modules(source)
+    aliases = re_exports(crate)
+    parents = [module.path for module in crate if not module.path or (len(module.path) == 1 and is_group(module))]
+    children = {parent: sorted({m.path[-1] for m in crate if m.path and m.path[:-1] == parent}) for parent in parents}
+    edges: dict[RustPath, Imports] = {parent: {} for parent in parents}
+    for module in crate:
         for found in re.finditer(r"(?<![\w:])(?:crate|super)::", module.code):
             for path, _, offset in expand(module.code, found.start()):
-                first = "".join(from_root(path, module.path)[:1])
-                for top in sorted(tops) if first == "*" else [owners.get(first, module.path[0])]:
-                    if top != module.path[0]:
-                        line = f"{os.path.relpath(module.file, ROOT)}:{module.line_at(offset)}: {'::'.join(path)}"
-                        edges[module.path[0], top].append(line)
+                target = resolve(from_root(path, module.path), aliases)
+                line = f"{os.path.relpath(module.file, ROOT)}:{module.line_at(offset)}: {'::'.join(path)}"
+                for parent, names in children.items():
+                    depth = len(parent)
+                    if module.path[:depth] == parent == target[:depth] and min(len(module.path), len(target)) > depth:
+                        for name in names:
+                            if target[depth] in (name, "*") and name != module.path[depth]:
+                                edges[parent].setdefault((module.path[depth], name), []).append(line)
+    return edges
+
+
+def table_rows(file: Path) -> list[list[str]]:
+    """For each table row of a page or of a module's comment that starts with a name in backticks, the cells."""
+    rows = re.findall(r"^(?://! )?\| (\[?`.*) \|$", file.read_text(), re.MULTILINE)
+    return [row.split(" | ") for row in rows]
+
+
+def names_in(cell: str) -> list[str]:
+    return re.findall(r"`([\w-]+)`", cell)
+
+
+def crate_groups() -> Imports:
+    """The dependencies between the groups of crates in `broker`. Optional and dev-dependencies do not count."""
+    workspace = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["dependencies"]
+    folders = {name: Path(it["path"]) for name, it in workspace.items() if isinstance(it, dict) and "path" in it}
+    groups = {name: folder.parts[1 if folder.parts[0] == "broker" else 0] for name, folder in folders.items()}
+    edges: Imports = defaultdict(list)
+    for name, folder in folders.items():
+        dependencies = tomllib.loads((ROOT / folder / "Cargo.toml").read_text()).get("dependencies", {})
+        for used, options in dependencies.items():
+            if used in groups and groups[used] != groups[name] and not options.get("optional"):
+                edges[groups[name], groups[used]].append(f"{name} depends on {used}")
     return dict(edges)
 
 
@@ -93,8 +146,8 @@ def describe_cycles(edges: Imports) -> list[str]:
         lines.append(f"{len(members)} modules form a cycle: {', '.join(members)}")
         kept: list[Edge] = []
         inner = [edge for edge in edges if set(edge) <= set(members)]
-        # `node` wires the parts, so an import of it is the first suspect, however many there are.
-        for edge in sorted(inner, key=lambda edge: (edge[1] == "node", -len(edges[edge]), edge)):
+        # These two build the parts, so an import of one is the first suspect, however many there are.
+        for edge in sorted(inner, key=lambda edge: (edge[1] in ("wiring", "node"), -len(edges[edge]), edge)):
             if cycles([*kept, edge]):
                 lines += [f"  {edge[0]} -> {edge[1]}", *(f"    {line}" for line in edges[edge])]
             else:
@@ -120,7 +173,7 @@ def counts() -> dict[str, int]:
         own = methods(name, node)
         found[f"methods of {name}"] = len(own)
         found[f"files that add methods to {name}"] = len(set(own.values()))
-    shared = [module for module in node if not {"cluster", "membership", "placement"} & set(module.path[:1])]
+    shared = [module for module in node if not {"cluster_node", "placement"} & set(module.path[:2])]
     asks = re.compile(r"^.*\.(?:cluster|mirror|cluster\.get|is_replicated|own_id)\(\)", re.MULTILINE)
     for name, crate in (("the node's shared modules", shared), ("broker/src", binary), ("broker/protocols/amqp", amqp)):
         found[f"lines that ask for the cluster in {name}"] = sum(len(asks.findall(module.code)) for module in crate)
@@ -136,14 +189,15 @@ def main() -> int:
     options = parser.parse_args()
     failed = False
     for source in options.sources:
-        edges = imports(source.resolve())
-        if options.imports:
-            lines = [f"{b}: {line}" for a, b in sorted(edges) if a == options.imports for line in edges[a, b]]
-        elif lines := describe_cycles(edges):
-            failed = True
-        else:
-            lines = ["no cycle; the layers, lowest first:", *(f"  {', '.join(layer)}" for layer in layers(edges))]
-        print(os.path.relpath(source, ROOT), *lines, sep="\n  ")
+        for parent, edges in sorted(imports(source.resolve()).items()):
+            if options.imports:
+                lines = [f"{b}: {line}" for a, b in sorted(edges) if a == options.imports for line in edges[a, b]]
+            elif lines := describe_cycles(edges):
+                failed = True
+            elif edges:
+                lines = ["no cycle; the layers, lowest first:", *(f"  {', '.join(layer)}" for layer in layers(edges))]
+            if lines:
+                print(os.path.relpath(source.joinpath(*parent), ROOT), *lines, sep="\n  ")
     if not options.imports:
         for name, count in counts().items():
             print(f"{count:5} {name}")

@@ -1,15 +1,74 @@
-"""The top-level modules of the node crate and of the binary import in one direction."""
+"""The groups of crates, the groups of the node's modules, and the modules inside a group import in one direction."""
+
+import tomllib
 
 import pytest
 from harness import layout
+from harness.paths import ROOT
 
 
 @pytest.mark.parametrize("source", [layout.NODE, layout.BINARY], ids=["node", "binary"])
 def test_modules_form_no_import_cycle(source):
-    edges = layout.imports(source)
-    assert edges
-    if lines := layout.describe_cycles(edges):
+    levels = layout.imports(source)
+    assert levels[()]
+    if lines := [line for edges in levels.values() for line in layout.describe_cycles(edges)]:
         pytest.fail("\n".join(lines), pytrace=False)
+
+
+def test_groups_of_the_node_use_only_later_rows_of_its_table():
+    order = [layout.names_in(row[0])[0] for row in layout.table_rows(layout.NODE / "lib.rs")]
+    assert {*order, "compat", "lib.rs"} == {entry.name for entry in layout.NODE.iterdir()}
+    edges = layout.imports(layout.NODE)[()]
+    assert not {edge: lines for edge, lines in edges.items() if order.index(edge[0]) > order.index(edge[1])}
+
+
+def test_groups_of_crates_use_only_what_the_table_allows():
+    rows = layout.table_rows(ROOT / "broker/README.md")
+    allowed = {(layout.names_in(row[0])[0], used) for row in rows for used in layout.names_in(row[-1])}
+    allowed.add(("cluster", "storage"))
+    assert not layout.cycles(allowed)
+    edges = layout.crate_groups()
+    assert ("core", "model") in edges
+    assert not {edge: lines for edge, lines in edges.items() if edge not in allowed}
+
+
+@pytest.mark.parametrize("group", ["model", "access", "core", "protocols", "links", "operate"])
+def test_readme_of_a_group_lists_its_crates(group):
+    folder = ROOT / "broker" / group
+    listed = [name for row in layout.table_rows(folder / "README.md") for name in layout.names_in(row[0])]
+    assert sorted(listed) == sorted(manifest.parent.name for manifest in folder.glob("*/Cargo.toml"))
+
+
+def test_no_crate_makes_the_node_wait_for_the_http_api():
+    """The feature `compat` would put the node above the HTTP API and the shovels, for the whole workspace."""
+    workspace = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]
+    manifests = [file for member in workspace["members"] for file in ROOT.glob(f"{member}/Cargo.toml")]
+    tables = [workspace, *(tomllib.loads(file.read_text()) for file in manifests)]
+    uses = [table.get(kind, {}).get("leveret-node") for table in tables for kind in ("dependencies", "dev-dependencies")]
+    assert any(uses)
+    assert not [use for use in uses if use and use.get("features")]
+
+
+def test_each_file_of_integration_tests_is_compiled():
+    """Cargo does not look for test files in a crate that has a `tests/main.rs`."""
+    roots = [file for pattern in ("*", "broker/*/*") for file in ROOT.glob(f"{pattern}/tests/main.rs")]
+    assert roots
+    for root in roots:
+        own_binaries = {test["name"] for test in tomllib.loads((root.parents[1] / "Cargo.toml").read_text())["test"]}
+        modules = {file.stem for file in root.parent.glob("*.rs")} | {file.parent.name for file in root.parent.glob("*/mod.rs")}
+        assert not [name for name in modules - own_binaries - {"main"} if f"mod {name};" not in root.read_text()], root
+
+
+def test_cycle_inside_a_group_is_found_through_re_exports(tmp_path):
+    (tmp_path / "group").mkdir()
+    for name, code in {
+        "lib.rs": "mod group; pub use group::{First, second as renamed};",
+        "group/mod.rs": "mod first; pub mod second; pub use first::First;",
+        "group/first.rs": "use crate::renamed::Second; pub struct First;",
+        "group/second.rs": "use crate::First; pub struct Second;",
+    }.items():
+        (tmp_path / name).write_text(code)
+    assert layout.cycles(layout.imports(tmp_path)["group",]) == [["first", "second"]]
 
 
 def imports_of_crate(folder, low):
@@ -24,7 +83,7 @@ def imports_of_crate(folder, low):
         "low/child.rs": "\nuse super::super::high;",
     }.items():
         (folder / name).write_text(code)
-    return layout.imports(folder)
+    return layout.imports(folder)[()]
 
 
 @pytest.mark.parametrize(
