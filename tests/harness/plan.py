@@ -1,6 +1,6 @@
 """The parts of `tests/run`, the programs that each needs, and the cargo commands that they share.
 
-The gate compiles the workspace once, with the profile `gate`. Every command here selects the whole workspace with its
+The gate compiles the workspace once, with the profile `dev`. Every command here selects the whole workspace with its
 dev-dependencies, so cargo resolves the same features each time and reuses what is built.
 """
 
@@ -8,9 +8,12 @@ import os
 import random
 import sys
 from collections.abc import Collection, Iterable, Mapping
+from pathlib import Path
 from typing import Any
 
-WORKSPACE = ["--workspace", "--locked", "--profile", "gate"]
+from harness.paths import TESTS
+
+WORKSPACE = ["--workspace", "--locked"]
 
 # Parts that run no test and count as one check for each command.
 CHECKS = {
@@ -27,11 +30,14 @@ PARTS = (*CHECKS, "runner", *BROKER_PARTS)
 # The gate runs these checks and Rust test binaries at idle priority beside the other parts, which mostly wait.
 # The binaries only compute: they have no timeout that a busy machine could expire.
 BACKGROUND_CHECKS = ("clippy", "docs")
-BACKGROUND_TESTS = ("crash", "dead_letters", "failover", "random_commands", "replica", "scenarios", "seeds", "streams")
+BACKGROUND_TESTS = ("crash", "queue", "seeds")
 # The gate runs oslo.messaging's suite beside these parts. They start no cluster, and both sides mostly wait.
 BESIDE_OSLO_SUITE = ("spec", "settings", "interop")
 # The files of `spec` that the gate runs again through three nodes: those of confirms and settlement.
 MIRRORED_IN_GATE = ("test_ack", "test_confirm", "test_reply_to", "test_tx")
+
+# The parts whose tests start `leveret-bench`.
+GENERATOR_PARTS = {"abuse", "protocols"}
 
 # The worker threads of a test's broker, whatever the machine. The part `mirrored` and some tests choose one.
 BROKER_WORKERS = 4
@@ -56,6 +62,20 @@ FULL_PROGRAMS = {
 GATE_SEEDS = 16
 FULL_SEEDS = 300
 LONG_SEEDS = 10_000
+
+
+def locate(test: str) -> str:
+    """Makes the file of `FILE` or `FILE::FUNCTION` absolute. The file may be relative to the working directory or to `tests`."""
+    name, separator, function = test.partition("::")
+    for file in (Path(name).resolve(), TESTS / name):
+        if file.is_file() and file.parent.parent == TESTS and file.parent.name in PARTS:
+            return f"{file}{separator}{function}"
+    raise ValueError(f"{name} is not a Python test file of a part; run a Rust test with `cargo test -p CRATE NAME`")
+
+
+def part_of(test: str) -> str:
+    """The part of a test that `locate` has returned."""
+    return Path(test.partition("::")[0]).parent.name
 
 
 def simulation_command(long: bool) -> list[str]:
@@ -90,14 +110,17 @@ def programs(parts: Iterable[str], full: bool, server: str) -> list[str]:
 def builds(parts: Collection[str], full: bool, needs_binary: bool) -> list[list[str]]:
     """The commands that build the Rust tests, if their part runs, and the broker, if it is needed."""
     commands = []
+    needs_generator = bool(GENERATOR_PARTS & set(parts))
     if "cargo" in parts:
         commands.append(["cargo", "build", *WORKSPACE, "--bins", "--tests"])
     elif needs_binary and not full:
-        # Naming one test turns the dev-dependencies' features on.
-        commands.append(["cargo", "build", *WORKSPACE, "--bins", "--test", "lapin"])
+        # Naming a test turns the dev-dependencies' features on. This test is small, and its crate depends on no other.
+        commands.append(["cargo", "build", *WORKSPACE, "--bin=leveret", "--test=config"])
+        if needs_generator:
+            commands[-1].append("--bin=leveret-bench")
     if needs_binary and full:
         commands.append(["cargo", "build", "--release", "--locked", "-p", "leveret"])
-    if {"abuse", "protocols"} & set(parts) and full:
+    if needs_generator and full:
         commands.append(["cargo", "build", "--release", "--locked", "-p", "leveret-bench"])
     return commands
 

@@ -162,10 +162,13 @@ class Run:
         return self.at_least_one_failure(count, code, "cargo test")
 
     def spec(self):
+        return self.pytest("spec", TESTS / "spec", self.spec_options())
+
+    def spec_options(self):
         # The tests of users and policies need an operator; with --broker there is none, and they count as skipped.
         broker = ["--broker", self.shared_url()]
         control = ["--ctl", self.server.ctl()] if self.server is not None else []
-        return self.pytest("spec", TESTS / "spec", [*broker, *control])
+        return [*broker, *control]
 
     def settings(self):
         return self.pytest("settings", TESTS / "settings", self.server_options())
@@ -247,10 +250,16 @@ class Run:
             count.add(self.pytest("soak", TESTS / "abuse", [*options, "-k", "test_soak"], workers=1))
         return count
 
+    def chosen(self, part):
+        """The tests of a part that the command line names, whether or not the gate has them."""
+        tests = [test for test in self.options.tests if plan.part_of(test) == part]
+        options = self.spec_options() if part == "spec" else [] if part == "runner" else self.server_options()
+        return self.pytest(part, TESTS / part, options, workers=1, only=tests)
+
     def selection(self):
         if self.options.long:
             return ["--long"]
-        return [] if self.options.full else ["--gate"]
+        return [] if self.options.full or self.options.tests else ["--gate"]
 
     def server_options(self):
         options = self.selection()
@@ -260,15 +269,15 @@ class Run:
             options += ["--binary", self.binary()]
         return [*options, "--server", self.options.server]
 
-    def pytest(self, name, tests, options, workers=None):
-        code, _ = self.command(self.pytest_command(name, tests, options, workers or self.options.workers), cwd=tests)
+    def pytest(self, name, tests, options, workers=None, only=()):
+        code, _ = self.command(self.pytest_command(name, tests, options, workers or self.options.workers, only), cwd=tests)
         return self.pytest_count(name, code)
 
-    def pytest_command(self, name, tests, options, workers):
+    def pytest_command(self, name, tests, options, workers, only=()):
         # The protocol tests give way to the brokers, which this process has started.
         priority = ["nice"] if tests.name == "spec" else []
         return [
-            *(*priority, sys.executable, "-m", "pytest", tests, *options),
+            *(*priority, sys.executable, "-m", "pytest", *(only or [tests]), *options),
             *("-p", "no:cacheprovider", "-q", "--durations=5", "-n", str(workers if workers > 1 else 0)),
             *(f"--junitxml={self.folder / name}.xml", f"--basetemp={self.folder / name}"),
         ]
@@ -290,7 +299,7 @@ class Run:
     # The brokers.
 
     def binary(self):
-        return self.options.binary or TARGET / ("release" if self.options.full else "gate") / "leveret"
+        return self.options.binary or TARGET / ("release" if self.options.full else "debug") / "leveret"
 
     def builds(self, parts):
         options = self.options
@@ -359,6 +368,7 @@ def parse(arguments):
         prog="tests/run",
         description="Runs the gate that every change has to pass: format, lints, docs, and the tests that tests/long.txt does not name.",
     )
+    parser.add_argument("tests", metavar="TEST", nargs="*", help="run only this Python test: FILE or FILE::FUNCTION, such as tests/spec/test_ack.py")
     parser.add_argument(
         "--only", metavar="PART", action="append", choices=PARTS, help=f"one of {', '.join(PARTS)}; may be repeated"
     )
@@ -380,6 +390,14 @@ def parse(arguments):
     parser.add_argument("--quiet", action="store_true", help="cargo prints failures only")
     options = parser.parse_args(arguments)
     options.full |= options.long
+    if options.tests:
+        if options.only:
+            parser.error("name tests or use --only, not both")
+        try:
+            options.tests = [plan.locate(test) for test in options.tests]
+        except ValueError as error:
+            parser.error(str(error))
+        options.only = [plan.part_of(test) for test in options.tests]
     options.binary = options.binary and Path(options.binary).absolute()
     return options
 
@@ -404,7 +422,7 @@ def main():
     def run_part(part):
         started = time.monotonic()
         try:
-            count = run.check(part) if part in CHECKS else getattr(run, part)()
+            count = run.chosen(part) if options.tests else run.check(part) if part in CHECKS else getattr(run, part)()
         except StartFailed as failed:
             count = Count(failed=1, names=[f"{part}: {failed}"])
         run.look_at_shared(part, count)
@@ -443,7 +461,7 @@ def main():
                 with_broker = []
             programs.result()
         note("build", started)
-        overlaps_oslo_suite = "cluster" in with_broker and not options.full
+        overlaps_oslo_suite = "cluster" in with_broker and not options.full and not options.tests
         for part in with_broker:
             if part in plan.BESIDE_OSLO_SUITE and overlaps_oslo_suite and run.early_oslo_suite is None:
                 run.start_oslo_suite()

@@ -76,12 +76,10 @@ impl Options {
     /// The command that runs `seed` again and prints what happens.
     pub(crate) fn replay_command(&self, seed: u64) -> String {
         // Debug assertions can change a run, so the command keeps the profile.
-        let program = std::env::current_exe().unwrap_or_default();
-        let folder = program.parent().and_then(|dir| dir.file_name()?.to_str());
-        let profile = match folder {
-            Some(profile @ ("gate" | "simulation" | "quick" | "profiling")) => profile,
-            _ if cfg!(debug_assertions) => "dev",
-            _ => "release",
+        let profile = if cfg!(debug_assertions) {
+            "dev"
+        } else {
+            "release"
         };
         let faults = match self.faults.as_deref() {
             None => String::new(),
