@@ -4,9 +4,9 @@
 //! on a standalone node and in a cluster.
 //! This crate contains no client protocol and no HTTP.
 //!
-//! Each folder is a group of parts, and uses only groups in later rows:
+//! Each folder uses only the folders in later rows:
 //!
-//! | group | job |
+//! | folder | job |
 //! |---|---|
 //! | `startup` | Opens the data directory, and starts a standalone node or a cluster member. |
 //! | `wiring` | [`Node`] and `ClusterNode`, which build the parts. |
@@ -22,7 +22,7 @@
 //! | `base` | Configuration, clocks, topology and alarms. |
 //! | `clients` | The registry, outboxes and counters of open connections. |
 //!
-//! `compat` keeps the items of earlier releases, and may use every group.
+//! `compat` keeps the items of earlier releases, and may use every folder.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]
@@ -32,6 +32,7 @@ mod base;
 mod clients;
 mod compat;
 mod maintenance;
+#[doc(hidden)]
 pub mod membership;
 pub mod metadata;
 mod queues;
@@ -42,9 +43,10 @@ mod startup;
 mod tools;
 mod wiring;
 
-// The public modules. Their paths are released, so they do not show the groups.
+// The public modules at their released paths. Other crates use these paths, not those of the folders.
 pub use base::{data_dir, event_backlog as events, panic_scope, scheduler};
 pub use clients::{outbox, pending_reply, traffic};
+#[doc(inline)]
 pub use membership::{formation, members, placement};
 pub use metadata::link_tls;
 pub use recovery::local_damage as damage;

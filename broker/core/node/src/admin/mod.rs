@@ -5,7 +5,7 @@
 //! cluster, and [`Peers`] asks the other nodes. A method that changes something or asks a peer
 //! blocks, and must not run on a runtime thread.
 //!
-//! This part of the node uses `membership` and the groups below it.
+//! This folder may use `membership` and the later rows of the table in `lib.rs`.
 
 mod accounts;
 pub(crate) mod audit;

@@ -31,7 +31,7 @@ pub(crate) struct Observed {
     pub detector: Arc<FailureDetector>,
     pub majorities: Arc<Majorities>,
     pub leadership: Arc<Leadership>,
-    pub health: Arc<DegradedNodes>,
+    pub degraded: Arc<DegradedNodes>,
 }
 
 /// A node, as this one sees it.
@@ -135,7 +135,7 @@ impl Overview {
 
     /// The alarms and latencies of all nodes.
     pub fn conditions(&self) -> Vec<NodeCondition> {
-        degraded_nodes::conditions(&self.base, self.cluster.get().map(|it| &*it.health))
+        degraded_nodes::conditions(&self.base, self.cluster.get().map(|it| &*it.degraded))
     }
 
     /// Whether an operator has drained or stopped this node.

@@ -1,7 +1,7 @@
 //! The state and services that all parts of a node share: configuration, data directory, clocks,
 //! topology, alarms and resource limits. [`Base`] holds most of them.
 //!
-//! This group knows no queue group and no peer. It uses only `clients`.
+//! This folder knows no queue group and no peer. It may use only `clients`.
 
 pub(crate) mod admin_lock;
 pub(crate) mod alarms;

@@ -1,7 +1,7 @@
 //! The state that the node keeps for each connected client, which other threads can reach: its
 //! registry entry, outbox, pending replies and counters.
 //!
-//! This is the lowest group of the node. It uses no other.
+//! This folder uses no other folder of the node.
 
 pub(crate) mod connections;
 pub(crate) mod in_use;

@@ -1,6 +1,6 @@
 //! The background threads that check the alarms and write checkpoints.
 //!
-//! This part of the node uses `recovery`, `metadata` and the groups below them.
+//! This folder may use `recovery` and the later rows of the table in `lib.rs`.
 
 mod breakdown;
 mod budget;

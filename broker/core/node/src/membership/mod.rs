@@ -1,7 +1,7 @@
 //! Changes to a cluster's shape: a node becomes a member (`formation`), members are admitted and
 //! removed (`members`), replicas move (`placement`), a node is drained, an upgrade is finalized.
 //!
-//! This group uses `maintenance`, `recovery`, `tools` and the groups below them.
+//! This folder may use `maintenance` and the later rows of the table in `lib.rs`.
 
 pub(crate) mod drain;
 pub mod formation;

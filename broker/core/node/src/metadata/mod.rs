@@ -6,7 +6,7 @@
 //! committed it (`replicated`). `MetadataLog` chooses between the two. Both paths update the queue
 //! machines and connections through `apply`.
 //!
-//! This part of the node uses `queues` and the groups below it.
+//! This folder may use `queues`, `replicas`, `base` and `clients`.
 
 mod apply;
 mod checks;

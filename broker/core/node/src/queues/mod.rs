@@ -5,7 +5,7 @@
 //! groups (`replicated`), where an operation travels to the leader and is answered later.
 //! `GroupHandle` chooses between the two with one `match` per operation or batch.
 //!
-//! This part of the node uses `replicas`, `base` and `clients`.
+//! This folder may use `replicas`, `base` and `clients`.
 
 pub(crate) mod attributes;
 pub(crate) mod dead_letter;

@@ -6,7 +6,7 @@
 //! | `local_damage` | finds damaged records here, and replaces them or sets their messages aside |
 //! | `peer_repair` | the logs and messages that other members still have |
 //!
-//! This group uses `queues` and the groups below it.
+//! This folder may use `tools` and the later rows of the table in `lib.rs`.
 
 pub(crate) mod journal_replay;
 pub mod local_damage;

@@ -10,7 +10,7 @@
 //! | `failover` | What must happen after a node is lost? |
 //! | `degraded_nodes` | Which nodes are reachable but full or slow, and must not lead? |
 //!
-//! This group uses `base` and `clients`.
+//! This folder may use `base` and `clients`.
 
 pub(crate) mod beat;
 pub(crate) mod checkpoints;

@@ -24,7 +24,7 @@
 //! The protocol applies backpressure: it stops reading while `is_waiting` or `is_in_flight_full`
 //! holds, and at the first publish during an alarm.
 //!
-//! This part of the node uses `metadata` and the groups below it.
+//! This folder may use `metadata` and the later rows of the table in `lib.rs`.
 
 mod ask;
 mod audit;

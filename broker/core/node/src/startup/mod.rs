@@ -1,7 +1,7 @@
 //! Node startup: opens the store, restores the metadata and the queues, and drops everything
 //! transient.
 //!
-//! This is the highest group of the node. It may use every other.
+//! This folder may use every other.
 
 pub(crate) mod config_check;
 mod listed;

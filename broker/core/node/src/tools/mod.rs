@@ -1,7 +1,7 @@
 //! Features for operators that work on queues and metadata: backups, imports of definitions, the
 //! message tools and the event exchange.
 //!
-//! This group uses `session` and the groups below it.
+//! This folder may use `session` and the later rows of the table in `lib.rs`.
 
 pub mod backup;
 pub(crate) mod definitions;

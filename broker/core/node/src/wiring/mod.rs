@@ -1,7 +1,7 @@
 //! [`Node`](crate::Node) and [`ClusterNode`](cluster_node::ClusterNode), which build the parts and
 //! hand them out. No part refers back to either.
 //!
-//! This group may use every other, except `startup`.
+//! This folder may use every other, except `startup`.
 
 pub mod cluster_node;
 mod extensions;

@@ -121,29 +121,29 @@ impl LatencyWatch {
     }
 
     /// Takes one sample.
-    pub(super) fn sample(&mut self, health: &DegradedNodes) {
-        let voters = health.groups.voters();
-        let mut peers = &voters & &health.detector.up_nodes();
-        peers.remove(&health.groups.id());
+    pub(super) fn sample(&mut self, degraded: &DegradedNodes) {
+        let voters = degraded.groups.voters();
+        let mut peers = &voters & &degraded.detector.up_nodes();
+        peers.remove(&degraded.groups.id());
         // A peer with an alarm writes almost nothing, and cannot take over.
-        for (id, ..) in health.base.alarms().others() {
+        for (id, ..) in degraded.base.alarms().others() {
             peers.remove(&id);
         }
         let before = self.slowness();
 
-        let (latencies, sync_us) = (&health.latencies, self.measure_disk(health));
+        let (latencies, sync_us) = (&degraded.latencies, self.measure_disk(degraded));
         let reports = peers.iter().filter_map(|id| latencies.report(*id));
         let theirs = reports.map(|report| report.sync_us).collect();
         let disk = compare(sync_us, theirs, voters.len(), DISK_MARGIN_US);
         self.disk.observe(disk);
 
         // The heartbeat thread measures the round trips, so busy workers do not raise them.
-        let timings = health.rpc.peers().map(Peers::timings).unwrap_or_default();
+        let timings = degraded.rpc.peers().map(Peers::timings).unwrap_or_default();
         let round_trip = |id: &u64| Some(micros(timings.nodes.get(id)?.majority_round_trip));
         // A node that is starting or short of CPU delays that thread too.
-        let own = timings.nodes.get(&health.groups.id());
-        let is_calm = health.groups.uptime() >= WARM_UP && own.is_some_and(|own| !own.is_busy);
-        let round_trip_us = round_trip(&health.groups.id()).filter(|_| is_calm);
+        let own = timings.nodes.get(&degraded.groups.id());
+        let is_calm = degraded.groups.uptime() >= WARM_UP && own.is_some_and(|own| !own.is_busy);
+        let round_trip_us = round_trip(&degraded.groups.id()).filter(|_| is_calm);
         let theirs = peers.iter().filter_map(round_trip).collect();
         let link = compare(round_trip_us, theirs, voters.len(), LINK_MARGIN_US);
         self.link.observe(link);
@@ -153,17 +153,21 @@ impl LatencyWatch {
         log_change("link", before.link, now.link, round_trip_us);
         let flags = u64::from(now.disk) | (u64::from(now.link) << 1);
         let body = encode_words(&[self.reported.observe(sync_us), flags]);
-        latencies.receive(health.groups.id(), &body);
+        latencies.receive(degraded.groups.id(), &body);
         let is_known = |(at, sent): &(Instant, Vec<u8>)| *sent == body && at.age() < REPORT_TTL / 3;
         if !self.sent.as_ref().is_some_and(is_known) {
-            health.rpc.broadcast(kind::LATENCY, METADATA_GROUP, &body);
+            degraded.rpc.broadcast(kind::LATENCY, METADATA_GROUP, &body);
             self.sent = Some((leveret_host::now(), body));
         }
     }
 
     /// The disk's latency. An idle disk is probed, but only while it is suspected or slow.
-    fn measure_disk(&mut self, health: &DegradedNodes) -> Option<u64> {
-        let measured = health.rpc.peers().and_then(Peers::current_sync).map(micros);
+    fn measure_disk(&mut self, degraded: &DegradedNodes) -> Option<u64> {
+        let measured = degraded
+            .rpc
+            .peers()
+            .and_then(Peers::current_sync)
+            .map(micros);
         let finished = self.probe.take_if(|probe| probe.is_finished());
         if measured.is_some() || !self.disk.needs_samples() {
             return measured;
@@ -171,7 +175,7 @@ impl LatencyWatch {
         if self.probe.is_some() {
             return Some(self.reported.latest_us());
         }
-        let dir = health.base.config().node.data_dir.clone();
+        let dir = degraded.base.config().node.data_dir.clone();
         self.probe = Some(leveret_host::spawn_blocking(move || probe_disk(&dir)));
         finished?.now_or_never()?.ok()?.ok()
     }

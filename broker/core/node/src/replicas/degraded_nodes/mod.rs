@@ -233,8 +233,8 @@ impl DegradedNodes {
 }
 
 /// How alarms and slowness affect this node and each of its peers. Sends no request.
-/// `health` is `None` on a standalone node.
-pub(crate) fn conditions(base: &Base, health: Option<&DegradedNodes>) -> Vec<NodeCondition> {
+/// `degraded` is `None` on a standalone node.
+pub(crate) fn conditions(base: &Base, degraded: Option<&DegradedNodes>) -> Vec<NodeCondition> {
     let alarms = base.alarms();
     let is_contained = alarms.is_contained();
     let blocks_all = alarms.is_raised() && !is_contained;
@@ -246,23 +246,28 @@ pub(crate) fn conditions(base: &Base, health: Option<&DegradedNodes>) -> Vec<Nod
         (condition.slow_disk, condition.slow_link) = (slow.disk, slow.link);
         condition
     };
-    let slowness = health.map(|it| it.latencies.slowness(it.groups.id()));
+    let slowness = degraded.map(|it| it.latencies.slowness(it.groups.id()));
     let (name, slowness) = (base.name().to_owned(), slowness.unwrap_or_default());
     let mut own = condition(name, alarms.memory(), alarms.disk(), slowness);
     own.publishers_blocked = alarms.any();
     let mut all = vec![own];
-    if let Some(health) = health {
+    if let Some(degraded) = degraded {
         let others = alarms.others();
-        for id in health
+        for id in degraded
             .detector
             .up_nodes()
             .into_iter()
-            .filter(|id| *id != health.groups.id())
+            .filter(|id| *id != degraded.groups.id())
         {
             let found = others.iter().find(|(peer, ..)| *peer == id);
             let (_, memory, disk) = found.copied().unwrap_or_default();
-            let slowness = health.latencies.slowness(id);
-            all.push(condition(health.rpc.peer_name(id), memory, disk, slowness));
+            let slowness = degraded.latencies.slowness(id);
+            all.push(condition(
+                degraded.rpc.peer_name(id),
+                memory,
+                disk,
+                slowness,
+            ));
         }
     }
     all

@@ -96,14 +96,14 @@ pub(super) struct Pausing {
 
 impl Pausing {
     /// Brings the paused members of all queue groups in line with the alarms.
-    pub(super) fn review(&mut self, health: &Arc<DegradedNodes>) {
-        let alarms = health.base.alarms();
+    pub(super) fn review(&mut self, degraded: &Arc<DegradedNodes>) {
+        let alarms = degraded.base.alarms();
         let (others, has_own) = (alarms.others(), alarms.memory() || alarms.disk());
         if others.is_empty() && self.alarmed.is_empty() && !self.is_pausing && !has_own {
             return;
         }
-        let up = health.detector.up_nodes();
-        let written_bytes = health.base.store().journal().stats().written_bytes;
+        let up = degraded.detector.up_nodes();
+        let written_bytes = degraded.base.store().journal().stats().written_bytes;
         let last_seen = leveret_host::now();
         let new = || PeerAlarm {
             last_seen,
@@ -113,19 +113,19 @@ impl Pausing {
             self.alarmed.entry(*id).or_insert_with(new).last_seen = last_seen;
         }
         self.alarmed.retain(|id, alarm| {
-            if !up.contains(id) && health.base.topology().node(*id).is_some() {
+            if !up.contains(id) && degraded.base.topology().node(*id).is_some() {
                 alarm.last_seen = last_seen;
             }
             alarm.last_seen.age() < ALARM_LINGER
         });
-        let mut reports = health.replicas.0.lock();
+        let mut reports = degraded.replicas.0.lock();
         reports.retain(|(_, id), _| self.alarmed.contains_key(id));
         drop(reports);
         // A member that lacks more than the journal's reserve can take must not catch up by the log.
-        let reserve_bytes = health.base.config().journal.segment_size_bytes / 2;
+        let reserve_bytes = degraded.base.config().journal.segment_size_bytes / 2;
         self.is_pausing = false;
-        for raft in health.groups.all_groups().filter_map(|m| m.raft.get()) {
-            let wanted = self.wanted(health, &raft, &up);
+        for raft in degraded.groups.all_groups().filter_map(|m| m.raft.get()) {
+            let wanted = self.wanted(degraded, &raft, &up);
             let is_far_behind = |member: &MemberId| {
                 let id = node_of(*member);
                 let alarm = self.alarmed.get(&id).filter(|_| up.contains(&id));
@@ -140,7 +140,7 @@ impl Pausing {
             raft.set_paused(&wanted);
         }
         if self.upkeep.as_ref().is_none_or(JoinHandle::is_finished) {
-            let round = upkeep(Arc::clone(health));
+            let round = upkeep(Arc::clone(degraded));
             self.upkeep = Some(leveret_host::spawn(round));
         }
     }
@@ -148,14 +148,14 @@ impl Pausing {
     /// The members of a group that should be paused.
     fn wanted(
         &self,
-        health: &DegradedNodes,
+        degraded: &DegradedNodes,
         raft: &NodeGroup,
         up: &BTreeSet<u64>,
     ) -> BTreeSet<MemberId> {
         let (group, membership) = (raft.group(), raft.membership());
         // A node that lost its log in a power cut has a new member id, which may not vote yet.
         let available: BTreeSet<MemberId> = {
-            let topology = health.base.topology();
+            let topology = degraded.base.topology();
             let reachable = topology.nodes().filter(|info| up.contains(&info.id));
             reachable
                 .map(|info| member(&topology, group, info))
@@ -164,7 +164,7 @@ impl Pausing {
         let members = membership.nodes().map(|(id, ())| *id);
         let is_alarmed = |id: &MemberId| self.alarmed.contains_key(&node_of(*id));
         let mut alarmed: Vec<MemberId> = members.filter(is_alarmed).collect();
-        let reports = &health.replicas;
+        let reports = &degraded.replicas;
         alarmed.sort_by_cached_key(|id| reports.applied_index(group, node_of(*id)));
         members_to_pause(membership.get_joint_config(), &available, &alarmed)
     }
@@ -202,16 +202,16 @@ async fn content(mirrored: &Mirrored) -> Option<Content> {
 }
 
 /// Runs one round of reports and refreshes, then rests.
-async fn upkeep(health: Arc<DegradedNodes>) {
+async fn upkeep(degraded: Arc<DegradedNodes>) {
     let begun = leveret_host::now();
-    for mirrored in health.groups.all_groups().collect::<Vec<_>>() {
+    for mirrored in degraded.groups.all_groups().collect::<Vec<_>>() {
         let Some(raft) = mirrored.raft.get() else {
             continue;
         };
         if matches!(raft.role(), Role::Leading { .. }) {
-            refresh(&health, mirrored, &raft).await;
-        } else if health.base.alarms().memory() || health.base.alarms().disk() {
-            report(&health, mirrored, &raft).await;
+            refresh(&degraded, mirrored, &raft).await;
+        } else if degraded.base.alarms().memory() || degraded.base.alarms().disk() {
+            report(&degraded, mirrored, &raft).await;
         }
     }
 
@@ -219,9 +219,9 @@ async fn upkeep(health: Arc<DegradedNodes>) {
 }
 
 /// On a leader: sends a snapshot to each paused member that it would shrink.
-async fn refresh(health: &DegradedNodes, mirrored: &Mirrored, raft: &NodeGroup) {
+async fn refresh(degraded: &DegradedNodes, mirrored: &Mirrored, raft: &NodeGroup) {
     for member in raft.paused() {
-        let reports = &health.replicas;
+        let reports = &degraded.replicas;
         if let Some(report) = reports.take_new(raft.group(), node_of(member))
             && let Some(own) = content(mirrored).await
             && let Some(bytes_max) = refresh_limit(report.content, own, report.free_bytes)
@@ -234,8 +234,8 @@ async fn refresh(health: &DegradedNodes, mirrored: &Mirrored, raft: &NodeGroup) 
 
 /// On a follower with an alarm: tells the peers what its replica holds. If the disk is low, it also
 /// gives up the applied log that it keeps for other members.
-async fn report(health: &DegradedNodes, mirrored: &Mirrored, raft: &NodeGroup) {
-    let store = Arc::clone(health.base.store());
+async fn report(degraded: &DegradedNodes, mirrored: &Mirrored, raft: &NodeGroup) {
+    let store = Arc::clone(degraded.base.store());
     let space = leveret_host::spawn_blocking(move || store.journal().space()).await;
     let (Ok(Ok(space)), Some(content)) = (space, content(mirrored).await) else {
         return;
@@ -243,9 +243,9 @@ async fn report(health: &DegradedNodes, mirrored: &Mirrored, raft: &NodeGroup) {
     let applied_index = raft.figures().applied_index;
     let free_bytes = space.available_bytes;
     let body = encode_words(&[applied_index, content.messages, content.bytes, free_bytes]);
-    health.rpc.broadcast(kind::REPLICA, raft.group(), &body);
+    degraded.rpc.broadcast(kind::REPLICA, raft.group(), &body);
     let has_log = raft.log().with_index(|index| index.first_index()) <= applied_index;
-    if has_log && health.base.alarms().disk() && health.base.alarms().is_contained() {
+    if has_log && degraded.base.alarms().disk() && degraded.base.alarms().is_contained() {
         compact_log(raft).await;
     }
 }

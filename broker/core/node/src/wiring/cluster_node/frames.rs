@@ -118,12 +118,12 @@ pub(super) fn dispatch(
             .majorities
             .record_lagging(group, input.u64().or(Err(SHORT))?),
         kind::LATENCY => {
-            let received = parts.health.latencies.receive(from, &frame.body);
+            let received = parts.degraded.latencies.receive(from, &frame.body);
             received.ok_or(SHORT)?;
         }
         kind::REPLICA => {
             groups.mirrored(group).ok_or("unknown group")?;
-            let received = parts.health.replicas.receive(group, from, &frame.body);
+            let received = parts.degraded.replicas.receive(group, from, &frame.body);
             received.ok_or(SHORT)?;
         }
         kind::REQUEST => {

@@ -19,7 +19,7 @@ use crate::replicas::groups::directory::Directory;
 use crate::replicas::groups::generations::Generations;
 use crate::wiring::cluster_node::parts::Parts;
 
-pub use crate::compat::cluster_paths::{compare, config, delivery_lease, health, rpc, start};
+pub use crate::compat::cluster_paths::{compare, config, degraded, delivery_lease, rpc, start};
 pub use crate::membership::drain::{DrainError, Drainer};
 pub use crate::replicas::checkpoints::{CheckpointError, Checkpoints};
 pub use crate::replicas::failure_detector::FailureDetector;
@@ -101,7 +101,7 @@ impl ClusterNode {
         leveret_host::spawn(tick::send_beats(Arc::clone(self)));
         leveret_host::spawn(tick::run(Arc::clone(self)));
         leveret_host::spawn(Arc::clone(&parts.upgrade).follow_versions());
-        leveret_host::spawn(Arc::clone(&parts.health).watch_health());
+        leveret_host::spawn(Arc::clone(&parts.degraded).watch_health());
         parts.membership.spawn_tasks();
         leveret_host::spawn(Arc::clone(&parts.repair).exchange_statuses());
         leveret_host::spawn(Arc::clone(&parts.repair).fetch_entries());

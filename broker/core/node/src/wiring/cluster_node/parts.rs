@@ -41,7 +41,7 @@ pub(crate) struct Parts {
     pub(crate) leases: Arc<Leases>,
     pub(crate) roles: Arc<Roles>,
     pub(crate) leadership: Arc<Leadership>,
-    pub(crate) health: Arc<DegradedNodes>,
+    pub(crate) degraded: Arc<DegradedNodes>,
     pub(crate) failover: Arc<Failover>,
     pub(crate) checkpoints: Arc<Checkpoints>,
     pub(crate) mirror_check: Arc<MirrorCheck>,
@@ -85,7 +85,7 @@ impl ClusterNode {
         let leases = build!(Leases: base, groups, rpc, detector, clocks, beats);
         let roles = build!(Roles: base, groups, holders, rpc, detector, clocks);
         let leadership = build!(Leadership: base, groups, holders, rpc, detector);
-        let health =
+        let degraded =
             build!(DegradedNodes: base, groups, holders, rpc, detector, majorities, leadership);
         let failover =
             build!(Failover: base, groups, rpc, detector, majorities, leases, leadership);
@@ -139,7 +139,7 @@ impl ClusterNode {
             leases,
             roles,
             leadership,
-            health,
+            degraded,
             failover,
             checkpoints,
             mirror_check,
@@ -214,7 +214,7 @@ impl ClusterNode {
 
     /// The alarms and latencies of the nodes.
     pub fn health(&self) -> &Arc<DegradedNodes> {
-        &self.parts().health
+        &self.parts().degraded
     }
 
     /// The reaction to lost peers.

@@ -105,7 +105,7 @@ pub(super) async fn run(cluster: Arc<ClusterNode>) {
             parts.majorities.report_lagging(&mut lagging);
             parts.replicas.report_transient_logs();
             parts.endpoints.queues.watch_dead_letters();
-            parts.health.watch_disk(&mut watchdog);
+            parts.degraded.watch_disk(&mut watchdog);
             parts.leadership.transfer_unreadable_groups().await;
         }
         parts.failover.log_failover_end();

@@ -99,7 +99,7 @@ impl Node {
                 detector: cluster.detector().clone(),
                 majorities: cluster.majorities().clone(),
                 leadership: cluster.leadership().clone(),
-                health: cluster.health().clone(),
+                degraded: cluster.health().clone(),
             },
             Controlled {
                 drainer: cluster.drainer().clone(),
