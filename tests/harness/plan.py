@@ -14,6 +14,7 @@ from typing import Any
 from harness.paths import TESTS
 
 WORKSPACE = ["--workspace", "--locked"]
+BUILD_TESTS = ["cargo", "build", *WORKSPACE, "--bins", "--tests"]
 
 # Parts that run no test and count as one check for each command.
 CHECKS = {
@@ -24,10 +25,10 @@ CHECKS = {
     # With `--examples` the dependencies have the same features as for clippy, and its metadata is reused.
     "docs": [["env", "RUSTDOCFLAGS=-D warnings", "cargo", "doc", *WORKSPACE, "--no-deps", "--lib", "--bin", "leveret-bench", "--examples"]],
 }
-# Parts that start brokers.
-BROKER_PARTS = ("cargo", "crash", "spec", "settings", "interop", "protocols", "compat", "cluster", "http", "mirrored", "partition", "abuse")
+# Parts that start brokers, in the order in which they run. `cargo` is last, because the gate builds its tests beside the others.
+BROKER_PARTS = ("crash", "spec", "settings", "interop", "protocols", "compat", "cluster", "http", "mirrored", "partition", "abuse", "cargo")
 PARTS = (*CHECKS, "runner", *BROKER_PARTS)
-# The gate runs these checks and Rust test binaries at idle priority beside the other parts, which mostly wait.
+# The gate builds the Rust tests, and runs these checks and test binaries, at idle priority beside the other parts, which mostly wait.
 # The binaries only compute: they have no timeout that a busy machine could expire.
 BACKGROUND_CHECKS = ("clippy", "docs")
 BACKGROUND_TESTS = ("crash", "queue", "seeds")
@@ -35,9 +36,6 @@ BACKGROUND_TESTS = ("crash", "queue", "seeds")
 BESIDE_OSLO_SUITE = ("spec", "settings", "interop")
 # The files of `spec` that the gate runs again through three nodes: those of confirms and settlement.
 MIRRORED_IN_GATE = ("test_ack", "test_confirm", "test_reply_to", "test_tx")
-
-# The parts whose tests start `leveret-bench`.
-GENERATOR_PARTS = {"abuse", "protocols"}
 
 # The worker threads of a test's broker, whatever the machine. The part `mirrored` and some tests choose one.
 BROKER_WORKERS = 4
@@ -91,7 +89,8 @@ def background_checks(parts: Collection[str], full: bool) -> dict[str, list[list
         return {}
     tests = ["env", f"LEVERET_SIM_SEEDS={GATE_SEEDS}", "cargo", "test", *WORKSPACE, "--no-fail-fast"]
     tests += [f"--test={name}" for name in BACKGROUND_TESTS]
-    return {"cargo": [tests], **{part: CHECKS[part] for part in BACKGROUND_CHECKS if part in parts}}
+    # The tests are last, because cargo does not lock the build folder while they run, and the part `cargo` needs that lock.
+    return {"test-build": [BUILD_TESTS], **{part: CHECKS[part] for part in BACKGROUND_CHECKS if part in parts}, "cargo": [tests]}
 
 
 def foreground_targets(metadata: Mapping[str, Any]) -> list[str]:
@@ -107,13 +106,12 @@ def programs(parts: Iterable[str], full: bool, server: str) -> list[str]:
     return list(dict.fromkeys([*needed, *(["epmd"] if server == "rabbitmq" else [])]))
 
 
-def builds(parts: Collection[str], full: bool, needs_binary: bool) -> list[list[str]]:
-    """The commands that build the Rust tests, if their part runs, and the broker, if it is needed."""
+def builds(parts: Collection[str], full: bool, needs_binary: bool, chosen: Collection[str] = ()) -> list[list[str]]:
+    """The commands that build the programs that the parts or the chosen tests start."""
     commands = []
-    needs_generator = bool(GENERATOR_PARTS & set(parts))
-    if "cargo" in parts:
-        commands.append(["cargo", "build", *WORKSPACE, "--bins", "--tests"])
-    elif needs_binary and not full:
+    files = [Path(test.partition("::")[0]) for test in chosen] or [file for part in parts for file in (TESTS / part).glob("test_*.py")]
+    needs_generator = any("leveret-bench" in file.read_text() for file in files)
+    if needs_binary and not full:
         # Naming a test turns the dev-dependencies' features on. This test is small, and its crate depends on no other.
         commands.append(["cargo", "build", *WORKSPACE, "--bin=leveret", "--test=config"])
         if needs_generator:

@@ -87,9 +87,6 @@ class Run:
             sys.stdout.write(line)
             sys.stdout.flush()
             output.append(line)
-            # Cargo has released the lock of the build folder when a test binary runs.
-            if "--lib" in command and line.startswith("running "):
-                self.background.start()
         code = self.child.wait()
         signal.alarm(0)
         self.child = None
@@ -304,7 +301,7 @@ class Run:
     def builds(self, parts):
         options = self.options
         needs_binary = bool(parts) and not (options.binary or options.broker or options.server == "rabbitmq")
-        return plan.builds(parts, options.full, needs_binary)
+        return plan.builds(parts, options.full, needs_binary, options.tests)
 
     def start_early_build(self, parts):
         """Builds at idle priority while packages are installed and the sources are checked."""
@@ -438,7 +435,7 @@ def main():
             elif outcome.part == "oslo":
                 count = run.pytest_count("oslo", outcome.code)
             else:
-                count = run.at_least_one_failure(Count(passed=int(outcome.code == 0)), outcome.code, outcome.part)
+                count = run.at_least_one_failure(Count(passed=int(outcome.code == 0 and outcome.part in CHECKS)), outcome.code, outcome.part)
             total.add(count)
             note(outcome.part, time.monotonic() - outcome.seconds, f"{count} (in the background)")
 
@@ -461,6 +458,7 @@ def main():
                 with_broker = []
             programs.result()
         note("build", started)
+        run.background.start()
         overlaps_oslo_suite = "cluster" in with_broker and not options.full and not options.tests
         for part in with_broker:
             if part in plan.BESIDE_OSLO_SUITE and overlaps_oslo_suite and run.early_oslo_suite is None:

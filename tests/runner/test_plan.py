@@ -1,0 +1,29 @@
+"""`tests/run` builds only what the chosen tests need."""
+
+import pytest
+from harness import plan
+from harness.paths import TESTS
+
+
+def targets(parts, *chosen):
+    (command,) = plan.builds(parts, full=False, needs_binary=True, chosen=[plan.locate(test) for test in chosen])
+    return [word for word in command if word.startswith("--bin")]
+
+
+def test_part_builds_the_load_generator_only_if_a_test_starts_it():
+    assert targets(["spec"]) == ["--bin=leveret"]
+    assert targets(["protocols"]) == ["--bin=leveret", "--bin=leveret-bench"]
+    assert targets(["protocols"], "protocols/test_stomp.py") == ["--bin=leveret"]
+
+
+def test_test_is_named_from_the_root_or_from_the_tests_folder(monkeypatch):
+    monkeypatch.chdir(TESTS.parent)
+    for name in ("tests/spec/test_ack.py::test_a[b::c]", "spec/test_ack.py::test_a[b::c]"):
+        assert plan.locate(name) == f"{TESTS}/spec/test_ack.py::test_a[b::c]"
+        assert plan.part_of(plan.locate(name)) == "spec"
+
+
+@pytest.mark.parametrize("name", ["spec/test_missing.py", "harness/plan.py", "spec"])
+def test_name_of_no_test_file_is_refused(name):
+    with pytest.raises(ValueError, match="not a Python test file"):
+        plan.locate(name)
