@@ -19,7 +19,7 @@ use crate::replicas::groups::directory::Directory;
 use crate::replicas::groups::generations::Generations;
 use crate::wiring::cluster_node::parts::Parts;
 
-pub use crate::compat::cluster_paths::{compare, config, degraded, delivery_lease, rpc, start};
+pub use crate::compat::cluster_paths::{compare, config, delivery_lease, health, rpc, start};
 pub use crate::membership::drain::{DrainError, Drainer};
 pub use crate::replicas::checkpoints::{CheckpointError, Checkpoints};
 pub use crate::replicas::failure_detector::FailureDetector;
