@@ -16,7 +16,7 @@ pytestmark = pytest.mark.leveret_only
 def test_seeded_mix_of_heavy_loads_passes_the_verdict(pytestconfig, tmp_path, nodes):
     binary = Path(pytestconfig.getoption("--binary"))
     command = [sys.executable, ROOT / "bench/soak.py", f"--nodes={nodes}", f"--binary={binary}", f"--bench={binary.with_name('leveret-bench')}"]
-    command += [f"--work={tmp_path}", "--time=90", "--backlog=100k", f"--out={tmp_path / 'soak.md'}"]
+    command += [f"--work={tmp_path}", "--time=90", "--rounds=2", "--backlog=100k", f"--out={tmp_path / 'soak.md'}"]
     if not timing_is_checked():
         command.append("--wait-limit=60k")
     assert subprocess.run(command, check=False).returncode == 0
