@@ -57,7 +57,7 @@ def control_group(group: Path) -> Iterator[Path]:
 
 def anonymous_bytes(node: Leveret) -> int:
     """The node's resident memory that no file backs."""
-    status = Path(f"/proc/{node.process.pid}/status").read_text()
+    status = Path(f"/proc/{node.lives[-1].pid}/status").read_text()
     return int(re.findall(r"RssAnon:\s*(\d+)", status)[0]) << 10
 
 
