@@ -23,6 +23,8 @@ mod delay;
 pub mod entry;
 #[doc(hidden)]
 pub mod fuzzing;
+#[doc(hidden)]
+pub mod history;
 mod link;
 pub mod listing;
 mod machine;

@@ -2,6 +2,7 @@
 //! connections. Queue machines are updated under the metadata lock, so they change in command
 //! order.
 
+use leveret_queue::history;
 use leveret_topology::{Command, HOLD_POLICY, Outcome, SESSION_TAKEN_OVER, Topology};
 
 use crate::base::topology::settings;
@@ -39,6 +40,8 @@ impl MetadataLog {
     /// Creates, updates and removes queue machines to match a metadata change.
     pub(super) fn follow(&self, outcome: &Outcome, follow_up: &mut FollowUp, now_ms: u64) {
         for queue in &outcome.queues_created {
+            let (vhost, name) = (&queue.vhost, &queue.name);
+            history::report(queue.id.0, || history::Event::Declared { vhost, name });
             self.base.counters.add(&mut Counts {
                 queues_created: 1,
                 ..Default::default()
@@ -57,6 +60,7 @@ impl MetadataLog {
             }
         }
         for queue in &outcome.queues_deleted {
+            history::report(queue.id.0, || history::Event::Deleted);
             self.base.tracing().queue_deleted(queue.id.0, now_ms);
             self.base.bodies.retries().set(queue.id.0, None);
             self.base.counters.add(&mut Counts {

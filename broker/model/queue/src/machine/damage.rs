@@ -183,7 +183,7 @@ fn drop_tracked(queue: &mut Queue, run: &Run, ctx: &mut Ctx<'_>) {
 
 fn drop_run(queue: &mut Queue, run: &Run, bytes: u32, ctx: &mut Ctx<'_>) {
     queue.ready.remove_unread(run, bytes.into());
-    queue.tally.depart(Reason::Damaged, run.count.into());
+    queue.depart(run.first..run.end(), Reason::Damaged);
     if let Some(keys) = &mut queue.keys {
         keys.release(std::iter::once(run.first..run.end()));
     }

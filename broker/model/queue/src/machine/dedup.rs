@@ -8,6 +8,7 @@ use crate::account::Reason;
 use crate::dedup::{KeyStats, QueueKeys, Scope, SeenKeys};
 use crate::entry::keys::{KeyAction, KeyRecord};
 use crate::entry::{EntryBuilder, Verdict};
+use crate::history::is_observed;
 use crate::queue::Queue;
 use crate::{QueueClock, QueueId, Seq, Store};
 
@@ -111,6 +112,7 @@ impl Machine {
             if !is_restore && let Some(verdict) = admission.find_duplicate(queue, own) {
                 refused.extend((verdict == Verdict::Refuse).then_some(op));
                 queue.tally.refuse(Reason::Duplicate, 1);
+                self.duplicates.extend(is_observed().then_some((at, slot)));
                 return verdict;
             }
             if overflows(op, at, slot, body) {

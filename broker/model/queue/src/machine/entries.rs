@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::{Effects, Lead, MOVED_AT_ONCE, Machine, Outcome};
 use crate::account::Reason;
 use crate::entry::{EntryBuf, EntryBuilder, EntryError, EntryReader, Op};
+use crate::history::{Event, Offers, is_observed, report};
 use crate::queue::Ctx;
 use crate::ready::Hot;
 use crate::{DeadReason, Location, Overflow, QueueId, Seq, Store};
@@ -25,6 +26,7 @@ impl Machine {
         let mut outcome = Outcome::default();
         let is_mirrored = self.lead != Lead::Local;
         let (restores, has_keys) = (entry.take_restores(), !entry.keys.is_empty());
+        let offers = (is_observed() && !restores).then(|| Offers::of(entry));
         if is_mirrored {
             if !restores {
                 // Messages expire by this node's clock, which may differ from that of the
@@ -58,6 +60,9 @@ impl Machine {
                 slot.seq_first = Seq::MAX;
                 outcome.unknown.push(slot.queue);
             }
+        }
+        if let Some(offers) = offers {
+            offers.report(entry, &std::mem::take(&mut self.duplicates));
         }
         if has_stream {
             // A stream also journals transient messages.
@@ -268,6 +273,7 @@ impl Machine {
         for ((id, end), (_, first)) in table.iter().zip(reader.queues()) {
             if let Some(queue) = self.queues.get_mut(id) {
                 queue.tally.receive(end - first);
+                report(*id, || Event::Enqueued(first..*end));
                 // A due timer means work on a backlog. A fanout must not do a slice for each queue.
                 let is_due = queue.timer_ms <= now_ms.saturating_add(1);
                 if is_due

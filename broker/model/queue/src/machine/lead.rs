@@ -11,6 +11,7 @@ use std::ops::Range;
 
 use super::{Effects, Lead, Machine};
 use crate::entry::{EntryError, EntryReader, Op, Part, SessionId};
+use crate::history::{Event, is_observed, report};
 use crate::queue::{Ahead, Queue, Stream};
 use crate::{
     Applied, ConsumerSlot, Location, PartOutcome, QueueId, QueueState, Replica, Seq, Settings,
@@ -289,6 +290,10 @@ impl Queue {
     /// Takes over restored state. `delivered_end`: numbers below it may have been delivered.
     pub(super) fn adopt(&mut self, state: QueueState, delivered_end: Seq) {
         self.tally.inherit(state.messages());
+        if is_observed() {
+            let stored = state.levels.iter().flat_map(|runs| runs.ranges());
+            stored.for_each(|seqs| report(self.id, || Event::Restored(seqs)));
+        }
         self.next_seq = self.next_seq.max(state.next_seq);
         if let Some(stream) = &mut self.stream {
             **stream = Stream::new(self.next_seq);

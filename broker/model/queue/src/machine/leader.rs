@@ -8,6 +8,7 @@ use super::{Effects, GetResult, Lead, MOVED_AT_ONCE, Machine};
 use crate::account::{MOVED, Reason};
 use crate::consumer::UnackedRange;
 use crate::entry::SETTLED_ACKED;
+use crate::history::{Event, report};
 use crate::{
     ConsumerSlot, ConsumerSpec, DeadReason, EntryBuilder, FAILED, Limiter, Location, QueueId, Seq,
     SettleRange, Standing, Store, Waiter,
@@ -349,7 +350,12 @@ impl Machine {
                 remaining: 0,
             };
             queue.log_delivery(&hot, ctx);
-            match holder.and_then(|slot| queue.consumers.find(slot)) {
+            let holder = holder.and_then(|slot| queue.consumers.find(slot));
+            report(id, || Event::Delivered {
+                seq: hot.seq,
+                no_ack: holder.as_ref().is_none_or(|it| it.spec.no_ack),
+            });
+            match holder {
                 Some(holder) => {
                     match holder.spec.no_ack {
                         true => queue.counters.got_no_ack += 1,

@@ -312,6 +312,8 @@ pub struct Machine {
     staging: Staging,
     /// The counts of deleted queues, and of the messages that still arrived for them.
     deleted: Tally,
+    /// The duplicates in the entry that is being admitted, if the queues are observed.
+    duplicates: Vec<(usize, usize)>,
 }
 
 impl std::fmt::Debug for Machine {
@@ -339,6 +341,7 @@ impl Machine {
             table: Vec::new(),
             staging: Staging::default(),
             deleted: Tally::default(),
+            duplicates: Vec::new(),
         }
     }
 
@@ -375,7 +378,7 @@ impl Machine {
         let mut queue = self.queues.remove(&id)?;
         self.keyed.remove(&id);
         let depth = queue.depth();
-        queue.tally.depart(Reason::Deleted, queue.account().waiting);
+        queue.depart_deleted();
         self.deleted.absorb(queue.tally.account());
         queue.release_paged(store);
         let mut wakes = Vec::new();

@@ -2,6 +2,7 @@
 
 use super::{Ctx, Queue};
 use crate::consumer::{Consumers, Standing, State};
+use crate::history::{Event, report};
 use crate::ready::Hot;
 use crate::{ConsumerSlot, ConsumerSpec, DeadReason, Seq, SeqRange, StoreError};
 
@@ -163,6 +164,7 @@ impl Queue {
             self.unacked = self.unacked.saturating_sub(1);
             self.unacked_bytes = self.unacked_bytes.saturating_sub(u64::from(hot.size));
             hot.redelivered = true;
+            report(self.id, || Event::Returned(hot.seq));
             if !counts {
                 if limit.is_some() && hot.location.is_journaled() {
                     // The log counted this delivery in advance.
@@ -321,6 +323,7 @@ impl Queue {
         self.unacked += 1;
         self.unacked_bytes += u64::from(hot.size);
         (hot.redelivered, hot.claimable) = (false, false);
+        report(self.id, || Event::Reclaimed(hot.seq));
         if hot.location.is_some() {
             hot.message = None;
         }

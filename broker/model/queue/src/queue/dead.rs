@@ -21,6 +21,7 @@ pub(crate) use self::mark::marked;
 pub use self::stuck::Obstacle;
 use self::stuck::{LineKey, Lines};
 use super::{Ctx, Queue};
+use crate::history::{Event, report};
 use crate::machine::DeadLetter;
 use crate::ready::Hot;
 use crate::{DeadReason, Message, QueueId, Run, Seq, Store, StoreError, Stored};
@@ -312,6 +313,9 @@ impl Queue {
 
     /// `place` is that of a restored letter, which waits for [`Queue::send_waiting`].
     fn discard_at(&mut self, place: Option<u64>, hot: Hot, reason: DeadReason, ctx: &mut Ctx<'_>) {
+        if hot.seq > 0 {
+            report(self.id, || Event::Discarded(hot.seq, reason.into()));
+        }
         if !self.settings.dead_letter {
             return self.leave(&hot, reason.into(), ctx);
         }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::expiry::{Expire, Quota};
 use super::{Ctx, Queue};
 use crate::consumer::State;
+use crate::history::{Event, report};
 use crate::ready::Hot;
 use crate::{ConsumerSlot, DELIVERIES_KEPT, Delivery, Link, Overflow, StoreError, Waiter};
 
@@ -254,7 +255,8 @@ impl Queue {
             self.ready.put_back(hot);
             return;
         };
-        let no_ack = consumer.spec.no_ack;
+        let (seq, no_ack) = (hot.seq, consumer.spec.no_ack);
+        report(self.id, || Event::Delivered { seq, no_ack });
         // In a replicated group, the session settles a no-ack delivery once it has arrived.
         let goes = no_ack && !ctx.is_mirrored;
         let Some(message) = (if goes {

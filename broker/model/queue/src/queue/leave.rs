@@ -1,10 +1,15 @@
 //! The way out of a queue, and the queue's [`Account`].
 //!
-//! Every single message leaves through [`Queue::leave`]. A purge, a delete and a damaged run remove
-//! messages without reading them, and pass only their number to the queue's tally.
+//! Only this module counts departures, and each needs a [`Reason`]. Every single message leaves
+//! through [`Queue::leave`]. A purge, a delete and a damaged run remove messages without reading
+//! them, and pass only their numbers.
+
+use std::ops::Range;
 
 use super::{Ctx, Queue};
+use crate::Seq;
 use crate::account::{Account, Reason};
+use crate::history::{Event, is_observed, report};
 use crate::machine::Gone;
 use crate::ready::Hot;
 
@@ -18,7 +23,7 @@ impl Queue {
         };
         // A refused message has no sequence number, and was counted at admission.
         if hot.seq > 0 {
-            self.tally.depart(counted, 1);
+            self.depart(hot.seq..hot.seq.saturating_add(1), counted);
         }
         let reason = reason.logged();
         ctx.effects.note_gone(Gone {
@@ -43,6 +48,31 @@ impl Queue {
         } else if hot.location.is_some() {
             ctx.store.release(hot.location, 1);
         }
+    }
+
+    /// Records that these messages have left the queue, and why.
+    #[inline]
+    pub fn depart(&mut self, seqs: Range<Seq>, reason: Reason) {
+        self.tally.depart(reason, seqs.end - seqs.start);
+        report(self.id, || Event::Left(seqs, reason));
+    }
+
+    /// Like [`Queue::depart`] for `count` messages, whose numbers are read only for an observer.
+    pub(super) fn depart_all(
+        &mut self,
+        count: u64,
+        seqs: impl Iterator<Item = Range<Seq>>,
+        reason: Reason,
+    ) {
+        self.tally.depart(reason, count);
+        if is_observed() {
+            seqs.for_each(|seqs| report(self.id, || Event::Left(seqs, reason)));
+        }
+    }
+
+    /// Records that the queue is deleted with all that it holds. The metadata reports the event.
+    pub fn depart_deleted(&mut self) {
+        self.tally.depart(Reason::Deleted, self.account().waiting);
     }
 
     /// The queue's account since this machine began.

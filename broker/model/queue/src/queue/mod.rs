@@ -38,6 +38,7 @@ pub(crate) use self::stream::Stream;
 use crate::account::{Reason, Tally};
 use crate::consumer::Consumers;
 use crate::dedup::QueueKeys;
+use crate::history::{Event, report};
 use crate::machine::{Effects, GetResult, Settle};
 use crate::ready::{Hot, Ready, Refill};
 use crate::{DeadReason, Location, QueueId, Run, Seq, Settings, Store, StoreError};
@@ -190,6 +191,7 @@ impl Queue {
     pub fn new(id: QueueId, settings: Settings, now_ms: u64) -> Self {
         let (settings, priorities) = settings.unmarked();
         let (settings, is_paused) = settings.split_pause();
+        report(id, || Event::Began);
         Queue {
             id,
             ready: Ready::new(settings.max_priority).with_order(priorities),

@@ -70,12 +70,14 @@ impl Queue {
         let count = self.ready.messages();
         let (hot, tails) = self.ready.drain();
         let on_disk: u64 = tails.iter().map(RunSet::len).sum();
-        self.tally
-            .depart(Reason::Purged, hot.len() as u64 + on_disk);
+        let seqs = || {
+            let in_memory = hot.iter().map(|hot| hot.seq..hot.seq + 1);
+            in_memory.chain(tails.iter().flat_map(RunSet::ranges))
+        };
+        self.depart_all(hot.len() as u64 + on_disk, seqs(), Reason::Purged);
         self.note_purged(&hot, &tails, ctx);
         if let Some(keys) = &mut self.keys {
-            let in_memory = hot.iter().map(|hot| hot.seq..hot.seq + 1);
-            keys.release_purged(in_memory.chain(tails.iter().flat_map(RunSet::ranges)));
+            keys.release_purged(seqs());
         }
         release_evicted(hot.iter(), ctx.store);
         let journaled = hot.iter().filter(|hot| hot.location.is_journaled());

@@ -1,0 +1,96 @@
+//! Reports what happens to each message, for the simulation's model of the queue rules.
+//!
+//! Only the machine of a leader or of a standalone node reports, before anything is committed. The
+//! observer cannot change what a queue does. A broker has none, and a report then costs one load.
+
+use std::ops::Range;
+use std::sync::OnceLock;
+
+use crate::account::Reason;
+use crate::{EntryBuilder, Message, QueueId, Seq};
+
+/// Something that has happened in a queue.
+#[derive(Debug)]
+pub enum Event<'a> {
+    /// The metadata has created the queue. Each node reports it, also when it replays its log.
+    Declared { vhost: &'a str, name: &'a str },
+    /// The metadata has deleted the queue, with all its messages.
+    Deleted,
+    /// A machine has taken over the queue, which is empty until [`Event::Restored`].
+    Began,
+    /// The machine has found these messages in the stored state.
+    Restored(Range<Seq>),
+    /// The message has got this number. It is in the queue once its entry is applied.
+    Admitted(Seq, &'a Message),
+    /// The message was offered, and does not enter the queue.
+    Refused(Reason, &'a Message),
+    /// The entry with these messages is applied.
+    Enqueued(Range<Seq>),
+    /// The message goes to a consumer or a `basic.get`.
+    Delivered { seq: Seq, no_ack: bool },
+    /// A consumer of an earlier leader still holds the message.
+    Reclaimed(Seq),
+    /// The message is requeued.
+    Returned(Seq),
+    /// A rule has removed the message. With a dead-letter exchange it stays until [`Event::Left`].
+    Discarded(Seq, Reason),
+    /// The queue has given these messages up for good.
+    Left(Range<Seq>, Reason),
+}
+
+static OBSERVER: OnceLock<fn(QueueId, Event<'_>)> = OnceLock::new();
+
+/// Sets the observer of all queues in this process. Only the first call has an effect.
+pub fn observe(observer: fn(QueueId, Event<'_>)) {
+    let _ = OBSERVER.set(observer);
+}
+
+#[inline]
+pub(crate) fn is_observed() -> bool {
+    OBSERVER.get().is_some()
+}
+
+/// Passes an event to the observer, if there is one.
+#[inline]
+pub fn report<'a>(queue: QueueId, event: impl FnOnce() -> Event<'a>) {
+    if let Some(observer) = OBSERVER.get() {
+        observer(queue, event());
+    }
+}
+
+/// The messages of an entry before its admission: each one's offset, and the slot of a queue.
+pub(crate) struct Offers(Vec<(usize, usize)>);
+
+impl Offers {
+    #[cold]
+    pub fn of(entry: &mut EntryBuilder) -> Offers {
+        let mut offers = Vec::new();
+        entry.refuse_where(|_, at, slot, _| {
+            offers.push((at, slot));
+            false
+        });
+        Offers(offers)
+    }
+
+    /// Reports each message of the admitted entry. `duplicates` lists those refused or dropped as such.
+    #[cold]
+    pub fn report(self, entry: &mut EntryBuilder, duplicates: &[(usize, usize)]) {
+        let mut taken = Offers::of(entry).0.into_iter().peekable();
+        let mut slots = Vec::from_iter(entry.slots.iter().map(|it| (it.queue, it.seq_first)));
+        for offer in self.0 {
+            let (Some(message), Some((queue, next))) =
+                (entry.copy_message(offer.0), slots.get_mut(offer.1))
+            else {
+                continue;
+            };
+            if taken.next_if_eq(&offer).is_some() {
+                report(*queue, || Event::Admitted(*next, &message));
+                *next = next.saturating_add(1);
+            } else if duplicates.contains(&offer) {
+                report(*queue, || Event::Refused(Reason::Duplicate, &message));
+            } else {
+                report(*queue, || Event::Refused(Reason::MaxLen, &message));
+            }
+        }
+    }
+}
