@@ -38,8 +38,10 @@ pub const V4: Version = 4;
 pub const V5: Version = 5;
 /// The version of release 0.3.0. `storage/FORMAT.md` lists what it adds.
 pub const V6: Version = 6;
+/// The version of release 0.4.0. `storage/FORMAT.md` lists what it adds.
+pub const V7: Version = 7;
 /// The newest version that this build supports.
-pub const NEWEST: Version = V6;
+pub const NEWEST: Version = V7;
 
 static INITIAL: AtomicU16 = AtomicU16::new(NEWEST);
 
