@@ -133,6 +133,13 @@ impl BodyStore {
         }
     }
 
+    /// Replaces the default limits on dead letters in flight.
+    #[must_use]
+    pub fn with_dead_letter_limits(mut self, limits: UnderWay) -> Self {
+        self.under_way = Arc::new(limits);
+        self
+    }
+
     /// Sets the result of [`Store::clock`].
     pub fn set_clock(&self, clock: QueueClock) {
         self.clock.store(clock);

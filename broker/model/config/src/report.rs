@@ -97,6 +97,7 @@ fn defaults(config: &Config) -> Vec<String> {
         restrictions: config.restrictions(),
         clock_settle_ms: crate::clock::SettleMs(config.clock_settle_ms()),
         scrub: config.scrub(),
+        dead_letters: config.dead_letters(),
         behaviour: config.behaviour(),
         never_busy_polls: !config.busy_polls(),
         placement: config.placement(),

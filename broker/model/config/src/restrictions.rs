@@ -178,6 +178,7 @@ pub(crate) struct Draft {
     pub(crate) config: Config,
     pub(crate) restrictions: Restrictions,
     pub(crate) clock_settle_ms: crate::clock::SettleMs,
+    pub(crate) dead_letters: crate::DeadLetterSettings,
     pub(crate) events: crate::EventExchangeSettings,
     pub(crate) scrub: crate::ScrubSettings,
     pub(crate) behaviour: crate::Behaviour,

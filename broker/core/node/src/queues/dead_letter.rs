@@ -41,11 +41,12 @@ pub(crate) struct DeadLetters {
 
 impl DeadLetters {
     pub(super) fn new(base: &Arc<Base>) -> DeadLetters {
+        let limits = base.config.dead_letters();
         DeadLetters {
             base: Arc::clone(base),
             cycles: Cycles::default(),
-            in_flight: Default::default(),
-            pacer: Arc::default(),
+            in_flight: in_flight::InFlight::new(limits.node_bytes as usize),
+            pacer: Arc::new(Pacer::new(limits.targets as usize)),
             stuck: Default::default(),
             moving: RwLock::default(),
             unroutable: AtomicU64::new(0),

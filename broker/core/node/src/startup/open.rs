@@ -77,13 +77,19 @@ pub(super) fn open(
         }
     }
     let on_failure = Arc::clone(&stop);
-    let bodies = Arc::new(BodyStore::new(
+    let bodies = BodyStore::new(
         Arc::clone(store.journal()),
         Arc::clone(store.pager()),
         Arc::new(MemoryGauge::default()),
         config.resources.memory_budget(memory_bytes),
         Box::new(move |reason| on_failure.request(reason)),
-    ));
+    );
+    let limits = config.dead_letters();
+    let bodies = Arc::new(bodies.with_dead_letter_limits(leveret_queue::UnderWay::new(
+        limits.queue_messages as usize,
+        limits.queue_bytes,
+        limits.node_bytes,
+    )));
     let is_empty = fresh && !recovered.has_raft(METADATA_GROUP);
     let host = (clock.clone(), Arc::clone(disk));
     let queue_time = crate::QueueTime::open(&config, host, Arc::clone(&bodies), is_empty);

@@ -97,6 +97,32 @@ pub(super) const KEYS: &[KeySpec] = &[
         "Memory of the process above which messages are moved to disk; `vm_memory_high_watermark` times its paging ratio when not given.",
     ),
     KeySpec::used(
+        "leveret.dead_letters.queue_messages",
+        "8192",
+        Kind::Int(1, 1 << 20, "messages", |c, n| {
+            c.dead_letters.queue_messages = n
+        }),
+        "The dead letters or due messages that one queue has in flight to their targets. Further ones wait in the queue.",
+    ),
+    KeySpec::used(
+        "leveret.dead_letters.queue_bytes",
+        "8MiB",
+        Kind::Bytes(1, 1 << 30, |c, n| c.dead_letters.queue_bytes = n),
+        "The same bound in bytes. A message counts with 256 bytes more than its body.",
+    ),
+    KeySpec::used(
+        "leveret.dead_letters.node_bytes",
+        "32MiB",
+        Kind::Bytes(1, 1 << 30, |c, n| c.dead_letters.node_bytes = n),
+        "The bytes of dead letters and due messages that all queues of the node have in flight.",
+    ),
+    KeySpec::used(
+        "leveret.dead_letters.targets",
+        "4096",
+        Kind::Int(1, 1 << 20, "queues", |c, n| c.dead_letters.targets = n),
+        "The targets of the node's dead letters and due messages in flight, not counting the first target of each.",
+    ),
+    KeySpec::used(
         "leveret.tls_reload_interval",
         "5000",
         Kind::Int(10, TIME_MS_MAX, "milliseconds", |c, ms| {

@@ -26,9 +26,9 @@ use crate::machine::DeadLetter;
 use crate::ready::Hot;
 use crate::{DeadReason, Message, QueueId, Run, Seq, Store, StoreError, Stored};
 
-/// Per-queue limit on the bytes of in-flight dead letters.
+/// The default limit on the bytes of one queue's in-flight dead letters.
 const BYTES_MAX: u64 = 8 << 20;
-/// Per-queue limit on the number of in-flight dead letters.
+/// The default limit on their number.
 const MESSAGES_MAX: usize = 8 * 1024;
 /// Limit on pending dead letters, in flight or not; each costs about 150 bytes. At the limit,
 /// deliveries wait behind further expired messages.
@@ -45,21 +45,42 @@ const NODE_WAIT_MS: u64 = 20;
 /// sooner, but their target may have stalled.
 const IN_FLIGHT_WAIT_MS: u64 = 1000;
 
-/// Counts the bytes of a node's in-flight dead letters.
-#[derive(Debug, Default)]
-pub struct UnderWay(AtomicU64);
+/// Counts the bytes of a node's in-flight dead letters, and holds the limits on them.
+#[derive(Debug)]
+pub struct UnderWay {
+    bytes: AtomicU64,
+    bytes_max: u64,
+    /// The most letters and bytes that one queue has in flight.
+    queue_max: (usize, u64),
+}
+
+impl Default for UnderWay {
+    fn default() -> Self {
+        UnderWay::new(MESSAGES_MAX, BYTES_MAX, UnderWay::BYTES_MAX)
+    }
+}
 
 impl UnderWay {
-    /// Node-wide limit on the bytes of in-flight dead letters.
+    /// The default node-wide limit on the bytes of in-flight dead letters.
     pub const BYTES_MAX: u64 = 32 << 20;
+
+    /// Sets the limits for each queue and for the node. None may be zero. The letter that reaches a
+    /// limit is still sent, whatever its size.
+    pub fn new(queue_messages: usize, queue_bytes: u64, node_bytes: u64) -> UnderWay {
+        UnderWay {
+            bytes: AtomicU64::new(0),
+            bytes_max: node_bytes,
+            queue_max: (queue_messages, queue_bytes),
+        }
+    }
 
     /// The bytes in flight.
     pub fn bytes(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
+        self.bytes.load(Ordering::Relaxed)
     }
 
     fn is_full(&self) -> bool {
-        self.bytes() >= Self::BYTES_MAX
+        self.bytes() >= self.bytes_max
     }
 }
 
@@ -71,7 +92,7 @@ impl Share {
     fn of(message: &Message, store: &dyn Store) -> Share {
         let bytes = message.encoded_len() as u64;
         Share(store.under_way().map(|under_way| {
-            under_way.0.fetch_add(bytes, Ordering::Relaxed);
+            under_way.bytes.fetch_add(bytes, Ordering::Relaxed);
             (Arc::clone(under_way), bytes)
         }))
     }
@@ -80,7 +101,7 @@ impl Share {
 impl Drop for Share {
     fn drop(&mut self) {
         if let Some((under_way, bytes)) = self.0.take() {
-            under_way.0.fetch_sub(bytes, Ordering::Relaxed);
+            under_way.bytes.fetch_sub(bytes, Ordering::Relaxed);
         }
     }
 }
@@ -224,7 +245,8 @@ impl Dead {
 
     /// Whether no further letter may be sent now.
     fn is_full(&self, ctx: &Ctx<'_>) -> bool {
-        self.sent >= MESSAGES_MAX || self.bytes >= BYTES_MAX || is_paused(ctx)
+        let (messages_max, bytes_max) = queue_max(ctx);
+        self.sent >= messages_max || self.bytes >= bytes_max || is_paused(ctx)
     }
 
     /// Whether so many letters are stuck that no further one is tried.
@@ -259,8 +281,9 @@ impl Dead {
     }
 
     /// Whether enough letters have arrived to make another round worthwhile.
-    fn has_room(&self) -> bool {
-        self.sent <= MESSAGES_MAX / 2 && self.bytes <= BYTES_MAX / 2
+    fn has_room(&self, ctx: &Ctx<'_>) -> bool {
+        let (messages_max, bytes_max) = queue_max(ctx);
+        self.sent <= messages_max / 2 && self.bytes <= bytes_max / 2
     }
 
     /// Removes a letter that is waiting or whose attempt has ended.
@@ -297,6 +320,12 @@ impl Dead {
 /// A letter's size for the in-flight limit: its body plus estimated overhead.
 fn weight(hot: &Hot) -> u64 {
     u64::from(hot.size) + 256
+}
+
+/// The most letters and bytes that one queue has in flight.
+fn queue_max(ctx: &Ctx<'_>) -> (usize, u64) {
+    let all = ctx.store.under_way();
+    all.map_or((MESSAGES_MAX, BYTES_MAX), |all| all.queue_max)
 }
 
 /// Whether no queue of the group may send: the node is at its bound, or the leader hands over.
@@ -338,7 +367,7 @@ impl Queue {
             if ctx
                 .store
                 .under_way()
-                .is_none_or(|all| all.bytes() < 3 * UnderWay::BYTES_MAX)
+                .is_none_or(|all| all.bytes() < 3 * all.bytes_max)
             {
                 self.send(letter, ctx);
             }
@@ -577,7 +606,7 @@ impl Queue {
             return self.arrived_before(seq, reason, ctx);
         };
         dead.forget(&letter);
-        let goes_on = dead.holds && dead.has_room() || letter.stuck.is_some() && dead.stuck > 0;
+        let goes_on = dead.holds && dead.has_room(ctx) || letter.stuck.is_some() && dead.stuck > 0;
         self.leave(&letter.hot, reason.into(), ctx);
         if goes_on {
             // Continue from the timer, so that the group's lock is released first.
@@ -630,7 +659,7 @@ impl Queue {
             .lines
             .join(from.as_ref(), obstacles, (letter.place, seq), ctx.now_ms);
         letter.stuck = Some((line, memory));
-        let at_ms = match dead.holds && dead.has_room() && !dead.is_jammed(ctx) {
+        let at_ms = match dead.holds && dead.has_room(ctx) && !dead.is_jammed(ctx) {
             true => ctx.now_ms,
             false => dead.lines.retry_at_ms().max(ctx.now_ms),
         };

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use leveret_cluster::{GroupId, Notify};
 use leveret_host::Age;
-use leveret_queue::{Obstacle, Share, UnderWay};
+use leveret_queue::{Obstacle, Share};
 use leveret_replication::session::{Refused, Session};
 use parking_lot::Mutex;
 
@@ -20,12 +20,13 @@ use crate::Queues;
 
 /// A group with letters in flight has stalled if it commits nothing for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
-/// The bytes of entries in flight to one group, with all copies of a message.
-const GROUP_BYTES_MAX: usize = 2 * UnderWay::BYTES_MAX as usize;
 
-/// The entries in flight, by target group.
-#[derive(Default)]
-pub(crate) struct InFlight(Mutex<BTreeMap<GroupId, Backlog>>);
+/// The entries in flight.
+pub(crate) struct InFlight {
+    groups: Mutex<BTreeMap<GroupId, Backlog>>,
+    /// The limit on the bytes of entries in flight to one group, with all copies of a message.
+    group_bytes_max: usize,
+}
 
 #[derive(Default)]
 struct Backlog {
@@ -51,20 +52,31 @@ impl Backlog {
 }
 
 impl InFlight {
+    /// `node_bytes` is the node's limit on the bytes of letters in flight.
+    pub(super) fn new(node_bytes: usize) -> InFlight {
+        InFlight {
+            groups: Mutex::default(),
+            group_bytes_max: 2 * node_bytes,
+        }
+    }
+
     /// Whether `group` is to get another letter. One that cannot wait in its source needs only room.
     pub(super) fn admits(&self, group: GroupId, session: &Session, can_wait: bool) -> bool {
         if can_wait && session.leader().is_none() {
             return false;
         }
-        self.0.lock().get_mut(&group).is_none_or(|backlog| {
+        self.groups.lock().get_mut(&group).is_none_or(|backlog| {
             backlog.advance(session.committed());
-            backlog.bytes < GROUP_BYTES_MAX && !(can_wait && backlog.is_stalled)
+            backlog.bytes < self.group_bytes_max && !(can_wait && backlog.is_stalled)
         })
     }
 
     /// Whether any group has stalled.
     pub(super) fn has_stalled(&self) -> bool {
-        self.0.lock().values().any(|backlog| backlog.is_stalled)
+        self.groups
+            .lock()
+            .values()
+            .any(|backlog| backlog.is_stalled)
     }
 
     /// Submits the entries of an attempt. The source learns the outcome when all have committed.
@@ -83,7 +95,7 @@ impl InFlight {
             let (bytes, refused) = (entry.len(), target.must_accept.then(Refused::default));
             let waker: Arc<dyn Notify> = pending.clone();
             let number = session.submit(Some(entry), &[], Some(waker), refused.as_ref());
-            let mut groups = self.0.lock();
+            let mut groups = self.groups.lock();
             let backlog = groups.entry(target.group).or_default();
             backlog
                 .entries
@@ -105,7 +117,7 @@ impl InFlight {
     /// Finds the groups that have stalled. The cluster's tick calls this.
     pub(crate) fn watch(&self, queues: &Queues) {
         let mut stalled = Vec::new();
-        self.0.lock().retain(|group, backlog| {
+        self.groups.lock().retain(|group, backlog| {
             backlog.advance(queues.committed(*group));
             if backlog.since.get_or_insert_with(leveret_host::now).age() >= STALL_TIMEOUT {
                 (backlog.is_stalled, backlog.since) = (true, None);

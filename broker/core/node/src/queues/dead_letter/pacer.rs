@@ -21,10 +21,7 @@ use leveret_topology::QueueInfo;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// The fanout that may be routed between two slices, and that may await a commit.
-const FANOUT_MAX: usize = 4096;
-/// The fanout and the number of letters at which a slice ends.
-const SLICE_FANOUT: usize = 1024;
+/// A slice ends after this many letters, or after a quarter of the node's budget of fanout.
 const SLICE_LETTERS: usize = 128;
 
 /// A letter with its source, which may be deleted while the letter waits.
@@ -39,6 +36,8 @@ pub(super) struct Letter {
 
 #[derive(Default)]
 pub(crate) struct Pacer {
+    /// The fanout that may be routed between two slices, and that may await a commit.
+    fanout_max: usize,
     /// A source stays here until its last letter has been routed, so that none overtakes it.
     waiting: Mutex<BTreeMap<QueueId, VecDeque<Letter>>>,
     /// The fanout that was routed since the last slice began.
@@ -59,6 +58,13 @@ impl Drop for Charge {
 }
 
 impl Pacer {
+    pub(super) fn new(fanout_max: usize) -> Pacer {
+        Pacer {
+            fanout_max,
+            ..Pacer::default()
+        }
+    }
+
     /// Returns the letter if the caller is to route it now, and keeps it otherwise. `before_wait`
     /// completes a letter that is kept.
     pub(super) fn admit(
@@ -67,7 +73,7 @@ impl Pacer {
         before_wait: impl FnOnce(&mut Letter),
     ) -> Option<Letter> {
         let used = self.recent.load(SeqCst).max(self.uncommitted.load(SeqCst));
-        let waits = used >= FANOUT_MAX || !self.waiting.lock().is_empty();
+        let waits = used >= self.fanout_max || !self.waiting.lock().is_empty();
         // No queue holds a rejected publish, so nothing would bound or recover it while it waits.
         if !waits || !letter.dead.held || !self.is_running.load(SeqCst) {
             return Some(letter);
@@ -115,8 +121,8 @@ impl Pacer {
         self.recent.store(0, SeqCst);
         let mut letters = 0;
         while letters < SLICE_LETTERS
-            && (letters == 0 || self.recent.load(SeqCst) < SLICE_FANOUT)
-            && self.uncommitted.load(SeqCst) < FANOUT_MAX
+            && (letters == 0 || self.recent.load(SeqCst) < self.fanout_max.div_ceil(4))
+            && self.uncommitted.load(SeqCst) < self.fanout_max
             && let Some(letter) = self.take(*next)
         {
             let source = letter.dead.queue;
