@@ -144,6 +144,17 @@ def test_commit_publishes_all_or_nothing(wire, channel, name):
     assert channel.queue_declare(name, passive=True).method.message_count == 600
 
 
+def test_refused_commit_acknowledges_nothing(wire, channel, name):
+    channel.queue_declare(f"{name}-full", arguments={"x-max-length": 0, "x-overflow": "reject-publish"})
+    wire.call("SEND", b"job", destination=f"/queue/{name}")
+    frame = wire.call("SUBSCRIBE", id="s", destination=f"/queue/{name}", ack="client-individual").receive()
+    wire.call("BEGIN", transaction="t").call("ACK", id=frame.headers["ack"], transaction="t")
+    wire.write(encode("SEND", b"result", destination=f"/amq/queue/{name}-full", transaction="t"))
+    with pytest.raises(StompError, match="precondition_failed"):
+        wire.call("COMMIT", transaction="t")
+    assert next(channel.consume(name, inactivity_timeout=DEADLINE_S))[2] == b"job"
+
+
 def test_frames_before_a_hangup_take_effect(port, wire, name):
     with StompWire(port) as brief:
         brief.write(encode("CONNECT") + encode("SEND", b"last", destination=f"/queue/{name}"))

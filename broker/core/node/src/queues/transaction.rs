@@ -1,5 +1,8 @@
 //! Transactions (the AMQP `tx` class): publishes and settlements in several groups that are
 //! committed together.
+//!
+//! If a queue refuses a publish, no settlement applies. The channel then closes, which requeues the
+//! messages that the transaction has consumed.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -69,8 +72,8 @@ impl Transaction {
     }
 
     /// Removes and returns the settlements if the transaction publishes and spans several groups.
-    /// They are submitted after the publishes have committed, so a crash in between causes a
-    /// duplicate and never a loss.
+    /// They are submitted after all publishes are accepted and committed, so a crash in between
+    /// causes a duplicate and never a loss.
     fn take_settles(&mut self) -> Vec<(GroupId, Vec<SettleRange>)> {
         let publishes = self.parts.values().any(|part| part.entry.is_some());
         if self.parts.len() < 2 || !publishes {
@@ -179,6 +182,14 @@ impl Queues {
         reply: &Arc<PendingReply>,
     ) -> Option<Answer> {
         if self.is_replicated() {
+            if transaction
+                .parts
+                .keys()
+                .any(|id| self.session(*id).is_none())
+            {
+                let text = "a queue of the transaction is not available on this node yet";
+                return Some(Answer::Unavailable(text.to_owned()));
+            }
             self.commit_replicated(transaction, reply);
             return None;
         }
@@ -213,7 +224,7 @@ impl Queues {
                     .block_if_alarmed(group, part.entry.as_ref(), reply.outbox());
                 let waker: Arc<dyn Notify> = pending.clone();
                 let refused = Refused::default();
-                let number = session.submit(part.entry, &part.settles, Some(waker), Some(&refused));
+                let number = session.submit_transaction(part.entry, &part.settles, waker, &refused);
                 parts.push((group, number, refused));
             }
         }
@@ -248,7 +259,10 @@ impl Notify for PendingCommit {
         };
         drop(parts);
         let settles = std::mem::take(&mut *self.settles.lock());
-        if !settles.is_empty() {
+        let refused = done
+            .iter()
+            .any(|(_, _, refused)| !refused.lock().is_empty());
+        if !settles.is_empty() && !refused {
             for (group, settles) in settles {
                 if let (Some(session), Some(pending)) = (queues.session(group), self.this.upgrade())
                 {
@@ -260,9 +274,6 @@ impl Notify for PendingCommit {
             *self.parts.lock() = Some(done);
             return self.notify();
         }
-        let refused = done
-            .iter()
-            .any(|(_, _, refused)| !refused.lock().is_empty());
         self.reply
             .answer(Answer::Committed(Committed { at: None, refused }));
     }

@@ -88,7 +88,11 @@ impl ReplicatedGroup {
             builder.dated_by(ahead_ms);
         }
         let held_until_ms = leading.hold_acks(&settles, now_ms);
-        for settle in settles.iter().filter(|_| copy.is_none()) {
+        let conditional = settles.strip_suffix(&[SettleSeqs::UNLESS_REFUSED]);
+        for settle in settles
+            .iter()
+            .filter(|_| copy.is_none() && conditional.is_none())
+        {
             leading.settle(session, settle, now_ms, &self.store);
         }
         if builder.ops() > 0
@@ -101,9 +105,14 @@ impl ReplicatedGroup {
             .published(session.node, &builder, &leading.machine, now_ms);
         // The entry records which publishes were refused. Applying it notifies the session.
         let effects = &mut leading.effects;
-        leading
+        let outcome = leading
             .machine
             .admit(&mut builder, now_ms, &*self.store, effects);
+        if let Some(settles) = conditional.filter(|_| outcome.refused.is_empty()) {
+            for settle in settles {
+                leading.settle(session, settle, now_ms, &self.store);
+            }
+        }
         self.collect_effects(leading, now_ms);
         match (builder.ops(), held_until_ms) {
             (0, Some(until_ms)) if leading.due_ms > 0 => leading.due_ms = until_ms,

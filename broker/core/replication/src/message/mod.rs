@@ -51,6 +51,15 @@ impl SettleSeqs {
         how: Settle::Ack,
         items: Vec::new(),
     };
+
+    /// Ends the settles of a transaction, which apply only if no queue refuses a publish of their
+    /// batch. A leader of an earlier release ignores it, and applies them in any case.
+    pub(crate) const UNLESS_REFUSED: SettleSeqs = SettleSeqs {
+        queue: 0,
+        consumer: None,
+        how: Settle::Drop,
+        items: Vec::new(),
+    };
 }
 
 /// A consumer's parameters, as sent to the leader.

@@ -44,7 +44,7 @@ pub use self::early_acks::EARLY_ACKS;
 pub use self::flow::BULK_BYTES;
 pub(crate) use self::flow::PAUSED_QUEUES_MAX;
 use self::state::{Batch, SessionState};
-use super::message::{SessionId, ToLeader};
+use super::message::{SessionId, SettleSeqs, ToLeader};
 
 /// Limit on the bytes of deliveries in flight from the leader to one consumer.
 pub const CONSUMER_CREDIT_BYTES: u32 = 256 << 10;
@@ -54,6 +54,18 @@ const SENDS_MAX: u32 = 64;
 
 /// Receives the indexes of a batch's refused publishes when the batch is committed.
 pub type Refused = Arc<Mutex<Vec<u32>>>;
+
+/// The submitter of a batch.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    Node,
+    /// See [`Session::submit_for_client`].
+    Client {
+        is_awaited: bool,
+    },
+    /// See [`Session::submit_transaction`].
+    Transaction,
+}
 
 /// Identifies one period of a group's leadership. Sessions ignore messages from any other term or
 /// era.
@@ -196,7 +208,20 @@ impl Session {
         notify: Option<Arc<dyn Notify>>,
         refused: Option<&Refused>,
     ) -> u64 {
-        self.submit_batch(entry, settles, notify, refused, false, false)
+        self.submit_batch(entry, settles, notify, refused, Origin::Node)
+    }
+
+    /// Like [`Session::submit`], but the settles apply only if no queue refuses a publish. After a
+    /// refusal the caller must release the consumers that they name, which requeues the messages.
+    pub fn submit_transaction(
+        &self,
+        entry: Option<EntryBuilder>,
+        settles: &[SettleRange],
+        notify: Arc<dyn Notify>,
+        refused: &Refused,
+    ) -> u64 {
+        let (notify, refused) = (Some(notify), Some(refused));
+        self.submit_batch(entry, settles, notify, refused, Origin::Transaction)
     }
 
     /// The sequence number of a consumer's unacked delivery, unless the consumer has lost it.
@@ -219,24 +244,33 @@ impl Session {
         refused: Option<&Refused>,
         is_awaited: bool,
     ) -> u64 {
-        self.submit_batch(entry, settles, notify, refused, is_awaited, !is_awaited)
+        self.submit_batch(
+            entry,
+            settles,
+            notify,
+            refused,
+            Origin::Client { is_awaited },
+        )
     }
 
-    /// `may_delay` allows a batch without publishes to be sent with a short delay.
     fn submit_batch(
         &self,
         entry: Option<EntryBuilder>,
         settles: &[SettleRange],
         notify: Option<Arc<dyn Notify>>,
         refused: Option<&Refused>,
-        is_awaited: bool,
-        may_delay: bool,
+        origin: Origin,
     ) -> u64 {
+        let is_awaited = origin == Origin::Client { is_awaited: true };
+        let may_delay = origin == Origin::Client { is_awaited: false };
         let entry = entry.filter(|e| !e.is_empty());
         let entry = entry.map_or_else(Bytes::new, |e| e.finish(None).to_bytes());
         let mut inner = self.inner.lock();
         let mut emptied = Vec::new();
-        let settles = inner.resolve(settles, &mut emptied);
+        let mut settles = inner.resolve(settles, &mut emptied);
+        if origin == Origin::Transaction && !entry.is_empty() && !settles.is_empty() {
+            settles.push(SettleSeqs::UNLESS_REFUSED);
+        }
         let is_unawaited = may_delay && entry.is_empty() && inner.are_client_acks(&settles);
         let may_delay = may_delay && entry.is_empty() && inner.may_delay(&settles);
         if is_unawaited

@@ -38,6 +38,9 @@ impl QueueGroup {
             units.push((group, part, recorded));
         }
         let (committed, mut follow_up) = Self::commit_unit(units, journal, now_ms)?;
+        if committed.refused {
+            later.clear();
+        }
         for (group, settles, _no_checkpoint) in later {
             follow_up.merge(group.submit(None, &settles, false, now_ms)?.1);
         }
@@ -60,7 +63,8 @@ impl QueueGroup {
         entries.filter(|entry| !entry.is_empty()).collect()
     }
 
-    /// Locks the groups, applies the parts, and logs them as one unit with the recorded settles.
+    /// Locks the groups, applies the parts, and logs them as one unit with the recorded settles. No
+    /// settle is applied or logged if a queue refuses a publish.
     fn commit_unit(
         parts: Vec<(&QueueGroup, Part, Vec<EntryBuilder>)>,
         journal: &Journal,
@@ -72,17 +76,25 @@ impl QueueGroup {
         let publishes = parts.iter().any(|(_, part, _)| part.entry.is_some());
         let is_logged = publishes || journal.has_last_room(0);
         let mut records = Vec::new();
-        let mut ready = Vec::with_capacity(parts.len());
+        let mut admitted = Vec::with_capacity(parts.len());
         for (group, part, recorded) in parts {
             let mut guard = group.state.lock_for("transaction");
             let state = &mut *guard;
-            Self::settle(state, &group.store, &part.settles, now_ms);
             let mut entry = part.entry.unwrap_or_default();
             let outcome =
                 state
                     .machine
                     .admit(&mut entry, now_ms, &*group.store, &mut state.effects);
             committed.refused |= !outcome.refused.is_empty();
+            admitted.push((group, guard, entry, part.settles, recorded));
+        }
+        let mut ready = Vec::with_capacity(admitted.len());
+        for (group, mut guard, entry, settles, mut recorded) in admitted {
+            let state = &mut *guard;
+            match committed.refused {
+                true => recorded.clear(),
+                false => Self::settle(state, &group.store, &settles, now_ms),
+            }
             // The settlements are part of the same atomic journal unit.
             let settled = recorded.into_iter().chain(state.effects.take_journal());
             for settled in settled.filter(|_| is_logged) {

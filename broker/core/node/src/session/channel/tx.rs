@@ -223,6 +223,12 @@ impl SessionChannel {
             } = message;
             client.return_message(self.number, (exchange, routing_key, properties, body), out);
         }
+        if committed.refused {
+            // As in RabbitMQ, the publishes that were not refused stay committed. No settlement has
+            // applied, so the end of the channel requeues those deliveries.
+            tx.restore_settled(&mut self.tags);
+            return Err(Fault::precondition("partial tx completion"));
+        }
         for (how, _, unacked) in &tx.settled {
             if *how == Settle::Ack {
                 count_ack(client, &mut self.flow, self.number, unacked.queue);
@@ -232,10 +238,6 @@ impl SessionChannel {
             for (how, _, unacked) in &tx.settled {
                 tap::settled(client, self.number, tap::settlement_name(*how), unacked);
             }
-        }
-        if committed.refused {
-            // As in RabbitMQ, the publishes that were not rejected stay committed.
-            return Err(Fault::precondition("partial tx completion"));
         }
         Ok(committed.at)
     }
