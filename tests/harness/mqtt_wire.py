@@ -43,6 +43,21 @@ class Message(NamedTuple):
     properties: bytes
 
 
+def connect_packet(client_id: str, expiry_s: int = 0, *, will: Will | None = None, version: int = 5,
+                   login: tuple[str, str] = ("guest", "guest"), properties: bytes = b"") -> bytes:
+    """A CONNECT, which asks for a clean start unless it has `expiry_s`."""
+
+    def listed(data: bytes) -> bytes:
+        return sized(data) if version == 5 else b""
+
+    flags, payload = 0xC0 if expiry_s else 0xC2, text(client_id)
+    if will:
+        flags |= 0x0C | will.retain << 5
+        payload += listed(b"\x18" + will.delay_s.to_bytes(4)) + text(will.topic) + text(client_id)
+    head = text("MQTT") + bytes([version, flags, 0, 0]) + listed(b"\x11" + expiry_s.to_bytes(4) + properties)
+    return b"\x10" + sized(head + payload + b"".join(map(text, login)))
+
+
 class MqttWire:
     """Connects at once. With `expiry_s` it resumes its session; `code` and `is_resumed` are those of the CONNACK."""
 
@@ -52,12 +67,7 @@ class MqttWire:
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.version = version
         self.inbox: list[tuple[int, bytes]] = []
-        flags, payload = 0xC0 if expiry_s else 0xC2, text(client_id)
-        if will:
-            flags |= 0x0C | will.retain << 5
-            payload += self.listed(b"\x18" + will.delay_s.to_bytes(4)) + text(will.topic) + text(client_id)
-        head = text("MQTT") + bytes([version, flags, 0, 0]) + self.listed(b"\x11" + expiry_s.to_bytes(4) + properties)
-        self.send(0x10, head + payload + b"".join(map(text, login)))
+        self.socket.sendall(connect_packet(client_id, expiry_s, will=will, version=version, login=login, properties=properties))
         self.is_resumed, self.code = self.expect(CONNACK)[:2]
 
     def listed(self, properties: bytes = b"") -> bytes:

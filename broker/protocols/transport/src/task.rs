@@ -28,6 +28,8 @@ const READ_BYTES: usize = 128 << 10;
 /// A larger frame is assembled in place. Only clients that negotiated a larger `frame_max` send
 /// one.
 const LARGE_FRAME_BYTES: usize = 2 * READ_BYTES;
+/// The most bytes that a protocol needs to know the size of a frame.
+const FRAME_HEADER_BYTES_MAX: usize = 8;
 /// Maximum slices in one vectored write. A large body takes two for each frame.
 const SLICES_MAX: usize = 32;
 /// Maximum iterations in one poll before the task yields.
@@ -340,7 +342,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: ProtocolConnection + ?Sized> Task<S, 
             let Some((kept, free)) = scratch.split_at_mut_checked(start) else {
                 return false;
             };
-            let mut buf = ReadBuf::new(free.get_mut(..READ_BYTES).unwrap_or_default());
+            // The deadline of the handshake is cleared once the connection is open.
+            let is_watching = self.login_by_ms > 0 && self.connection.watches_for_hang_up();
+            let wanted = match is_watching && accepts_input {
+                true => self.missing_bytes(),
+                false => READ_BYTES,
+            };
+            let mut buf = ReadBuf::new(free.get_mut(..wanted).unwrap_or_default());
             let ready = match self.peer_closed {
                 true => Poll::Ready(Ok(())),
                 false => Pin::new(&mut self.stream).poll_read(cx, &mut buf),
@@ -348,6 +356,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: ProtocolConnection + ?Sized> Task<S, 
             let read = buf.filled().len();
             self.count_read(read);
             match ready {
+                Poll::Ready(Err(_)) if is_watching && has_backlog => self.peer_closed = true,
                 Poll::Pending if start == 0 || !has_backlog => return false,
                 Poll::Pending => {}
                 Poll::Ready(Ok(()))
@@ -360,7 +369,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: ProtocolConnection + ?Sized> Task<S, 
                     self.peer_closed = true;
                 }
                 Poll::Ready(Ok(())) if read == 0 => self.peer_closed = true,
-                Poll::Ready(Ok(())) if !accepts_input => self.last_read_ms = self.node.now_ms(),
+                Poll::Ready(Ok(())) if !accepts_input || is_watching => {
+                    self.last_read_ms = self.node.now_ms();
+                }
                 Poll::Ready(Ok(())) => {}
                 Poll::Ready(Err(error)) => {
                     self.hung_up(&format!("socket: {error}"));
@@ -373,7 +384,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: ProtocolConnection + ?Sized> Task<S, 
                 // A client that wants one of its exclusive queues now waits for their deletion.
                 info.hung_up.store(true, Ordering::Relaxed);
             }
-            if !accepts_input {
+            if is_watching && self.peer_closed {
+                self.connection.note_hang_up(self.partial.len());
+            }
+            if !accepts_input || is_watching && read > 0 {
                 self.partial.extend_from_slice(buf.filled());
                 self.has_unprocessed = true;
                 return true;
@@ -393,6 +407,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: ProtocolConnection + ?Sized> Task<S, 
             // Report no progress if nothing was read or consumed, or the task would spin.
             read > 0 || used > 0 || self.peer_closed
         })
+    }
+
+    /// The size of a read that does not go beyond the first frame, until that frame is complete.
+    ///
+    /// After a read that does not fill its buffer, tokio reports a new socket as empty until its
+    /// next poll of all sockets. That would hide an end of the input behind the frame.
+    fn missing_bytes(&self) -> usize {
+        let read = self.partial.len();
+        match self.connection.frame_size(&self.partial) {
+            Some(size) if size > read => READ_BYTES.min(size - read),
+            None if read < FRAME_HEADER_BYTES_MAX => 1,
+            _ => READ_BYTES,
+        }
     }
 
     /// Reads more of a large frame of `size` bytes directly into `partial`, which avoids copying

@@ -90,6 +90,16 @@ pub trait ProtocolConnection: Send {
         false
     }
 
+    /// Whether the connection must know if its client has already hung up before it handles the
+    /// handshake. The task then reads the socket until it is empty before it passes any input.
+    fn watches_for_hang_up(&self) -> bool {
+        false
+    }
+
+    /// Tells a connection that [watches](Self::watches_for_hang_up) that its client has closed the
+    /// socket, and how many bytes `input` has yet to consume. The task may repeat the call.
+    fn note_hang_up(&mut self, _unread_bytes: usize) {}
+
     /// Whether the last input published a request or a reply, and confirmed it.
     fn has_confirmed_rpc(&self) -> bool {
         false

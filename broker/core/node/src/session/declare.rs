@@ -142,7 +142,7 @@ impl ClientSession {
         self.propose_if(exists, Command::Unbind(change))
     }
 
-    fn binding(&self, spec: BindingSpec) -> ChangeBinding {
+    pub(super) fn binding(&self, spec: BindingSpec) -> ChangeBinding {
         ChangeBinding {
             vhost: self.session.vhost.clone(),
             source: spec.source,

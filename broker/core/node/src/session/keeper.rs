@@ -9,6 +9,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
+use leveret_config::Protocol;
 use leveret_protocol::PropertiesRef;
 use leveret_protocol::properties::{PropertiesEdit, Property};
 use leveret_queue::NewMessage;
@@ -43,10 +44,19 @@ struct Keeper {
 }
 
 impl Sessions {
-    /// Looks after the stored sessions. Never returns, and sleeps while there are none.
+    /// Looks after the stored sessions. Never returns.
     pub async fn keep_stored(self: Arc<Self>) {
+        let is_served = |it| self.protocols().listener(it, self.base.config()).is_some();
+        if is_served(Protocol::Mqtt) || is_served(Protocol::WebMqtt) {
+            tokio::join!(self.pauses.watch(&self.base), self.run_keeper());
+        } else {
+            self.run_keeper().await;
+        }
+    }
+
+    async fn run_keeper(self: &Arc<Self>) {
         let mut keeper = Keeper {
-            parts: Arc::clone(&self),
+            parts: Arc::clone(self),
             proposals: Vec::new(),
             wills: BTreeMap::new(),
             next_scan_ms: 0,

@@ -47,6 +47,7 @@ mod login;
 mod lookup;
 mod output;
 mod parts;
+mod pauses;
 pub(crate) mod peers;
 pub mod principal;
 pub mod publisher;

@@ -28,6 +28,7 @@ pub struct Sessions {
     pub(crate) next_id: AtomicU64,
     pub(super) refusals: super::refusals::Refusals,
     pub(super) surveys: super::holds::Surveys,
+    pub(super) pauses: super::pauses::Pauses,
     protocols: Arc<Protocols>,
 }
 
@@ -57,6 +58,7 @@ impl Sessions {
             bulk_limit: Mutex::default(),
             refusals: Default::default(),
             surveys: Default::default(),
+            pauses: Default::default(),
             in_flight_budget: InFlightBudget::new(
                 crate::base::scaling::worker_threads(base.config()),
                 base.alarms().limits().memory_bytes(),

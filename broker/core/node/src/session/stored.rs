@@ -5,12 +5,14 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
+use leveret_protocol::ReplyCode;
 use leveret_topology::{
-    Binding, Destination, Name, OwnerId, Permission, QueueInfo, Resource, RetainedLimits,
-    SessionChange, StoredMessage, StoredSession, StoredState, Will, check_exclusive_access,
+    Binding, DeclareQueue, Destination, Name, OwnerId, Permission, QueueInfo, Resource,
+    RetainedLimits, SessionChange, StoredMessage, StoredSession, StoredState, Will,
+    check_exclusive_access,
 };
 
-use super::{ClientSession, Fault, Location};
+use super::{BindingSpec, ClientSession, Fault, Location, QueueSpec};
 use crate::clients::pending_reply::{Answer, Question};
 
 /// How long a claim lets the session's connection end by itself. A client that reconnects at once
@@ -57,7 +59,8 @@ impl ClientSession {
         vhost.map(|it| read(it.stored())).unwrap_or_default()
     }
 
-    fn any_stored_session(&self) -> Option<Arc<StoredSession>> {
+    /// The stored session of the connection's client id, whichever connection has it.
+    pub fn any_stored_session(&self) -> Option<Arc<StoredSession>> {
         self.read_stored(|it| it.session(self.session.client_id.as_ref()?).cloned())
     }
 
@@ -93,6 +96,67 @@ impl ClientSession {
             None
         });
         paused.err().unwrap_or_else(Fault::wait)
+    }
+
+    /// Whether the current request has proposed its claim, so that no check can prevent it.
+    pub fn is_claiming(&self) -> bool {
+        self.claimed.is_some() && self.has_proposed()
+    }
+
+    /// The earliest time at which the input of this poll may have arrived. It is earlier than
+    /// [`ClientSession::polled_ms`] directly after a pause of the process.
+    pub fn earliest_arrival_ms(&self) -> u64 {
+        self.parts.pauses.earliest_arrival_ms(self.now_ms)
+    }
+
+    /// Whether another connection has claimed the session since `arrival_ms`, and may be newer than
+    /// this one. The connections of one node are numbered in the order of their arrival.
+    pub fn is_overtaken(&self, arrival_ms: u64) -> bool {
+        let since_ms = self.base.queue_time().clock().to_queue(arrival_ms);
+        let claimed_ms = self.read_stored(|it| it.claimed_ms(&self.stored_id()));
+        let is_older = |owner| self.parts.peers.is_local(owner) && owner < self.id;
+        claimed_ms.is_some_and(|ms| ms >= since_ms)
+            && (self.any_stored_session()).is_some_and(|it| !is_older(it.owner))
+    }
+
+    /// Checks that the user may consume from a queue, which need not exist.
+    pub fn check_consume(&mut self, queue: &Name) -> Result<(), Fault> {
+        let vhost = self.session.vhost.clone();
+        self.check(|topology, actor| {
+            topology.check_permission(actor, Resource::queue(&vhost, queue), Permission::Read)
+        })
+    }
+
+    /// Checks that a channel may have this many consumers.
+    pub fn check_consumer_count(&self, count: usize) -> Result<(), Fault> {
+        match self.parts.rules.restrictions().counts.consumers {
+            Some(limit) if count as u64 > limit => {
+                let text = format!("reached maximum ({limit}) of consumers per channel");
+                Err(Fault::new(ReplyCode::NotAllowed, text))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks that the declare of a queue that is not exclusive, and then its bind, would succeed.
+    pub fn check_bound_queue(&mut self, queue: QueueSpec, bind: BindingSpec) -> Result<(), Fault> {
+        let (vhost, bind) = (self.session.vhost.clone(), self.binding(bind));
+        let declare = DeclareQueue {
+            durable: queue.durable,
+            auto_delete: queue.auto_delete,
+            arguments: queue.arguments.into(),
+            ..DeclareQueue::new(&vhost, bind.destination.name())
+        };
+        self.check(|topology, actor| {
+            topology.check_declare_queue(&declare, Some(actor))?;
+            match topology.check_bind(&bind, Some(actor)) {
+                // The declare creates a missing queue.
+                Err(refusal) if refusal.reply_code == ReplyCode::NotFound => {
+                    topology.expect_exchange(&vhost, &bind.source).map(drop)
+                }
+                checked => checked.map(drop),
+            }
+        })
     }
 
     /// Takes the stored session of the connection's client id, and closes the connection that has

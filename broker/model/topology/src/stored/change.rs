@@ -243,6 +243,8 @@ impl Applying<'_> {
             }
         }
         self.set(Some(new));
+        let claimed_ms = &mut self.vhost.stored.claimed_ms;
+        claimed_ms.insert(self.id.clone(), self.now_ms);
         Ok(())
     }
 

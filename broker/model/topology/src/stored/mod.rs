@@ -125,6 +125,9 @@ pub struct StoredState {
     retained: BTreeMap<Name, Arc<StoredMessage>>,
     /// The number of sessions that name each queue.
     members: BTreeMap<Name, u32>,
+    /// The queue time of each session's last claim. It is not in a snapshot, so the outcome of a
+    /// command must not depend on it.
+    claimed_ms: BTreeMap<Name, u64>,
     /// The size of `sessions` and `due`.
     session_bytes: u64,
     retained_bytes: u64,
@@ -134,6 +137,11 @@ impl StoredState {
     /// The session of a client id.
     pub fn session(&self, id: &str) -> Option<&Arc<StoredSession>> {
         self.sessions.get(id)
+    }
+
+    /// The queue time of a session's last claim, unless the claim came with a snapshot.
+    pub fn claimed_ms(&self, id: &str) -> Option<u64> {
+        self.claimed_ms.get(id).copied()
     }
 
     /// All sessions, by client id.
@@ -178,7 +186,10 @@ impl StoredState {
                 }
                 self.sessions.insert(id.clone(), Arc::new(session))
             }
-            None => self.sessions.remove(id),
+            None => {
+                self.claimed_ms.remove(id);
+                self.sessions.remove(id)
+            }
         };
         self.session_bytes -= old.as_ref().map_or(0, |old| old.bytes(id));
         let mut unused = Vec::new();

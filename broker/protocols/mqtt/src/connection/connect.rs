@@ -1,6 +1,9 @@
 //! Handles CONNECT (section 3.1): the login, the virtual host, and the claim of the session.
+//!
+//! The claim is the first request that changes anything, and every reason for a refusal is checked
+//! before it. A connection that fails after its claim is accepted and then disconnected.
 
-use leveret_node::session::{Claim, Credentials, Lifecycle, Negotiated};
+use leveret_node::session::{Claim, Credentials, Lifecycle, Negotiated, ProtocolConnection};
 use leveret_topology::{Name, StoredMessage, Will};
 
 use super::publish::RECEIVE_MAXIMUM;
@@ -13,6 +16,30 @@ use crate::progress::Progress;
 use crate::sender::Deliveries;
 use crate::subscriptions::TAGS;
 use crate::{message, topic};
+
+/// The age from which a CONNECT may have been given up by its client.
+const LATE_MS: u64 = 500;
+const ABANDONED: &str = "the client closed the connection before its CONNECT was handled";
+
+/// What is known about the age of a CONNECT, and about its client.
+#[derive(Default)]
+pub(super) struct Arrival {
+    /// The earliest time at which the CONNECT may have arrived.
+    earliest_ms: u64,
+    /// Once the client has closed its socket, the bytes that are not handled yet.
+    pub unread_bytes: Option<usize>,
+}
+
+impl Arrival {
+    /// Whether the client has closed its socket directly behind the CONNECT.
+    fn is_abandoned(&self) -> bool {
+        self.unread_bytes == Some(0)
+    }
+
+    fn is_late(&self, now_ms: u64) -> bool {
+        now_ms >= self.earliest_ms + LATE_MS
+    }
+}
 
 /// The next request of a CONNECT.
 #[derive(Clone, Copy)]
@@ -75,6 +102,7 @@ fn random() -> Result<u64, Failure> {
 
 impl Connection {
     pub(super) fn connect(&mut self, body: &[u8]) -> Result<(), Failure> {
+        self.arrival.earliest_ms = self.client.earliest_arrival_ms();
         let connect = Connect::parse(body, &mut self.sender.version)?;
         self.client
             .set_protocol(protocol_name(self.sender.version, self.is_web));
@@ -285,6 +313,18 @@ impl Connection {
                 Stage::Claim
             }
             Stage::Claim => {
+                if !self.client.is_claiming() {
+                    self.client.await_metadata()?;
+                    if self.arrival.is_abandoned() && self.is_probe(&connecting.claim) {
+                        self.accept(false, &connecting.reply);
+                        self.release();
+                        return Ok(Ran::Done);
+                    }
+                    self.check_is_current()?;
+                    if !connecting.claim.is_clean {
+                        self.check_resumption()?;
+                    }
+                }
                 let at = self.client.claim_stored(&connecting.claim)?;
                 self.hold_until(at);
                 Stage::AwaitHandover
@@ -304,6 +344,58 @@ impl Connection {
             }
         };
         Ok(Ran::Partly)
+    }
+
+    /// Whether a CONNECT has no will and finds no session, as that of a health check does.
+    fn is_probe(&self, claim: &Claim) -> bool {
+        let is_missing = |queue: &Name| self.client.known_queue(queue).is_none();
+        claim.will.is_none()
+            && self.client.any_stored_session().is_none()
+            && claim.queues.iter().all(is_missing)
+    }
+
+    /// Refuses a CONNECT that its client has given up, or may have replaced by a newer one. A client
+    /// that still waits for the answer connects again.
+    fn check_is_current(&self) -> Result<(), Failure> {
+        let arrival = &self.arrival;
+        ensure(
+            !arrival.is_abandoned(),
+            Reason::ServerUnavailable,
+            ABANDONED,
+        )?;
+        let is_doubtful =
+            arrival.unread_bytes.is_some() || arrival.is_late(self.client.polled_ms());
+        ensure(
+            !(is_doubtful && self.client.is_overtaken(arrival.earliest_ms)),
+            Reason::ServerUnavailable,
+            "another connection has taken the client id while this CONNECT waited",
+        )
+    }
+
+    /// Ends an abandoned connection whose claim is stuck, so that the next metadata leader does not
+    /// get the claim.
+    pub(super) fn drop_stuck_claim(&mut self) {
+        if self.arrival.is_abandoned()
+            && self.arrival.is_late(self.client.polled_ms())
+            && self.client.is_claiming()
+            && self.client.stored_session().is_none()
+        {
+            self.fail(&Reason::ServerUnavailable.because(ABANDONED));
+        }
+    }
+
+    /// Sends the CONNACK of a connection that fails while it resumes its session.
+    pub(super) fn accept_early(&mut self) {
+        let planned = self.steps.iter_mut().find_map(|step| match step {
+            Step::Accept {
+                is_resumed,
+                properties,
+            } => Some((*is_resumed, std::mem::take(properties))),
+            _ => None,
+        });
+        if let Some((is_resumed, properties)) = planned {
+            self.accept(is_resumed, &properties);
+        }
     }
 
     pub(super) fn accept(&mut self, is_resumed: bool, properties: &[u8]) {

@@ -20,6 +20,7 @@ use leveret_node::session::{
     Reading, SessionChannel, Sessions, generations,
 };
 
+use self::connect::Arrival;
 use self::publish::Publishing;
 use self::steps::Step;
 use self::subscribe::Subscribing;
@@ -51,6 +52,7 @@ pub struct Connection {
     settings: Arc<Protocols>,
     is_web: bool,
     lifecycle: Lifecycle,
+    arrival: Arrival,
     sender: Sender,
     publishing: Publishing,
     subscribing: Subscribing,
@@ -89,6 +91,7 @@ impl Connection {
             channels: Channels::default(),
             is_web: protocol.is_web(),
             lifecycle: Lifecycle::Handshake,
+            arrival: Arrival::default(),
             sender: Sender::default(),
             publishing: Publishing::default(),
             subscribing: Subscribing::default(),
@@ -154,7 +157,11 @@ impl Connection {
         };
         match is_open {
             true => self.handle(Packet::parse(first, body, self.sender.version)?)?,
-            false => self.connect(body)?,
+            false => {
+                let unread = &mut self.arrival.unread_bytes;
+                *unread = unread.map(|bytes| bytes.saturating_sub(size));
+                self.connect(body)?
+            }
         }
         self.reservation = None;
         Ok(Some(size))
@@ -300,6 +307,7 @@ impl Connection {
     /// Ends the connection, and tells the client why if its version can express that.
     fn fail(&mut self, failure: &Failure) {
         failure.note(&self.client);
+        self.accept_early();
         let (connection, client_id) = (
             self.client.log_name(),
             self.sender.subscriptions.client_id.as_str(),
@@ -383,7 +391,7 @@ impl ProtocolConnection for Connection {
 
     fn frame_size(&self, partial: &[u8]) -> Option<usize> {
         let (_, size) = wire::sizes(partial).ok()??;
-        self.reservation.as_ref().map(|_| size)
+        (self.reservation.is_some() || self.lifecycle == Lifecycle::Handshake).then_some(size)
     }
 
     fn poll(&mut self) {
@@ -393,6 +401,7 @@ impl ProtocolConnection for Connection {
         self.hold.take_if(|at| self.client.is_durable(*at));
         self.reserve();
         if !self.steps.is_empty() {
+            self.drop_stuck_claim();
             self.run_steps();
             self.submit();
             self.client
@@ -461,6 +470,14 @@ impl ProtocolConnection for Connection {
 
     fn is_blocked_and_idle(&self) -> bool {
         self.is_blocked && self.sender.subscriptions.count() == 0
+    }
+
+    fn watches_for_hang_up(&self) -> bool {
+        self.lifecycle == Lifecycle::Handshake
+    }
+
+    fn note_hang_up(&mut self, unread_bytes: usize) {
+        self.arrival.unread_bytes = Some(unread_bytes);
     }
 
     fn mark_lost_deliveries(&mut self) {

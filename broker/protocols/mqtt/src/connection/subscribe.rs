@@ -118,6 +118,29 @@ impl Connection {
         Ok(Change::Begin(filter, options))
     }
 
+    /// Checks, before the claim, that the steps of [`Self::resume_subscriptions`] are allowed.
+    pub(super) fn check_resumption(&mut self) -> Result<(), Failure> {
+        let session = self.client.any_stored_session();
+        if session.as_ref().is_some_and(|it| it.expiry_s == 0) {
+            // The claim ends this session.
+            return Ok(());
+        }
+        let mut consumed = self.subscribing.queues.to_vec();
+        consumed.retain(|queue| self.client.known_queue(queue).is_some());
+        for (queue, note) in session.iter().flat_map(|it| &it.queues) {
+            if let Some((key, _)) = Options::from_note(note) {
+                let spec = self.queue_spec(&Source::Shared(queue.clone()));
+                let binding = self.binding(queue, &key, FieldTable::new());
+                self.client.check_bound_queue(spec, binding)?;
+                consumed.push(queue.clone());
+            }
+        }
+        for queue in &consumed {
+            self.client.check_consume(queue)?;
+        }
+        Ok(self.client.check_consumer_count(consumed.len())?)
+    }
+
     /// Reads the subscriptions of a resumed session, and plans their consumers. Returns `false` if
     /// one of its own queues was deleted, so that the client must subscribe again.
     pub(super) fn resume_subscriptions(&mut self, session: &StoredSession) -> bool {
@@ -182,7 +205,7 @@ impl Connection {
             Err(failure) if !failure.waits => failure,
             result => return result,
         };
-        // A CONNACK cannot refuse one subscription, so a session resumes whole or not at all.
+        // A CONNACK cannot refuse one subscription, so a failure while resuming ends the connection.
         let is_refusal = self.lifecycle != Lifecycle::Handshake
             && matches!(
                 failure.reason,

@@ -94,6 +94,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for WebSocket<S> {
         let raw = buf.filled_mut().get_mut(start..).unwrap_or_default();
         let (read, payload) = (raw.len(), this.decoder.decode(raw));
         buf.set_filled(start + payload);
+        if payload == 0 && this.decoder.end.is_some() {
+            return Pin::new(this).poll_read(cx, buf);
+        }
         if read > 0 && payload == 0 {
             cx.waker().wake_by_ref();
             return Poll::Pending;
