@@ -1,10 +1,14 @@
 //! A queue's consumers and their unacked messages.
 
-use std::collections::{BTreeMap, VecDeque};
+mod room;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use smallvec::SmallVec;
 
+use self::room::Pace;
+pub(crate) use self::room::STALL_MS;
 use crate::account::Reason;
 use crate::queue::Place;
 use crate::ready::Hot;
@@ -144,6 +148,8 @@ pub(crate) enum State {
     Prefetch,
     /// Its connection has no credit, or its channel's window is full. A `Waiter` resumes it.
     Waiting,
+    /// As `Waiting`, but it has room and waits for the broker. It counts as ready until this time.
+    Awaiting(u64),
     /// Another consumer is the single active one.
     Standby,
     /// It has reached the end of a stream.
@@ -172,6 +178,9 @@ pub(crate) struct Consumer {
     pub stage: Place,
     /// The position in arrival order, kept across leader changes.
     pub arrival: u64,
+    /// Deliveries from this number on never reached the client.
+    pub unsent_from: u64,
+    pace: Pace,
 }
 
 /// Beyond this many unacked messages, a consumer drops further bodies from memory if they are on
@@ -359,6 +368,8 @@ pub(crate) struct Consumers {
     generation: u32,
     /// One round-robin of active consumers per priority, highest first.
     rounds: SmallVec<[(i32, VecDeque<u32>); 1]>,
+    /// The consumers in [`State::Awaiting`], as (time, index).
+    awaiting: BTreeSet<(u64, u32)>,
     /// The sum of all consumers' `promised`.
     pub promised: u64,
     /// The consumer that was just granted prefetch slots, and the number of messages for which it
@@ -404,6 +415,8 @@ impl Consumers {
             promised: 0,
             stage: Place::default(),
             arrival: 0,
+            unsent_from: u64::MAX,
+            pace: Pace::UNKNOWN,
         });
         let index = match self.slots.iter().position(Option::is_none) {
             Some(free) => {
@@ -471,7 +484,7 @@ impl Consumers {
             self.slots.pop();
         }
         if self.slots.is_empty() {
-            self.slots = SmallVec::new();
+            (self.slots, self.awaiting) = Default::default();
         }
         Some(consumer)
     }
@@ -484,8 +497,11 @@ impl Consumers {
         if consumer.state == State::Active {
             return;
         }
-        consumer.state = State::Active;
+        let was = std::mem::replace(&mut consumer.state, State::Active);
         let priority = consumer.spec.priority;
+        if let State::Awaiting(until_ms) = was {
+            self.awaiting.remove(&(until_ms, index));
+        }
         match self.rounds.iter_mut().find(|(p, _)| *p == priority) {
             Some((_, round)) => round.push_back(index),
             None => {
@@ -511,10 +527,16 @@ impl Consumers {
             return;
         };
         let was = std::mem::replace(&mut consumer.state, state);
+        let priority = consumer.spec.priority;
+        if let State::Awaiting(until_ms) = was {
+            self.awaiting.remove(&(until_ms, index));
+        }
+        if let State::Awaiting(until_ms) = state {
+            self.awaiting.insert((until_ms, index));
+        }
         if was != State::Active {
             return;
         }
-        let priority = consumer.spec.priority;
         if let Some(at) = self.rounds.iter().position(|(p, _)| *p == priority) {
             let round = &mut self.rounds[at].1;
             if round.front() == Some(&index) {
@@ -555,10 +577,10 @@ impl Consumers {
             return;
         };
         consumer.promised += 1;
-        let is_enough = consumer.promised >= PLACES_MAX;
+        let (is_enough, state) = (consumer.promised >= PLACES_MAX, consumer.awaiting_grant());
         self.promised += 1;
         match is_enough {
-            true => self.deactivate(index, State::Waiting),
+            true => self.deactivate(index, state),
             false => self.rotate(),
         }
     }

@@ -1,7 +1,7 @@
 //! The machine's two interfaces: `Link` takes deliveries, and `Store` supplies bodies.
 
 use std::sync::atomic::{AtomicI64, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::{ConsumerSlot, Message, QueueId, Run, Seq, Standing, UnderWay};
 
@@ -90,6 +90,11 @@ pub trait Link: Send + Sync {
     /// Requests a [`crate::Machine::resume`] once there is credit. Returns `false` without
     /// registering if there already is.
     fn wait_room(&self, waiter: Waiter) -> bool;
+    /// Whether the credit returns by itself as long as the client reads. Messages then wait for it
+    /// briefly, instead of expiring or being dropped.
+    fn is_draining(&self) -> bool {
+        false
+    }
     /// Cancels the consumer because its queue was deleted or handed over (RabbitMQ's
     /// consumer_cancel_notify).
     fn cancelled(&self, handle: u64);
@@ -274,6 +279,15 @@ pub struct Limiter {
     wanted: Option<Wanted>,
     /// The link credit, which replaces `limit` and `used`.
     credit: Option<AtomicI64>,
+    loans: Mutex<Loans>,
+}
+
+/// The grants of a window that leaders have neither used nor returned yet.
+#[derive(Default)]
+struct Loans {
+    open: u32,
+    /// A request for slots waits for their outcome.
+    is_awaited: bool,
 }
 
 impl std::fmt::Debug for Limiter {
@@ -299,6 +313,7 @@ impl Limiter {
             waiters: Mutex::default(),
             wanted: None,
             credit: None,
+            loans: Mutex::default(),
         }
     }
 
@@ -364,6 +379,43 @@ impl Limiter {
         }
         let more = (1..max).take_while(|_| self.take()).count();
         1 + more as u32
+    }
+
+    /// Like [`Limiter::take_some`], but returns `None` instead of 0 while other grants are open,
+    /// whose slots may come back unused. `is_new` says that the consumer has no open grant; a grant
+    /// then stays open until [`Limiter::end_loan`].
+    pub fn lend(&self, max: u32, is_new: bool, waiter: Waiter) -> Option<u32> {
+        let mut loans = self.loans.lock().unwrap_or_else(PoisonError::into_inner);
+        let places = self.take_some(max, waiter);
+        if places == 0 && loans.open > 0 {
+            loans.is_awaited = true;
+            return None;
+        }
+        loans.open += u32::from(places > 0 && is_new);
+        Some(places)
+    }
+
+    /// Closes a grant whose slots are used or released. Returns the consumers to resume.
+    pub fn end_loan(&self) -> Vec<Waiter> {
+        let mut loans = self.loans.lock().unwrap_or_else(PoisonError::into_inner);
+        loans.open = loans.open.saturating_sub(1);
+        match loans.open == 0 && std::mem::take(&mut loans.is_awaited) {
+            true => self.take_waiters(),
+            false => Vec::new(),
+        }
+    }
+
+    /// The free slots, or `None` if another window grants them.
+    pub(crate) fn free(&self) -> Option<u64> {
+        if self.is_credit() {
+            return Some(self.credit().try_into().unwrap_or(0));
+        }
+        (!self.is_granted()).then(|| match self.limit() {
+            0 => u64::MAX,
+            limit => limit
+                .saturating_sub(self.used.load(Ordering::SeqCst))
+                .into(),
+        })
     }
 
     /// The limit; 0 means unlimited.

@@ -1,6 +1,8 @@
 //! Leading a replicated group: consumer reattach, settles by sequence number, and work deferred
 //! until the leader resumes.
 
+mod waiting;
+
 use std::sync::Arc;
 
 use leveret_queue::entry::MemoryGauge;
@@ -733,16 +735,16 @@ fn message_that_expires_while_awaiting_a_grant_is_delivered() {
     let slot = group.consume(limited(spec(&link, 1), &asked));
     group.publish(1..41);
     // An earlier deadline would fire the timer every millisecond.
-    assert_eq!(group.machine.next_timer_ms(), Some(50));
+    assert_eq!(group.machine.next_timer_ms(), Some(100));
     group.now += 2;
     for _ in 0..2 {
         group.call(|m, now, s, e| m.grant(Q, slot, 32, now, s, e));
     }
     assert_eq!(link.take().len(), 40);
-    // The grace period is bounded.
+    // The wait is bounded.
     group.publish(41..42);
     assert_eq!(group.depth().0, 1);
-    group.now += 50;
+    group.now += 10_000;
     group.call(|m, now, s, e| m.tick(now, 10, s, e));
     assert_eq!(group.depth().0, 0);
 }
@@ -879,10 +881,10 @@ fn ttl_change_in_a_skipped_batch_still_applies() {
     assert_eq!(got, [Some(1), None]);
 }
 
-/// A delay of one second means a wait for a majority, not normal commit latency.
+/// A delay of ten seconds means a wait for a majority, not for a change of leader.
 #[test]
 fn message_that_expired_long_before_commit_is_not_delivered() {
-    for (waits_ms, comes) in [(1500, true), (2500, false)] {
+    for (waits_ms, comes) in [(10_500, true), (11_500, false)] {
         let mut group = Group::new(Settings {
             message_ttl_ms: Some(1000),
             ..Settings::default()

@@ -261,6 +261,10 @@ impl Link for Outbox {
         true
     }
 
+    fn is_draining(&self) -> bool {
+        !self.inner.lock().closed
+    }
+
     fn mark_redelivered(&self) {
         let mut inner = self.inner.lock();
         for delivery in &mut inner.deliveries {

@@ -153,7 +153,8 @@ impl Subscription {
     }
 
     pub fn release(&self, node: &Node, now_ms: u64) {
-        subscription::release(&node.queues, self, now_ms);
+        let (group, queue) = (self.queue.group, self.queue.id.0);
+        node.queues.release(group, queue, self.slot, now_ms);
     }
 
     pub fn cancel(&self, node: &Node, now_ms: u64, reply: &Reply) -> Option<Answer> {

@@ -125,6 +125,14 @@ impl GroupHandle<'_> {
         }
     }
 
+    /// Says that a consumer's deliveries from number `first` on never reached its client.
+    pub(crate) fn mark_unsent(self, queue: QueueId, slot: ConsumerSlot, first: u64) {
+        match self {
+            Self::Local(_, group) => group.with_machine(|it| it.mark_unsent(queue, slot, first)),
+            Self::Replicated(group) => group.session().mark_unsent(slot, first),
+        }
+    }
+
     /// Subjects a consumer to a shared prefetch window.
     pub(crate) fn set_limiter(self, queue: QueueId, slot: ConsumerSlot, limiter: &Arc<Limiter>) {
         match self {

@@ -65,8 +65,12 @@ pub(crate) fn cancel(
     }
 }
 
-/// Detaches the consumer and requeues its unacknowledged messages.
-pub(crate) fn release(queues: &Queues, consumer: &Subscription, now_ms: u64) {
+/// Detaches the consumer and requeues its unacknowledged messages. Its client has not
+/// received those from delivery number `unsent` on.
+pub(crate) fn release(queues: &Queues, consumer: &Subscription, unsent: u64, now_ms: u64) {
+    if let Some(group) = queues.group_handle(consumer.queue.group) {
+        group.mark_unsent(consumer.queue.id.0, consumer.slot, unsent);
+    }
     queues.release(
         consumer.queue.group,
         consumer.queue.id.0,

@@ -11,6 +11,9 @@ use super::actions::{Action, DeliveryRun, SharedActions};
 use super::pool::Member;
 use crate::message::{ConsumerKey, FromLeader, Item, SessionId};
 
+/// The credit of a closed link, which no grant makes positive.
+const CLOSED: i64 = i64::MIN / 2;
+
 /// The [`Link`] through which the queue machine delivers to a session's consumer.
 pub(super) struct ConsumerLink {
     pub(super) epoch: LeaderEpoch,
@@ -81,6 +84,10 @@ impl Link for ConsumerLink {
         true
     }
 
+    fn is_draining(&self) -> bool {
+        self.credit.load(Ordering::Acquire) > CLOSED / 2
+    }
+
     fn cancelled(&self, _: u64) {
         self.refund(usize::MAX);
         self.send(FromLeader::Cancelled { key: self.key });
@@ -102,7 +109,7 @@ impl ConsumerLink {
 
     /// Withdraws all credit, so that the consumer gets no more deliveries.
     pub(super) fn close(&self) {
-        self.credit.store(i64::MIN / 2, Ordering::Release);
+        self.credit.store(CLOSED, Ordering::Release);
     }
 
     pub(super) fn send(&self, reply: FromLeader) {

@@ -14,6 +14,15 @@ use crate::session::EARLY_ACKS;
 /// The copies of one session's acks that may wait for their batches. Further ones are ignored.
 const EARLY_ACKS_MAX: usize = 1024;
 
+/// The part of a batch that is left when its unconditional settles are applied.
+pub(super) struct Publishes {
+    pub(super) session: SessionId,
+    number: u64,
+    builder: EntryBuilder,
+    /// The settles that apply only if no publish is refused.
+    conditional: Vec<SettleSeqs>,
+}
+
 impl ReplicatedGroup {
     /// Runs a session's next batch on the queue machine and adds it to the next Raft entry. A
     /// duplicate is only reported as committed again.
@@ -100,6 +109,38 @@ impl ReplicatedGroup {
         {
             peer.published = number;
         }
+        // Whether a limit refuses a message depends on consumers that may not have reattached yet.
+        let waits = leading.machine.is_armed()
+            && (leading.machine.may_overflow(&builder)
+                || leading.unadmitted.iter().any(|it| it.session == session));
+        let publishes = Publishes {
+            session,
+            number,
+            builder,
+            conditional: conditional.unwrap_or_default().to_vec(),
+        };
+        if waits {
+            leading.unadmitted.push(publishes);
+            return self.collect_effects(leading, now_ms);
+        }
+        self.admit_publishes(leading, publishes, held_until_ms, now_ms);
+    }
+
+    /// Admits the publishes of a batch, and adds them to the next Raft entry. A batch without
+    /// publishes may wait until `held_until_ms`.
+    pub(super) fn admit_publishes(
+        &self,
+        leading: &mut LeaderState,
+        publishes: Publishes,
+        held_until_ms: Option<u64>,
+        now_ms: u64,
+    ) {
+        let Publishes {
+            session,
+            number,
+            mut builder,
+            conditional,
+        } = publishes;
         leading
             .throttle
             .published(session.node, &builder, &leading.machine, now_ms);
@@ -108,8 +149,8 @@ impl ReplicatedGroup {
         let outcome = leading
             .machine
             .admit(&mut builder, now_ms, &*self.store, effects);
-        if let Some(settles) = conditional.filter(|_| outcome.refused.is_empty()) {
-            for settle in settles {
+        if outcome.refused.is_empty() {
+            for settle in &conditional {
                 leading.settle(session, settle, now_ms, &self.store);
             }
         }

@@ -195,6 +195,7 @@ impl ReplicatedGroup {
             up_sessions: up.into_iter().collect(),
             dropped_consumers: FxHashMap::default(),
             deferred: Vec::new(),
+            unadmitted: Vec::new(),
             pending_deletes,
         }));
         self.unlock_and_flush(guard, now_ms);

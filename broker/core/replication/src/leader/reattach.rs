@@ -93,6 +93,9 @@ impl ReplicatedGroup {
                  that those hold may be redelivered. Check the load of these nodes"
             );
         }
+        for publishes in std::mem::take(&mut leading.unadmitted) {
+            self.admit_publishes(leading, publishes, None, now_ms);
+        }
         leading
             .machine
             .go(now_ms, &*self.store, &mut leading.effects);
@@ -120,6 +123,7 @@ impl ReplicatedGroup {
     pub(super) fn drop_session(&self, leading: &mut LeaderState, session: SessionId, now_ms: u64) {
         // Drop its pending requests: replies have no receiver, and a delivery would have no holder.
         leading.deferred.retain(|(owner, _)| *owner != session);
+        leading.unadmitted.retain(|it| it.session != session);
         leading.after_batch.retain(|(owner, _)| *owner != session);
         leading
             .after_proposed

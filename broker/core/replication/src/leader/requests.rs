@@ -90,6 +90,13 @@ impl ReplicatedGroup {
                 };
                 self.admit_batch(leading, session, batch, now_ms);
             }
+            ToLeader::Read { settle } if settle.first_unsent().is_some() => {
+                let consumers = leading.peers.get(&session).map(|peer| &peer.consumers);
+                let found = consumers.and_then(|it| it.get(&settle.consumer?));
+                if let Some((it, first)) = found.zip(settle.first_unsent()) {
+                    leading.machine.mark_unsent(it.queue, it.slot, first);
+                }
+            }
             // The remaining requests depend on which messages are ready, which is unknown until the
             // sessions have reattached.
             msg if leading.machine.is_armed()

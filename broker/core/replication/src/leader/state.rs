@@ -118,6 +118,9 @@ pub(super) struct LeaderState {
     /// Requests that arrived before delivery resumed, or that would hold the lock too long in one
     /// run.
     pub(super) deferred: Vec<(SessionId, ToLeader)>,
+    /// The publishes that wait until all consumers have reattached, because a
+    /// length limit may refuse them. The sessions' limit on bytes in flight bounds them.
+    pub(super) unadmitted: Vec<super::publish::Publishes>,
     /// Queues with a pending delete. Requests that use one wait for the outcome, so that a declare
     /// does not succeed for a queue that is about to disappear.
     pub(super) pending_deletes: FxHashMap<QueueId, PendingDelete>,

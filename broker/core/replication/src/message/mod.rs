@@ -60,6 +60,25 @@ impl SettleSeqs {
         how: Settle::Drop,
         items: Vec::new(),
     };
+
+    /// Says that a consumer's deliveries from number `first` on never reached its client. It is
+    /// sent in [`ToLeader::Read`] and names no message, so a leader of an earlier release ignores it.
+    pub(crate) fn unsent(queue: QueueId, key: ConsumerKey, first: u64) -> SettleSeqs {
+        SettleSeqs {
+            queue,
+            consumer: Some(key),
+            how: Settle::Requeue,
+            items: vec![(first, 0, 0)],
+        }
+    }
+
+    /// The `first` of [`SettleSeqs::unsent`], if this is one.
+    pub(crate) fn first_unsent(&self) -> Option<u64> {
+        match self.items[..] {
+            [(first, 0, 0)] => Some(first),
+            _ => None,
+        }
+    }
 }
 
 /// A consumer's parameters, as sent to the leader.

@@ -48,6 +48,8 @@ pub(super) struct Consumer {
     pub(super) granted: u32,
     /// The leader has messages for this consumer and waits for a prefetch slot.
     pub(super) wanted: bool,
+    /// The leader has been told that no slot is free.
+    pub(super) is_declined: bool,
     /// The single-active-consumer state from the leader, kept for the next reattach.
     pub(super) standing: Option<Standing>,
     /// The delivery number that a stream consumer expects next.

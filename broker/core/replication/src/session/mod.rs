@@ -39,7 +39,7 @@ use leveret_queue::{
 };
 use parking_lot::{Mutex, MutexGuard};
 
-use self::consumer::{Consumer, State};
+use self::consumer::{Consumer, State, Unacked};
 pub use self::early_acks::EARLY_ACKS;
 pub use self::flow::BULK_BYTES;
 pub(crate) use self::flow::PAUSED_QUEUES_MAX;
@@ -354,6 +354,7 @@ impl Session {
             delayed_in: 0,
             granted: 0,
             wanted: false,
+            is_declined: false,
             standing: None,
             next: 1,
         };
@@ -405,6 +406,20 @@ impl Session {
             });
         }
         self.pump(inner);
+    }
+
+    /// Says that a consumer's deliveries from number `first` on never reached its client.
+    /// [`Session::release`] must follow, and sends this to the leader.
+    pub fn mark_unsent(&self, slot: ConsumerSlot, first: u64) {
+        let mut inner = self.inner.lock();
+        let key = slot.key();
+        if let Some(consumer) = inner.consumer(key) {
+            let is_unsent = |(number, held): &(u64, &Unacked)| *number >= first && held.number > 0;
+            let found = consumer.held.iter().find(is_unsent);
+            let first = found.map_or(consumer.next, |(_, held)| held.number);
+            let settle = SettleSeqs::unsent(consumer.queue, key, first);
+            inner.send(ToLeader::Read { settle });
+        }
     }
 
     /// Removes a consumer whose channel has closed, and requeues its unacked messages.

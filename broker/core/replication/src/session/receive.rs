@@ -66,13 +66,8 @@ impl Session {
             }
             FromLeader::Wanted { key } => {
                 if let Some(consumer) = inner.consumer(key) {
-                    consumer.wanted = true;
+                    (consumer.wanted, consumer.is_declined) = (true, false);
                     inner.grant(self.group, key);
-                }
-                if inner.consumer(key).is_some_and(|c| c.wanted) {
-                    // No slot is free. Say so, so that the leader offers the messages to other
-                    // consumers.
-                    inner.send(ToLeader::Grant { key, places: 0 });
                 }
             }
             FromLeader::Unused { key, places } => {
@@ -80,7 +75,11 @@ impl Session {
                     let places = places.min(consumer.granted);
                     consumer.granted -= places;
                     let limiter = consumer.spec.limiter.clone();
+                    let is_repaid = places > 0 && consumer.granted == 0;
                     inner.free_slots(&limiter, places);
+                    if let Some(limiter) = limiter.filter(|_| is_repaid) {
+                        inner.to_wake.extend(limiter.end_loan());
+                    }
                 }
             }
             FromLeader::Cancelled { key } => {
@@ -248,7 +247,7 @@ impl Session {
         // Batch by connection, so that the consumers of one connection see the queue's order.
         let mut links: Vec<(Arc<dyn Link>, Vec<Delivery>)> = Vec::new();
         let mut owing: Vec<(ConsumerKey, u32)> = Vec::new();
-        let mut auto_acks = Vec::new();
+        let (mut auto_acks, mut to_wake) = (Vec::new(), Vec::new());
         for (key, item) in items {
             // Skip consumers that are still attaching: the reply was lost in a reconnect. The
             // delivery would precede `consume-ok`, and a reattach would not report it.
@@ -273,6 +272,10 @@ impl Session {
                 number = consumer.hold(item.number, item.seq);
                 if let Some(limiter) = &consumer.spec.limiter {
                     match consumer.granted.checked_sub(1) {
+                        Some(0) => {
+                            consumer.granted = 0;
+                            to_wake.extend(limiter.end_loan());
+                        }
                         Some(rest) => consumer.granted = rest,
                         // The delivery was in flight when the shared window was set, so it has no
                         // slot yet.
@@ -303,6 +306,7 @@ impl Session {
             }
         }
         flush_deliveries(&mut links);
+        inner.to_wake.append(&mut to_wake);
         inner.submit_auto_acks(auto_acks);
         owing.sort_unstable();
         owing.dedup_by(|next, kept| {

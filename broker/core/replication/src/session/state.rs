@@ -180,6 +180,9 @@ impl SessionState {
         }
         self.pools.leave(key, &gone);
         self.free_slots(&gone.spec.limiter.clone(), gone.prefetch_slots());
+        if let Some(limiter) = gone.spec.limiter.as_ref().filter(|_| gone.granted > 0) {
+            self.to_wake.extend(limiter.end_loan());
+        }
         Some(gone)
     }
 
@@ -198,12 +201,14 @@ impl SessionState {
             let unused = std::mem::take(&mut consumer.granted);
             if let Some(limiter) = consumer.spec.limiter.as_ref().filter(|_| unused > 0) {
                 limiter.release(unused);
+                self.to_wake.extend(limiter.end_loan());
                 self.to_wake.extend(limiter.take_waiters());
             }
         }
     }
 
-    /// Grants the leader free prefetch slots for a consumer, if the leader has asked for some.
+    /// Grants the leader free prefetch slots for a consumer, if the leader has asked for some. If
+    /// the window is full, says so once, and the leader stops keeping messages for the consumer.
     pub(super) fn grant(&mut self, group: GroupId, key: ConsumerKey) {
         let Some(consumer) = self.consumer(key).filter(|c| c.wanted) else {
             return;
@@ -222,9 +227,11 @@ impl SessionState {
         } else {
             PLACES_MAX
         };
-        let places = limiter.take_some(max, waiter);
-        if places > 0 {
-            consumer.wanted = false;
+        let Some(places) = limiter.lend(max, consumer.granted == 0, waiter) else {
+            return;
+        };
+        if places > 0 || !std::mem::replace(&mut consumer.is_declined, true) {
+            consumer.wanted = places == 0;
             consumer.granted += places;
             self.send(ToLeader::Grant { key, places });
         }

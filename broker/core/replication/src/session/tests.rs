@@ -433,15 +433,22 @@ fn stream_consumer_reattaches_after_its_last_message() {
 }
 
 #[test]
-fn full_prefetch_window_grants_zero_slots() {
+fn prefetch_window_is_reported_as_full_once_its_grants_are_used() {
     let (session, sent) = with_leader();
     let window = Arc::new(Limiter::new(1));
-    let keys = [(); 2].map(|()| consumes(&session, &sent, Some(Arc::clone(&window))).key());
-    for (key, places) in keys.into_iter().zip([1, 0]) {
-        session.receive(LEADER, FromLeader::Wanted { key });
-        let said = sent.messages.lock().last().cloned();
-        assert_eq!(said, Some(ToLeader::Grant { key, places }));
+    let [first, second] = [(); 2].map(|()| consumes(&session, &sent, Some(Arc::clone(&window))));
+    let is_last_grant = |slot: ConsumerSlot, places| {
+        let key = slot.key();
+        sent.messages.lock().last() == Some(&ToLeader::Grant { key, places })
+    };
+    for slot in [first, second] {
+        session.receive(LEADER, FromLeader::Wanted { key: slot.key() });
+        assert!(is_last_grant(first, 1));
     }
+    delivers(&session, first, (1, 1), 1);
+    assert_eq!(sent.woken.lock().pop().map(|it| it.consumer), Some(second));
+    session.resume(second);
+    assert!(is_last_grant(second, 0));
 }
 
 #[test]

@@ -43,7 +43,7 @@ impl Machine {
             if has_keys {
                 self.admit_keys(entry, true, now_ms, store, |_, _, _, _| false);
             }
-        } else if has_keys || self.any_may_refuse(entry) {
+        } else if has_keys || self.may_overflow(entry) {
             self.refuse(entry, now_ms, store, effects, &mut outcome);
         }
         let (mut has_stream, mut ttls) = (false, 0);
@@ -132,13 +132,12 @@ impl Machine {
         });
     }
 
-    fn any_may_refuse(&self, entry: &EntryBuilder) -> bool {
+    /// Whether the entry has messages for a queue that refuses them at its length limit.
+    pub fn may_overflow(&self, entry: &EntryBuilder) -> bool {
         entry.slots.iter().any(|slot| {
             slot.enqueues > 0
                 && self.queues.get(&slot.queue).is_some_and(|q| {
-                    q.settings.overflow != Overflow::DropHead
-                        && (q.settings.max_length.is_some()
-                            || q.settings.max_length_bytes.is_some())
+                    q.settings.overflow != Overflow::DropHead && q.has_length_limit()
                 })
         })
     }
@@ -151,63 +150,24 @@ impl Machine {
         effects: &mut Effects,
         outcome: &mut Outcome,
     ) {
-        // Each slot's remaining capacity: (messages, bytes, free prefetch slots, whether to
-        // dead-letter).
+        // Each slot's remaining capacity, and whether it dead-letters what it refuses.
         let armed = self.lead == Lead::Armed;
-        let mut left: Vec<Option<(u64, u64, u64, bool)>> = entry
+        let mut left: Vec<_> = entry
             .slots
             .iter()
             .map(|slot| {
                 let queue = self.queues.get(&slot.queue)?;
-                if queue.settings.overflow == Overflow::DropHead {
-                    return None;
-                }
-                let mut takes = if queue.ready.is_empty() && !armed && !queue.is_paused {
-                    queue.consumers.takes()
-                } else {
-                    0
-                };
-                // Messages admitted earlier use up the prefetch slots first; the rest will be
-                // ready.
-                let (mut admitted, mut admitted_bytes) = queue.admitted;
-                if admitted <= takes {
-                    takes -= admitted;
-                    (admitted, admitted_bytes) = (0, 0);
-                } else {
-                    admitted -= takes;
-                    takes = 0;
-                }
-                let (stuck, stuck_bytes) = queue.stuck();
-                let (ready, ready_bytes) = if armed {
-                    queue.unclaimable_ready()
-                } else {
-                    (queue.ready.messages(), queue.ready.bytes())
-                };
-                let messages = ready + admitted + stuck;
-                let bytes = ready_bytes + admitted_bytes + stuck_bytes;
-                let left = |max: Option<u64>, now: u64| {
-                    max.map_or(u64::MAX / 2, |max| max.saturating_sub(now))
-                };
-                Some((
-                    left(queue.settings.max_length, messages),
-                    left(queue.settings.max_length_bytes, bytes),
-                    takes,
-                    queue.settings.overflow == Overflow::RejectPublishDlx,
-                ))
+                let overflow = queue.settings.overflow;
+                let dlx = overflow == Overflow::RejectPublishDlx;
+                (overflow != Overflow::DropHead).then(|| (queue.capacity(armed, now_ms), dlx))
             })
             .collect();
         let (mut dead, mut full_slots) = (Vec::new(), Vec::new());
         let overflows = |op: u32, at: usize, slot: usize, body: u32| {
-            let Some(Some((messages, bytes, takes, dlx))) = left.get_mut(slot) else {
+            let Some(Some((capacity, dlx))) = left.get_mut(slot) else {
                 return false;
             };
-            if *takes > 0 && *messages > 0 && *bytes >= u64::from(body) {
-                *takes -= 1;
-                return false;
-            }
-            if *messages >= 1 && *bytes >= u64::from(body) {
-                *messages -= 1;
-                *bytes -= u64::from(body);
+            if capacity.take(body) {
                 return false;
             }
             outcome.refused.push(op);

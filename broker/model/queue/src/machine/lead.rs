@@ -125,6 +125,7 @@ impl Machine {
             }
             // A consumer that reattaches later cannot displace the single active one.
             queue.consumers.kept = true;
+            queue.resume_after_leader_change(now_ms);
         }
         self.run_all(now_ms, store, effects);
     }

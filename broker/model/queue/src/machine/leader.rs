@@ -131,6 +131,15 @@ impl Machine {
         });
     }
 
+    /// Says that a consumer's deliveries from number `first` on never reached its client. The
+    /// [`Machine::release`] that follows does not count them towards a delivery limit.
+    pub fn mark_unsent(&mut self, id: QueueId, slot: ConsumerSlot, first: u64) {
+        let queue = self.queues.get_mut(&id);
+        if let Some(consumer) = queue.and_then(|queue| queue.consumers.find(slot)) {
+            consumer.unsent_from = first;
+        }
+    }
+
     /// Removes the consumer of a closed channel and requeues its unacked messages.
     pub fn release(
         &mut self,
@@ -436,7 +445,7 @@ impl Machine {
         effects: &mut Effects,
     ) {
         self.with(waiter.queue, now_ms, store, effects, |queue, ctx| {
-            queue.resume(waiter.consumer);
+            queue.resume(waiter.consumer, ctx.now_ms);
             queue.run(ctx);
         });
     }

@@ -200,6 +200,12 @@ impl QueueRef<'_> {
         self.0.depth()
     }
 
+    /// The messages and the body bytes that count towards the queue's length limits.
+    pub fn length(&self) -> (u64, u64) {
+        let length = self.0.length();
+        (length.messages, length.bytes)
+    }
+
     /// The number of messages that a consumer could get if it had the credit. `None` if the
     /// consumer is passive or gone.
     pub fn backlog(&self, slot: crate::ConsumerSlot) -> Option<u64> {

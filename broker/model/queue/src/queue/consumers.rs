@@ -98,8 +98,10 @@ impl Queue {
     /// Removes a consumer and requeues its messages at their original positions. If `claimable`, it
     /// may reattach and reclaim them.
     pub fn release(&mut self, slot: ConsumerSlot, claimable: bool, ctx: &mut Ctx<'_>) {
+        let unsent = self.take_unsent(slot, ctx);
         let count = self.consumers.find(slot).map_or(0, |c| c.unacked_len);
         if self.requeues_in_slices(count, ctx) {
+            self.come_back_from(unsent, true, true, ctx);
             self.requeue_all(slot, count, claimable);
             return self.detach(slot, ctx);
         }
@@ -116,6 +118,26 @@ impl Queue {
         let is_mover = self.is_mover(slot);
         self.detach(slot, ctx);
         self.come_back_from(held, true, is_mover, ctx);
+        if !unsent.is_empty() {
+            self.come_back_from(unsent, true, true, ctx);
+        }
+    }
+
+    /// Takes the deliveries that never reached a consumer's client, if the queue has a delivery
+    /// limit that they would use up.
+    fn take_unsent(&mut self, slot: ConsumerSlot, ctx: &mut Ctx<'_>) -> Vec<Hot> {
+        let mut unsent = Vec::new();
+        if self.settings.delivery_limit.is_some()
+            && let Some(consumer) = self.consumers.find(slot)
+        {
+            consumer.take(consumer.unsent_from, u64::MAX, &mut unsent);
+            if let Some(limiter) = &consumer.spec.limiter {
+                ctx.effects
+                    .wakes
+                    .extend(limiter.settled(unsent.len() as u32));
+            }
+        }
+        unsent
     }
 
     /// Messages that come back: to their places, or out if they came back too often. `has_failed` says that they were
@@ -130,12 +152,13 @@ impl Queue {
             .is_some_and(|it| it.spec.link.is_mover())
     }
 
-    /// As [`Queue::come_back`]. The deliveries of a mover that lost its channel are not counted.
+    /// As [`Queue::come_back`]. `is_uncounted` is for deliveries that never reached a client, and
+    /// for those of a mover that lost its channel.
     pub(super) fn come_back_from(
         &mut self,
         mut held: Vec<Hot>,
         has_failed: bool,
-        is_mover: bool,
+        is_uncounted: bool,
         ctx: &mut Ctx<'_>,
     ) {
         if self.stream.is_some() {
@@ -148,7 +171,7 @@ impl Queue {
             .is_some_and(|hot| !(has_failed && hot.claimable));
         let retry = may_wait.then(|| ctx.store.retry(self.id)).flatten();
         let counts = match retry {
-            _ if is_mover => false,
+            _ if is_uncounted => false,
             // As in RabbitMQ 4.3, only failed deliveries count.
             Some(_) => has_failed,
             None => self.settings.count_deliveries || limit.is_some(),
@@ -156,6 +179,7 @@ impl Queue {
         let retry = retry.filter(|retry| retry.applies(has_failed));
         if retry.is_none() {
             self.ready.note_requeued(&held);
+            self.waiting.note_requeued(&held, ctx.now_ms);
         }
         let mut counted = Vec::new();
         held.sort_unstable_by_key(|hot| hot.seq);
@@ -339,6 +363,7 @@ impl Queue {
             return places;
         };
         let promised = std::mem::take(&mut consumer.promised);
+        consumer.note_grant(places);
         let is_served = !matches!(consumer.state, State::Standby | State::Holding);
         self.consumers.promised -= u64::from(promised);
         window.grant(places);
@@ -350,6 +375,9 @@ impl Queue {
         }
         self.run(ctx);
         self.consumers.served = None;
+        if let Some(consumer) = self.consumers.find(slot) {
+            consumer.note_grant_used(places, ctx.now_ms);
+        }
         window.take_unused()
     }
 
@@ -366,20 +394,32 @@ impl Queue {
     }
 
     /// Resumes a waiting consumer.
-    pub fn resume(&mut self, slot: ConsumerSlot) {
-        if let Some(consumer) = self.consumers.find(slot)
-            && consumer.state == State::Waiting
-        {
-            if consumer.window_full() {
-                consumer.state = State::Prefetch;
-            } else {
-                self.consumers.activate(slot.index);
+    pub fn resume(&mut self, slot: ConsumerSlot, now_ms: u64) {
+        let Some(consumer) = self.consumers.find(slot) else {
+            return;
+        };
+        consumer.note_resumed(now_ms);
+        if matches!(consumer.state, State::Waiting | State::Awaiting(_)) {
+            match consumer.window_full() && consumer.promised == 0 {
+                true => self.consumers.deactivate(slot.index, State::Prefetch),
+                false => self.consumers.activate(slot.index),
             }
         }
     }
 }
 
 impl Consumers {
+    /// Whether deliveries wait for the acks of a single active consumer that is to be replaced.
+    pub(super) fn is_yielding(&self) -> bool {
+        let at = |index: Option<u32>| self.at(index?);
+        self.has_newcomer
+            && at(self.single)
+                .zip(at(self.next_single()))
+                .is_some_and(|(active, best)| {
+                    active.spec.priority < best.spec.priority && active.unacked_len > 0
+                })
+    }
+
     /// Replaces the single active consumer with one of higher priority. Returns `false` while that
     /// waits for the active one to settle its messages; nothing may be delivered meanwhile.
     pub(super) fn yield_to_priority(&mut self) -> bool {

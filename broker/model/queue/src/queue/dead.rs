@@ -697,14 +697,11 @@ impl Queue {
         self.dead.as_ref().is_some_and(|d| !d.marked.is_empty())
     }
 
-    /// Messages and bytes that count for the length limit, as they cannot leave before their targets take them, or wait for a retry.
-    pub fn stuck(&self) -> (u64, u64) {
-        let (messages, bytes) = self.retrying();
+    /// The pending at-least-once dead letters, and the bytes of their bodies.
+    pub(super) fn at_least_once_letters(&self) -> (u64, u64) {
         match &self.dead {
-            Some(dead) if self.settings.sure_dead_letters => {
-                (messages + dead.letters.len() as u64, bytes + dead.bodies)
-            }
-            _ => (messages, bytes),
+            Some(dead) if self.settings.sure_dead_letters => (dead.len(), dead.bodies),
+            _ => (0, 0),
         }
     }
 }

@@ -140,7 +140,6 @@ impl Queue {
             // returned and requested again until the commit.
             let next = self.ready.next_seq();
             if let Some(seq) = next.filter(|seq| !self.ahead.covers(*seq)) {
-                self.offer(ctx.now_ms);
                 ctx.effects.is_awaited = true;
                 self.keep_ahead(seq, ctx.now_ms, ctx.effects);
                 return Ok(true);
@@ -169,17 +168,13 @@ impl Queue {
         Ok(true)
     }
 
-    /// Whether a length limit forbids reserving messages for pending grants. A reserved message
-    /// could be dropped, or the next one refused, while other consumers have free slots.
+    /// Whether a length limit forbids reserving messages for pending grants. The queue would
+    /// exceed the limit while other consumers have free slots.
+    #[inline]
     fn is_near_limit(&self) -> bool {
-        let settings = &self.settings;
-        // Drop-head leaves half the limit for a burst. The reject modes never reserve, because they
-        // count the ready messages at admission.
-        let is_near = |max: Option<u64>, now: u64| {
-            max.is_some_and(|max| settings.overflow != Overflow::DropHead || now >= max / 2)
-        };
-        is_near(settings.max_length, self.ready.messages())
-            || is_near(settings.max_length_bytes, self.ready.bytes())
+        // Drop-head leaves half the limit for a burst. The reject modes never reserve.
+        self.has_length_limit()
+            && (self.settings.overflow != Overflow::DropHead || self.is_half_full())
     }
 
     pub(super) fn give_back_place(&mut self, index: u32) {
@@ -201,7 +196,11 @@ impl Queue {
             return false;
         };
         if consumer.window_full() {
-            self.consumers.deactivate(index, State::Prefetch);
+            let state = match consumer.promised {
+                0 => State::Prefetch,
+                _ => consumer.awaiting_grant(),
+            };
+            self.consumers.deactivate(index, state);
             return false;
         }
         let waiter = Waiter {
@@ -221,7 +220,8 @@ impl Queue {
             }
             stage.room = stage.link.room().min(isize::MAX as usize) as isize;
             if stage.room <= 0 && stage.link.wait_room(waiter) {
-                self.consumers.deactivate(index, State::Waiting);
+                let state = consumer.awaiting_link(ctx.now_ms);
+                self.consumers.deactivate(index, state);
                 return false;
             }
         }
@@ -230,10 +230,7 @@ impl Queue {
             && (consumer.promised > 0 || !limiter.try_take(waiter))
         {
             match limiter.is_granted() {
-                true => {
-                    self.consumers.promise(index);
-                    self.offer(ctx.now_ms);
-                }
+                true => self.consumers.promise(index),
                 false => self.consumers.deactivate(index, State::Waiting),
             }
             return false;

@@ -4,7 +4,7 @@
 //! with a limit therefore logs the next count when it delivers. The next leader, or the restarted
 //! node, reads that count for each message, and takes it back if the consumer still holds the
 //! message. The delivery does not wait for the log, so a crash right after it can miss its count.
-//! A planned change of leader misses none if deliveries can pause before it.
+//! A planned change of leader misses none, because deliveries pause before it.
 //! A cluster does this only once its upgrade is finalized.
 
 use super::dead::marked;
@@ -28,19 +28,12 @@ impl Queue {
 
     /// Whether ready messages wait, because the leader hands over and could not commit their
     /// counts. It then sets the timer to check again, since the transfer may fail.
-    ///
-    /// A queue with a length limit or a TTL never pauses: it would drop or refuse messages that its
-    /// consumers can take.
     #[inline]
     pub(super) fn pauses_for_handover(&mut self, ctx: &mut Ctx<'_>) -> bool {
         let pauses = self.settings.delivery_limit.is_some()
             && ctx.effects.delivery_pause.strong_count() > 0
-            && self.settings.max_length.is_none()
-            && self.settings.max_length_bytes.is_none()
-            && !self.is_known_to_expire()
             && !self.ready.is_empty();
         if pauses {
-            self.offer(ctx.now_ms);
             self.ring(ctx.now_ms.saturating_add(PAUSE_POLL_MS), ctx);
         }
         pauses

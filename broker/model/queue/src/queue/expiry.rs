@@ -1,5 +1,6 @@
 //! Message expiry, overflow and queue expiry.
 
+use super::waiting::{LATE_MS, POLL_MS};
 use super::{Ctx, Queue};
 use crate::ready::Hot;
 use crate::{DeadReason, QueueClock, Seq, StoreError, TtlHistory};
@@ -49,19 +50,6 @@ impl Quota {
         self.messages = self.messages.saturating_sub(1);
         self.bytes = self.bytes.saturating_sub(u64::from(hot.size));
     }
-}
-
-/// A replicated message applied this long after its deadline, having waited for a leader or a
-/// majority, expires without being offered. One that is less late is offered first; otherwise a TTL
-/// of zero would never deliver.
-const LATE_MS: u64 = 1000;
-/// The grace period of an expired message whose consumer only awaits a watermark commit or a
-/// prefetch grant.
-const OFFERED_MS: u64 = 50;
-
-/// The time at which a message with this deadline is removed.
-fn leaves_at(deadline_ms: u64, offered_until_ms: u64) -> u64 {
-    offered_until_ms.clamp(deadline_ms, deadline_ms.saturating_add(OFFERED_MS))
 }
 
 /// The reason for an expiry pass.
@@ -131,12 +119,7 @@ impl Ttls {
 impl Queue {
     /// Whether messages have to be checked for expiry.
     pub(super) fn expires(&self) -> bool {
-        self.may_have_restored_expiration || self.is_known_to_expire()
-    }
-
-    /// Whether the queue has a `message-ttl`, or has received a message with a TTL of its own.
-    pub(super) fn is_known_to_expire(&self) -> bool {
-        self.has_expiration || self.ttls.any()
+        self.may_have_restored_expiration || self.has_expiration || self.ttls.any()
     }
 
     /// Whether an entry with messages for this queue has to state their `message-ttl`. Every such
@@ -195,26 +178,33 @@ impl Queue {
         let stays = why == Expire::InTime && self.settings.dead_letter;
         let (now, clock) = (ctx.now_ms, ctx.store.clock());
         let late_ms = if ctx.is_mirrored { LATE_MS } else { u64::MAX };
-        let offered_until_ms = self.offered_until_ms;
+        let waiting = self.waiting;
         while !quota.is_over() {
             if stays && self.holds_back(ctx) {
                 return Ok(true);
             }
             let fresh_from = self.fresh_from;
             let (ready, refill, ttls) = self.refill(ctx.store);
+            let mut has_waited = false;
             let due = |hot: &Hot| {
-                ttls.deadline(hot, &clock, now).is_some_and(|at| match why {
-                    Expire::InTime => leaves_at(at, offered_until_ms) <= now,
-                    Expire::ForDelivery => {
-                        let is_over = leaves_at(at, offered_until_ms) < now;
-                        is_over && (hot.seq < fresh_from || now - at > late_ms)
-                    }
-                    Expire::ForGet => at <= now,
+                ttls.deadline(hot, &clock, now).is_some_and(|at| {
+                    let is_over = match why {
+                        Expire::InTime | Expire::ForGet => at <= now,
+                        Expire::ForDelivery => {
+                            at < now && (hot.seq < fresh_from || now - at > late_ms)
+                        }
+                    };
+                    let is_due = is_over && !waiting.spares(hot, at, now);
+                    has_waited = is_due && waiting.was_ready_for(hot, at);
+                    is_due
                 })
             };
             let Some(hot) = ready.pop_expired(&refill, due)? else {
                 return Ok(true);
             };
+            if has_waited {
+                self.consumers.end_stalls();
+            }
             quota.take(&hot);
             self.counters.expired += 1;
             self.discard(hot, DeadReason::Expired, ctx);
@@ -227,22 +217,16 @@ impl Queue {
         Ok(false)
     }
 
-    /// Starts the grace period for ready messages that a consumer is about to receive.
-    pub(super) fn offer(&mut self, now_ms: u64) {
-        self.offered_until_ms = now_ms.saturating_add(OFFERED_MS);
-    }
-
     /// Drops messages from the front until the length limits hold. Returns `false` if unfinished.
     pub(super) fn drop_excess(&mut self, ctx: &mut Ctx<'_>) -> Result<bool, StoreError> {
-        let (retrying, retrying_bytes) = self.retrying();
-        let left = |max: Option<u64>, used| max.unwrap_or(u64::MAX).saturating_sub(used);
-        let max = left(self.settings.max_length, retrying);
-        let max_bytes = left(self.settings.max_length_bytes, retrying_bytes);
+        if self.ready.is_empty() || !self.is_over_limit() || self.spares_excess(ctx) {
+            return Ok(true);
+        }
         let mut quota = match self.fresh_from {
             Seq::MAX => Quota::backlog(),
             _ => Quota::surplus(),
         };
-        while self.ready.messages() > max || self.ready.bytes() > max_bytes {
+        while self.is_over_limit() {
             if quota.is_over() {
                 return Ok(false);
             }
@@ -272,16 +256,19 @@ impl Queue {
         let mut at = if unfinished { soon } else { u64::MAX };
         at = at.min(self.held_until_ms(ctx.now_ms));
         let (holds, now) = (self.is_held_back(), ctx.now_ms);
-        let offered_until_ms = self.offered_until_ms;
+        let waiting = self.waiting;
         if self.expires() && !self.ready.is_empty() {
             let clock = ctx.store.clock();
             let (ready, refill, ttls) = self.refill(ctx.store);
             for hot in ready.fronts(&refill)? {
-                if let Some(deadline) = ttls.deadline(hot, &clock, now)
-                    && !(holds && deadline <= now)
-                {
-                    at = at.min(leaves_at(deadline, offered_until_ms).max(soon));
-                }
+                at = at.min(match ttls.deadline(hot, &clock, now) {
+                    Some(deadline) if deadline > now => deadline,
+                    Some(deadline) if waiting.spares(hot, deadline, now) => {
+                        now.saturating_add(POLL_MS)
+                    }
+                    Some(_) if !holds => soon,
+                    _ => u64::MAX,
+                });
             }
         }
         if let Some(expires) = self.settings.expires_ms

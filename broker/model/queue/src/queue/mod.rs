@@ -4,7 +4,8 @@
 //! `dead`: pending dead letters; `consumers`: attach, release and requeue; `stream`:
 //! non-destructive reads; `reading`: reads that do not wait for the disk; `requeue`: large requeues
 //! in slices; `purge`: dropping all ready messages; `parked`: messages that wait for a time, in a
-//! `delay_queue` or for a `retry`; `reserved`: messages that an operator moves.
+//! `delay_queue` or for a `retry`; `reserved`: messages that an operator moves; `length`: what
+//! counts towards a length limit; `waiting`: messages that wait for the broker.
 
 mod ahead;
 mod consumers;
@@ -14,6 +15,7 @@ mod deliver;
 mod delivery_limit;
 mod expiry;
 mod leave;
+mod length;
 mod parked;
 mod purge;
 mod reading;
@@ -21,6 +23,7 @@ mod requeue;
 mod reserved;
 mod retry;
 mod stream;
+mod waiting;
 
 use rustc_hash::FxHashMap;
 
@@ -35,6 +38,7 @@ use self::reading::Reading;
 pub(crate) use self::requeue::REQUEUE_MAX;
 use self::requeue::Returning;
 pub(crate) use self::stream::Stream;
+use self::waiting::Waiting;
 use crate::account::{Reason, Tally};
 use crate::consumer::Consumers;
 use crate::dedup::QueueKeys;
@@ -145,8 +149,7 @@ pub(crate) struct Queue {
     /// Unacked messages that are being requeued in slices.
     returning: Vec<Returning>,
     ttls: Ttls,
-    /// The end of the grace period for expired messages that a consumer is about to receive.
-    offered_until_ms: u64,
+    waiting: Waiting,
     pub last_used_ms: u64,
     /// `x-expires` has elapsed, and the queue has not been used since.
     pub expired: bool,
@@ -228,7 +231,7 @@ impl Queue {
             has_expiration: false,
             may_have_restored_expiration: false,
             fresh_from: Seq::MAX,
-            offered_until_ms: 0,
+            waiting: Waiting::NONE,
             timer_ms: u64::MAX,
             tally: Tally::default(),
             counters: Counters::default(),
@@ -257,17 +260,6 @@ impl Queue {
             unacked_bytes,
             consumers: self.consumers.attached,
         }
-    }
-
-    /// The count and estimated bytes of ready messages before the leader resumes, excluding those
-    /// that consumers may reclaim.
-    pub fn unclaimable_ready(&self) -> (u64, u64) {
-        let (messages, bytes) = (self.ready.messages(), self.ready.bytes());
-        let unclaimable = messages.saturating_sub(self.ready.claimable(self.redelivered_below));
-        // Individual sizes are unknown, so use the average.
-        let share = u128::from(bytes) * u128::from(unclaimable);
-        let share = share.checked_div(messages.into()).unwrap_or(0);
-        (unclaimable, u64::try_from(share).unwrap_or(bytes))
     }
 
     #[inline]
@@ -335,6 +327,7 @@ impl Queue {
         if ctx.is_armed {
             return false;
         }
+        self.observe_consumers(ctx.now_ms);
         if !self.returning.is_empty() && !self.requeue_slice(ctx) {
             self.ring(ctx.now_ms.saturating_add(1), ctx);
             return true;
@@ -347,6 +340,7 @@ impl Queue {
             return false;
         }
         let (result, is_deferred) = self.bounded(ctx, Queue::try_run);
+        self.observe_length(ctx.now_ms);
         if let Err(error) = result
             && !error.is_deferred()
         {
@@ -371,6 +365,7 @@ impl Queue {
             Some(_) => self.read_out(ctx)?,
             None => self.deliver(ctx)?,
         };
+        self.observe_consumers(ctx.now_ms);
         if self.expires() {
             finished &= self.expire(ctx, Expire::InTime, &mut Quota::expired())?;
         }
@@ -421,7 +416,7 @@ impl Queue {
                     .ttls
                     .deadline(hot, &clock, now_ms)
                     .is_none_or(|at| at <= until_ms),
-                DeadReason::MaxLen => now_ms <= until_ms,
+                DeadReason::MaxLen => self.waiting.over_since_ms(now_ms) <= until_ms,
             }
     }
 

@@ -64,6 +64,7 @@ impl Queue {
         }
         if !due.is_empty() {
             self.ready.note_requeued(&due);
+            self.waiting.note_requeued(&due, ctx.now_ms);
             due.sort_unstable_by_key(|hot| hot.seq);
             self.ready.put_all_back(due);
         }

@@ -307,6 +307,8 @@ pub struct FakeLink {
     standing: Mutex<Option<Standing>>,
     /// The number of `deliver` calls.
     pub batches: AtomicUsize,
+    /// See [`Link::is_draining`].
+    pub is_draining: AtomicBool,
 }
 
 impl FakeLink {
@@ -357,6 +359,10 @@ impl Link for FakeLink {
         }
         lock(&self.waiters).push(waiter);
         true
+    }
+
+    fn is_draining(&self) -> bool {
+        self.is_draining.load(Ordering::SeqCst)
     }
 
     fn cancelled(&self, handle: u64) {

@@ -3,6 +3,7 @@
 mod ages;
 mod codec;
 mod dedup;
+mod length;
 mod retries;
 
 use std::collections::BTreeMap;
@@ -135,6 +136,9 @@ impl QueueReports {
     /// leads, in the format of [`Self::encode_views`].
     pub fn encode_view(&self, request: &[u8]) -> Option<Vec<u8>> {
         let (id, group) = request.split_first_chunk::<8>()?;
+        if let Some((group, length::REQUEST)) = group.split_first_chunk::<4>() {
+            return self.encode_length(u32::from_le_bytes(*group), u64::from_le_bytes(*id));
+        }
         let group = self
             .queues
             .replicated_group(u32::from_le_bytes(group.try_into().ok()?))?;

@@ -180,13 +180,15 @@ impl SessionChannel {
         };
         let own = &consumer.subscription;
         consumer.emit_deleted(client, self.number);
-        crate::queues::subscription::release(&client.parts.queues, own, client.now_ms);
-        client.forget_consumer(self.handle_of(index));
         let held = self
             .tags
             .iter()
             .filter(|(_, it)| (it.queue, it.slot) == (own.queue.id.0, own.slot));
-        for tag in held.map(|(tag, _)| tag).collect::<Vec<_>>() {
+        let held: Vec<_> = held.map(|(tag, it)| (tag, it.number)).collect();
+        let unsent = held.last().map_or(0, |(_, number)| number + 1);
+        crate::queues::subscription::release(&client.parts.queues, own, unsent, client.now_ms);
+        client.forget_consumer(self.handle_of(index));
+        for (tag, _) in held {
             if let Some(unacked) = self.tags.take(tag).filter(|_| client.tap.is_some()) {
                 super::tap::settled(client, self.number, "returned", &unacked);
             }

@@ -222,13 +222,17 @@ impl SessionChannel {
         }
         self.pause_consumers(client);
         let now_ms = client.now_ms;
+        // The last unacknowledged delivery of each consumer.
+        let sent: rustc_hash::FxHashMap<_, _> = self
+            .tags
+            .iter()
+            .map(|(_, it)| ((it.queue, it.slot), it.number))
+            .collect();
         for consumer in self.consumers.drain() {
             consumer.emit_deleted(client, self.number);
-            crate::queues::subscription::release(
-                &client.parts.queues,
-                &consumer.subscription,
-                now_ms,
-            );
+            let own = &consumer.subscription;
+            let unsent = sent.get(&(own.queue.id.0, own.slot)).map_or(0, |n| n + 1);
+            crate::queues::subscription::release(&client.parts.queues, own, unsent, now_ms);
         }
         for ((queue, _), getter) in self.getters.drain() {
             client

@@ -81,7 +81,7 @@ impl Job {
         self.order.action != "copy" && self.queue.kind != QueueType::Stream
     }
 
-    /// The ready messages of a destination and their bytes, or `None` if the job cannot make it
+    /// The length of a destination in messages and bytes, or `None` if the job cannot make it
     /// drop or dead-letter any for a length limit.
     fn initial_load(&self, target: &QueueInfo) -> Result<Option<(u64, u64)>> {
         let settings = &target.settings;
@@ -94,14 +94,14 @@ impl Job {
             return Ok(Some((0, 0)));
         }
         let reports = QueueReports::new(&self.tools.base, &self.tools.queues);
-        let mut view = None;
+        let mut length = None;
         // A new queue, or one without a leader, has no stats yet.
         self.tools.finder.wait(LENGTH_TIMEOUT, || {
-            view = reports.view_everywhere(target);
-            view.is_some()
+            length = reports.length_everywhere(target);
+            length.is_some()
         });
-        match view {
-            Some(view) => Ok(Some((view.depth.ready, view.depth.ready_bytes))),
+        match length {
+            Some(_) => Ok(length),
             None => Err(unavailable(format!(
                 "cannot read the length of {}. Nothing was changed",
                 target.resource()

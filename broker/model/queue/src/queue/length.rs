@@ -1,0 +1,129 @@
+//! A queue's length, which every check of `max-length` and `max-length-bytes` uses.
+
+use super::Queue;
+
+/// A number of messages, and the bytes of their bodies.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Length {
+    pub messages: u64,
+    pub bytes: u64,
+}
+
+impl Length {
+    fn of((messages, bytes): (u64, u64)) -> Length {
+        Length { messages, bytes }
+    }
+
+    fn plus(self, other: Length) -> Length {
+        Length {
+            messages: self.messages.saturating_add(other.messages),
+            bytes: self.bytes.saturating_add(other.bytes),
+        }
+    }
+
+    fn minus(self, other: Length) -> Length {
+        Length {
+            messages: self.messages.saturating_sub(other.messages),
+            bytes: self.bytes.saturating_sub(other.bytes),
+        }
+    }
+
+    /// Up to `messages` of these messages. Individual sizes are unknown, so each has the average.
+    fn part(self, messages: u64) -> Length {
+        if messages >= self.messages {
+            return self;
+        }
+        let bytes = u128::from(self.bytes) * u128::from(messages) / u128::from(self.messages);
+        Length::of((messages, u64::try_from(bytes).unwrap_or(self.bytes)))
+    }
+}
+
+/// What a queue with `reject-publish` can still accept.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Capacity {
+    /// The distance to the limits.
+    left: Length,
+    /// The further messages that consumers have room for.
+    room: u64,
+}
+
+impl Capacity {
+    /// Takes the capacity for one message. Returns `false` if the queue refuses it.
+    pub fn take(&mut self, body_bytes: u32) -> bool {
+        let message = Length::of((1, body_bytes.into()));
+        let fits = self.left.messages > 0 && self.left.bytes >= message.bytes;
+        if fits && self.room > 0 {
+            self.room -= 1;
+        } else if fits {
+            self.left = self.left.minus(message);
+        }
+        fits
+    }
+}
+
+impl Queue {
+    /// Whether the queue has a length limit of either kind.
+    #[inline]
+    pub fn has_length_limit(&self) -> bool {
+        self.settings.max_length.is_some() || self.settings.max_length_bytes.is_some()
+    }
+
+    fn limit(&self) -> Length {
+        Length {
+            messages: self.settings.max_length.unwrap_or(u64::MAX),
+            bytes: self.settings.max_length_bytes.unwrap_or(u64::MAX),
+        }
+    }
+
+    /// The messages that consumers get next: ready, or being requeued.
+    fn deliverable(&self) -> Length {
+        let unacked = Length::of((self.unacked, self.unacked_bytes));
+        let returning = unacked.part(self.returning_messages());
+        Length::of((self.ready.messages(), self.ready.bytes())).plus(returning)
+    }
+
+    /// The messages that count towards the limits.
+    pub fn length(&self) -> Length {
+        self.deliverable()
+            .plus(Length::of(self.retrying()))
+            .plus(Length::of(self.reserved_depth()))
+            .plus(Length::of(self.at_least_once_letters()))
+    }
+
+    /// Whether the length exceeds a limit.
+    #[inline]
+    pub(super) fn is_over_limit(&self) -> bool {
+        self.has_length_limit() && {
+            let (length, limit) = (self.length(), self.limit());
+            length.messages > limit.messages || length.bytes > limit.bytes
+        }
+    }
+
+    /// Whether the length has reached half of a limit.
+    pub(super) fn is_half_full(&self) -> bool {
+        let (length, limit) = (self.length(), self.limit());
+        length.messages >= limit.messages / 2 || length.bytes >= limit.bytes / 2
+    }
+
+    /// The capacity for new messages. Admitted messages count, and those that consumers have room
+    /// for do not. While a new leader `is_armed`, neither do those that consumers may reclaim.
+    pub fn capacity(&self, is_armed: bool, now_ms: u64) -> Capacity {
+        let claimable = match is_armed {
+            true => self.ready.claimable(self.redelivered_below),
+            false => 0,
+        };
+        let claimable = self.deliverable().part(claimable);
+        let admitted = Length::of(self.admitted);
+        let next = self.deliverable().minus(claimable).plus(admitted);
+        let room = match self.serves_consumers() && !self.waiting.is_overdue(now_ms) {
+            true => self.consumers.room(),
+            false => 0,
+        };
+        let taken = next.part(room);
+        let length = self.length().plus(admitted).minus(claimable).minus(taken);
+        Capacity {
+            left: self.limit().minus(length),
+            room: room - taken.messages,
+        }
+    }
+}

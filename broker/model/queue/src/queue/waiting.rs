@@ -1,0 +1,142 @@
+//! Keeps the broker's own waiting from counting against messages.
+//!
+//! A consumer is *ready* while it has room for a message. If messages stay in the queue beside a
+//! ready consumer, they wait for the broker: for a commit, a read, a slice, a grant of prefetch
+//! slots, a connection that is full for a moment, or a new leader. Expiry and `drop-head` both ask
+//! [`Waiting`], and leave such messages alone for up to [`WAIT_MS_MAX`]. `docs/queues.md` states the
+//! rules; [`crate::consumer`] decides whether one consumer is ready.
+
+use super::{Ctx, Queue};
+use crate::Seq;
+use crate::consumer::STALL_MS;
+use crate::ready::Hot;
+
+/// The longest time for which a message waits beyond its deadline, or a backlog beyond its limit.
+const WAIT_MS_MAX: u64 = 10_000;
+/// How often a queue that spares messages checks whether a consumer is still ready.
+pub(super) const POLL_MS: u64 = 100;
+/// A new message may take this long from its publisher to a consumer that has just become ready.
+pub(super) const LATE_MS: u64 = 1000;
+const NEVER: u64 = u64::MAX;
+
+/// Since when a queue has had a ready consumer.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Waiting {
+    /// A consumer has been ready without a break since this time; [`NEVER`] if none is ready.
+    since_ms: u64,
+    /// Messages from this number on arrived after `since_ms`.
+    arrived_from: Seq,
+    /// Until this time, consumers work off what arrived during a change of leader.
+    catch_up_until_ms: u64,
+    /// The time of the last requeue, and the end of all requeued sequence numbers.
+    requeued: (u64, Seq),
+    /// When the backlog was found to exceed a length limit; [`NEVER`] if it does not.
+    over_since_ms: u64,
+    /// The queue's `turn` at which that backlog is delivered.
+    over_until_turn: u64,
+}
+
+impl Waiting {
+    pub(super) const NONE: Waiting = Waiting {
+        since_ms: NEVER,
+        arrived_from: Seq::MAX,
+        catch_up_until_ms: 0,
+        requeued: (0, 0),
+        over_since_ms: NEVER,
+        over_until_turn: 0,
+    };
+
+    /// Whether a consumer has been ready for this message since its deadline.
+    pub(super) fn was_ready_for(&self, hot: &Hot, deadline_ms: u64) -> bool {
+        let (requeued_ms, requeued_end) = self.requeued;
+        let was_away = hot.redelivered && hot.seq < requeued_end && deadline_ms < requeued_ms;
+        let late_ms = if hot.seq >= self.arrived_from {
+            LATE_MS
+        } else {
+            0
+        };
+        !was_away && self.since_ms <= deadline_ms.saturating_add(late_ms)
+    }
+
+    /// Whether a message stays although its deadline has passed.
+    pub(super) fn spares(&self, hot: &Hot, deadline_ms: u64, now_ms: u64) -> bool {
+        now_ms < deadline_ms.saturating_add(WAIT_MS_MAX) && self.was_ready_for(hot, deadline_ms)
+    }
+
+    /// Records messages that return to the ready list. No consumer was ready for them before.
+    pub(super) fn note_requeued(&mut self, back: &[Hot], now_ms: u64) {
+        if let Some(last) = back.iter().map(|hot| hot.seq).max() {
+            self.requeued = (now_ms, self.requeued.1.max(last.saturating_add(1)));
+        }
+    }
+
+    /// Whether a backlog has exceeded a length limit for too long to wait for consumers.
+    pub(super) fn is_overdue(&self, now_ms: u64) -> bool {
+        now_ms >= self.over_since_ms.saturating_add(WAIT_MS_MAX)
+    }
+
+    /// When the messages that are dropped now could first have been dropped.
+    pub(super) fn over_since_ms(&self, now_ms: u64) -> u64 {
+        self.over_since_ms.min(now_ms)
+    }
+}
+
+impl Queue {
+    /// Whether the queue gives messages to consumers that have room, and removes them for good.
+    #[inline]
+    pub(super) fn serves_consumers(&self) -> bool {
+        self.consumers.attached > 0
+            && !self.is_paused
+            && self.stream.is_none()
+            && !(self.ready.is_rabbitmq_4() && self.consumers.is_yielding())
+    }
+
+    /// Records whether a consumer is ready. Call it before and after deliveries.
+    #[inline]
+    pub(super) fn observe_consumers(&mut self, now_ms: u64) {
+        let is_ready = self.serves_consumers()
+            && (now_ms < self.waiting.catch_up_until_ms || self.consumers.has_ready(now_ms));
+        let waiting = &mut self.waiting;
+        (waiting.since_ms, waiting.arrived_from) = match is_ready {
+            true => (
+                waiting.since_ms.min(now_ms),
+                waiting.arrived_from.min(self.fresh_from),
+            ),
+            false => (NEVER, Seq::MAX),
+        };
+    }
+
+    /// Records whether the backlog exceeds a length limit. Call it at the end of a run.
+    #[inline]
+    pub(super) fn observe_length(&mut self, now_ms: u64) {
+        if self.ready.is_empty() || !self.is_over_limit() {
+            self.waiting.over_since_ms = NEVER;
+        } else if self.waiting.over_since_ms == NEVER || self.turn >= self.waiting.over_until_turn {
+            self.waiting.over_since_ms = now_ms;
+            self.waiting.over_until_turn = self.turn + self.ready.messages();
+        }
+    }
+
+    /// Whether `drop-head` waits for a ready consumer, or for a job that has reserved messages. It
+    /// then sets the timer to check again.
+    pub(super) fn spares_excess(&mut self, ctx: &mut Ctx<'_>) -> bool {
+        if self.waiting.is_overdue(ctx.now_ms) {
+            self.consumers.end_stalls();
+            return false;
+        }
+        let spares = self.waiting.since_ms != NEVER || self.reserved.is_some();
+        if spares {
+            self.ring(ctx.now_ms.saturating_add(POLL_MS), ctx);
+        }
+        spares
+    }
+
+    /// Takes over the consumers that have reattached to a new leader. If one is ready, the messages
+    /// have waited for the change, and its prefetch may be too small to take them all at once.
+    pub fn resume_after_leader_change(&mut self, now_ms: u64) {
+        if self.consumers.has_ready(now_ms) {
+            self.waiting.since_ms = 0;
+            self.waiting.catch_up_until_ms = now_ms.saturating_add(STALL_MS);
+        }
+    }
+}
