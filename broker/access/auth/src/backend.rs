@@ -124,6 +124,11 @@ pub(crate) trait Backend: Send + Sync {
 
     /// Looks up the permissions and further tags of a user whom another backend has authenticated.
     fn authorize<'a>(&'a self, login: &'a Login) -> Boxed<'a, Grant>;
+
+    /// Looks up the permissions of a user who has logged in earlier. `login` has no secret.
+    fn resume<'a>(&'a self, login: &'a Login) -> Boxed<'a, Grant> {
+        self.authorize(login)
+    }
 }
 
 /// The permissions of a logged-in user. The text of a refusal is shown to the client.

@@ -146,6 +146,10 @@ impl Cached<dyn Backend> {
 }
 
 impl Backend for Cached<dyn Backend> {
+    fn resume<'a>(&'a self, login: &'a Login) -> Boxed<'a, Grant> {
+        self.inner.resume(login)
+    }
+
     fn authenticate<'a>(&'a self, login: &'a Login) -> Boxed<'a, Grant> {
         Box::pin(self.grant(login, true))
     }

@@ -8,7 +8,7 @@ use leveret_config::{BackendKind, BackendPair, Config};
 use leveret_topology::INTERNAL_USER;
 use tokio::sync::{Semaphore, watch};
 
-use crate::backend::{Backend, Denial, Login, Protocol, failed, refused};
+use crate::backend::{Backend, Denial, Grant, Login, Protocol, failed, refused};
 use crate::cache::{Cache, Cached};
 use crate::guard::{BackendStatus, Guard};
 use crate::http::Http;
@@ -33,8 +33,25 @@ pub fn printable_name(name: &str) -> &str {
     }
 }
 
-/// The authenticating and the authorizing backend of one step, and the permits of its rechecks.
-struct Step(Arc<dyn Backend>, Arc<dyn Backend>, Arc<Semaphore>);
+/// The authenticating and the authorizing backend of one step, the permits of its rechecks, and
+/// the name of the authorizing backend.
+struct Step(
+    Arc<dyn Backend>,
+    Arc<dyn Backend>,
+    Arc<Semaphore>,
+    &'static str,
+);
+
+/// These names are stored with wills.
+fn name_of(kind: BackendKind) -> &'static str {
+    match kind {
+        BackendKind::Cache => "cache",
+        BackendKind::Internal => "internal",
+        BackendKind::Ldap => "ldap",
+        BackendKind::Http => "http",
+        BackendKind::OAuth2 => "oauth2",
+    }
+}
 
 /// A node's authentication backends.
 pub struct Auth {
@@ -76,6 +93,10 @@ impl Builder<'_> {
                 named(pair.authn, behind.authn)?,
                 named(pair.authz, behind.authz)?,
                 Arc::new(Semaphore::new(RECHECKS_MAX)),
+                name_of(match pair.authz {
+                    BackendKind::Cache => behind.authz,
+                    kind => kind,
+                }),
             ))
         };
         pairs.iter().map(step).collect()
@@ -110,7 +131,7 @@ impl Builder<'_> {
 
 impl Step {
     async fn log_in(&self, login: &Login) -> Result<Identity, Denial> {
-        let Step(authn, authz, permits) = self;
+        let Step(authn, authz, permits, _) = self;
         let first = authn.authenticate(login).await?.unexpired()?;
         // The broker's own name passes every permission check.
         if first.user == INTERNAL_USER || first.user.is_empty() || first.user.len() > NAME_BYTES_MAX
@@ -243,7 +264,7 @@ impl Auth {
         let mut reasons = Vec::new();
         for step in steps {
             match step.log_in(login).await {
-                Ok(identity) => return Ok(identity),
+                Ok(identity) => return Ok(identity.named_by(step.3)),
                 Err(denial) => reasons.push(denial.to_string()),
             }
         }
@@ -252,6 +273,24 @@ impl Auth {
             login.user,
             reasons.join("; ")
         )))
+    }
+
+    /// The identity of a user who logged in earlier, perhaps on another node, and whose permissions
+    /// `backend` decides. Returns `None` if that backend cannot be asked without the user's secret,
+    /// has failed or is not configured. Run it with [`Auth::spawn`].
+    pub async fn resume(&self, backend: &str, login: Login, tags: Vec<String>) -> Option<Identity> {
+        let Step(_, authz, permits, _) = self.amqp.iter().find(|step| step.3 == backend)?;
+        let grant = Grant {
+            tags,
+            ..authz.resume(&login).await.ok()?
+        };
+        Some(Identity::new(
+            &login,
+            None,
+            Arc::clone(authz),
+            grant,
+            permits,
+        ))
     }
 
     /// Whether a backend takes OAuth 2 tokens.

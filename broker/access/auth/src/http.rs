@@ -82,6 +82,11 @@ impl Service {
 }
 
 impl Backend for Http {
+    fn resume<'a>(&'a self, login: &'a Login) -> Boxed<'a, Grant> {
+        let grant = Grant::new(&login.user, Vec::new(), Some(self.0.clone()));
+        Box::pin(std::future::ready(Ok(grant)))
+    }
+
     fn authenticate<'a>(&'a self, login: &'a Login) -> Boxed<'a, Grant> {
         Box::pin(async move {
             if login.user.is_empty() {

@@ -19,6 +19,7 @@ pub struct Identity {
     authn_tags: Option<Vec<String>>,
     /// The authorizing backend, and its answer.
     backend: Arc<dyn Backend>,
+    backend_name: &'static str,
     grant: Grant,
     decisions: Mutex<Decisions>,
     recheck_permits: Arc<Semaphore>,
@@ -52,9 +53,54 @@ impl Identity {
             is_internal: first.authorizer.is_none(),
             authn_tags: authn.map(|authn| authn.tags),
             backend,
+            backend_name: "",
             grant,
             decisions: Mutex::default(),
             recheck_permits: Arc::clone(recheck_permits),
+        }
+    }
+
+    pub(crate) fn named_by(self, backend_name: &'static str) -> Identity {
+        Identity {
+            backend_name,
+            ..self
+        }
+    }
+
+    /// The name of the server that decides the permissions, for [`crate::Auth::resume`]. It is `None`
+    /// if they are stored or come from a token.
+    pub fn backend_name(&self) -> Option<&'static str> {
+        self.needs_rechecks().then_some(self.backend_name)
+    }
+
+    /// Whether the broker's stored permissions apply to the user.
+    pub fn has_stored_permissions(&self) -> bool {
+        self.grant.authorizer.is_none()
+    }
+
+    /// Runs a check that has passed earlier, with fresh decisions. If the backend fails, the earlier
+    /// result stands. Run it with [`crate::Auth::spawn`].
+    pub async fn still_allows(&self, check: impl Fn() -> bool) -> bool {
+        if self.time_left() == Some(Duration::ZERO) {
+            return false;
+        }
+        let fresh = Arc::new(Identity {
+            subject: self.subject.clone(),
+            authn_tags: None,
+            backend: Arc::clone(&self.backend),
+            grant: self.grant.clone(),
+            decisions: Mutex::default(),
+            recheck_permits: Arc::clone(&self.recheck_permits),
+            ..*self
+        });
+        loop {
+            let is_allowed = fresh.scope(&check);
+            if !fresh.has_unresolved() {
+                return is_allowed;
+            }
+            if fresh.resolve().await.is_err() {
+                return true;
+            }
         }
     }
 
@@ -76,6 +122,11 @@ impl Identity {
     /// Whether the permissions come from a token.
     pub fn has_token(&self) -> bool {
         self.grant.is_token
+    }
+
+    /// The expiry of that token, in milliseconds since the Unix epoch.
+    pub fn expires_ms(&self) -> Option<u64> {
+        self.grant.expires_ms
     }
 
     /// The time until that token expires.

@@ -64,7 +64,8 @@ impl Gate {
     }
 
     pub(crate) fn admit(&self, descriptor: u64) -> Option<ConnectionSlot> {
-        self.stats.open(Some(self.limit(descriptor).0))
+        let slot = self.stats.open(Some(self.limit(descriptor).0))?;
+        Some(slot.with_descriptor(descriptor, (self.descriptors)()))
     }
 
     /// Why a connection would be refused now.

@@ -1,7 +1,7 @@
 //! Counts of connections, and the limit on them.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// Connection counts since startup. Every count only grows, except `open`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -45,23 +45,52 @@ impl Stats {
             self.over_limit.fetch_add(1, Ordering::Relaxed);
             return None;
         }
-        Some(ConnectionSlot(Arc::clone(self), None))
+        Some(ConnectionSlot {
+            stats: Arc::clone(self),
+            outer: None,
+            descriptor: None,
+            is_released: AtomicBool::new(false),
+        })
     }
 }
 
 /// One of the `connection_max` connection slots, released on drop.
 #[derive(Debug)]
-pub struct ConnectionSlot(Arc<Stats>, Option<Box<ConnectionSlot>>);
+pub struct ConnectionSlot {
+    stats: Arc<Stats>,
+    /// The slot of an outer limit.
+    outer: Option<Box<ConnectionSlot>>,
+    descriptor: Option<(u64, u64)>,
+    is_released: AtomicBool,
+}
 
 /// The `connection_max` of some listeners, for others to share.
 #[derive(Debug, Clone)]
 pub struct ConnectionLimit(pub(crate) Arc<Stats>, pub(crate) Option<u64>);
 
 impl ConnectionSlot {
+    /// The number of the socket's file descriptor, and the first number that is not for connections.
+    pub fn descriptor(&self) -> Option<(u64, u64)> {
+        self.descriptor
+    }
+
+    /// Frees the slot while the socket is still closing.
+    pub fn release(&self) {
+        if !self.is_released.swap(true, Ordering::Relaxed) {
+            self.stats.open.fetch_sub(1, Ordering::Relaxed);
+            self.outer.iter().for_each(|outer| outer.release());
+        }
+    }
+
+    pub(crate) fn with_descriptor(mut self, descriptor: u64, limit: u64) -> Self {
+        self.descriptor = Some((descriptor, limit));
+        self
+    }
+
     /// Also takes a slot of `limit`, if one is free.
     pub(crate) fn within(mut self, limit: Option<&ConnectionLimit>) -> Option<Self> {
         if let Some(ConnectionLimit(stats, max @ Some(_))) = limit {
-            self.1 = Some(Box::new(stats.open(*max)?));
+            self.outer = Some(Box::new(stats.open(*max)?));
         }
         Some(self)
     }
@@ -69,6 +98,6 @@ impl ConnectionSlot {
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        self.0.open.fetch_sub(1, Ordering::Relaxed);
+        self.release();
     }
 }

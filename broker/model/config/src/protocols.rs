@@ -222,7 +222,8 @@ settings! {
         /// Without and with TLS.
         pub(crate) endpoints: [Endpoint; 2],
         pub(crate) proxy_protocol: bool,
-        pub(crate) connections_max: Option<u64>,
+        /// The limit on the open connections of this protocol.
+        pub connections_max: Option<u64>,
         pub(crate) tcp: TcpOptions = Config::default().net.tcp,
         pub(crate) tls: TlsConfig = Config::default().tls,
         pub(crate) tls_limits: TlsLimits,

@@ -38,6 +38,7 @@ mod policy;
 mod refusal;
 mod registry;
 mod routing;
+mod share;
 mod snapshot;
 mod state;
 mod stored;
@@ -82,9 +83,13 @@ pub use policy::{ApplyTo, Policy, parse_max_age};
 pub use refusal::Refusal;
 pub use routing::{HopLimit, RECEIVED_FROM, has_visited};
 pub use routing::{MessageAttributes, NoAttributes, Publication};
+pub use share::Tenant;
 pub use snapshot::{FrozenTopology, SnapshotError};
 pub use state::{Topology, VHost};
-pub use stored::{RetainedLimits, SessionChange, StoredMessage, StoredSession, StoredState, Will};
+pub use stored::{
+    RetainedLimits, SESSION_BYTES_MAX, SessionChange, StoredMessage, StoredSession, StoredState,
+    Will,
+};
 
 /// The reason with which a connection is closed when another one claims its stored session.
 pub const SESSION_TAKEN_OVER: &str = "another connection has taken over the client id";

@@ -54,7 +54,7 @@ async fn serve(node: Arc<Node>, accepted: Accepted<TcpStream>, protocol: Protoco
         within: false,
         for_http: false,
     };
-    let (_slot, mut stream) = (accepted.slot, accepted.stream);
+    let (slot, mut stream) = (Arc::new(accepted.slot), accepted.stream);
     let mut start = Start::now(&node, protocol);
     let limit = Duration::from_millis(start.login_by_ms.saturating_sub(node.now_ms()));
     if protocol == Protocol::Amqp {
@@ -64,8 +64,12 @@ async fn serve(node: Arc<Node>, accepted: Accepted<TcpStream>, protocol: Protoco
         start.input = header;
         if !matches!(start.input[..], [b'A', b'M', b'Q', b'P', _, 1, 0, 0]) {
             // Only AMQP 0-9-1 has a task of its own type, which calls it without indirection.
-            let connection = leveret_amqp::connection::Connection::new(Arc::clone(&node), peer);
-            return drive(node, stream, Box::new(connection), start).await;
+            let mut connection = Box::new(leveret_amqp::connection::Connection::new(
+                Arc::clone(&node),
+                peer,
+            ));
+            connection.client_mut().set_slot(&slot);
+            return drive(node, stream, connection, start).await;
         }
     }
     let mqtt = &node.sessions().protocols().mqtt;
@@ -91,9 +95,9 @@ async fn serve(node: Arc<Node>, accepted: Accepted<TcpStream>, protocol: Protoco
         (Box::new(stream), None)
     };
     let mut connection = connect(node.sessions(), peer, protocol, http_login);
-    connection
-        .client_mut()
-        .set_certificate_client_id(client_id.flatten());
+    let client = connection.client_mut();
+    client.set_certificate_client_id(client_id.flatten());
+    client.set_slot(&slot);
     drive(node, stream, connection, start).await;
 }
 

@@ -3,8 +3,10 @@
 //! Each node counts its own. The limits apply to the whole cluster, so a connection that is subject
 //! to one asks the peers for their counts (`RequestKind::InUse`).
 
+use std::collections::BTreeMap;
 use std::ops::Add;
 
+use leveret_config::Protocol;
 use leveret_topology::Name;
 use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
@@ -32,17 +34,23 @@ impl Add for InUse {
     }
 }
 
-/// Counts by name. A name whose count is zero is removed.
+/// Counts by name, and their sum. A name whose count is zero is removed.
 #[derive(Debug, Default)]
-struct Counts(FxHashMap<Name, u64>);
+pub(crate) struct Counts(FxHashMap<Name, u64>, u64);
 
 impl Counts {
-    fn add(&mut self, name: &Name, change: i64) {
+    pub fn add(&mut self, name: &Name, change: i64) {
+        self.1 = self.1.saturating_add_signed(change);
         let count = self.of(name).saturating_add_signed(change);
         match count {
             0 => self.0.remove(name.as_str()),
             _ => self.0.insert(name.clone(), count),
         };
+    }
+
+    /// The sum of all counts, and the count of `name`.
+    pub fn all_and(&self, name: &str) -> (u64, u64) {
+        (self.1, self.of(name))
     }
 
     fn of(&self, name: &str) -> u64 {
@@ -56,6 +64,10 @@ pub(crate) struct Tally {
     in_vhosts: Counts,
     of_users: Counts,
     channels: Counts,
+    /// The channels in each virtual host.
+    pub vhost_channels: Counts,
+    /// The connections that have a socket, by virtual host, for each kind of listener.
+    pub sockets: BTreeMap<Protocol, Counts>,
     /// The channels of all users.
     pub all_channels: u64,
 }

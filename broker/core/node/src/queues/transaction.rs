@@ -120,17 +120,20 @@ impl Queues {
     /// Returns the limit in bytes that they exceed.
     #[inline]
     pub fn check_open_transactions(&self, bytes: usize) -> Result<(), u64> {
+        let (open, limit) = self.open_transactions(bytes);
+        if open <= limit { Ok(()) } else { Err(limit) }
+    }
+
+    /// The size of the node's open transactions, and its limit for one that has grown to `bytes`.
+    #[inline]
+    pub(crate) fn open_transactions(&self, bytes: usize) -> (u64, u64) {
         /// The limit under a very low watermark.
         const LIMIT_MIN: u64 = 16 << 20;
         /// The size from which a transaction counts as large.
         const LARGE_BYTES: usize = 1 << 20;
-        let open = Area::Transactions.bytes() as u64;
-        if open <= LIMIT_MIN {
-            return Ok(());
-        }
         let eighths = if bytes < LARGE_BYTES { 6 } else { 5 };
-        let limit = LIMIT_MIN.max(self.base.bodies().memory_budget().watermark() / 8 * eighths);
-        if open <= limit { Ok(()) } else { Err(limit) }
+        let limit = self.base.bodies().memory_budget().watermark() / 8 * eighths;
+        (Area::Transactions.bytes() as u64, limit.max(LIMIT_MIN))
     }
 
     /// Commits to local groups atomically: locks the groups in ascending order, appends their

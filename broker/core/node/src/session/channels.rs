@@ -64,6 +64,7 @@ impl ClientSession {
             return Err(Fault::hard(ReplyCode::NotAllowed, text));
         }
         self.parts.rules.check_node_channel_limit(&self.base)?;
+        self.check_channel_share()?;
         let (user, vhost) = (&info.user, &info.vhost);
         let limit = self
             .base

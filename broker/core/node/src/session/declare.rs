@@ -103,6 +103,12 @@ impl ClientSession {
                 let found = topology.check_declare_exchange(&declare, Some(actor))?;
                 Ok(found.is_none())
             })?;
+        if is_new && !self.has_proposed() {
+            self.check_exchange_share()?;
+            if declare.delay_queue().is_some() {
+                self.check_queue_share()?;
+            }
+        }
         self.propose_if(is_new, Command::DeclareExchange(declare))
     }
 
@@ -254,6 +260,7 @@ impl ClientSession {
                 self.await_propagation(Some(found.id.0))?;
                 return Ok((Some(found), None));
             }
+            self.check_queue_share()?;
         }
         let (outcome, at) = self.propose_for_outcome(|| Command::DeclareQueue(declare.clone()))?;
         Ok((outcome.queue, at))
@@ -295,7 +302,7 @@ impl ClientSession {
     }
 
     /// The client's identity for permission checks.
-    fn actor<'a>(&'a self, variables: &'a [(&'a str, &'a str)]) -> Actor<'a> {
+    pub(super) fn actor<'a>(&'a self, variables: &'a [(&'a str, &'a str)]) -> Actor<'a> {
         Actor {
             user: &self.session.user,
             connection: Some(self.id),

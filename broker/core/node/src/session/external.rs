@@ -59,7 +59,7 @@ impl External {
 }
 
 impl ClientSession {
-    fn identity(&self) -> Option<Arc<Identity>> {
+    pub(super) fn identity(&self) -> Option<Arc<Identity>> {
         self.external.as_ref()?.identity.clone()
     }
 

@@ -13,10 +13,11 @@ use leveret_config::Protocol;
 use leveret_protocol::PropertiesRef;
 use leveret_protocol::properties::{PropertiesEdit, Property};
 use leveret_queue::NewMessage;
-use leveret_topology::{Name, OwnerId, SessionChange, Will};
+use leveret_topology::{Name, SessionChange, Will};
 
 use super::Sessions;
 use super::channel::stored_key;
+use super::wills::{WillChecks, WillId};
 use crate::clients::pending_reply::{PendingReply, Question};
 use crate::metadata::restore_hold::is_held;
 use crate::queues::route_entries::{SeparateEntries, route_own_checked};
@@ -31,14 +32,12 @@ const IN_FLIGHT_MAX: usize = 512;
 /// How long a queue recognises a will that the next leader publishes again.
 const WILL_WINDOW_MS: u64 = 600_000;
 
-/// A due will's virtual host, client id and connection.
-type WillId = (Name, Name, OwnerId);
-
 struct Keeper {
     parts: Arc<Sessions>,
     proposals: Vec<Arc<PendingReply>>,
     /// The wills in flight, with the commits that they wait for.
     wills: BTreeMap<WillId, Vec<CommitPoint>>,
+    checks: WillChecks,
     next_scan_ms: u64,
     next_retained_scan_ms: u64,
 }
@@ -61,6 +60,7 @@ impl Sessions {
             wills: BTreeMap::new(),
             next_scan_ms: 0,
             next_retained_scan_ms: 0,
+            checks: WillChecks::default(),
         };
         loop {
             keeper.proposals.retain(|reply| !reply.is_answered());
@@ -79,7 +79,7 @@ impl Sessions {
                 .all(|it| it.stored().bytes() == 0)
             {
                 changed.await;
-            } else if !may_act || keeper.proposals.is_empty() && keeper.wills.is_empty() {
+            } else if !may_act || keeper.is_idle() {
                 let wait_ms = match may_act {
                     true => keeper.next_scan_ms.saturating_sub(self.base.now_ms()),
                     false => SCAN_INTERVAL_MS / 20,
@@ -91,6 +91,10 @@ impl Sessions {
 }
 
 impl Keeper {
+    fn is_idle(&self) -> bool {
+        self.proposals.is_empty() && self.wills.is_empty() && self.checks.is_empty()
+    }
+
     fn step(&mut self) {
         let leads = self.parts.peers.leads_metadata();
         if self.parts.base.now_ms() >= self.next_scan_ms {
@@ -100,6 +104,8 @@ impl Keeper {
         }
         if leads && self.parts.base.store.journal().has_room(0) {
             self.publish_wills();
+        } else {
+            self.checks = WillChecks::default();
         }
         for (will, commits) in std::mem::take(&mut self.wills) {
             match commits.iter().all(|at| self.parts.queues.has_reached(*at)) {
@@ -129,7 +135,7 @@ impl Keeper {
         let (mut changes, mut wait_ms) = (Vec::new(), SCAN_INTERVAL_MS);
         let topology = base.topology();
         let is_lost = |owner| match peers.is_local(owner) {
-            true => base.connections().get(owner).is_none(),
+            true => base.connections().get(owner).is_none() && !self.parts.releases.contains(owner),
             false => leads && topology.has_lost_node(owner),
         };
         for vhost in topology.vhosts().filter(|it| !is_held(it)) {
@@ -173,7 +179,8 @@ impl Keeper {
             .vhosts()
             .filter(|it| !is_held(it))
             .flat_map(|vhost| {
-                let due = vhost.stored().due_wills();
+                // The wills of one virtual host may wait for a backend or a queue group.
+                let due = vhost.stored().due_wills().take(IN_FLIGHT_MAX / 2);
                 due.map(|((id, owner), will)| {
                     ((vhost.name().clone(), id.clone(), *owner), Arc::clone(will))
                 })
@@ -181,8 +188,8 @@ impl Keeper {
         let due = due.filter(|(id, _)| !self.wills.contains_key(id));
         let due: Vec<_> = due.take(IN_FLIGHT_MAX - self.wills.len()).collect();
         drop(topology);
-        for (id, will) in due {
-            if let Some(commits) = self.publish(&id, &will) {
+        for (id, will) in self.checks.advance(&self.parts, due) {
+            if let Some(commits) = will.map_or(Some(Vec::new()), |it| self.publish(&id, &it)) {
                 self.wills.insert(id, commits);
             }
         }

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use leveret_net::ConnectionSlot;
 use leveret_protocol::ReplyCode;
 use leveret_stats::ProtocolName;
 use leveret_topology::{INTERNAL_USER, Name, Topology};
@@ -91,6 +92,8 @@ pub(super) struct Opening {
     pub peer: Peer,
     pub protocol: ProtocolName,
     pub certificate_client_id: Option<String>,
+    /// The socket's slot among the node's connections.
+    pub slot: Option<Arc<ConnectionSlot>>,
     /// The user that has logged in, and the mechanism.
     pub login: Option<(Name, &'static str)>,
 }
@@ -117,6 +120,13 @@ impl ClientSession {
     pub fn set_certificate_client_id(&mut self, name: Option<String>) {
         if let Some(opening) = &mut self.opening {
             opening.certificate_client_id = name;
+        }
+    }
+
+    /// Sets the socket's slot among the node's connections. The transport calls this.
+    pub fn set_slot(&mut self, slot: &Arc<ConnectionSlot>) {
+        if let Some(opening) = &mut self.opening {
+            opening.slot = Some(Arc::clone(slot));
         }
     }
 
@@ -300,7 +310,7 @@ impl ClientSession {
             heartbeat_s: negotiated.heartbeat_s,
             channels: Default::default(),
             hung_up: Default::default(),
-            traffic: Traffic::of(protocol),
+            traffic: Traffic::of(protocol, peer.within),
             flows: Default::default(),
             outbox: Arc::clone(&self.outbox),
         });
@@ -319,6 +329,7 @@ impl ClientSession {
         }
         tracing::info!(connection = %info.name, %user, %vhost, client, "connection opened");
         events::connection_created(&self.base, &info);
+        self.usage = Some(self.parts.usages.of(&vhost));
         self.session.user = user;
         self.session.vhost = vhost;
         self.session.client_id = negotiated.client_id.map(String::from);
@@ -356,9 +367,11 @@ impl ClientSession {
         // The virtual host or a stored user may have been deleted since a backend's decision.
         self.with_known_decisions(|| topology.check_vhost_access(user, vhost))?;
         crate::metadata::restore_hold::check_not_held(&topology, vhost)?;
-        connections.insert(Arc::clone(info), |here| {
-            let open = here + elsewhere;
-            topology.check_connection_limits(user, vhost, open.in_vhost, open.of_user)
+        let tenant = self.tenant(&topology, info);
+        connections.insert_if(Arc::clone(info), |tally| {
+            let open = tally.of(user, vhost) + elsewhere;
+            topology.check_connection_limits(user, vhost, open.in_vhost, open.of_user)?;
+            self.check_socket_share(tenant, info, tally)
         })?;
         drop(topology);
         if connections.is_closing() {

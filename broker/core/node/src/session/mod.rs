@@ -26,6 +26,7 @@
 //!
 //! This folder may use `metadata` and the later rows of the table in `lib.rs`.
 
+mod access;
 mod ask;
 mod audit;
 mod batch;
@@ -55,8 +56,10 @@ mod refusals;
 mod replies;
 mod routes;
 pub(crate) mod routing;
+mod shares;
 mod spread;
 mod stored;
+mod wills;
 mod write_progress;
 
 use std::borrow::BorrowMut;
@@ -74,6 +77,7 @@ use crate::session::publisher::{Batch, Confirms, Pacing};
 use crate::{Alarms, Base, ConnectionInfo, Counts, Publisher, Reservation};
 
 pub use crate::base::random::name as random_name;
+pub use crate::base::resources::held::Held;
 pub use channel::{MessageFilter, PSEUDO_QUEUE, Publish, SessionChannel, Subscribe};
 pub use channels::{Channels, generations};
 pub use connection::{Flow, Heartbeats, Lifecycle, ProtocolConnection, Reading};
@@ -155,6 +159,8 @@ pub struct ClientSession {
     claimed: Option<Box<stored::Claimed>>,
     /// The login state, if the node has external authentication backends.
     external: Option<Box<external::External>>,
+    /// The memory that the virtual host's connections hold, once the session is open.
+    usage: Option<Arc<shares::Usage>>,
     /// The current read published a request or a reply.
     has_rpc: bool,
     /// The client is a shovel, a federation link or a migration.
@@ -207,6 +213,7 @@ impl ClientSession {
                 protocol: leveret_stats::ProtocolName(protocol),
                 login: None,
                 certificate_client_id: None,
+                slot: None,
             })),
             ..Self::with_principal(parts, outbox, parts.new_owner(), Principal::default())
         }
@@ -227,6 +234,7 @@ impl ClientSession {
             spread: None,
             claimed: None,
             external: None,
+            usage: None,
             publisher: Publisher::of(&parts.base, &parts.queues, Arc::clone(&outbox)),
             outbox,
             id,
@@ -411,7 +419,12 @@ impl ClientSession {
     /// the reservations are used up; the outbox then wakes the protocol to try again.
     pub fn reserve_body(&self, bytes: u64, may_wait: bool) -> Option<Reservation> {
         let waiter = may_wait.then_some(&self.outbox);
-        let reservation = self.parts.incoming.reserve_body(&self.base, bytes, waiter);
+        let (incoming, base) = (&self.parts.incoming, &self.base);
+        let reserve = |waiter| incoming.reserve_body(base, bytes, waiter);
+        let reservation = match &self.usage {
+            Some(usage) => Reservation::for_vhost(&usage.bodies, waiter, reserve),
+            None => reserve(waiter),
+        };
         let since_ms = match self.waits.memory_ms.load(Ordering::Relaxed) {
             _ if reservation.is_some() => 0,
             0 => self.now_ms,

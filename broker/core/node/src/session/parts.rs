@@ -29,6 +29,8 @@ pub struct Sessions {
     pub(super) refusals: super::refusals::Refusals,
     pub(super) surveys: super::holds::Surveys,
     pub(super) pauses: super::pauses::Pauses,
+    pub(super) releases: super::wills::Releases,
+    pub(super) usages: super::shares::Usages,
     protocols: Arc<Protocols>,
 }
 
@@ -59,6 +61,8 @@ impl Sessions {
             refusals: Default::default(),
             surveys: Default::default(),
             pauses: Default::default(),
+            releases: Default::default(),
+            usages: Default::default(),
             in_flight_budget: InFlightBudget::new(
                 crate::base::scaling::worker_threads(base.config()),
                 base.alarms().limits().memory_bytes(),

@@ -55,6 +55,12 @@ impl RouteCache {
             && rest.ends_with(routing_key)
     }
 
+    /// The topology version under which the latest route was checked.
+    #[inline]
+    pub(crate) fn version(&self) -> u64 {
+        self.version
+    }
+
     /// Drops the routes that have changed, and returns the topology's version.
     #[inline]
     pub(crate) fn follow(&mut self, topology: &SharedTopology) -> u64 {

@@ -56,7 +56,14 @@ pub(crate) fn route(
     };
     let mut queues = Vec::new();
     let topology = base.topology();
-    topology.check_publish(&actor, &principal.vhost, &exchange, routing_key)?;
+    let info = topology.check_publish(&actor, &principal.vhost, &exchange, routing_key)?;
+    // An external backend learns of every undecided key in one run, so no refusal ends the loop.
+    let check = |key: &&[u8]| topology.check_topic_permission(&actor, info, key, Permission::Write);
+    let mut checked = Ok(());
+    for key in extra_keys {
+        checked = checked.and(check(key));
+    }
+    checked?;
     let mut keys = Vec::with_capacity(1 + extra_keys.len());
     keys.push(routing_key);
     keys.extend_from_slice(extra_keys);

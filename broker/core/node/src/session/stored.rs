@@ -190,6 +190,7 @@ impl ClientSession {
             claimed.until_ms = self.now_ms + HANDOVER_TIMEOUT_MS;
         }
         let owner = self.id;
+        let will = claim.will.as_ref().map(|will| self.stored_will(will));
         self.change_stored(|| SessionChange::Claim {
             is_clean: claim.is_clean,
             session: Box::new(StoredSession {
@@ -197,7 +198,7 @@ impl ClientSession {
                 left_ms: None,
                 expiry_s: claim.expiry_s,
                 is_resumed: false,
-                will: claim.will.clone(),
+                will,
                 queues: claim
                     .queues
                     .iter()
@@ -214,6 +215,17 @@ impl ClientSession {
         }
         let vhost = self.session.vhost.clone();
         let id = self.stored_id();
+        let previous = self.any_stored_session();
+        let will_bytes = |will: Option<&Will>| will.map_or(0, |it| it.message.bytes());
+        let (new_bytes, old_bytes) = match &previous {
+            Some(it) => (0, will_bytes(it.will.as_ref())),
+            None => (id.len() as u64, 0),
+        };
+        let more = (new_bytes + will_bytes(claim.will.as_ref())).saturating_sub(old_bytes);
+        self.check_session_share(more)?;
+        if !claim.is_clean && previous.is_none_or(|it| it.expiry_s > 0) {
+            self.check_inherited_bindings(&claim.queues)?;
+        }
         self.check(|topology, actor| {
             let session = topology.expect_vhost(&vhost)?.stored().session(&id);
             // The end of the session can also delete the queues that it shares with others.
@@ -290,7 +302,11 @@ impl ClientSession {
         retained: &[StoredMessage],
         limits: RetainedLimits,
     ) -> Result<(Option<Location>, Option<Name>), Fault> {
-        let owner = self.id;
+        let (owner, limits) = (self.id, self.retained_share(limits));
+        let stored = self.stored_session().filter(|_| !self.has_proposed());
+        if let Some((new, old)) = progress.zip(stored) {
+            self.check_progress_share(8 * new.len().saturating_sub(old.progress.len()) as u64)?;
+        }
         let at = self.change_stored(|| SessionChange::Save {
             progress: progress.map(|it| (owner, it.to_vec())),
             retained: retained.to_vec(),
@@ -315,6 +331,10 @@ impl ClientSession {
         let (owner, vhost) = (self.id, self.session.vhost.clone());
         if note.is_some() && !self.has_proposed() {
             self.await_metadata()?;
+            let stored = self.stored_session();
+            if stored.is_some_and(|it| it.queues.iter().all(|(name, _)| name != queue)) {
+                self.check_session_share((queue.len() + note.map_or(0, str::len)) as u64)?;
+            }
             self.check(|topology, actor| {
                 topology.check_permission(
                     actor,
@@ -344,8 +364,22 @@ impl ClientSession {
         })
     }
 
+    fn will_to_check(&self) -> Option<Will> {
+        let session = self.claimed.as_ref().filter(|it| !it.drops_will);
+        let session = session.and_then(|_| self.stored_session())?;
+        session
+            .will
+            .as_ref()
+            .filter(|it| self.checks_will_itself(it))
+            .cloned()
+    }
+
     /// Releases the stored session as a request. The channels must have been released.
     pub fn leave_stored(&mut self) -> Result<Option<Location>, Fault> {
+        if !self.has_proposed() && self.will_to_check().is_some() {
+            // The release of the connection checks the will first.
+            return Ok(None);
+        }
         let Some(change) = self.release_change() else {
             return Ok(None);
         };
@@ -358,10 +392,9 @@ impl ClientSession {
     /// from the registry, after which the node would release it with its will.
     pub(super) fn release_stored(&mut self) {
         if let Some(change) = self.release_change() {
+            let will = self.will_to_check();
             self.claimed = None;
-            let command =
-                change.command(&self.session.vhost, &self.stored_id(), self.queue_time_ms());
-            self.parts.metadata.propose_quietly(&command);
+            self.release_with_will(change, will);
         }
     }
 

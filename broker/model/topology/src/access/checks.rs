@@ -189,6 +189,40 @@ impl Topology {
         }
     }
 
+    /// Checks that a user may write a routing key to an exchange, which need not exist.
+    ///
+    /// # Errors
+    /// 403 ACCESS_REFUSED.
+    pub fn check_routing_key(
+        &self,
+        actor: &Actor<'_>,
+        exchange: Resource<'_>,
+        key: &[u8],
+    ) -> Result<(), Refusal> {
+        self.check_permission(actor, exchange, Permission::Write)?;
+        let info = self.exchange(exchange.vhost, exchange.name);
+        info.map_or(Ok(()), |info| {
+            self.check_topic_permission(actor, info, key, Permission::Write)
+        })
+    }
+
+    /// Checks that a user may read a binding key from an exchange, which need not exist.
+    ///
+    /// # Errors
+    /// 403 ACCESS_REFUSED.
+    pub fn check_binding_key(
+        &self,
+        actor: &Actor<'_>,
+        exchange: Resource<'_>,
+        key: &[u8],
+    ) -> Result<(), Refusal> {
+        self.check_permission(actor, exchange, Permission::Read)?;
+        let info = self.exchange(exchange.vhost, exchange.name);
+        info.map_or(Ok(()), |info| {
+            self.check_topic_permission(actor, info, key, Permission::Read)
+        })
+    }
+
     /// Checks a basic.publish before routing: first the write permission, then that the exchange
     /// exists and is not internal, then the topic permission.
     ///

@@ -82,11 +82,7 @@ impl Topology {
         check_not_default(&change.source)?;
         let Some(actor) = actor else { return Ok(vhost) };
         let source = Resource::exchange(&vhost.name, &change.source);
-        self.check_permission(actor, source, Permission::Read)?;
-        if let Some(exchange) = vhost.exchanges.get(&change.source) {
-            let key = change.routing_key.as_bytes();
-            self.check_topic_permission(actor, &exchange.info, key, Permission::Read)?;
-        }
+        self.check_binding_key(actor, source, change.routing_key.as_bytes())?;
         Ok(vhost)
     }
 

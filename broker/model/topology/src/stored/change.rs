@@ -11,11 +11,12 @@ use crate::command::{Command, SetParameter};
 use crate::model::{Name, OwnerId};
 use crate::outcome::Outcome;
 use crate::refusal::Refusal;
+use crate::share::Tenant;
 use crate::state::{Topology, VHost};
 
 const COMPONENT: &str = "internal_session";
 /// Limits on all virtual hosts together. They keep a snapshot well below its limit of 1 GiB.
-const SESSION_BYTES_MAX: u64 = 128 << 20;
+pub const SESSION_BYTES_MAX: u64 = 128 << 20;
 const RETAINED_BYTES_MAX: u64 = 256 << 20;
 
 /// The configured limits on the retained messages of all virtual hosts.
@@ -25,6 +26,28 @@ pub struct RetainedLimits {
     pub messages: u64,
     /// Their size.
     pub bytes: u64,
+}
+
+impl Topology {
+    /// The part of `limits` up to which a tenant of `vhost` may retain messages. It is not below
+    /// the present total, so that the tenant can still replace a message.
+    pub fn retained_share(
+        &self,
+        vhost: &str,
+        tenant: Tenant,
+        limits: RetainedLimits,
+    ) -> RetainedLimits {
+        let share = |limit: u64, of: fn(RetainedLimits) -> u64| {
+            let size = |vhost: &VHost| of(vhost.stored.retained_size());
+            let used = self.vhosts().map(size).sum();
+            let own = self.vhost(vhost).map_or(0, size);
+            tenant.ceiling(limit, used, own).max(used).min(limit)
+        };
+        RetainedLimits {
+            messages: share(limits.messages, |it| it.messages),
+            bytes: share(limits.bytes.min(RETAINED_BYTES_MAX), |it| it.bytes),
+        }
+    }
 }
 
 /// A change of one session, or of a virtual host's retained messages and wills.

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::change::{RetainedLimits, SessionChange};
+pub use self::change::{RetainedLimits, SESSION_BYTES_MAX, SessionChange};
 use crate::model::{Name, OwnerId};
 use crate::state::{Topology, VHost};
 
@@ -174,6 +174,19 @@ impl StoredState {
     /// The size of everything, as it counts against the limits.
     pub fn bytes(&self) -> u64 {
         self.session_bytes + self.retained_bytes
+    }
+
+    /// The size of the sessions and due wills.
+    pub fn session_bytes(&self) -> u64 {
+        self.session_bytes
+    }
+
+    /// The number and the size of the retained messages.
+    pub fn retained_size(&self) -> RetainedLimits {
+        RetainedLimits {
+            messages: self.retained.len() as u64,
+            bytes: self.retained_bytes,
+        }
     }
 
     /// Replaces or removes a session. Returns the queues that have lost their last session.

@@ -42,6 +42,23 @@ struct Attach<'a> {
     properties: Value<'a>,
 }
 
+/// What a link does with the queue that it declares.
+#[derive(Clone, Copy)]
+enum Usage<'a> {
+    Target,
+    /// It consumes from the queue, which it may first bind to the exchange of an address.
+    Source(&'a Attach<'a>, Option<&'a Address<'a>>),
+}
+
+fn binding(address: &Address<'_>, queue: &Name) -> BindingSpec {
+    BindingSpec {
+        source: Name::from(&*address.exchange),
+        destination: Destination::Queue(queue.clone()),
+        key: address.key.as_deref().unwrap_or_default().into(),
+        arguments: Default::default(),
+    }
+}
+
 /// The fields of the broker's terminus.
 fn terminus<const N: usize>(value: Value<'_>, expected: u64) -> Result<[Value<'_>; N]> {
     match value.composite() {
@@ -225,7 +242,13 @@ impl Connection {
     }
 
     /// Declares the queue of an address unless it exists, or without a name a temporary queue.
-    fn ensure_queue(&mut self, name: Option<&str>, durable: bool) -> Result<Name> {
+    /// The rest of the link is checked first, so that a refused link leaves no queue.
+    fn ensure_queue(
+        &mut self,
+        name: Option<&str>,
+        durable: bool,
+        usage: Usage<'_>,
+    ) -> Result<Name> {
         if let Some(queue) = &self.steps().queue {
             return Ok(queue.clone());
         }
@@ -234,13 +257,16 @@ impl Connection {
                 (name.into(), None)
             }
             _ => {
-                self.steps().is_declaring = true;
                 let spec = QueueSpec {
                     name: name.map(Name::from),
                     durable,
                     exclusive: name.is_none(),
                     ..QueueSpec::default()
                 };
+                if !self.steps().is_declaring {
+                    self.check_usage(&spec, usage)?;
+                }
+                self.steps().is_declaring = true;
                 let declared = self.client.declare_queue(spec)?;
                 (declared.name, declared.at)
             }
@@ -250,12 +276,24 @@ impl Connection {
         self.end_step(at).map(|()| queue)
     }
 
+    fn check_usage(&mut self, spec: &QueueSpec, usage: Usage<'_>) -> Result {
+        let Usage::Source(attach, bound_to) = usage else {
+            return Ok(self.client.check_exchange("")?);
+        };
+        let queue = (spec.name.clone()).unwrap_or_else(|| self.client.next_queue_name());
+        let binding = bound_to.map(|address| binding(address, &queue));
+        (self.client).check_subscription(&queue, Some(spec), binding.as_ref())?;
+        let open = channel_of(&mut self.channels, attach.channel)?;
+        open.admit_consumer(&mut self.client, &consumer_tag(attach.handle))?;
+        Ok(())
+    }
+
     /// Returns an incoming link and its encoded target.
     fn attach_target(&mut self, attach: &Attach<'_>, target: Value<'_>) -> Result<(Link, Vec<u8>)> {
         let [given, durable, _, _, dynamic] = terminus(target, TARGET)?;
         let created = dynamic
             .flag()?
-            .then(|| self.ensure_queue(None, false))
+            .then(|| self.ensure_queue(None, false, Usage::Target))
             .transpose()?;
         let created = created.map(|queue| address::of_queue(queue.as_bytes()));
         let mut size_max = self.client.body_bytes_max();
@@ -271,7 +309,7 @@ impl Connection {
                     .queue()
                     .filter(|it| !address::is_reply_queue(it.as_bytes()));
                 if queue.is_some() && address.declares {
-                    self.ensure_queue(queue, durable.number_or(0_u32)? > 0)?;
+                    self.ensure_queue(queue, durable.number_or(0_u32)? > 0, Usage::Target)?;
                 }
                 self.client.check_exchange(&address.exchange)?;
                 if let Some(queue) = queue {
@@ -329,8 +367,8 @@ impl Connection {
             Source::Replies
         } else {
             let queue = match is_dynamic {
-                true => self.ensure_queue(None, false)?,
-                false => self.source_queue(given, durable.number_or(0_u32)? > 0)?,
+                true => self.ensure_queue(None, false, Usage::Source(attach, None))?,
+                false => self.source_queue(attach, given, durable.number_or(0_u32)? > 0)?,
             };
             created = is_dynamic.then(|| (address::of_queue(queue.as_bytes()), TEMPORARY_QUEUE));
             is_stream = self.subscribe(attach, queue, &mut parsed, mode.text() == Some("copy"))?;
@@ -358,21 +396,24 @@ impl Connection {
     }
 
     /// The queue of a source. An exchange in the older format gets a temporary one.
-    fn source_queue(&mut self, given: Value<'_>, durable: bool) -> Result<Name> {
+    fn source_queue(
+        &mut self,
+        attach: &Attach<'_>,
+        given: Value<'_>,
+        durable: bool,
+    ) -> Result<Name> {
         let address = self.parse_address(given)?;
         match (address.queue(), address.declares) {
             (Some(queue), false) => Ok(queue.into()),
-            (Some(queue), true) => self.ensure_queue(Some(queue), durable),
+            (Some(queue), true) => {
+                self.ensure_queue(Some(queue), durable, Usage::Source(attach, None))
+            }
             (None, false) => Err(address::invalid(given.text().unwrap_or_default())),
             (None, true) => {
-                let queue = self.ensure_queue(None, false)?;
+                let queue =
+                    self.ensure_queue(None, false, Usage::Source(attach, Some(&address)))?;
                 if !self.steps().is_bound {
-                    let at = self.client.bind(BindingSpec {
-                        source: Name::from(&*address.exchange),
-                        destination: Destination::Queue(queue.clone()),
-                        key: address.key.as_deref().unwrap_or_default().into(),
-                        arguments: Default::default(),
-                    })?;
+                    let at = self.client.bind(binding(&address, &queue))?;
                     self.steps().is_bound = true;
                     self.end_step(at)?;
                 }

@@ -28,6 +28,12 @@ const DECLARED: &str = "declared";
 pub(super) enum Change {
     /// Plans the steps that give a filter these options, or remove it. The last one is `Finish`.
     Begin(Filter, Option<Options>),
+    /// Decides the steps that follow, so that a refused subscription changes nothing.
+    Check {
+        source: Source,
+        binding: BindingSpec,
+        is_declared: bool,
+    },
     /// Adds a queue with its note to the stored session, or removes it.
     Share(Name, Option<String>),
     Declare(Source),
@@ -252,6 +258,15 @@ impl Connection {
                     self.steps.push_front(Step::Subscription(change));
                 }
             }
+            Change::Check {
+                source,
+                binding,
+                is_declared,
+            } => {
+                let declare = is_declared.then(|| self.queue_spec(source));
+                let queue = binding.destination.name();
+                (self.client).check_subscription(queue, declare.as_ref(), Some(binding))?
+            }
             Change::Share(queue, note) => {
                 at = self.client.set_stored_queue(queue, note.as_deref())?
             }
@@ -321,6 +336,16 @@ impl Connection {
                 changes
             }
         };
+        if let Some(options) = options {
+            let source =
+                (filter.shared.clone()).map_or(Source::Own(options.queue()), Source::Shared);
+            let check = Change::Check {
+                binding: self.binding(self.queue_of(&source), &filter.key, FieldTable::new()),
+                is_declared: changes.iter().any(|it| matches!(it, Change::Declare(_))),
+                source,
+            };
+            changes.insert(0, check);
+        }
         changes.push(Change::Finish(filter.clone(), options));
         changes
     }

@@ -1,6 +1,6 @@
 //! Validates each frame, and translates it into steps.
 
-use leveret_node::session::{Area, BindingSpec, Charge, Settle};
+use leveret_node::session::{Area, BindingSpec, Charge, Held, Settle};
 
 use super::Connection;
 use super::steps::{Consumer, Step};
@@ -17,11 +17,12 @@ const ID_BYTES_MAX: usize = 1024;
 
 /// The steps that wait for a COMMIT.
 pub(super) struct Transaction {
-    steps: Vec<Step>,
+    pub steps: Vec<Step>,
     /// The receipts of its SEND frames, which follow the commit.
     receipts: Vec<Step>,
     bytes: usize,
     charge: Charge,
+    held: Held,
 }
 
 fn bad_transaction(id: &[u8]) -> Error {
@@ -90,13 +91,16 @@ impl Connection {
             ));
         }
         let destination = self.destination(&frame)?;
-        if destination.kind == Kind::Queue {
-            self.steps
-                .push_back(Step::DeclareIfMissing(destination.queue(&frame)?.1));
-        }
+        let queue = (destination.kind == Kind::Queue).then(|| destination.queue(&frame));
+        let queue = queue.transpose()?.map(|(_, spec)| spec);
         let new_reply_tag = reply_tag(&frame).filter(|tag| self.writer.active(tag).is_none());
-        self.steps
-            .extend(new_reply_tag.map(Step::DeclareReplyQueue));
+        if queue.is_some() || new_reply_tag.is_some() {
+            self.steps.push_back(Step::PrepareSend {
+                queue,
+                new_reply_tag,
+                transaction: frame.get("transaction").map(<[u8]>::to_vec),
+            });
+        }
         let receipt = self.receipt.clone().map(Step::Receipt);
         if let Some(transaction) = self.transaction_of(&frame)? {
             transaction.steps.push(Step::Publish(destination, frame));
@@ -157,19 +161,31 @@ impl Connection {
             spec.durable && !spec.exclusive && !spec.auto_delete && spec.arguments.is_empty();
         match destination.kind {
             Kind::ExistingQueue => self.steps.push_back(consume),
-            Kind::Queue if is_plain => self.steps.extend([Step::DeclareIfMissing(spec), consume]),
-            Kind::Queue => self.steps.extend([Step::Declare(spec), consume]),
+            Kind::Queue if is_plain => (self.steps).extend([
+                Step::Check(queue, None),
+                Step::DeclareIfMissing(spec),
+                consume,
+            ]),
+            Kind::Queue => {
+                (self.steps).extend([Step::Check(queue, None), Step::Declare(spec), consume])
+            }
             Kind::Topic | Kind::Exchange => {
                 let binding = BindingSpec {
                     source: destination.exchange.into(),
-                    destination: leveret_topology::Destination::Queue(queue),
+                    destination: leveret_topology::Destination::Queue(queue.clone()),
                     key: destination.key.as_str().into(),
                     arguments: Default::default(),
                 };
-                // If the binding is refused, the end of the consumer deletes an auto-delete queue.
                 let find = Step::FindExchange(binding.source.clone());
-                self.steps
-                    .extend([find, Step::Declare(spec), consume, Step::Bind(binding)]);
+                let check = Step::Check(queue, Some(binding.clone()));
+                // If the binding fails, the end of the consumer deletes an auto-delete queue.
+                self.steps.extend([
+                    find,
+                    check,
+                    Step::Declare(spec),
+                    consume,
+                    Step::Bind(binding),
+                ]);
             }
         }
         Ok(())
@@ -205,6 +221,7 @@ impl Connection {
             receipts: Vec::new(),
             bytes: 0,
             charge: Charge::new(Area::Transactions, 0),
+            held: Held::default(),
         };
         self.transactions.insert(id.to_vec(), transaction);
         Ok(())
@@ -222,6 +239,7 @@ impl Connection {
         transaction.bytes += frame.bytes() + 2 * size_of::<Step>();
         transaction.charge.set(transaction.bytes);
         self.client.check_transaction_size(transaction.bytes)?;
+        (self.client).hold_transaction(&mut transaction.held, transaction.bytes)?;
         Ok(Some(transaction))
     }
 

@@ -36,6 +36,15 @@ pub(super) enum Step {
         is_answered: bool,
     },
     FindExchange(Name),
+    /// Decides a subscription to a queue, before the next step declares that.
+    Check(Name, Option<BindingSpec>),
+    /// Plans the declares that a SEND needs, if its message passes the checks. The message is the
+    /// next one in the steps, or the last one of its transaction.
+    PrepareSend {
+        queue: Option<QueueSpec>,
+        new_reply_tag: Option<Vec<u8>>,
+        transaction: Option<Vec<u8>>,
+    },
     DeclareIfMissing(QueueSpec),
     Declare(QueueSpec),
     /// Declares a private queue, and consumes from it under this tag.
@@ -57,6 +66,17 @@ pub(super) enum Step {
     End(Option<Error>),
 }
 
+fn publish_of<'a>(to: &'a Destination, frame: &'a Frame, properties: &'a [u8]) -> Publish<'a> {
+    Publish {
+        exchange: to.exchange.as_bytes(),
+        routing_key: to.key.as_bytes(),
+        mandatory: false,
+        immediate: false,
+        properties,
+        body: &frame.body,
+    }
+}
+
 impl Connection {
     /// Runs steps until none is left or one must wait.
     pub(super) fn run_steps(&mut self) {
@@ -69,7 +89,7 @@ impl Connection {
             };
             if !matches!(
                 step,
-                Step::Publish(..) | Step::Settle(..) | Step::Receipt(_) | Step::DeclareIfMissing(_)
+                Step::Publish(..) | Step::Settle(..) | Step::Receipt(_) | Step::PrepareSend { .. }
             ) {
                 self.flush();
             }
@@ -95,6 +115,32 @@ impl Connection {
             Step::Open(vhost) => self.open(vhost.clone())?,
             Step::Start { is_answered } => self.start(*is_answered)?,
             Step::FindExchange(name) => self.client.find_exchange(name)?,
+            Step::Check(queue, binding) => self.check_subscription(queue, binding.as_ref())?,
+            Step::PrepareSend {
+                queue,
+                new_reply_tag,
+                transaction,
+            } => {
+                let missing = match queue {
+                    Some(spec)
+                        if self
+                            .client
+                            .has_queue(spec.name.as_deref().unwrap_or_default())? =>
+                    {
+                        None
+                    }
+                    other => other.as_ref(),
+                };
+                if missing.is_some() || new_reply_tag.is_some() {
+                    self.check_send(transaction.as_deref())?;
+                }
+                // The private queue comes first, because a refusal ends it with the connection.
+                let declare = missing.cloned().map(Step::Declare);
+                let reply = new_reply_tag.clone().map(Step::DeclareReplyQueue);
+                for step in declare.into_iter().chain(reply) {
+                    self.steps.push_front(step);
+                }
+            }
             Step::DeclareIfMissing(spec) => {
                 if !self
                     .client
@@ -142,20 +188,43 @@ impl Connection {
         Ok(())
     }
 
+    fn check_subscription(&mut self, queue: &Name, binding: Option<&BindingSpec>) -> Result {
+        let declare = match self.steps.front() {
+            Some(Step::Declare(spec)) => Some(spec),
+            Some(Step::DeclareIfMissing(spec)) if !self.client.has_queue(queue)? => Some(spec),
+            _ => None,
+        };
+        self.client.check_subscription(queue, declare, binding)?;
+        if let (Some(Step::Consume(consumer)), [_, Some(channel)]) =
+            (self.steps.get(1), &mut self.channels)
+        {
+            channel.admit_consumer(&mut self.client, &consumer.tag)?;
+        }
+        Ok(())
+    }
+
+    fn check_send(&mut self, transaction: Option<&[u8]>) -> Result {
+        let publish = match transaction {
+            Some(id) => self.transactions.get(id).and_then(|it| it.steps.last()),
+            None => self.steps.front(),
+        };
+        if let (Some(Step::Publish(destination, frame)), [_, Some(channel)]) =
+            (publish, &mut self.channels)
+        {
+            let properties = headers::properties(frame, None)?;
+            let publish = publish_of(destination, frame, &properties);
+            channel.check_publish(&mut self.client, &publish)?;
+        }
+        Ok(())
+    }
+
     fn run_on_channel(&mut self, step: &Step) -> Result {
         let (client, writer) = (&mut self.client, &mut self.writer);
         match (step, &mut self.channels) {
             (Step::Publish(destination, frame), [_, Some(channel)]) => {
                 let replies = reply_tag(frame).and_then(|tag| writer.active(&tag));
                 let properties = headers::properties(frame, replies.map(|it| it.queue.as_bytes()))?;
-                let publish = Publish {
-                    exchange: destination.exchange.as_bytes(),
-                    routing_key: destination.key.as_bytes(),
-                    mandatory: false,
-                    immediate: false,
-                    properties: &properties,
-                    body: &frame.body,
-                };
+                let publish = publish_of(destination, frame, &properties);
                 if self.is_committing {
                     channel.publish_unconfirmed(client, &publish, writer)?;
                 } else {

@@ -5,10 +5,12 @@
 //! therefore reserves its size first, and its connection waits while the reservations are used up.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use super::held::Held;
 use crate::Base;
 use crate::clients::outbox::Outbox;
 
@@ -35,9 +37,23 @@ pub struct Reservation {
     of: Arc<IncomingBodies>,
     bytes: u64,
     is_within_limit: bool,
+    /// The same bytes, counted for the virtual host.
+    held: Held,
 }
 
 impl Reservation {
+    /// Reserves for a virtual host whose reservations have `own` bytes. Its first body does not wait,
+    /// whatever the others have reserved.
+    pub(crate) fn for_vhost<'a>(
+        own: &Arc<AtomicU64>,
+        waiter: Option<&'a Arc<Outbox>>,
+        reserve: impl FnOnce(Option<&'a Arc<Outbox>>) -> Option<Reservation>,
+    ) -> Option<Reservation> {
+        let mut reservation = reserve(waiter.filter(|_| own.load(Ordering::Relaxed) > 0))?;
+        reservation.held.set(own, reservation.bytes);
+        Some(reservation)
+    }
+
     /// Whether the body fitted into the limit. Such a body may complete during a memory alarm.
     pub fn is_within_limit(&self) -> bool {
         self.is_within_limit
@@ -46,6 +62,7 @@ impl Reservation {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
+        self.held = Held::default();
         self.of.0.lock().reserved -= self.bytes;
         self.of.wake_waiters();
     }
@@ -77,6 +94,7 @@ impl IncomingBodies {
             of: Arc::clone(self),
             bytes,
             is_within_limit,
+            held: Held::default(),
         })
     }
 
@@ -107,6 +125,20 @@ impl IncomingBodies {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn first_body_of_a_virtual_host_does_not_wait() {
+        let (all, outbox) = (Arc::<IncomingBodies>::default(), Arc::<Outbox>::default());
+        let (now, [first, second]) = (Instant::now(), Default::default());
+        let reserve =
+            |own| Reservation::for_vhost(own, Some(&outbox), |it| all.reserve((60, 100), it, now));
+        let _stalled = reserve(&first).unwrap();
+        assert!(reserve(&first).is_none());
+        let admitted = reserve(&second).unwrap();
+        assert!(reserve(&second).is_none());
+        drop(admitted);
+        assert!(reserve(&second).is_some());
+    }
 
     #[test]
     fn body_over_the_limit_waits_for_a_release_or_until_it_is_overdue() {

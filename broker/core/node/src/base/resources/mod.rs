@@ -1,5 +1,6 @@
 //! Measures and limits the node's use of memory and disk.
 
 pub(crate) mod allocator;
+pub(crate) mod held;
 pub(crate) mod incoming;
 pub(crate) mod monitor;

@@ -85,6 +85,14 @@ impl ConnectionInfo {
     pub fn listener(&self) -> Protocol {
         listener_of(self.protocol())
     }
+
+    fn count_in(&self, tally: &mut Tally, change: i64) {
+        tally.connections(&self.user, &self.vhost, change);
+        if !self.traffic.is_in_process {
+            let sockets = tally.sockets.entry(self.listener()).or_default();
+            sockets.add(&self.vhost, change);
+        }
+    }
 }
 
 pub(crate) fn listener_of(protocol: ProtocolName) -> Protocol {
@@ -102,6 +110,7 @@ pub(crate) fn listener_of(protocol: ProtocolName) -> Protocol {
 #[derive(Debug, Default)]
 pub struct Traffic {
     protocol: ProtocolName,
+    is_in_process: bool,
     received_bytes: AtomicU64,
     sent_bytes: AtomicU64,
     reads: AtomicU64,
@@ -130,9 +139,10 @@ pub struct TrafficSnapshot {
 }
 
 impl Traffic {
-    pub(crate) fn of(protocol: ProtocolName) -> Traffic {
+    pub(crate) fn of(protocol: ProtocolName, is_in_process: bool) -> Traffic {
         Traffic {
             protocol,
+            is_in_process,
             ..Traffic::default()
         }
     }
@@ -207,9 +217,20 @@ impl Connections {
         info: Arc<ConnectionInfo>,
         admit: impl FnOnce(InUse) -> Result<(), E>,
     ) -> Result<(), E> {
+        self.insert_if(Arc::clone(&info), |tally| {
+            admit(tally.of(&info.user, &info.vhost))
+        })
+    }
+
+    /// Like [`Connections::insert`], with all counts of the node.
+    pub(crate) fn insert_if<E>(
+        &self,
+        info: Arc<ConnectionInfo>,
+        admit: impl FnOnce(&Tally) -> Result<(), E>,
+    ) -> Result<(), E> {
         let mut tally = self.tally.lock();
-        admit(tally.of(&info.user, &info.vhost))?;
-        tally.connections(&info.user, &info.vhost, 1);
+        admit(&tally)?;
+        info.count_in(&mut tally, 1);
         drop(tally);
         self.all.lock().insert(info.id, info);
         Ok(())
@@ -229,7 +250,14 @@ impl Connections {
     pub fn set_channels(&self, info: &ConnectionInfo, open: usize) {
         let before = info.channels.swap(open, Ordering::Relaxed);
         let change = open as i64 - before as i64;
-        self.tally.lock().channels(&info.user, change);
+        let mut tally = self.tally.lock();
+        tally.channels(&info.user, change);
+        tally.vhost_channels.add(&info.vhost, change);
+    }
+
+    /// The open channels on this node, and those of them in `vhost`.
+    pub(crate) fn channels_with(&self, vhost: &str) -> (u64, u64) {
+        self.tally.lock().vhost_channels.all_and(vhost)
     }
 
     /// Closes all connections. Those that open later check [`Connections::is_closing`] and close
@@ -250,7 +278,7 @@ impl Connections {
         let removed = self.all.lock().remove(&id);
         if let Some(info) = removed {
             self.set_channels(&info, 0);
-            self.tally.lock().connections(&info.user, &info.vhost, -1);
+            info.count_in(&mut self.tally.lock(), -1);
             vhosts.add_closed(&info.vhost, of_connection(&info));
         }
     }

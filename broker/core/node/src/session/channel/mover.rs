@@ -2,7 +2,7 @@
 
 use leveret_protocol::PropertiesRef;
 use leveret_protocol::properties::PropertiesEdit;
-use leveret_topology::{Actor, DedupBy, Permission, QueueInfo, Resource};
+use leveret_topology::{DedupBy, QueueInfo};
 
 use super::consume::with_header;
 use crate::Attributes;
@@ -39,9 +39,10 @@ pub(super) fn count_move(
 }
 
 /// The exchange and routing key that a migrated message had, and its properties without that
-/// header. The user must be allowed to write that key to the exchange.
+/// header. The user must be allowed to write that key to that exchange and to `exchange`.
 pub(super) fn origin(
     client: &mut ClientSession,
+    exchange: &[u8],
     properties: &[u8],
 ) -> Result<Option<[Vec<u8>; 3]>, Fault> {
     let Some(origin) = client
@@ -51,27 +52,8 @@ pub(super) fn origin(
     else {
         return Ok(None);
     };
-    let name = String::from_utf8_lossy(&origin[0]);
-    client.authorized(|client| {
-        let client_id = client
-            .session
-            .client_id
-            .as_deref()
-            .map(|id| ("client_id", id));
-        let actor = Actor {
-            user: &client.session.user,
-            connection: None,
-            variables: client_id.as_slice(),
-        };
-        let exchange = Resource::exchange(&client.session.vhost, &name);
-        let topology = client.base.topology();
-        topology.check_permission(&actor, exchange, Permission::Write)?;
-        topology
-            .exchange(&client.session.vhost, &name)
-            .map_or(Ok(()), |info| {
-                topology.check_topic_permission(&actor, info, &origin[1], Permission::Write)
-            })
-    })?;
+    // A delayed exchange routes the message by its stored key when it is due.
+    client.check_routing_keys([&origin[0][..], exchange].map(|it| (it, &origin[1][..])))?;
     Ok(Some(origin))
 }
 

@@ -211,6 +211,21 @@ impl SessionChannel {
         published
     }
 
+    /// Checks a message without publishing it. A protocol calls this before it declares anything for
+    /// the message.
+    pub fn check_publish(
+        &mut self,
+        client: &mut ClientSession,
+        publish: &Publish<'_>,
+    ) -> Result<(), Fault> {
+        client.check_body_size(publish.body.len() as u64)?;
+        let properties = PropertiesRef::new(publish.properties);
+        self.route(client, publish, &[], &properties)?;
+        let special = self.special(client, &properties)?;
+        let keys = special.extra_keys.iter();
+        client.check_routing_keys(keys.map(|key| (publish.exchange, &key[..])))
+    }
+
     /// Publishes a message that has one of the `SPECIAL` properties.
     fn publish_special<'a>(
         &mut self,
@@ -237,13 +252,18 @@ impl SessionChannel {
             return self.publish_reply(client, token, publish, &message, out);
         }
         let keys: Vec<&[u8]> = special.extra_keys.iter().map(Vec::as_slice).collect();
-        let origin = super::mover::origin(client, message.properties)?;
+        let origin = super::mover::origin(client, publish.exchange, message.properties)?;
         if let Some([exchange, key, rest]) = &origin {
             message.exchange = exchange;
             message.routing_key = key;
             message.properties = rest;
         }
         let (route, mut checks) = self.route(client, publish, &keys, &properties)?;
+        if let Some(tx) = &mut self.tx {
+            for key in &keys {
+                tx.note_key(client, publish.exchange, key);
+            }
+        }
         if let Some(window_ms) = self.window_ms {
             checks = DuplicateChecks::with_window(checks.as_deref(), &route, window_ms);
         }
@@ -297,6 +317,8 @@ impl SessionChannel {
         collect_routing_keys(&table, "CC", &mut special.extra_keys)?;
         collect_routing_keys(&table, "BCC", &mut special.extra_keys)?;
         if table.remove("BCC").is_some() {
+            // A delayed exchange would route by a second header of this name.
+            while table.remove("BCC").is_some() {}
             let raw = special
                 .edited
                 .as_deref()
@@ -433,8 +455,9 @@ impl SessionChannel {
         client.counts.received(self.confirm.is_some(), queues.len());
         if let Some(tx) = &mut self.tx {
             let bytes_max = client.parts.queues.transaction_bytes_max();
+            tx.note_key(client, message.exchange, message.routing_key);
             tx.publish(queues, checks.as_deref(), message, mandatory, bytes_max)?;
-            return tx.account(&client.parts.queues);
+            return tx.account(client);
         }
         let mark = self.confirm.as_mut().map(|tag| {
             *tag += 1;
@@ -486,7 +509,7 @@ impl SessionChannel {
                 false,
                 bytes_max,
             )?;
-            return tx.account(&client.parts.queues);
+            return tx.account(client);
         }
         let mark = self.confirm.map(|tag| (self.number, tag));
         client.enqueue_or_spread(&delayed.others, checks, message, mark);

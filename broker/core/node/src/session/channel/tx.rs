@@ -13,7 +13,8 @@ use super::settle::{Unacked, count_ack, unknown_tag};
 use super::{SessionChannel, tap};
 use crate::clients::pending_reply::{Answer, Question};
 use crate::queues::Queues;
-use crate::session::{ClientSession, Encoder, Fault, Location};
+use crate::session::access::UsedKeys;
+use crate::session::{ClientSession, Encoder, Fault, Held, Location};
 use crate::{DuplicateChecks, Transaction};
 
 /// Bytes charged per message for names and headers, on top of its body and properties.
@@ -41,9 +42,18 @@ pub struct Tx {
     /// The memory of `returns`.
     return_bytes: usize,
     charge: Option<Charge>,
+    /// The same bytes as `charge`, counted for the virtual host.
+    held: Held,
+    keys: UsedKeys,
 }
 
 impl Tx {
+    /// Records a routing key, whose permission the commit checks again.
+    #[inline]
+    pub fn note_key(&mut self, client: &ClientSession, exchange: &[u8], key: &[u8]) {
+        self.bytes += self.keys.add(client.routes.version(), exchange, key);
+    }
+
     /// Adds a publish.
     ///
     /// # Errors
@@ -86,13 +96,14 @@ impl Tx {
     ///
     /// # Errors
     /// Together they exceed the node's limit.
-    pub fn account(&mut self, queues: &Queues) -> Result<(), Fault> {
+    pub fn account(&mut self, client: &ClientSession) -> Result<(), Fault> {
         let bytes = self.transaction.bytes() as usize + self.return_bytes;
         let charge = self
             .charge
             .get_or_insert_with(|| Charge::new(Area::Transactions, 0));
         charge.set(bytes);
-        check_open(queues, bytes)
+        check_open(&client.parts.queues, bytes)?;
+        client.hold_transaction(&mut self.held, bytes)
     }
 
     /// Returns the numbers of uncommitted publishes and settlements.
@@ -195,6 +206,9 @@ impl SessionChannel {
         let Some(tx) = &mut self.tx else {
             return Err(Fault::precondition("channel is not transactional"));
         };
+        if !client.asked.was_asked(Question::Commit) {
+            client.check_again(&tx.keys)?;
+        }
         let now_ms = client.now_ms;
         let committed = client.ask(Question::Commit, |parts, reply| {
             let mut transaction = std::mem::take(&mut tx.transaction);

@@ -44,6 +44,24 @@ impl Caller {
         }
     }
 
+    /// Makes the next checks ask the user's backend again.
+    ///
+    /// # Errors
+    /// 403 if the user's token has expired.
+    pub(super) fn forget_decisions(&self) -> Result<()> {
+        let Some(identity) = &self.identity else {
+            return Ok(());
+        };
+        identity.forget();
+        match identity.time_left() {
+            Some(Duration::ZERO) => Err(Refusal::access(format!(
+                "the token of user '{}' has expired",
+                self.name
+            ))),
+            _ => Ok(()),
+        }
+    }
+
     /// Only the operator may take messages from the queue of another connection.
     pub(super) fn check_not_exclusive(&self, queue: &QueueInfo) -> Result<()> {
         match queue.is_exclusive() && self.name != INTERNAL_USER {
@@ -103,15 +121,7 @@ impl Messages {
         key: &[u8],
     ) -> Result<bool> {
         let checked = self.authorize(caller, vhost, &|topology, actor| {
-            topology.check_permission(
-                actor,
-                Resource::exchange(vhost, exchange),
-                Permission::Write,
-            )?;
-            let info = topology.exchange(vhost, exchange);
-            info.map_or(Ok(()), |info| {
-                topology.check_topic_permission(actor, info, key, Permission::Write)
-            })
+            topology.check_routing_key(actor, Resource::exchange(vhost, exchange), key)
         });
         match checked {
             Err(refusal) if refusal.reply_code == leveret_protocol::ReplyCode::AccessRefused => {

@@ -5,6 +5,7 @@
 
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use leveret_audit::Pending;
@@ -33,6 +34,8 @@ pub(super) struct Job {
     pub caller: Caller,
     pub status: Arc<Mutex<Status>>,
     pub started: Instant,
+    /// The second of the job in which an external backend's decisions were last discarded.
+    pub checked_s: AtomicU64,
     /// Identifies the job's reservations.
     pub number: u64,
     pub queue: Arc<QueueInfo>,
@@ -141,6 +144,10 @@ impl Job {
     fn next_page(&self, scan: &mut Scan) -> Result<Page> {
         if self.tools.base.stop().is_requested() {
             return Err(unavailable("the node is stopping"));
+        }
+        let age_s = self.started.age().as_secs();
+        if self.checked_s.swap(age_s, Ordering::Relaxed) != age_s {
+            self.caller.forget_decisions()?;
         }
         self.tools
             .check_read(&self.caller, &self.queue.vhost, &self.queue.name)?;

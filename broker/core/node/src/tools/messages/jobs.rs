@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
-use leveret_topology::{QueueId, QueueInfo, QueueType, Refusal};
+use leveret_topology::{QueueId, QueueInfo, QueueType, Refusal, Tenant};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -16,7 +16,7 @@ use super::{Caller, Messages, PeerQuery, Result};
 use crate::queues::search::{Filter, unavailable};
 
 /// The limits on the jobs that run on a node, and on those that it remembers.
-const RUNNING_MAX: usize = 8;
+const RUNNING_MAX: u64 = 8;
 const KEPT_MAX: usize = 200;
 
 #[derive(Deserialize)]
@@ -106,22 +106,27 @@ pub(super) struct Status {
 pub(super) struct Jobs(Mutex<Vec<(QueueId, Arc<Mutex<Status>>)>>);
 
 impl Jobs {
-    fn add(&self, queue: QueueId, status: &Arc<Mutex<Status>>) -> Result<()> {
+    fn add(&self, queue: QueueId, status: &Arc<Mutex<Status>>, tenant: Tenant) -> Result<()> {
         let mut all = self.0.lock();
-        if all
-            .iter()
-            .filter(|(_, it)| it.lock().ended_at.is_none())
-            .count()
-            >= RUNNING_MAX
-        {
+        let vhost = status.lock().vhost.clone();
+        let (mut running, mut own) = (0, 0);
+        let mut ended: BTreeMap<String, Vec<usize>> = BTreeMap::new();
+        for (at, (_, status)) in all.iter().enumerate() {
+            let status = status.lock();
+            match status.ended_at {
+                Some(_) => ended.entry(status.vhost.clone()).or_default().push(at),
+                None => (running, own) = (running + 1, own + u64::from(status.vhost == vhost)),
+            }
+        }
+        if running >= tenant.ceiling(RUNNING_MAX, running, own) {
             return Err(unavailable(format!(
-                "this node already runs {RUNNING_MAX} jobs; wait for one, or cancel it"
+                "this node already runs {running} jobs; wait for one, or cancel it"
             )));
         }
-        if all.len() >= KEPT_MAX
-            && let Some(at) = all.iter().position(|(_, it)| it.lock().ended_at.is_some())
-        {
-            all.remove(at);
+        // The virtual host with the longest history loses its oldest job.
+        let longest = ended.into_values().max_by_key(Vec::len);
+        if let Some(positions) = longest.filter(|_| all.len() >= KEPT_MAX) {
+            all.remove(positions[0]);
         }
         all.push((queue, Arc::clone(status)));
         Ok(())
@@ -192,6 +197,7 @@ impl Messages {
             caller: caller.clone(),
             status: Arc::clone(&status),
             started: leveret_host::now(),
+            checked_s: Default::default(),
             number,
             queue,
             order,
@@ -199,7 +205,8 @@ impl Messages {
         };
         job.publisher()
             .map_or(Ok(()), |it| it.check_destination())?;
-        self.jobs.add(job.queue.id, &status)?;
+        let tenant = self.base.topology().tenant(caller.is_administrator);
+        self.jobs.add(job.queue.id, &status, tenant)?;
         let reply = json!(*status.lock());
         let audit = (!job.order.dry_run)
             .then(|| self.audit(&job.order.action, &job.queue.vhost, &job.queue.name));

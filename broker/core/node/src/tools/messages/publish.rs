@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use leveret_protocol::PropertiesRef;
 use leveret_protocol::properties::PropertiesEdit;
+use leveret_protocol::{FieldValue, PropertiesRef};
 use leveret_queue::{EntryBuilder, NewMessage, QueueId};
 use leveret_topology::{DedupBy, Publication, QueueInfo, Refusal};
 
@@ -174,7 +174,7 @@ impl Publisher<'_> {
             .is_some_and(|all| all.get(b"BCC").is_some())
         {
             let mut headers = properties.decode_headers().unwrap_or_default();
-            headers.remove("BCC");
+            while headers.remove("BCC").is_some() {}
             content.properties = PropertiesEdit::new(&original.properties)
                 .headers(&headers)
                 .to_bytes()
@@ -198,6 +198,18 @@ impl Publisher<'_> {
                 "" => format!("queue '{key}' does not exist"),
                 _ => format!("exchange '{exchange}' routes the key '{key}' to no queue"),
             }));
+        }
+        // A delayed exchange also routes by the header CC, when the message is due.
+        if queues.iter().any(|it| it.delayed_exchange().is_some()) {
+            let headers = properties.decode_headers().unwrap_or_default();
+            let keys = headers.get("CC").and_then(FieldValue::as_array);
+            for key in keys
+                .into_iter()
+                .flatten()
+                .filter_map(FieldValue::as_longstr)
+            {
+                tools.check_publish(self.caller, vhost, exchange, key)?;
+            }
         }
         // The other rules drop a duplicate and confirm it, which would lose a moved message.
         rules.retain(|rule| rule.by == DedupBy::Queued);

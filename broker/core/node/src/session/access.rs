@@ -1,0 +1,173 @@
+//! The checks with which a request is decided before its first step, or again before a later effect.
+//!
+//! Each step of a request checks its own permissions. A protocol whose request has several steps
+//! also calls these checks first, so that a refusal of the last step leaves nothing of the others.
+
+use leveret_topology::{
+    Arguments, DeclareQueue, Destination, Name, Permission, Resource, check_exclusive_access,
+    check_not_default,
+};
+
+use super::{BindingSpec, ClientSession, Fault, QueueSpec};
+
+/// The exchanges and routing keys of a transaction's messages.
+#[derive(Debug, Default)]
+pub(super) struct UsedKeys {
+    /// For each pair, the lengths of the exchange and of the key as 32-bit numbers, and then both.
+    encoded: Vec<u8>,
+    /// The offset of the latest pair.
+    last: usize,
+    /// The topology version under which the first pair was checked.
+    version: u64,
+}
+
+impl UsedKeys {
+    /// Adds a pair unless it repeats the latest. Returns the number of added bytes.
+    #[inline]
+    pub fn add(&mut self, version: u64, exchange: &[u8], key: &[u8]) -> usize {
+        if self.encoded.is_empty() {
+            self.version = version;
+        } else if pairs(&self.encoded[self.last..]).next() == Some((exchange, key)) {
+            return 0;
+        }
+        self.last = self.encoded.len();
+        let [first, second] = [exchange, key].map(|it| (it.len() as u32).to_le_bytes());
+        self.encoded.reserve(8 + exchange.len() + key.len());
+        for part in [&first[..], &second, exchange, key] {
+            self.encoded.extend_from_slice(part);
+        }
+        self.encoded.len() - self.last
+    }
+}
+
+fn pairs(mut encoded: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+    std::iter::from_fn(move || {
+        let (first, rest) = encoded.split_first_chunk()?;
+        let (second, rest) = rest.split_first_chunk()?;
+        let (exchange, rest) = rest.split_at_checked(u32::from_le_bytes(*first) as usize)?;
+        let (key, rest) = rest.split_at_checked(u32::from_le_bytes(*second) as usize)?;
+        encoded = rest;
+        Some((exchange, key))
+    })
+}
+
+impl ClientSession {
+    /// Checks that the user may write each routing key to its exchange.
+    pub(super) fn check_routing_keys<'a>(
+        &mut self,
+        keys: impl IntoIterator<Item = (&'a [u8], &'a [u8])>,
+    ) -> Result<(), Fault> {
+        self.authorized(|client| {
+            let (topology, session) = (client.base.topology(), &client.session);
+            let client_id = session.client_id.as_deref().map(|id| ("client_id", id));
+            let actor = client.actor(client_id.as_slice());
+            // An external backend learns of every undecided key in one run.
+            let mut checked = Ok(());
+            for (exchange, key) in keys {
+                let name = String::from_utf8_lossy(exchange);
+                let exchange = Resource::exchange(&session.vhost, &name);
+                checked = checked.and(topology.check_routing_key(&actor, exchange, key));
+            }
+            checked
+        })
+    }
+
+    /// Checks the keys of earlier publishes, if the user's permissions may have changed since.
+    pub(super) fn check_again(&mut self, used: &UsedKeys) -> Result<(), Fault> {
+        if used.encoded.is_empty() {
+            return Ok(());
+        }
+        self.await_metadata()?;
+        match self.external.is_none() && used.version == self.base.topology.version() {
+            true => Ok(()),
+            false => self.check_routing_keys(pairs(&used.encoded)),
+        }
+    }
+
+    /// Checks the subscriptions that a connection inherits with the queues of a stored session.
+    pub(super) fn check_inherited_bindings(&mut self, queues: &[Name]) -> Result<(), Fault> {
+        let (vhost, settings) = (self.session.vhost.clone(), self.parts.protocols().clone());
+        let source = Resource::exchange(&vhost, &settings.mqtt.exchange);
+        let bindings = queues.iter().flat_map(|queue| self.known_bindings(queue));
+        let bindings: Vec<_> = bindings.filter(|it| it.id.source == source.name).collect();
+        self.check(|topology, actor| {
+            // An external backend learns of every undecided key in one run.
+            let mut checked = Ok(());
+            for key in bindings.iter().map(|it| it.id.routing_key.as_bytes()) {
+                checked = checked.and(topology.check_binding_key(actor, source, key));
+            }
+            checked
+        })
+    }
+
+    /// The name that the next declare of a server-named queue will use.
+    pub fn next_queue_name(&mut self) -> Name {
+        let random = || crate::base::random::name("amq.gen-").into();
+        self.declaring.get_or_insert_with(random).clone()
+    }
+
+    /// Checks all steps of a subscription to `queue`: its `declare` and its `binding` if it has
+    /// them, and the consumer. Changes nothing.
+    ///
+    /// # Errors
+    /// The refusal that one of the steps would meet.
+    pub fn check_subscription(
+        &mut self,
+        queue: &Name,
+        declare: Option<&QueueSpec>,
+        binding: Option<&BindingSpec>,
+    ) -> Result<(), Fault> {
+        self.await_metadata()?;
+        let (vhost, owner) = (self.session.vhost.clone(), self.id);
+        let declare = declare.map(|spec| DeclareQueue {
+            server_named: spec.name.is_none(),
+            durable: spec.durable && !spec.exclusive,
+            auto_delete: spec.auto_delete,
+            exclusive_owner: spec.exclusive.then_some(owner),
+            arguments: Arguments::from(spec.arguments.clone()),
+            ..DeclareQueue::new(&vhost, queue)
+        });
+        self.check(|topology, actor| {
+            let resource = Resource::queue(&vhost, queue);
+            match (&declare, topology.queue(&vhost, queue)) {
+                (Some(declare), None) => drop(topology.check_declare_queue(declare, Some(actor))?),
+                // The declare compares an existing queue, and may wait for its owner to leave.
+                (Some(_), Some(_)) => {
+                    topology.check_permission(actor, resource, Permission::Configure)?
+                }
+                (None, Some(found)) => check_exclusive_access(found, Some(owner))?,
+                (None, None) => {}
+            }
+            topology.check_permission(actor, resource, Permission::Read)?;
+            let Some(binding) = binding else {
+                return Ok(());
+            };
+            debug_assert_eq!(binding.destination, Destination::Queue(queue.clone()));
+            topology.check_permission(actor, resource, Permission::Write)?;
+            check_not_default(&binding.source)?;
+            let source = Resource::exchange(&vhost, &binding.source);
+            topology.check_binding_key(actor, source, binding.key.as_bytes())?;
+            topology.expect_exchange(&vhost, &binding.source).map(drop)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn used_keys_skip_only_a_repetition_of_the_latest_pair() {
+        let mut used = UsedKeys::default();
+        let all: [(&[u8], &[u8]); 5] = [
+            (b"", b""),
+            (b"ab", b"c"),
+            (b"ab", b"c"),
+            (b"a", b"bc"),
+            (b"ab", b"c"),
+        ];
+        let added = all.map(|(exchange, key)| used.add(1, exchange, key));
+        assert_eq!(added, [8, 11, 0, 11, 11]);
+        assert!(pairs(&used.encoded).eq([all[0], all[1], all[3], all[4]]));
+    }
+}
