@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use broker::NodeBroker;
 use leveret_config::{Config, HttpConfig};
-use leveret_management::{Api, Http};
+use leveret_management::{Api, CONNECTIONS_MAX, Http};
 use leveret_net::{Listeners, Serving};
 use leveret_node::Node;
 use tokio::runtime::{Builder, Handle, Runtime};
@@ -21,8 +21,6 @@ pub use crate::compat::management::*;
 
 /// Name of the threads that handle HTTP requests.
 pub const THREADS: &str = "management";
-/// Maximum open HTTP connections, for the API and for metrics separately.
-const CONNECTIONS_MAX: u64 = 256;
 /// How long a client may read nothing of a response. The whole response stays in memory until then,
 /// and metrics need no login.
 const UNREAD_TIMEOUT_MS: u64 = 60_000;

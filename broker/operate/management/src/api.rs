@@ -10,6 +10,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::broker::Broker;
 use crate::rates::{Past, Samples};
+use crate::shares::{Permits, Seats};
 use crate::trace_request::TraceRequest;
 use crate::traces::Traces;
 
@@ -31,10 +32,11 @@ pub struct Api {
     broker: Arc<dyn Broker>,
     samples: Mutex<Samples>,
     traces: Arc<Traces>,
-    changes: Arc<Semaphore>,
     scrapes: Arc<Semaphore>,
-    searches: Arc<Semaphore>,
-    listings: Arc<Semaphore>,
+    pub(crate) changes: Permits,
+    pub(crate) searches: Permits,
+    pub(crate) listings: Permits,
+    pub(crate) seats: Seats,
 }
 
 impl std::fmt::Debug for Api {
@@ -50,31 +52,17 @@ impl Api {
             broker,
             samples: Mutex::default(),
             traces: Arc::default(),
-            changes: Arc::new(Semaphore::new(CHANGES_MAX)),
+            changes: Permits::new(CHANGES_MAX),
             scrapes: Arc::new(Semaphore::new(SCRAPES_MAX)),
-            searches: Arc::new(Semaphore::new(SEARCHES_MAX)),
-            listings: Arc::new(Semaphore::new(LISTINGS_MAX)),
+            searches: Permits::new(SEARCHES_MAX),
+            listings: Permits::new(LISTINGS_MAX),
+            seats: Seats::default(),
         })
     }
 
     /// The broker.
     pub fn broker(&self) -> &dyn Broker {
         &*self.broker
-    }
-
-    /// Waits until fewer than [`CHANGES_MAX`] mutating requests are in flight.
-    pub(crate) async fn change_permit(&self) -> Option<OwnedSemaphorePermit> {
-        Arc::clone(&self.changes).acquire_owned().await.ok()
-    }
-
-    /// Waits until fewer than [`LISTINGS_MAX`] listings are in flight.
-    pub(crate) async fn listing_permit(&self) -> Option<OwnedSemaphorePermit> {
-        Arc::clone(&self.listings).acquire_owned().await.ok()
-    }
-
-    /// Waits until fewer than [`SEARCHES_MAX`] requests read messages.
-    pub(crate) async fn search_permit(&self) -> Option<OwnedSemaphorePermit> {
-        Arc::clone(&self.searches).acquire_owned().await.ok()
     }
 
     /// Waits until fewer than [`SCRAPES_MAX`] scrapes of per-object metrics are in flight.

@@ -5,7 +5,6 @@ use axum::http::{HeaderValue, Response, StatusCode, header};
 use leveret_protocol::ReplyCode;
 use leveret_topology::Refusal;
 use serde_json::{Value, json};
-use tokio::sync::OwnedSemaphorePermit;
 
 use crate::stream::Pieces;
 
@@ -128,11 +127,11 @@ fn status_code(status: u16) -> StatusCode {
 impl Reply {
     /// Converts the reply to an HTTP response.
     pub fn into_response(self) -> Response<Body> {
-        self.into_response_with(None)
+        self.into_response_with(())
     }
 
     /// The same. A streamed response holds `permit` until its end.
-    pub fn into_response_with(self, permit: Option<OwnedSemaphorePermit>) -> Response<Body> {
+    pub fn into_response_with(self, permit: impl Send + 'static) -> Response<Body> {
         match self {
             Reply::Stream(json) => typed(200, "application/json", json.into_body(permit)),
             Reply::Json(value) => json_response(200, &value),

@@ -30,6 +30,7 @@ use crate::login::{self, Access, Caller, Credentials, check, log_in};
 use crate::metrics::{self, Scope};
 use crate::reply::{Failure, empty, json_response, typed};
 use crate::routes::{ROUTES, Route};
+use crate::shares::{CONNECTIONS_MAX, Permit, Seat};
 use crate::{audit, external, openapi, page, restrictions, text};
 
 /// Maximum size of a request body, unless `management.http.max_body_size` is set.
@@ -131,12 +132,14 @@ impl Http {
     /// Serves a connection until it is over.
     pub async fn serve(&self, io: impl AsyncRead + AsyncWrite + Unpin + Send, peer: SocketAddr) {
         let (router, rules) = (self.router.clone(), Arc::clone(&self.rules));
+        let seat = Arc::<Seat>::default();
         let service = hyper::service::service_fn(move |request: hyper::Request<_>| {
             let mut request = request.map(Body::new);
             if let Some(uri) = without_last_slash(request.uri()) {
                 *request.uri_mut() = uri;
             }
             request.extensions_mut().insert(Peer(peer));
+            request.extensions_mut().insert(Arc::clone(&seat));
             // A router is always ready.
             let (response, rules) = (router.clone().call(request), Arc::clone(&rules));
             async move {
@@ -318,6 +321,7 @@ async fn answer(
         return empty(500);
     };
     let headers = request.headers().clone();
+    let seat = request.extensions().get::<Arc<Seat>>().cloned();
     let reject = |user: &str, failure: Failure| {
         let origin = Origin::new(Via::Http, user, peer);
         audit::rejected(
@@ -374,6 +378,18 @@ async fn answer(
             return answer.await.unwrap_or_else(Failure::into_response);
         }
     };
+    let limit = api.broker().restrictions().management.connections_max;
+    let limit = limit.map_or(CONNECTIONS_MAX, |it| it.min(CONNECTIONS_MAX));
+    if seat.is_some_and(|seat| !api.seats.take(&seat, &caller, limit)) {
+        let reason = format!(
+            "user '{}' has used its share of the {limit} connections to the HTTP API; close some",
+            caller.name
+        );
+        let mut response = Failure::new(503, "service_unavailable", reason).into_response();
+        let close = HeaderValue::from_static("close");
+        response.headers_mut().insert(header::CONNECTION, close);
+        return response;
+    }
     let bytes_max = restrictions::body_bytes_max(&api.broker().restrictions().api);
     let body = match body_of(request, bytes_max).await {
         Ok(body) => body,
@@ -403,10 +419,10 @@ async fn handle(
 ) -> Result<Response<Body>, Failure> {
     loop {
         let permit = match is_read_only(route, call.method) {
-            _ if reads_messages(route) => call.api.search_permit().await,
-            true if is_long_listing(route) => call.api.listing_permit().await,
-            true => None,
-            false => call.api.change_permit().await,
+            _ if reads_messages(route) => call.api.searches.acquire(&call.caller).await,
+            true if is_long_listing(route) => call.api.listings.acquire(&call.caller).await,
+            true => Permit::new(),
+            false => call.api.changes.acquire(&call.caller).await,
         };
         let shared = Arc::clone(&call);
         // Rendering a long list is blocking work too.

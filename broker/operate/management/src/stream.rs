@@ -12,7 +12,7 @@ use std::time::Duration;
 use axum::body::Body;
 use bytes::Bytes;
 use hyper::body::Frame;
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::sync::mpsc;
 
 /// The size of a chunk. A response that is not longer has a `Content-Length`.
 const CHUNK_BYTES: usize = 128 << 10;
@@ -57,7 +57,7 @@ impl Pieces {
 
     /// Renders the first chunk and starts a task for the others, which holds `permit`. Must be
     /// called on a blocking thread of the runtime.
-    pub fn into_body(mut self, permit: Option<OwnedSemaphorePermit>) -> Body {
+    pub fn into_body(mut self, permit: impl Send + 'static) -> Body {
         let (first, is_last) = self.chunk();
         if is_last {
             return Body::from(first);

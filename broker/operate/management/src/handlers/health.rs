@@ -3,9 +3,11 @@
 use leveret_protocol::BasicProperties;
 use leveret_protocol::method::{BasicGet, BasicPublish, Method, QueueDeclare};
 use leveret_stats::{ListenerReport, NodeReport};
+use leveret_topology::{Actor, Permission, Resource};
 use serde_json::{Map, Value, json};
 
 use super::amqp::{refused_in_full, short};
+use crate::amqp::Closed;
 use crate::broker::Broker;
 use crate::call::Call;
 use crate::checks;
@@ -320,6 +322,29 @@ const QUEUE: &str = "aliveness-test";
 pub fn aliveness(call: &Call) -> Result {
     if call.topology().vhost(call.vhost()).is_none() {
         return Err(Failure::missing());
+    }
+    let actor = Actor {
+        user: &call.caller.name,
+        connection: None,
+        variables: &[],
+    };
+    let queue = Resource::queue(call.vhost(), QUEUE);
+    // A refusal of a later step would leave the queue or the message behind.
+    for (resource, permission) in [
+        (queue, Permission::Configure),
+        (Resource::exchange(call.vhost(), ""), Permission::Write),
+        (queue, Permission::Read),
+    ] {
+        let checked = call
+            .topology()
+            .check_permission(&actor, resource, permission);
+        if let Err(refusal) = checked {
+            // The login has its own refusal for a user without access to the virtual host.
+            call.channel(async |_| Ok(()))?;
+            let code = refusal.reply_code;
+            let text = format!("{} - {}", code.name(), refusal.text);
+            return Err(refused_in_full(Closed::ByServer(code.code(), text)));
+        }
     }
     let queue = short(QUEUE)?;
     let declare = QueueDeclare {

@@ -15,6 +15,7 @@ pub mod federation;
 pub mod groups;
 pub mod health;
 pub mod limits;
+mod link_users;
 pub mod message_tools;
 pub mod messages;
 pub mod parameters;

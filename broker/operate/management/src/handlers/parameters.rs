@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use leveret_topology::{
-    ClearGlobalParameter, ClearParameter, Command, Name, SetGlobalParameter, SetParameter,
-    SetVhostLimits, VHost,
+    ClearGlobalParameter, ClearParameter, Command, Name, Refusal, SetGlobalParameter, SetParameter,
+    SetVhostLimits, Tenant, VHost,
 };
 use serde_json::{Map, Value, json};
 
@@ -72,15 +72,39 @@ pub fn put(call: &Call) -> Result {
     }
     let body = call.json()?;
     let [value] = json::fields(&body, ["value"])?;
-    let command = Command::SetParameter(SetParameter {
+    let mut set = SetParameter {
         vhost,
         component: Name::from(call.param("component")),
         name: Name::from(call.param("name")),
         value: value.clone(),
-    });
-    call.broker().check_parameter(&command, &call.caller.name)?;
-    call.propose(command)?;
+    };
+    let given = Command::SetParameter(set.clone());
+    call.broker().check_parameter(&given, &call.caller.name)?;
+    if !call.caller.is_admin() {
+        super::link_users::confine(call, &mut set)?;
+        if !exists {
+            check_share(call, &set)?;
+        }
+    }
+    call.propose(Command::SetParameter(set))?;
     Ok(Reply::Put { made: !exists })
+}
+
+/// Keeps a part of `runtime_parameters.limits.*` for other virtual hosts and for administrators.
+fn check_share(call: &Call, set: &SetParameter) -> Result<()> {
+    let limits = &call.broker().restrictions().counts.parameters;
+    let Some(&limit) = limits.get(set.component.as_str()) else {
+        return Ok(());
+    };
+    let topology = call.topology();
+    let count = |vhost: &VHost| vhost.parameters_of(&set.component).count() as u64;
+    let used = topology.vhosts().map(count).sum();
+    let own = topology.vhost(&set.vhost).map_or(0, count);
+    if (topology.tenant(false).ceiling(limit, used, own)..limit).contains(&used) {
+        let name = format!("parameters (runtime_parameters.limits.{})", set.component);
+        return Err(Refusal::precondition(Tenant::refusal(&set.vhost, &name, limit)).into());
+    }
+    Ok(())
 }
 
 pub fn delete(call: &Call) -> Result {

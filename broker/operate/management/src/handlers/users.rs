@@ -148,15 +148,17 @@ pub fn bulk_delete(call: &Call) -> Result {
     let names = names
         .as_array()
         .ok_or_else(|| Failure::bad_request(json!(["not_list", "users"])))?;
+    let mut deleted = std::collections::BTreeSet::new();
     for name in names {
         let name = json::text(name, "users")?;
         let exists = call.topology().user(name).is_some();
         if !exists {
             return Err(Failure::bad_request(json!(["no_such_user", name])));
         }
-        if !is_protected(call, name) {
-            delete_one(call, name)?;
-        }
+        deleted.extend((!is_protected(call, name)).then_some(name));
+    }
+    for name in deleted {
+        delete_one(call, name)?;
     }
     Ok(Reply::Done)
 }

@@ -1,0 +1,112 @@
+//! Keeps a shovel or a federation link from having more permissions than the user who sets it.
+//!
+//! A URI without a host and without a password connects to this broker with every permission, or
+//! with those of any user that it names. An administrator may set such a URI, and so may a user who
+//! has every permission in its virtual host. For any other user the link runs as that user.
+
+use leveret_client::amqp::uri::Uri;
+use leveret_client::link::{federation, shovel};
+use leveret_topology::{Actor, Permission, Refusal, Resource, SetParameter, Topology, VHost};
+use serde_json::Value;
+
+use crate::call::Call;
+use crate::reply::Result;
+
+/// Adds the caller's name to the local URIs of a link where the caller's permissions are restricted.
+///
+/// # Errors
+/// Such a URI names another user, or the caller's permissions are not stored in the broker.
+pub(super) fn confine(call: &Call, set: &mut SetParameter) -> Result<()> {
+    let (fields, default_vhost): (&[&str], &str) = match set.component.as_str() {
+        shovel::COMPONENT => (&["src-uri", "dest-uri"], "/"),
+        federation::UPSTREAM => (&["uri"], &set.vhost),
+        _ => return Ok(()),
+    };
+    for field in fields {
+        let uris = match set.value.get_mut(field) {
+            Some(Value::Array(all)) => all.as_mut_slice(),
+            Some(one) => std::slice::from_mut(one),
+            None => continue,
+        };
+        for uri in uris {
+            if let Value::String(text) = uri {
+                confine_uri(call, text, default_vhost)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+fn confine_uri(call: &Call, text: &mut String, default_vhost: &str) -> Result<()> {
+    let Some(uri) = Uri::parse(text).ok().filter(|it| it.host.is_none()) else {
+        return Ok(());
+    };
+    let (user, vhost) = (
+        &call.caller.name,
+        uri.vhost.as_deref().unwrap_or(default_vhost),
+    );
+    let identity = call.caller.identity.as_ref();
+    let is_stored = identity.is_none_or(|it| it.has_stored_permissions());
+    let topology = call.topology();
+    let is_unrestricted = topology.vhost(vhost).is_some_and(|vhost| match is_stored {
+        true => has_every_stored_permission(vhost, user),
+        false => may_use_any_name(&topology, vhost, user),
+    });
+    if is_unrestricted || uri.user.is_some() && uri.password.is_some() {
+        return Ok(());
+    }
+    if uri.user.is_none() {
+        let escaped: String = user.bytes().map(escape).collect();
+        *text = text.replacen("://", &format!("://{escaped}@"), 1);
+    }
+    if is_stored && Uri::parse(text).is_ok_and(|it| it.user.as_ref() == Some(user)) {
+        return Ok(());
+    }
+    Err(Refusal::precondition(format!(
+        "Validation failed\n\nuser \"{user}\" does not have every permission in vhost \
+         \"{vhost}\", so the URI needs a user and its password\n"
+    ))
+    .into())
+}
+
+fn escape(byte: u8) -> String {
+    match byte.is_ascii_alphanumeric() || b"-._".contains(&byte) {
+        true => char::from(byte).to_string(),
+        false => format!("%{byte:02X}"),
+    }
+}
+
+fn has_every_stored_permission(vhost: &VHost, user: &str) -> bool {
+    let matches_all = |source: &str| matches!(source, ".*" | "^.*" | ".*$" | "^.*$");
+    let own = vhost.permissions().find(|(name, _)| *name == user);
+    let mut topics = vhost.topic_permissions().filter(|(name, ..)| *name == user);
+    own.is_some_and(|(_, it)| {
+        [&it.configure, &it.write, &it.read].map(|it| matches_all(it.source())) == [true; 3]
+    }) && topics.all(|(.., it)| matches_all(it.write.source()) && matches_all(it.read.source()))
+}
+
+/// A backend cannot list permissions, so it is asked about a name that nobody has granted.
+fn may_use_any_name(topology: &Topology, vhost: &VHost, user: &str) -> bool {
+    const NAME: &str = "leveret-permission-probe";
+    let actor = Actor {
+        user,
+        connection: None,
+        variables: &[],
+    };
+    let resources = [Resource::queue, Resource::exchange].map(|of| of(vhost.name(), NAME));
+    let topic = topology.exchange(vhost.name(), "amq.topic");
+    [Permission::Configure, Permission::Write, Permission::Read]
+        .into_iter()
+        .all(|permission| {
+            let has_key = |topic: &std::sync::Arc<_>| {
+                permission == Permission::Configure
+                    || topology
+                        .check_topic_permission(&actor, topic, NAME.as_bytes(), permission)
+                        .is_ok()
+            };
+            resources
+                .iter()
+                .all(|it| topology.check_permission(&actor, *it, permission).is_ok())
+                && topic.is_none_or(has_key)
+        })
+}
