@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use leveret_config::Protocol;
 use leveret_doctor::service::{Refusal, Service, Session, Step};
 use leveret_management::Window;
 use leveret_node::outbox::ChannelReport;
@@ -10,7 +11,7 @@ use leveret_node::{ConnectionInfo, Node};
 use serde::{Deserialize, Serialize};
 
 use super::clients::{counter, increase};
-use crate::listeners::admission;
+use crate::listeners::{admission, optional};
 
 /// Limit on the sessions in an answer.
 const SESSIONS_MAX: usize = 5_000;
@@ -45,6 +46,7 @@ fn own(node: &Node, window_s: u64) -> Service {
         .collect();
     service.barriers.dedup();
     service.refusals = refusals(node, window_s.saturating_mul(1000));
+    service.open_websockets = open_websockets(node);
     service.rejected_peers = node.admin().peers().rejections();
     service.machine_bytes = leveret_host::machine::machine_memory_bytes();
     // The real process's figures would change a seed's trace.
@@ -67,6 +69,30 @@ fn own(node: &Node, window_s: u64) -> Service {
     service.is_truncated = service.sessions.len() > SESSIONS_MAX;
     service.sessions.truncate(SESSIONS_MAX);
     service
+}
+
+/// The WebSocket listeners that admit every origin, if `guest` needs no secret there: it has its
+/// default password, or it is the user of anonymous clients.
+fn open_websockets(node: &Node) -> Vec<(String, String)> {
+    let settings = node.sessions().protocols();
+    let is_open = |protocol: Protocol| {
+        let origins = &settings.service(protocol).origins;
+        let logins = settings.anonymous_login(protocol).into_iter();
+        let mut logins = logins
+            .chain([("guest", "guest")])
+            .filter(|it| it.0 == "guest");
+        protocol.is_web()
+            && (origins.is_empty() || origins.iter().any(|it| it == "*"))
+            && logins.any(|(user, password)| {
+                node.topology()
+                    .authenticate(user, password.as_bytes())
+                    .is_ok()
+            })
+    };
+    let all = optional::addresses(node).into_iter();
+    all.filter(|(protocol, _)| is_open(*protocol))
+        .map(|(protocol, at)| (protocol.key().to_owned(), at.address.to_string()))
+        .collect()
 }
 
 fn refusals(node: &Node, window_ms: u64) -> Vec<Refusal> {

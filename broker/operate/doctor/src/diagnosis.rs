@@ -109,6 +109,8 @@ pub enum Kind {
     ClientsRefused,
     /// Clients wait for a node without progress.
     ClientsWaiting,
+    /// A page of any site can log in as `guest` over a WebSocket.
+    WebsocketOpen,
 }
 
 /// A command that ends a finding by destroying something. It is never the first advice.

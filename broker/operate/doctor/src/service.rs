@@ -29,6 +29,9 @@ pub struct Service {
     pub client_descriptors: u64,
     /// The memory of its machine or container.
     pub machine_bytes: u64,
+    /// The WebSocket listeners at which a page of any site can log in as `guest`: the prefix of
+    /// their configuration keys, and their address.
+    pub open_websockets: Vec<(String, String)>,
 }
 
 /// A state in which a node refuses new clients.

@@ -65,6 +65,7 @@ pub(super) fn check(facts: &Facts, more: &MoreFacts, findings: &mut Vec<Finding>
         findings.extend(paused(more, node).or_else(|| lagging(facts, node)));
         findings.extend(slow_node(facts, node));
         findings.extend(skewed(node));
+        findings.extend(open_websockets(more, node));
         if let Some(probe) = &node.probe {
             findings.extend(slow_disk(facts, node, probe));
             findings.extend(certificates(facts, node, probe));
@@ -342,6 +343,31 @@ fn failing_backend(node: &Node, (backend, reason): &(String, String)) -> Finding
             "Check the server and the backend's settings. The next answer clears this finding.",
             on(node, "list_auth_backends"),
         )
+}
+
+fn open_websockets(more: &MoreFacts, node: &Node) -> Option<Finding> {
+    let open = &more.services.get(&node.name)?.open_websockets;
+    let mut keys: Vec<_> = open
+        .iter()
+        .map(|it| format!("{}.allow_origins.1", it.0))
+        .collect();
+    keys.dedup();
+    let listeners = some_of(open.iter().map(|it| it.1.clone()));
+    let predicate = "lets a page of any site log in as guest";
+    let finding = about(node, Kind::WebsocketOpen, Warning, predicate)
+        .because(format!(
+            "It accepts WebSockets of every origin on {listeners}, and guest needs no secret."
+        ))
+        .because("A browser on its host connects from loopback.".to_owned())
+        .fix(
+            format!(
+                "Set {} to the origin of your own pages, such as https://app.example, and restart \
+                 the node. Or give the clients that use guest another user, and delete guest.",
+                keys.join(" and ")
+            ),
+            ctl("list_connections user protocol peer_host", None, &[]),
+        );
+    (!open.is_empty()).then_some(finding)
 }
 
 fn guest(facts: &Facts, node: &Node, probe: &Probe) -> Option<Finding> {
