@@ -105,7 +105,8 @@ class Amqp10(Client):
             if self.identity:
                 domain.set_credentials(str(self.identity[0]), str(self.identity[1]), None)
         if self.vhost != "/":
-            options["virtual_host"] = f"vhost:{self.vhost}"
+            # Proton would also send this as the server's name in TLS, where it is invalid.
+            options |= {"virtual_host": f"vhost:{self.vhost}", "sni": "localhost"}
         self.connection = proton.utils.BlockingConnection(f"{'amqps' if self.tls else 'amqp'}://127.0.0.1:{self.port}", DEADLINE_S, **options)
         # A refused connection is first opened, so only a link shows that it is usable.
         self.sender = self.connection.create_sender(None)
