@@ -140,6 +140,12 @@ impl BodyStore {
         self
     }
 
+    /// Whether every member of the cluster can read what `version` adds.
+    pub(crate) fn has_data_version(&self, version: leveret_cluster::version::Version) -> bool {
+        let store = self.index.store();
+        store.is_none_or(|store| store.data_version() >= version)
+    }
+
     /// Sets the result of [`Store::clock`].
     pub fn set_clock(&self, clock: QueueClock) {
         self.clock.store(clock);

@@ -43,7 +43,7 @@ pub use clock::{QueueClock, Rewind};
 pub use consumer::{ConsumerSlot, ConsumerSpec, ConsumerView, Standing, Start, UnackedRange};
 pub use delay::{FAILED, Retry};
 pub use entry::{
-    BatchBuilder, EntryBuf, EntryBuilder, EntryError, Message, NewMessage, Part, SessionId,
+    BatchBuilder, EntryBuf, EntryBuilder, EntryError, HandOn, Message, NewMessage, Part, SessionId,
 };
 pub use link::{
     DELIVERIES_KEPT, Delivery, Limiter, Link, Location, NoStore, PLACES_MAX, Store, StoreError,

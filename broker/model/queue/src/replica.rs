@@ -246,6 +246,9 @@ impl Replica {
                     max_priority,
                 } => {
                     self.create(*queue, *max_priority);
+                    if let Some(queue) = self.queues.get_mut(queue) {
+                        queue.used = false;
+                    }
                     PartOutcome::Applied
                 }
                 Part::Remove(queue) => {

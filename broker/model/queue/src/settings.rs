@@ -47,7 +47,8 @@ pub struct Settings {
     pub auto_delete: bool,
     /// `x-message-ttl`, milliseconds. Zero expires what cannot be delivered at once.
     pub message_ttl_ms: Option<u64>,
-    /// `x-expires`, milliseconds without consumer, get or declare.
+    /// `x-expires`, milliseconds without consumer, get or declare. With zero, nothing but a consumer
+    /// counts as use.
     pub expires_ms: Option<u64>,
     /// `x-max-length`, in ready messages.
     pub max_length: Option<u64>,

@@ -48,6 +48,8 @@ struct Sender {
     /// The peak of in-flight bytes.
     bytes_max: u64,
     steps: u64,
+    /// A queue has been reported as unused.
+    has_ended: bool,
 }
 
 impl Sender {
@@ -62,6 +64,7 @@ impl Sender {
             arrived: Vec::new(),
             bytes_max: 0,
             steps: 0,
+            has_ended: false,
         }
     }
 
@@ -80,6 +83,7 @@ impl Sender {
 
     fn take(&mut self, effects: Effects) {
         assert_eq!(effects.failure, None);
+        self.has_ended |= !effects.unused.is_empty();
         // The check reads every message, so the gate samples the later steps of a long test.
         self.steps += 1;
         if self.steps < 2000 || self.steps.is_multiple_of(61) || !*IS_GATE {
@@ -240,16 +244,33 @@ fn a_queue_that_is_published_to_expires_too() {
     let gone = (0..30).find(|&round| {
         sender.publish(Q, round..round + 1, 8);
         sender.node.now += 100;
-        let ((), effects) = sender.node.call(|m, now, s, e| m.tick(now, 1000, s, e));
-        let is_unused = effects.unused == [Q];
-        sender.take(effects);
-        while !sender.under_way.is_empty() {
-            sender.arrive();
-        }
-        is_unused
+        // Each letter arrives after the next has left, so one is always in flight.
+        let older = sender.under_way.len();
+        sender.tick(0);
+        (0..older).for_each(|_| sender.arrive());
+        sender.has_ended
     });
-    // The first expiry waits for the letter that is in flight at that time.
-    assert_eq!(gone, Some(19));
+    assert!(gone.is_some() && sender.under_way.is_empty());
+}
+
+#[test]
+fn an_expired_queue_waits_for_its_at_least_once_letters() {
+    let expiring = Settings {
+        message_ttl_ms: Some(100),
+        expires_ms: Some(1000),
+        sure_dead_letters: true,
+        ..dead_lettering()
+    };
+    let mut sender = Sender::new([Q], expiring);
+    sender.publish(Q, 0..1, 8);
+    for _ in 0..3 {
+        sender.tick(3000);
+        sender.refuse();
+    }
+    sender.tick(3000);
+    assert!(!sender.has_ended);
+    sender.arrive();
+    assert!(sender.has_ended);
 }
 
 /// Small letters reach the count limit before the byte limit.

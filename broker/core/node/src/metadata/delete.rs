@@ -3,8 +3,8 @@
 use leveret_storage::Location;
 use leveret_topology::{QueueInfo, Refusal};
 
-use crate::MetadataLog;
 use crate::queues::UnusedQueues;
+use crate::{FollowUp, MetadataLog};
 
 impl MetadataLog {
     /// Deletes a queue at once if `check` accepts its numbers of ready messages and consumers. The
@@ -60,15 +60,20 @@ impl UnusedQueues for MetadataLog {
         let Some((queue, command)) = self.queues.delete_command(id) else {
             return;
         };
+        let (now_ms, mut follow_up) = (self.base.now_ms(), FollowUp::default());
         let is_unused = || {
-            let group = self.queues.group(queue.group);
-            match group.is_some_and(|group| group.is_still_unused(id)) {
-                true => Ok(()),
-                false => Err(Refusal::precondition("it is used again")),
+            let mut may_go = false;
+            if let Some(group) = self.queues.group(queue.group) {
+                (may_go, follow_up) = group.with(|machine, store, effects| {
+                    machine.is_still_unused(id) && machine.close(id, now_ms, store, effects)
+                });
             }
+            let refusal = || Refusal::precondition("it is used again, or has dead letters");
+            may_go.then_some(()).ok_or_else(refusal)
         };
         if let Err(error) = self.propose_if(&command, is_unused) {
             tracing::debug!(queue = %queue.name, %error, "unused queue was not deleted");
         }
+        self.queues.run_follow_up(follow_up, now_ms);
     }
 }

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use leveret_protocol::PropertiesRef;
 use leveret_protocol::properties::{PropertiesEdit, Property};
-use leveret_queue::{DeadLetter, DeadReason, NewMessage, Obstacle};
+use leveret_queue::{DeadLetter, DeadReason, HandOn, NewMessage, Obstacle};
 use leveret_topology::{QueueId, QueueInfo};
 use leveret_trace::event::{EventKind, Ids, QUEUES_MAX};
 use parking_lot::{RwLock, RwLockWriteGuard};
@@ -164,7 +164,7 @@ impl DeadLetters {
                 None | Some(Err(_)) => attempt.failed(&target),
             }
         }
-        if let Some(group) = groups.group(attempt.source.group).filter(|_| dead.held) {
+        if let Some(group) = groups.group(attempt.source.group) {
             follow_up.merge(match attempt.finish(groups) {
                 Some(stuck) => {
                     group
@@ -188,7 +188,7 @@ impl DeadLetters {
         let (source, dead) = (&letter.source, &mut letter.dead);
         let mut attempt = Attempt::new(groups, Arc::clone(source), dead);
         attempt.is_admitted = letter.is_admitted;
-        if dead.held && (!is_ready || attempt.is_behind(Obstacle::Node)) {
+        if !is_ready || attempt.is_behind(Obstacle::Node) {
             attempt.postpone(Obstacle::Node, &[]);
         }
         match source.delayed_exchange() {
@@ -249,7 +249,7 @@ impl DeadLetters {
             }
         }
         if queues.is_empty() && !attempt.is_postponed() {
-            match dead.sure {
+            match attempt.hand_on == HandOn::AtLeastOnce {
                 true => attempt.postpone(Obstacle::Unroutable, &[]),
                 false => _ = self.unroutable.fetch_add(1, Ordering::Relaxed),
             }

@@ -191,7 +191,8 @@ impl Queues {
         };
         let replica = Arc::clone(&member.group);
         let command = self.delete_command(id).map(|(_, command)| command);
-        let Some(command) = command.filter(|_| replica.should_delete(id)) else {
+        let now_ms = self.base.now_ms();
+        let Some(command) = command.filter(|_| replica.prepare_delete(id, now_ms)) else {
             return self.finish_delete(replica, id);
         };
         let queues = Arc::downgrade(self);

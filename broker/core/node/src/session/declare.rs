@@ -178,10 +178,14 @@ impl ClientSession {
         let topology = self.base.topology();
         let queue = Arc::clone(topology.expect_queue(&self.session.vhost, name)?);
         leveret_topology::check_exclusive_access(&queue, Some(self.id))?;
-        self.parts.queues.touch(&queue, self.now_ms);
+        // A passive declare must not keep an auto-delete queue that waits for its dead letters.
+        let touch = queue.settings.expires_ms.is_some() || !queue.auto_delete;
+        if touch {
+            self.parts.queues.touch(&queue, self.now_ms);
+        }
         drop(topology);
         self.await_propagation(Some(queue.id.0))?;
-        self.describe(&queue, None)
+        self.describe(&queue, touch, None)
     }
 
     /// Declares a queue, or checks that the existing one is equivalent.
@@ -234,7 +238,7 @@ impl ClientSession {
         let (Some(queue), at) = result? else {
             return Err(Fault::new(ReplyCode::InternalError, "no queue"));
         };
-        let declared = self.describe(&queue, at)?;
+        let declared = self.describe(&queue, true, at)?;
         self.counts.queues_declared += 1;
         Ok(declared)
     }
@@ -269,9 +273,10 @@ impl ClientSession {
     fn describe(
         &mut self,
         queue: &QueueInfo,
+        touch: bool,
         at: Option<Location>,
     ) -> Result<DeclaredQueue, Fault> {
-        let (messages, consumers) = self.counts_of(Some(queue), true)?;
+        let (messages, consumers) = self.counts_of(Some(queue), touch)?;
         Ok(DeclaredQueue {
             name: queue.name.clone(),
             messages,

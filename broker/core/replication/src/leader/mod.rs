@@ -111,7 +111,7 @@ pub trait GroupHost: Send + Sync {
     }
     /// Routes a dead letter to its target queues.
     fn dead_letter(&self, group: GroupId, dead: DeadLetter);
-    /// Deletes a queue if [`ReplicatedGroup::should_delete`] still returns `true`. The host must
+    /// Deletes a queue if [`ReplicatedGroup::prepare_delete`] returns `true`. The host must
     /// then call [`ReplicatedGroup::delete_finished`], whatever the outcome.
     fn unused(&self, group: GroupId, queue: QueueId);
     /// Whether the leader lease is valid, so that no other node can be leading.

@@ -144,6 +144,23 @@ impl ReplicatedGroup {
         is_requested || self.is_unused(id)
     }
 
+    /// Like [`ReplicatedGroup::should_delete`], but an unused queue must also have handed on its dead
+    /// letters. It then makes no further ones until [`ReplicatedGroup::delete_finished`].
+    pub fn prepare_delete(&self, id: QueueId, now_ms: u64) -> bool {
+        let mut guard = self.state.lock();
+        let may_go = guard.leading.as_mut().is_some_and(|leading| {
+            let pending = leading.pending_deletes.get(&id);
+            let is_unused = !leading.machine.is_armed()
+                && leading.machine.is_still_unused(id)
+                && !leading.may_be_consumed(id);
+            let (machine, effects) = (&mut leading.machine, &mut leading.effects);
+            pending.is_some_and(|pending| pending.cause == Cause::Committed)
+                || is_unused && machine.close(id, now_ms, &*self.store, effects)
+        });
+        self.unlock_and_flush(guard, now_ms);
+        may_go
+    }
+
     /// Asks the host again to delete a queue, after a change of the metadata leader dropped the
     /// proposal. Does nothing if this node has stopped leading the group.
     pub fn retry_delete(&self, id: QueueId) {
@@ -178,6 +195,7 @@ impl ReplicatedGroup {
             {
                 return false;
             }
+            leading.machine.reopen(id);
             let finished = leading.pending_deletes.remove(&id).unwrap_or_default();
             if let Some(((session, request), messages)) = finished.reply_to {
                 self.send(leading, session, FromLeader::Purged { request, messages });

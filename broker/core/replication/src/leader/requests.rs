@@ -310,6 +310,9 @@ impl ReplicatedGroup {
                 touch,
             } => {
                 if touch {
+                    if store.has_data_version(leveret_cluster::version::V7) {
+                        leading.machine.forget_use(queue, &mut leading.effects);
+                    }
                     leading.machine.touch(queue, now_ms);
                 }
                 let (ready, consumers) = leading.machine.queue(queue).map_or((0, 0), |q| {

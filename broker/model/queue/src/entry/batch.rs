@@ -21,6 +21,7 @@
 //! what    0  Entry                    the ops of the entry
 //!         1  Forget                   ends the session permanently; length 0
 //!         2  Create                   creates the queue; argument: highest priority; length 0
+//!                                     from version 7 on, a repeated one undoes Used
 //!         3  Remove                   removes the queue and its messages; length 0
 //!         4  Used                     the auto-delete queue has had a consumer; length 0
 //!         5  Begin                    resumes an unknown session after `number`, in a recreated

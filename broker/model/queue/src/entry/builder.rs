@@ -6,9 +6,10 @@ use rustc_hash::FxHashMap;
 
 use super::keys::{KeyAction, KeyRecord, RECORD_BYTES};
 use super::{
-    DUPLICATE, EntryBuf, EntryError, EntryReader, FLAG_AGAIN, FLAG_PERSISTENT, HAS_REFUSED, HEADER,
-    KIND_DELIVER, KIND_ENQUEUE, KIND_RELOCATED, KIND_RETURN, KIND_SETTLE, KIND_TTL, MESSAGE_HEADER,
-    MemoryGauge, OP_HEADER, Op, REFUSED, RESTORES, VERSION, pad8, u16_at, u32_at,
+    DUPLICATE, EntryBuf, EntryError, EntryReader, FLAG_AGAIN, FLAG_PASSED_ON, FLAG_PERSISTENT,
+    FLAGS_HAND_ON, HAS_REFUSED, HEADER, HandOn, KIND_DELIVER, KIND_ENQUEUE, KIND_RELOCATED,
+    KIND_RETURN, KIND_SETTLE, KIND_TTL, MESSAGE_HEADER, MemoryGauge, OP_HEADER, Op, REFUSED,
+    RESTORES, VERSION, pad8, u16_at, u32_at,
 };
 use crate::dedup::{KeyCheck, Scope};
 use crate::{QueueId, Seq, ttl};
@@ -49,6 +50,8 @@ pub(crate) enum Verdict {
     Take,
     /// The publish is nacked.
     Refuse,
+    /// The publish is nacked, and the queue stores the message as a dead letter.
+    PassOn,
     /// The message is dropped, and the publish is confirmed.
     Duplicate,
 }
@@ -347,6 +350,9 @@ impl EntryBuilder {
         if original.is_some_and(super::Message::may_be_again) {
             entry.may_be_again();
         }
+        if let Some(hand_on) = original.and_then(super::Message::hand_on) {
+            entry.set_hand_on(hand_on);
+        }
         entry.set_deaths(original.map_or(0, super::Message::deaths));
         let entry = entry.finish(original.and_then(super::Message::gauge));
         let reader = super::EntryReader::new(&entry).ok()?;
@@ -458,7 +464,8 @@ impl EntryBuilder {
             FLAG_AGAIN
         } else {
             0
-        } | expires;
+        } | expires
+            | message.hand_on().map_or(0, |it| it as u8);
         let at = self.begin(KIND_RELOCATED, flags, places.len());
         let mut head = [0u8; MESSAGE_HEADER - OP_HEADER];
         head[0..4].copy_from_slice(&(body.len() as u32).to_le_bytes());
@@ -567,6 +574,11 @@ impl EntryBuilder {
                     }
                     let (mark, flag) = match judge(op, at, slot as usize, body) {
                         Verdict::Take => continue,
+                        Verdict::PassOn => {
+                            self.buf[at + 1] |= FLAG_PASSED_ON;
+                            self.buf[1] |= HAS_REFUSED;
+                            continue;
+                        }
                         Verdict::Refuse => (REFUSED, HAS_REFUSED),
                         Verdict::Duplicate => (DUPLICATE, 0),
                     };
@@ -619,6 +631,26 @@ impl EntryBuilder {
         self.each_message(|head| head[19] = deaths);
     }
 
+    /// Marks all its messages as coming from a queue. A target that passes one on does not report it
+    /// as refused. Needs cluster version 7.
+    pub fn set_hand_on(&mut self, hand_on: HandOn) {
+        self.each_message(|head| head[1] = head[1] & !FLAGS_HAND_ON | hand_on as u8);
+    }
+
+    /// Whether [`EntryBuilder::set_hand_on`] has marked its messages.
+    pub(crate) fn has_source(&self) -> bool {
+        let flags = self.buf.get(HEADER + 1);
+        flags.is_some_and(|flags| flags & FLAGS_HAND_ON != 0)
+    }
+
+    /// Adds the dead-letter marks of the entry's own messages that `queue` passes on.
+    pub(crate) fn mark_passed_on(&mut self, queue: QueueId, marks: &[(Seq, u32)]) {
+        // The marks of transient messages need no journal.
+        let durable = self.durable;
+        self.returned(queue, marks);
+        self.durable = durable;
+    }
+
     /// Calls `change` on the header of each enqueued message.
     fn each_message(&mut self, mut change: impl FnMut(&mut [u8; MESSAGE_HEADER])) {
         let mut at = HEADER;
@@ -636,7 +668,7 @@ impl EntryBuilder {
         }
     }
 
-    /// The message of the op at `at`, before the entry is finished: for a refused message that is to be dead-lettered.
+    /// The message of the op at `at`, before the entry is finished.
     pub(crate) fn copy_message(&self, at: usize) -> Option<super::Message> {
         let length = u32_at(&self.buf, at + 4)? as usize;
         Some(super::Message::new(

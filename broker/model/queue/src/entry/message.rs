@@ -346,6 +346,11 @@ impl Message {
         self.flags() & super::FLAG_AGAIN != 0
     }
 
+    /// How the queue that sent the message kept it. `None` if a client has published it.
+    pub fn hand_on(&self) -> Option<super::HandOn> {
+        super::HandOn::of(self.flags())
+    }
+
     /// The number of queues that its op names.
     pub(crate) fn slots(&self) -> usize {
         u16_at(self.op(), 2).map_or(0, usize::from)

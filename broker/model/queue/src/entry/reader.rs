@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use super::keys::{KeyAction, KeyRecord, RECORD_BYTES};
 use super::{
-    DUPLICATE, EntryBuf, EntryError, HAS_REFUSED, HEADER, KIND_DELIVER, KIND_ENQUEUE,
-    KIND_RELOCATED, KIND_RETURN, KIND_SETTLE, KIND_TTL, MESSAGE_HEADER, Message, OP_HEADER,
-    REFUSED, TABLE_ITEM, VERSION, pad8, u16_at, u32_at, u64_at,
+    DUPLICATE, EntryBuf, EntryError, FLAG_PASSED_ON, FLAGS_HAND_ON, HAS_REFUSED, HEADER,
+    KIND_DELIVER, KIND_ENQUEUE, KIND_RELOCATED, KIND_RETURN, KIND_SETTLE, KIND_TTL, MESSAGE_HEADER,
+    Message, OP_HEADER, REFUSED, TABLE_ITEM, VERSION, pad8, u16_at, u32_at, u64_at,
 };
 use crate::dedup::Scope;
 use crate::{QueueId, Seq, ttl};
@@ -194,16 +194,35 @@ impl<'a> EntryReader<'a> {
         })
     }
 
-    /// The numbers of the ops whose message a queue refused, in order.
+    #[inline]
+    fn has_refused(&self) -> bool {
+        self.entry.get(1).is_some_and(|it| it & HAS_REFUSED != 0)
+    }
+
+    /// The slots and numbers of the messages that their queues refuse and pass on, sorted.
+    #[inline]
+    pub(crate) fn passed_on(&self) -> Vec<(u16, Seq)> {
+        let mut passed_on = Vec::new();
+        if self.has_refused() {
+            for op in self.ops().map_while(Result::ok) {
+                if let Op::Return(slot) = op.op {
+                    passed_on.extend(op.seqs().map(|it| (slot, it.seq)));
+                }
+            }
+            passed_on.sort_unstable();
+        }
+        passed_on
+    }
+
+    /// The numbers of the ops whose message a queue refused, in order. A message of another queue
+    /// is not among them if it is passed on, because its source need not keep it.
     pub fn refused(&self) -> Vec<u32> {
-        if self
-            .entry
-            .get(1)
-            .is_none_or(|flags| flags & HAS_REFUSED == 0)
-        {
+        if !self.has_refused() {
             return Vec::new();
         }
-        let is_refused = |op: &OpRef<'_>| op.refused() > 0;
+        let is_nacked = |flags: &u8| flags & (FLAG_PASSED_ON | FLAGS_HAND_ON) == FLAG_PASSED_ON;
+        let is_refused =
+            |op: &OpRef<'_>| op.refused() > 0 || op.bytes.get(1).is_some_and(is_nacked);
         let ops = (0..).zip(self.ops().map_while(Result::ok));
         ops.filter(|(_, op)| is_refused(op))
             .map(|(number, _)| number)

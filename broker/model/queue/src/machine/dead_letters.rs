@@ -1,4 +1,5 @@
-//! The calls for dead letters that are stuck, and for a planned change of leader.
+//! The calls for dead letters that are stuck, for the end of their queue, and for a planned change
+//! of leader.
 
 use std::sync::Arc;
 
@@ -22,6 +23,27 @@ impl Machine {
         self.with(id, now_ms, store, effects, |queue, ctx| {
             queue.dead_stuck(seq, done, lacking, &obstacles, ctx);
         });
+    }
+
+    /// Prepares the deletion of an unused queue, and returns whether it would lose no dead letter.
+    /// If so, the queue makes no further ones until [`Machine::reopen`]. Otherwise it is reported in
+    /// [`Effects::unused`] again when they have arrived.
+    pub fn close(
+        &mut self,
+        id: QueueId,
+        now_ms: u64,
+        store: &dyn Store,
+        effects: &mut Effects,
+    ) -> bool {
+        self.with(id, now_ms, store, effects, |queue, ctx| queue.close(ctx))
+            .unwrap_or(true)
+    }
+
+    /// Lets a queue dead-letter again after a deletion that did not happen.
+    pub fn reopen(&mut self, id: QueueId) {
+        if let Some(queue) = self.queues.get_mut(&id) {
+            queue.reopen();
+        }
     }
 
     /// For a dead letter in flight: the sorted obstacles at which it must wait behind older letters,

@@ -72,7 +72,7 @@ impl Machine {
     /// Decides on each message of an entry that has key checks, and replaces the checks by records.
     /// Returns the ops that were refused as duplicates.
     ///
-    /// `overflows` is asked, like the closure of `refuse_where`, for each message that is no
+    /// `overflows` is asked, like the closure of `judge`, for each message that is no
     /// duplicate. A message that it refuses leaves no key. With `is_restore`, nothing is a
     /// duplicate.
     #[cold]
@@ -82,7 +82,7 @@ impl Machine {
         is_restore: bool,
         now_ms: u64,
         store: &dyn Store,
-        mut overflows: impl FnMut(u32, usize, usize, u32) -> bool,
+        mut overflows: impl FnMut(u32, usize, usize, u32) -> Verdict,
     ) -> Vec<u32> {
         let mut checks = std::mem::take(&mut entry.keys);
         checks.sort_unstable_by_key(|check| (check.number, check.slot, check.scope));
@@ -115,13 +115,13 @@ impl Machine {
                 self.duplicates.extend(is_observed().then_some((at, slot)));
                 return verdict;
             }
-            if overflows(op, at, slot, body) {
-                return Verdict::Refuse;
+            let verdict = overflows(op, at, slot, body);
+            if verdict == Verdict::Take {
+                let seq = queue.next_seq + *taken;
+                admission.insert(queue, own, seq);
             }
-            let seq = queue.next_seq + *taken;
-            admission.insert(queue, own, seq);
-            *taken += 1;
-            Verdict::Take
+            *taken += u64::from(verdict != Verdict::Refuse);
+            verdict
         });
         let has_keys = |id: &QueueId| self.queues.get(id).is_some_and(|q| q.keys.is_some());
         let ids = slots.into_iter().map(|(id, _)| id);

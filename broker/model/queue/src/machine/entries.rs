@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use super::{Effects, Lead, MOVED_AT_ONCE, Machine, Outcome};
 use crate::account::Reason;
-use crate::entry::{EntryBuf, EntryBuilder, EntryError, EntryReader, Op};
+use crate::entry::{EntryBuf, EntryBuilder, EntryError, EntryReader, Op, Verdict};
 use crate::history::{Event, Offers, is_observed, report};
-use crate::queue::Ctx;
+use crate::queue::{Ctx, Queue};
 use crate::ready::Hot;
-use crate::{DeadReason, Location, Overflow, QueueId, Seq, Store};
+use crate::{Location, Overflow, QueueId, Seq, Store};
 
 impl Machine {
     /// Decides who refuses what (overflow with reject-publish), drops duplicates, and gives the entry its sequence numbers.
@@ -38,13 +38,14 @@ impl Machine {
         if !restores {
             entry.convert_times(&store.clock());
         }
+        let mut passed_on = Vec::new();
         if restores {
             self.admit_restored(entry, &mut outcome);
             if has_keys {
-                self.admit_keys(entry, true, now_ms, store, |_, _, _, _| false);
+                self.admit_keys(entry, true, now_ms, store, |_, _, _, _| Verdict::Take);
             }
         } else if has_keys || self.may_overflow(entry) {
-            self.refuse(entry, now_ms, store, effects, &mut outcome);
+            passed_on = self.refuse(entry, now_ms, store, &mut outcome);
         }
         let (mut has_stream, mut ttls) = (false, 0);
         for slot in &mut entry.slots {
@@ -73,7 +74,7 @@ impl Machine {
             self.log_ttls(entry);
         }
         if is_mirrored {
-            self.note_admitted(entry);
+            self.note_admitted(entry, &passed_on);
             for slot in entry.slots.iter().filter(|slot| slot.enqueues > 0) {
                 if let Some(queue) = self.queues.get_mut(&slot.queue) {
                     queue.foresee(now_ms, effects);
@@ -121,10 +122,14 @@ impl Machine {
     }
 
     /// Counts messages that are admitted but not yet applied.
-    fn note_admitted(&mut self, entry: &mut EntryBuilder) {
+    fn note_admitted(&mut self, entry: &mut EntryBuilder, passed_on: &[(u32, usize)]) {
         let ids: Vec<QueueId> = entry.slots.iter().map(|slot| slot.queue).collect();
-        entry.refuse_where(|_, _, slot, body| {
+        entry.refuse_where(|op, _, slot, body| {
             if let Some(queue) = ids.get(slot).and_then(|id| self.queues.get_mut(id)) {
+                if passed_on.binary_search(&(op, slot)).is_ok() {
+                    *queue.admitted_letters() += 1;
+                    return false;
+                }
                 queue.admitted.0 += 1;
                 queue.admitted.1 += u64::from(body);
             }
@@ -142,43 +147,54 @@ impl Machine {
         })
     }
 
+    /// Applies the length limits and finds duplicates. Returns the ops and slots of the messages that
+    /// are passed on, sorted.
     fn refuse(
         &mut self,
         entry: &mut EntryBuilder,
         now_ms: u64,
         store: &dyn Store,
-        effects: &mut Effects,
         outcome: &mut Outcome,
-    ) {
-        // Each slot's remaining capacity, and whether it dead-letters what it refuses.
+    ) -> Vec<(u32, usize)> {
+        // Each slot's remaining capacity. One that passes messages on also has its next number and
+        // their marks.
+        let has_source = entry.has_source();
         let armed = self.lead == Lead::Armed;
         let mut left: Vec<_> = entry
             .slots
             .iter()
             .map(|slot| {
                 let queue = self.queues.get(&slot.queue)?;
-                let overflow = queue.settings.overflow;
-                let dlx = overflow == Overflow::RejectPublishDlx;
-                (overflow != Overflow::DropHead).then(|| (queue.capacity(armed, now_ms), dlx))
+                (queue.settings.overflow != Overflow::DropHead).then(|| {
+                    let passes_on = queue.passes_on(has_source, store);
+                    let marks = passes_on.then(|| (queue.next_seq, Vec::new()));
+                    (queue.capacity(armed, now_ms), marks)
+                })
             })
             .collect();
-        let (mut dead, mut full_slots) = (Vec::new(), Vec::new());
-        let overflows = |op: u32, at: usize, slot: usize, body: u32| {
-            let Some(Some((capacity, dlx))) = left.get_mut(slot) else {
-                return false;
+        let (mut passed_on, mut full_slots) = (Vec::new(), Vec::new());
+        let overflows = |op: u32, _, slot: usize, body: u32| {
+            let Some(Some((capacity, marks))) = left.get_mut(slot) else {
+                return Verdict::Take;
             };
+            let seq = marks
+                .as_mut()
+                .map(|(next, _)| std::mem::replace(next, *next + 1));
             if capacity.take(body) {
-                return false;
+                return Verdict::Take;
+            }
+            if let Some((seq, (_, marks))) = seq.zip(marks.as_mut()) {
+                marks.push((seq, Queue::passed_on_mark()));
+                passed_on.push((op, slot));
+                outcome.refused.extend((!has_source).then_some(op));
+                return Verdict::PassOn;
             }
             outcome.refused.push(op);
             full_slots.push(slot);
-            if *dlx {
-                dead.push((at, slot));
-            }
-            true
+            Verdict::Refuse
         };
         if entry.keys.is_empty() {
-            entry.refuse_where(overflows);
+            entry.judge(overflows);
         } else {
             let duplicates = self.admit_keys(entry, false, now_ms, store, overflows);
             outcome.refused.extend(duplicates);
@@ -187,29 +203,13 @@ impl Machine {
         for slot in full_slots.iter().filter_map(|slot| entry.slots.get(*slot)) {
             self.count_refusals(slot.queue, Reason::MaxLen, 1);
         }
-        for (at, slot) in dead {
-            let (Some(message), Some(queue)) = (
-                entry.copy_message(at),
-                entry.slots.get(slot).map(|s| s.queue),
-            ) else {
-                continue;
-            };
-            self.with(queue, now_ms, store, effects, |queue, ctx| {
-                let size = message.body_len();
-                let hot = Hot {
-                    seq: 0,
-                    message: Some(message),
-                    location: Location::NONE,
-                    size,
-                    returns: 0,
-                    // Sessions resend their batches before the leader resumes delivery.
-                    redelivered: armed,
-                    claimable: false,
-                    level: 0,
-                };
-                queue.discard(hot, DeadReason::MaxLen, ctx);
-            });
+        for (slot, left) in left.into_iter().enumerate() {
+            if let (Some(slot), Some((_, Some((_, marks))))) = (entry.slots.get(slot), left) {
+                entry.mark_passed_on(slot.queue, &marks);
+            }
         }
+        passed_on.sort_unstable();
+        passed_on
     }
 
     /// Applies an entry that is committed (or need not be). `location`: its record in the journal, or none.
@@ -228,7 +228,8 @@ impl Machine {
         let mut table = std::mem::take(&mut self.table);
         table.clear();
         table.extend(reader.queues());
-        let result = self.apply_ops(&reader, &mut table, location, store);
+        let mut passed_on = Vec::new();
+        let result = self.apply_ops(&reader, &mut table, location, store, &mut passed_on);
         let mut backlog_moved = 0;
         for ((id, end), (_, first)) in table.iter().zip(reader.queues()) {
             if let Some(queue) = self.queues.get_mut(id) {
@@ -267,6 +268,11 @@ impl Machine {
             }
         }
         self.staging.flush();
+        for (id, hot) in passed_on {
+            self.with(id, now_ms, store, effects, |queue, ctx| {
+                queue.take_passed_on(hot, ctx)
+            });
+        }
         if table.capacity() > 4096 {
             table = Vec::new();
         }
@@ -281,7 +287,9 @@ impl Machine {
         table: &mut [(QueueId, Seq)],
         location: Location,
         store: &dyn Store,
+        passed_on: &mut Vec<(QueueId, Hot)>,
     ) -> Result<(), EntryError> {
+        let marked = reader.passed_on();
         let mirrored = self.lead != Lead::Local;
         let may_share = table.len() > 1;
         let mut paged = Vec::new();
@@ -315,23 +323,25 @@ impl Machine {
                     0
                 };
                 let journaled = mirrored || persistent && queue.settings.durable;
-                if may_share && !journaled && queue.ready.pages_next(level, store) {
+                let is_letter = !marked.is_empty() && marked.binary_search(&(slot, number)).is_ok();
+                if may_share && !journaled && !is_letter && queue.ready.pages_next(level, store) {
                     paged.push((*id, number));
                     continue;
                 }
-                queue.enqueue(
-                    Hot {
-                        seq: number,
-                        message: Some(message),
-                        location: if journaled { location } else { Location::NONE },
-                        size,
-                        returns: 0,
-                        redelivered: again,
-                        claimable: false,
-                        level,
-                    },
-                    store,
-                );
+                let hot = Hot {
+                    seq: number,
+                    message: Some(message),
+                    location: if journaled { location } else { Location::NONE },
+                    size,
+                    returns: 0,
+                    redelivered: again,
+                    claimable: false,
+                    level,
+                };
+                match is_letter {
+                    true => passed_on.push((*id, hot)),
+                    false => queue.enqueue(hot, store),
+                }
             }
             if !paged.is_empty() {
                 self.enqueue_paged(&paged, &reader.message(&op), store);

@@ -213,13 +213,22 @@ impl Machine {
 
     /// Subtracts an entry's messages from the `admitted` counts.
     fn let_in(&mut self, reader: &EntryReader<'_>) {
-        let table: Vec<QueueId> = reader.queues().map(|(id, _)| id).collect();
+        let mut table: Vec<(QueueId, Seq)> = reader.queues().collect();
+        let passed_on = reader.passed_on();
         for op in reader.ops().map_while(Result::ok) {
             if op.op != Op::Enqueue {
                 continue;
             }
-            for id in op.slots().filter_map(|slot| table.get(usize::from(slot))) {
-                if let Some(queue) = self.queues.get_mut(id) {
+            for slot in op.slots() {
+                if let Some((id, next)) = table.get_mut(usize::from(slot))
+                    && let Some(queue) = self.queues.get_mut(id)
+                {
+                    let seq = std::mem::replace(next, next.saturating_add(1));
+                    if passed_on.binary_search(&(slot, seq)).is_ok() {
+                        let letters = queue.admitted_letters();
+                        *letters = letters.saturating_sub(1);
+                        continue;
+                    }
                     let (messages, bytes) = &mut queue.admitted;
                     *messages = messages.saturating_sub(1);
                     *bytes = bytes.saturating_sub(u64::from(op.body_len()));

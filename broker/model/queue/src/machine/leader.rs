@@ -76,6 +76,16 @@ impl Machine {
         true
     }
 
+    /// Undoes [`Machine::note_use`] for a queue that the following [`Machine::touch`] keeps, so that
+    /// later leaders keep it too. Needs data version 7.
+    pub fn forget_use(&mut self, id: QueueId, effects: &mut Effects) {
+        let queue = self.queues.get_mut(&id);
+        if let Some(queue) = queue.filter(|queue| queue.is_left() && queue.is_ending()) {
+            (queue.announced, queue.use_recorded) = (false, false);
+            self.announce(id, effects);
+        }
+    }
+
     /// The sequence number at which a new stream consumer starts; `None` for other consumers. Pass
     /// it to the next leader as [`crate::Start::After`] the preceding number. Otherwise a consumer
     /// without deliveries would miss the messages published in between.
@@ -412,9 +422,11 @@ impl Machine {
         }
     }
 
-    /// A declare was seen: restarts `x-expires`.
+    /// A declare was seen: restarts `x-expires`. An auto-delete queue that only waited for its dead
+    /// letters stays for its next consumer, as a new queue would.
     pub fn touch(&mut self, id: QueueId, now_ms: u64) {
         if let Some(queue) = self.queues.get_mut(&id) {
+            queue.had_consumer &= !(queue.is_left() && queue.is_ending());
             queue.used(now_ms);
         }
     }

@@ -50,7 +50,8 @@ pub struct DeadLetter {
     pub reason: DeadReason,
     /// An earlier leader, or this node before a restart, may already have sent it.
     pub again: bool,
-    /// It is still live at the source: call [`Machine::dead_lettered`] once it is enqueued at its targets.
+    /// Always `true`: it is still live at the source. Call [`Machine::dead_lettered`] once it is
+    /// enqueued at its targets.
     pub held: bool,
     /// At-least-once: call [`Machine::dead_refused`] instead if a target refuses it or none exists.
     pub sure: bool,
@@ -434,8 +435,7 @@ impl Machine {
 
     /// Whether a queue has no consumer and has not been used since it was reported as unused.
     pub fn is_still_unused(&self, id: QueueId) -> bool {
-        let queue = self.queues.get(&id);
-        self.is_unused(id) && queue.is_some_and(|q| q.expired || q.is_left())
+        self.queues.get(&id).is_some_and(|q| q.is_unused())
     }
 
     fn with<R>(

@@ -6,7 +6,9 @@
 //! or have expired and block a delivery, wait here without their bodies. They are sent in FIFO
 //! order.
 
+mod end;
 mod mark;
+mod passed_on;
 mod stuck;
 
 use std::collections::BTreeMap;
@@ -15,6 +17,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use rustc_hash::FxHashMap;
 
+use self::end::End;
 pub use self::mark::TargetFilter;
 use self::mark::mark;
 pub(crate) use self::mark::marked;
@@ -143,8 +146,9 @@ pub(crate) struct Dead {
     stuck_memory: u64,
     attempts: u64,
     last: u64,
-    /// The value of `last` when the queue last expired.
-    awaited: u64,
+    /// See [`Queue::admitted_letters`].
+    admitted: u64,
+    end: End,
     /// Work was held back, and resumes when fewer letters are in flight.
     holds: bool,
     /// Restored messages that an earlier leader or process marked as dead letters, each with its
@@ -245,7 +249,7 @@ impl Dead {
 
     /// Whether no further letter may be sent now.
     fn is_full(&self, ctx: &Ctx<'_>) -> bool {
-        let (messages_max, bytes_max) = queue_max(ctx);
+        let (messages_max, bytes_max) = queue_max(ctx.store);
         self.sent >= messages_max || self.bytes >= bytes_max || is_paused(ctx)
     }
 
@@ -282,7 +286,7 @@ impl Dead {
 
     /// Whether enough letters have arrived to make another round worthwhile.
     fn has_room(&self, ctx: &Ctx<'_>) -> bool {
-        let (messages_max, bytes_max) = queue_max(ctx);
+        let (messages_max, bytes_max) = queue_max(ctx.store);
         self.sent <= messages_max / 2 && self.bytes <= bytes_max / 2
     }
 
@@ -323,8 +327,8 @@ fn weight(hot: &Hot) -> u64 {
 }
 
 /// The most letters and bytes that one queue has in flight.
-fn queue_max(ctx: &Ctx<'_>) -> (usize, u64) {
-    let all = ctx.store.under_way();
+fn queue_max(store: &dyn Store) -> (usize, u64) {
+    let all = store.under_way();
     all.map_or((MESSAGES_MAX, BYTES_MAX), |all| all.queue_max)
 }
 
@@ -342,9 +346,7 @@ impl Queue {
 
     /// `place` is that of a restored letter, which waits for [`Queue::send_waiting`].
     fn discard_at(&mut self, place: Option<u64>, hot: Hot, reason: DeadReason, ctx: &mut Ctx<'_>) {
-        if hot.seq > 0 {
-            report(self.id, || Event::Discarded(hot.seq, reason.into()));
-        }
+        report(self.id, || Event::Discarded(hot.seq, reason.into()));
         if !self.settings.dead_letter {
             return self.leave(&hot, reason.into(), ctx);
         }
@@ -361,18 +363,6 @@ impl Queue {
             stuck: None,
             done: Vec::new(),
         };
-        if letter.hot.seq == 0 {
-            // The queue refused the message, so it cannot wait here. It may itself be a dead letter
-            // or a due message that fills the node's bound, which is therefore higher for it.
-            if ctx
-                .store
-                .under_way()
-                .is_none_or(|all| all.bytes() < 3 * all.bytes_max)
-            {
-                self.send(letter, ctx);
-            }
-            return;
-        }
         let dead = self.dead.get_or_insert_default();
         dead.last += 1;
         dead.bodies += u64::from(letter.hot.size);
@@ -392,7 +382,10 @@ impl Queue {
         if self.dead.is_none() && !is_paused(ctx) {
             return false;
         }
-        self.dead.get_or_insert_default().holds_back(ctx)
+        let is_closed = self.is_closed();
+        let dead = self.dead.get_or_insert_default();
+        dead.holds |= is_closed;
+        is_closed || dead.holds_back(ctx)
     }
 
     /// Journals a permanent dead-letter mark, so that the next leader does not deliver the message.
@@ -446,25 +439,23 @@ impl Queue {
             seq: hot.seq,
             message,
             reason: letter.reason,
-            held: hot.seq > 0,
-            sure: self.settings.sure_dead_letters && hot.seq > 0,
+            held: true,
+            sure: self.settings.sure_dead_letters,
             refused: letter.stuck.is_some() || letter.inherited.is_set(),
             done: std::mem::take(&mut letter.done),
         });
-        if hot.seq > 0 {
-            if hot.location.is_journaled() {
-                hot.message = None;
-            }
-            let dead = self.dead.get_or_insert_default();
-            dead.sent += 1;
-            dead.bytes += weight(&letter.hot);
-            dead.attempts += 1;
-            letter.attempt = Some(dead.attempts);
-            if let Some((line, _)) = &letter.stuck {
-                dead.lines.sent(line, letter.place, dead.attempts);
-            }
-            dead.letters.insert(letter.hot.seq, letter);
+        if hot.location.is_journaled() {
+            hot.message = None;
         }
+        let dead = self.dead.get_or_insert_default();
+        dead.sent += 1;
+        dead.bytes += weight(&letter.hot);
+        dead.attempts += 1;
+        letter.attempt = Some(dead.attempts);
+        if let Some((line, _)) = &letter.stuck {
+            dead.lines.sent(line, letter.place, dead.attempts);
+        }
+        dead.letters.insert(letter.hot.seq, letter);
         true
     }
 
@@ -569,17 +560,6 @@ impl Queue {
         self.dead.as_ref().is_some_and(|dead| dead.holds)
     }
 
-    /// Whether an unused queue must wait for pending dead letters. Letters added since it last
-    /// expired do not count, because a steady publisher would keep it alive forever.
-    pub(super) fn has_letters(&mut self) -> bool {
-        let Some(dead) = &mut self.dead else {
-            return false;
-        };
-        let before = std::mem::replace(&mut dead.awaited, dead.last);
-        let mut letters = dead.letters.values();
-        letters.any(|letter| !self.expired || letter.place <= before)
-    }
-
     /// The time to recheck held-back work, unless an arriving letter resumes it earlier.
     pub(super) fn held_until_ms(&self, now_ms: u64) -> u64 {
         let Some(dead) = &self.dead else {
@@ -607,7 +587,11 @@ impl Queue {
         };
         dead.forget(&letter);
         let goes_on = dead.holds && dead.has_room(ctx) || letter.stuck.is_some() && dead.stuck > 0;
+        let was_last = dead.letters.is_empty();
         self.leave(&letter.hot, reason.into(), ctx);
+        if was_last && self.is_ending() {
+            self.try_end(ctx);
+        }
         if goes_on {
             // Continue from the timer, so that the group's lock is released first.
             self.ring(ctx.now_ms, ctx);

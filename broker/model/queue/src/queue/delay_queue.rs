@@ -66,6 +66,8 @@ impl Queue {
                 None => self.counters.expired += 1,
             }
         };
+        let begins_to_end = self.is_unused() && !self.is_ending();
+        let next_ms = if begins_to_end { now_ms } else { next_ms };
         let at_ms = next_ms.max(now_ms.saturating_add(1));
         self.ring(at_ms.min(self.held_until_ms(now_ms)), ctx);
         Ok(())

@@ -273,6 +273,7 @@ impl Queue {
         }
         if let Some(expires) = self.settings.expires_ms
             && self.consumers.attached == 0
+            && !self.is_ending()
         {
             at = at.min(self.last_used_ms.saturating_add(expires));
         }
@@ -299,37 +300,9 @@ impl Queue {
         if is_deferred && self.settings.dead_letter {
             // The retry shows whether expired messages have to be dead-lettered first.
             self.last_used_ms = last_used_ms;
-        } else if is_unused {
-            if !self.owes_letters(ctx) {
-                ctx.effects.unused.push(self.id);
-            }
-            self.expired = true;
-        }
-    }
-
-    /// Whether deleting the queue would lose dead letters: some may be held back, and those in
-    /// flight may exist only in this process. At-least-once letters do not count, since they may
-    /// wait forever.
-    fn owes_letters(&mut self, ctx: &mut Ctx<'_>) -> bool {
-        if !self.settings.dead_letter || self.settings.sure_dead_letters {
-            return false;
-        }
-        if self.has_letters() || self.is_held_back() {
-            return true;
-        }
-        if !self.expires() || self.ready.is_empty() {
-            return false;
-        }
-        let (now, clock) = (ctx.now_ms, ctx.store.clock());
-        let (ready, refill, ttls) = self.refill(ctx.store);
-        match ready.fronts(&refill) {
-            Ok(mut fronts) => {
-                fronts.any(|hot| ttls.deadline(hot, &clock, now).is_some_and(|at| at <= now))
-            }
-            Err(error) => {
-                ctx.effects.failure.get_or_insert(error);
-                true
-            }
+        } else if is_unused || self.is_ending() {
+            self.expired |= is_unused;
+            self.try_end(ctx);
         }
     }
 }

@@ -21,10 +21,7 @@ impl Queue {
             Reason::Expired if self.settings.is_delay_queue() => Reason::Moved,
             reason => reason,
         };
-        // A refused message has no sequence number, and was counted at admission.
-        if hot.seq > 0 {
-            self.depart(hot.seq..hot.seq.saturating_add(1), counted);
-        }
+        self.depart(hot.seq..hot.seq.saturating_add(1), counted);
         let reason = reason.logged();
         ctx.effects.note_gone(Gone {
             queue: self.id,

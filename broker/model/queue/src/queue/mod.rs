@@ -393,10 +393,6 @@ impl Queue {
         /// clock.
         const MARGIN_MS: u64 = 10_000;
         let until_ms = self.began_ms.saturating_add(MARGIN_MS);
-        if hot.seq == 0 {
-            // The message was refused at admission.
-            return hot.redelivered;
-        }
         // Doubt makes a deadline later, and the earlier leader may have had none.
         let (mut clock, now_ms) = (ctx.store.clock(), ctx.now_ms);
         clock.doubt_ms = 0;
@@ -416,7 +412,10 @@ impl Queue {
                     .ttls
                     .deadline(hot, &clock, now_ms)
                     .is_none_or(|at| at <= until_ms),
-                DeadReason::MaxLen => self.waiting.over_since_ms(now_ms) <= until_ms,
+                DeadReason::MaxLen => {
+                    self.waiting.over_since_ms(now_ms) <= until_ms
+                        || dead::marked(hot.returns).is_some()
+                }
             }
     }
 

@@ -80,6 +80,7 @@ pub struct Model {
     checks_restored: bool,
     had_consumer: bool,
     pub unused: bool,
+    passed_on: Vec<Seq>,
     /// The single active consumer.
     pub single: Option<Key>,
 }
@@ -216,6 +217,13 @@ impl Model {
         }
     }
 
+    /// Marks a refused message, which is dead-lettered after the rest of its entry is applied.
+    pub fn pass_on(&mut self, seq: Seq) {
+        let message = self.msgs.get_mut(&seq).expect("there");
+        (message.place, message.returns) = (Place::Limbo, mark(DeadReason::MaxLen));
+        self.passed_on.push(seq);
+    }
+
     /// A dead letter did not arrive.
     pub fn refuse(&mut self, seq: Seq, reason: DeadReason) {
         if !self.settings.dead_letter {
@@ -280,7 +288,11 @@ impl Model {
 
     /// Models the end of a machine step, given its deliveries.
     pub fn run(&mut self, now: u64, fresh: Seq, seen: &[Seen]) -> Result<(), String> {
-        let reasons = [DeadReason::Rejected, DeadReason::DeliveryLimit];
+        let reasons = [
+            DeadReason::Rejected,
+            DeadReason::DeliveryLimit,
+            DeadReason::MaxLen,
+        ];
         let waiting = self.msgs.iter().filter(|(_, m)| m.place == Place::Ready);
         let known = waiting.filter_map(|(seq, m)| {
             let reason = reasons.iter().find(|reason| mark(**reason) == m.returns);
@@ -326,6 +338,9 @@ impl Model {
                 self.discard(first, DeadReason::MaxLen);
             }
         }
+        let passed_on = self.passed_on.drain(..);
+        self.dead
+            .extend(passed_on.map(|seq| (seq, DeadReason::MaxLen)));
         Ok(())
     }
 

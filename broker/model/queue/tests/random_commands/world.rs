@@ -44,7 +44,6 @@ pub struct World {
     next_id: u64,
     /// In-flight dead letters: (queue, sequence number, reason).
     limbo: Vec<(QueueId, Seq, DeadReason)>,
-    refused_dead: usize,
     first_deliveries: BTreeMap<(QueueId, u8), u64>,
 }
 
@@ -61,7 +60,6 @@ impl World {
             next_key: 1,
             next_id: 1,
             limbo: Vec::new(),
-            refused_dead: 0,
             first_deliveries: BTreeMap::new(),
         };
         for (at, settings) in settings.iter().enumerate() {
@@ -135,10 +133,6 @@ impl World {
             let mut dead: BTreeMap<QueueId, Vec<_>> = BTreeMap::new();
             let mut levels: BTreeMap<(QueueId, Seq), u8> = BTreeMap::new();
             for letter in &effects.dead {
-                if letter.seq == 0 {
-                    self.refused_dead -= 1;
-                    continue;
-                }
                 if let Some(m) = self.models[&letter.queue].msgs.get(&letter.seq) {
                     if m.id != id_of(&letter.message) {
                         return Err(format!("{letter:?} should be message {}", m.id));
@@ -247,11 +241,20 @@ impl World {
         let mut next = table.clone();
         let is_logged = self.node.is_logged(logged, &entry);
         let mut refusals = outcome.refused.clone();
+        let mut marks = BTreeSet::new();
+        for op in reader.ops().flatten() {
+            if let leveret_queue::entry::Op::Return(slot) = op.op {
+                marks.extend(op.seqs().map(|it| (slot, it.seq)));
+            }
+        }
         for (op, (number, id, m, queues)) in reader.ops().zip(ids) {
             let op = op.map_err(|e| e.to_string())?;
             let taken: BTreeSet<QueueId> = op.slots().map(|s| table[usize::from(s)].0).collect();
             for queue in queues {
-                let refused = !taken.contains(&queue);
+                let (slot, seq) = reader.slot_of(queue).expect("a slot");
+                let seq = next.get(usize::from(slot)).map_or(seq, |it| it.1);
+                let is_marked = marks.contains(&(slot, seq));
+                let refused = !taken.contains(&queue) || is_marked;
                 if refused {
                     let at = refusals.iter().position(|o| *o == number);
                     refusals.remove(at.ok_or("a refusal that is not in the outcome")?);
@@ -269,12 +272,15 @@ impl World {
                         "message {id}: refused {refused}, expected {refuses}"
                     ));
                 }
-                if refused {
-                    let dlx = s.overflow == Overflow::RejectPublishDlx && s.dead_letter;
-                    self.refused_dead += usize::from(dlx);
-                    continue;
+                let passes_on = s.overflow == Overflow::RejectPublishDlx && s.dead_letter;
+                if refused && passes_on != taken.contains(&queue) {
+                    return Err(format!("message {id}: passed on is not {passes_on}"));
                 }
-                *state = (state.0 + 1, state.1 + body);
+                match refused {
+                    true if !passes_on => continue,
+                    true => {}
+                    false => *state = (state.0 + 1, state.1 + body),
+                }
                 let (_, seq) = next.iter_mut().find(|(q, _)| *q == queue).expect("a slot");
                 if *seq <= model.last_seq {
                     return Err(format!("number {seq} given again"));
@@ -298,20 +304,16 @@ impl World {
                         place: Place::Ready,
                     },
                 );
+                if refused {
+                    model.pass_on(*seq);
+                }
                 *seq += 1;
             }
         }
         if !refusals.is_empty() {
             return Err(format!("refused {refusals:?}, which were taken"));
         }
-        self.step(&table, effects)?;
-        if self.refused_dead != 0 {
-            return Err(format!(
-                "{} refused ones not dead-lettered",
-                self.refused_dead
-            ));
-        }
-        Ok(())
+        self.step(&table, effects)
     }
 
     fn consume(&mut self, id: QueueId, conn: usize, taker: Taker) -> Result<(), String> {

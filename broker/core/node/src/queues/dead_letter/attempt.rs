@@ -4,9 +4,9 @@
 use std::sync::Arc;
 
 use leveret_cluster::GroupId;
-use leveret_cluster::version::V6;
+use leveret_cluster::version::{V6, V7};
 use leveret_queue::{
-    DeadLetter, DeadReason, Effects, EntryBuilder, Machine, NewMessage, Obstacle, Overflow,
+    DeadLetter, DeadReason, Effects, EntryBuilder, HandOn, Machine, NewMessage, Obstacle, Overflow,
     QueueId, Seq, Store, TargetFilter,
 };
 use leveret_topology::QueueInfo;
@@ -22,11 +22,11 @@ pub(crate) struct Attempt {
     pub(super) source: Arc<QueueInfo>,
     pub(super) seq: Seq,
     pub(super) reason: DeadReason,
-    /// The source keeps the message until the outcome is known.
-    pub(super) is_held: bool,
     /// The message does not wait for a group that has stalled or has no leader.
     pub(super) is_admitted: bool,
-    is_at_least_once: bool,
+    pub(super) hand_on: HandOn,
+    /// Entries carry `hand_on`, so a target reports no refusal of a message that it passes on.
+    marks_entries: bool,
     may_be_repeat: bool,
     /// The obstacles at which older letters of the source wait, sorted.
     ahead: Vec<Obstacle>,
@@ -74,6 +74,26 @@ impl Stuck {
     }
 }
 
+/// Whether the queue dead-letters the messages that it refuses for its length limit.
+fn passes_on(queue: &QueueInfo) -> bool {
+    let settings = &queue.settings;
+    settings.overflow == leveret_topology::Overflow::RejectPublishDlx
+        && settings.dead_letter_exchange.is_some()
+}
+
+/// How long `source` keeps a letter. One that it passes on is kept as its previous queue kept it.
+fn hand_on(source: &QueueInfo, dead: &DeadLetter) -> HandOn {
+    if dead.sure {
+        HandOn::AtLeastOnce
+    } else if source.delayed_exchange().is_some() {
+        HandOn::WhenRoom
+    } else if dead.reason == DeadReason::MaxLen && passes_on(source) {
+        dead.message.hand_on().unwrap_or(HandOn::AtMostOnce)
+    } else {
+        HandOn::AtMostOnce
+    }
+}
+
 impl Attempt {
     pub(super) fn new(groups: &Queues, source: Arc<QueueInfo>, dead: &mut DeadLetter) -> Attempt {
         let ask = |machine: &mut Machine| machine.dead_letter_state(dead.queue, dead.seq);
@@ -84,12 +104,12 @@ impl Attempt {
         let mut done = std::mem::take(&mut dead.done);
         done.sort_unstable();
         Attempt {
+            hand_on: hand_on(&source, dead),
+            marks_entries: groups.base.cluster_version() >= V7,
             source,
             seq: dead.seq,
             reason: dead.reason,
-            is_held: dead.held,
             is_admitted: false,
-            is_at_least_once: dead.sure,
             may_be_repeat: dead.again,
             ahead,
             lacking,
@@ -125,17 +145,21 @@ impl Attempt {
 
     /// Whether the message waits if `queue` refuses it, and the queue may do so.
     fn waits_for(&self, queue: &QueueInfo, checks: Option<&DuplicateChecks>) -> bool {
-        if !self.is_at_least_once && self.source.delayed_exchange().is_none() {
-            return false;
+        let refuses = || {
+            let target = settings(queue);
+            let has_limit = target.max_length.is_some() || target.max_length_bytes.is_some();
+            has_limit && target.overflow != Overflow::DropHead
+        };
+        match self.hand_on {
+            HandOn::AtLeastOnce => {
+                refuses() || checks.is_some_and(|checks| checks.may_refuse(queue.id.0))
+            }
+            // Such a queue refuses a marked message only while it cannot pass it on. It reports an
+            // unmarked one as refused in any case, and would pass it on at each retry.
+            _ if passes_on(queue) => self.marks_entries && refuses(),
+            HandOn::WhenRoom => refuses(),
+            HandOn::AtMostOnce => false,
         }
-        let target = settings(queue);
-        let has_limit = target.max_length.is_some() || target.max_length_bytes.is_some();
-        let refuses = has_limit && target.overflow != Overflow::DropHead;
-        if self.is_at_least_once {
-            return refuses || checks.is_some_and(|checks| checks.may_refuse(queue.id.0));
-        }
-        // Such a queue passes a refused message on, and would do so at each retry.
-        refuses && !(target.overflow == Overflow::RejectPublishDlx && target.dead_letter)
     }
 
     /// Builds the entries for the queues of `route` that lack the message and can get it now.
@@ -167,7 +191,8 @@ impl Attempt {
         let mut limited: Vec<_> = route
             .extract_if(.., |it| self.waits_for(it, checks))
             .collect();
-        self.build(&route, checks, message, deaths, self.is_at_least_once);
+        let must_accept = self.hand_on == HandOn::AtLeastOnce;
+        self.build(&route, checks, message, deaths, must_accept);
         let body_bytes: usize = message.body.iter().map(|part| part.len()).sum();
         let mut copies = 1 + COPIES_BYTES_MAX / (1 + body_bytes + message.properties.len());
         if limited.len() > copies {
@@ -180,6 +205,7 @@ impl Attempt {
             // A `drop-head` queue refuses only duplicates. It accepts a message of any size.
             if bytes_max.is_some_and(|max| body_bytes as u64 > max)
                 && settings(&queue).overflow != Overflow::DropHead
+                && !(self.marks_entries && passes_on(&queue))
             {
                 // The message never fits, and must not hold back those that do.
                 self.postpone(Obstacle::Unroutable, &[id]);
@@ -198,7 +224,7 @@ impl Attempt {
             let obstacle = Obstacle::Unavailable(group);
             let in_flight = &groups.dead_letters.in_flight;
             let session = groups.session(group).filter(|_| !self.is_behind(obstacle));
-            let can_wait = self.is_held && !self.is_admitted;
+            let can_wait = !self.is_admitted;
             if !session.is_some_and(|session| in_flight.admits(group, session, can_wait)) {
                 for queue in route.extract_if(.., |queue| queue.group == group) {
                     self.postpone(obstacle, &[queue.id.0]);
@@ -219,6 +245,9 @@ impl Attempt {
         enqueue_route(&mut entries, route, checks, message);
         for (group, queues, mut entry) in entries.0 {
             entry.set_deaths(deaths);
+            if self.marks_entries {
+                entry.set_hand_on(self.hand_on);
+            }
             if self.may_be_repeat {
                 entry.may_be_again();
             }
@@ -254,7 +283,7 @@ impl Attempt {
         self.postpone(Obstacle::Node, &target.queues);
     }
 
-    /// Ends the attempt of a held message. Returns `None` if the source is to settle it.
+    /// Ends the attempt. Returns `None` if the source is to settle it.
     pub(super) fn finish(self, groups: &Queues) -> Option<Stuck> {
         let obstacle = *self.obstacles.first()?;
         groups

@@ -108,10 +108,8 @@ impl InFlight {
                 is_stalled: backlog.is_stalled,
             });
         }
-        if attempt.is_held {
-            *pending.state.lock() = Some((attempt, sent));
-            pending.notify();
-        }
+        *pending.state.lock() = Some((attempt, sent));
+        pending.notify();
     }
 
     /// Finds the groups that have stalled. The cluster's tick calls this.

@@ -74,8 +74,7 @@ impl Pacer {
     ) -> Option<Letter> {
         let used = self.recent.load(SeqCst).max(self.uncommitted.load(SeqCst));
         let waits = used >= self.fanout_max || !self.waiting.lock().is_empty();
-        // No queue holds a rejected publish, so nothing would bound or recover it while it waits.
-        if !waits || !letter.dead.held || !self.is_running.load(SeqCst) {
+        if !waits || !self.is_running.load(SeqCst) {
             return Some(letter);
         }
         before_wait(&mut letter);

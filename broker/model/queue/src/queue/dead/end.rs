@@ -1,0 +1,130 @@
+//! The end of an unused queue, which waits for its dead letters.
+//!
+//! A queue that has expired or lost its last consumer is deleted only when all its dead letters have
+//! arrived. It works as usual until then. A steady publisher would always keep a letter in flight,
+//! so the queue finally *closes*: it dead-letters no further ready messages, which are deleted with
+//! it. That also keeps new letters from appearing while the deletion is committed. A delay queue
+//! waits for all its messages.
+
+use super::TargetFilter;
+use crate::Overflow;
+use crate::queue::{Ctx, Queue};
+
+/// The poll interval of an unused queue that has not been deleted yet.
+const POLL_MS: u64 = 250;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum End {
+    #[default]
+    Open,
+    /// The queue is unused. It closes when the letters up to this place have arrived, and all
+    /// others are on their first attempt.
+    Waiting(u64),
+    Closed,
+}
+
+impl Queue {
+    /// Whether the queue has expired, or has lost its last consumer and is auto-delete.
+    pub fn is_unused(&self) -> bool {
+        let has_expired = self.expired || self.settings.expires_ms == Some(0);
+        self.consumers.attached == 0 && has_expired || self.is_left()
+    }
+
+    /// Whether the queue was found unused, and has not been deleted yet.
+    pub fn is_ending(&self) -> bool {
+        self.dead.as_ref().is_some_and(|dead| dead.end != End::Open)
+    }
+
+    pub(in crate::queue) fn is_closed(&self) -> bool {
+        self.dead.as_ref().is_some_and(|it| it.end == End::Closed) && self.is_unused()
+    }
+
+    /// Reports the queue as unused if it is, and if it may be deleted now.
+    pub(in crate::queue) fn try_end(&mut self, ctx: &mut Ctx<'_>) {
+        if !self.is_unused() {
+            if let Some(dead) = &mut self.dead {
+                dead.end = End::Open;
+            }
+            // Resume what was held back, and set the timer for `x-expires` again.
+            self.ring(ctx.now_ms, ctx);
+        } else if self.close(ctx) {
+            ctx.effects.unused.push(self.id);
+        }
+    }
+
+    /// See [`crate::Machine::close`].
+    pub fn close(&mut self, ctx: &mut Ctx<'_>) -> bool {
+        if !self.settings.dead_letter {
+            return true;
+        }
+        let has_due = match self.settings.is_delay_queue() {
+            true => self.account().waiting + self.admitted.0 > 0,
+            false => !self.is_closed() && (self.is_held_back() || self.has_due_messages(ctx)),
+        };
+        if ctx.is_mirrored && !self.is_ending() {
+            self.mark_in_flight(ctx);
+        }
+        let dead = self.dead.get_or_insert_default();
+        let awaited = match dead.end {
+            End::Open => dead.last,
+            End::Waiting(place) => place,
+            End::Closed => 0,
+        };
+        let has_backlog = dead.letters.len() > dead.sent || dead.stuck > 0 || dead.admitted > 0;
+        let waits = has_due
+            || has_backlog
+            || !dead.marked.is_empty()
+            || dead.letters.values().any(|letter| letter.place <= awaited);
+        dead.end = if waits {
+            End::Waiting(awaited)
+        } else {
+            End::Closed
+        };
+        let is_done = !waits && dead.letters.is_empty();
+        self.ring(ctx.now_ms.saturating_add(POLL_MS), ctx);
+        is_done
+    }
+
+    /// See [`crate::Machine::reopen`].
+    pub fn reopen(&mut self) {
+        if let Some(dead) = self.dead.as_mut().filter(|it| it.end == End::Closed) {
+            dead.end = End::Waiting(dead.last);
+        }
+    }
+
+    /// Marks the letters in flight. The next leader would otherwise take a rejected one for a ready
+    /// message, and delete it with the queue.
+    fn mark_in_flight(&mut self, ctx: &mut Ctx<'_>) {
+        let Some(mut dead) = self.dead.take() else {
+            return;
+        };
+        for letter in dead.letters.values_mut().filter(|it| it.attempt.is_some()) {
+            self.note(letter, TargetFilter::default(), ctx);
+        }
+        self.dead = Some(dead);
+    }
+
+    /// Whether ready messages are to become dead letters now.
+    fn has_due_messages(&mut self, ctx: &mut Ctx<'_>) -> bool {
+        if self.ready.is_empty() {
+            return false;
+        }
+        if self.is_over_limit() && self.settings.overflow == Overflow::DropHead {
+            return true;
+        }
+        if !self.expires() {
+            return false;
+        }
+        let (now, clock) = (ctx.now_ms, ctx.store.clock());
+        let (ready, refill, ttls) = self.refill(ctx.store);
+        match ready.fronts(&refill) {
+            Ok(mut fronts) => {
+                fronts.any(|hot| ttls.deadline(hot, &clock, now).is_some_and(|at| at <= now))
+            }
+            Err(error) => {
+                ctx.effects.failure.get_or_insert(error);
+                true
+            }
+        }
+    }
+}

@@ -1,0 +1,48 @@
+//! Messages that a queue with `reject-publish-dlx` refuses and passes on.
+//!
+//! The queue stores such a message like any other, and its entry marks it as a dead letter. So it
+//! survives what the queue's messages survive, and waits for its targets like any dead letter. It is
+//! never ready, and does not count for the length limit.
+
+use super::mark::mark;
+use super::{TargetFilter, queue_max};
+use crate::queue::{Ctx, Queue};
+use crate::ready::Hot;
+use crate::{DeadReason, Overflow, Store};
+
+/// A queue passes on no further messages of other queues while its pending dead letters are this
+/// many times its limit in flight.
+const BACKLOG_FACTOR: u64 = 32;
+
+impl Queue {
+    /// Whether a message that the queue refuses now becomes its dead letter. One that `has_source`
+    /// can wait in that other queue instead. Publishers are held back by the memory alarm.
+    pub fn passes_on(&self, has_source: bool, store: &dyn Store) -> bool {
+        let letters = self.dead.as_ref().map_or(0, |it| it.len() + it.admitted);
+        self.settings.overflow == Overflow::RejectPublishDlx
+            && self.settings.dead_letter
+            && !self.is_closed()
+            && !(has_source && letters >= BACKLOG_FACTOR * queue_max(store).0 as u64)
+    }
+
+    /// The delivery count that marks a passed-on message in the log.
+    pub fn passed_on_mark() -> u32 {
+        mark(DeadReason::MaxLen, TargetFilter::default())
+    }
+
+    /// The number of passed-on messages whose entries are proposed and not yet applied.
+    pub fn admitted_letters(&mut self) -> &mut u64 {
+        &mut self.dead.get_or_insert_default().admitted
+    }
+
+    /// Takes a passed-on message of an entry that is being applied.
+    pub fn take_passed_on(&mut self, mut hot: Hot, ctx: &mut Ctx<'_>) {
+        if hot.location.is_journaled() {
+            self.journaled_messages += 1;
+            self.journaled_bytes += u64::from(hot.size);
+        }
+        hot.returns = Queue::passed_on_mark();
+        self.discard(hot, DeadReason::MaxLen, ctx);
+        self.ring(self.held_until_ms(ctx.now_ms), ctx);
+    }
+}
