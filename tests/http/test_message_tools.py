@@ -228,6 +228,13 @@ def test_replay_counts_the_messages_that_its_destination_has(queue, overflow):
     assert (origin.bodies(), dlq.bodies()) == (["a", "b"], ["c"])
 
 
+def test_slow_move_keeps_its_expiring_queues_in_use(queue):
+    source = queue(expires=1500).fill(range(25))
+    target = queue(expires=1500)
+    source.cli("move", "--to", target.name, "--rate", 10)
+    assert target.bodies() == numbers(range(25))
+
+
 @one_node
 @pytest.mark.parametrize("conditions", [{"body": ""}, {"routing_key": "*" * 1025}])
 def test_empty_text_and_long_pattern_are_refused(queue, conditions):

@@ -151,6 +151,7 @@ impl Job {
         }
         self.tools
             .check_read(&self.caller, &self.queue.vhost, &self.queue.name)?;
+        self.tools.keep_in_use([&self.queue])?;
         scan.elapsed_ms = self.started.age().as_millis() as u64;
         self.tools.finder.next_page(&self.queue, scan)
     }

@@ -15,6 +15,7 @@ mod read;
 mod show;
 mod unacked;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,6 +28,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub use self::access::Caller;
+use crate::clients::pending_reply::{PendingReply, Question};
 use crate::queues::search::{Finder, unavailable};
 use crate::replicas::rpc::RequestKind;
 use crate::{Base, MetadataLog, Queues, Rules};
@@ -131,6 +133,29 @@ impl Messages {
             origin,
             Action::on_queue(&format!("messages.{operation}"), vhost, queue),
         )
+    }
+
+    /// Restarts the `x-expires` timers of a job's source or destinations. It waits for a deletion
+    /// that has already been decided.
+    fn keep_in_use<'a>(&self, queues: impl IntoIterator<Item = &'a Arc<QueueInfo>>) -> Result<()> {
+        let mut replies = BTreeMap::new();
+        let expiring = queues
+            .into_iter()
+            .filter(|it| it.settings.expires_ms.is_some());
+        for queue in expiring {
+            replies.entry(queue.id).or_insert_with(|| {
+                let reply = PendingReply::new(Question::Counts, Arc::default());
+                let answer = self
+                    .queues
+                    .counts_for(queue, true, self.base.now_ms(), &reply);
+                answer.is_none().then_some(reply)
+            });
+        }
+        let is_done = || replies.values().flatten().all(|reply| reply.is_answered());
+        match self.finder.wait(METADATA_TIMEOUT, is_done) {
+            true => Ok(()),
+            false => Err(unavailable("an expiring queue of the job has no leader")),
+        }
     }
 
     fn find_queue(

@@ -284,6 +284,7 @@ impl Publisher<'_> {
                 "the destination is not available on this node yet",
             ));
         }
+        self.tools.keep_in_use(batch.routes.iter().flatten())?;
         let (outbox, mut receipts) = (Arc::default(), Vec::new());
         for (group, entries) in batch.entries {
             for (entry, positions) in entries {
