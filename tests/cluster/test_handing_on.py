@@ -1,13 +1,41 @@
 """A message stays at its source until its destination has it: refused transactions, queues that end, and `reject-publish-dlx`."""
 
 import pytest
+from harness.cluster import rows
+from harness.federation import until
 from wire import Refused
 
-from test_dead_letters import channel_of, send
+from test_dead_letters import AT_LEAST_ONCE, WAITING, channel_of, expiring, leader_of, receive, send, wait_for
 
 pytestmark = pytest.mark.leveret_only
 
 FULL = {"x-max-length": 0, "x-overflow": "reject-publish"}
+SMALL_BOUNDS = {f"leveret.dead_letters.{key}": 1 for key in ("queue_messages", "node_bytes", "targets")}
+
+
+def dead_letters_to(target):
+    return {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": target}
+
+
+def passing_on_to(target):
+    return {"x-max-length": 0, "x-overflow": "reject-publish-dlx", **dead_letters_to(target)}
+
+
+def names(node, listing="list_queues"):
+    return {row["name"] for row in rows(node, listing, "name")}
+
+
+def declare_delayed(channel, queue, **fields):
+    channel.exchange("later", "x-delayed-message", durable=True, arguments={"x-delayed-type": "fanout"}, **fields)
+    channel.bind(queue, "later")
+
+
+def stop_holder_of_target(cluster):
+    """Declares the queue `target` with one replica, and stops that replica's node. Returns the other nodes."""
+    channel_of(cluster.nodes[0]).declare("target", durable=True, arguments={"x-queue-type": "quorum", "x-quorum-initial-group-size": 1})
+    holder = leader_of(cluster.nodes, "target")
+    holder.stop()
+    return [node for node in cluster.nodes if node is not holder]
 
 
 @pytest.fixture(params=["standalone", "cluster"])
@@ -24,7 +52,7 @@ def test_refused_transaction_settles_nothing(node):
     channel.declare("rejected", durable=True)
     # New queues take the groups in turn, so the source shares its group with some of the targets.
     targets = {f"full{at}": FULL for at in range(4)} | {"dlx": FULL | {"x-overflow": "reject-publish-dlx"}, "seen": {"x-message-deduplication": True}}
-    for target, arguments in {"source": {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "rejected"}, **targets}.items():
+    for target, arguments in {"source": dead_letters_to("rejected"), **targets}.items():
         channel.declare(target, durable=True, arguments=arguments)
     headers = {"x-deduplication-header": "same"}
     send(channel, "", "seen", [0], headers=headers)
@@ -44,3 +72,107 @@ def test_refused_transaction_settles_nothing(node):
     node.start()
     assert channel_of(node).bodies("source") == [b"0 ", b"1 ", b"2 "]
     assert channel_of(node).bodies("rejected") == []
+
+
+def test_queues_end_after_their_dead_letters_have_arrived(cluster_of):
+    cluster = cluster_of({"cluster.queue_groups": 1})
+    node, other = stop_holder_of_target(cluster)
+    channel = channel_of(node)
+    channel.declare("expires", durable=True, arguments=expiring("target") | AT_LEAST_ONCE | {"x-expires": 1000})
+    send(channel, "", "expires", [0])
+    for number, (queue, fields) in enumerate({"auto": {"auto_delete": True}, "owned": {"exclusive": True}}.items(), 1):
+        owner = channel_of(node)
+        owner.declare(queue, arguments=dead_letters_to("target"), **fields)
+        send(owner, "", queue, [number])
+        owner.consume(queue)
+        owner.reject(owner.deliveries(1)[0].delivery_tag, requeue=False)
+        owner.wire.close()
+    successor = channel_of(node)
+    assert successor.declare("owned", exclusive=True).message_count == 0
+    successor.wire.close()
+    orphan = channel_of(other)
+    orphan.declare("orphaned", exclusive=True, arguments=expiring("target"))
+    send(orphan, "", "orphaned", [3])
+    # This queue has no dead letters, and expires after the first one would have.
+    channel.declare("clock", arguments={"x-expires": 1500})
+    until(lambda: "clock" not in names(node), "the expiry")
+    other.stop()
+    cluster.start()
+    channel = channel_of(node)
+    channel.consume("target", no_ack=True)
+    sources = {}
+    while len(sources) < 4:
+        letter = channel.deliveries(1, timeout=30)[0]
+        sources[int(letter.body)] = letter.headers["x-first-death-queue"]
+    assert sources == dict(enumerate(["expires", "auto", "owned", "orphaned"]))
+    until(lambda: names(node) == {"target"}, "the deletion of the sources")
+
+
+def test_unused_queues_wait_for_a_route(node):
+    channel, owner = channel_of(node), channel_of(node)
+    arguments = expiring("missing") | AT_LEAST_ONCE
+    for number, (queue, fields) in enumerate({"auto": {"auto_delete": True}, "again": {"auto_delete": True}, "owned": {"exclusive": True}}.items()):
+        owner.declare(queue, arguments=arguments, **fields)
+        send(owner, "", queue, [number])
+        wait_for(node, queue, "messages_dlx", 1)
+        owner.consume(queue)
+    owner.wire.close()
+    until(lambda: "owned" not in names(node), "the end of the connection")
+    channel.declare("auto", passive=True)
+    channel.declare("again", auto_delete=True, arguments=arguments)
+    channel.declare("missing")
+    assert sorted(receive(node, "missing", 3)) == [0, 1, 2]
+    until(lambda: names(node) <= {"missing", "again"}, "the deletion of the queues that were not declared again")
+    assert "again" in names(node)
+
+
+def test_auto_delete_exchange_waits_for_its_delayed_messages(node):
+    channel = channel_of(node)
+    for queue in "first", "second":
+        channel.declare(queue, durable=True)
+    declare_delayed(channel, "first", auto_delete=True)
+    send(channel, "later", "", range(3), headers={"x-delay": 1500})
+    channel.delete("first")
+    declare_delayed(channel, "second", auto_delete=True)
+    assert receive(node, "second", 3) == [0, 1, 2]
+    send(channel, "later", "", [3], headers={"x-delay": 200})
+    channel.delete("second")
+    until(lambda: "later" not in names(node, "list_exchanges"), "the deletion of the exchange")
+    assert names(node) == set()
+
+
+@pytest.mark.parametrize("bounds", [{}, SMALL_BOUNDS], ids=["default", "small"])
+def test_refused_messages_wait_for_the_next_queue_across_a_restart(cluster_of, bounds):
+    cluster = cluster_of({"cluster.queue_groups": 1, **bounds})
+    node, other = stop_holder_of_target(cluster)
+    channel = channel_of(node)
+    channel.declare("first", durable=True, arguments=passing_on_to("second"))
+    channel.declare("second", durable=True, arguments=passing_on_to("target"))
+    channel.declare("source", durable=True, arguments=expiring("first"))
+    declare_delayed(channel, "first")
+    send(channel, "later", "", range(40), headers={"x-delay": 1})
+    send(channel, "", "source", range(40, 80))
+    channel.publish("", "first", b"80 ", delivery_mode=2)
+    channel.expect("basic.nack")
+    until(lambda: any(row["messages_dlx"] for row in rows(node, "list_queues", "messages_dlx")), "a stuck dead letter")
+    node.stop()
+    other.stop()
+    cluster.start()
+    channel, seen = channel_of(node), set()
+    channel.consume("target", no_ack=True)
+    while len(seen) < 81:
+        seen.add(int(channel.deliveries(1, timeout=30)[0].body))
+
+
+def test_second_hop_waits_for_room_as_the_first_would(node):
+    channel = channel_of(node)
+    channel.declare("target", durable=True, arguments=FULL | {"x-max-length": 1})
+    channel.declare("overflows", durable=True, arguments=passing_on_to("target"))
+    channel.declare("source", durable=True, arguments=expiring("overflows") | AT_LEAST_ONCE)
+    declare_delayed(channel, "overflows")
+    send(channel, "later", "", range(5), headers={"x-delay": 1})
+    send(channel, "", "source", range(5, 10))
+    wait_for(node, "overflows", "messages_dlx", 9)
+    assert sorted(receive(node, "target", 10)) == list(range(10))
+    for queue in WAITING, "source", "overflows", "target":
+        wait_for(node, queue, "messages", 0)

@@ -4,6 +4,7 @@ use leveret_protocol::ReplyCode;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
+use crate::ops::ending::is_ownerless;
 use crate::refusal::Refusal;
 use crate::state::{Topology, VHost};
 use crate::term;
@@ -147,7 +148,15 @@ impl VHost {
 
     /// Whether one more queue may be declared.
     pub(crate) fn check_queue_limit(&self, queue: &str) -> Result<(), Refusal> {
-        match reached(self.limits.max_queues, self.queues.len() as u64) {
+        // A queue whose connection has ended must not keep out the one that replaces it.
+        let declared = || {
+            self.queues
+                .iter()
+                .filter(|it| !is_ownerless(&it.name))
+                .count()
+        };
+        let limit = reached(self.limits.max_queues, self.queues.len() as u64);
+        match limit.and_then(|_| reached(self.limits.max_queues, declared() as u64)) {
             None => Ok(()),
             Some(limit) => Err(Refusal::precondition(format!(
                 "cannot declare queue '{queue}': queue limit in vhost '{}' ({limit}) is reached",

@@ -198,13 +198,16 @@ impl VHost {
         }
     }
 
-    /// Deletes the auto-delete exchanges in `emptied` that have no bindings left.
+    /// Deletes the auto-delete exchanges in `emptied` that have no bindings left. A delayed one
+    /// first waits for its messages.
     fn auto_delete(&mut self, mut emptied: Vec<Name>, outcome: &mut Outcome) {
         let mut next = 0;
         while let Some(name) = emptied.get(next).cloned() {
             next += 1;
             let gone = |entry: &ExchangeEntry| entry.info.auto_delete && entry.bindings.is_empty();
-            if self.exchanges.get(&name).is_some_and(gone) {
+            if self.exchanges.get(&name).is_some_and(gone)
+                && !self.set_exchange_ending(&name, true, outcome)
+            {
                 self.take_exchange(&name, &mut emptied, outcome);
             }
         }
@@ -283,6 +286,9 @@ impl VHost {
         };
         entry.matcher.add(&binding, target);
         entry.bindings.insert(ById(binding.clone()));
+        if entry.delay_queue.is_some() {
+            self.set_exchange_ending(&binding.id.source, false, outcome);
+        }
         self.incoming
             .entry(binding.id.destination.clone())
             .or_default()

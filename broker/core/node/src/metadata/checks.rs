@@ -72,7 +72,14 @@ impl MetadataLog {
                 .choose_group(&declare.vhost, &declare.name, true, false)
         };
         match declare.with_delay_group(group) {
-            Some(declare) => Cow::Owned(Command::DeclareExchange(declare)),
+            Some(mut declare) => {
+                if declare.auto_delete
+                    && self.base.cluster_version() >= leveret_cluster::version::V7
+                {
+                    declare.outlive_bindings();
+                }
+                Cow::Owned(Command::DeclareExchange(declare))
+            }
             None => Cow::Borrowed(command),
         }
     }

@@ -63,7 +63,7 @@ pub(super) fn add_death(
     wall_ms: u64,
 ) -> u8 {
     let (exchange, routing_key, raw, _) = dead.message.content();
-    let queue = source.name.as_bytes();
+    let queue = source.declared_name().as_bytes();
     let reason = dead.reason.as_str().as_bytes();
     let mut entries: Vec<FieldValue> = deaths(headers).to_vec();
     let known = entries.iter().position(|entry| {

@@ -101,7 +101,8 @@ impl ClientSession {
         let is_new = self.has_proposed()
             || self.check(|topology, actor| {
                 let found = topology.check_declare_exchange(&declare, Some(actor))?;
-                Ok(found.is_none())
+                // The declare keeps an exchange that is about to be deleted.
+                Ok(found.is_none_or(|it| topology.is_ending_exchange(it)))
             })?;
         if is_new && !self.has_proposed() {
             self.check_exchange_share()?;

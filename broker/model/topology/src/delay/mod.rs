@@ -26,6 +26,9 @@ pub const DELAY_HEADER: &str = "x-delay";
 pub(crate) const TYPE_ARGUMENT: &str = "x-delayed-type";
 /// The argument in which a proposer names the group of the delay queue. It is not stored.
 pub(crate) const GROUP_ARGUMENT: &str = "x-internal-delay-group";
+/// The argument with which a proposer makes an auto-delete exchange wait for its messages. It is not
+/// stored. Without it, a standalone node replays the journal of an earlier release as it was applied.
+pub(crate) const OUTLIVES_ARGUMENT: &str = "x-internal-delay-outlives";
 /// The argument of the exchange that sets the number of its delay queue's replicas.
 const REPLICAS_ARGUMENT: &str = "x-quorum-initial-group-size";
 /// The start of a delay queue's name. The exchange's name follows.
@@ -113,6 +116,12 @@ impl DeclareExchange {
             declare
         })
     }
+
+    /// Makes an auto-delete delayed exchange outlive its last binding while it has messages. Needs
+    /// cluster version 7.
+    pub fn outlive_bindings(&mut self) {
+        self.arguments.insert(OUTLIVES_ARGUMENT, true);
+    }
 }
 
 /// How a delayed exchange routes.
@@ -163,6 +172,9 @@ impl Topology {
         (declare.server_named, declare.durable) = (true, true);
         (declare.placement.local, declare.placement.mirrored) = (group, group);
         declare.user.clone_from(&exchange.user);
+        declare.auto_delete = exchange.auto_delete
+            && exchange.arguments.contains(OUTLIVES_ARGUMENT)
+            && self.has_ending_queues();
         // The virtual host's default type could make it a stream.
         declare.arguments.insert("x-queue-type", "classic");
         if let Some(replicas) = exchange.arguments.get(REPLICAS_ARGUMENT) {

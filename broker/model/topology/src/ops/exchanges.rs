@@ -104,12 +104,21 @@ impl Topology {
             exchange: existing,
             ..Outcome::default()
         };
-        if outcome.exchange.is_none() {
+        if outcome.exchange.is_some() {
+            self.expect_vhost_mut(&declare.vhost)?.set_exchange_ending(
+                &declare.name,
+                false,
+                &mut outcome,
+            );
+        } else {
             let kind = routing_type(declare)?;
             let vhost = self.expect_vhost(&declare.vhost)?;
             let mut exchange = vhost.new_exchange(kind, declare);
             if let Some(plugin) = ExchangePlugin::from_name(&declare.kind) {
                 let mut arguments = declare.arguments.without(delay::GROUP_ARGUMENT);
+                if self.has_ending_queues() {
+                    arguments = arguments.without(delay::OUTLIVES_ARGUMENT);
+                }
                 if declare.keep_existing && self.keeps_given() {
                     Given::remove_from(&mut arguments);
                 }

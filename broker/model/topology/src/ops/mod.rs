@@ -3,6 +3,7 @@
 pub(crate) mod arguments;
 mod bindings;
 mod cluster_version;
+pub(crate) mod ending;
 pub(crate) mod exchanges;
 pub(crate) mod nodes;
 mod parameters;

@@ -310,17 +310,7 @@ impl Topology {
         owners.retain(|owner| gone(*owner));
         owners.sort_unstable();
         for owner in owners {
-            for id in self
-                .queues_by_owner
-                .get(&owner)
-                .cloned()
-                .unwrap_or_default()
-            {
-                if let Some(queue) = self.queues_by_id.get(&id).cloned() {
-                    let vhost = self.expect_vhost_mut(&queue.vhost)?;
-                    vhost.remove_queue(&queue.name, outcome);
-                }
-            }
+            self.end_queues_of(owner, outcome)?;
         }
         Ok(())
     }

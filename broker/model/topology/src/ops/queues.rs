@@ -129,7 +129,9 @@ impl Topology {
         self.check_permission(actor, Resource::queue(vhost, name), Permission::Configure)?;
         let queue = self.queue(vhost, name);
         if let Some(queue) = queue {
-            check_exclusive_access(queue, actor.connection)?;
+            if !queue.is_ending() {
+                check_exclusive_access(queue, actor.connection)?;
+            }
             check_not_delay_queue(queue.resource())?;
         }
         Ok(queue)
@@ -143,6 +145,13 @@ impl Topology {
         let Some(queue) = vhost.queues.get(&delete.name) else {
             return Ok(outcome);
         };
+        if let Some(exchange) = queue.delayed_exchange().map(str::to_owned)
+            && queue.is_ending()
+            && delete.id == Some(queue.id)
+        {
+            vhost.remove_exchange(&exchange, &mut outcome);
+            return Ok(outcome);
+        }
         check_not_delay_queue(queue.resource())?;
         if delete.id.is_none_or(|id| id == queue.id) {
             vhost.remove_queue(&delete.name, &mut outcome);
@@ -155,20 +164,10 @@ impl Topology {
         close: &CloseConnection,
     ) -> Result<Outcome, Refusal> {
         let mut outcome = Outcome::default();
-        let owned = self
-            .queues_by_owner
-            .get(&close.connection)
-            .cloned()
-            .unwrap_or_default();
-        if !owned.is_empty() {
+        if !self.queues_of_owner(close.connection).is_empty() {
             outcome.connection_closed = Some(close.connection);
         }
-        for id in owned {
-            if let Some(queue) = self.queues_by_id.get(&id).cloned() {
-                let vhost = self.expect_vhost_mut(&queue.vhost)?;
-                vhost.remove_queue(&queue.name, &mut outcome);
-            }
-        }
+        self.end_queues_of(close.connection, &mut outcome)?;
         Ok(outcome)
     }
 }

@@ -97,7 +97,9 @@ impl Policy {
             QueueType::Quorum => &[],
             QueueType::Stream => STREAM_UNSUPPORTED,
         };
-        if crate::delay::is_delay_queue(name) && !crate::is_restore_policy(&self.name) {
+        let is_exempt =
+            crate::delay::is_delay_queue(name) || crate::ops::ending::is_ownerless(name);
+        if is_exempt && !crate::is_restore_policy(&self.name) {
             return false;
         }
         let mut keys = self.definition.keys();

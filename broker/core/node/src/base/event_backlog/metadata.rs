@@ -51,7 +51,10 @@ impl Events {
             Command::DeletePolicy(_) => Some(("queue.policy.cleared", json!({}))),
             _ => None,
         };
-        let changed = move |QueueChange { after, .. }| {
+        let changed = move |QueueChange { before, after }| {
+            if is_visible(&before) && !is_visible(&after) {
+                return Some(("queue.deleted", queue(&before)));
+            }
             let (key, headers) = policy.clone().filter(|_| is_visible(&after))?;
             Some((key, merged(headers, queue(&after))))
         };
@@ -79,9 +82,9 @@ fn merged(mut headers: Value, more: Value) -> Value {
     headers
 }
 
-/// RabbitMQ has no queue behind a delayed exchange.
+/// RabbitMQ has no queue behind a delayed exchange, and none that outlives its connection.
 fn is_visible(queue: &Arc<QueueInfo>) -> bool {
-    queue.delayed_exchange().is_none()
+    queue.delayed_exchange().is_none() && !queue.is_ending()
 }
 
 fn queue(it: &QueueInfo) -> Value {

@@ -39,9 +39,12 @@ pub(crate) fn settings(queue: &QueueInfo) -> Settings {
         true => settings.rabbitmq_4(),
         false => settings,
     };
-    let settings = queue
+    let mut settings = queue
         .delayed_exchange()
         .map_or(settings, |_| Settings::delay_queue());
+    if queue.is_ending() {
+        settings.expires_ms = Some(0);
+    }
     match queue.operator_policy.as_deref() {
         Some(HOLD_POLICY) => settings.held(),
         Some(PAUSE_POLICY) => settings.paused(),

@@ -14,7 +14,7 @@ use leveret_queue::{Location, Machine, Replica, SessionId, StoreError};
 use leveret_replication::proposals::Applied;
 use leveret_storage::disk::Disk;
 use leveret_storage::{Journal, RecordKind};
-use leveret_topology::{CloseConnection, Command, QueueId, Topology};
+use leveret_topology::{Command, DeleteQueue, QueueId, Topology};
 
 use super::files;
 use crate::Base;
@@ -88,13 +88,14 @@ impl Formation {
 
 /// Deletes the exclusive queues of connections that did not close in time.
 fn delete_exclusive_queues(topology: &mut Topology, index: u64) -> Result<(), ConversionError> {
-    let owners: Vec<_> = topology
-        .queues()
-        .filter_map(|queue| queue.exclusive_owner)
-        .collect();
-    for connection in owners {
-        let close = Command::CloseConnection(CloseConnection { connection });
-        topology.apply(index, &close)?;
+    let exclusive = topology.queues().filter(|queue| queue.is_exclusive());
+    let deletes = exclusive.map(|queue| DeleteQueue {
+        vhost: queue.vhost.clone(),
+        name: queue.name.clone(),
+        id: Some(queue.id),
+    });
+    for delete in deletes.collect::<Vec<_>>() {
+        topology.apply(index, &Command::DeleteQueue(delete))?;
     }
     Ok(())
 }

@@ -1,0 +1,151 @@
+//! Queues that outlive the object that they belong to, until they have handed on their messages.
+//!
+//! The metadata cannot know what a queue holds. It therefore only marks such a queue as *ending*.
+//! The queue's leader deletes it like an expired queue, at once if it owes nothing.
+//!
+//! - An exclusive queue with a dead-letter exchange ends with its connection. It loses its bindings
+//!   and takes a reserved name, so that its own can be declared again.
+//! - The delay queue of an auto-delete exchange ends with the exchange's last binding. Its deletion
+//!   takes the exchange along, unless a declare or a new binding has come first.
+
+use std::sync::Arc;
+
+use leveret_protocol::FieldValue;
+
+use crate::model::{Arguments, ExchangeInfo, OwnerId, QueueInfo};
+use crate::outcome::Outcome;
+use crate::refusal::Refusal;
+use crate::state::{Topology, VHost};
+
+/// The first cluster version with ending queues.
+const VERSION: u16 = 7;
+/// The start of an ending exclusive queue's name. Its id follows.
+const PREFIX: &str = "amq.ending.";
+/// The argument that marks an ending queue. Its value is the queue's declared name.
+const ARGUMENT: &str = "x-ending";
+
+/// Whether `name` is that of an exclusive queue whose connection has ended.
+pub(crate) fn is_ownerless(name: &str) -> bool {
+    name.starts_with(PREFIX)
+}
+
+impl QueueInfo {
+    /// Whether the queue exists only to hand on its dead letters or delayed messages.
+    pub fn is_ending(&self) -> bool {
+        (is_ownerless(&self.name) || self.delayed_exchange().is_some())
+            && self.arguments.contains(ARGUMENT)
+    }
+
+    /// The name under which the queue was declared.
+    pub fn declared_name(&self) -> &str {
+        let former = is_ownerless(&self.name).then(|| self.arguments.text(ARGUMENT));
+        former.flatten().unwrap_or(&self.name)
+    }
+
+    /// The arguments of the ownerless queue. They include the settings that decide on its dead
+    /// letters, because its policies do not match the new name.
+    fn ownerless_arguments(&self) -> Arguments {
+        let (s, mut arguments) = (&self.settings, Arguments::new());
+        arguments.insert(ARGUMENT, self.name.as_str());
+        arguments.insert("x-overflow", s.overflow.as_str());
+        arguments.insert("x-dead-letter-strategy", s.dead_letter_strategy.as_str());
+        if let Some(exchange) = &s.dead_letter_exchange {
+            arguments.insert("x-dead-letter-exchange", exchange.as_str());
+        }
+        if let Some(key) = &s.dead_letter_routing_key {
+            let key = FieldValue::LongStr(key.as_bytes().to_vec());
+            arguments.insert("x-dead-letter-routing-key", key);
+        }
+        for (name, value) in [
+            ("x-message-ttl", s.message_ttl_ms),
+            ("x-max-length", s.max_length),
+            ("x-max-length-bytes", s.max_length_bytes),
+            ("x-max-priority", s.max_priority.map(u64::from)),
+        ] {
+            if let Some(value) = value {
+                arguments.insert(name, i64::try_from(value).unwrap_or(i64::MAX));
+            }
+        }
+        arguments.with_rabbitmq_4(self.is_rabbitmq_4())
+    }
+}
+
+impl Topology {
+    /// Whether queues may be marked as ending. A standalone node has no version in its metadata.
+    pub(crate) fn has_ending_queues(&self) -> bool {
+        self.nodes.is_empty() || self.cluster_version() >= VERSION
+    }
+
+    /// Whether `exchange` is a delayed exchange that only waits for its messages to become due.
+    pub fn is_ending_exchange(&self, exchange: &ExchangeInfo) -> bool {
+        let queue = exchange.delay_queue();
+        let queue = queue.and_then(|name| self.queue(&exchange.vhost, &name));
+        queue.is_some_and(|queue| queue.is_ending())
+    }
+
+    /// Deletes or ends the exclusive queues of a connection.
+    pub(super) fn end_queues_of(
+        &mut self,
+        owner: OwnerId,
+        outcome: &mut Outcome,
+    ) -> Result<(), Refusal> {
+        let may_outlive = self.has_ending_queues();
+        for id in self.queues_of_owner(owner).to_vec() {
+            let Some(queue) = self.queue_by_id(id).filter(|it| !it.is_ending()).cloned() else {
+                continue;
+            };
+            let vhost = self.expect_vhost_mut(&queue.vhost)?;
+            match may_outlive && queue.passes_messages_on() {
+                true => vhost.end_exclusive_queue(queue, outcome),
+                false => vhost.remove_queue(&queue.name, outcome),
+            }
+        }
+        Ok(())
+    }
+}
+
+impl VHost {
+    fn end_exclusive_queue(&mut self, queue: Arc<QueueInfo>, outcome: &mut Outcome) {
+        self.remove_queue(&queue.name, outcome);
+        let name = format!("{PREFIX}{}", queue.id.0);
+        if self.queues.get(&name).is_some() {
+            return;
+        }
+        outcome.queues_deleted.retain(|it| it.id != queue.id);
+        let ownerless = self.with_policies(&QueueInfo {
+            name: name.into(),
+            arguments: queue.ownerless_arguments(),
+            ..QueueInfo::clone(&queue)
+        });
+        self.replace_queue(queue, ownerless, outcome);
+    }
+
+    /// Marks or unmarks the delay queue of `exchange` as ending. Returns `false` if the exchange has
+    /// none that outlives its last binding.
+    pub(crate) fn set_exchange_ending(
+        &mut self,
+        exchange: &str,
+        is_ending: bool,
+        outcome: &mut Outcome,
+    ) -> bool {
+        // A non-durable exchange belongs to a temporary client. Without an alternate exchange, its
+        // messages have no destination once that client's queues are gone.
+        let outlives = |it: &ExchangeInfo| it.durable || it.alternate_exchange.is_some();
+        let entry = self.exchanges.get(exchange);
+        let entry = entry.filter(|it| !is_ending || outlives(&it.info));
+        let queue = entry.and_then(|it| self.queues.get(it.delay_queue.as_ref()?));
+        let Some(before) = queue.filter(|queue| queue.auto_delete).cloned() else {
+            return false;
+        };
+        if before.is_ending() != is_ending {
+            let mut after = QueueInfo::clone(&before);
+            let arguments = before.arguments.without(ARGUMENT);
+            after.arguments = arguments.with_marks(before.is_rabbitmq_4(), before.is_paused());
+            if is_ending {
+                after.arguments.insert(ARGUMENT, before.name.as_str());
+            }
+            self.replace_queue(before, after, outcome);
+        }
+        true
+    }
+}
