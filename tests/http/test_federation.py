@@ -7,7 +7,7 @@ import pika
 import pytest
 from harness.cluster import ctl, rows
 from harness.federation import bound, channel_to, federate, running, set_upstream, take, until
-from harness.management import q, start
+from harness.management import DEADLINE_S, q, start
 
 pytestmark = pytest.mark.leveret_only
 
@@ -269,3 +269,45 @@ def test_link_counts_the_messages_that_no_binding_wants(api, site):
     build_backlog(api, up, upstream, down, downstream)
     downstream.queue_unbind("inbox", "fed", "k")
     api.eventually(f"/federation-links/{down}", lambda links: [(it["messages_moved"], it["messages_dropped"]) for it in links] == [(0, 1)])
+
+
+def test_links_deliver_after_their_objects_are_declared_again(api, site):
+    """The links run side by side, because each takes up to five seconds to notice."""
+
+    def replace_exchange(channel, name):
+        channel.exchange_delete(name)
+        channel.exchange_declare(name, "topic")
+
+    def replace_queue(channel, name):
+        arguments = {"x-internal-purpose": "federation", "x-queue-type": "classic"}
+        channel.queue_delete(name)
+        channel.queue_declare(name, durable=True, arguments=arguments)
+
+    changes = [
+        lambda channel, _: replace_exchange(channel, "fed"),
+        lambda channel, copy: channel.exchange_unbind(copy["destination"], "fed", "k", copy["arguments"]),
+        lambda channel, copy: replace_exchange(channel, copy["destination"]),
+        lambda channel, copy: replace_queue(channel, copy["destination"][:-2]),
+    ]
+    pairs = [(site(f"u{number}"), site(f"d{number}")) for number in range(len(changes))]
+    for (up, _), (down, downstream) in pairs:
+        downstream.queue_bind("inbox", "fed", "k")
+        federate(api, down, f"amqp:///{up}")
+    for change, ((up, upstream), (down, _)) in zip(changes, pairs, strict=True):
+        running(api, down)
+        change(upstream, *bound(api, up, "fed", ["k"]))
+    for number, ((_, upstream), (_, downstream)) in enumerate(pairs):
+        until(lambda up=upstream, down=downstream: up.basic_publish("fed", "k", b"x") or depth(down, "inbox"), f"link {number} delivers")
+
+
+def test_queue_link_delivers_after_its_upstream_queue_is_declared_again(api, site):
+    (up, upstream), (down, downstream) = site("up"), site("down")
+    downstream.queue_declare("fed.jobs")
+    federate(api, down, f"amqp:///{up}")
+    running(api, down, 2)
+    deliveries = downstream.consume("fed.jobs", auto_ack=True, inactivity_timeout=DEADLINE_S)
+    for body in b"while idle", b"while consuming":
+        upstream.queue_delete("fed.jobs")
+        upstream.queue_declare("fed.jobs")
+        upstream.basic_publish("", "fed.jobs", body)
+        assert next(deliveries)[2] == body

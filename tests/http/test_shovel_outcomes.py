@@ -142,3 +142,23 @@ def test_messages_that_are_set_aside_do_not_fill_the_prefetch_window(api, vhost,
     shovel(api, vhost, src_queue="mixed", src_prefetch_count=1, dest_queue="to", dest_uri=managed.server.url(vhost, "mover:secret"))
     assert [int(take(channel, "to")[2]) for _ in range(5)] == list(range(5))
     api.eventually(f"/queues/{vhost}/mixed", lambda queue: (queue["messages"], queue["consumers"]) == (5, 1))
+
+
+@pytest.mark.parametrize("ack_mode", ["on-publish", "no-ack"])
+def test_shovel_without_confirms_notices_a_deleted_destination(api, vhost, channel, ack_mode):
+    shovel(api, vhost, dest_queue="to", ack_mode=ack_mode)
+    status(api, vhost, "running")
+    channel.queue_delete("to")
+    channel.basic_publish("", "from", b"unconfirmed")
+    until(lambda: api.get(f"/queues/{vhost}/to").status == 200, "the shovel has declared its destination")
+    channel.basic_publish("", "from", b"moved")
+    assert take(channel, "to")[2] == b"moved"
+
+
+def test_shovel_delivers_after_its_source_is_declared_again(api, vhost, channel):
+    shovel(api, vhost, dest_queue="to")
+    status(api, vhost, "running")
+    channel.queue_delete("from")
+    channel.queue_declare("from", durable=True)
+    channel.basic_publish("", "from", b"moved")
+    assert take(channel, "to")[2] == b"moved"

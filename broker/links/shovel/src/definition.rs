@@ -284,7 +284,7 @@ impl Definition {
                 publish.routing_key = short(&queue.name)?;
                 // If the queue was deleted, the return restarts the shovel, which redeclares it.
                 // RabbitMQ drops the message instead.
-                publish.mandatory = self.ack_mode == AckMode::OnConfirm;
+                publish.mandatory = true;
             }
             Target::Exchange(exchange, key) => {
                 if let Some(exchange) = exchange {

@@ -19,6 +19,7 @@
 
 mod compat;
 pub mod connect;
+mod declared;
 pub mod definition;
 pub mod migrate;
 mod position;

@@ -12,13 +12,14 @@ use serde::{Deserialize, Serialize};
 use tokio::io::DuplexStream;
 
 use crate::connect::Connector;
+use crate::declared::Declared;
 use crate::definition::{AckMode, Definition, DeleteAfter, Forward, Queue, Source, Target, Way};
 use crate::position::{Offsets, Position};
 use crate::transfer::{CONSUMER_TAG, Failure, Plan, Transfer, Watch};
 
 /// The entry of [`Status::ends`] that counts the messages which the destination routed nowhere.
 const DROPPED: &str = "messages_dropped";
-/// The interval at which a changed position is stored, and a source exchange is checked.
+/// The interval at which a changed position is stored, and bindings are made again.
 const TICK: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// The broker that shovels run in.
@@ -287,6 +288,7 @@ impl Shovel {
         mut transfer: Transfer<'_, Watching<'_>>,
         mut position: Position,
         queue: &str,
+        [at_source, at_destination]: &[Declared; 2],
     ) -> Result<(), Failure> {
         transfer.watch().offsets.expected = position.last.filter(|_| !position.is_queue);
         let mut ticks = tokio::time::interval(TICK);
@@ -318,6 +320,10 @@ impl Shovel {
                         consumer_tag: short(&old).map_err(Failure::Source)?,
                         no_wait: false,
                     });
+            }
+            if is_tick {
+                at_source.renew(transfer.source());
+                at_destination.renew(transfer.destination());
             }
             if is_tick && let Source::Exchange(exchange, key) = &self.definition.source {
                 // An exchange that was deleted and declared again has lost the binding.
@@ -482,19 +488,10 @@ impl Shovel {
             .first_of(&definition.src_uris, attempt)
             .await
             .map_err(Failure::Source)?;
-        let mut last_declared = String::new();
-        for method in &definition.src_declarations {
-            let answer = source.call(method.clone()).await.map_err(Failure::Source)?;
-            if let Method::QueueDeclareOk(ok) = answer {
-                last_declared = ok.queue.to_string_lossy().into_owned();
-            }
-        }
-        for method in &definition.dest_declarations {
-            destination
-                .call(method.clone())
-                .await
-                .map_err(Failure::Destination)?;
-        }
+        let at_source = Declared::run(&mut source, &definition.src_declarations).await;
+        let at_source = at_source.map_err(Failure::Source)?;
+        let at_destination = Declared::run(&mut destination, &definition.dest_declarations).await;
+        let at_destination = at_destination.map_err(Failure::Destination)?;
         if let Target::Queue(queue) = &definition.target {
             let declared = declare(&mut destination, queue).await;
             declared.map_err(Failure::Destination)?;
@@ -504,7 +501,7 @@ impl Shovel {
             Source::Queue(queue) => {
                 let mut queue = queue.clone();
                 if queue.name.is_empty() {
-                    queue.name = last_declared;
+                    queue.name = at_source.last_queue.to_string_lossy().into_owned();
                 }
                 let length = declare(&mut source, &queue).await;
                 (queue.name, length.map_err(Failure::Source)?)
@@ -586,7 +583,8 @@ impl Shovel {
             };
             transfer.source().call(qos).await.map_err(Failure::Source)?;
         }
-        if let Err(failure) = self.drive(transfer, position, &queue).await {
+        let declared = [at_source, at_destination];
+        if let Err(failure) = self.drive(transfer, position, &queue, &declared).await {
             // A clean close makes the acknowledgements count, so no message comes twice.
             let _ = source.close_within(TICK).await;
             return Err(failure);

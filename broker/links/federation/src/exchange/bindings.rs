@@ -6,7 +6,7 @@ use std::sync::Arc;
 use leveret_client::amqp::uri::Uri;
 use leveret_client::amqp::{Closed, short};
 use leveret_protocol::field_table::encode_table_body;
-use leveret_protocol::method::{ExchangeBind, ExchangeDeclare, ExchangeUnbind};
+use leveret_protocol::method::{ExchangeBind, ExchangeDeclare, ExchangeUnbind, QueueBind};
 use leveret_protocol::{FieldTable, FieldValue, Method, ShortStr};
 use leveret_topology::{Binding, HopLimit, has_visited};
 
@@ -15,6 +15,11 @@ use crate::plan::{LinkKey, LinkSpec};
 
 /// The binding argument that lists the downstreams that a binding came through, the latest first.
 const BOUND_FROM: &str = "x-bound-from";
+/// The most bindings that one call of [`Bound::renew`] makes again.
+const RENEWALS_MAX: usize = 250;
+
+/// The routing key and the encoded arguments of a binding's copy.
+type CopyId = (Vec<u8>, Vec<u8>);
 
 /// The two ends of an exchange link.
 #[derive(Debug)]
@@ -96,9 +101,13 @@ impl Route {
 pub(super) struct Bound {
     source: ShortStr,
     pub internal: ShortStr,
+    /// The declare that has made the internal exchange.
+    pub declare: Option<ExchangeDeclare>,
     suffix: &'static str,
-    /// By routing key and encoded arguments. Local bindings that agree in both share one copy.
-    copies: BTreeMap<(Vec<u8>, Vec<u8>), FieldTable>,
+    /// Local bindings that agree in routing key and arguments share one copy.
+    copies: BTreeMap<CopyId, FieldTable>,
+    /// The copy with which the current round of renewals continues.
+    next_renewal: Option<CopyId>,
 }
 
 impl Bound {
@@ -106,8 +115,10 @@ impl Bound {
         Ok(Bound {
             source: short(&route.key.upstream_name)?,
             internal: route.name_with(suffix)?,
+            declare: None,
             suffix,
             copies: BTreeMap::new(),
+            next_renewal: None,
         })
     }
 
@@ -125,14 +136,7 @@ impl Bound {
         let mut methods = Vec::new();
         for (id, arguments) in &wanted {
             if self.copies.remove(id).is_none() {
-                methods.push(Method::from(ExchangeBind {
-                    source: self.source.clone(),
-                    destination: self.internal.clone(),
-                    routing_key: ShortStr::truncated(&id.0),
-                    arguments: arguments.clone(),
-                    no_wait: true,
-                    ..Default::default()
-                }));
+                methods.push(self.bind(&id.0, arguments));
             }
         }
         for ((key, _), arguments) in std::mem::replace(&mut self.copies, wanted) {
@@ -148,14 +152,51 @@ impl Bound {
         methods
     }
 
-    /// Passive declares that close the channel if an end of the bindings has been deleted.
-    pub fn checks(&self) -> [ExchangeDeclare; 2] {
-        [&self.source, &self.internal].map(|name| ExchangeDeclare {
-            exchange: name.clone(),
-            passive: true,
+    fn bind(&self, key: &[u8], arguments: &FieldTable) -> Method {
+        Method::from(ExchangeBind {
+            source: self.source.clone(),
+            destination: self.internal.clone(),
+            routing_key: ShortStr::truncated(key),
+            arguments: arguments.clone(),
             no_wait: true,
             ..Default::default()
         })
+    }
+
+    /// The next methods of a round that makes all bindings again, and whether they end the round.
+    ///
+    /// The upstream does not report a deleted binding, and an exchange that is deleted and declared
+    /// again has lost all of them. A missing exchange closes the channel, and so does an internal
+    /// exchange of another type.
+    pub fn renew(&mut self, queue: &ShortStr) -> (Vec<Method>, bool) {
+        let mut methods = Vec::new();
+        let start = self.next_renewal.take();
+        if start.is_none() {
+            methods.push(Method::from(ExchangeDeclare {
+                exchange: self.source.clone(),
+                passive: true,
+                no_wait: true,
+                ..Default::default()
+            }));
+            methods.push(Method::from(QueueBind {
+                queue: queue.clone(),
+                exchange: self.internal.clone(),
+                no_wait: true,
+                ..Default::default()
+            }));
+            // This follows the bind, so that it never brings a deleted exchange back.
+            methods.extend(self.declare.clone().map(|declare| {
+                Method::from(ExchangeDeclare {
+                    no_wait: true,
+                    ..declare
+                })
+            }));
+        }
+        let mut rest = self.copies.range(start.unwrap_or_default()..);
+        let slice = rest.by_ref().take(RENEWALS_MAX);
+        methods.extend(slice.map(|(id, arguments)| self.bind(&id.0, arguments)));
+        self.next_renewal = rest.next().map(|(id, _)| id.clone());
+        (methods, self.next_renewal.is_none())
     }
 }
 
@@ -199,6 +240,20 @@ mod tests {
         assert_eq!(link(5, "a", "z").propagate(&at_a, "A"), None);
         assert_eq!(link(5, "b", "c").propagate(&at_b, "A"), None);
         assert_eq!(link(0, "c", "b").propagate(&local, "A"), None);
+    }
+
+    #[test]
+    fn round_of_renewals_covers_every_copy_in_slices() {
+        let route = route(json!({"uri": "amqp://"}), "c", "b");
+        let mut bound = Bound::new(&route, "A").unwrap();
+        let ids = (0..RENEWALS_MAX + 3).map(|it| (it.to_string().into_bytes(), Vec::new()));
+        bound.copies = ids.map(|id| (id, FieldTable::new())).collect();
+        let mut renew = || {
+            let (methods, is_last) = bound.renew(&ShortStr::default());
+            (methods.len(), is_last)
+        };
+        let first = (2 + RENEWALS_MAX, false);
+        assert_eq!([renew(), renew(), renew()], [first, (3, true), first]);
     }
 
     #[test]

@@ -29,9 +29,11 @@ use crate::link::Link;
 use bindings::Route;
 pub(crate) use setup::clean_up;
 
-/// The interval between checks that the exchanges on the upstream still exist. Another node that
-/// briefly ran the link has replaced the internal one.
+/// The pause between two rounds that renew the bindings on the upstream. A round also notices that
+/// another node, which briefly ran the link, has replaced the internal exchange.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// The pause between the slices of one round.
+const SLICE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs an exchange link over one connection to the upstream.
 pub(crate) async fn run(
@@ -82,10 +84,12 @@ pub(crate) async fn run(
                 }
             }
             () = &mut check, if can_send => {
-                for declare in bound.checks() {
-                    transfer.source().put(declare);
+                let (methods, is_last) = bound.renew(&short(&queue).map_err(Failure::Source)?);
+                for method in methods {
+                    transfer.source().put(method);
                 }
-                check.as_mut().reset(Instant::now() + CHECK_INTERVAL);
+                let pause = if is_last { CHECK_INTERVAL } else { SLICE_INTERVAL };
+                check.as_mut().reset(Instant::now() + pause);
             }
             stepped = transfer.step() => stepped?,
         }

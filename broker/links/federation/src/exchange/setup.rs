@@ -85,7 +85,7 @@ impl Setup<'_> {
             self.fill(&mut old).await?;
             delete_exchange(&mut self.client, &new.internal).await?;
         }
-        self.declare_internal(&new.internal).await?;
+        new.declare = Some(self.declare_internal(&new.internal).await?);
         self.fill(&mut new).await?;
         delete_exchange(&mut self.client, &old.internal).await?;
         Ok(new)
@@ -148,7 +148,7 @@ impl Setup<'_> {
         Ok(())
     }
 
-    async fn declare_internal(&mut self, name: &ShortStr) -> Result<(), Closed> {
+    async fn declare_internal(&mut self, name: &ShortStr) -> Result<ExchangeDeclare, Closed> {
         let (kind, mut arguments) = match self.lacks_type {
             false => (
                 ExchangePlugin::FederationUpstream.as_str(),
@@ -166,11 +166,11 @@ impl Setup<'_> {
             arguments,
             ..Default::default()
         };
-        let result = self.client.call(declare).await;
+        let result = self.client.call(declare.clone()).await;
         self.lacks_type |= result.as_ref().is_err_and(|closed| {
             closed.is(ReplyCode::CommandInvalid) || closed.is(ReplyCode::PreconditionFailed)
         });
-        result.map(drop)
+        result.map(|_| declare)
     }
 
     /// Binds the queue to an internal exchange, and that exchange to the upstream's.

@@ -141,6 +141,11 @@ impl<'a, W: Watch> Transfer<'a, W> {
         self.source
     }
 
+    /// The destination's connection, for further methods that publish nothing.
+    pub(crate) fn destination(&mut self) -> &mut Client {
+        self.destination
+    }
+
     /// The transfer's observer.
     pub fn watch(&mut self) -> &mut W {
         self.watch

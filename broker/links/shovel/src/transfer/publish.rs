@@ -40,6 +40,7 @@ impl<W: Watch> Transfer<'_, W> {
             .as_deref()
             .unwrap_or(&delivery.content.properties);
         let body = &delivery.content.body;
+        self.in_flight.kept.needs_route = publish.mandatory;
         if self.plan.ack_mode != AckMode::OnConfirm {
             self.destination.publish(publish.clone(), properties, body);
             self.in_flight.stall.deadline = None;
@@ -50,7 +51,6 @@ impl<W: Watch> Transfer<'_, W> {
         match self.plan.ack_mode {
             AckMode::OnConfirm => {
                 let kept = &mut self.in_flight.kept;
-                kept.needs_route = publish.mandatory;
                 // A message keeps its place behind the last one that waits for the same route.
                 let last = kept.unrouted.last().and_then(|tag| kept.messages.get(tag));
                 let waits = kept.reroute_at.is_some()
