@@ -226,6 +226,40 @@ def test_export_of_rabbitmq_4_2_loads_at_the_start(launch):
     api.eventually("/shovels", lambda found: [it["state"] for it in found] == ["running"])
 
 
+# A policy key, and the queue types to which RabbitMQ 4.2 applies a policy with it.
+POLICY_KEYS = [
+    ("max-age", "7D", ""), ("stream-max-segment-size-bytes", 1 << 20, ""), ("initial-cluster-size", 3, ""),
+    ("dead-letter-strategy", "at-most-once", "quorum"), ("target-group-size", 3, "quorum"), ("max-in-memory-length", 0, "quorum"),
+    ("max-in-memory-bytes", 0, "quorum"), ("queue-mode", "lazy", "classic"), ("queue-master-locator", "client-local", "classic"),
+    ("ha-mode", "all", "classic"), ("queue-leader-locator", "balanced", "classic quorum"),
+]
+
+
+def test_policy_with_a_key_of_another_queue_type_yields_to_the_next(launch, three):
+    def put(api, kind, name, definition, priority=0):
+        assert api.put(f"/{kind}/%2F/{name}", {"pattern": "^typed-", "definition": definition, "priority": priority}).status in (201, 204)
+
+    def winners(api, field="policy"):
+        return [api.get(f"/queues/%2F/typed-{kind}").json[field] for kind in ("classic", "quorum")]
+
+    four = management.start(launch, **FOUR)
+    for api in four.api, three.api:
+        put(api, "policies", "low", {"max-length": 9})
+        put(api, "policies", "high", {"max-age": "7D", "max-length-bytes": 1}, 1)
+        for kind in "classic", "quorum":
+            assert api.put(f"/queues/%2F/typed-{kind}", {"durable": True, "arguments": {"x-queue-type": kind}}).status == 201
+    assert (winners(four.api), winners(three.api)) == (["low"] * 2, ["high"] * 2)
+    for key, value, kinds in POLICY_KEYS:
+        put(four.api, "policies", "high", {key: value, "max-length-bytes": 1}, 1)
+        assert winners(four.api) == ["high" if kind in kinds else "low" for kind in ("classic", "quorum")], key
+    put(four.api, "operator-policies", "low", {"max-length": 9})
+    put(four.api, "operator-policies", "high", {"target-group-size": 3, "max-length": 1}, 1)
+    assert winners(four.api, "operator_policy") == ["low", "high"]
+    del four.server.settings["leveret.compatibility"]
+    four.server.restart()
+    four.api.eventually("/queues/%2F/typed-classic", lambda queue: queue["operator_policy"] == "low")
+
+
 STATIC = """[{source, [{uris, ["amqp://"]}, {queue, <<>>}, {declarations, [
     {'exchange.declare', [{exchange, <<"in">>}, {type, <<"fanout">>}, durable]},
     {'queue.declare', [{arguments, [{<<"x-max-length">>, long, 9}]}]}, {'queue.bind', [{exchange, <<"in">>}, {queue, <<>>}]}]}]},
@@ -253,6 +287,11 @@ def test_static_shovel(launch, tmp_path):
     channel_of(node.server).publish("in", "", b"x")
     channel = channel_of(node.server)
     assert wait_until(lambda: channel.get("out"), "the message").properties["app_id"] == '$(a)"#'
+    assert node.api.delete("/exchanges/%2F/in").status == 204
+    node.api.put("/exchanges/%2F/in", {"type": "fanout", "durable": True})
+    node.api.eventually("/exchanges/%2F/in/bindings/source", bool)
+    channel_of(node.server).publish("in", "", b"after")
+    assert wait_until(lambda: channel.get("out"), "the message").body == b"after"
 
 
 def test_static_shovels_of_two_nodes_keep_their_own_stream_positions(pytestconfig, tmp_path):

@@ -13,8 +13,8 @@ use serde_json::Value;
 use crate::access::{TopicPermissions, User, UserPermissions};
 use crate::limits::VhostLimits;
 use crate::model::{
-    Arguments, Binding, Destination, ExchangeInfo, ExchangeType, ForgottenNode, Formed, Name,
-    NodeInfo, OwnerId, PluginRecord, QueueId, QueueInfo, QueueType,
+    Arguments, Binding, Destination, ExchangeInfo, ExchangeType, ForgottenNode, Formed, Marks,
+    Name, NodeInfo, OwnerId, PluginRecord, QueueId, QueueInfo, QueueType,
 };
 use crate::outcome::Outcome;
 use crate::placement::GroupTable;
@@ -120,6 +120,9 @@ struct QueueRecord {
     /// See [`QueueInfo::is_rabbitmq_4`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     rabbitmq_4: bool,
+    /// See [`Marks::has_strict_policies`]. It needs cluster version 7.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    strict_policies: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     paused: bool,
     #[serde(default)]
@@ -337,6 +340,7 @@ impl QueueRecord {
             group: info.group,
             max_priority,
             rabbitmq_4: info.is_rabbitmq_4(),
+            strict_policies: info.arguments.marks().has_strict_policies,
             paused: info.is_paused(),
             arguments: info.arguments.clone(),
             declared_by: info.declared_by.clone(),
@@ -442,7 +446,11 @@ impl QueueRecord {
             exclusive_owner: self.exclusive_owner,
             mirrored: false,
             group: self.group,
-            arguments: self.arguments.with_marks(self.rabbitmq_4, self.paused),
+            arguments: self.arguments.with_marks(Marks {
+                is_rabbitmq_4: self.rabbitmq_4,
+                is_paused: self.paused,
+                has_strict_policies: self.strict_policies,
+            }),
             declared_by: self.declared_by,
             policy: None,
             operator_policy: None,

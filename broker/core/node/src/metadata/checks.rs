@@ -98,6 +98,9 @@ impl MetadataLog {
         }
         if self.base.declares_rabbitmq_4() {
             declare.choose_rabbitmq_4(true);
+            if self.base.cluster_version() >= leveret_cluster::version::V7 {
+                declare.choose_strict_policies();
+            }
         }
         declare
     }

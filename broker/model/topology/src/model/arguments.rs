@@ -29,10 +29,16 @@ enum Hidden {
     /// The plugin type of an exchange.
     Plugin(PluginRecord),
     /// The marks of a queue, of which at least one is set.
-    Queue {
-        is_rabbitmq_4: bool,
-        is_paused: bool,
-    },
+    Queue(Marks),
+}
+
+/// The hidden properties of a queue.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct Marks {
+    pub is_rabbitmq_4: bool,
+    pub is_paused: bool,
+    /// No policy applies that has a key which the queue's type lacks in RabbitMQ 4.
+    pub has_strict_policies: bool,
 }
 
 impl Arguments {
@@ -73,43 +79,28 @@ impl Arguments {
     pub(crate) fn plugin(&self) -> Option<&PluginRecord> {
         match self.1.as_deref()? {
             Hidden::Plugin(plugin) => Some(plugin),
-            Hidden::Queue { .. } => None,
+            Hidden::Queue(_) => None,
+        }
+    }
+
+    pub(crate) fn marks(&self) -> Marks {
+        match self.1.as_deref() {
+            Some(Hidden::Queue(marks)) => *marks,
+            _ => Marks::default(),
         }
     }
 
     pub(crate) fn is_rabbitmq_4(&self) -> bool {
-        matches!(
-            self.1.as_deref(),
-            Some(Hidden::Queue {
-                is_rabbitmq_4: true,
-                ..
-            })
-        )
+        self.marks().is_rabbitmq_4
     }
 
     pub(crate) fn is_paused(&self) -> bool {
-        matches!(
-            self.1.as_deref(),
-            Some(Hidden::Queue {
-                is_paused: true,
-                ..
-            })
-        )
+        self.marks().is_paused
     }
 
-    pub(crate) fn with_rabbitmq_4(self, is_on: bool) -> Arguments {
-        self.with_marks(is_on, false)
-    }
-
-    pub(crate) fn with_marks(self, is_rabbitmq_4: bool, is_paused: bool) -> Arguments {
-        let marks = Hidden::Queue {
-            is_rabbitmq_4,
-            is_paused,
-        };
-        Arguments(
-            self.0,
-            (is_rabbitmq_4 || is_paused).then(|| Box::new(marks)),
-        )
+    pub(crate) fn with_marks(self, marks: Marks) -> Arguments {
+        let hidden = (marks != Marks::default()).then(|| Box::new(Hidden::Queue(marks)));
+        Arguments(self.0, hidden)
     }
 
     pub(crate) fn with_plugin(self, plugin: Option<PluginRecord>) -> Arguments {

@@ -11,6 +11,7 @@ mod queue;
 mod settings;
 
 pub use arguments::Arguments;
+pub(crate) use arguments::Marks;
 pub use binding::{Binding, BindingId, Destination};
 pub use exchange::{ExchangeInfo, ExchangeType};
 pub use name::{Key, Name, OwnerId, QueueId, Resource, ResourceKind, strip_cr_lf};

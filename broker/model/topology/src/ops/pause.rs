@@ -4,7 +4,7 @@
 use serde::Deserialize;
 
 use crate::command::{Command, SetGlobalParameter};
-use crate::model::{QueueId, QueueInfo};
+use crate::model::{Marks, QueueId, QueueInfo};
 use crate::ops::vhosts::no_such_vhost;
 use crate::outcome::Outcome;
 use crate::refusal::Refusal;
@@ -40,9 +40,10 @@ impl Topology {
         let queue = self.queue_by_id(QueueId(id)).cloned();
         if let Some(before) = queue.filter(|queue| queue.is_paused() != is_paused) {
             let mut after = QueueInfo::clone(&before);
-            after.arguments = after
-                .arguments
-                .with_marks(before.is_rabbitmq_4(), is_paused);
+            after.arguments = after.arguments.with_marks(Marks {
+                is_paused,
+                ..before.arguments.marks()
+            });
             let vhost = self.vhosts.get_mut(&before.vhost);
             let vhost = vhost.ok_or_else(|| no_such_vhost(&before.vhost))?;
             vhost.replace_queue(before, after, &mut outcome);

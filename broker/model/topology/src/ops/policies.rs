@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::command::{DeletePolicy, SetPolicy};
 use crate::dedup;
-use crate::model::{ExchangeInfo, Name, QueueInfo, QueueType};
+use crate::model::{Arguments, EffectiveQueueSettings, ExchangeInfo, Name, QueueInfo, QueueType};
 use crate::ops::parameters::{no_such_parameter, validation_failed};
 use crate::ops::queues::is_mirrored;
 use crate::ops::vhosts::no_such_vhost;
@@ -94,19 +94,6 @@ impl Effective<'_> {
         (name(self.policy), name(self.operator))
     }
 
-    /// A queue under these policies. Its settings are not shared yet.
-    fn queue(&self, queue: &QueueInfo) -> QueueInfo {
-        let (policy, operator_policy) = self.names();
-        let settings = self.queue_settings(&queue.arguments);
-        QueueInfo {
-            policy,
-            operator_policy,
-            mirrored: is_mirrored(queue.kind, &queue.arguments, &settings),
-            settings: Arc::new(settings),
-            ..queue.clone()
-        }
-    }
-
     /// An exchange under these policies.
     fn exchange(&self, exchange: &ExchangeInfo) -> ExchangeInfo {
         let (policy, operator_policy) = self.names();
@@ -185,9 +172,44 @@ impl VHost {
         }
     }
 
-    /// The policies of a queue of this name and type.
-    pub(crate) fn queue_policies(&self, name: &str, kind: QueueType) -> Effective<'_> {
-        self.effective(|policy| policy.matches_queue(name, kind))
+    /// The policies of a queue with this name, type and arguments.
+    pub(crate) fn queue_policies(
+        &self,
+        name: &str,
+        kind: QueueType,
+        arguments: &Arguments,
+    ) -> Effective<'_> {
+        self.effective(|policy| policy.applies_to_queue(name, kind, arguments))
+    }
+
+    /// The settings of a queue under `policies`.
+    ///
+    /// A queue that a stored session names ends with that session. Its `x-expires` argument does not
+    /// count, because it is fixed at the declare, and each connect sets the session's expiry anew.
+    pub(crate) fn queue_settings(
+        &self,
+        name: &Name,
+        arguments: &Arguments,
+        policies: Effective<'_>,
+    ) -> EffectiveQueueSettings {
+        let mut settings = policies.queue_settings(arguments);
+        if settings.expires_ms.is_some() && self.stored.has_queue(name) {
+            settings.expires_ms = policies.queue_settings(&Arguments::new()).expires_ms;
+        }
+        settings
+    }
+
+    /// A queue under `policies`. Its settings are not shared yet.
+    fn queue_under(&self, queue: &QueueInfo, policies: Effective<'_>) -> QueueInfo {
+        let (policy, operator_policy) = policies.names();
+        let settings = self.queue_settings(&queue.name, &queue.arguments, policies);
+        QueueInfo {
+            policy,
+            operator_policy,
+            mirrored: is_mirrored(queue.kind, &queue.arguments, &settings),
+            settings: Arc::new(settings),
+            ..queue.clone()
+        }
     }
 
     /// The policies of an exchange of this name.
@@ -224,8 +246,10 @@ impl VHost {
         };
         let queues = self.queues.iter().filter_map(|before| {
             let (policy, operator) = (before.policy.as_ref(), before.operator_policy.as_ref());
-            let matches = |policy: &Policy| policy.matches_queue(&before.name, before.kind);
-            let mut after = change.effective(policy, operator, matches)?.queue(before);
+            let matches = |policy: &Policy| {
+                policy.applies_to_queue(&before.name, before.kind, &before.arguments)
+            };
+            let mut after = self.queue_under(before, change.effective(policy, operator, matches)?);
             let declared = before.settings.max_priority.unwrap_or(0);
             after.keep_priority(keeps_priorities.then_some(declared));
             (after != **before).then(|| (before.clone(), after))
@@ -264,7 +288,8 @@ impl VHost {
 
     /// Returns the queue's record with the current policies applied.
     pub(crate) fn with_policies(&mut self, queue: &QueueInfo) -> QueueInfo {
-        let queue = self.queue_policies(&queue.name, queue.kind).queue(queue);
+        let policies = self.queue_policies(&queue.name, queue.kind, &queue.arguments);
+        let queue = self.queue_under(queue, policies);
         self.with_shared_settings(queue)
     }
 

@@ -100,7 +100,7 @@ impl Topology {
         };
         if outcome.queue.is_none() {
             let (given, mut declare) = self.take_given(declare)?;
-            self.take_rabbitmq_4(&mut declare, given.rabbitmq_4);
+            self.take_rabbitmq_4(&mut declare, &given);
             let class = self.class_of(&declare, &given);
             let placed = self.place_queue(index, &declare, class);
             let vhost = self.expect_vhost_mut(&declare.vhost)?;
@@ -207,9 +207,9 @@ impl VHost {
 
     fn new_queue(&mut self, id: QueueId, declare: &DeclareQueue) -> QueueInfo {
         let kind = self.declared_type(declare);
-        let policies = self.queue_policies(&declare.name, kind);
+        let policies = self.queue_policies(&declare.name, kind, &declare.arguments);
         let (policy, operator_policy) = policies.names();
-        let settings = policies.queue_settings(&declare.arguments);
+        let settings = self.queue_settings(&declare.name, &declare.arguments, policies);
         let queue = QueueInfo {
             id,
             vhost: self.name.clone(),

@@ -1,4 +1,4 @@
-//! Records at its declare that a quorum queue behaves as in RabbitMQ 4.
+//! Records at its declare that a queue behaves as in RabbitMQ 4.
 //!
 //! The proposing node writes its setting into the command. The queue is therefore the same on all
 //! nodes, whatever their own settings are.
@@ -8,11 +8,16 @@ use std::borrow::Cow;
 use leveret_protocol::FieldValue;
 
 use crate::command::DeclareQueue;
-use crate::model::{QueueInfo, QueueType};
+use crate::model::{Marks, QueueInfo, QueueType};
+use crate::placement::Given;
 use crate::state::Topology;
 
 /// The boolean argument of a declare that holds the choice. It is not stored.
 const ARGUMENT: &str = "x-internal-rabbitmq-4";
+/// The argument that asks for [`Marks::has_strict_policies`]. It is not stored.
+const STRICT_ARGUMENT: &str = "x-internal-strict-policies";
+/// The cluster version that introduces that mark.
+const STRICT_VERSION: u16 = 7;
 
 impl QueueInfo {
     /// Whether this is a quorum queue with RabbitMQ 4's priorities, delivery limit and order.
@@ -29,28 +34,42 @@ impl DeclareQueue {
             self.arguments.insert(ARGUMENT, FieldValue::Bool(is_on));
         }
     }
+
+    /// Makes policies apply to a new queue by RabbitMQ 4's rule for its type, if that release's
+    /// behaviour is chosen. It needs cluster version 7.
+    pub fn choose_strict_policies(&mut self) {
+        if self.arguments.get(ARGUMENT) == Some(&FieldValue::Bool(true)) {
+            self.arguments.insert(STRICT_ARGUMENT, true);
+        }
+    }
 }
 
 impl Topology {
-    /// Moves the choice from the arguments into their hidden part. `is_restored` says that the
-    /// queue had the behaviour in a backup.
-    pub(super) fn take_rabbitmq_4(&self, declare: &mut Cow<'_, DeclareQueue>, is_restored: bool) {
+    /// Moves the choices from the arguments into their hidden part. `given` has those of a queue in
+    /// a backup.
+    pub(super) fn take_rabbitmq_4(&self, declare: &mut Cow<'_, DeclareQueue>, given: &Given) {
         let chosen = declare
             .arguments
             .get(ARGUMENT)
             .and_then(FieldValue::as_bool);
-        let Some(is_on) = is_restored
-            .then_some(true)
-            .or(chosen)
-            .filter(|_| self.keeps_given())
-        else {
+        let is_on = given.rabbitmq_4.then_some(true).or(chosen);
+        let knows_strict = self.nodes.is_empty() || self.cluster_version() >= STRICT_VERSION;
+        let is_strict =
+            knows_strict && (given.strict_policies || declare.arguments.contains(STRICT_ARGUMENT));
+        if !self.keeps_given() || is_on.is_none() && !is_strict {
             return;
-        };
+        }
         let kind = self
             .vhost(&declare.vhost)
             .map(|it| it.declared_type(declare));
-        let arguments = declare.arguments.without(ARGUMENT);
-        declare.to_mut().arguments =
-            arguments.with_rabbitmq_4(is_on && kind == Some(QueueType::Quorum));
+        let mut arguments = declare.arguments.without(ARGUMENT);
+        if is_strict {
+            arguments = arguments.without(STRICT_ARGUMENT);
+        }
+        declare.to_mut().arguments = arguments.with_marks(Marks {
+            is_rabbitmq_4: is_on == Some(true) && kind == Some(QueueType::Quorum),
+            is_paused: false,
+            has_strict_policies: is_strict && kind != Some(QueueType::Stream),
+        });
     }
 }

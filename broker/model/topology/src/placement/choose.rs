@@ -10,7 +10,7 @@ use super::{
     ReplicaClass, ReplicaState,
 };
 use crate::command::DeclareQueue;
-use crate::model::NodeInfo;
+use crate::model::{Arguments, NodeInfo};
 use crate::state::Topology;
 
 /// The least number of groups that a class without named nodes grows to.
@@ -30,7 +30,9 @@ impl Topology {
         let vhost = self
             .vhost(&declare.vhost)
             .filter(|_| self.has_placement())?;
-        let policies = vhost.queue_policies(&declare.name, vhost.declared_type(declare));
+        // No marks are passed, so that `ha-mode` chooses the replicas of every type of queue.
+        let kind = vhost.declared_type(declare);
+        let policies = vhost.queue_policies(&declare.name, kind, &Arguments::new());
         let settings = policies.queue_settings(&declare.arguments);
         self.replica_class(&declare.arguments, settings.ha_mode.as_ref())
     }

@@ -29,6 +29,9 @@ pub struct Given {
     /// See [`QueueInfo::is_rabbitmq_4`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) rabbitmq_4: bool,
+    /// Policies apply to the queue by RabbitMQ 4's rule for its type.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) strict_policies: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,6 +74,7 @@ impl Topology {
             replicas: class.map(|class| class.map_or(Replicas::All, Replicas::Class)),
             max_priority: self.vhost(&queue.vhost)?.kept_priority(queue),
             rabbitmq_4: queue.is_rabbitmq_4(),
+            strict_policies: queue.arguments.marks().has_strict_policies,
         };
         (given != Given::default()).then_some(given)
     }

@@ -29,6 +29,33 @@ pub(crate) const STREAM_UNSUPPORTED: &[&str] = &[
     "target-group-size",
 ];
 
+/// Keys for which a policy does not apply to a classic queue (RabbitMQ 4.2).
+pub(super) const CLASSIC_UNSUPPORTED: &[&str] = &[
+    "max-age",
+    "stream-max-segment-size-bytes",
+    "initial-cluster-size",
+    "delivery-limit",
+    "dead-letter-strategy",
+    "max-in-memory-length",
+    "max-in-memory-bytes",
+    "target-group-size",
+];
+
+/// Keys for which a policy does not apply to a quorum queue (RabbitMQ 4.2).
+pub(super) const QUORUM_UNSUPPORTED: &[&str] = &[
+    "max-age",
+    "stream-max-segment-size-bytes",
+    "initial-cluster-size",
+    "max-priority",
+    "queue-mode",
+    "queue-master-locator",
+    "ha-mode",
+    "ha-params",
+    "ha-sync-mode",
+    "ha-promote-on-shutdown",
+    "ha-promote-on-failure",
+];
+
 /// The keys allowed in an operator policy: those of RabbitMQ 3.10, and those added up to 4.3.
 const OPERATOR_KEYS: &[&str] = &[
     "expires",

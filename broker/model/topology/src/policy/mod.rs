@@ -9,7 +9,7 @@ mod merge;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::model::{Name, QueueType};
+use crate::model::{Arguments, Name, QueueType};
 use crate::pattern::Pattern;
 
 pub use keys::parse_max_age;
@@ -106,6 +106,26 @@ impl Policy {
         self.apply_to.covers_queues(kind)
             && !keys.any(|key| unsupported.contains(&key.as_str()))
             && self.pattern.is_match(name)
+    }
+
+    /// Like [`Policy::matches_queue`], but for a queue that is marked for it, the rule holds for
+    /// every key that its type lacks in RabbitMQ 4.2.
+    pub(crate) fn applies_to_queue(
+        &self,
+        name: &str,
+        kind: QueueType,
+        arguments: &Arguments,
+    ) -> bool {
+        let unsupported = match kind {
+            _ if !arguments.marks().has_strict_policies => &[],
+            QueueType::Classic => keys::CLASSIC_UNSUPPORTED,
+            QueueType::Quorum => keys::QUORUM_UNSUPPORTED,
+            QueueType::Stream => &[],
+        };
+        !unsupported
+            .iter()
+            .any(|key| self.definition.contains_key(*key))
+            && self.matches_queue(name, kind)
     }
 
     /// Whether the policy matches an exchange of this name, regardless of priority.

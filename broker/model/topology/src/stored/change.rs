@@ -242,8 +242,21 @@ impl Applying<'_> {
     }
 
     fn set(&mut self, session: Option<StoredSession>) {
+        let names = session.iter().flat_map(|it| &it.queues).map(|it| &it.0);
+        let new_names = names.filter(|it| !self.vhost.stored.has_queue(it));
+        let adopted: Vec<_> = new_names
+            .filter_map(|it| self.vhost.queues.get(it).cloned())
+            .collect();
         for queue in self.vhost.stored.set_session(self.id, session) {
             self.vhost.remove_queue(&queue, &mut self.outcome);
+        }
+        // The session's expiry replaces the `x-expires` of an imported queue.
+        for before in adopted {
+            let mut after = self.vhost.with_policies(&before);
+            after.keep_priority(Some(before.settings.max_priority.unwrap_or(0)));
+            if after != *before {
+                self.vhost.replace_queue(before, after, &mut self.outcome);
+            }
         }
     }
 
@@ -266,7 +279,7 @@ impl Applying<'_> {
             }
         }
         self.set(Some(new));
-        let claimed_ms = &mut self.vhost.stored.claimed_ms;
+        let claimed_ms = &mut self.vhost.stored.claimed_ms.0;
         claimed_ms.insert(self.id.clone(), self.now_ms);
         Ok(())
     }

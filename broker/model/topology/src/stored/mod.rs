@@ -5,7 +5,7 @@ mod change;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -116,6 +116,17 @@ impl StoredSession {
     }
 }
 
+/// The queue time of each session's last claim. It is not in a snapshot, so it is no part of the
+/// replicated state, and the outcome of a command must not depend on it.
+#[derive(Default)]
+struct ClaimTimes(BTreeMap<Name, u64>);
+
+impl std::fmt::Debug for ClaimTimes {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("ClaimTimes")
+    }
+}
+
 /// The stored sessions, due wills and retained messages of a virtual host.
 #[derive(Debug, Default)]
 pub struct StoredState {
@@ -123,11 +134,9 @@ pub struct StoredState {
     /// The wills that wait to be published, by client id and connection.
     due: BTreeMap<(Name, OwnerId), Arc<Will>>,
     retained: BTreeMap<Name, Arc<StoredMessage>>,
-    /// The number of sessions that name each queue.
-    members: BTreeMap<Name, u32>,
-    /// The queue time of each session's last claim. It is not in a snapshot, so the outcome of a
-    /// command must not depend on it.
-    claimed_ms: BTreeMap<Name, u64>,
+    /// Each queue that a session names, with that session's client id.
+    members: BTreeSet<(Name, Name)>,
+    claimed_ms: ClaimTimes,
     /// The size of `sessions` and `due`.
     session_bytes: u64,
     retained_bytes: u64,
@@ -141,12 +150,24 @@ impl StoredState {
 
     /// The queue time of a session's last claim, unless the claim came with a snapshot.
     pub fn claimed_ms(&self, id: &str) -> Option<u64> {
-        self.claimed_ms.get(id).copied()
+        self.claimed_ms.0.get(id).copied()
     }
 
     /// All sessions, by client id.
     pub fn sessions(&self) -> impl ExactSizeIterator<Item = (&Name, &Arc<StoredSession>)> {
         self.sessions.iter()
+    }
+
+    /// The sessions that name a queue.
+    pub fn sessions_of(&self, queue: &Name) -> impl Iterator<Item = &Arc<StoredSession>> {
+        let members = self.members.range((queue.clone(), Name::default())..);
+        let ids = members.take_while(move |(name, _)| name == queue);
+        ids.filter_map(|(_, id)| self.sessions.get(id))
+    }
+
+    /// Whether a session names a queue.
+    pub(crate) fn has_queue(&self, queue: &Name) -> bool {
+        !self.members.is_empty() && self.sessions_of(queue).next().is_some()
     }
 
     /// The wills that wait to be published, by client id and connection.
@@ -191,28 +212,27 @@ impl StoredState {
 
     /// Replaces or removes a session. Returns the queues that have lost their last session.
     fn set_session(&mut self, id: &Name, session: Option<StoredSession>) -> Vec<Name> {
-        let old = match session {
-            Some(session) => {
-                self.session_bytes += session.bytes(id);
-                for (queue, _) in &session.queues {
-                    *self.members.entry(queue.clone()).or_default() += 1;
-                }
-                self.sessions.insert(id.clone(), Arc::new(session))
-            }
+        let session = session.map(Arc::new);
+        let old = match &session {
+            Some(session) => self.sessions.insert(id.clone(), Arc::clone(session)),
             None => {
-                self.claimed_ms.remove(id);
+                self.claimed_ms.0.remove(id);
                 self.sessions.remove(id)
             }
         };
+        self.session_bytes += session.as_ref().map_or(0, |new| new.bytes(id));
         self.session_bytes -= old.as_ref().map_or(0, |old| old.bytes(id));
-        let mut unused = Vec::new();
-        for (queue, _) in old.iter().flat_map(|old| &old.queues) {
-            match self.members.get_mut(queue) {
-                Some(count) if *count > 1 => *count -= 1,
-                _ => unused.extend(self.members.remove_entry(queue).map(|it| it.0)),
-            }
+        let old_queues = old.iter().flat_map(|old| &old.queues).map(|it| &it.0);
+        for queue in old_queues.clone() {
+            self.members.remove(&(queue.clone(), id.clone()));
         }
-        unused
+        let queues = session.iter().flat_map(|new| &new.queues);
+        self.members
+            .extend(queues.map(|it| (it.0.clone(), id.clone())));
+        old_queues
+            .filter(|it| !self.has_queue(it))
+            .cloned()
+            .collect()
     }
 
     fn set_due(&mut self, owner: (Name, OwnerId), will: Option<Will>) {
