@@ -9,6 +9,7 @@
 mod connection;
 mod failure;
 mod message;
+mod note;
 mod packet;
 mod progress;
 mod sender;

@@ -9,6 +9,7 @@ use leveret_protocol::{FieldTable, FieldValue};
 use leveret_topology::Name;
 
 use crate::message::Envelope;
+use crate::note::Summary;
 use crate::packet::Options;
 use crate::packet::properties::{self, SUBSCRIPTION_ID, Value};
 use crate::packet::wire::VARINT_MAX;
@@ -123,6 +124,8 @@ pub(crate) struct Subscriptions {
     wildcards: Vec<(Name, Options)>,
     /// The binding keys and options by queue.
     shared: BTreeMap<Name, (Name, Options)>,
+    /// The subscriptions of each of the session's own queues.
+    pub summaries: [Summary; 2],
     /// Some subscription has had an option besides its QoS.
     has_extras: bool,
     has_no_local: bool,
@@ -142,17 +145,33 @@ impl Subscriptions {
     pub fn contains(&self, filter: &Filter) -> bool {
         match &filter.shared {
             Some(queue) => self.shared.contains_key(queue),
-            None => {
-                self.exact.contains_key(&filter.key)
-                    || self.wildcards.iter().any(|it| it.0 == filter.key)
-            }
+            None => self.queue_of(&filter.key).is_some(),
         }
+    }
+
+    /// The index of the queue of a subscription that is not shared.
+    pub fn queue_of(&self, key: &Name) -> Option<usize> {
+        let wildcard = || {
+            self.wildcards
+                .iter()
+                .find(|it| it.0 == *key)
+                .map(|it| &it.1)
+        };
+        self.exact.get(key).or_else(wildcard).map(Options::queue)
     }
 
     /// Adds or replaces a subscription, or without options removes it.
     pub fn set(&mut self, filter: &Filter, options: Option<Options>) {
         self.has_extras |= options.is_some_and(|it| it.has_extras());
         self.has_no_local |= options.is_some_and(|it| it.no_local);
+        if filter.shared.is_none() {
+            if let Some(queue) = self.queue_of(&filter.key) {
+                self.summaries[queue].remove(&filter.key);
+            }
+            if let Some(options) = options {
+                self.summaries[options.queue()].add(&filter.key);
+            }
+        }
         let entry = options.map(|options| (filter.key.clone(), options));
         if let Some(queue) = &filter.shared {
             self.shared.remove(queue);

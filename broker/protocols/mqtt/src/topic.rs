@@ -77,6 +77,16 @@ pub(crate) fn wildcard_prefix(binding: &str) -> Option<&str> {
     )
 }
 
+/// Whether RabbitMQ gives this binding key to several filters. It keeps the dots of a filter, so
+/// only a dot next to a wildcard is sure to stand for a slash.
+pub(crate) fn is_ambiguous_in_rabbitmq(binding: &str) -> bool {
+    let is_text = binding.split('.').map(|word| word != "*" && word != "#");
+    is_text
+        .clone()
+        .zip(is_text.skip(1))
+        .any(|(left, right)| left && right)
+}
+
 /// A valid topic filter.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Filter {

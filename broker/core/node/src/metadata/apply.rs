@@ -3,7 +3,9 @@
 //! order.
 
 use leveret_queue::history;
-use leveret_topology::{Command, HOLD_POLICY, Outcome, SESSION_TAKEN_OVER, Topology};
+use leveret_topology::{
+    Command, Destination, HOLD_POLICY, Outcome, OwnerId, SESSION_TAKEN_OVER, Topology,
+};
 
 use crate::base::topology::settings;
 use crate::clients::outbox::Event;
@@ -77,6 +79,39 @@ impl MetadataLog {
         }
     }
 
+    /// Closes the MQTT connections, except `requester`, that have lost the binding of a subscription.
+    /// MQTT has no other way to tell a client.
+    fn close_unsubscribed(&self, outcome: &Outcome, requester: Option<OwnerId>) {
+        let mut owners = Vec::new();
+        let topology = self.base.topology();
+        for deleted in &outcome.bindings_deleted {
+            let id = &deleted.binding.id;
+            if let (Destination::Queue(queue), Some(vhost)) =
+                (&id.destination, topology.vhost(&deleted.vhost))
+            {
+                let sessions = vhost.stored().sessions_of(queue);
+                let others =
+                    sessions.filter(|it| it.left_ms.is_none() && Some(it.owner) != requester);
+                owners.extend(others.map(|it| (it.owner, &id.source)));
+            }
+        }
+        drop(topology);
+        if owners.is_empty() {
+            return;
+        }
+        let exchange = self.base.config().protocols().mqtt.exchange;
+        owners.retain(|(_, source)| source.as_str() == exchange);
+        owners.sort_unstable();
+        owners.dedup();
+        for connection in owners
+            .iter()
+            .filter_map(|it| self.base.connections.get(it.0))
+        {
+            let text = "the binding of a subscription was deleted";
+            connection.outbox.push(Event::Close(text.to_owned()));
+        }
+    }
+
     /// Closes the connections of a deleted virtual host or user, and of a virtual host that a
     /// restore holds. Held queues would drop their publishes. Also closes a connection whose stored
     /// session another one has claimed.
@@ -91,6 +126,11 @@ impl MetadataLog {
                     .outbox
                     .push(Event::Close(SESSION_TAKEN_OVER.to_owned()));
             }
+        }
+        match command {
+            Command::Unbind(unbind) => self.close_unsubscribed(outcome, unbind.connection),
+            Command::DeleteExchange(_) => self.close_unsubscribed(outcome, None),
+            _ => {}
         }
         if let Command::SetPolicy(set) = command
             && set.operator

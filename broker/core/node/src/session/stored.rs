@@ -35,6 +35,11 @@ pub struct Claim {
     pub queues: Vec<Name>,
 }
 
+impl Claim {
+    /// The note of a queue that existed without a stored session, as one from imported definitions.
+    pub const IMPORTED: &str = "imported";
+}
+
 /// The connection's hold on a stored session.
 #[derive(Debug)]
 pub(super) struct Claimed {
@@ -189,8 +194,20 @@ impl ClientSession {
         if let Some(claimed) = &mut self.claimed {
             claimed.until_ms = self.now_ms + HANDOVER_TIMEOUT_MS;
         }
-        let owner = self.id;
         let will = claim.will.as_ref().map(|will| self.stored_will(will));
+        let (owner, may_import) = (
+            self.id,
+            !claim.is_clean && self.any_stored_session().is_none(),
+        );
+        let note = |queue| match may_import && self.known_queue(queue).is_some() {
+            true => Claim::IMPORTED.to_owned(),
+            false => String::new(),
+        };
+        let queues = claim
+            .queues
+            .iter()
+            .map(|it| (it.clone(), note(it.as_str())))
+            .collect();
         self.change_stored(|| SessionChange::Claim {
             is_clean: claim.is_clean,
             session: Box::new(StoredSession {
@@ -199,11 +216,7 @@ impl ClientSession {
                 expiry_s: claim.expiry_s,
                 is_resumed: false,
                 will,
-                queues: claim
-                    .queues
-                    .iter()
-                    .map(|it| (it.clone(), String::new()))
-                    .collect(),
+                queues,
                 progress: Vec::new(),
             }),
         })
@@ -415,6 +428,11 @@ impl ClientSession {
                 .cloned()
                 .collect()
         })
+    }
+
+    /// Whether every node understands the notes of cluster version 7.
+    pub fn may_store_long_notes(&self) -> bool {
+        self.base.cluster_version() >= leveret_cluster::version::V7
     }
 
     /// A queue of the virtual host, as far as this node knows it.

@@ -5,6 +5,7 @@
 
 mod connect;
 mod publish;
+mod resume;
 mod steps;
 mod subscribe;
 
@@ -191,7 +192,10 @@ impl Connection {
             Packet::Ack { kind, id, is_error } => self.sender.acknowledge(kind, id, is_error)?,
             Packet::Subscribe(id, filters) => self.subscribe(id, &filters)?,
             Packet::Unsubscribe(id, filters) => self.unsubscribe(id, &filters)?,
-            Packet::Ping => self.sender.output.buffer().extend([packet::PINGRESP, 0]),
+            Packet::Ping => {
+                self.sender.output.buffer().extend([packet::PINGRESP, 0]);
+                self.plan_notes();
+            }
             Packet::Disconnect {
                 drops_will,
                 expiry_s,
@@ -206,6 +210,7 @@ impl Connection {
                 )?;
                 let expiry_s = expiry_s.map(|it| it.min(self.settings.mqtt.max_session_expiry_s));
                 self.client.set_goodbye(drops_will, expiry_s);
+                self.plan_notes();
                 self.plan([Step::ReleaseChannel, Step::Leave]);
                 self.lifecycle = Lifecycle::Finishing;
             }
@@ -242,8 +247,19 @@ impl Connection {
         self.sender.deliveries.now_ms = self.client.queue_time_ms();
         self.sender.send_waiting();
         self.client.deliver(&mut self.channels, &mut self.sender);
+        if !self.sender.deliveries.replays.is_empty() {
+            let has_more = self.sender.send_retained();
+            // The deliveries that waited for the retained messages may go now.
+            if has_more || self.sender.deliveries.replays.is_empty() {
+                self.client.outbox().wake();
+            }
+        }
         if self.is_unsaved() || !self.sender.deliveries.settles.is_empty() {
             self.submit();
+        }
+        if self.sender.deliveries.replays.take_finished() {
+            self.plan_notes();
+            self.client.outbox().wake();
         }
     }
 

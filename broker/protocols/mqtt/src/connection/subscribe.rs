@@ -2,13 +2,13 @@
 
 use leveret_node::session::{BindingSpec, Lifecycle, NewMessage, QueueSpec, Subscribe};
 use leveret_protocol::{FieldTable, PropertiesRef};
-use leveret_topology::{Destination, Name, StoredSession};
+use leveret_topology::{Destination, Name};
 
 use super::steps::{Ran, Step};
 use super::{Connection, channel};
 use crate::failure::{Failure, Reason, ensure};
 use crate::message;
-use crate::packet::{FILTERS_MAX, Options, SUBACK, UNSUBACK, Version};
+use crate::packet::{FILTERS_MAX, Options, SUBACK, UNSUBACK};
 use crate::sender::Receipt;
 use crate::subscriptions::Source;
 use crate::topic::{self, Filter};
@@ -21,8 +21,6 @@ const REPLAY_MESSAGES_MAX: usize = 512;
 const REPLAY_BYTES_MAX: u64 = 1 << 20;
 /// The longest `x-expires` that a queue takes: ten years.
 const EXPIRES_S_MAX: u32 = 315_360_000;
-/// The stored note of a session's own queue once it exists. The note is empty before.
-const DECLARED: &str = "declared";
 
 /// A step of a SUBSCRIBE or an UNSUBSCRIBE.
 pub(super) enum Change {
@@ -36,14 +34,16 @@ pub(super) enum Change {
     },
     /// Adds a queue with its note to the stored session, or removes it.
     Share(Name, Option<String>),
+    /// Stores the note of one of the session's own queues, without the subscription with this key.
+    Note(usize, Option<Name>),
     Declare(Source),
     Consume(Source),
     Cancel(Source),
     Bind(BindingSpec),
     Unbind(BindingSpec),
-    /// Enqueues the retained messages for a binding key that follow the key `after`.
+    /// Collects the retained messages for a binding key that follow the key `after`.
     Replay {
-        source: Source,
+        queue: usize,
         key: Name,
         after: Option<Name>,
     },
@@ -59,7 +59,9 @@ pub(super) struct Subscribing {
     /// The names of the session's queues.
     pub queues: [Name; 2],
     pub is_bridge: bool,
-    is_consuming: [bool; 2],
+    pub is_consuming: [bool; 2],
+    /// The stored notes of those queues.
+    pub notes: [String; 2],
     /// The reason codes of the next reply.
     codes: Vec<u8>,
     /// Ends the connection after that reply.
@@ -79,7 +81,11 @@ impl Connection {
         self.plan(
             changes
                 .into_iter()
-                .chain([Change::Reply(SUBACK, id)])
+                .chain([
+                    Change::Note(0, None),
+                    Change::Note(1, None),
+                    Change::Reply(SUBACK, id),
+                ])
                 .map(Step::Subscription),
         );
         Ok(())
@@ -91,7 +97,11 @@ impl Connection {
         self.plan(
             changes
                 .into_iter()
-                .chain([Change::Reply(UNSUBACK, id)])
+                .chain([
+                    Change::Note(0, None),
+                    Change::Note(1, None),
+                    Change::Reply(UNSUBACK, id),
+                ])
                 .map(Step::Subscription),
         );
         Ok(())
@@ -122,88 +132,6 @@ impl Connection {
             _ => {}
         }
         Ok(Change::Begin(filter, options))
-    }
-
-    /// Checks, before the claim, that the steps of [`Self::resume_subscriptions`] are allowed.
-    pub(super) fn check_resumption(&mut self) -> Result<(), Failure> {
-        let session = self.client.any_stored_session();
-        if session.as_ref().is_some_and(|it| it.expiry_s == 0) {
-            // The claim ends this session.
-            return Ok(());
-        }
-        let mut consumed = self.subscribing.queues.to_vec();
-        consumed.retain(|queue| self.client.known_queue(queue).is_some());
-        for (queue, note) in session.iter().flat_map(|it| &it.queues) {
-            if let Some((key, _)) = Options::from_note(note) {
-                let spec = self.queue_spec(&Source::Shared(queue.clone()));
-                let binding = self.binding(queue, &key, FieldTable::new());
-                self.client.check_bound_queue(spec, binding)?;
-                consumed.push(queue.clone());
-            }
-        }
-        for queue in &consumed {
-            self.client.check_consume(queue)?;
-        }
-        Ok(self.client.check_consumer_count(consumed.len())?)
-    }
-
-    /// Reads the subscriptions of a resumed session, and plans their consumers. Returns `false` if
-    /// one of its own queues was deleted, so that the client must subscribe again.
-    pub(super) fn resume_subscriptions(&mut self, session: &StoredSession) -> bool {
-        let (mut changes, mut notes, mut is_whole) = (Vec::new(), Vec::new(), true);
-        for (index, queue) in self.subscribing.queues.iter().enumerate() {
-            let exists = self.client.known_queue(queue).is_some();
-            let existed = session
-                .queues
-                .iter()
-                .any(|it| it.0 == *queue && it.1 == DECLARED);
-            if exists != existed {
-                is_whole &= exists;
-                let note = if exists { DECLARED } else { "" };
-                notes.push(Change::Share(queue.clone(), Some(note.to_owned())));
-            }
-            changes.extend(exists.then_some(Change::Consume(Source::Own(index))));
-            for binding in self
-                .client
-                .known_bindings(queue)
-                .iter()
-                .filter(|it| it.id.source == *self.settings.mqtt.exchange)
-            {
-                let filter = Filter {
-                    key: (*binding.id.routing_key.to_string_lossy()).into(),
-                    shared: None,
-                };
-                let options = Options::from_arguments(binding.id.arguments.as_table(), index);
-                self.sender.subscriptions.set(&filter, Some(options));
-            }
-        }
-        for (queue, note) in &session.queues {
-            if let Some((key, options)) = Options::from_note(note) {
-                changes.push(Change::Begin(
-                    Filter {
-                        key,
-                        shared: Some(queue.clone()),
-                    },
-                    Some(options),
-                ));
-            }
-        }
-        if !is_whole && self.sender.version != Version::V31 {
-            // Without Session Present, the client forgets its transfers and reuses their ids.
-            let progress = &mut self.sender.progress;
-            progress.received.clear();
-            progress.sent.clear();
-            progress.is_changed = true;
-        }
-        // The notes come last, so that a refused connect leaves the loss to the next one.
-        self.plan(changes.into_iter().chain(notes).map(Step::Subscription));
-        is_whole
-    }
-
-    /// Ties the session's QoS 2 deliveries to its present queue.
-    pub(super) fn resume_transfers(&mut self) {
-        let queue = self.client.known_queue(&self.subscribing.queues[1]);
-        self.sender.resume(queue.map_or(0, |queue| queue.id.0));
     }
 
     pub(super) fn change_subscription(&mut self, change: &mut Change) -> Result<Ran, Failure> {
@@ -270,6 +198,7 @@ impl Connection {
             Change::Share(queue, note) => {
                 at = self.client.set_stored_queue(queue, note.as_deref())?
             }
+            Change::Note(index, without) => self.store_note(*index, without.as_ref())?,
             Change::Declare(source) => at = self.client.declare_queue(self.queue_spec(source))?.at,
             Change::Consume(source) => self.consume(source)?,
             Change::Cancel(source) => channel(&mut self.channels)?.cancel(
@@ -279,7 +208,7 @@ impl Connection {
             )?,
             Change::Bind(binding) => at = self.client.bind(binding.clone())?,
             Change::Unbind(binding) => at = self.client.unbind(binding.clone())?,
-            Change::Replay { source, key, after } => return self.replay(source, key, after),
+            Change::Replay { queue, key, after } => return self.replay(*queue, key, after),
             Change::Finish(filter, options) => {
                 self.sender.subscriptions.set(filter, *options);
                 self.add_code(options.map_or(0, |it| it.qos));
@@ -336,6 +265,13 @@ impl Connection {
                 changes
             }
         };
+        let old_queue = subscriptions
+            .queue_of(&filter.key)
+            .filter(|_| filter.shared.is_none());
+        if let Some(index) = old_queue.filter(|it| Some(*it) != options.map(|it| it.queue())) {
+            // After a failure in between, the note must not ask for a binding that is gone.
+            changes.insert(0, Change::Note(index, Some(filter.key.clone())));
+        }
         if let Some(options) = options {
             let source =
                 (filter.shared.clone()).map_or(Source::Own(options.queue()), Source::Shared);
@@ -354,12 +290,6 @@ impl Connection {
         let (source, mut changes) = (Source::Own(options.queue()), Vec::new());
         if !self.subscribing.is_consuming[options.queue()] {
             changes.push(Change::Declare(source.clone()));
-            if self.expiry_s > 0 {
-                changes.push(Change::Share(
-                    self.queue_of(&source).clone(),
-                    Some(DECLARED.to_owned()),
-                ));
-            }
             changes.push(Change::Consume(source.clone()));
         }
         let binding = self.binding(
@@ -374,7 +304,7 @@ impl Connection {
         }
         if options.retain_handling == 0 || options.retain_handling == 1 && is_new {
             changes.push(Change::Replay {
-                source,
+                queue: options.queue(),
                 key: key.clone(),
                 after: None,
             });
@@ -410,7 +340,7 @@ impl Connection {
         .collect()
     }
 
-    fn binding(&self, queue: &Name, key: &str, arguments: FieldTable) -> BindingSpec {
+    pub(super) fn binding(&self, queue: &Name, key: &str, arguments: FieldTable) -> BindingSpec {
         BindingSpec {
             source: self.settings.mqtt.exchange.as_str().into(),
             destination: Destination::Queue(queue.clone()),
@@ -426,7 +356,7 @@ impl Connection {
         }
     }
 
-    fn queue_spec(&self, source: &Source) -> QueueSpec {
+    pub(super) fn queue_spec(&self, source: &Source) -> QueueSpec {
         let (settings, name) = (&self.settings.mqtt, self.queue_of(source));
         let exclusive = self.expiry_s == 0 && matches!(source, Source::Own(_));
         let mut arguments = FieldTable::new();
@@ -445,7 +375,8 @@ impl Connection {
             // Another node, with other settings, may have declared it.
             arguments = queue.arguments.as_table().clone();
         } else {
-            // The queue ends with its session. This only removes one that was imported without it.
+            // This has no effect while a session names the queue. It removes a copy that is
+            // imported without its session.
             if let seconds @ 1..=EXPIRES_S_MAX = settings.max_session_expiry_s {
                 arguments.insert("x-expires", i64::from(seconds) * 1000);
             }
@@ -457,6 +388,10 @@ impl Connection {
                     "classic"
                 },
             );
+            if settings.quorum_queues {
+                // A default limit would drop a message after 20 lost connections.
+                arguments.insert("x-delivery-limit", -1_i64);
+            }
         }
         QueueSpec {
             name: Some(name.clone()),
@@ -485,14 +420,24 @@ impl Connection {
         Ok(())
     }
 
-    /// Enqueues one slice of retained messages. The queue gives them their order among live
-    /// messages, flow control and redelivery.
+    /// Collects one slice of retained messages. They go through the queue, which gives them their
+    /// order among live messages and redelivery, unless it has a limit that they would count against.
     fn replay(
         &mut self,
-        source: &Source,
+        queue: usize,
         key: &Name,
         after: &mut Option<Name>,
     ) -> Result<Ran, Failure> {
+        let info = self.client.known_queue(&self.subscribing.queues[queue]);
+        let limits = info.map(|it| {
+            [
+                it.settings.max_length,
+                it.settings.max_length_bytes,
+                it.settings.message_ttl_ms,
+            ]
+        });
+        // A resumed session only repeats a replay that went past the queue.
+        let skips_queue = limits != Some([None; 3]) || self.lifecycle == Lifecycle::Handshake;
         if self.client.is_in_flight_full() {
             return Ok(Ran::Paused);
         }
@@ -514,6 +459,19 @@ impl Connection {
             {
                 continue;
             }
+            if skips_queue {
+                let fits = self
+                    .sender
+                    .deliveries
+                    .replays
+                    .push(queue, key, retained, now_ms);
+                ensure(
+                    fits,
+                    Reason::QuotaExceeded,
+                    "too many retained messages wait for the client",
+                )?;
+                continue;
+            }
             let message = NewMessage {
                 exchange: self.settings.mqtt.exchange.as_bytes(),
                 routing_key: retained.key.as_bytes(),
@@ -526,7 +484,7 @@ impl Connection {
             };
             channel(&mut self.channels)?.enqueue_for_consumer(
                 &mut self.client,
-                source.tag(),
+                Source::Own(queue).tag(),
                 &message,
                 &mut self.sender,
             )?;

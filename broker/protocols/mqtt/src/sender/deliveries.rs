@@ -4,11 +4,14 @@
 //! through any node therefore has the same id, and QoS 1 stores nothing besides the queue.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use leveret_node::session::{Message, Outgoing, Recipient, Settle};
+use leveret_topology::StoredMessage;
 use rustc_hash::FxHashMap;
 
 use super::Sender;
+use super::retained::Replays;
 use crate::failure::{Failure, Reason, ensure};
 use crate::message::{self, Envelope};
 use crate::packet::properties::{self, MESSAGE_EXPIRY, TOPIC_ALIAS, Value};
@@ -24,6 +27,22 @@ const OWN_IDS: u16 = 49_152;
 const WINDOW_MAX: u16 = u16::MAX - OWN_IDS;
 /// The size of the waiting messages at which further ones stay in the outbox.
 const WAITING_BYTES_MAX: usize = 1 << 20;
+
+/// The most retained messages that one poll sends.
+const RETAINED_PER_POLL: usize = 512;
+/// Stands for the delivery tag of a retained message that no queue has.
+const NO_TAG: u64 = 0;
+
+/// The parts of a PUBLISH that come from its message.
+struct Payload<'a> {
+    key: &'a [u8],
+    properties: &'a [u8],
+    body: &'a [u8],
+    /// The time until the message expires.
+    left_ms: Option<u64>,
+    /// The queued message that holds `body`.
+    queued: Option<&'a Message>,
+}
 
 /// A delivery, without its message.
 #[derive(Debug)]
@@ -60,6 +79,9 @@ pub(crate) struct Deliveries {
     /// The deliveries that wait for the window or for their packet ids.
     waiting: VecDeque<(Delivery, Message)>,
     waiting_bytes: usize,
+    /// A delivery with QoS 0 is among them, behind retained messages.
+    is_qos_0_waiting: bool,
+    pub replays: Replays,
     last_shared: u16,
     /// The parts of the packet that is being encoded.
     topic: Vec<u8>,
@@ -130,7 +152,8 @@ impl Sender {
             return;
         };
         let source = Source::of_tag(tag);
-        let is_next = self.deliveries.waiting.is_empty() || source == Source::Own(0);
+        let is_next = self.deliveries.waiting.is_empty()
+            || source == Source::Own(0) && !self.deliveries.is_qos_0_waiting;
         let delivery = Delivery {
             seq: if source == Source::Own(1) {
                 outgoing.seq
@@ -143,6 +166,7 @@ impl Sender {
             is_leased: outgoing.is_leased,
         };
         if !(is_next && self.try_send(&delivery, outgoing.message)) {
+            self.deliveries.is_qos_0_waiting |= delivery.source == Source::Own(0);
             self.deliveries.waiting_bytes += outgoing.message.encoded_len();
             self.deliveries
                 .waiting
@@ -159,13 +183,98 @@ impl Sender {
             }
             self.deliveries.waiting_bytes -= message.encoded_len();
         }
+        self.deliveries.is_qos_0_waiting = false;
+    }
+
+    /// Sends retained messages while the window and the output have room. Returns `true` if it has
+    /// only stopped so that other connections get a turn.
+    pub fn send_retained(&mut self) -> bool {
+        for _ in 0..RETAINED_PER_POLL {
+            let Some((replay, message)) = self.deliveries.replays.front() else {
+                return false;
+            };
+            let (source, key, message) = (
+                Source::Own(replay.queue),
+                replay.key.clone(),
+                Arc::clone(message),
+            );
+            if self.output.is_full() || !self.try_send_retained(source, &key, &message) {
+                return false;
+            }
+            self.deliveries.replays.pop_front();
+        }
+        true
+    }
+
+    /// Returns `false` if the message must wait for the window.
+    fn try_send_retained(
+        &mut self,
+        source: Source,
+        binding: &str,
+        message: &StoredMessage,
+    ) -> bool {
+        let envelope = Envelope {
+            retained_for: Some(binding.as_bytes()),
+            ..Envelope::of(message.key.as_bytes(), &message.properties)
+        };
+        self.deliveries.properties.clear();
+        let grant = self
+            .subscriptions
+            .grant(&source, &envelope, &mut self.deliveries.properties);
+        let left_ms = message.remaining_ms(self.deliveries.now_ms);
+        let Some(grant) = grant.filter(|_| left_ms != Some(0)) else {
+            return true;
+        };
+        let id = match grant.qos {
+            0 => Some(0),
+            _ => self.deliveries.free_id(0),
+        };
+        let Some(id) = id else {
+            return false;
+        };
+        let delivery = Delivery {
+            source,
+            tag: NO_TAG,
+            seq: 0,
+            redelivered: false,
+            is_leased: false,
+        };
+        let payload = Payload {
+            key: envelope.key,
+            properties: &message.properties,
+            body: &message.body,
+            left_ms,
+            queued: None,
+        };
+        if self.put_publish(&delivery, &payload, grant, id) && grant.qos > 0 {
+            self.deliveries.replays.in_flight += 1;
+            // With the sequence number of a released id, a resumed session completes the transfer.
+            self.await_ack(id, grant.qos, NO_TAG, RELEASED);
+        }
+        true
+    }
+
+    #[inline]
+    fn await_ack(&mut self, id: u16, qos: u8, tag: u64, seq: u64) {
+        let awaits = if qos == 1 { PUBACK } else { PUBREC };
+        self.deliveries
+            .in_flight
+            .insert(id, InFlight { awaits, tag, seq });
+        if qos == 2 {
+            self.progress.sent.insert(id, seq);
+            self.progress.is_changed = true;
+        }
     }
 
     /// Returns `false` if the delivery must wait.
     fn try_send(&mut self, delivery: &Delivery, message: &Message) -> bool {
         let Delivery { seq, tag, .. } = *delivery;
-        let (_, key, properties, _) = message.content();
+        let (_, key, properties, body) = message.content();
         let envelope = Envelope::of(key, properties);
+        let replays = &self.deliveries.replays;
+        if !replays.is_empty() && replays.precede(envelope.key, message.time_ms()) {
+            return false;
+        }
         self.deliveries.properties.clear();
         let mut grant =
             self.subscriptions
@@ -199,19 +308,22 @@ impl Sender {
                 return false;
             }
         }
-        if !self.put_publish(delivery, message, envelope.key, grant, id) {
+        let age_ms = || self.deliveries.now_ms.saturating_sub(message.time_ms());
+        let payload = Payload {
+            key: envelope.key,
+            properties,
+            body,
+            left_ms: message
+                .expiration_ms()
+                .map(|ms| ms.saturating_sub(age_ms())),
+            queued: Some(message),
+        };
+        if !self.put_publish(delivery, &payload, grant, id) {
             self.settle(delivery, Settle::Drop);
         } else if grant.qos == 0 {
             self.settle(delivery, Settle::Ack);
         } else {
-            let awaits = if grant.qos == 1 { PUBACK } else { PUBREC };
-            self.deliveries
-                .in_flight
-                .insert(id, InFlight { awaits, tag, seq });
-            if grant.qos == 2 {
-                self.progress.sent.insert(id, seq);
-                self.progress.is_changed = true;
-            }
+            self.await_ack(id, grant.qos, tag, seq);
         }
         true
     }
@@ -229,13 +341,12 @@ impl Sender {
     fn put_publish(
         &mut self,
         delivery: &Delivery,
-        message: &Message,
-        key: &[u8],
+        payload: &Payload<'_>,
         grant: Grant,
         id: u16,
     ) -> bool {
         let is_v5 = self.is_v5();
-        let (state, (_, _, stored, body)) = (&mut self.deliveries, message.content());
+        let (state, key, body) = (&mut self.deliveries, payload.key, payload.body);
         let known = state.aliases.get(key).copied();
         let is_new = known.is_none() && state.aliases.len() < usize::from(state.aliases_max);
         let new = is_new.then(|| state.aliases.len() as u16 + 1);
@@ -245,9 +356,8 @@ impl Sender {
         }
         let mut size = 2 + state.topic.len() + if id == 0 { 0 } else { 2 } + body.len();
         if is_v5 {
-            message::put_forwarded(&mut state.properties, stored);
-            if let Some(ttl_ms) = message.expiration_ms() {
-                let left_ms = ttl_ms.saturating_sub(state.now_ms.saturating_sub(message.time_ms()));
+            message::put_forwarded(&mut state.properties, payload.properties);
+            if let Some(left_ms) = payload.left_ms {
                 properties::put(
                     &mut state.properties,
                     MESSAGE_EXPIRY,
@@ -289,7 +399,10 @@ impl Sender {
             put_varint(out, state.properties.len());
             out.extend_from_slice(&state.properties);
         }
-        self.output.put_body(message, body);
+        match payload.queued {
+            Some(message) => self.output.put_body(message, body),
+            None => out.extend_from_slice(body),
+        }
         true
     }
 
@@ -299,7 +412,7 @@ impl Sender {
             id,
             InFlight {
                 awaits: PUBCOMP,
-                tag: 0,
+                tag: NO_TAG,
                 seq: 0,
             },
         );
@@ -332,7 +445,9 @@ impl Sender {
                 Reason::ProtocolError,
                 "an acknowledgement does not fit the QoS of its message",
             )?;
-            if awaits != PUBCOMP {
+            if awaits != PUBCOMP && tag == NO_TAG {
+                self.deliveries.replays.in_flight -= 1;
+            } else if awaits != PUBCOMP {
                 self.deliveries
                     .settles
                     .push((tag, if is_error { Settle::Drop } else { Settle::Ack }));

@@ -2,6 +2,7 @@
 //! their order (section 4.6).
 
 mod deliveries;
+mod retained;
 
 use std::collections::VecDeque;
 
