@@ -4,7 +4,7 @@ import time
 
 import pytest
 from harness.cluster import ctl
-from harness.federation import channel_to
+from harness.federation import PERSISTENT, channel_to
 from harness.mqtt_wire import DISCONNECT, PUBCOMP, PUBREC, PUBREL, MqttWire
 from harness.protocols import enable
 
@@ -64,7 +64,7 @@ def test_session_outlives_the_expiry_that_its_queues_were_declared_with(launch):
 def test_imported_session_is_present_only_if_its_filters_are_known(node, channel, key, is_present):
     name = f"imported-{is_present}"
     import_session(channel, name, key)
-    channel.basic_publish("", queue_of(name), b"backlog")
+    channel.basic_publish("", queue_of(name), b"backlog", PERSISTENT)
     # This client never reads its CONNACK.
     assert MqttWire(node, name, HOUR).is_resumed == is_present
     client = MqttWire(node, name, HOUR)
