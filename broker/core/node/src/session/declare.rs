@@ -149,7 +149,7 @@ impl ClientSession {
         self.propose_if(exists, Command::Unbind(change))
     }
 
-    pub(super) fn binding(&self, spec: BindingSpec) -> ChangeBinding {
+    fn binding(&self, spec: BindingSpec) -> ChangeBinding {
         ChangeBinding {
             vhost: self.session.vhost.clone(),
             source: spec.source,

@@ -7,12 +7,11 @@ use std::time::Duration;
 
 use leveret_protocol::ReplyCode;
 use leveret_topology::{
-    Binding, DeclareQueue, Destination, Name, OwnerId, Permission, QueueInfo, Resource,
-    RetainedLimits, SessionChange, StoredMessage, StoredSession, StoredState, Will,
-    check_exclusive_access,
+    Binding, Destination, Name, OwnerId, Permission, QueueInfo, Resource, RetainedLimits,
+    SessionChange, StoredMessage, StoredSession, StoredState, Will, check_exclusive_access,
 };
 
-use super::{BindingSpec, ClientSession, Fault, Location, QueueSpec};
+use super::{ClientSession, Fault, Location};
 use crate::clients::pending_reply::{Answer, Question};
 
 /// How long a claim lets the session's connection end by itself. A client that reconnects at once
@@ -124,14 +123,6 @@ impl ClientSession {
             && (self.any_stored_session()).is_some_and(|it| !is_older(it.owner))
     }
 
-    /// Checks that the user may consume from a queue, which need not exist.
-    pub fn check_consume(&mut self, queue: &Name) -> Result<(), Fault> {
-        let vhost = self.session.vhost.clone();
-        self.check(|topology, actor| {
-            topology.check_permission(actor, Resource::queue(&vhost, queue), Permission::Read)
-        })
-    }
-
     /// Checks that a channel may have this many consumers.
     pub fn check_consumer_count(&self, count: usize) -> Result<(), Fault> {
         match self.parts.rules.restrictions().counts.consumers {
@@ -141,27 +132,6 @@ impl ClientSession {
             }
             _ => Ok(()),
         }
-    }
-
-    /// Checks that the declare of a queue that is not exclusive, and then its bind, would succeed.
-    pub fn check_bound_queue(&mut self, queue: QueueSpec, bind: BindingSpec) -> Result<(), Fault> {
-        let (vhost, bind) = (self.session.vhost.clone(), self.binding(bind));
-        let declare = DeclareQueue {
-            durable: queue.durable,
-            auto_delete: queue.auto_delete,
-            arguments: queue.arguments.into(),
-            ..DeclareQueue::new(&vhost, bind.destination.name())
-        };
-        self.check(|topology, actor| {
-            topology.check_declare_queue(&declare, Some(actor))?;
-            match topology.check_bind(&bind, Some(actor)) {
-                // The declare creates a missing queue.
-                Err(refusal) if refusal.reply_code == ReplyCode::NotFound => {
-                    topology.expect_exchange(&vhost, &bind.source).map(drop)
-                }
-                checked => checked.map(drop),
-            }
-        })
     }
 
     /// Takes the stored session of the connection's client id, and closes the connection that has

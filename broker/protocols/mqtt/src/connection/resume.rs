@@ -22,20 +22,22 @@ impl Connection {
             // The claim ends this session.
             return Ok(());
         }
-        let mut consumed = self.subscribing.queues.to_vec();
-        consumed.retain(|queue| self.client.known_queue(queue).is_some());
+        let mut own = self.subscribing.queues.to_vec();
+        own.retain(|queue| self.client.known_queue(queue).is_some());
+        for queue in &own {
+            self.client.check_subscription(queue, None, None)?;
+        }
+        let mut consumers = own.len();
         for (queue, note) in session.iter().flat_map(|it| &it.queues) {
             if let Some((key, _)) = Options::from_note(note) {
                 let spec = self.queue_spec(&Source::Shared(queue.clone()));
                 let binding = self.binding(queue, &key, FieldTable::new());
-                self.client.check_bound_queue(spec, binding)?;
-                consumed.push(queue.clone());
+                self.client
+                    .check_subscription(queue, Some(&spec), Some(&binding))?;
+                consumers += 1;
             }
         }
-        for queue in &consumed {
-            self.client.check_consume(queue)?;
-        }
-        Ok(self.client.check_consumer_count(consumed.len())?)
+        Ok(self.client.check_consumer_count(consumers)?)
     }
 
     /// Reads the subscriptions of a resumed session, and plans their consumers. Returns `false` if
