@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use leveret_protocol::FieldValue;
 
-use crate::model::{Arguments, ExchangeInfo, OwnerId, QueueInfo};
+use crate::model::{Arguments, ExchangeInfo, Marks, OwnerId, QueueInfo};
 use crate::outcome::Outcome;
 use crate::refusal::Refusal;
 use crate::state::{Topology, VHost};
@@ -66,7 +66,10 @@ impl QueueInfo {
                 arguments.insert(name, i64::try_from(value).unwrap_or(i64::MAX));
             }
         }
-        arguments.with_rabbitmq_4(self.is_rabbitmq_4())
+        arguments.with_marks(Marks {
+            is_paused: false,
+            ..self.arguments.marks()
+        })
     }
 }
 
@@ -140,7 +143,7 @@ impl VHost {
         if before.is_ending() != is_ending {
             let mut after = QueueInfo::clone(&before);
             let arguments = before.arguments.without(ARGUMENT);
-            after.arguments = arguments.with_marks(before.is_rabbitmq_4(), before.is_paused());
+            after.arguments = arguments.with_marks(before.arguments.marks());
             if is_ending {
                 after.arguments.insert(ARGUMENT, before.name.as_str());
             }
