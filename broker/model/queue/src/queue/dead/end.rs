@@ -54,7 +54,7 @@ impl Queue {
 
     /// See [`crate::Machine::close`].
     pub fn close(&mut self, ctx: &mut Ctx<'_>) -> bool {
-        if !self.settings.dead_letter {
+        if !self.settings.dead_letter && !self.is_ending() {
             return true;
         }
         let has_due = match self.settings.is_delay_queue() {
