@@ -2,13 +2,13 @@
 
 mod room;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use smallvec::SmallVec;
 
-use self::room::Pace;
 pub(crate) use self::room::STALL_MS;
+use self::room::{Awaiting, Pace};
 use crate::account::Reason;
 use crate::queue::Place;
 use crate::ready::Hot;
@@ -368,8 +368,7 @@ pub(crate) struct Consumers {
     generation: u32,
     /// One round-robin of active consumers per priority, highest first.
     rounds: SmallVec<[(i32, VecDeque<u32>); 1]>,
-    /// The consumers in [`State::Awaiting`], as (time, index).
-    awaiting: BTreeSet<(u64, u32)>,
+    awaiting: Awaiting,
     /// The sum of all consumers' `promised`.
     pub promised: u64,
     /// The consumer that was just granted prefetch slots, and the number of messages for which it
@@ -500,7 +499,7 @@ impl Consumers {
         let was = std::mem::replace(&mut consumer.state, State::Active);
         let priority = consumer.spec.priority;
         if let State::Awaiting(until_ms) = was {
-            self.awaiting.remove(&(until_ms, index));
+            self.awaiting.remove(until_ms, index);
         }
         match self.rounds.iter_mut().find(|(p, _)| *p == priority) {
             Some((_, round)) => round.push_back(index),
@@ -529,10 +528,10 @@ impl Consumers {
         let was = std::mem::replace(&mut consumer.state, state);
         let priority = consumer.spec.priority;
         if let State::Awaiting(until_ms) = was {
-            self.awaiting.remove(&(until_ms, index));
+            self.awaiting.remove(until_ms, index);
         }
         if let State::Awaiting(until_ms) = state {
-            self.awaiting.insert((until_ms, index));
+            self.awaiting.insert(until_ms, index);
         }
         if was != State::Active {
             return;

@@ -3,11 +3,41 @@
 //! A consumer's own prefetch and a local window are known exactly. A full connection and a window on
 //! another node are not: the consumer is assumed to be ready for [`STALL_MS`].
 
+use std::collections::BTreeSet;
+
 use super::{Consumer, Consumers, State};
 use crate::PLACES_MAX;
 
 /// How long a consumer stays ready while its connection is full or its grants are too small.
 pub(crate) const STALL_MS: u64 = 2000;
+
+/// The consumers in [`State::Awaiting`], as (time, index).
+#[derive(Debug, Default)]
+#[allow(clippy::box_collection, reason = "most queues never need the set")]
+pub(super) struct Awaiting(Option<Box<BTreeSet<(u64, u32)>>>);
+
+impl Awaiting {
+    pub(super) fn insert(&mut self, until_ms: u64, index: u32) {
+        self.0.get_or_insert_default().insert((until_ms, index));
+    }
+
+    pub(super) fn remove(&mut self, until_ms: u64, index: u32) {
+        if let Some(set) = &mut self.0 {
+            set.remove(&(until_ms, index));
+        }
+    }
+
+    fn indexes(&self) -> impl Iterator<Item = u32> {
+        self.0.iter().flat_map(|set| set.iter()).map(|it| it.1)
+    }
+
+    /// The time until which one of the consumers is ready.
+    #[inline]
+    fn until_ms(&self) -> u64 {
+        let last = self.0.as_ref().and_then(|set| set.last());
+        last.map_or(0, |it| it.0)
+    }
+}
 
 /// What a queue has learned from a consumer's connection and grants.
 #[derive(Debug)]
@@ -106,14 +136,14 @@ impl Consumers {
         let is_ready = |it: &Consumer| it.room((now_ms < it.pace.short_until_ms).into()) > 0;
         let single = || self.single.and_then(|index| self.at(index));
         self.active().any(is_ready)
-            || self.awaiting.last().is_some_and(|it| now_ms < it.0)
+            || now_ms < self.awaiting.until_ms()
             || single().is_some_and(|it| it.state == State::Holding)
     }
 
     /// The messages that consumers can be expected to take. An accepted message cannot be refused
     /// later, so a consumer whose connection is full takes none.
     pub fn room(&self) -> u64 {
-        let awaiting = self.awaiting.iter().filter_map(|it| self.at(it.1));
+        let awaiting = self.awaiting.indexes().filter_map(|index| self.at(index));
         let room = |it: &Consumer| {
             let free = |window: u32| window.saturating_sub(it.unacked_len).into();
             it.room(it.pace.window.map_or(u64::MAX, free))
@@ -124,7 +154,7 @@ impl Consumers {
 
     /// Stops waiting for full connections, because their consumers do not catch up.
     pub fn end_stalls(&mut self) {
-        let awaiting: Vec<u32> = self.awaiting.iter().map(|it| it.1).collect();
+        let awaiting: Vec<u32> = self.awaiting.indexes().collect();
         for index in awaiting {
             if let Some(consumer) = self.get(index)
                 && consumer.pace.stall_until_ms != u64::MAX

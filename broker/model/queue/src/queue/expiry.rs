@@ -178,7 +178,7 @@ impl Queue {
         let stays = why == Expire::InTime && self.settings.dead_letter;
         let (now, clock) = (ctx.now_ms, ctx.store.clock());
         let late_ms = if ctx.is_mirrored { LATE_MS } else { u64::MAX };
-        let waiting = self.waiting;
+        let waiting = self.waiting.readiness();
         while !quota.is_over() {
             if stays && self.holds_back(ctx) {
                 return Ok(true);
@@ -256,7 +256,7 @@ impl Queue {
         let mut at = if unfinished { soon } else { u64::MAX };
         at = at.min(self.held_until_ms(ctx.now_ms));
         let (holds, now) = (self.is_held_back(), ctx.now_ms);
-        let waiting = self.waiting;
+        let waiting = self.waiting.readiness();
         if self.expires() && !self.ready.is_empty() {
             let clock = ctx.store.clock();
             let (ready, refill, ttls) = self.refill(ctx.store);

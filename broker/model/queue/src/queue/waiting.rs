@@ -20,32 +20,36 @@ pub(super) const LATE_MS: u64 = 1000;
 const NEVER: u64 = u64::MAX;
 
 /// Since when a queue has had a ready consumer.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(super) struct Waiting {
     /// A consumer has been ready without a break since this time; [`NEVER`] if none is ready.
     since_ms: u64,
     /// Messages from this number on arrived after `since_ms`.
     arrived_from: Seq,
+    events: Option<Box<Events>>,
+}
+
+/// The part of [`Waiting`] that many queues never need.
+#[derive(Debug, Default)]
+struct Events {
     /// Until this time, consumers work off what arrived during a change of leader.
     catch_up_until_ms: u64,
     /// The time of the last requeue, and the end of all requeued sequence numbers.
     requeued: (u64, Seq),
-    /// When the backlog was found to exceed a length limit; [`NEVER`] if it does not.
-    over_since_ms: u64,
-    /// The queue's `turn` at which that backlog is delivered.
-    over_until_turn: u64,
+    /// When the backlog was found to exceed a length limit, and the queue's `turn` at which it is
+    /// delivered.
+    over: Option<(u64, u64)>,
 }
 
-impl Waiting {
-    pub(super) const NONE: Waiting = Waiting {
-        since_ms: NEVER,
-        arrived_from: Seq::MAX,
-        catch_up_until_ms: 0,
-        requeued: (0, 0),
-        over_since_ms: NEVER,
-        over_until_turn: 0,
-    };
+/// A copy of what expiry needs from [`Waiting`].
+#[derive(Clone, Copy)]
+pub(super) struct Readiness {
+    since_ms: u64,
+    arrived_from: Seq,
+    requeued: (u64, Seq),
+}
 
+impl Readiness {
     /// Whether a consumer has been ready for this message since its deadline.
     pub(super) fn was_ready_for(&self, hot: &Hot, deadline_ms: u64) -> bool {
         let (requeued_ms, requeued_end) = self.requeued;
@@ -62,22 +66,48 @@ impl Waiting {
     pub(super) fn spares(&self, hot: &Hot, deadline_ms: u64, now_ms: u64) -> bool {
         now_ms < deadline_ms.saturating_add(WAIT_MS_MAX) && self.was_ready_for(hot, deadline_ms)
     }
+}
+
+impl Waiting {
+    pub(super) const NONE: Waiting = Waiting {
+        since_ms: NEVER,
+        arrived_from: Seq::MAX,
+        events: None,
+    };
+
+    #[inline]
+    pub(super) fn readiness(&self) -> Readiness {
+        Readiness {
+            since_ms: self.since_ms,
+            arrived_from: self.arrived_from,
+            requeued: self.events.as_ref().map_or((0, 0), |it| it.requeued),
+        }
+    }
+
+    #[inline]
+    fn is_catching_up(&self, now_ms: u64) -> bool {
+        self.events
+            .as_ref()
+            .is_some_and(|it| now_ms < it.catch_up_until_ms)
+    }
 
     /// Records messages that return to the ready list. No consumer was ready for them before.
     pub(super) fn note_requeued(&mut self, back: &[Hot], now_ms: u64) {
         if let Some(last) = back.iter().map(|hot| hot.seq).max() {
-            self.requeued = (now_ms, self.requeued.1.max(last.saturating_add(1)));
+            let requeued = &mut self.events.get_or_insert_default().requeued;
+            *requeued = (now_ms, requeued.1.max(last.saturating_add(1)));
         }
     }
 
     /// Whether a backlog has exceeded a length limit for too long to wait for consumers.
     pub(super) fn is_overdue(&self, now_ms: u64) -> bool {
-        now_ms >= self.over_since_ms.saturating_add(WAIT_MS_MAX)
+        now_ms >= self.over_since_ms(now_ms).saturating_add(WAIT_MS_MAX)
     }
 
     /// When the messages that are dropped now could first have been dropped.
     pub(super) fn over_since_ms(&self, now_ms: u64) -> u64 {
-        self.over_since_ms.min(now_ms)
+        let over = self.events.as_ref().and_then(|it| it.over);
+        over.map_or(now_ms, |(since_ms, _)| since_ms)
     }
 }
 
@@ -95,7 +125,7 @@ impl Queue {
     #[inline]
     pub(super) fn observe_consumers(&mut self, now_ms: u64) {
         let is_ready = self.serves_consumers()
-            && (now_ms < self.waiting.catch_up_until_ms || self.consumers.has_ready(now_ms));
+            && (self.waiting.is_catching_up(now_ms) || self.consumers.has_ready(now_ms));
         let waiting = &mut self.waiting;
         (waiting.since_ms, waiting.arrived_from) = match is_ready {
             true => (
@@ -109,11 +139,13 @@ impl Queue {
     /// Records whether the backlog exceeds a length limit. Call it at the end of a run.
     #[inline]
     pub(super) fn observe_length(&mut self, now_ms: u64) {
-        if self.ready.is_empty() || !self.is_over_limit() {
-            self.waiting.over_since_ms = NEVER;
-        } else if self.waiting.over_since_ms == NEVER || self.turn >= self.waiting.over_until_turn {
-            self.waiting.over_since_ms = now_ms;
-            self.waiting.over_until_turn = self.turn + self.ready.messages();
+        if !self.ready.is_empty() && self.is_over_limit() {
+            let over = &mut self.waiting.events.get_or_insert_default().over;
+            if over.is_none_or(|(_, turn)| self.turn >= turn) {
+                *over = Some((now_ms, self.turn + self.ready.messages()));
+            }
+        } else if let Some(events) = &mut self.waiting.events {
+            events.over = None;
         }
     }
 
@@ -136,7 +168,8 @@ impl Queue {
     pub fn resume_after_leader_change(&mut self, now_ms: u64) {
         if self.consumers.has_ready(now_ms) {
             self.waiting.since_ms = 0;
-            self.waiting.catch_up_until_ms = now_ms.saturating_add(STALL_MS);
+            let events = self.waiting.events.get_or_insert_default();
+            events.catch_up_until_ms = now_ms.saturating_add(STALL_MS);
         }
     }
 }
