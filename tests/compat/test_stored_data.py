@@ -19,6 +19,7 @@ import stored_pause
 import stored_rabbitmq_4
 from harness.cluster import ctl, equal_mirrors
 from harness.federation import until
+from harness.mqtt_wire import MqttWire, Will
 from harness.options import passed
 from stored_data import BOOT_ID, DATA, Nodes, digest
 from stored_keys import check_keys
@@ -27,7 +28,7 @@ from write_placeholder import body
 
 pytestmark = pytest.mark.leveret_only
 
-VERSIONS = ["v1", "v2", "v3", "v4", "v5", "v6", "v6-protocols", "v6-members", "v6-0.3.0"]
+VERSIONS = ["v1", "v2", "v3", "v4", "v5", "v6", "v6-protocols", "v6-members", "v6-0.3.0", "v7"]
 # A fixture, and whether the machine has rebooted since it was written. Only a cluster reads the boot id.
 CASES = [
     ("standalone-stopped", True),
@@ -264,6 +265,23 @@ def test_backup_of_a_release_is_restored_whole(pytestconfig, tmp_path):
         subprocess.run([binary, "restore", file, "--data-dir", nodes.nodes[0].data_dir], check=True)
         check_logins(nodes, expected)
         check_messages(nodes.connect().channel(), expected)
+
+
+def test_will_is_checked_by_its_connection_before_the_finalize(unpack):
+    nodes, _ = unpack("v6-0.3.0", "standalone-stopped", rebooted=True)
+    stored_mqtt.listen(nodes)
+    nodes.start()
+    node, api = nodes.nodes[0], nodes.apis[0]
+    assert api.get("/cluster-version").json["cluster_version"] == 6
+    watcher = MqttWire(node, "watcher").subscribe("wills/#")
+    for user in "cleared", "kept":
+        api.put(f"/users/{user}", {"password": "secret", "tags": ""})
+        api.put(f"/permissions/%2F/{user}", dict.fromkeys(("configure", "write", "read"), ".*"))
+        device = MqttWire(node, user, will=Will(f"wills/{user}"), login=(user, "secret"))
+        api.delete("/permissions/%2F/cleared")
+        device.socket.close()
+        until(lambda: "dropped a will" in node.log(), "the first will is withdrawn")
+    assert watcher.bodies(1) == [b"kept"]
 
 
 def test_stored_placeholder_costs_only_the_damaged_message(unpack):

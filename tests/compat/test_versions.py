@@ -67,7 +67,7 @@ def test_standalone_node_is_finalized_only_on_request(unpack):  # noqa: F811
     nodes.start()
     (node,), (api,) = nodes.nodes, nodes.apis
     version = upgrade_steps.run(node, upgrade_steps.SHOW_VERSION)
-    assert re.fullmatch(r"leveret \d+\.\d+\.\d+ \(commit \w+, protocol versions 1 to 6\)\n", version)
+    assert re.fullmatch(rf"leveret \d+\.\d+\.\d+ \(commit \w+, protocol versions 1 to {NEWEST}\)\n", version)
 
     def state():
         versions = api.get("/cluster-version").json
