@@ -16,6 +16,7 @@ from wire import Broker, Refused, Wire
 pytestmark = pytest.mark.leveret_only
 # The administrator works in the virtual host of the first tenant.
 VHOSTS = {"first": "first", "second": "second", "guest": "first"}
+QUOTA_EXCEEDED = 0x97
 NUMBERS = itertools.count()
 
 
@@ -144,3 +145,17 @@ def test_open_transactions(launch):
 
         # The limit is 250 MiB.
         assert shares(hold) == [26, 3, "in"]
+
+
+def test_stored_sessions(launch):
+    with tenants(launch, {}) as (node, _):
+        def store(user):
+            device = MqttWire(node.server, f"{next(NUMBERS):060000}", 3600, login=(f"{VHOSTS[user]}:{user}", user))
+            assert device.code in (0, QUOTA_EXCEEDED)
+            if device.code == 0:
+                device.leave()
+            return device.code == 0
+
+        # The limit of 128 MiB has room for about 2,220 of these sessions.
+        first, second, administrator = shares(store, 3000)
+        assert 1850 < first < 1900 and 200 < second < 230 and administrator == "in"
