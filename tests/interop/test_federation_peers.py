@@ -241,6 +241,12 @@ def test_link_applies_max_hops_itself_if_the_upstream_lacks_the_plugin(plain_rab
     source.basic_publish("fed", "fed", b"too far", pika.BasicProperties(headers={"x-received-from": [{"cluster-name": "other"}]}))
     source.basic_publish("fed", "fed", b"near")
     assert take(sink, "inbox")[2] == b"near"
+    (link,) = running(leveret.api, vhost)
+    exchange_type = plain_rabbitmq.api.get(f"/exchanges/{vhost}/fed").json["type"]
+    source.exchange_delete("fed")
+    source.exchange_declare("fed", exchange_type, durable=True)
+    until(lambda: source.basic_publish("fed", "fed", b"again") or sink.basic_get("inbox")[0], "the link has renewed its bindings")
+    assert running(leveret.api, vhost)[0]["timestamp"] == link["timestamp"]
     sink.connection.close()
     leveret.api.delete(f"/vhosts/{vhost}")
 
