@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use crate::checks::ledger;
 use crate::faults::Faults;
 use crate::kernel::{self, Process};
 use crate::operator::Operator;
@@ -33,6 +34,7 @@ pub(crate) fn run(seed: u64, options: Options) -> ! {
     kernel::os::seed_entropy(random.fork());
     trace::set_printed(options.trace);
     logs::install(options.log);
+    ledger::install();
     std::panic::set_hook(Box::new(move |panic| {
         if options.trace {
             trace::print(Backtrace::force_capture());
@@ -52,6 +54,7 @@ pub(crate) fn run(seed: u64, options: Options) -> ! {
         let faults = Faults::draw(&mut random.fork(), &plan, options.faults.as_deref());
         trace::note(format_args!("{plan:?}, {faults:?}"));
         let world = World::new(plan, random);
+        workload.configure(&world);
         let time_limit = limit_time(world.clone(), workload.clone());
         world.clone().spawn(async move {
             for node in world.members() {
@@ -70,6 +73,7 @@ pub(crate) fn run(seed: u64, options: Options) -> ! {
             );
             await_members(&world, "a node does not return").await;
             workload.verify(&world).await;
+            ledger::close();
             operator.verify(&world).await;
             world.check_damage_reports();
             trace::finish(None);

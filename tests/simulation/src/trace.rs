@@ -67,7 +67,9 @@ pub(crate) fn note(text: impl Display) {
 /// Counts `name` for the coverage report.
 pub(crate) fn reached(name: &str) {
     let count = REACHED.with_borrow_mut(|reached| {
-        let count = reached.entry(name.to_owned()).or_default();
+        let Some(count) = reached.get_mut(name) else {
+            return *reached.entry(name.to_owned()).or_insert(1);
+        };
         *count += 1;
         *count
     });

@@ -27,7 +27,7 @@ pub enum Event<'a> {
     /// The entry with these messages is applied.
     Enqueued(Range<Seq>),
     /// The message goes to a consumer or a `basic.get`.
-    Delivered { seq: Seq, no_ack: bool },
+    Delivered(Seq),
     /// A consumer of an earlier leader still holds the message.
     Reclaimed(Seq),
     /// The message is requeued.

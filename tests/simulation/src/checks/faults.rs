@@ -6,6 +6,8 @@ use crate::world::{Disturbance, DisturbanceKind, NodeId, Stored, World};
 const AFTERMATH_MS: u64 = 5000;
 /// The time in which all peers connect to a node that listens again.
 const RECONNECT_MS: u64 = 1500;
+/// The time in which a healthy node and its client learn of each other's actions.
+pub(super) const TRANSIT_MS: u64 = 300;
 /// How long a shovel or link that moves may run on both nodes, or on neither.
 const MOVE_MS: u64 = 1000;
 
@@ -46,6 +48,24 @@ impl Faults {
         self.during(from_ms, until_ms).next().is_none()
     }
 
+    /// The time by which the broker has acted on something that happened at `at_ms`: at once, or
+    /// when the faults of that time are over.
+    pub(super) fn settled_ms(&self, at_ms: u64) -> u64 {
+        let mut settled_ms = at_ms.saturating_add(TRANSIT_MS);
+        while let Some(end_ms) = (self.during(at_ms, settled_ms).map(|it| it.until_ms).max())
+            .map(|ms| ms.saturating_add(AFTERMATH_MS))
+            .filter(|ms| *ms > settled_ms)
+        {
+            settled_ms = end_ms;
+        }
+        settled_ms
+    }
+
+    /// Whether a connection that its client ended at `ended_ms` is gone from the broker at `at_ms`.
+    pub(super) fn is_over(&self, ended_ms: u64, at_ms: u64) -> bool {
+        self.settled_ms(ended_ms) < at_ms
+    }
+
     /// Whether this period was calm, and no shovel or link moved. Leader balancing moves them too.
     pub(super) fn spares_movers(&self, from_ms: u64, until_ms: u64) -> bool {
         let period = from_ms.saturating_sub(MOVE_MS)..=until_ms.saturating_add(MOVE_MS);
@@ -68,7 +88,12 @@ impl Faults {
 
     /// Whether bytes between `node` and its clients may have been held back at this time.
     pub(crate) fn delays_clients(&self, node: NodeId, at_ms: u64) -> bool {
-        self.during(at_ms, at_ms)
+        self.has_delayed_clients(node, at_ms, at_ms)
+    }
+
+    /// Like [`Self::delays_clients`], for any time in this period.
+    pub(crate) fn has_delayed_clients(&self, node: NodeId, from_ms: u64, until_ms: u64) -> bool {
+        self.during(from_ms, until_ms)
             .any(|it| it.kind == DisturbanceKind::ClientLink && it.node == Some(node))
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use crate::workload::topology::QueueId;
+use crate::workload::topology::{QueueId, Stage};
 use crate::world::NodeId;
 
 /// An index into [`History::messages`]. A publisher's ids rise.
@@ -24,15 +24,37 @@ pub(crate) struct ConnectionRecord {
     pub(crate) is_cancelled: bool,
     /// When and how the broker ended the connection or failed to reply.
     pub(crate) failure: Option<(u64, String)>,
+    /// The queue that it reads, by a subscription or with `basic.get`.
+    pub(crate) reads: Option<QueueId>,
+    pub(crate) has_automatic_acks: bool,
     pub(crate) subscription: Option<Subscription>,
+    /// When its consumer began to leave, or learned that it was cancelled.
+    pub(crate) left_ms: Option<u64>,
+    /// Indexes into [`History::deliveries`].
+    pub(crate) deliveries: Vec<usize>,
+    /// The number of probes that it has received.
+    pub(crate) probes: usize,
 }
 
-#[derive(Debug)]
+impl ConnectionRecord {
+    /// Until when its consumer wanted messages.
+    pub(crate) fn stopped_ms(&self) -> u64 {
+        self.left_ms.or(self.ended_ms).unwrap_or(u64::MAX)
+    }
+}
+
+#[derive(Debug, Default)]
 pub(crate) struct Subscription {
     pub(crate) queue: QueueId,
     pub(crate) prefetch: usize,
     /// The offset at which the reader of a stream asked to start.
     pub(crate) from_offset: Option<u64>,
+    /// When `consume-ok` arrived.
+    pub(crate) started_ms: Option<u64>,
+    /// Only the prefetch count limits its deliveries: it never drains its credit or fills a window.
+    pub(crate) is_steady: bool,
+    /// Its acks free their slots at the commit.
+    pub(crate) is_transactional: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,6 +101,16 @@ impl Message {
         self.publishes[0].at_ms
     }
 
+    /// The approximate size of a delivery.
+    pub(crate) fn bytes(&self) -> usize {
+        self.body_bytes
+            + if self.has_large_header {
+                128 << 10
+            } else {
+                256
+            }
+    }
+
     pub(crate) fn is_confirmed(&self) -> bool {
         self.publishes.iter().any(|it| it.is(Outcome::Confirmed))
     }
@@ -116,6 +148,8 @@ pub(crate) struct Delivery {
     /// The queues and reasons in `x-death`.
     pub(crate) deaths: Vec<(QueueId, String)>,
     pub(crate) settlement: Option<Settlement>,
+    /// A full queue has refused the transaction with its settlement.
+    pub(crate) is_refused: bool,
 }
 
 impl Delivery {
@@ -140,16 +174,46 @@ impl fmt::Display for Delivery {
         for (queue, reason) in &self.deaths {
             write!(f, ", {reason} in q{queue}")?;
         }
+        if self.is_refused {
+            write!(f, ", refused")?;
+        }
         self.settlement.map_or(Ok(()), |it| write!(f, ", {it:?}"))
     }
 }
 
-/// A queue may have dropped the messages that were published up to a time: a client purged it,
-/// lost a connection with automatic acks, or had to declare it again.
+/// A period in which something may happen to a queue.
 #[derive(Debug)]
-pub(crate) struct Gap {
-    pub(crate) queue: QueueId,
+pub(crate) struct Period {
+    pub(crate) stage: Stage,
+    pub(crate) from_ms: u64,
+    /// `u64::MAX` while it lasts. A request without a reply can take effect at any later time.
     pub(crate) until_ms: u64,
+}
+
+impl Period {
+    /// Adds a period that has not ended to `list`, and returns its index.
+    pub(crate) fn open(list: &mut Vec<Period>, stage: Stage, from_ms: u64) -> usize {
+        list.push(Period {
+            stage,
+            from_ms,
+            until_ms: u64::MAX,
+        });
+        list.len() - 1
+    }
+
+    pub(crate) fn overlaps(&self, from_ms: u64, until_ms: u64) -> bool {
+        self.from_ms <= until_ms && from_ms <= self.until_ms
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct PolicyChange {
+    pub(crate) queue: QueueId,
+    /// An index into the queue's policies.
+    pub(crate) policy: usize,
+    pub(crate) requested_ms: u64,
+    /// When the command ended, and whether it succeeded.
+    pub(crate) reply: Option<(u64, bool)>,
 }
 
 #[derive(Debug, Default)]
@@ -158,9 +222,17 @@ pub(crate) struct History {
     pub(crate) messages: Vec<Message>,
     /// The deliveries of one connection are in their order of arrival.
     pub(crate) deliveries: Vec<Delivery>,
-    pub(crate) gaps: Vec<Gap>,
-    /// The queues that lacked their binding at some time.
-    pub(crate) unbound: BTreeSet<QueueId>,
+    pub(crate) policy_changes: Vec<PolicyChange>,
+    /// The requests to purge a queue or to delete chosen messages.
+    pub(crate) purges: Vec<Period>,
+    /// The requests to delete a queue.
+    pub(crate) deletes: Vec<Period>,
+    /// The periods in which a queue or its binding was missing.
+    pub(crate) absences: Vec<Period>,
+    /// The connections with automatic acks that broke, from their start until the node dropped them.
+    pub(crate) broken_automatic_acks: Vec<Period>,
+    /// The queues with a move that did not finish, and so may have left messages in both queues.
+    pub(crate) failed_moves: BTreeSet<QueueId>,
     /// The queues in which a job may have reserved messages. After a fault, those return late.
     pub(crate) reserved: BTreeSet<QueueId>,
 }
@@ -196,6 +268,7 @@ impl History {
         let known = &mut self.messages[delivery.message].deliveries;
         let position = known.partition_point(|&it| self.deliveries[it].at_ms <= delivery.at_ms);
         known.insert(position, index);
+        self.connections[delivery.connection].deliveries.push(index);
         self.deliveries.push(delivery);
         index
     }

@@ -1,53 +1,61 @@
-//! Every chain delivers each confirmed message, and each transaction as a whole.
+//! Each confirmed message is consumed, still stored, or removed by an event that the model accepts.
+//!
+//! This module follows a message along each chain to the event that ended its way.
+//! [`super::removals`] judges whether that event had a true reason. No excuse covers a queue or a
+//! run: each needs an event of that very message.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Checked, Checker, Delivery, MessageId, Outcome, Verdict};
-use crate::workload::topology::{Chain, Inlet, LONG_MS, Queue, QueueId};
-use crate::world::DisturbanceKind;
+use leveret_queue::account::Reason;
 
-/// Where a message is in a chain, as far as the clients can tell.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+use super::ledger::{MessageCopy, Removal, Step};
+use super::{Check, Checked, Checker, Delivery, End, Excuse, MessageId, Outcome};
+use crate::workload::topology::{Chain, Entry, Inlet, LONG_MS, Queue, QueueId, Stage};
+
+/// Where a message is in a chain.
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum Fate {
-    /// A consumer took it, or a rule or a fault may have dropped it.
-    Ended,
+    Ended(End),
+    Excused(Excuse),
     /// It waits in the delayed exchange of this queue beyond the end of the run.
     Delayed(QueueId),
-    /// It should have reached this queue's consumer, unless an earlier one took it.
+    /// It should have reached a consumer of this queue, or the queue after it.
     Missing(QueueId),
 }
 
 impl Checker<'_> {
     pub(super) fn check_loss(&self) -> Checked {
-        let missing = self.missing();
-        let Some(&(first, queue)) = missing.first() else {
-            return Ok(());
-        };
-        let check = match &self.history.messages[first] {
-            message if message.is_confirmed() => "a confirmed message is lost or stuck",
-            message if message.deliveries.is_empty() => "a transaction is applied in part",
-            _ => "an unacknowledged message is lost or stuck",
-        };
-        let ids = missing.iter().filter(|it| it.1 == queue).map(|it| it.0);
-        self.violation(check, queue, &Vec::from_iter(ids))
+        let fates = self.fates();
+        for &(id, fate) in &fates {
+            let check = match &self.history.messages[id] {
+                message if message.is_confirmed() => Check::ConfirmedKept,
+                message if message.deliveries.is_empty() => Check::TransactionWhole,
+                _ => Check::UnackedKept,
+            };
+            let _ = check.judge(true);
+            match fate {
+                Fate::Ended(end) => crate::trace::reached(end.name()),
+                Fate::Excused(excuse) => drop(excuse.covers(true)),
+                Fate::Delayed(_) => {}
+                Fate::Missing(queue) => {
+                    let ids = fates.iter().filter(|it| it.1 == fate).map(|it| it.0);
+                    return Err(self.violation(check, queue, &Vec::from_iter(ids)));
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Checks that the messages that are not due yet still wait, given the lengths of all queues.
     pub(crate) fn check_delay_queues(&self, lengths: &BTreeMap<String, usize>) -> Checked {
         let fates = self.fates();
         for queue in 0..self.topology.queues.len() {
-            let ids = Vec::from_iter(
-                fates
-                    .iter()
-                    .filter(|it| it.1 == Fate::Delayed(queue))
-                    .map(|it| it.0),
-            );
-            let name = format!(
-                "amq.delayed.{}",
-                self.topology.inlet_address(queue).exchange
-            );
-            if lengths.get(&name).copied().unwrap_or(0) < ids.len() {
-                return self.violation("a delayed message is lost", queue, &ids);
+            let delayed = fates.iter().filter(|it| it.1 == Fate::Delayed(queue));
+            let ids = Vec::from_iter(delayed.map(|it| it.0));
+            if !ids.is_empty() {
+                let length = lengths.get(&self.topology.delay_queue_name(queue));
+                let judged = Check::DelayedKept.judge(length >= Some(&ids.len()));
+                judged.map_err(|check| self.violation(check, queue, &ids))?;
             }
         }
         Ok(())
@@ -80,13 +88,16 @@ impl Checker<'_> {
         let message = &self.history.messages[id];
         // A delayed exchange splits a transaction between two queues.
         let splits = |queue: &Queue| queue.may_refuse() || queue.inlet == Inlet::Delayed;
-        let is_split = self.topology.heads(message.route).any(splits)
-            || message.publishes[0].is(Outcome::Refused);
-        message.transaction.filter(|_| !is_split).unwrap_or(id)
+        let is_split = || {
+            self.topology.heads(message.route).any(splits)
+                || message.publishes[0].is(Outcome::Refused)
+        };
+        message.transaction.filter(|_| !is_split()).unwrap_or(id)
     }
 
     /// The unconfirmed atomic units that a delivery proves to be stored, each with a chain's head.
     fn proven_stored(&self) -> BTreeSet<(MessageId, QueueId)> {
+        let head = |delivery: &Delivery| self.topology.locate(delivery.queue).1.start;
         let is_proof = |delivery: &&Delivery| {
             let message = &self.history.messages[delivery.message];
             // A standalone node delivers before it syncs.
@@ -95,64 +106,127 @@ impl Checker<'_> {
         };
         let proofs = self.history.deliveries.iter().filter(is_proof);
         proofs
-            .map(|it| {
-                (
-                    self.atomic_unit(it.message),
-                    self.topology.locate(it.queue).1.start,
-                )
-            })
+            .map(|it| (self.atomic_unit(it.message), head(it)))
             .collect()
     }
 
-    fn fate(&self, id: MessageId, chain: &Chain) -> Fate {
-        let message = &self.history.messages[id];
-        for at in chain.clone() {
-            let queue = &self.topology.queues[at];
-            let mut deliveries = self.history.deliveries_of(id).filter(|it| it.queue == at);
-            let takes = |delivery: &Delivery| match delivery.verdict() {
-                Some(Verdict::Ack) => true,
-                Some(Verdict::Reject) => !queue.has_dead_letters(),
-                _ => false,
-            };
-            if (!queue.is_stream() && deliveries.any(takes)) || self.may_have_dropped(id, at) {
-                return Fate::Ended;
-            }
-            if queue.inlet == Inlet::Delayed && message.delay_ms == Some(LONG_MS) {
-                return Fate::Delayed(at);
-            }
-            // A stream keeps the message, and its shovel passes on a copy.
-            let is_kept = queue.is_stream() && deliveries.any(|it| it.is_drained);
-            if !is_kept && (queue.is_stream() || queue.outlet.is_none()) {
-                return Fate::Missing(at);
-            }
-        }
-        Fate::Ended
+    /// The queues, including the broker's own, that a message passes on its way into `queue`.
+    pub(super) fn stages(&self, queue: QueueId) -> impl Iterator<Item = Stage> {
+        let (route, chain) = self.topology.locate(queue);
+        let has_link =
+            queue == chain.start && self.topology.routes[route].entry == Entry::Federated;
+        let link = has_link.then_some(Stage::Link(route));
+        link.into_iter()
+            .chain([Stage::Inlet(queue), Stage::Queue(queue)])
     }
 
-    fn may_have_dropped(&self, id: MessageId, at: QueueId) -> bool {
-        let (message, queue) = (&self.history.messages[id], &self.topology.queues[at]);
-        let since_ms = message.published_ms();
-        let has_timer = queue
-            .ttl_ms
-            .or(message.expiration_ms)
-            .or(message.delay_ms)
-            .is_some();
-        // A shovel's delivery counts only if the shovel fails together with the queue's leader.
-        let failures = self
-            .faults
-            .during(since_ms, u64::MAX)
-            .filter(|it| it.kind != DisturbanceKind::Planned);
-        let is_exhausted = queue
-            .delivery_limit
-            .is_some_and(|limit| failures.count() as u64 > limit);
-        queue.may_discard()
-            || (is_exhausted && !queue.has_dead_letters())
-            || (has_timer && self.faults.may_have_wrong_time)
-            || self
-                .history
-                .gaps
-                .iter()
-                .any(|gap| gap.queue == at && since_ms <= gap.until_ms)
-            || self.may_have_lost(message, at)
+    fn fate(&self, id: MessageId, chain: &Chain) -> Fate {
+        let is_in = |stage| self.ledger.copies_of(id, stage).next().is_some();
+        let mut last = chain.start;
+        for at in chain.clone() {
+            let queue = &self.topology.queues[at];
+            if self.is_consumed(id, at) {
+                return Fate::Ended(End::Consumed);
+            }
+            if self.stages(at).any(is_in) {
+                last = at;
+            }
+            // A stream keeps a message, and its shovel passes on a copy. Both must arrive.
+            let has_passed =
+                queue.is_stream() && queue.outlet.is_some() && self.stages(at + 1).any(is_in);
+            match self.stages(at).find_map(|stage| self.end_in(id, stage)) {
+                Some(_) if has_passed => continue,
+                Some(end) => return Fate::Ended(end),
+                None => {}
+            }
+            let is_waiting = |it: &MessageCopy| {
+                it.stored_ms.is_some() && it.left_ms.is_none() && !self.ledger.has_vanished(it)
+            };
+            if queue.inlet == Inlet::Delayed
+                && self.history.messages[id].delay_ms == Some(LONG_MS)
+                && self.ledger.copies_of(id, Stage::Inlet(at)).any(is_waiting)
+            {
+                return Fate::Delayed(at);
+            }
+            if queue.is_stream() {
+                let mut deliveries = self.history.deliveries_of(id);
+                if !deliveries.any(|it| it.queue == at && it.is_drained) {
+                    return self.excuse(id, chain.start..at + 1, last);
+                }
+                if queue.outlet.is_none() {
+                    return Fate::Ended(End::Consumed);
+                }
+            }
+        }
+        self.excuse(id, chain.clone(), last)
+    }
+
+    /// How the message has ended in `stage`, or on the way into it.
+    fn end_in(&self, id: MessageId, stage: Stage) -> Option<End> {
+        let mut removals = self.ledger.removals_of(id, stage);
+        if let Some(end) = removals.find_map(|it| self.end_by(it)) {
+            Some(end)
+        } else if self
+            .ledger
+            .copies_of(id, stage)
+            .any(|it| self.is_deleted(it))
+        {
+            Some(End::Deleted)
+        } else if matches!(stage, Stage::Queue(queue) if self.ends_refused(id, queue)) {
+            Some(End::Refused)
+        } else {
+            self.ends_unroutable(id, stage).then_some(End::Unroutable)
+        }
+    }
+
+    fn end_by(&self, removal: &Removal) -> Option<End> {
+        let Step::Left(copy) = removal.step else {
+            return None;
+        };
+        match removal.reason {
+            Reason::Purged => Some(End::Purged),
+            Reason::Acknowledged | Reason::Moved | Reason::Damaged => None,
+            _ => {
+                let (since_ms, _) = self.ledger.copies[copy].discard?;
+                let rules = self.rules_of(removal.stage, since_ms, removal.at_ms);
+                let is_final = rules.iter().any(|it| !it.has_dead_letters);
+                is_final.then_some(End::Discarded)
+            }
+        }
+    }
+
+    /// Whether the copy went with its queue. A queue that ends by itself still owes its dead letters.
+    fn is_deleted(&self, copy: &MessageCopy) -> bool {
+        let lifetime = &self.ledger.lifetimes[copy.lifetime];
+        let Some(at_ms) = lifetime.deleted_ms else {
+            return false;
+        };
+        let is_owed = |(since_ms, _)| {
+            !self.is_requested(lifetime, at_ms)
+                && self.earliest_end_ms(lifetime, at_ms) > Some(since_ms)
+        };
+        // A leader that has not learned of the deletion still settles the dead letters that it drops.
+        copy.left_ms.is_none_or(|ms| ms >= at_ms) && !copy.discard.is_some_and(is_owed)
+    }
+
+    /// The fate of a message that has not ended in `queues`, and was last seen at `last`.
+    fn excuse(&self, id: MessageId, queues: Chain, last: QueueId) -> Fate {
+        let message = &self.history.messages[id];
+        for at in queues {
+            let copies = || self.stages(at).flat_map(|it| self.ledger.copies_of(id, it));
+            if copies().any(|it| self.is_sent_into_break(it)) {
+                return Fate::Excused(Excuse::AutomaticAck);
+            }
+            let mut removals = self
+                .stages(at)
+                .flat_map(|it| self.ledger.removals_of(id, it));
+            // A message that a queue refuses and passes on is in no queue meanwhile.
+            let is_gone = copies().any(|it| self.ledger.has_vanished(it))
+                || removals.any(|it| it.reason == Reason::Damaged || it.step == Step::Refused);
+            if is_gone && self.may_have_lost_before(message, at) {
+                return Fate::Excused(Excuse::LostStorage);
+            }
+        }
+        Fate::Missing(last)
     }
 }

@@ -1,28 +1,51 @@
 //! Judges the clients' history by `docs/guarantees.md` and the pages of the features.
 //!
-//! The checks are pure functions of the topology, the history and the faults. Only [`raft`] looks
-//! inside the nodes.
+//! The checks are functions of the topology, the history, the faults and the [`ledger`] of the
+//! queues' events. [`raft`] also looks inside the nodes.
 
+mod catalog;
 mod faults;
+mod handover;
 mod history;
+pub(crate) mod ledger;
 mod loss;
 mod order;
 pub(crate) mod raft;
+mod readiness;
+mod removals;
 mod repeats;
 mod service;
+mod settings;
 mod streams;
 #[cfg(test)]
 mod tests;
 mod timing;
 
+pub(crate) use catalog::{Check, End, Excuse};
 pub(crate) use faults::Faults;
 pub(crate) use history::{
-    ConnectionId, ConnectionRecord, Delivery, Gap, History, Message, MessageId, OUTCOMES, Outcome,
-    Publish, Settlement, Subscription, Verdict,
+    ConnectionId, ConnectionRecord, Delivery, History, Message, MessageId, OUTCOMES, Outcome,
+    Period, PolicyChange, Publish, Settlement, Subscription, Verdict,
 };
 
+use self::ledger::Ledger;
 use crate::workload::topology::{Entry, Inlet, Kind, QueueId, Topology};
 use crate::world::Stored;
+
+/// The removals of one message in one queue that a failure lists.
+const LISTED_REMOVALS_MAX: usize = 6;
+
+/// The coverage names that a long run must reach: every check, and every way in which a message ends.
+pub(crate) fn expected() -> Vec<String> {
+    let checks = Check::ALL.iter().map(|it| it.name());
+    let ends = End::ALL.iter().map(|it| it.name());
+    let excuses = Excuse::ALL.iter().map(|it| it.name());
+    checks
+        .chain(ends)
+        .chain(excuses)
+        .map(str::to_owned)
+        .collect()
+}
 
 #[derive(Debug)]
 pub(crate) struct Violation {
@@ -31,18 +54,28 @@ pub(crate) struct Violation {
     pub(crate) detail: String,
 }
 
+impl Violation {
+    /// Puts the event that broke the guarantee first.
+    fn with(mut self, event: impl std::fmt::Debug) -> Violation {
+        self.detail = format!("{event:?}\n  {}", self.detail);
+        self
+    }
+}
+
 pub(crate) type Checked = Result<(), Violation>;
 
 pub(crate) struct Checker<'a> {
     pub(crate) topology: &'a Topology,
     pub(crate) history: &'a History,
     pub(crate) faults: &'a Faults,
+    pub(crate) ledger: &'a Ledger,
 }
 
 impl Checker<'_> {
     /// Judges the history of a run whose queues have been emptied.
     pub(crate) fn check(&self) -> Checked {
         self.check_origins()?;
+        self.check_removals()?;
         self.check_loss()?;
         self.check_timing()?;
         self.check_streams()?;
@@ -70,8 +103,8 @@ impl Checker<'_> {
         (self.topology.locate(id).1.start..=id).any(|id| self.may_have_lost(message, id))
     }
 
-    /// Fails with everything that the clients know of `messages` in the chain of `queue`.
-    fn violation(&self, check: &'static str, queue: QueueId, messages: &[MessageId]) -> Checked {
+    /// A failure with everything that is known of `messages` in the chain of `queue`.
+    fn violation(&self, check: Check, queue: QueueId, messages: &[MessageId]) -> Violation {
         let (route, chain) = self.topology.locate(queue);
         let mut lines = vec![format!(
             "messages {messages:?} at q{queue} of {:?}",
@@ -84,6 +117,18 @@ impl Checker<'_> {
         );
         for &id in messages.iter().take(2) {
             lines.push(format!("message {id} is {:?}", self.history.messages[id]));
+            for stage in chain.clone().flat_map(|at| self.stages(at)) {
+                let copies = self.ledger.copies_of(id, stage);
+                lines.extend(copies.map(|it| format!("{it:?}")));
+                let removals = self.ledger.removals_of(id, stage);
+                lines.extend(removals.take(LISTED_REMOVALS_MAX).map(|it| {
+                    let (step, reason) = (it.step, it.reason);
+                    format!(
+                        "{} ms: n{} {stage:?}: {step:?}, {reason:?}",
+                        it.at_ms, it.node
+                    )
+                }));
+            }
             for delivery in self
                 .history
                 .deliveries_of(id)
@@ -97,9 +142,12 @@ impl Checker<'_> {
                 ));
             }
         }
-        Err(Violation {
-            check,
+        let absences = self.history.absences.iter();
+        let absences = absences.filter(|it| self.topology.route_of(it.stage) == route);
+        lines.extend(absences.map(|it| format!("absent: {it:?}")));
+        Violation {
+            check: check.text(),
             detail: lines.join("\n  "),
-        })
+        }
     }
 }

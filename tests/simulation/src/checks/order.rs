@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::{Checked, Checker, Delivery};
-use crate::workload::topology::{Entry, Inlet, Outlet};
+use super::{Check, Checked, Checker, Delivery};
+use crate::workload::topology::{Entry, Inlet, Outlet, Queue, Stage};
 
 impl Checker<'_> {
     pub(super) fn check_order(&self) -> Checked {
@@ -26,14 +26,10 @@ impl Checker<'_> {
                 delivery.connection,
                 priority,
             );
-            if let Some(before) = latest.insert(flow, delivery.message)
-                && before > delivery.message
-            {
-                return self.violation(
-                    "messages are out of order",
-                    delivery.queue,
-                    &[delivery.message, before],
-                );
+            if let Some(before) = latest.insert(flow, delivery.message) {
+                let ids = [delivery.message, before];
+                let judged = Check::Order.judge(before <= delivery.message);
+                judged.map_err(|check| self.violation(check, delivery.queue, &ids))?;
             }
         }
         Ok(())
@@ -45,10 +41,14 @@ impl Checker<'_> {
         let is_calm = self.faults.is_calm(message.published_ms(), delivery.at_ms);
         let spares_movers = self
             .faults
-            .spares_movers(message.published_ms(), delivery.at_ms);
+            .spares_movers(message.published_ms(), delivery.at_ms)
+            && !self.is_rewired(delivery.queue);
+        // A link sends a refused message through the exchange again, after later ones.
+        let link_keeps_order = self.topology.routes[message.route].entry != Entry::Federated
+            || (spares_movers && !self.topology.heads(message.route).any(Queue::may_refuse));
         let keeps_order = |id: usize| {
             let queue = &self.topology.queues[id];
-            let accepts = !queue.may_refuse() && !self.history.unbound.contains(&id);
+            let accepts = !queue.may_refuse() && !self.is_absent(Stage::Queue(id), 0, u64::MAX);
             let enters = match queue.inlet {
                 Inlet::Delayed => message.delay_ms.is_none(),
                 Inlet::Shovel => spares_movers && accepts,
@@ -59,13 +59,13 @@ impl Checker<'_> {
                 let is_fifo = accepts && source.consumers == 0 && !source.may_refuse();
                 match outlet {
                     // A stream has no flag that would distinguish a repeated dead letter.
-                    Outlet::DeadLetters { .. } => {
+                    Outlet::DeadLetters => {
                         is_fifo
                             && message.expiration_ms.is_none()
                             && (is_calm || !queue.is_stream())
                     }
                     Outlet::Shovel { .. } => is_fifo && spares_movers,
-                    Outlet::Federation { .. } | Outlet::Worker => false,
+                    Outlet::Federation { .. } | Outlet::Worker | Outlet::Job => false,
                 }
             });
             let stays = is_calm || !self.history.reserved.contains(&id);
@@ -76,7 +76,7 @@ impl Checker<'_> {
         };
         !delivery.is_redelivered
             && message.publishes.len() == 1
-            && (spares_movers || self.topology.routes[message.route].entry != Entry::Federated)
+            && link_keeps_order
             && (self.topology.locate(delivery.queue).1.start..=delivery.queue).all(keeps_order)
             && !self.may_have_lost_before(message, delivery.queue)
     }

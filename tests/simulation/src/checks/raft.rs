@@ -13,7 +13,7 @@ use leveret_cluster::raft::types::generation_of;
 use tracing::Event;
 use tracing::field::{Field, Visit};
 
-use super::{Checked, Violation};
+use super::{Check, Checked, Violation};
 use crate::world::NodeId;
 
 /// The target of those events.
@@ -50,13 +50,17 @@ pub(crate) fn observe(node: NodeId, event: &Event<'_>) -> Checked {
 
 /// Once all members run, the metadata keeps the command numbers of their current boots only.
 pub(crate) fn check_sessions() -> Checked {
-    match STALE_SESSIONS.get() {
-        (_, 0) => Ok(()),
-        (index, count) => Err(Violation {
-            check: "the metadata keeps sessions that have ended",
-            detail: format!("{count} after command {index}"),
-        }),
-    }
+    let (index, count) = STALE_SESSIONS.get();
+    require(Check::SessionsEnd, count == 0, || {
+        format!("{count} after command {index}")
+    })
+}
+
+fn require(check: Check, holds: bool, detail: impl FnOnce() -> String) -> Checked {
+    check.judge(holds).map_err(|check| Violation {
+        check: check.text(),
+        detail: detail(),
+    })
 }
 
 /// Records that `node` may have lost its logs of non-durable groups.
@@ -151,20 +155,16 @@ impl Facts {
         }
         let term = report.term;
         let (subject, value, check) = match (report.index, report.command) {
-            (Some(index), Some(command)) => (
-                Subject::IndexOf(command),
-                index,
-                "a metadata command is applied twice",
-            ),
+            (Some(index), Some(command)) => (Subject::IndexOf(command), index, Check::CommandOnce),
             (Some(index), None) => (
                 Subject::EntryAtIndex(index),
                 report.checksum,
-                "two entries are applied at one index",
+                Check::EntryAtIndex,
             ),
             (None, _) => (
                 Subject::LeaderOfTerm(term),
                 report.member,
-                "a term has two leaders",
+                Check::LeaderOfTerm,
             ),
         };
         let key = (report.group, generation_of(report.member), subject);
@@ -177,12 +177,9 @@ impl Facts {
             witnesses: BTreeSet::new(),
             damaged: BTreeSet::new(),
         });
-        if (fact.term, fact.value) != (term, value) {
-            return Err(Violation {
-                check,
-                detail: format!("{report:?} on n{node} contradicts {fact:?}"),
-            });
-        }
+        require(check, (fact.term, fact.value) == (term, value), || {
+            format!("{report:?} on n{node} contradicts {fact:?}")
+        })?;
         fact.witnesses.insert(node);
         Ok(())
     }
@@ -201,11 +198,10 @@ impl Facts {
                 damaged: BTreeSet::new(),
             };
             self.known.insert(key, vote);
-        } else if let Some(saved) = self.known.get(&key).filter(|it| it.term > report.term) {
-            return Err(Violation {
-                check: "a node forgets its vote",
-                detail: format!("{report:?} on n{node} follows {saved:?}"),
-            });
+        } else if let Some(saved) = self.known.get(&key) {
+            require(Check::VoteKept, saved.term <= report.term, || {
+                format!("{report:?} on n{node} follows {saved:?}")
+            })?;
         }
         Ok(())
     }

@@ -1,12 +1,11 @@
 //! A message comes again only for a reason, and then has the redelivered flag.
 
-use super::{Checked, Checker, Delivery, Message, Verdict};
-use crate::workload::topology::{Entry, Inlet, Outlet, Overflow, QueueId};
+use super::faults::TRANSIT_MS;
+use super::{Check, Checked, Checker, Delivery, Excuse, Message, Verdict};
+use crate::workload::topology::{Entry, Inlet, Outlet, Queue, QueueId, Stage};
 
 /// The time in which a healthy broker makes an ack, or a shovel's offset, durable.
 const DURABLE_MS: u64 = 2000;
-/// The time in which a healthy node and its client learn of each other's actions.
-const TRANSIT_MS: u64 = 300;
 
 /// How the way into a queue can duplicate a message, from the strictest to the weakest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,11 +28,11 @@ impl Checker<'_> {
                         .deliveries_of(id)
                         .filter(|it| it.queue == queue),
                 );
-                if deliveries.len() > 1
-                    && !self.may_have_lost_before(message, queue)
-                    && let Some(check) = self.judge_repeats(message, queue, &deliveries)
+                if !deliveries.is_empty()
+                    && let Err(check) = self.judge_repeats(message, queue, &deliveries)
+                    && !Excuse::LostStorageRepeat.covers(self.may_have_lost_before(message, queue))
                 {
-                    return self.violation(check, queue, &[id]);
+                    return Err(self.violation(check, queue, &[id]));
                 }
             }
         }
@@ -45,6 +44,10 @@ impl Checker<'_> {
         let message = &self.history.messages[id];
         let (mut copies, mut is_dead_letter) = (message.publishes.len(), false);
         let mut level = match self.topology.routes[message.route].entry {
+            // A link retries a refused message through the exchange.
+            Entry::Federated if self.topology.heads(message.route).any(Queue::may_refuse) => {
+                Duplicates::Always
+            }
             Entry::Federated => Duplicates::AfterDisturbance,
             _ => Duplicates::Never,
         };
@@ -52,11 +55,9 @@ impl Checker<'_> {
         for at in self.topology.locate(to).1.start..=to {
             let queue = &self.topology.queues[at];
             match self.topology.fed_by(at) {
-                Some(Outlet::DeadLetters { .. }) => {
+                Some(Outlet::DeadLetters) => {
                     // Each refused attempt of a shovel or a resend becomes a dead letter.
-                    let refuses =
-                        self.topology.queues[at - 1].overflow == Overflow::RejectToDeadLetters;
-                    level = level.max(if refuses {
+                    level = level.max(if self.refusals_ms(id, at - 1).next().is_some() {
                         Duplicates::Always
                     } else {
                         Duplicates::Flagged
@@ -70,6 +71,16 @@ impl Checker<'_> {
                     copies = self.history.deliveries_of(id).filter(forwards).count();
                     (level, is_dead_letter, has_stable_key) = (Duplicates::Never, false, true);
                 }
+                Some(Outlet::Job) => {
+                    // A consumer can get a message of the current batch, and requeue it.
+                    let is_exact = !self.history.failed_moves.contains(&(at - 1))
+                        && self.history.deliveries_of(id).all(|it| it.queue != at - 1);
+                    level = level.max(match is_exact {
+                        true => Duplicates::AfterDisturbance,
+                        false => Duplicates::Always,
+                    });
+                    has_stable_key = false;
+                }
                 Some(_) => level = level.max(Duplicates::AfterDisturbance),
                 None => {}
             }
@@ -78,8 +89,12 @@ impl Checker<'_> {
                 Inlet::Shovel => level = level.max(Duplicates::AfterDisturbance),
                 _ => {}
             }
-            if queue.inlet == Inlet::Deduplicating
-                || (queue.has_window && has_stable_key && !is_dead_letter)
+            // A job's copy is no duplicate, and a queue's keys are deleted with it.
+            let deduplicates = self.topology.fed_by(at) != Some(Outlet::Job)
+                && self.ledger.deletions_ms(Stage::Queue(at)).next().is_none();
+            if deduplicates
+                && (queue.inlet == Inlet::Deduplicating
+                    || (queue.has_window && has_stable_key && !is_dead_letter))
             {
                 // A standalone node can deliver a message, crash before the sync and forget its key.
                 let may_forget = self.faults.is_standalone
@@ -100,14 +115,16 @@ impl Checker<'_> {
         message: &Message,
         id: QueueId,
         deliveries: &[&Delivery],
-    ) -> Option<&'static str> {
+    ) -> Result<(), Check> {
         let queue = &self.topology.queues[id];
         let (level, copies) = self.duplicates(deliveries[0].message, id);
-        let (from_ms, until_ms) = (message.published_ms(), deliveries.last()?.at_ms);
+        let (from_ms, until_ms) = (
+            message.published_ms(),
+            deliveries[deliveries.len() - 1].at_ms,
+        );
         // A mover has given up its source's copy soon after the first delivery, unless an earlier
         // message holds back its offset in a stream.
-        let is_held_back = self.topology.path_to(id).iter().any(|it| it.may_refuse())
-            || !self.history.unbound.is_empty();
+        let is_held_back = self.topology.path_to(id).iter().any(|it| it.may_refuse());
         let moved_ms = if is_held_back || copies > 1 {
             until_ms
         } else {
@@ -118,44 +135,40 @@ impl Checker<'_> {
         let is_exact = match level {
             Duplicates::Never => true,
             Duplicates::Flagged => self.faults.is_planned(from_ms, until_ms),
-            Duplicates::AfterDisturbance => self
-                .faults
-                .spares_movers(from_ms, if circulates { until_ms } else { moved_ms }),
+            Duplicates::AfterDisturbance => {
+                let until_ms = if circulates { until_ms } else { moved_ms };
+                self.faults.spares_movers(from_ms, until_ms) && !self.is_rewired(id)
+            }
             Duplicates::Always => false,
         };
         if queue.is_stream() {
             let offsets =
                 std::collections::BTreeSet::from_iter(deliveries.iter().map(|it| it.offset));
-            return (is_exact && offsets.len() > copies).then_some("a stream has a message twice");
+            return match is_exact {
+                true => Check::StreamOnce.judge(offsets.len() <= copies),
+                false => Ok(()),
+            };
         }
         // A requeued message that leaves over a link and returns is a new message.
         let unflagged = deliveries.iter().filter(|it| !it.is_redelivered).count();
-        if unflagged > copies && !circulates && (is_exact || level == Duplicates::Flagged) {
-            return Some("a message is repeated without the redelivered flag");
+        if !circulates && (is_exact || level == Duplicates::Flagged) {
+            Check::RepeatFlag.judge(unflagged <= copies)?;
         }
         if !is_exact || copies > 1 {
-            return None;
+            return Ok(());
         }
-        let is_counted =
-            queue.retry_ms.is_none() && !circulates && self.faults.is_planned(from_ms, until_ms);
-        // Leader balancing can cost other queues a count at any time.
-        let pauses_for_handovers = || {
-            let mut messages = self.history.messages.iter();
-            queue.limit.is_none()
-                && queue.ttl_ms.is_none()
-                && messages.all(|it| it.expiration_ms.is_none())
-        };
-        if is_counted
-            && queue
-                .delivery_limit
-                .is_some_and(|limit| deliveries.len() as u64 > limit + 1)
-            && pauses_for_handovers()
+        let rules = self.rules(id, from_ms, until_ms);
+        let limits = rules.iter().map(|it| it.delivery_limit.unwrap_or(u64::MAX));
+        if let Some(limit) = limits.max().filter(|limit| *limit < u64::MAX)
+            && rules.iter().all(|it| it.retry_ms.is_none())
+            && !circulates
+            && self.faults.is_planned(from_ms, until_ms)
         {
-            return Some("a message exceeds its delivery limit");
+            Check::DeliveryLimitHolds.judge(deliveries.len() as u64 <= limit + 1)?;
         }
         deliveries
             .windows(2)
-            .find_map(|pair| self.judge_repeat(pair[0], pair[1], circulates))
+            .try_for_each(|pair| self.judge_repeat(pair[0], pair[1], circulates))
     }
 
     /// Judges two consecutive deliveries of the only copy of a message.
@@ -164,12 +177,12 @@ impl Checker<'_> {
         first: &Delivery,
         second: &Delivery,
         circulates: bool,
-    ) -> Option<&'static str> {
+    ) -> Result<(), Check> {
         let receiver = self.history.connections[second.connection].node;
         let is_sent_later = second.at_ms > first.at_ms + TRANSIT_MS
             && !self.faults.delays_clients(receiver, second.at_ms);
-        if !second.is_redelivered && !circulates && is_sent_later {
-            return Some("a delivery without the redelivered flag follows one with it");
+        if !circulates && is_sent_later {
+            Check::FlagStays.judge(second.is_redelivered)?;
         }
         let holder = &self.history.connections[first.connection];
         // Leader balancing is no fault, but triggers `x-cancel-on-ha-failover`, which requeues.
@@ -189,8 +202,7 @@ impl Checker<'_> {
                 .all(|&node| self.faults.spares(node, first.at_ms, until_ms))
         };
         let Some(settled) = first.settlement.filter(|it| it.at_ms <= second.at_ms) else {
-            return (is_open_at(second.at_ms) && is_spared(second.at_ms))
-                .then_some("a message is delivered while a consumer holds it");
+            return Check::HeldOnce.judge(!(is_open_at(second.at_ms) && is_spared(second.at_ms)));
         };
         let is_read = holder.is_closed_in_order || is_open_at(second.at_ms);
         let is_final = match settled.committed_ms {
@@ -200,19 +212,25 @@ impl Checker<'_> {
             None => is_read && (is_spared(second.at_ms) || is_calm(settled.at_ms + DURABLE_MS)),
         };
         let queue = &self.topology.queues[first.queue];
+        let is_final = is_final && !first.is_refused;
         match settled.verdict {
-            _ if !is_final => None,
-            Verdict::Requeue => self
-                .is_early(settled.at_ms, queue.retry_ms?, second.at_ms)
-                .then_some("a retry is early"),
+            Verdict::Requeue => {
+                let rules = self.rules(first.queue, settled.at_ms, second.at_ms);
+                match rules.iter().map(|it| it.retry_ms).min().flatten() {
+                    Some(ms) if is_final => {
+                        Check::RetryNotEarly.judge(!self.is_early(settled.at_ms, ms, second.at_ms))
+                    }
+                    _ => Ok(()),
+                }
+            }
             // A rejected message is settled only when its dead letter has arrived.
             Verdict::Reject
                 if queue.has_dead_letters()
                     && !self.faults.is_planned(first.at_ms, second.at_ms) =>
             {
-                None
+                Ok(())
             }
-            _ => Some("a settled message is delivered again"),
+            _ => Check::SettledFinal.judge(!is_final),
         }
     }
 }

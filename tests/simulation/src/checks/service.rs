@@ -3,58 +3,84 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Checked, Checker, Delivery, Outcome, Violation};
-use crate::workload::topology::Queue;
+use super::faults::TRANSIT_MS;
+use super::ledger::Step;
+use super::{Check, Checked, Checker, Delivery, MessageId, Outcome, Publish, Violation};
+use crate::workload::topology::{Queue, Stage};
 
 impl Checker<'_> {
     pub(super) fn check_origins(&self) -> Checked {
         for delivery in &self.history.deliveries {
-            let message = &self.history.messages[delivery.message];
-            let fail = |check| self.violation(check, delivery.queue, &[delivery.message]);
-            let (route, chain) = self.topology.locate(delivery.queue);
-            if route != message.route {
-                return fail("a message reaches a queue outside its route");
-            }
-            if message.publishes[0].is(Outcome::RolledBack) {
-                return fail("a message of a rolled-back transaction is delivered");
-            }
+            self.judge_origin(delivery)
+                .map_err(|check| self.violation(check, delivery.queue, &[delivery.message]))?;
+        }
+        Ok(())
+    }
+
+    fn judge_origin(&self, delivery: &Delivery) -> Result<(), Check> {
+        let message = &self.history.messages[delivery.message];
+        let (route, chain) = self.topology.locate(delivery.queue);
+        Check::Route.judge(route == message.route)?;
+        if message.transaction.is_some() {
+            Check::Rollback.judge(!message.publishes[0].is(Outcome::RolledBack))?;
+        } else if self.topology.routes[route].chains.len() == 1
+            && delivery.queue == chain.start
+            && self.topology.queues[chain.start].may_refuse()
+            && self.faults.is_calm(message.published_ms(), delivery.at_ms)
+            && !self.is_rewired(chain.start)
+        {
             // A nack is also the reply if another queue refused, or if the outcome is unknown.
-            if message.publishes.iter().all(|it| it.is(Outcome::Refused))
-                && message.transaction.is_none()
-                && self.topology.routes[route].chains.len() == 1
-                && delivery.queue == chain.start
-                && self.faults.is_calm(message.published_ms(), delivery.at_ms)
-            {
-                return fail("a refused message is delivered");
-            }
+            let mut publishes = message.publishes.iter();
+            Check::RefusalFinal.judge(!publishes.all(|it| it.is(Outcome::Refused)))?;
         }
         Ok(())
     }
 
     pub(super) fn check_service(&self) -> Checked {
         for (id, connection) in self.history.connections.iter().enumerate() {
-            if let Some((at_ms, _)) = connection.failure
-                && self.faults.is_calm(connection.opened_ms, at_ms)
-            {
-                let detail = format!("connection {id}: {connection:?}");
-                return Err(Violation {
-                    check: "a connection fails without a fault",
-                    detail,
-                });
+            let failure = connection.failure.as_ref().map(|it| it.0);
+            let until_ms = failure.or(connection.ended_ms).unwrap_or(u64::MAX);
+            let is_deleted = |queue| {
+                let period = connection.opened_ms..=until_ms.saturating_add(TRANSIT_MS);
+                (self.ledger.deletions_ms(Stage::Queue(queue))).any(|ms| period.contains(&ms))
+            };
+            if self.faults.is_calm(connection.opened_ms, until_ms) {
+                let has_cause = connection.is_cancelled && connection.reads.is_some_and(is_deleted);
+                let judged = Check::ConnectionStays.judge(failure.is_none() || has_cause);
+                judged.map_err(|check| Violation {
+                    check: check.text(),
+                    detail: format!("connection {id}: {connection:?}"),
+                })?;
             }
         }
         for (id, message) in self.history.messages.iter().enumerate() {
+            let head = self.topology.routes[message.route].chains[0].start;
             for publish in &message.publishes {
-                if let Some((at_ms, Outcome::Refused)) = publish.reply
-                    && !self.topology.heads(message.route).any(Queue::may_refuse)
-                    && self.faults.is_calm(publish.at_ms, at_ms)
-                {
-                    let head = self.topology.routes[message.route].chains[0].start;
-                    return self.violation("a publish is refused without a cause", head, &[id]);
-                }
+                self.judge_nack(id, publish)
+                    .map_err(|check| self.violation(check, head, &[id]))?;
             }
         }
         self.check_consumers()
+    }
+
+    fn judge_nack(&self, id: MessageId, publish: &Publish) -> Result<(), Check> {
+        let (message, Some((at_ms, Outcome::Refused))) =
+            (&self.history.messages[id], publish.reply)
+        else {
+            return Ok(());
+        };
+        if !self.faults.is_calm(publish.at_ms, at_ms) {
+            return Ok(());
+        }
+        let mut heads = self.topology.routes[message.route].chains.iter();
+        let has_refused = heads.any(|chain| {
+            let mut removals = self.ledger.removals_of(id, Stage::Queue(chain.start));
+            removals.any(|it| it.step == Step::Refused)
+        });
+        // One refused message fails a whole transaction.
+        let is_in_refused_unit = message.transaction.is_some()
+            && self.topology.heads(message.route).any(Queue::may_refuse);
+        Check::RefusalCause.judge(has_refused || is_in_refused_unit)
     }
 
     fn check_consumers(&self) -> Checked {
@@ -84,9 +110,8 @@ impl Checker<'_> {
             };
             let lost = self.history.deliveries.iter().filter(is_held_and_lost);
             let excess = delivery.unsettled.checked_sub(subscription.prefetch);
-            if excess.is_some_and(|excess| excess >= lost.count()) {
-                return fail("a consumer gets more than its prefetch count");
-            }
+            let fits = excess.is_none_or(|excess| excess < lost.count());
+            Check::Prefetch.judge(fits).map_err(fail)?;
             if self.topology.queues[subscription.queue].has_single_active_consumer {
                 // The last deliveries of a cancelled consumer can overlap the next one's first.
                 let is_leaving = connection
@@ -95,9 +120,8 @@ impl Checker<'_> {
                 if is_leaving {
                     continue;
                 }
-                if replaced.contains(&delivery.connection) {
-                    return fail("two single active consumers take turns");
-                }
+                let is_replaced = replaced.contains(&delivery.connection);
+                Check::SingleActive.judge(!is_replaced).map_err(fail)?;
                 let before = active.insert(delivery.queue, delivery.connection);
                 replaced.extend(before.filter(|&it| it != delivery.connection));
             }

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Checked, Checker, Delivery};
-use crate::workload::topology::QueueId;
+use super::{Check, Checked, Checker, Delivery};
+use crate::workload::topology::{QueueId, Stage};
 
 impl Checker<'_> {
     pub(super) fn check_streams(&self) -> Checked {
@@ -12,41 +12,50 @@ impl Checker<'_> {
         streams.try_for_each(|id| self.check_stream(id))
     }
 
+    /// Which of the streams with this name a delivery came from. Each has its own offsets. It is
+    /// unknown if several of them had the message.
+    fn lifetime_of(&self, delivery: &Delivery) -> Option<Option<usize>> {
+        let copies = (self.ledger).copies_of(delivery.message, Stage::Queue(delivery.queue));
+        let mut lifetimes = copies.map(|it| it.lifetime);
+        let first = lifetimes.next();
+        lifetimes.all(|it| Some(it) == first).then_some(first)
+    }
+
     fn check_stream(&self, id: QueueId) -> Checked {
         let is_kept = |it: &&Delivery| {
             it.queue == id && !self.may_have_lost(&self.history.messages[it.message], id)
         };
         let deliveries = Vec::from_iter(self.history.deliveries.iter().filter(is_kept));
+        let place = |it: &Delivery| {
+            let offset = it.offset.expect("a stream's delivery has an offset");
+            (self.lifetime_of(it), offset)
+        };
         // The last reader shows which offsets the stream has held ever since they were written.
-        let kept = BTreeSet::from_iter(
-            deliveries
-                .iter()
-                .filter(|it| it.is_drained)
-                .filter_map(|it| it.offset),
-        );
-        let may_skip = self.topology.queues[id].may_discard() || self.faults.may_have_wrong_time;
+        let last = deliveries.iter().filter(|it| it.is_drained);
+        let kept = BTreeSet::from_iter(last.map(|it| place(it)));
         let (mut messages, mut positions) = (BTreeMap::new(), BTreeMap::new());
         for delivery in deliveries {
-            let fail = |check| self.violation(check, id, &[delivery.message]);
-            let Some(offset) = delivery.offset else {
-                return fail("a stream's delivery has no offset");
-            };
-            if *messages.entry(offset).or_insert(delivery.message) != delivery.message {
-                return fail("two messages have the same offset");
-            }
-            let subscription = self.history.connections[delivery.connection]
-                .subscription
-                .as_ref();
+            let (lifetime, offset) = place(delivery);
+            let connection = &self.history.connections[delivery.connection];
             let position = positions.insert(delivery.connection, offset + 1);
-            if position.is_some_and(|next| offset < next) {
-                return fail("a stream's reader goes back");
-            }
-            let next = position
-                .or(subscription.and_then(|it| it.from_offset))
-                .unwrap_or(offset);
-            if !may_skip && kept.range(next..).next().is_some_and(|&it| it < offset) {
-                return fail("a stream's reader misses a message");
-            }
+            let from_offset = connection
+                .subscription
+                .as_ref()
+                .and_then(|it| it.from_offset);
+            let next = position.or(from_offset).unwrap_or(offset);
+            let mut judge = || {
+                Check::StreamForward.judge(position.is_none_or(|next| offset >= next))?;
+                if lifetime.is_none() {
+                    return Ok(());
+                }
+                let first = *messages
+                    .entry((lifetime, offset))
+                    .or_insert(delivery.message);
+                Check::StreamOffset.judge(first == delivery.message)?;
+                let mut skipped = kept.range((lifetime, next.min(offset))..(lifetime, offset));
+                Check::StreamComplete.judge(skipped.next().is_none())
+            };
+            judge().map_err(|check| self.violation(check, id, &[delivery.message]))?;
         }
         Ok(())
     }

@@ -1,7 +1,10 @@
-//! No message is due or expires early, and each dead letter has a true reason.
+//! No message is due early, and the `x-death` header tells the truth.
 
-use super::{Checked, Checker, Delivery, Verdict};
-use crate::workload::topology::{Inlet, QueueId};
+use leveret_queue::account::Reason;
+
+use super::ledger::Step;
+use super::{Check, Checked, Checker, Delivery, Excuse};
+use crate::workload::topology::{Inlet, QueueId, Stage};
 
 /// The difference that healthy nodes leave between their clocks: 50 ms beyond a round trip.
 const CALM_TOLERANCE_MS: u64 = 60;
@@ -11,18 +14,11 @@ const TOLERANCE_MS: u64 = 550;
 impl Checker<'_> {
     pub(super) fn check_timing(&self) -> Checked {
         for delivery in &self.history.deliveries {
-            let published_ms = self.history.messages[delivery.message].published_ms();
-            let is_early = self.is_early(
-                published_ms,
-                self.delay_before(delivery, delivery.queue),
-                delivery.at_ms,
-            );
-            let mut deaths = delivery.deaths.iter();
-            let death =
-                deaths.find_map(|(queue, reason)| self.judge_death(delivery, *queue, reason));
-            if let Some(check) = is_early.then_some("a delayed message is early").or(death) {
-                return self.violation(check, delivery.queue, &[delivery.message]);
-            }
+            let judged = self.judge_delay(delivery).and_then(|()| {
+                let mut deaths = delivery.deaths.iter();
+                deaths.try_for_each(|(queue, reason)| self.judge_death(delivery, *queue, reason))
+            });
+            judged.map_err(|check| self.violation(check, delivery.queue, &[delivery.message]))?;
         }
         Ok(())
     }
@@ -34,42 +30,32 @@ impl Checker<'_> {
         } else {
             TOLERANCE_MS
         };
-        at_ms + tolerance_ms < from_ms + duration_ms && !self.faults.may_have_wrong_time
+        at_ms + tolerance_ms < from_ms.saturating_add(duration_ms)
+            && !Excuse::WrongTime.covers(self.faults.may_have_wrong_time)
     }
 
-    fn delay_before(&self, delivery: &Delivery, queue: QueueId) -> u64 {
-        let is_delayed = self
-            .topology
-            .path_to(queue)
-            .iter()
-            .any(|it| it.inlet == Inlet::Delayed);
-        self.history.messages[delivery.message]
-            .delay_ms
-            .filter(|_| is_delayed)
-            .unwrap_or(0)
+    fn judge_delay(&self, delivery: &Delivery) -> Result<(), Check> {
+        let message = &self.history.messages[delivery.message];
+        let mut path = self.topology.path_to(delivery.queue).iter();
+        match message.delay_ms {
+            Some(ms) if path.any(|it| it.inlet == Inlet::Delayed) => Check::DelayedNotEarly
+                .judge(!self.is_early(message.published_ms(), ms, delivery.at_ms)),
+            _ => Ok(()),
+        }
     }
 
-    fn judge_death(&self, delivery: &Delivery, id: QueueId, reason: &str) -> Option<&'static str> {
-        let (message, queue) = (
-            &self.history.messages[delivery.message],
-            &self.topology.queues[id],
-        );
-        let ttl_ms = queue.ttl_ms.into_iter().chain(message.expiration_ms).min();
-        let has_cause = match (reason, ttl_ms) {
-            ("expired", Some(ttl_ms)) => {
-                let age_ms = self.delay_before(delivery, id) + ttl_ms;
-                return self
-                    .is_early(message.published_ms(), age_ms, delivery.at_ms)
-                    .then_some("a message expires early");
-            }
-            ("rejected", _) => self
-                .history
-                .deliveries_of(delivery.message)
-                .any(|it| it.queue == id && it.verdict() == Some(Verdict::Reject)),
-            ("maxlen", _) => queue.limit.is_some(),
-            ("delivery_limit", _) => queue.delivery_limit.is_some(),
-            _ => false,
+    fn judge_death(&self, delivery: &Delivery, queue: QueueId, reason: &str) -> Result<(), Check> {
+        let reason = match reason {
+            "expired" => Reason::Expired,
+            "rejected" => Reason::Rejected,
+            "maxlen" => Reason::MaxLen,
+            "delivery_limit" => Reason::DeliveryLimit,
+            other => panic!("x-death has the reason {other}"),
         };
-        (!has_cause).then_some("a message is dead-lettered without a cause")
+        let removals = self
+            .ledger
+            .removals_of(delivery.message, Stage::Queue(queue));
+        let mut deaths = removals.filter(|it| !matches!(it.step, Step::Left(_)));
+        Check::DeathHeader.judge(deaths.any(|it| it.reason == reason))
     }
 }

@@ -1,5 +1,7 @@
 //! Faults that destroy synced data, and what the manual tells an operator to do about them.
 
+use leveret_cluster::version::V6;
+
 use super::{Fault, Kind, targets};
 use crate::checks::raft;
 use crate::network;
@@ -34,7 +36,7 @@ impl Fault {
         };
         let members = world.with_roles(&[Role::Member]);
         // Repairs need a finalized cluster.
-        let is_promised = world.plan().is_finalized() || self.kind == Kind::LostDisk;
+        let is_promised = world.plan().starts_with(V6) || self.kind == Kind::LostDisk;
         if is_promised
             && members.contains(&node)
             && members.len() >= needed

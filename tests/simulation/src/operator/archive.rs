@@ -14,6 +14,7 @@ use leveret_protocol::method::{
 use tokio::time::{Duration, timeout};
 
 use super::Procedure;
+use crate::checks::Check;
 use crate::world::{NodeId, Stored};
 
 pub(super) const VHOST: &str = "archive";
@@ -180,9 +181,7 @@ impl Procedure {
                 if let Some(Event::Delivery(delivery)) = next_event(&mut client).await? {
                     let bytes = &delivery.content.body[..];
                     let number = bytes.first_chunk().map_or(0, |it| u64::from_le_bytes(*it));
-                    if number > end || bytes != body(number) {
-                        self.world.fail("an archived message has changed", name);
-                    }
+                    Check::ArchiveIntact.enforce(number <= end && bytes == body(number), || name);
                     numbers.push(number);
                 }
             }
@@ -196,30 +195,18 @@ impl Procedure {
         let queues = self.insist("read its queues", read).await;
         for ((name, _, replicas), found) in QUEUES.into_iter().zip(queues) {
             let replicas = replicas.or(self.world.plan().default_replicas());
-            let fail = |check| {
-                self.world.fail(
-                    check,
-                    format_args!("{name} on n{node} has {found:?}; confirmed were {expected:?}"),
-                )
-            };
-            if (1..found.len()).any(|at| found[..at].contains(&found[at])) {
-                fail("an archived message is repeated");
-            }
+            let detail = || format!("{name} on n{node} has {found:?}; confirmed were {expected:?}");
+            let is_repeated = (1..found.len()).any(|at| found[..at].contains(&found[at]));
+            Check::ArchiveOnce.enforce(!is_repeated, detail);
             // An unconfirmed message can arrive after those of a later connection.
             let kept = Vec::from_iter(found.iter().filter(|number| expected.contains(number)));
-            if !kept.is_sorted() {
-                fail("archived messages are out of order");
-            }
-            if kept.len() < expected.len()
-                && !self.world.may_have_lost(
-                    Stored {
-                        durable: true,
-                        replicas,
-                    },
-                    0,
-                )
-            {
-                fail("an archived message is lost");
+            Check::ArchiveOrder.enforce(kept.is_sorted(), detail);
+            let stored = Stored {
+                durable: true,
+                replicas,
+            };
+            if !self.world.may_have_lost(stored, 0) {
+                Check::ArchiveKept.enforce(kept.len() >= expected.len(), detail);
             }
         }
     }

@@ -5,10 +5,12 @@
 
 use leveret_client::amqp::uri::Uri;
 use leveret_client::amqp::{Client, Closed, short};
+use leveret_cluster::version::V6;
 use leveret_protocol::method::QueueDeclare;
 use serde_json::{Value, json};
 
 use super::{Procedure, message_tool};
+use crate::checks::Check;
 use crate::world::Stored;
 
 pub(super) const OUTCOMES: [&str; 3] = ["message jobs", "repeated message job", "refused move"];
@@ -160,7 +162,7 @@ impl Round<'_> {
     ) -> Option<T> {
         let attempt = async || {
             let result = step().await;
-            let needs_finalize = !self.procedure.world.plan().is_finalized()
+            let needs_finalize = !self.procedure.world.plan().starts_with(V6)
                 && result
                     .as_ref()
                     .is_err_and(|it| it.contains("needs cluster version"));
@@ -253,12 +255,9 @@ impl Round<'_> {
         }
         let expected =
             Vec::from_iter((0..count).filter(|number| classes.contains(&class(*number))));
-        if found != expected {
-            world.fail(
-                "a message job has lost, repeated or reordered messages",
-                format_args!("{} has {found:?}, not {expected:?}", self.queue(role)),
-            );
-        }
+        Check::JobResult.enforce(found == expected, || {
+            format!("{} has {found:?}, not {expected:?}", self.queue(role))
+        });
         Some(())
     }
 }

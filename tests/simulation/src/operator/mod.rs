@@ -15,7 +15,7 @@ mod upkeep;
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use leveret_cluster::version::{self, NEWEST};
+use leveret_cluster::version;
 
 use crate::random::Random;
 use crate::world::{DisturbanceKind, HTTP_IP, NodeId, Plan, Role, World};
@@ -97,8 +97,10 @@ impl Operator {
         // The last machine is the target of the final restore.
         plan.spares += usize::from(operations.contains(&Backup));
         if operations.contains(&Finalize) {
-            plan.version = (NEWEST - 1).into();
-            version::set_initial(NEWEST - 1);
+            // The versions of the last two releases.
+            let initial = random.choose([version::V5, version::V6]);
+            plan.version = initial;
+            version::set_initial(initial);
         }
         let migrates = random.one_in(6);
         if migrates {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::{faults, operator, workload};
+use crate::{checks, faults, operator, workload};
 
 /// The recovery branches and log events that a long run must reach.
 const BRANCHES: &str = include_str!("../../branches.txt");
@@ -27,6 +27,7 @@ impl Coverage {
             println!("{seeds:8} {times:10} {name}");
         }
         let mut missing = [
+            checks::expected(),
             faults::expected(),
             operator::expected(),
             workload::expected(),

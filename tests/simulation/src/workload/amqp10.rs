@@ -24,6 +24,8 @@ const WINDOW: u32 = 16;
 
 #[derive(Default)]
 pub(super) struct Amqp10 {
+    /// The consumer has a large window, and never drains its credit.
+    is_steady: bool,
     has_confirms: bool,
     published: u32,
     prefetch: u32,
@@ -147,12 +149,23 @@ fn closed(error: Value<'_>) -> Closed {
 }
 
 impl Amqp10 {
+    pub(super) fn new(is_steady: bool) -> Amqp10 {
+        Amqp10 {
+            is_steady,
+            ..Amqp10::default()
+        }
+    }
+
+    fn window(&self) -> u32 {
+        if self.is_steady { 1 << 16 } else { WINDOW }
+    }
+
     fn flow(&self, out: &mut Vec<u8>, link: &[Value<'_>]) {
         put_frame(
             out,
             0,
             FLOW,
-            &[&[self.frames, WINDOW, 0, 0].map(Uint), link].concat(),
+            &[&[self.frames, self.window(), 0, 0].map(Uint), link].concat(),
         );
     }
 
@@ -240,7 +253,7 @@ impl Amqp10 {
                 Encoded(&outcome),
             ],
         );
-        self.grant(out, tag.is_multiple_of(3));
+        self.grant(out, !self.is_steady && tag.is_multiple_of(3));
     }
 
     fn transfer(
@@ -361,7 +374,7 @@ impl Dialect for Amqp10 {
                     out,
                     0,
                     BEGIN,
-                    &[Null, Uint(0), Uint(WINDOW), Uint(u32::MAX)],
+                    &[Null, Uint(0), Uint(self.window()), Uint(u32::MAX)],
                 );
             }
             Method::ConnectionClose(_) => put_frame(out, 0, CLOSE, &[]),

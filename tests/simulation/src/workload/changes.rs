@@ -1,116 +1,79 @@
-//! Changes the routes while messages flow: policies, bindings, purges and the message tools.
+//! Changes the routes while messages flow: policies, bindings and purges.
 
 use leveret_protocol::method::QueuePurge;
-use serde_json::json;
 
 use super::connection::{Connection, Result};
 use super::features::Feature;
-use super::methods::{bind, short, unbind};
-use super::topology::{Inlet, Outlet, QueueId, VHOST, queue_name};
-use super::{Context, declare};
-use crate::checks::Gap;
-use crate::operator::message_tool;
+use super::methods::{short, unbind};
+use super::topology::{Inlet, QueueId, Stage, VHOST, queue_name};
+use super::{Context, declare, jobs, lifetimes};
+use crate::checks::Period;
 
 pub(super) async fn run(cx: Context) {
     while !cx.world.has_faults_ended() {
         cx.world.sleep(cx.between(1, cx.longest_pause_ms())).await;
         let id = cx.between(0, cx.topology().queues.len() as u64 - 1) as usize;
-        use_message_tools(&cx, id).await;
+        jobs::search_and_delete(&cx, id).await;
         let result = change(&cx, id).await;
         cx.recover(cx.topology().locate(id).0, result).await;
     }
 }
 
-/// Searches a queue or its delays, which must change nothing, and deletes a few messages. A fault
-/// may fail any request.
-async fn use_message_tools(cx: &Context, id: QueueId) {
-    let (queue, node) = (&cx.topology().queues[id], cx.any_node());
-    let name = match queue.inlet == Inlet::Delayed && cx.between(0, 1) == 0 {
-        true => format!("amq.delayed.{}", cx.topology().inlet_address(id).exchange),
-        false => queue_name(id),
-    };
-    let call = async |operation, data| {
-        message_tool(&cx.world, node, (VHOST, &name), operation, data)
-            .await
-            .ok()
-    };
-    if cx.uses(Feature::MessageSearches, 2) {
-        let operation = ["search", "summary", "unacked"][cx.between(0, 2) as usize];
-        call(operation, json!({"limit": 5, "truncate": 16})).await;
-    }
-    if !queue.is_stream() && cx.uses(Feature::MessageDeletes, 8) {
-        let gap = cx.history().gaps.len();
-        cx.history().gaps.push(Gap {
-            queue: id,
-            until_ms: u64::MAX,
-        });
-        cx.history().reserved.insert(id);
-        let filter = json!({"newer_than_ms": cx.skewed(10, 10_000)});
-        let order = json!({"action": "delete", "limit": cx.between(1, 9), "filter": filter});
-        let Some(job) = call("start", order).await else {
-            return;
-        };
-        cx.world.sleep(200).await;
-        if call("job", job["id"].clone())
-            .await
-            .is_some_and(|job| job["state"] == "done")
+/// Sets the policies under which every message can reach its queue.
+pub(super) async fn set_last_policies(cx: &Context) {
+    for (id, queue) in cx.topology().queues.iter().enumerate() {
+        let (last, deadline) = (queue.policies.len() - 1, cx.deadline());
+        while last > 0
+            && let Err(error) = declare::set_policy(cx, id, last).await
         {
-            cx.history().gaps[gap].until_ms = cx.now();
+            deadline.pause(error.to_string()).await;
         }
     }
 }
 
 async fn change(cx: &Context, id: QueueId) -> Result<()> {
     let queue = &cx.topology().queues[id];
-    let waits_for_binding = matches!(queue.inlet, Inlet::Exchange(_))
-        && matches!(
-            cx.topology().fed_by(id),
-            Some(
-                Outlet::DeadLetters {
-                    at_least_once: true
-                } | Outlet::Shovel { .. }
-            )
-        );
-    if waits_for_binding && cx.uses(Feature::Rebinding, 1) {
-        cx.history().unbound.insert(id);
-        let mut connection = Connection::open(cx, cx.any_node(), VHOST).await?;
-        connection
-            .call(unbind(
-                &queue_name(id),
-                &cx.topology().inlet_address(id).exchange,
-            ))
-            .await?;
-        cx.world.sleep(cx.skewed(10, 3000)).await;
+    let is_bound = matches!(queue.inlet, Inlet::Exchange(_) | Inlet::Delayed);
+    if is_bound
+        && cx.uses(
+            Feature::Rebinding,
+            if queue.outlet.is_some() { 6 } else { 3 },
+        )
+    {
         rebind(cx, id).await
-    } else if queue.uses_policy && cx.uses(Feature::PolicyChanges, 1) {
-        declare::set_policy(cx, id, cx.between(1, 3)).await
+    } else if queue.policies.len() > 1 && !cx.one_in(4) {
+        let policy = cx.between(0, queue.policies.len() as u64 - 1);
+        declare::set_policy(cx, id, policy as usize).await
     } else if !queue.is_stream() && cx.uses(Feature::Purges, 10) {
-        let mut connection = Connection::open(cx, cx.any_node(), VHOST).await?;
-        let purged = connection
-            .call(QueuePurge {
-                queue: short(&queue_name(id)),
-                ..Default::default()
-            })
-            .await;
-        // A purge without a reply can take effect at any later time.
-        let until_ms = if purged.is_ok() { cx.now() } else { u64::MAX };
-        cx.history().gaps.push(Gap {
-            queue: id,
-            until_ms,
-        });
-        purged.map(drop)
+        purge(cx, id).await
     } else {
         Ok(())
     }
 }
 
-pub(super) async fn rebind(cx: &Context, id: QueueId) -> Result<()> {
+async fn purge(cx: &Context, id: QueueId) -> Result<()> {
     let mut connection = Connection::open(cx, cx.any_node(), VHOST).await?;
-    connection
-        .call(bind(
-            &queue_name(id),
-            &cx.topology().inlet_address(id).exchange,
-        ))
-        .await?;
-    connection.close().await
+    let period = Period::open(&mut cx.history().purges, Stage::Queue(id), cx.now());
+    let purge = QueuePurge {
+        queue: short(&queue_name(id)),
+        ..Default::default()
+    };
+    connection.call(purge).await?;
+    cx.history().purges[period].until_ms = cx.now();
+    Ok(())
+}
+
+/// Removes a queue's binding for a while.
+async fn rebind(cx: &Context, id: QueueId) -> Result<()> {
+    let mut connection = Connection::open(cx, cx.any_node(), VHOST).await?;
+    let period = Period::open(&mut cx.history().absences, Stage::Queue(id), cx.now());
+    let exchange = cx.topology().inlet_address(id).exchange;
+    let result = connection.call(unbind(&queue_name(id), &exchange)).await;
+    cx.world.sleep(cx.skewed(10, 3000)).await;
+    if result.is_err() {
+        lifetimes::await_late_commands(cx).await;
+    }
+    lifetimes::restore(cx, id).await;
+    cx.history().absences[period].until_ms = cx.now();
+    Ok(())
 }

@@ -14,10 +14,11 @@ use super::connection::{Connection, Result};
 use super::features::Feature;
 use super::methods::short;
 use super::stomp::Stomp;
-use super::topology::{Outlet, Queue, QueueId, VHOST, queue_name};
+use super::topology::{Outlet, Queue, QueueId, Stage, VHOST, queue_name};
 use super::{Context, content};
-use crate::checks::{Delivery, Gap, Settlement, Subscription, Verdict};
+use crate::checks::{Check, Delivery, Period, Settlement, Subscription, Verdict};
 
+pub(super) const REFUSED_COMMIT: &str = "client: refused transaction with acks";
 const TAG: &str = "consumer";
 /// How often an idle consumer checks whether it should end.
 const POLL_MS: u64 = 500;
@@ -30,33 +31,47 @@ struct Habits {
     auto_ack: bool,
     transactional: bool,
     cancels_on_failover: bool,
+    /// The consumer has room for all messages, and stays for long.
+    is_idle: bool,
     prefetch: u16,
     /// The longest pause between two rounds of settling.
     hold_ms: u64,
 }
 
 impl Habits {
-    fn draw(cx: &Context, queue: &Queue, drains: bool) -> Habits {
+    fn draw(cx: &Context, id: QueueId, drains: bool) -> Habits {
+        let queue = &cx.topology().queues[id];
         let is_worker = queue.outlet == Some(Outlet::Worker);
         if drains {
+            // A transaction with more messages than its target's limit never succeeds.
+            let is_limited = is_worker && cx.topology().queues[id + 1].may_refuse();
             return Habits {
                 drains,
                 transactional: is_worker,
-                prefetch: 200,
+                prefetch: if is_limited { 1 } else { 200 },
                 hold_ms: 10,
                 ..Habits::default()
             };
         }
         let is_plain = !queue.is_stream() && !is_worker;
         let auto_ack = is_plain && cx.uses(Feature::AutoAck, 6);
+        let is_idle = cx.uses(Feature::IdleConsumers, 3);
         Habits {
             drains,
-            gets: is_plain && !queue.has_single_active_consumer && cx.uses(Feature::Gets, 4),
+            is_idle,
+            gets: is_plain
+                && !is_idle
+                && !queue.has_single_active_consumer
+                && cx.uses(Feature::Gets, 4),
             auto_ack,
             transactional: is_worker
                 || (is_plain && !auto_ack && cx.uses(Feature::Transactions, 5)),
             cancels_on_failover: is_plain && cx.uses(Feature::ConsumerArguments, 8),
-            prefetch: cx.skewed(1, 60) as u16,
+            prefetch: if is_idle {
+                1000
+            } else {
+                cx.skewed(1, 60) as u16
+            },
             hold_ms: match cx.uses(Feature::SlowConsumers, 4) {
                 true => 3000,
                 false => cx.skewed(20, 3000),
@@ -70,6 +85,7 @@ struct Consumer<'a> {
     id: QueueId,
     queue: &'a Queue,
     habits: Habits,
+    is_steady: bool,
     connection: Connection,
     /// The unsettled deliveries: their tags, and their indexes in the history unless they are probes.
     held: VecDeque<(u64, Option<usize>)>,
@@ -91,13 +107,16 @@ pub(super) async fn run(cx: Context, id: QueueId, drains: bool) {
 
 async fn use_connection(cx: &Context, id: QueueId, drains: bool) -> Result<()> {
     let queue = &cx.topology().queues[id];
-    let habits = Habits::draw(cx, queue, drains);
+    let habits = Habits::draw(cx, id, drains);
     let needs_amqp =
         drains || habits.gets || habits.cancels_on_failover || queue.outlet == Some(Outlet::Worker);
     let dialect = (!needs_amqp && cx.uses(Feature::Stomp, 3)).then(|| Box::<Stomp>::default() as _);
     let is_amqp10 = || !needs_amqp && !habits.transactional && cx.uses(Feature::Amqp10, 2);
-    let dialect = dialect.or_else(|| is_amqp10().then(|| Box::<Amqp10>::default() as _));
+    let is_amqp10 = dialect.is_none() && is_amqp10();
+    let dialect = dialect.or(is_amqp10.then(|| Box::new(Amqp10::new(habits.is_idle)) as _));
     let connection = Connection::open_with(cx, cx.any_node(), VHOST, dialect).await?;
+    cx.history().connections[connection.id].reads = Some(id);
+    cx.history().connections[connection.id].has_automatic_acks = habits.auto_ack;
     cx.world.note(format_args!(
         "connection {} reads q{id} with {habits:?}",
         connection.id
@@ -106,6 +125,7 @@ async fn use_connection(cx: &Context, id: QueueId, drains: bool) -> Result<()> {
         cx,
         id,
         queue,
+        is_steady: habits.is_idle || !is_amqp10,
         habits,
         connection,
         held: VecDeque::new(),
@@ -115,23 +135,21 @@ async fn use_connection(cx: &Context, id: QueueId, drains: bool) -> Result<()> {
     let result = consumer.consume().await;
     consumer.accept_deferred();
     if result.is_err() && consumer.habits.auto_ack && consumer.expects_deliveries {
-        consumer.record_gap();
+        consumer.record_break();
     }
     result
 }
 
 impl Consumer<'_> {
     /// Records that automatic acks may lose messages until the node drops the broken connection.
-    fn record_gap(&self) {
+    fn record_break(&self) {
         let (cx, remote_end) = (self.cx.clone(), self.connection.remote_end);
-        let gap = cx.history().gaps.len();
-        cx.history().gaps.push(Gap {
-            queue: self.id,
-            until_ms: u64::MAX,
-        });
+        let (mut history, stage) = (self.cx.history(), Stage::Queue(self.id));
+        let opened_ms = history.connections[self.connection.id].opened_ms;
+        let period = Period::open(&mut history.broken_automatic_acks, stage, opened_ms);
         self.cx.world.spawn(async move {
             remote_end.released().await;
-            cx.history().gaps[gap].until_ms = cx.now();
+            cx.history().broken_automatic_acks[period].until_ms = cx.now();
         });
     }
 
@@ -145,6 +163,7 @@ impl Consumer<'_> {
         }
         let until_ms = cx.now()
             + match cx.uses(Feature::BriefConsumers, 2) {
+                _ if self.habits.is_idle => cx.skewed(3000, 40_000),
                 true => cx.skewed(200, 1500),
                 false => cx.skewed(500, 40_000),
             };
@@ -181,7 +200,9 @@ impl Consumer<'_> {
         let mut subscription = Subscription {
             queue: self.id,
             prefetch: habits.prefetch.into(),
-            from_offset: None,
+            is_steady: self.is_steady,
+            is_transactional: habits.transactional,
+            ..Subscription::default()
         };
         let is_plain = !self.queue.is_stream() && !habits.drains;
         if self.queue.is_stream() {
@@ -231,7 +252,11 @@ impl Consumer<'_> {
             ..Default::default()
         };
         self.expects_deliveries = true;
-        self.connection.call(consume).await.map(drop)
+        self.connection.call(consume).await?;
+        if let Some(it) = &mut cx.history().connections[self.connection.id].subscription {
+            it.started_ms = Some(cx.now());
+        }
+        Ok(())
     }
 
     async fn get(&mut self) -> Result<()> {
@@ -262,18 +287,19 @@ impl Consumer<'_> {
         let delivery = match Event::from(incoming) {
             Event::Delivery(delivery) => delivery,
             Event::Method(Method::BasicCancel(_)) => {
-                self.cx.history().connections[self.connection.id].is_cancelled = true;
+                let record = &mut self.cx.history().connections[self.connection.id];
+                record.is_cancelled = true;
+                record.left_ms.get_or_insert(at_ms);
                 return self.is_cancelled = true;
             }
             other => panic!("a consumer received {other:?}"),
         };
         let (world, mut history) = (&self.cx.world, self.cx.history());
-        let decoded = match content::decode(&delivery.content, &history.messages) {
-            Ok(decoded) => decoded,
-            Err(error) => {
-                return world.fail("a message is not intact", format!("q{}: {error}", self.id));
-            }
-        };
+        let decoded = content::decode(&delivery.content, &history.messages);
+        let error = decoded.as_ref().err();
+        Check::Intact.enforce(error.is_none(), || format!("q{}: {error:?}", self.id));
+        let decoded = decoded.ok().flatten();
+        history.connections[self.connection.id].probes += usize::from(decoded.is_none());
         let index = decoded.map(|decoded| {
             let automatic = Settlement {
                 at_ms,
@@ -291,6 +317,7 @@ impl Consumer<'_> {
                 offset: decoded.offset.filter(|_| self.queue.is_stream()),
                 deaths: decoded.deaths,
                 settlement: self.habits.auto_ack.then_some(automatic),
+                is_refused: false,
             };
             world.note(format_args!("{record}"));
             history.deliver(record)
@@ -305,7 +332,7 @@ impl Consumer<'_> {
         if may_return
             && self.cx.uses(
                 Feature::Requeues,
-                if self.queue.delivery_limit.is_some() {
+                if self.queue.may(|it| it.delivery_limit.is_some()) {
                     2
                 } else {
                     6
@@ -383,9 +410,16 @@ impl Consumer<'_> {
 
     async fn commit(&mut self, settled: &[usize]) -> Result<()> {
         match self.connection.call(TxCommit {}).await {
-            // The targets of workers have no limits, so only a fault can cause this.
             Err(error) if error.is(ReplyCode::PreconditionFailed) => {
-                return Err(self.connection.failed(Closed::Lost(error.to_string())));
+                let is_worker = self.queue.outlet == Some(Outlet::Worker);
+                if !(is_worker && self.cx.topology().queues[self.id + 1].may_refuse()) {
+                    return Err(self.connection.failed(Closed::Lost(error.to_string())));
+                }
+                self.cx.world.reached(REFUSED_COMMIT);
+                for &index in settled {
+                    self.cx.history().deliveries[index].is_refused = true;
+                }
+                return Err(Closed::Lost(error.to_string()));
             }
             result => result?,
         };
@@ -398,6 +432,8 @@ impl Consumer<'_> {
     }
 
     async fn leave(&mut self) -> Result<()> {
+        let id = self.connection.id;
+        (self.cx.history().connections[id].left_ms).get_or_insert(self.cx.now());
         if self.is_cancelled && !self.habits.cancels_on_failover {
             return Err(self
                 .connection

@@ -118,6 +118,10 @@ pub(super) struct Deadline<'a> {
 }
 
 impl Deadline<'_> {
+    pub(super) fn is_over(&self) -> bool {
+        self.world.now_ms() > self.since_ms.get() + RECOVERY_MS
+    }
+
     /// Pauses before the next attempt, or fails the run with `obstacle` after [`RECOVERY_MS`].
     pub(super) async fn pause(&self, obstacle: String) {
         let now_ms = self.world.now_ms();

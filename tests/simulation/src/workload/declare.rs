@@ -9,41 +9,27 @@ use super::Context;
 use super::connection::{Connection, Result};
 use super::methods::{bind, short};
 use super::topology::{
-    Address, Entry, Inlet, KEY, Kind, LONG_MS, Limit, Outlet, Overflow, QueueId, Topology,
-    UPSTREAM_VHOST, VHOST, queue_name,
+    Address, Entry, Inlet, KEY, Kind, LONG_MS, Outlet, QueueId, Stage, Topology, UPSTREAM_VHOST,
+    VHOST, queue_name,
 };
-use crate::checks::Gap;
+use crate::checks::{Period, PolicyChange};
 use crate::operator::ctl;
 
 /// Declares `route`, and waits until its shovels and links collect messages. Idempotent.
 pub(super) async fn route(cx: &Context, index: usize) -> Result<()> {
     let (topology, route) = (cx.topology(), &cx.topology().routes[index]);
     let mut connection = Connection::open(cx, cx.any_node(), VHOST).await?;
-    for id in route.queues() {
-        set_policy(cx, id, 1).await?;
-        connection.call(queue(topology, id)).await?;
-        inlet(&mut connection, topology, id).await?;
-    }
     let entry = topology.route_address(index);
     if route.entry != Entry::Inlet {
         connection
             .call(exchange(&entry.exchange, "fanout", json!({})))
             .await?;
-        for chain in &route.chains {
-            let inlet = topology.inlet_address(chain.start);
-            if inlet.exchange.is_empty() {
-                connection.call(bind(&inlet.key, &entry.exchange)).await?;
-            } else {
-                let (destination, source) = (short(&inlet.exchange), short(&entry.exchange));
-                connection
-                    .call(ExchangeBind {
-                        destination,
-                        source,
-                        ..Default::default()
-                    })
-                    .await?;
-            }
-        }
+    }
+    for id in route.queues() {
+        let last = topology.queues[id].policies.len() - 1;
+        set_policy(cx, id, if cx.world.has_faults_ended() { last } else { 0 }).await?;
+        set_foreign_policy(cx, id).await?;
+        bound_queue(&mut connection, topology, id).await?;
     }
     for id in route.queues() {
         movers(cx, &mut connection, id).await?;
@@ -53,39 +39,97 @@ pub(super) async fn route(cx: &Context, index: usize) -> Result<()> {
     }
     connection.close().await?;
     let is_shovelled = |id: QueueId| topology.queues[id].inlet == Inlet::Shovel;
-    let is_probed = route.entry == Entry::Federated || route.queues().any(is_shovelled);
-    if is_probed && !cx.world.is_standalone() {
-        // A probe shows a mover's binding on one node. The others can lag by a metadata lease.
-        cx.world.sleep(1000).await;
+    if route.entry == Entry::Federated || route.queues().any(is_shovelled) {
+        await_all_nodes(cx).await;
     }
     Ok(())
 }
 
+/// A probe shows a mover's binding on one node. The others can lag by a metadata lease.
+async fn await_all_nodes(cx: &Context) {
+    if !cx.world.is_standalone() {
+        cx.world.sleep(1000).await;
+    }
+}
+
+/// Declares a queue with its inlet, and binds it to its route. Idempotent.
+pub(super) async fn bound_queue(
+    connection: &mut Connection,
+    topology: &Topology,
+    id: QueueId,
+) -> Result<()> {
+    connection.call(queue(topology, id)).await?;
+    inlet(connection, topology, id).await?;
+    let (route, chain) = topology.locate(id);
+    if id != chain.start || topology.routes[route].entry == Entry::Inlet {
+        return Ok(());
+    }
+    let (entry, inlet) = (topology.route_address(route), topology.inlet_address(id));
+    let bound = if inlet.exchange.is_empty() {
+        connection.call(bind(&inlet.key, &entry.exchange)).await
+    } else {
+        let bind = ExchangeBind {
+            destination: short(&inlet.exchange),
+            source: short(&entry.exchange),
+            ..Default::default()
+        };
+        connection.call(bind).await
+    };
+    bound.map(drop)
+}
+
+/// Declares the upstream exchange of a federated route, and waits until the link reads it.
+pub(super) async fn upstream(cx: &Context, route: usize) -> Result<()> {
+    let entry = cx.topology().route_address(route);
+    let mut connection = Connection::open(cx, cx.any_node(), UPSTREAM_VHOST).await?;
+    connection
+        .call(exchange(&entry.exchange, "fanout", json!({})))
+        .await?;
+    await_binding(cx, &mut connection, &entry).await?;
+    await_all_nodes(cx).await;
+    connection.close().await
+}
+
 /// Handles a queue or exchange of `route` that a client did not find.
 pub(super) async fn repair(cx: &Context, index: usize, symptom: &Closed) {
-    let queues = Vec::from_iter(cx.topology().routes[index].queues());
-    let is_durable = queues
-        .iter()
-        .all(|&id| cx.topology().queues[id].kind != Kind::NonDurable);
-    if !cx.may_have_lost_metadata(is_durable) {
-        return cx.world.fail(
-            "a declared queue or binding is missing",
-            format!("route {index}: {symptom}"),
-        );
+    let (topology, route) = (cx.topology(), &cx.topology().routes[index]);
+    if !route.queues().any(|id| may_be_forgotten(cx, id)) {
+        // `lifetimes` declares again what a client or a rule has deleted.
+        let is_absent = |it: &Period| topology.route_of(it.stage) == index;
+        let may_end = route.queues().any(|id| topology.queues[id].may_end());
+        if !may_end && !cx.history().absences.iter().any(is_absent) {
+            cx.world.fail(
+                "a declared queue or binding is missing",
+                format!("route {index}: {symptom}"),
+            );
+        }
+        return;
     }
-    if !cx.workload.repairs.borrow_mut().insert(index) {
+    let started_ms = cx.now();
+    let Some(whole_ms) = cx.workload.whole_routes.borrow_mut().remove(&index) else {
         return cx.world.sleep(200).await;
-    }
-    while route(cx, index).await.is_err() {
+    };
+    while self::route(cx, index).await.is_err() {
         cx.world.sleep(200).await;
     }
-    cx.workload.repairs.borrow_mut().remove(&index);
-    let is_affected = |&id: &QueueId| {
-        cx.may_have_lost_metadata(cx.topology().queues[id].kind != Kind::NonDurable)
-    };
-    for queue in queues.into_iter().filter(is_affected) {
-        cx.history().gaps.push(Gap {
-            queue,
+    for id in route.queues().filter(|&id| may_be_forgotten(cx, id)) {
+        note_loss(cx, id, whole_ms);
+    }
+    let mut whole_routes = cx.workload.whole_routes.borrow_mut();
+    whole_routes.insert(index, started_ms);
+}
+
+/// Whether a node may have forgotten the queue when it restarted.
+pub(super) fn may_be_forgotten(cx: &Context, id: QueueId) -> bool {
+    cx.may_have_lost_metadata(cx.topology().queues[id].kind != Kind::NonDurable)
+}
+
+/// Records that a queue, which is declared now, may have been missing since a restart after `whole_ms`.
+pub(super) fn note_loss(cx: &Context, id: QueueId, whole_ms: u64) {
+    if let Some(from_ms) = cx.world.first_exit_since(whole_ms) {
+        cx.history().absences.push(Period {
+            stage: Stage::Queue(id),
+            from_ms,
             until_ms: cx.now(),
         });
     }
@@ -98,34 +142,48 @@ async fn command(cx: &Context, args: &[&str]) -> Result<()> {
         .map_err(|error| Closed::Lost(format!("{args:?}: {error}")))
 }
 
-/// Sets the policy of a queue, with its TTL and length limit multiplied by `scale`.
-pub(super) async fn set_policy(cx: &Context, id: QueueId, scale: u64) -> Result<()> {
-    let (topology, queue) = (cx.topology(), &cx.topology().queues[id]);
-    let mut policy = if queue.uses_policy {
-        settings(topology, id, scale)
-    } else {
-        json!({})
-    };
+/// Sets the queue's policy with the index `policy`.
+pub(super) async fn set_policy(cx: &Context, id: QueueId, policy: usize) -> Result<()> {
+    let (topology, queue, name) = (cx.topology(), &cx.topology().queues[id], queue_name(id));
+    let mut keys = queue.policies[policy].keys(queue.is_stream(), &topology.next_address(id));
     if queue.has_window {
-        policy["deduplication-window"] = json!(LONG_MS);
+        keys["deduplication-window"] = json!(LONG_MS);
     }
     if let Some(upstream) = upstream_of(topology, id) {
-        policy["federation-upstream"] = json!(queue_name(upstream));
+        keys["federation-upstream"] = json!(queue_name(upstream));
     }
-    if policy == json!({}) {
+    if keys == json!({}) {
+        if queue.policies.len() == 1 {
+            return Ok(());
+        }
+        // A policy needs a key. This one has no effect without a window.
+        keys["deduplication-size"] = json!(1_000_000);
+    }
+    let change = cx.history().policy_changes.len();
+    cx.history().policy_changes.push(PolicyChange {
+        queue: id,
+        policy,
+        requested_ms: cx.now(),
+        reply: None,
+    });
+    let (pattern, keys) = (format!("^{name}$"), keys.to_string());
+    let args = ["set_policy", &name, &pattern, &keys, "--apply-to", "queues"];
+    let result = command(cx, &args).await;
+    cx.history().policy_changes[change].reply = Some((cx.now(), result.is_ok()));
+    result
+}
+
+/// Sets a retention policy for streams that also matches the queue, and must leave it alone.
+async fn set_foreign_policy(cx: &Context, id: QueueId) -> Result<()> {
+    let is_rabbitmq_4 = cx.world.plan().get("leveret.compatibility") == Some("rabbitmq-4");
+    if !cx.topology().queues[id].has_foreign_policy || !is_rabbitmq_4 {
         return Ok(());
     }
-    let name = queue_name(id);
+    let (name, pattern) = (format!("retention{id}"), format!("^{}$", queue_name(id)));
+    let keys = json!({"max-age": "7D", "max-length-bytes": 100}).to_string();
     command(
         cx,
-        &[
-            "set_policy",
-            &name,
-            &format!("^{name}$"),
-            &policy.to_string(),
-            "--apply-to",
-            "queues",
-        ],
+        &["set_policy", &name, &pattern, &keys, "--priority", "9"],
     )
     .await
 }
@@ -136,47 +194,6 @@ fn upstream_of(topology: &Topology, id: QueueId) -> Option<QueueId> {
         (_, Some(Outlet::Federation { both_ways: true })) => Some(id + 1),
         _ => None,
     }
-}
-
-/// The settings that can be policy keys or, with the prefix `x-`, arguments.
-fn settings(topology: &Topology, id: QueueId, scale: u64) -> Value {
-    let (queue, mut keys) = (&topology.queues[id], json!({}));
-    match queue.ttl_ms.map(|ms| ms * scale) {
-        Some(ms) if queue.is_stream() => keys["max-age"] = json!(format!("{}s", ms / 1000)),
-        Some(ms) => keys["message-ttl"] = json!(ms),
-        None => {}
-    }
-    match queue.limit {
-        Some(Limit::Messages(count)) => keys["max-length"] = json!(count * scale),
-        Some(Limit::Bytes(count)) => keys["max-length-bytes"] = json!(count * scale),
-        None => {}
-    }
-    match queue.overflow {
-        Overflow::Reject => keys["overflow"] = json!("reject-publish"),
-        Overflow::RejectToDeadLetters => keys["overflow"] = json!("reject-publish-dlx"),
-        Overflow::DropHead => {}
-    }
-    if let Some(Outlet::DeadLetters { at_least_once }) = queue.outlet {
-        let target = topology.inlet_address(id + 1);
-        keys["dead-letter-exchange"] = json!(target.exchange);
-        keys["dead-letter-routing-key"] = json!(target.key);
-        if at_least_once {
-            keys["dead-letter-strategy"] = json!("at-least-once");
-        }
-    }
-    if let Some(limit) = queue.delivery_limit {
-        keys["delivery-limit"] = json!(limit);
-    }
-    if let Some(ms) = queue.retry_ms {
-        keys["delayed-retry-type"] = json!("all");
-        keys["delayed-retry-min"] = json!(ms);
-        keys["delayed-retry-max"] = json!(2 * ms);
-    }
-    if queue.has_long_timers {
-        keys["expires"] = json!(LONG_MS);
-        keys["consumer-timeout"] = json!(LONG_MS);
-    }
-    keys
 }
 
 fn table(prefix: &str, keys: &Value) -> FieldTable {
@@ -195,10 +212,8 @@ fn table(prefix: &str, keys: &Value) -> FieldTable {
 
 fn queue(topology: &Topology, id: QueueId) -> QueueDeclare {
     let queue = &topology.queues[id];
-    let mut arguments = match queue.uses_policy {
-        true => FieldTable::new(),
-        false => table("x-", &settings(topology, id, 1)),
-    };
+    let keys = (queue.arguments).keys(queue.is_stream(), &topology.next_address(id));
+    let mut arguments = table("x-", &keys);
     match queue.kind {
         Kind::Quorum => arguments.insert("x-queue-type", "quorum"),
         Kind::Stream => arguments.insert("x-queue-type", "stream"),
@@ -228,6 +243,7 @@ fn queue(topology: &Topology, id: QueueId) -> QueueDeclare {
     QueueDeclare {
         queue: short(&queue_name(id)),
         durable: queue.kind != Kind::NonDurable,
+        auto_delete: queue.is_auto_delete,
         arguments,
         ..Default::default()
     }
@@ -296,7 +312,8 @@ async fn movers(cx: &Context, connection: &mut Connection, id: QueueId) -> Resul
     }
     if let Some(Outlet::Shovel { from_first }) = queue.outlet {
         let mut keys = json!({"src-queue": name, "src-predeclared": true});
-        if queue.is_stream() && from_first {
+        // A shovel that starts at the end would miss the first messages of a new stream.
+        if queue.is_stream() && (from_first || queue.may_end()) {
             keys["src-consumer-args"] = json!({"x-stream-offset": "first"});
         }
         shovel(

@@ -1,12 +1,10 @@
 //! Draws a topology from the enabled features.
 //!
-//! Features combine freely, except where the broker refuses the combination, or where it would
-//! drop messages by design and so leave nothing to check.
+//! Features combine freely. `docs/internals/simulation.md` lists the exceptions, with their reasons.
 
 use super::features::{Feature, Features};
-use super::topology::{
-    Chain, Entry, Inlet, Kind, LONG_MS, Limit, Outlet, Overflow, Queue, Route, Topology,
-};
+use super::rules::{Overflow, Rules};
+use super::topology::{Chain, Entry, Inlet, Kind, LONG_MS, Outlet, Queue, Route, Topology};
 use crate::random::Random;
 
 const CHAIN_LENGTH_MAX: usize = 4;
@@ -52,11 +50,33 @@ pub(super) fn topology(random: &mut Random, features: &Features) -> (Topology, V
 /// its own queue, and without the bindings.
 pub(super) fn make_upstreams_durable(topology: &mut Topology) {
     for id in 0..topology.queues.len() {
-        let is_upstream = matches!(topology.queues[id].outlet, Some(Outlet::Federation { .. }))
-            || topology.fed_by(id) == Some(Outlet::Federation { both_ways: true });
+        let is_upstream = is_upstream(topology.fed_by(id), topology.queues[id].outlet);
         if is_upstream && topology.queues[id].kind == Kind::NonDurable {
             topology.queues[id].kind = Kind::Classic;
         }
+    }
+}
+
+fn is_upstream(fed_by: Option<Outlet>, outlet: Option<Outlet>) -> bool {
+    matches!(outlet, Some(Outlet::Federation { .. }))
+        || fed_by == Some(Outlet::Federation { both_ways: true })
+}
+
+/// Ensures that each message fits into the queue under its last policy, which applies once the
+/// faults have ended. A message that never fits would stay in its source for ever.
+fn add_last_policy(queue: &mut Queue) {
+    let make_room = |rules: &mut Rules| {
+        rules.max_bytes = None;
+        rules.max_length = rules.max_length.map(|max| max.max(1));
+    };
+    let mut last = queue.policies[0];
+    if queue.may(|it| it.refuses()) {
+        queue.policies[0].max_bytes = last.max_bytes.or(queue.arguments.max_bytes);
+        make_room(&mut queue.arguments);
+        make_room(&mut last);
+    }
+    if queue.policies.last() != Some(&last) {
+        queue.policies.push(last);
     }
 }
 
@@ -71,6 +91,14 @@ impl Draw<'_> {
         *self.random.pick(of).expect("there are choices")
     }
 
+    /// A number in the range, or sometimes 0.
+    fn small(&mut self, low: u64, high: u64) -> u64 {
+        match self.random.one_in(8) {
+            true => 0,
+            false => self.random.skewed(low, high),
+        }
+    }
+
     fn route(&mut self) {
         let count = if self.uses(Feature::Fanout, 3) {
             self.random.between(2, 3)
@@ -82,16 +110,12 @@ impl Draw<'_> {
             1 => Entry::Inlet,
             _ => Entry::Fanout,
         };
-        // A link retries a refused message through the exchange, with pauses of up to 32 s.
-        let chains = (0..count)
-            .map(|_| self.chain(entry != Entry::Federated))
-            .collect();
+        let chains = (0..count).map(|_| self.chain()).collect();
         self.topology.routes.push(Route { entry, chains });
     }
 
-    fn chain(&mut self, mut may_refuse: bool) -> Chain {
-        let start = self.topology.queues.len();
-        let (mut fed_by, mut is_delayed) = (None, false);
+    fn chain(&mut self) -> Chain {
+        let (start, mut fed_by) = (self.topology.queues.len(), None);
         for position in 1..=CHAIN_LENGTH_MAX {
             let is_federated = matches!(fed_by, Some(Outlet::Federation { .. }));
             let mut queue = Queue {
@@ -99,21 +123,17 @@ impl Draw<'_> {
                 ..Queue::default()
             };
             if !is_federated {
-                queue.inlet = self.inlet(is_delayed);
+                queue.inlet = self.inlet();
             }
             if position < CHAIN_LENGTH_MAX {
                 queue.outlet = self.outlet(queue.kind, is_federated);
             }
-            may_refuse |= matches!(queue.inlet, Inlet::Delayed | Inlet::Shovel);
-            self.settings(&mut queue, may_refuse);
-            is_delayed |= queue.inlet == Inlet::Delayed;
+            self.settings(&mut queue, fed_by);
             fed_by = queue.outlet;
             self.topology.queues.push(queue);
-            may_refuse = match fed_by {
-                None => break,
-                Some(Outlet::DeadLetters { at_least_once }) => at_least_once,
-                Some(outlet) => outlet != Outlet::Worker,
-            };
+            if fed_by.is_none() {
+                break;
+            }
         }
         start..self.topology.queues.len()
     }
@@ -130,9 +150,8 @@ impl Draw<'_> {
         }
     }
 
-    /// A chain has one delayed exchange at most, because the first one negates `x-delay`.
-    fn inlet(&mut self, is_delayed: bool) -> Inlet {
-        if !is_delayed && self.uses(Feature::Delays, 4) {
+    fn inlet(&mut self) -> Inlet {
+        if self.uses(Feature::Delays, 4) {
             Inlet::Delayed
         } else if self.uses(Feature::DeduplicationExchanges, 8) {
             Inlet::Deduplicating
@@ -154,52 +173,44 @@ impl Draw<'_> {
             })
         } else if kind == Kind::Stream {
             None
-        } else if self.uses(Feature::DeadLettersAtLeastOnce, 4) {
-            Some(Outlet::DeadLetters {
-                at_least_once: true,
-            })
-        } else if self.uses(Feature::DeadLetters, 3) {
-            Some(Outlet::DeadLetters {
-                at_least_once: false,
-            })
+        } else if self.uses(Feature::DeadLetters, 2) {
+            Some(Outlet::DeadLetters)
         } else if !is_federated && self.uses(Feature::FederatedQueues, 4) {
             Some(Outlet::Federation {
                 both_ways: self.random.one_in(2),
             })
+        } else if self.uses(Feature::MessageMoves, 5) {
+            Some(Outlet::Job)
         } else {
-            self.uses(Feature::Workers, 5).then_some(Outlet::Worker)
+            self.uses(Feature::Workers, 4).then_some(Outlet::Worker)
         }
     }
 
-    fn settings(&mut self, queue: &mut Queue, may_refuse: bool) {
-        // Without dead letters, these settings discard messages, which weakens the check for loss.
-        let discards = if queue.has_dead_letters() {
-            2
-        } else if self.uses(Feature::Discards, 6) {
-            4
-        } else {
-            u64::MAX
-        };
-        if self.uses(Feature::Ttl, discards) {
-            queue.ttl_ms = Some(if queue.is_stream() {
-                2000
-            } else {
-                self.random.skewed(10, 2500)
-            });
-        } else if self.uses(Feature::LongTimers, 2) {
-            queue.ttl_ms = Some(LONG_MS);
-            queue.has_long_timers = !queue.is_stream();
+    fn settings(&mut self, queue: &mut Queue, fed_by: Option<Outlet>) {
+        // A link would declare a missing upstream again like its own queue, and without bindings.
+        let may_end = !is_upstream(fed_by, queue.outlet);
+        let is_fed = fed_by.is_some() || queue.inlet == Inlet::Delayed;
+        let first = self.rules(queue, is_fed, may_end);
+        let mut versions = vec![first];
+        if self.uses(Feature::PolicyChanges, 2) {
+            for _ in 0..self.random.between(1, 2) {
+                let mut rules = self.rules(queue, is_fed, may_end);
+                rules.has_dead_letters &= !self.random.one_in(6);
+                versions.push(rules);
+            }
         }
+        self.split(queue, versions);
+        add_last_policy(queue);
         if self.uses(Feature::ReplicaCounts, 2) {
             queue.replicas = Some(self.pick(&[1, 1, 2, 3, 3, 3, 4, 5, 7]));
         }
         queue.has_window = self.uses(Feature::DeduplicationWindows, 2);
-        queue.uses_policy = self.uses(Feature::Policies, 2);
         queue.mover_prefetch = self.random.skewed(8, 200);
         let is_unattended = match queue.outlet {
-            Some(Outlet::Shovel { .. }) => !self.random.one_in(4),
-            Some(Outlet::DeadLetters { .. }) => queue.has_short_ttl() && !self.random.one_in(3),
-            _ => self.uses(Feature::Backlogs, 2),
+            Some(Outlet::Shovel { .. } | Outlet::Job) => !self.random.one_in(4),
+            Some(Outlet::DeadLetters) if first.has_short_ttl() => !self.random.one_in(3),
+            // Consumers would keep the queue below its limit.
+            _ => (first.has_limit() && self.random.one_in(3)) || self.uses(Feature::Backlogs, 2),
         };
         queue.consumers = if is_unattended {
             0
@@ -208,62 +219,96 @@ impl Draw<'_> {
         } else {
             self.pick(&[1, 1, 2, 2, 3])
         };
-        self.length_limit(queue, may_refuse, discards);
+        queue.is_deleted = may_end && self.uses(Feature::QueueDeletes, 6);
         if queue.is_stream() {
             return;
         }
-        let is_shovelled = is_unattended && matches!(queue.outlet, Some(Outlet::Shovel { .. }));
-        let limited = if is_shovelled { 1 } else { discards };
-        if queue.kind != Kind::NonDurable && self.uses(Feature::DeliveryLimits, limited) {
-            queue.kind = Kind::Quorum;
-            queue.delivery_limit = Some(self.random.between(1, 3));
-        }
-        if self.uses(Feature::DelayedRetry, 4) {
-            queue.retry_ms = Some(self.random.skewed(50, 1500));
-        }
+        queue.is_auto_delete =
+            may_end && queue.kind != Kind::Quorum && self.uses(Feature::AutoDelete, 5);
+        queue.has_foreign_policy = self.uses(Feature::ForeignPolicies, 4);
         queue.has_priorities = self.uses(Feature::Priorities, 4);
-        queue.has_unique_headers = may_refuse && self.uses(Feature::DeduplicationHeaders, 5);
+        queue.has_unique_headers = self.uses(Feature::DeduplicationHeaders, 5);
         // An active link would keep the messages from the queue's own consumers.
         queue.has_single_active_consumer = !matches!(queue.outlet, Some(Outlet::Federation { .. }))
             && self.uses(Feature::SingleActiveConsumer, 4);
     }
 
-    fn length_limit(&mut self, queue: &mut Queue, may_refuse: bool, discards: u64) {
-        let at_least_once = queue.outlet
-            == Some(Outlet::DeadLetters {
-                at_least_once: true,
-            });
-        if at_least_once {
-            queue.overflow = Overflow::Reject;
-        }
-        // A full queue matters most where the broker itself has to retry.
-        let is_fed = self
-            .topology
-            .queues
-            .last()
-            .is_some_and(|it| it.outlet.is_some());
-        let full = if is_fed || queue.inlet == Inlet::Delayed {
-            2
-        } else {
-            4
+    /// Draws one version of a queue's rules.
+    fn rules(&mut self, queue: &mut Queue, is_fed: bool, may_end: bool) -> Rules {
+        let mut rules = Rules {
+            has_dead_letters: queue.outlet == Some(Outlet::DeadLetters),
+            ..Rules::default()
         };
-        if may_refuse && !queue.is_stream() && self.uses(Feature::LengthLimits, full) {
-            queue.limit = Some(Limit::Messages(self.random.skewed(3, 20)));
-            // Consumers would keep the queue below its limit.
-            if queue.outlet.is_none() && self.random.one_in(2) {
-                queue.consumers = 0;
-            }
-            let forwards = queue.has_dead_letters() && !at_least_once && self.random.one_in(2);
-            queue.overflow = if forwards {
-                Overflow::RejectToDeadLetters
-            } else {
-                Overflow::Reject
-            };
-        } else if !at_least_once && self.uses(Feature::LengthLimits, discards) {
-            queue.limit = Some(match queue.is_stream() || self.random.one_in(3) {
-                true => Limit::Bytes(self.random.skewed(500, 50_000)),
-                false => Limit::Messages(self.random.skewed(1, 40)),
+        // A message that a queue discards tests none of the later queues.
+        let discards = if rules.has_dead_letters { 2 } else { 5 };
+        if self.uses(Feature::Ttl, discards) {
+            rules.ttl_ms = Some(match queue.is_stream() {
+                true => self.pick(&[1000, 2000, 4000]),
+                false => self.small(10, 2500),
             });
+        } else if self.uses(Feature::LongTimers, 2) {
+            rules.ttl_ms = Some(LONG_MS);
+            rules.expires_ms = (!queue.is_stream()).then_some(LONG_MS);
         }
+        // A full queue matters most where the broker itself hands messages on.
+        if self.uses(Feature::LengthLimits, if is_fed { 2 } else { 3 }) {
+            let kind = self.random.below(6);
+            if queue.is_stream() || kind < 2 {
+                rules.max_bytes = Some(self.random.skewed(500, 50_000));
+            }
+            if !queue.is_stream() && kind > 0 {
+                rules.max_length = Some(self.small(2, 40));
+            }
+        }
+        if queue.is_stream() {
+            return rules;
+        }
+        rules.overflow = self.pick(&[
+            None,
+            Some(Overflow::DropHead),
+            Some(Overflow::Reject),
+            Some(Overflow::Reject),
+            Some(Overflow::RejectToDeadLetters),
+        ]);
+        if rules.has_dead_letters && self.uses(Feature::DeadLettersAtLeastOnce, 2) {
+            rules.is_at_least_once = true;
+            if !self.random.one_in(8) {
+                rules.overflow = Some(Overflow::Reject);
+            }
+        }
+        if queue.kind != Kind::NonDurable && self.uses(Feature::DeliveryLimits, discards) {
+            queue.kind = Kind::Quorum;
+            rules.delivery_limit = Some(self.random.between(0, 3));
+        }
+        if self.uses(Feature::DelayedRetry, 4) {
+            rules.retry_ms = Some(self.random.skewed(50, 1500));
+        }
+        if may_end && self.uses(Feature::QueueExpiry, 5) {
+            rules.expires_ms = Some(self.random.skewed(800, 5000));
+        }
+        rules
+    }
+
+    /// Makes each setting of the first version an argument, a policy key or both.
+    fn split(&mut self, queue: &mut Queue, mut versions: Vec<Rules>) {
+        let has_policy = versions.len() > 1 || self.uses(Feature::Policies, 2);
+        let is_quorum = queue.kind == Kind::Quorum;
+        let (arguments, policy) = (&mut queue.arguments, &mut versions[0]);
+        macro_rules! split {
+            ($($key:ident),*) => {$(
+                match if has_policy { self.random.below(5) } else { 0 } {
+                    0 => arguments.$key = std::mem::take(&mut policy.$key),
+                    1 => arguments.$key = policy.$key,
+                    _ => {}
+                }
+            )*};
+        }
+        split!(ttl_ms, max_length, max_bytes, overflow, has_dead_letters);
+        split!(is_at_least_once, delivery_limit, retry_ms, expires_ms);
+        // A policy with a dead-letter strategy is meant for quorum queues.
+        for policy in versions.iter_mut().filter(|_| !is_quorum) {
+            queue.arguments.is_at_least_once |= std::mem::take(&mut policy.is_at_least_once);
+        }
+        queue.policies = versions;
     }
 }

@@ -1,6 +1,8 @@
 //! The features that a seed can use. Each seed enables its own subset, because a feature that is
 //! always on hides the faults that need its absence.
 
+use leveret_cluster::version::Version;
+
 use crate::random::Random;
 
 macro_rules! features {
@@ -26,6 +28,7 @@ macro_rules! features {
 features! {
     Amqp10 = "AMQP 1.0 clients",
     AutoAck = "automatic acks",
+    AutoDelete = "auto-delete queues",
     Backlogs = "backlogs",
     BriefConsumers = "brief consumers",
     Cancels = "consumer cancels",
@@ -41,7 +44,6 @@ features! {
     DelayedRetry = "delayed retry",
     Delays = "delayed exchanges",
     DeliveryLimits = "delivery limits",
-    Discards = "limits that discard",
     Disconnects = "client disconnects",
     Exchanges = "exchange types",
     ExchangeShovels = "shovels from exchanges",
@@ -49,23 +51,32 @@ features! {
     Fanout = "routes to several queues",
     FederatedExchanges = "federated exchanges",
     FederatedQueues = "federated queues",
+    ForeignPolicies = "policies for another queue type",
     Gets = "basic.get",
+    IdleConsumers = "consumers with room for all messages",
+    ImportedSessions = "imported MQTT sessions",
     LargeHeaders = "large headers",
     LargeMessages = "large messages",
     LengthLimits = "length limits",
     LongTimers = "timers that outlast the run",
     MessageDeletes = "deletes of chosen messages",
+    MessageMoves = "moves of messages",
     MessageSearches = "message searches",
     Metadata = "declares, binds and deletes",
     Mqtt = "MQTT clients",
+    MqttDevices = "MQTT 5 devices with retained settings",
+    MqttSettings = "changing MQTT settings",
     NoConfirms = "publishes without confirms",
     NonDurableQueues = "non-durable queues",
     Policies = "policies",
     PolicyChanges = "policy changes",
     Priorities = "priorities",
     Purges = "purges",
+    QueueDeletes = "queue deletes",
+    QueueExpiry = "queue expiry",
     QuorumQueues = "quorum queues",
     Rebinding = "missing bindings",
+    RedeclaredUpstreams = "upstream exchanges that are declared again",
     Rejects = "rejects",
     ReplicaChecks = "replica checks during faults",
     ReplicaCounts = "replica counts",
@@ -85,14 +96,14 @@ features! {
 
 impl Feature {
     /// The lowest cluster version in which the feature has the guarantees that are checked.
-    fn version(self) -> u32 {
+    fn version(self) -> Version {
         use Feature::*;
         match self {
             ExchangeShovels | FederatedExchanges | FederatedQueues | Shovels => 6,
             DeduplicationExchanges | DeduplicationHeaders | DeduplicationWindows => 5,
-            MessageDeletes | MessageSearches => 6,
+            MessageDeletes | MessageMoves | MessageSearches => 6,
             DelayedRetry | Delays => 5,
-            Amqp10 | Mqtt => 6,
+            Amqp10 | Mqtt | MqttDevices | MqttSettings => 6,
             _ => 1,
         }
     }
@@ -104,7 +115,7 @@ impl Feature {
 pub(crate) struct Features(Vec<(Feature, u64)>);
 
 impl Features {
-    pub(crate) fn draw(random: &mut Random, version: u32) -> Features {
+    pub(crate) fn draw(random: &mut Random, version: Version) -> Features {
         let permille = random.between(200, 900);
         let all = Feature::ALL.iter().copied();
         let enabled = all.filter(|it| random.permille(permille) && it.version() <= version);

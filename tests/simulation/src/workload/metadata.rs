@@ -7,6 +7,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use futures_util::future::join_all;
+use leveret_cluster::version::V6;
 use leveret_protocol::method::{ExchangeDeclare, ExchangeDelete, QueueDeclare, QueueDelete};
 use leveret_protocol::{Method, ReplyCode};
 
@@ -14,7 +15,7 @@ use super::Context;
 use super::connection::{Connection, Result};
 use super::methods::{bind, short, unbind};
 use super::topology::{Address, VHOST};
-use crate::checks::Faults;
+use crate::checks::{Check, Faults};
 use crate::world::{NodeId, Stored};
 
 /// The longest pause between operations that follow each other closely.
@@ -195,10 +196,7 @@ impl Metadata {
             .await?
             && !cx.may_have_lost_metadata(true)
         {
-            cx.world.fail(
-                "a node lacks a metadata change after its reply",
-                format!("{what}: 404"),
-            );
+            Check::MetadataVisible.enforce(false, || format!("{what}: 404"));
         }
         cx.world.note(format_args!("{what} is answered"));
         let seen = join_all(
@@ -244,14 +242,13 @@ impl Metadata {
         let compare = |seen: State| {
             // Nodes report each other's lease polls only once the upgrade is finalized.
             let may_be_stale = || {
-                !cx.world.plan().is_finalized()
+                !cx.world.plan().starts_with(V6)
                     && !Faults::of(&cx.world).is_calm(since_ms, cx.now())
             };
-            if seen != pair.state && !cx.may_have_lost_metadata(true) && !may_be_stale() {
-                let detail =
-                    format!("node {node}, asked at {since_ms} ms, has {seen:?} for {pair:?}");
-                cx.world
-                    .fail("a node lacks a metadata change after its reply", detail);
+            if !cx.may_have_lost_metadata(true) && !may_be_stale() {
+                Check::MetadataVisible.enforce(seen == pair.state, || {
+                    format!("node {node}, asked at {since_ms} ms, has {seen:?} for {pair:?}")
+                });
             }
         };
         let routed = match connection.probe(&Address::exchange(pair.name())).await {

@@ -8,10 +8,13 @@ mod consumer;
 mod content;
 mod context;
 mod declare;
+mod device;
 mod diagnosis;
 mod dialect;
 mod draw;
 mod features;
+mod jobs;
+mod lifetimes;
 mod metadata;
 mod methods;
 mod mqtt;
@@ -19,24 +22,27 @@ mod mqtt_link;
 mod publisher;
 mod recovery;
 mod replies;
+pub(crate) mod rules;
 mod stomp;
 pub(crate) mod topology;
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use futures_util::future::join_all;
+use leveret_protocol::ReplyCode;
 
 use crate::checks::{History, OUTCOMES};
 use crate::random::Random;
 use crate::world::{Plan, Stored, World};
 use context::Context;
+use device::Device;
 use features::{Feature, Features};
 use metadata::Metadata;
 use publisher::Publisher;
 use replies::ReplyKind;
-use topology::Topology;
+use topology::{Outlet, Topology};
 
 /// The coverage names that a long run must reach.
 pub(crate) fn expected() -> Vec<String> {
@@ -44,7 +50,7 @@ pub(crate) fn expected() -> Vec<String> {
     let replies = ReplyKind::ALL.map(ReplyKind::name);
     features
         .chain(replies)
-        .chain([diagnosis::REPORTED])
+        .chain([diagnosis::REPORTED, consumer::REFUSED_COMMIT])
         .chain(OUTCOMES.map(|(name, _)| name))
         .map(str::to_owned)
         .collect()
@@ -60,17 +66,20 @@ pub(crate) struct Workload {
     history: RefCell<History>,
     metadata: Rc<Metadata>,
     mqtt: mqtt::Mqtt,
+    device: Device,
     /// The queues that must be gone at the end, each with the storage that its deletion relies on.
     temporary_queues: RefCell<Vec<(String, Option<Stored>)>>,
-    /// The routes that a client is declaring again.
-    repairs: RefCell<BTreeSet<usize>>,
+    /// When each route was last declared. A route is missing while a client declares it again.
+    whole_routes: RefCell<BTreeMap<usize, u64>>,
 }
 
 impl Workload {
     pub(crate) fn draw(random: &mut Random, plan: &mut Plan) -> Rc<Workload> {
         let features = Features::draw(random, plan.version);
         crate::trace::note(format_args!("{features:?}"));
-        let (mut topology, topology_features) = draw::topology(random, &features);
+        let (mut topology, mut topology_features) = draw::topology(random, &features);
+        let has_mqtt_settings = features.uses(Feature::MqttSettings, random, 3);
+        topology_features.extend(has_mqtt_settings.then_some(Feature::MqttSettings));
         if plan.standalone {
             draw::make_upstreams_durable(&mut topology);
         }
@@ -85,6 +94,7 @@ impl Workload {
         plan.has_single_replicas |= counts.any(|count| count == Some(1));
         Rc::new(Workload {
             features,
+            whole_routes: RefCell::new((0..topology.routes.len()).map(|it| (it, 0)).collect()),
             topology,
             topology_features,
             intensity: random.choose([1, 1, 1, 1, 1, 2, 2, 6]),
@@ -92,8 +102,8 @@ impl Workload {
             history: RefCell::default(),
             metadata: Rc::default(),
             mqtt: Default::default(),
+            device: Device::new(has_mqtt_settings),
             temporary_queues: RefCell::default(),
-            repairs: RefCell::default(),
         })
     }
 
@@ -104,11 +114,21 @@ impl Workload {
         }
     }
 
+    /// Gives the nodes the settings in which they differ, before they start.
+    pub(crate) fn configure(&self, world: &World) {
+        if self.device.has_changing_settings() {
+            device::draw_settings(world);
+        }
+    }
+
     /// Declares the topology, before any fault.
     pub(crate) async fn prepare(self: &Rc<Self>, world: &World) {
         let cx = self.context(world);
         for feature in &self.topology_features {
             world.reached(feature.name());
+        }
+        for id in (0..self.topology.queues.len()).filter(|&id| self.topology.queues[id].may_end()) {
+            world.spawn(lifetimes::keep(cx.clone(), id));
         }
         let declare = async |index: usize| {
             let route = &self.topology.routes[index];
@@ -116,14 +136,22 @@ impl Workload {
             for id in route.queues() {
                 world.note(format_args!("q{id} is {:?}", self.topology.queues[id]));
             }
-            if let Err(error) = declare::route(&cx, index).await {
-                world.fail(
-                    "a route cannot be declared",
-                    format!("route {index}: {error}"),
-                );
+            let may_end = route.queues().any(|id| self.topology.queues[id].may_end());
+            let deadline = cx.deadline();
+            while let Err(error) = declare::route(&cx, index).await {
+                let detail = format!("route {index}: {error}");
+                if !(may_end && error.is(ReplyCode::NotFound)) {
+                    world.fail("a route cannot be declared", &detail);
+                }
+                deadline.pause(detail).await;
             }
         };
         join_all((0..self.topology.routes.len()).map(declare)).await;
+        if (self.device.has_changing_settings() || cx.uses(Feature::MqttDevices, 2))
+            && let Err(error) = self.device.prepare(&cx).await
+        {
+            world.fail("a route cannot be declared", format!("the device: {error}"));
+        }
     }
 
     /// Runs the clients until the faults end.
@@ -138,13 +166,19 @@ impl Workload {
             for _ in 0..queue.consumers {
                 clients.push(world.spawn(consumer::run(cx.clone(), id, false)));
             }
+            if queue.outlet == Some(Outlet::Job) {
+                clients.push(world.spawn(jobs::move_messages(cx.clone(), id)));
+            }
         }
         clients.push(world.spawn(changes::run(cx.clone())));
+        clients.push(world.spawn(lifetimes::delete(cx.clone())));
         clients.push(world.spawn(diagnosis::run(cx.clone())));
         if cx.uses(Feature::Metadata, 1) {
             clients.push(world.spawn(self.metadata.clone().run(cx.clone())));
         }
-        if cx.uses(Feature::Mqtt, 2) {
+        clients.push(world.spawn(Device::run(cx.clone())));
+        // These clients cannot learn that their sessions are short.
+        if !self.device.has_changing_settings() && cx.uses(Feature::Mqtt, 2) {
             clients.push(world.spawn(mqtt::Mqtt::run(cx.clone())));
         }
         if cx.uses(Feature::ReplyQueues, 1) {

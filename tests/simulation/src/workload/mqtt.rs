@@ -17,8 +17,9 @@ use super::mqtt_link::{
     Packet, SUBACK, SUBSCRIBE, text,
 };
 use super::topology::{Entry, Queue, Route, Topology};
+use crate::checks::ledger::Ledger;
 use crate::checks::{
-    Checker, ConnectionId, ConnectionRecord, Delivery, Faults, History, Message, MessageId,
+    Check, Checker, ConnectionId, ConnectionRecord, Delivery, Faults, History, Message, MessageId,
     Outcome, Publish, Settlement, Verdict,
 };
 use crate::world::Stored;
@@ -112,6 +113,7 @@ impl Mqtt {
                 topology: &topology,
                 history: &self.history.borrow(),
                 faults: &faults,
+                ledger: &Ledger::default(),
             }
             .missing();
             self.owed_wills
@@ -134,6 +136,7 @@ impl Mqtt {
             topology: &topology,
             history: &self.history.borrow(),
             faults: &faults,
+            ledger: &Ledger::default(),
         }
         .check();
         if let Err(violation) = checked {
@@ -177,7 +180,11 @@ impl Mqtt {
 }
 
 impl Client<'_> {
-    fn fail(&self, check: &'static str, detail: &str) {
+    /// Judges a check, whose failure counts only if no fault has voided its guarantee in the end.
+    fn require(&self, check: Check, holds: bool, detail: &str) {
+        if check.judge(holds).is_ok() {
+            return;
+        }
         let detail = format!(
             "MQTT connection {} at {} ms: {detail}",
             self.id,
@@ -186,7 +193,7 @@ impl Client<'_> {
         self.all
             .violation
             .borrow_mut()
-            .get_or_insert((check, detail));
+            .get_or_insert((check.text(), detail));
     }
 
     async fn serve(&mut self) -> Result<(), String> {
@@ -195,8 +202,12 @@ impl Client<'_> {
         let [is_resumed, 0] = self.await_reply(CONNACK).await?[..] else {
             return Err("the connection is refused".to_owned());
         };
-        if self.session.is_subscribed && is_resumed == 0 {
-            self.fail("an MQTT session is lost", "no session is present");
+        if self.session.is_subscribed {
+            self.require(
+                Check::MqttSessionKept,
+                is_resumed == 1,
+                "no session is present",
+            );
         }
         all.owed_wills
             .borrow_mut()
@@ -349,11 +360,10 @@ impl Client<'_> {
         if first & 1 == 1 {
             return self.all.got_retained.set(Some(number));
         }
-        if is_exact && !self.all.exact.borrow_mut().insert((topic, number)) {
-            self.fail(
-                "a QoS 2 message arrives twice",
-                &format!("{} {number}", char::from(topic)),
-            );
+        if is_exact {
+            let is_first = self.all.exact.borrow_mut().insert((topic, number));
+            let detail = format!("{} {number}", char::from(topic));
+            self.require(Check::MqttExactlyOnce, is_first, &detail);
         }
         if topic == b't' {
             let at_ms = self.cx.now();

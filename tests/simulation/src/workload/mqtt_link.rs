@@ -1,4 +1,4 @@
-//! A connection of MQTT 3.1.1, packet by packet.
+//! A connection of MQTT, packet by packet.
 
 use std::time::Duration;
 
@@ -35,18 +35,21 @@ pub(super) fn text(text: &str) -> Vec<u8> {
 }
 
 impl Link {
-    /// Asks for a persistent session, with a will of QoS 2 for the topic `w`.
-    pub(super) async fn open(node: NodeId, client_id: &str, will: &str) -> Result<Link, String> {
+    pub(super) async fn connect(node: NodeId) -> Result<Link, String> {
         let connect = network::connect(std::net::SocketAddr::new(network::ip(node), 1883));
         let stream = timeout(Duration::from_secs(2), connect)
             .await
             .map_err(|it| it.to_string())?;
-        let stream = stream.map_err(|it| it.to_string())?;
-        let mut link = Link {
-            stream,
+        Ok(Link {
+            stream: stream.map_err(|it| it.to_string())?,
             input: Vec::new(),
             output: Vec::new(),
-        };
+        })
+    }
+
+    /// Asks for a persistent session of version 3.1.1, with a will of QoS 2 for the topic `w`.
+    pub(super) async fn open(node: NodeId, client_id: &str, will: &str) -> Result<Link, String> {
+        let mut link = Link::connect(node).await?;
         let payload = [client_id, "w", will, "guest", "guest"].map(text).concat();
         link.send(0x10, &[&text("MQTT"), &[4, 0xd4, 0, 0], &payload]);
         Ok(link)

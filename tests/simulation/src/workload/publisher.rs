@@ -9,10 +9,10 @@ use leveret_protocol::{Method, ReplyCode};
 use super::amqp10::Amqp10;
 use super::connection::{Connection, REPLY_TIMEOUT_MS, Result};
 use super::features::Feature;
-use super::stomp::Stomp;
-use super::topology::{Entry, Inlet, LONG_MS, Queue};
+use super::stomp::{self, Stomp};
+use super::topology::{Inlet, LONG_MS, Queue};
 use super::{Context, content};
-use crate::checks::{Message, MessageId, Outcome, Publish};
+use crate::checks::{Check, Faults, Message, MessageId, Outcome, Publish};
 use crate::world::NodeId;
 
 /// The most unconfirmed publishes before a publisher skips a burst.
@@ -65,11 +65,17 @@ impl Publisher {
             self.mode = Mode::NoConfirms;
         }
         self.prefers_amqp10 = self.mode != Mode::Transactions && self.cx.uses(Feature::Amqp10, 2);
-        // A refusal ends a STOMP connection.
+        self.prefers_stomp = self.cx.uses(Feature::Stomp, 3);
         let may_refuse = self.cx.topology().heads(self.route).any(Queue::may_refuse);
-        self.prefers_stomp = !may_refuse && self.cx.uses(Feature::Stomp, 3);
         while self.is_active() {
-            let result = self.use_connection().await;
+            let result = match self.use_connection().await {
+                Err(error) if self.prefers_stomp && error.is(stomp::REFUSED) => {
+                    let is_calm = Faults::of(&self.cx.world).is_calm(0, self.cx.now());
+                    Check::RefusalCause.enforce(may_refuse || !is_calm, || error);
+                    Ok(())
+                }
+                result => result,
+            };
             self.cx.recover(self.route, result).await;
         }
     }
@@ -178,9 +184,7 @@ impl Publisher {
             priority: cx.between(0, 3) as u8,
             ..Message::default()
         };
-        // Only a message with a delay waits for a full queue behind a delayed exchange.
-        let delays =
-            |queue: &Queue| queue.inlet == Inlet::Delayed && (queue.may_refuse() || !cx.one_in(8));
+        let delays = |queue: &Queue| queue.inlet == Inlet::Delayed && !cx.one_in(8);
         if route.queues().any(|id| delays(&topology.queues[id])) {
             message.delay_ms = Some(if cx.uses(Feature::LongTimers, 8) {
                 LONG_MS
@@ -188,13 +192,9 @@ impl Publisher {
                 cx.skewed(20, 3000)
             });
         }
-        // The queues of shovels and links have no dead-letter exchange.
-        let keeps_expired =
-            |queue: &Queue| queue.has_dead_letters() && queue.inlet != Inlet::Shovel;
-        if route.entry != Entry::Federated
-            && topology.heads(self.route).all(keeps_expired)
-            && cx.uses(Feature::Expiration, 3)
-        {
+        // A message that a queue discards tests none of the later queues.
+        let keeps_expired = topology.heads(self.route).all(Queue::has_dead_letters);
+        if cx.uses(Feature::Expiration, if keeps_expired { 3 } else { 12 }) {
             message.expiration_ms = Some(cx.skewed(1, 2000) - 1);
         } else if cx.uses(Feature::LongTimers, 8) {
             message.expiration_ms = Some(LONG_MS);
@@ -245,6 +245,10 @@ impl Publisher {
         if self.cx.one_in(6) {
             self.resolve(count, Outcome::RolledBack);
             connection.call(TxRollback {}).await?;
+        } else if connection.is_translated() {
+            // A refusal ends a STOMP connection.
+            connection.call(TxCommit {}).await?;
+            self.resolve(count, Outcome::Confirmed);
         } else if connection
             .try_call(TxCommit {}, ReplyCode::PreconditionFailed)
             .await?
@@ -283,14 +287,11 @@ impl Publisher {
             other => panic!("a publisher received {other:?}"),
         };
         let count = tag.saturating_sub(self.confirmed_tag) as usize;
-        if count == 0 || count > self.in_flight.len() || (count > 1 && !multiple) {
-            let detail = format!(
-                "connection {}: tag {tag} follows {}",
-                connection.id, self.confirmed_tag
-            );
-            self.cx.world.fail("confirms are out of order", &detail);
-            return Err(Closed::Lost(detail));
-        }
+        let is_in_order = (1..=self.in_flight.len()).contains(&count) && (count == 1 || multiple);
+        Check::ConfirmOrder.enforce(is_in_order, || {
+            let (id, before) = (connection.id, self.confirmed_tag);
+            format!("connection {id}: tag {tag} follows {before}")
+        });
         self.confirmed_tag = tag;
         self.resolve(count, outcome);
         Ok(true)

@@ -10,7 +10,7 @@ use super::context::RECOVERY_MS;
 use super::publisher::Publisher;
 use super::topology::{VHOST, queue_name};
 use super::{Context, changes, consumer};
-use crate::checks::{Checker, Faults, raft};
+use crate::checks::{Check, Checker, Faults, ledger, raft};
 use crate::logs::filled_replicas;
 use crate::operator::ctl;
 use crate::world::{NodeId, Role};
@@ -22,6 +22,7 @@ pub(super) async fn verify(cx: &Context) {
     let (topology, members) = (cx.topology(), cx.world.members());
     // Empty queues are equal more easily, so the first comparison precedes the consumers.
     await_equal_replicas(cx).await;
+    changes::set_last_policies(cx).await;
     for id in (0..topology.queues.len()).filter(|&id| topology.is_drained(id)) {
         cx.world.spawn(consumer::run(cx.clone(), id, true));
     }
@@ -39,6 +40,7 @@ pub(super) async fn verify(cx: &Context) {
     await_messages(cx).await;
     cx.workload.metadata.verify(cx).await;
     cx.workload.mqtt.verify(cx).await;
+    cx.workload.device.verify(cx).await;
     let lengths = await_delay_queues(cx).await;
     judge(cx, |checker| {
         checker
@@ -109,29 +111,32 @@ async fn compare_replicas(cx: &Context) -> std::result::Result<String, String> {
         &["check_mirrors", "--timeout", "3"],
     )
     .await;
-    if let Err(error) = &result
-        && error.contains("Mirrors differ")
-    {
-        cx.world.fail("replicas differ", error);
-    }
+    judge_report(Check::ReplicasEqual, &result, "Mirrors differ");
     result
 }
 
 async fn check_accounts(cx: &Context, node: NodeId) -> std::result::Result<String, String> {
     let result = ctl(&cx.world, node, &["check_message_accounts"]).await;
-    if let Err(error) = &result
-        && error.contains("do not balance")
-    {
-        cx.world.fail("the message accounts do not balance", error);
-    }
+    judge_report(Check::AccountsBalance, &result, "do not balance");
     result
 }
 
+/// Judges the result of a command that checks the broker, unless it could not finish.
+fn judge_report(check: Check, result: &std::result::Result<String, String>, finding: &str) {
+    match result {
+        Err(error) if !error.contains(finding) => {}
+        _ => check.enforce(result.is_ok(), || format!("{result:?}")),
+    }
+}
+
 fn with_checker<T>(cx: &Context, work: impl FnOnce(&Checker) -> T) -> T {
-    work(&Checker {
-        topology: cx.topology(),
-        history: &cx.history(),
-        faults: &Faults::of(&cx.world),
+    ledger::with(|ledger| {
+        work(&Checker {
+            topology: cx.topology(),
+            history: &cx.history(),
+            faults: &Faults::of(&cx.world),
+            ledger,
+        })
     })
 }
 
@@ -147,9 +152,6 @@ async fn await_route(cx: &Context, route: usize) {
         let mut connection = Connection::open(cx, cx.any_node(), VHOST).await?;
         for id in cx.topology().routes[route].queues() {
             connection.counts(&queue_name(id)).await?;
-            if cx.history().unbound.contains(&id) {
-                changes::rebind(cx, id).await?;
-            }
         }
         Ok(())
     };

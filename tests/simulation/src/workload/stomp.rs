@@ -11,6 +11,8 @@ use super::dialect::Dialect;
 use super::methods::short;
 use super::topology::Address;
 
+/// Stands for the error that ends a connection after a full queue has refused one of its messages.
+pub(super) const REFUSED: ReplyCode = ReplyCode::PreconditionFailed;
 const TRANSACTION: &str = "transaction:t\n";
 
 #[derive(Default)]
@@ -237,6 +239,9 @@ impl Dialect for Stomp {
                 let text = format!("{message:?}: {}", String::from_utf8_lossy(&body));
                 Err(match message {
                     Some("not_found") => Closed::Refused(ReplyCode::NotFound.code(), text),
+                    Some("Message refused" | "precondition_failed") => {
+                        Closed::Refused(REFUSED.code(), text)
+                    }
                     _ => Closed::Lost(text),
                 })
             }

@@ -6,6 +6,8 @@
 
 use std::ops::Range;
 
+use super::rules::Rules;
+
 /// An index into [`Topology::queues`].
 pub(crate) type QueueId = usize;
 /// The queues of a chain, in order.
@@ -47,9 +49,7 @@ pub(crate) enum Inlet {
 /// How a queue passes messages to the next one of its chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outlet {
-    DeadLetters {
-        at_least_once: bool,
-    },
+    DeadLetters,
     Shovel {
         from_first: bool,
     },
@@ -58,20 +58,34 @@ pub(crate) enum Outlet {
     },
     /// Consumers publish each message and ack it in one transaction.
     Worker,
+    /// An operator moves the messages with `leveret messages move`.
+    Job,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Overflow {
-    #[default]
-    DropHead,
-    Reject,
-    RejectToDeadLetters,
+/// A queue on the broker that holds the messages of a route.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Stage {
+    /// The queue of a federated route on its upstream.
+    Link(usize),
+    /// The delay queue, or the queue of the shovel, through which messages enter a queue.
+    Inlet(QueueId),
+    Queue(QueueId),
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Limit {
-    Messages(u64),
-    Bytes(u64),
+impl Stage {
+    pub(crate) fn of(vhost: &str, name: &str) -> Option<Stage> {
+        let number = |prefix| name.strip_prefix(prefix)?.split(' ').next()?.parse().ok();
+        match vhost {
+            // The link's temporary queue has a further word.
+            UPSTREAM_VHOST if name.split(' ').count() == 4 => {
+                number("federation: route").map(Stage::Link)
+            }
+            VHOST => (number("amq.delayed.x").or(number("shovel: x")))
+                .map(Stage::Inlet)
+                .or(number("q").map(Stage::Queue)),
+            _ => None,
+        }
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -80,21 +94,18 @@ pub(crate) struct Queue {
     pub(crate) inlet: Inlet,
     pub(crate) outlet: Option<Outlet>,
     pub(crate) replicas: Option<usize>,
-    /// The shortest TTL or stream retention. A policy change may lengthen it.
-    pub(crate) ttl_ms: Option<u64>,
-    /// The lowest length limit. A policy change may raise it.
-    pub(crate) limit: Option<Limit>,
-    pub(crate) overflow: Overflow,
-    pub(crate) delivery_limit: Option<u64>,
-    pub(crate) retry_ms: Option<u64>,
+    pub(crate) arguments: Rules,
+    /// The policies that take turns. The first applies at the start, and the last after the faults.
+    pub(crate) policies: Vec<Rules>,
+    /// A policy for streams matches the queue's name too, with a higher priority.
+    pub(crate) has_foreign_policy: bool,
+    pub(crate) is_auto_delete: bool,
+    /// A client deletes the queue from time to time.
+    pub(crate) is_deleted: bool,
     pub(crate) has_priorities: bool,
     pub(crate) has_single_active_consumer: bool,
     pub(crate) has_window: bool,
     pub(crate) has_unique_headers: bool,
-    /// The queue has `x-expires` and `x-consumer-timeout`, both of [`LONG_MS`].
-    pub(crate) has_long_timers: bool,
-    /// The settings are in a policy instead of arguments.
-    pub(crate) uses_policy: bool,
     /// The number of consumers during the faults.
     pub(crate) consumers: u64,
     /// The prefetch count of shovels and links that read the queue or its inlet.
@@ -106,27 +117,39 @@ impl Queue {
         self.kind == Kind::Stream
     }
 
-    pub(crate) fn has_dead_letters(&self) -> bool {
-        matches!(self.outlet, Some(Outlet::DeadLetters { .. }))
+    /// The rules under the policy with this index.
+    pub(crate) fn rules(&self, policy: usize) -> Rules {
+        let policy = self.policies.get(policy).copied().unwrap_or_default();
+        self.arguments.with_policy(&policy, self.is_stream())
     }
 
-    pub(crate) fn has_short_ttl(&self) -> bool {
-        self.ttl_ms.is_some_and(|ms| ms < LONG_MS)
+    /// The rules under each policy.
+    pub(crate) fn all_rules(&self) -> impl Iterator<Item = Rules> {
+        (0..self.policies.len().max(1)).map(|policy| self.rules(policy))
+    }
+
+    /// Whether the rules meet `condition` under any policy.
+    pub(crate) fn may(&self, condition: impl Fn(Rules) -> bool) -> bool {
+        self.all_rules().any(condition)
+    }
+
+    pub(crate) fn has_dead_letters(&self) -> bool {
+        self.outlet == Some(Outlet::DeadLetters)
     }
 
     pub(crate) fn may_refuse(&self) -> bool {
-        self.has_unique_headers || (self.limit.is_some() && self.overflow != Overflow::DropHead)
+        self.has_unique_headers || self.may(|it| it.refuses())
+    }
+
+    /// Whether the queue may be deleted while messages flow. A client then declares it again.
+    pub(crate) fn may_end(&self) -> bool {
+        self.is_deleted
+            || self.is_auto_delete
+            || self.may(|it| it.expires_ms.is_some_and(|ms| ms < LONG_MS))
     }
 
     pub(crate) fn drops_duplicates(&self) -> bool {
         self.has_window || self.inlet == Inlet::Deduplicating
-    }
-
-    /// Whether the queue's own settings can discard any message.
-    pub(crate) fn may_discard(&self) -> bool {
-        let drops_head = self.limit.is_some() && self.overflow == Overflow::DropHead;
-        let exhausts = self.delivery_limit.is_some() && self.consumers > 0;
-        !self.has_dead_letters() && (self.has_short_ttl() || drops_head || exhausts)
     }
 }
 
@@ -225,11 +248,47 @@ impl Topology {
     pub(crate) fn is_drained(&self, id: QueueId) -> bool {
         let queue = &self.queues[id];
         let empties = match queue.outlet {
-            Some(Outlet::DeadLetters { .. }) => queue.has_short_ttl(),
+            Some(Outlet::DeadLetters) => !queue.may(|it| !it.has_short_ttl()),
             Some(Outlet::Shovel { .. } | Outlet::Federation { .. }) => !queue.is_stream(),
-            Some(Outlet::Worker) | None => false,
+            Some(Outlet::Worker | Outlet::Job) | None => false,
         };
-        !empties || matches!(self.fed_by(id), Some(Outlet::Federation { .. }))
+        !empties || queue.may_end() || matches!(self.fed_by(id), Some(Outlet::Federation { .. }))
+    }
+
+    /// Whether a shovel, a link or a job takes messages from `queue`.
+    pub(crate) fn has_mover(&self, queue: QueueId) -> bool {
+        let outlet = self.queues[queue].outlet;
+        !matches!(outlet, None | Some(Outlet::DeadLetters | Outlet::Worker))
+            || self.fed_by(queue) == Some(Outlet::Federation { both_ways: true })
+    }
+
+    /// Whether a message can expire by its own `expiration` in `stage`. Dead-lettering and the
+    /// workers remove that property, and streams ignore it.
+    pub(crate) fn keeps_expiration(&self, stage: Stage) -> bool {
+        let (last, before) = (self.path_to(self.queue_of(stage)).split_last()).expect("a queue");
+        let removes = |it: &Queue| matches!(it.outlet, Some(Outlet::DeadLetters | Outlet::Worker));
+        !before.iter().any(removes) && !(last.is_stream() && matches!(stage, Stage::Queue(_)))
+    }
+
+    /// The queue that `stage` is or leads to.
+    pub(crate) fn queue_of(&self, stage: Stage) -> QueueId {
+        match stage {
+            Stage::Link(route) => self.routes[route].chains[0].start,
+            Stage::Inlet(queue) | Stage::Queue(queue) => queue,
+        }
+    }
+
+    pub(crate) fn route_of(&self, stage: Stage) -> usize {
+        self.locate(self.queue_of(stage)).0
+    }
+
+    pub(crate) fn delay_queue_name(&self, queue: QueueId) -> String {
+        format!("amq.delayed.{}", self.inlet_address(queue).exchange)
+    }
+
+    /// Where `queue` passes its messages. The last queue of a chain passes on none.
+    pub(crate) fn next_address(&self, queue: QueueId) -> Address {
+        self.inlet_address(queue + usize::from(self.queues[queue].outlet.is_some()))
     }
 
     pub(crate) fn inlet_address(&self, queue: QueueId) -> Address {

@@ -138,6 +138,15 @@ impl World {
         }
     }
 
+    /// When a process first ended, from `since_ms` on.
+    pub(crate) fn first_exit_since(&self, since_ms: u64) -> Option<u64> {
+        let history = self.0.history.borrow();
+        let exits = history
+            .iter()
+            .filter(|it| matches!(it.event, Event::Ended(_)));
+        exits.map(|it| it.at_ms).find(|ms| *ms >= since_ms)
+    }
+
     pub(crate) fn has_had_one_member(&self) -> bool {
         self.0.fewest_members.get() == 1
     }

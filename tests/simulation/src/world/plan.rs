@@ -1,8 +1,8 @@
 //! The size, duration and settings that a seed draws before its nodes start.
 
-use crate::random::Random;
+use leveret_cluster::version::{NEWEST, Version};
 
-const LATEST_VERSION: u32 = 6;
+use crate::random::Random;
 
 #[derive(Debug)]
 pub(crate) struct Plan {
@@ -15,7 +15,7 @@ pub(crate) struct Plan {
     /// The nodes are spread over this many zones; 0 means that they name none.
     pub(crate) zones: usize,
     /// The cluster version at the start.
-    pub(crate) version: u32,
+    pub(crate) version: Version,
     /// Whether a queue may have one replica, so that a node of a cluster holds the only copy.
     pub(crate) has_single_replicas: bool,
     /// How long faults are injected.
@@ -36,7 +36,7 @@ impl Plan {
             nodes,
             standalone: nodes == 1 && !random.one_in(4),
             spares: 0,
-            version: LATEST_VERSION,
+            version: NEWEST,
             has_single_replicas: false,
             zones: random.choose([0, 0, 2, 3]),
             fault_ms: match random.one_in(12) {
@@ -68,20 +68,37 @@ impl Plan {
         draw("leveret.memory_budget", &["", "", "", "0"]);
         draw("leveret.clock_settle_ms", &["0", "3000"]);
         draw("leveret.compatibility", &["", "rabbitmq-4"]);
+        plan.draw_bounds(random);
         plan
     }
 
-    pub(crate) fn is_finalized(&self) -> bool {
-        self.version == LATEST_VERSION
+    /// Makes the bounds on dead letters in flight so small, in some seeds, that a run reaches them.
+    fn draw_bounds(&mut self, random: &mut Random) {
+        let has_small_bounds = random.one_in(3);
+        for (key, low, high) in [
+            ("queue_messages", 1, 8),
+            ("queue_bytes", 100, 10_000),
+            ("node_bytes", 100, 30_000),
+            ("targets", 1, 3),
+        ] {
+            if has_small_bounds && random.one_in(2) {
+                let value = random.skewed(low, high);
+                self.set(&format!("leveret.dead_letters.{key}"), value);
+            }
+        }
+    }
+
+    /// Whether the cluster has this version from the start.
+    pub(crate) fn starts_with(&self, version: Version) -> bool {
+        self.version >= version
     }
 
     pub(crate) fn default_replicas(&self) -> Option<usize> {
-        let mut settings = self.settings.iter();
-        settings
-            .rfind(|(key, _)| key == "cluster.default_replicas")?
-            .1
-            .parse()
-            .ok()
+        self.get("cluster.default_replicas")?.parse().ok()
+    }
+
+    pub(crate) fn get(&self, key: &str) -> Option<&str> {
+        Some(&self.settings.iter().rfind(|it| it.0 == key)?.1)
     }
 
     pub(crate) fn set(&mut self, key: &str, value: impl ToString) {

@@ -150,6 +150,12 @@ impl World {
         );
     }
 
+    /// Changes a setting of the node, from its next start on.
+    pub(crate) fn configure(&self, node: NodeId, key: &str, value: impl ToString) {
+        let mut settings = self.machine(node).settings.borrow_mut();
+        settings.insert(key.to_owned(), value.to_string());
+    }
+
     pub(crate) fn config(&self, node: NodeId) -> Config {
         let settings = self.machine(node).settings.borrow();
         let lines = settings.iter().map(|(k, v)| format!("{k} = {v}\n"));

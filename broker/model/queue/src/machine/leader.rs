@@ -369,12 +369,8 @@ impl Machine {
                 remaining: 0,
             };
             queue.log_delivery(&hot, ctx);
-            let holder = holder.and_then(|slot| queue.consumers.find(slot));
-            report(id, || Event::Delivered {
-                seq: hot.seq,
-                no_ack: holder.as_ref().is_none_or(|it| it.spec.no_ack),
-            });
-            match holder {
+            report(id, || Event::Delivered(hot.seq));
+            match holder.and_then(|slot| queue.consumers.find(slot)) {
                 Some(holder) => {
                     match holder.spec.no_ack {
                         true => queue.counters.got_no_ack += 1,

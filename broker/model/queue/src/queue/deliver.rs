@@ -252,8 +252,8 @@ impl Queue {
             self.ready.put_back(hot);
             return;
         };
-        let (seq, no_ack) = (hot.seq, consumer.spec.no_ack);
-        report(self.id, || Event::Delivered { seq, no_ack });
+        let no_ack = consumer.spec.no_ack;
+        report(self.id, || Event::Delivered(hot.seq));
         // In a replicated group, the session settles a no-ack delivery once it has arrived.
         let goes = no_ack && !ctx.is_mirrored;
         let Some(message) = (if goes {

@@ -13,6 +13,7 @@ use leveret_protocol::{Method, PropertiesRef};
 
 use super::super::archive::{PERSISTENT, confirmed};
 use super::{Migration, Side, VHOST};
+use crate::checks::Check;
 use crate::world::Stored;
 
 pub(super) const EXCHANGE: &str = "amq.fanout";
@@ -218,8 +219,8 @@ impl Migration {
             .entry((reader.to_owned(), number))
             .or_default();
         *unmarked += u32::from(!is_marked);
-        if *unmarked > 1 && !self.may_have_lost() {
-            world.fail("a bridged message is repeated without a mark", text);
+        if !self.may_have_lost() {
+            Check::BridgeMarks.enforce(*unmarked <= 1, || text);
         }
     }
 

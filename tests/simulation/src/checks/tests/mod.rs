@@ -1,9 +1,10 @@
 //! Each check rejects a bad history, and accepts it once a fault or a setting explains it.
 
-use std::collections::BTreeMap;
+mod model;
 
 use super::*;
-use crate::workload::topology::{LONG_MS, Limit, Outlet, Overflow, Queue, Route};
+use crate::workload::rules::{Overflow, Rules};
+use crate::workload::topology::{Outlet, Queue, Route};
 use crate::world::{Disturbance, DisturbanceKind, NodeId};
 
 /// One chain. Connection 0 publishes at time 0, and connections 1 and 2 consume on nodes 1 and 2.
@@ -11,6 +12,7 @@ struct Run {
     topology: Topology,
     history: History,
     faults: Faults,
+    ledger: Ledger,
 }
 
 impl Run {
@@ -35,6 +37,7 @@ impl Run {
                 queue: 0,
                 prefetch: 5,
                 from_offset: Some(0),
+                ..Subscription::default()
             }),
             ..Default::default()
         };
@@ -55,6 +58,7 @@ impl Run {
                 ],
                 ..History::default()
             },
+            ledger: Ledger::default(),
             faults: Faults {
                 disturbances: Vec::new(),
                 may_have_lost: Box::new(|_, _| false),
@@ -113,6 +117,7 @@ impl Run {
             topology: &self.topology,
             history: &self.history,
             faults: &self.faults,
+            ledger: &self.ledger,
         }
     }
 
@@ -128,9 +133,7 @@ impl Run {
     }
 }
 
-const DEAD_LETTERS: Outlet = Outlet::DeadLetters {
-    at_least_once: false,
-};
+const DEAD_LETTERS: Outlet = Outlet::DeadLetters;
 const SHOVEL: Outlet = Outlet::Shovel { from_first: true };
 
 #[test]
@@ -142,28 +145,6 @@ fn confirmed_message_must_be_acked_despite_faults() {
     run.fails("confirmed message is lost");
     run.ack(0);
     run.passes();
-}
-
-#[test]
-fn lost_storage_excuses_only_its_own_queues() {
-    let mut run = Run::new(&[], 1);
-    run.faults.may_have_lost = Box::new(|stored, _| !stored.durable);
-    run.history.messages[0].is_transient = true;
-    run.fails("lost");
-    run.topology.queues[0].kind = Kind::NonDurable;
-    run.passes();
-}
-
-#[test]
-fn purge_excuses_only_earlier_messages() {
-    let mut run = Run::new(&[], 1);
-    run.history.gaps.push(Gap {
-        queue: 0,
-        until_ms: 10,
-    });
-    run.passes();
-    run.history.messages[0].publishes[0].at_ms = 11;
-    run.fails("lost");
 }
 
 #[test]
@@ -197,13 +178,11 @@ fn transaction_without_a_reply_is_all_or_nothing() {
 }
 
 #[test]
-fn refusal_needs_a_cause_and_is_final() {
+fn refused_message_is_not_delivered() {
     let mut run = Run::new(&[], 1);
     run.reply(0, Some(Outcome::Refused));
+    run.topology.queues[0].has_unique_headers = true;
     run.fails("refused without a cause");
-    run.topology.queues[0].limit = Some(Limit::Messages(1));
-    run.topology.queues[0].overflow = Overflow::Reject;
-    run.passes();
     run.ack(0);
     run.fails("refused message is delivered");
 }
@@ -296,38 +275,14 @@ fn order_holds_through_dead_letters_within_a_priority() {
 }
 
 #[test]
-fn delayed_message_waits_until_it_is_due() {
-    let mut run = Run::new(&[], 1);
-    run.topology.queues[0].inlet = Inlet::Delayed;
-    run.history.messages[0].delay_ms = Some(LONG_MS);
-    run.passes();
-    let lengths = |count| BTreeMap::from([("amq.delayed.x0".to_owned(), count)]);
-    assert!(run.checker().check_delay_queues(&lengths(1)).is_ok());
-    assert!(run.checker().check_delay_queues(&lengths(0)).is_err());
-    run.ack(0);
-    run.fails("delayed message is early");
-}
-
-#[test]
-fn dead_letter_needs_its_cause() {
-    let mut run = Run::new(&[DEAD_LETTERS], 1);
-    run.ack(0).deaths = vec![(0, "expired".to_owned())];
-    run.fails("without a cause");
-    run.topology.queues[0].ttl_ms = Some(600);
-    run.fails("expires early");
-    run.topology.queues[0].ttl_ms = Some(500);
-    run.passes();
-}
-
-#[test]
 fn requeue_obeys_the_retry_delay_and_the_delivery_limit() {
     let mut run = Run::new(&[], 1);
     run.deliver(0, 1, Some(Verdict::Requeue));
     run.ack(0).is_redelivered = true;
     run.passes();
-    run.topology.queues[0].delivery_limit = Some(0);
+    run.topology.queues[0].arguments.delivery_limit = Some(0);
     run.fails("delivery limit");
-    run.topology.queues[0].retry_ms = Some(600);
+    run.topology.queues[0].arguments.retry_ms = Some(600);
     run.fails("retry is early");
 }
 
@@ -336,7 +291,7 @@ fn only_a_failure_excuses_a_delivery_over_the_limit() {
     let mut run = Run::new(&[], 1);
     run.deliver(0, 1, Some(Verdict::Requeue));
     run.ack(0).is_redelivered = true;
-    run.topology.queues[0].delivery_limit = Some(0);
+    run.topology.queues[0].arguments.delivery_limit = Some(0);
     run.disturb(DisturbanceKind::Planned, 3);
     run.fails("delivery limit");
     run.disturb(DisturbanceKind::Exit, 3);

@@ -1,0 +1,149 @@
+//! The checks by name, and how often each has judged something.
+//!
+//! A check that never applies passes every run. So each judgement is counted, and a long run fails
+//! if a check has none.
+
+use std::fmt::Display;
+
+use crate::trace;
+
+macro_rules! names {
+    ($(#[$doc:meta])* $type:ident, $prefix:literal: $($variant:ident = $text:literal,)*) => {
+        $(#[$doc])*
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub(crate) enum $type {
+            $($variant,)*
+        }
+
+        impl $type {
+            pub(crate) const ALL: &[$type] = &[$($type::$variant,)*];
+
+            /// The name in the coverage report.
+            pub(crate) fn name(self) -> &'static str {
+                match self {
+                    $($type::$variant => concat!($prefix, $text),)*
+                }
+            }
+        }
+    };
+}
+
+const CHECK_PREFIX: &str = "check: ";
+
+names! {
+    /// A check, named by its failure.
+    Check, "check: ":
+    AccountsBalance = "the message accounts do not balance",
+    Ack = "a message leaves without an ack",
+    AckOfRefusedTransaction = "the ack of a refused transaction is applied",
+    ArchiveIntact = "an archived message has changed",
+    ArchiveKept = "an archived message is lost",
+    ArchiveOnce = "an archived message is repeated",
+    ArchiveOrder = "archived messages are out of order",
+    AutoDelete = "a queue is auto-deleted while it has a consumer",
+    BridgeMarks = "a bridged message is repeated without a mark",
+    CommandOnce = "a metadata command is applied twice",
+    ConfirmOrder = "confirms are out of order",
+    ConfirmedKept = "a confirmed message is lost or stuck",
+    ConnectionStays = "a connection fails without a fault",
+    DeathHeader = "x-death names a removal that did not happen",
+    DelayedKept = "a delayed message is lost",
+    DelayedNotEarly = "a delayed message is early",
+    DeliveryLimitHolds = "a message exceeds its delivery limit",
+    DeliveryLimitUsed = "a message is dropped before its delivery limit",
+    DeliveryLimitUsedByClients = "the broker itself uses up a delivery limit",
+    DropBesideConsumer = "a length limit drops a message beside a ready consumer",
+    DropOfOldest = "a length limit drops a message before an older one",
+    DropOverLimit = "a message is dropped from a queue within its limit",
+    Duplicate = "a first copy is taken for a duplicate",
+    EndIsFinal = "a queue that has ended still answers a declare",
+    EntryAtIndex = "two entries are applied at one index",
+    ExpiryBesideConsumer = "a message expires beside a ready consumer",
+    ExpiryNotEarly = "a message expires early",
+    FlagStays = "a delivery without the redelivered flag follows one with it",
+    HeldOnce = "a message is delivered while a consumer holds it",
+    Intact = "a message is not intact",
+    JobResult = "a message job has lost, repeated or reordered messages",
+    LeaderOfTerm = "a term has two leaders",
+    MetadataVisible = "a node lacks a metadata change after its reply",
+    MqttCommandsKept = "an MQTT session loses acknowledged messages",
+    MqttExactlyOnce = "a QoS 2 message arrives twice",
+    MqttNewestStays = "an ended MQTT connection displaces a newer one",
+    MqttSessionKept = "an MQTT session is lost",
+    Order = "messages are out of order",
+    Prefetch = "a consumer gets more than its prefetch count",
+    Purge = "a message is purged without a request",
+    QueueDelete = "a queue is deleted without a cause",
+    QueueExpiry = "a queue expires early",
+    RefusalBesideConsumer = "a length limit refuses a message beside a ready consumer",
+    RefusalCause = "a publish is refused without a cause",
+    RefusalFinal = "a refused message is delivered",
+    RefusalOverLimit = "a message is refused by a queue within its limit",
+    Reject = "a message is discarded without a reject",
+    RemovalOfReady = "a rule removes a message that is not ready",
+    RepeatFlag = "a message is repeated without the redelivered flag",
+    ReplicasEqual = "replicas differ",
+    RetryNotEarly = "a retry is early",
+    Rollback = "a message of a rolled-back transaction is delivered",
+    Route = "a message reaches a queue outside its route",
+    SessionsEnd = "the metadata keeps sessions that have ended",
+    SettledFinal = "a settled message is delivered again",
+    SingleActive = "two single active consumers take turns",
+    StreamComplete = "a stream's reader misses a message",
+    StreamForward = "a stream's reader goes back",
+    StreamOffset = "two messages have the same offset",
+    StreamOnce = "a stream has a message twice",
+    TransactionWhole = "a transaction is applied in part",
+    UnackedKept = "an unacknowledged message is lost or stuck",
+    VoteKept = "a node forgets its vote",
+}
+
+names! {
+    /// How a message's way through a chain has ended, within the guarantees.
+    End, "end: ":
+    Consumed = "consumed",
+    Deleted = "deleted with its queue",
+    Discarded = "discarded by a rule",
+    Purged = "purged",
+    Refused = "a dead letter refused by its target",
+    Unroutable = "unroutable",
+}
+
+names! {
+    /// A fault that voids a guarantee, so that one message or removal is not judged.
+    Excuse, "excuse: ":
+    AutomaticAck = "sent with an automatic ack on a connection that broke",
+    LostStorage = "lost with its storage",
+    LostStorageRepeat = "repeated after its storage was lost",
+    UnseenDelivery = "a counted delivery was in flight when a connection or node failed",
+    WrongTime = "a timer after a reboot with a wrong clock",
+}
+
+impl Check {
+    pub(crate) fn text(self) -> &'static str {
+        &self.name()[CHECK_PREFIX.len()..]
+    }
+
+    /// Counts one judgement. Returns the check if it is violated.
+    pub(crate) fn judge(self, holds: bool) -> Result<(), Check> {
+        trace::reached(self.name());
+        if holds { Ok(()) } else { Err(self) }
+    }
+
+    /// Counts one judgement, and ends the run if the check is violated.
+    pub(crate) fn enforce<T: Display>(self, holds: bool, detail: impl FnOnce() -> T) {
+        if self.judge(holds).is_err() {
+            trace::fail(self.text(), detail());
+        }
+    }
+}
+
+impl Excuse {
+    /// Returns `applies`, and counts the excuse if it does.
+    pub(crate) fn covers(self, applies: bool) -> bool {
+        if applies {
+            trace::reached(self.name());
+        }
+        applies
+    }
+}

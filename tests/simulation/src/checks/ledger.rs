@@ -1,0 +1,410 @@
+//! What the queues did with each message, from the events of `leveret_queue::history`.
+//!
+//! The ledger only keeps books: where each copy of a message was, and how long its queue was at each
+//! removal. It reads no setting or counter of the broker. [`super::removals`] judges the reasons.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+
+use leveret_protocol::PropertiesRef;
+use leveret_queue::account::Reason;
+use leveret_queue::history::{self, Event};
+use leveret_queue::{Message, Seq};
+
+use super::MessageId;
+use crate::kernel::{self, Process};
+use crate::workload::topology::Stage;
+use crate::world::{NodeId, OUTSIDE};
+
+thread_local! {
+    static LEDGER: RefCell<Ledger> = RefCell::default();
+}
+
+/// An index into [`Ledger::copies`].
+pub(super) type CopyId = usize;
+
+/// One message in one queue. A resend or a repeated dead letter is another copy.
+#[derive(Debug)]
+pub(super) struct MessageCopy {
+    pub(super) stage: Stage,
+    /// `None` for a probe.
+    pub(super) message: Option<MessageId>,
+    /// An index into [`Ledger::lifetimes`].
+    pub(super) lifetime: usize,
+    body_bytes: u64,
+    pub(super) admitted_ms: u64,
+    /// When its entry was first seen applied.
+    pub(super) stored_ms: Option<u64>,
+    /// The number of the newest machine that had it.
+    machine: usize,
+    /// When it was sent to a consumer.
+    pub(super) deliveries: Vec<u64>,
+    /// When and why a rule first removed it.
+    pub(super) discard: Option<(u64, Reason)>,
+    pub(super) left_ms: Option<u64>,
+    pub(super) is_acked: bool,
+}
+
+/// A queue from its declaration to its deletion.
+#[derive(Debug)]
+pub(super) struct Lifetime {
+    pub(super) stage: Stage,
+    pub(super) declared_ms: u64,
+    pub(super) deleted_ms: Option<u64>,
+    /// A leader may reuse the numbers of entries that an earlier one did not commit.
+    copies: BTreeMap<Seq, CopyId>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum State {
+    /// Accepted, and not yet committed.
+    Admitted,
+    /// Ready, waiting for a retry or reserved by a job.
+    Waiting,
+    Unacked,
+    DeadLetter,
+}
+
+/// The messages and body bytes in each [`State`].
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Length([(u64, u64); 4]);
+
+impl Length {
+    pub(super) fn of(&self, states: &[State]) -> (u64, u64) {
+        let parts = states.iter().map(|state| self.0[*state as usize]);
+        parts.fold((0, 0), |sum, part| (sum.0 + part.0, sum.1 + part.1))
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    /// The message did not enter the queue.
+    Refused,
+    /// A rule removed the copy. It stays as a dead letter, if the queue has any.
+    Discarded(CopyId),
+    /// The queue gave the copy up.
+    Left(CopyId),
+}
+
+#[derive(Debug)]
+pub(super) struct Removal {
+    pub(super) stage: Stage,
+    pub(super) message: Option<MessageId>,
+    pub(super) body_bytes: u64,
+    pub(super) at_ms: u64,
+    pub(super) node: NodeId,
+    pub(super) reason: Reason,
+    pub(super) step: Step,
+    /// The copy's state and the queue's length, just before.
+    pub(super) state: Option<State>,
+    pub(super) length: Length,
+    /// An older copy that was never delivered still waits.
+    pub(super) passes_older: bool,
+    /// A rule has removed the copy before, for the same reason.
+    pub(super) is_repeat: bool,
+}
+
+/// One leader's view of one queue.
+#[derive(Default)]
+struct Machine {
+    /// Machines are numbered in the order in which they began.
+    number: usize,
+    live: BTreeMap<Seq, (CopyId, State)>,
+    length: Length,
+}
+
+#[derive(Default)]
+pub(crate) struct Ledger {
+    pub(super) lifetimes: Vec<Lifetime>,
+    pub(super) copies: Vec<MessageCopy>,
+    pub(super) removals: Vec<Removal>,
+    copies_by_message: BTreeMap<(MessageId, Stage), Vec<CopyId>>,
+    removals_by_message: BTreeMap<(MessageId, Stage), Vec<usize>>,
+    /// The lifetime of each of the broker's queue ids.
+    ids: BTreeMap<u64, usize>,
+    machines: BTreeMap<(NodeId, u64), Machine>,
+    machines_begun: usize,
+    newest_machines: BTreeMap<Stage, usize>,
+    is_closed: bool,
+}
+
+/// Starts to record the events of all nodes.
+pub(crate) fn install() {
+    history::observe(|queue, event| {
+        let node = Process::current().machine;
+        LEDGER.with_borrow_mut(|ledger| {
+            if node != OUTSIDE && !ledger.is_closed {
+                ledger.record(kernel::now_ms(), node, queue, event);
+            }
+        });
+    });
+}
+
+/// Ends the recording, before a backup of the queues is restored on another broker.
+pub(crate) fn close() {
+    LEDGER.with_borrow_mut(|ledger| ledger.is_closed = true);
+}
+
+pub(crate) fn with<T>(read: impl FnOnce(&Ledger) -> T) -> T {
+    LEDGER.with_borrow(read)
+}
+
+fn id_of(message: &Message) -> Option<MessageId> {
+    let id = PropertiesRef::new(message.properties()).message_id()?;
+    std::str::from_utf8(id).ok()?.parse().ok()
+}
+
+impl Machine {
+    /// Moves a copy into `state`, or out of the queue.
+    fn set(&mut self, seq: Seq, copy: CopyId, bytes: u64, state: Option<State>) {
+        if let Some((_, before)) = self.live.remove(&seq) {
+            let part = &mut self.length.0[before as usize];
+            *part = (part.0 - 1, part.1.saturating_sub(bytes));
+        }
+        if let Some(state) = state {
+            self.live.insert(seq, (copy, state));
+            let part = &mut self.length.0[state as usize];
+            *part = (part.0 + 1, part.1 + bytes);
+        }
+    }
+}
+
+impl Ledger {
+    pub(super) fn copies_of(
+        &self,
+        message: MessageId,
+        stage: Stage,
+    ) -> impl Iterator<Item = &MessageCopy> {
+        let ids = self.copies_by_message.get(&(message, stage));
+        ids.into_iter().flatten().map(|&id| &self.copies[id])
+    }
+
+    pub(super) fn removals_of(
+        &self,
+        message: MessageId,
+        stage: Stage,
+    ) -> impl Iterator<Item = &Removal> {
+        let ids = self.removals_by_message.get(&(message, stage));
+        ids.into_iter().flatten().map(|&id| &self.removals[id])
+    }
+
+    fn lifetimes_of(&self, stage: Stage) -> impl Iterator<Item = &Lifetime> {
+        self.lifetimes.iter().filter(move |it| it.stage == stage)
+    }
+
+    /// Whether the queue was created again after its deletion at `deleted_ms`.
+    pub(crate) fn is_declared_since(&self, stage: Stage, deleted_ms: u64) -> bool {
+        let mut later =
+            (self.lifetimes_of(stage)).skip_while(|it| it.deleted_ms != Some(deleted_ms));
+        later.nth(1).is_some()
+    }
+
+    /// The times at which the queue was deleted.
+    pub(crate) fn deletions_ms(&self, stage: Stage) -> impl Iterator<Item = u64> {
+        self.lifetimes_of(stage).filter_map(|it| it.deleted_ms)
+    }
+
+    /// Whether a later leader or process has begun without the copy, which no queue removed.
+    pub(super) fn has_vanished(&self, copy: &MessageCopy) -> bool {
+        copy.left_ms.is_none() && self.newest_machines.get(&copy.stage) > Some(&copy.machine)
+    }
+
+    pub(super) fn record(&mut self, at_ms: u64, node: NodeId, queue: u64, event: Event<'_>) {
+        if let Event::Declared { vhost, name } = event {
+            return self.declare(at_ms, queue, Stage::of(vhost, name));
+        }
+        let Some(&lifetime) = self.ids.get(&queue) else {
+            return;
+        };
+        let mut change = Change {
+            machine: self.machines.remove(&(node, queue)).unwrap_or_default(),
+            stage: self.lifetimes[lifetime].stage,
+            ledger: self,
+            lifetime,
+            at_ms,
+            node,
+        };
+        change.apply(event);
+        let machine = change.machine;
+        self.machines.insert((node, queue), machine);
+    }
+
+    /// A standalone node uses an id again if it crashed before it had stored the declaration.
+    fn declare(&mut self, declared_ms: u64, queue: u64, stage: Option<Stage>) {
+        if self.ids.get(&queue).map(|&it| self.lifetimes[it].stage) == stage {
+            return;
+        }
+        self.ids.remove(&queue);
+        if let Some(stage) = stage {
+            self.ids.insert(queue, self.lifetimes.len());
+            self.lifetimes.push(Lifetime {
+                stage,
+                declared_ms,
+                deleted_ms: None,
+                copies: BTreeMap::new(),
+            });
+        }
+    }
+}
+
+/// Enters one event of a queue into the ledger.
+struct Change<'a> {
+    ledger: &'a mut Ledger,
+    machine: Machine,
+    stage: Stage,
+    lifetime: usize,
+    at_ms: u64,
+    node: NodeId,
+}
+
+impl Change<'_> {
+    fn apply(&mut self, event: Event<'_>) {
+        let at_ms = self.at_ms;
+        match event {
+            Event::Declared { .. } => {}
+            Event::Deleted => {
+                let lifetime = &mut self.ledger.lifetimes[self.lifetime];
+                lifetime.deleted_ms.get_or_insert(at_ms);
+            }
+            Event::Began => {
+                self.ledger.machines_begun += 1;
+                let number = self.ledger.machines_begun;
+                self.ledger.newest_machines.insert(self.stage, number);
+                self.machine = Machine {
+                    number,
+                    ..Machine::default()
+                };
+            }
+            Event::Restored(seqs) | Event::Enqueued(seqs) => seqs.for_each(|seq| self.store(seq)),
+            Event::Admitted(seq, message) => self.admit(seq, message),
+            Event::Refused(reason, message) => {
+                let bytes = message.body_len().into();
+                let removal = self.removal(id_of(message), bytes, reason, Step::Refused);
+                self.add(removal);
+            }
+            Event::Delivered(seq) => {
+                if let Some(copy) = self.set(seq, Some(State::Unacked)) {
+                    copy.deliveries.push(at_ms);
+                }
+            }
+            Event::Reclaimed(seq) => drop(self.set(seq, Some(State::Unacked))),
+            Event::Returned(seq) => drop(self.set(seq, Some(State::Waiting))),
+            Event::Discarded(seq, reason) => {
+                self.remove(seq, reason, Step::Discarded);
+                if let Some(copy) = self.set(seq, Some(State::DeadLetter)) {
+                    copy.discard.get_or_insert((at_ms, reason));
+                }
+            }
+            Event::Left(seqs, reason) => {
+                for seq in seqs {
+                    self.remove(seq, reason, Step::Left);
+                    if let Some(copy) = self.set(seq, None) {
+                        copy.left_ms = Some(at_ms);
+                        copy.is_acked |= reason == Reason::Acknowledged;
+                    }
+                }
+            }
+        }
+    }
+
+    fn set(&mut self, seq: Seq, state: Option<State>) -> Option<&mut MessageCopy> {
+        let &(id, _) = self.machine.live.get(&seq)?;
+        let copy = &mut self.ledger.copies[id];
+        self.machine.set(seq, id, copy.body_bytes, state);
+        Some(copy)
+    }
+
+    fn admit(&mut self, seq: Seq, message: &Message) {
+        let (id, body_bytes) = (self.ledger.copies.len(), message.body_len().into());
+        let message = id_of(message);
+        self.ledger.copies.push(MessageCopy {
+            stage: self.stage,
+            message,
+            lifetime: self.lifetime,
+            body_bytes,
+            admitted_ms: self.at_ms,
+            stored_ms: None,
+            machine: self.machine.number,
+            deliveries: Vec::new(),
+            discard: None,
+            left_ms: None,
+            is_acked: false,
+        });
+        if let Some(message) = message {
+            let known = self.ledger.copies_by_message.entry((message, self.stage));
+            known.or_default().push(id);
+        }
+        // A machine that lacks the queue gives no valid number.
+        if seq == 0 || seq == Seq::MAX {
+            return;
+        }
+        let Ledger {
+            lifetimes, copies, ..
+        } = &mut *self.ledger;
+        let known = lifetimes[self.lifetime].copies.entry(seq).or_insert(id);
+        if copies[*known].machine <= self.machine.number {
+            *known = id;
+        }
+        self.machine.set(seq, id, body_bytes, Some(State::Admitted));
+    }
+
+    fn store(&mut self, seq: Seq) {
+        let own = self.machine.live.get(&seq).map(|it| it.0);
+        let known = &self.ledger.lifetimes[self.lifetime].copies;
+        let Some(id) = own.or(known.get(&seq).copied()) else {
+            panic!("{:?} has number {seq}, which it never admitted", self.stage);
+        };
+        let copy = &mut self.ledger.copies[id];
+        copy.stored_ms.get_or_insert(self.at_ms);
+        copy.machine = copy.machine.max(self.machine.number);
+        if copy.left_ms.is_some() && copy.machine == self.machine.number {
+            // The earlier leader or process did not commit the removal.
+            copy.left_ms = None;
+        }
+        self.machine
+            .set(seq, id, copy.body_bytes, Some(State::Waiting));
+    }
+
+    fn removal(&self, id: Option<MessageId>, bytes: u64, reason: Reason, step: Step) -> Removal {
+        Removal {
+            stage: self.stage,
+            message: id,
+            body_bytes: bytes,
+            at_ms: self.at_ms,
+            node: self.node,
+            reason,
+            step,
+            state: None,
+            length: self.machine.length,
+            passes_older: false,
+            is_repeat: false,
+        }
+    }
+
+    fn remove(&mut self, seq: Seq, reason: Reason, step: fn(CopyId) -> Step) {
+        let Some(&(id, state)) = self.machine.live.get(&seq) else {
+            panic!("{:?} removes number {seq}, which it lacks", self.stage);
+        };
+        let (copies, mut older) = (&self.ledger.copies, self.machine.live.range(..seq));
+        let copy = &copies[id];
+        let removal = Removal {
+            state: Some(state),
+            passes_older: reason == Reason::MaxLen
+                && older.any(|(_, it)| {
+                    let older = &copies[it.0];
+                    it.1 == State::Waiting && older.deliveries.is_empty() && older.discard.is_none()
+                }),
+            is_repeat: copy.discard.is_some_and(|(_, before)| before == reason),
+            ..self.removal(copy.message, copy.body_bytes, reason, step(id))
+        };
+        self.add(removal);
+    }
+
+    fn add(&mut self, removal: Removal) {
+        if let Some(message) = removal.message {
+            let known = self.ledger.removals_by_message.entry((message, self.stage));
+            known.or_default().push(self.ledger.removals.len());
+        }
+        self.ledger.removals.push(removal);
+    }
+}

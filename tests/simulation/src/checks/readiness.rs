@@ -1,0 +1,77 @@
+//! Whether a consumer was ready for a message, as far as that consumer itself can tell.
+//!
+//! The broker's view would excuse the broker's own waiting. A client's view errs only towards "not
+//! ready": it counts every delivery that may have been in flight, and no recent ack.
+
+use super::faults::TRANSIT_MS;
+use super::{Checker, ConnectionId, ConnectionRecord, Subscription};
+use crate::workload::topology::QueueId;
+
+/// The time that a change of leader may add to a delivery's way.
+const FAILOVER_MS: u64 = 3000;
+/// The bytes of deliveries from which a consumer's socket, and not the broker, may be the limit.
+const SOCKET_BYTES: usize = 64 << 10;
+
+impl Checker<'_> {
+    /// The connections that have subscribed to `queue`.
+    pub(super) fn subscribers(
+        &self,
+        queue: QueueId,
+    ) -> impl Iterator<Item = (ConnectionId, &ConnectionRecord, &Subscription)> {
+        let connections = self.history.connections.iter().enumerate();
+        connections.filter_map(move |(id, connection)| {
+            let subscription = connection.subscription.as_ref()?;
+            (subscription.queue == queue).then_some((id, connection, subscription))
+        })
+    }
+
+    /// The free prefetch slots that one consumer of `queue` had throughout this period, if the
+    /// queue had a consumer that no fault excuses.
+    pub(super) fn free_slots(&self, queue: QueueId, from_ms: u64, until_ms: u64) -> Option<u64> {
+        let transit_ms = match self.faults.is_calm(from_ms, until_ms) {
+            true => TRANSIT_MS,
+            false => FAILOVER_MS,
+        };
+        let (from_ms, until_ms) = (from_ms.checked_sub(TRANSIT_MS)?, until_ms + transit_ms);
+        let has_rival = |id: ConnectionId| {
+            self.subscribers(queue).any(|(other, it, _)| {
+                let ended_ms = it.ended_ms.unwrap_or(u64::MAX);
+                other != id && it.opened_ms <= until_ms && !self.faults.is_over(ended_ms, from_ms)
+            })
+        };
+        let is_single = self.topology.queues[queue].has_single_active_consumer;
+        // A shovel may be the active consumer.
+        let may_stand_by = |id| is_single && (self.topology.has_mover(queue) || has_rival(id));
+        let steady = self.subscribers(queue).filter(|(id, connection, it)| {
+            it.is_steady
+                && it.started_ms.is_some_and(|ms| ms <= from_ms)
+                && connection.stopped_ms() > until_ms
+                && !connection.cancels_on_failover
+                && self
+                    .faults
+                    .spares(connection.node, connection.opened_ms, until_ms)
+                && !may_stand_by(*id)
+        });
+        let free = |(_, connection, it): (_, &ConnectionRecord, &Subscription)| {
+            let (mut used, mut bytes) = (0, 0);
+            for &index in &connection.deliveries {
+                let delivery = &self.history.deliveries[index];
+                if delivery.at_ms > until_ms {
+                    break;
+                }
+                let settled_ms = delivery.settlement.and_then(|settled| {
+                    (!it.is_transactional)
+                        .then_some(settled.at_ms)
+                        .or(settled.committed_ms)
+                });
+                used += usize::from(settled_ms.is_none_or(|ms| ms >= from_ms));
+                if delivery.at_ms >= from_ms {
+                    bytes += self.history.messages[delivery.message].bytes();
+                }
+            }
+            let free = it.prefetch.saturating_sub(used + connection.probes);
+            (bytes < SOCKET_BYTES).then_some(free as u64)
+        };
+        steady.filter_map(free).max()
+    }
+}

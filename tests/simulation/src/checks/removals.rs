@@ -1,0 +1,321 @@
+//! The model of the queue rules: it decides whether the reason of each removal was true then.
+//!
+//! It follows `docs/queues.md`, `docs/delays.md` and `docs/streams.md`, and shares no code with the
+//! broker. Its inputs are the clients' history and the [ledger](super::ledger).
+
+use leveret_queue::account::Reason;
+
+use super::faults::TRANSIT_MS;
+use super::ledger::{Lifetime, MessageCopy, Removal, State, Step};
+use super::{Check, Checked, Checker, Delivery, Excuse, MessageId, Period, Verdict};
+use crate::workload::rules::Rules;
+use crate::workload::topology::{Inlet, QueueId, Stage};
+use crate::world::DisturbanceKind;
+
+/// A ready consumer protects a message for 10 s at most. The model judges a second less.
+const PROTECTED_MS: u64 = 9000;
+
+type Judged = Result<(), Check>;
+
+impl Checker<'_> {
+    pub(super) fn check_removals(&self) -> Checked {
+        for removal in &self.ledger.removals {
+            let Some(id) = removal.message else { continue };
+            if let Err(check) = self.judge_removal(id, removal) {
+                let queue = self.topology.queue_of(removal.stage);
+                return Err(self.violation(check, queue, &[id]).with(removal));
+            }
+        }
+        for lifetime in &self.ledger.lifetimes {
+            if let Some(at_ms) = lifetime.deleted_ms
+                && let Err(check) = self.judge_deletion(lifetime, at_ms)
+            {
+                let queue = self.topology.queue_of(lifetime.stage);
+                let period = (lifetime.stage, lifetime.declared_ms..at_ms);
+                return Err(self.violation(check, queue, &[]).with(period));
+            }
+        }
+        Ok(())
+    }
+
+    fn judge_removal(&self, id: MessageId, removal: &Removal) -> Judged {
+        match (removal.step, removal.reason) {
+            (Step::Refused, Reason::Duplicate) => {
+                let mut copies = self.ledger.copies_of(id, removal.stage);
+                Check::Duplicate.judge(copies.any(|it| it.admitted_ms <= removal.at_ms))
+            }
+            (Step::Refused, _) => self.judge_refusal(removal),
+            // A new leader finds the dead letters of its predecessor.
+            (Step::Discarded(_), _) if removal.is_repeat => Ok(()),
+            (Step::Discarded(copy), reason) => {
+                let copy = &self.ledger.copies[copy];
+                match reason {
+                    Reason::Expired => self.judge_expiry(id, copy, removal),
+                    Reason::MaxLen => self.judge_drop(copy, removal),
+                    Reason::DeliveryLimit => self.judge_exhaustion(id, copy, removal),
+                    _ => Check::Reject.judge(self.is_settled(id, removal, &[Verdict::Reject])),
+                }
+            }
+            (Step::Left(copy), reason) => {
+                let copy = &self.ledger.copies[copy];
+                match reason {
+                    Reason::Acknowledged | Reason::Moved => self.judge_ack(id, copy, removal),
+                    Reason::Purged => self.judge_purge(removal),
+                    // `loss` accepts that only where a fault has destroyed data.
+                    Reason::Damaged => Ok(()),
+                    _ => Check::RemovalOfReady.judge(copy.discard.is_some()),
+                }
+            }
+        }
+    }
+
+    /// The rules that the queue may have had in this period. The broker's own queues have none.
+    pub(super) fn rules_of(&self, stage: Stage, from_ms: u64, until_ms: u64) -> Vec<Rules> {
+        match stage {
+            Stage::Queue(queue) => self.rules(queue, from_ms, until_ms),
+            _ => vec![Rules::default()],
+        }
+    }
+
+    fn is_stream(&self, stage: Stage) -> bool {
+        matches!(stage, Stage::Queue(queue) if self.topology.queues[queue].is_stream())
+    }
+
+    /// The queue, if its consumers protect its messages.
+    fn consumed_queue(&self, stage: Stage) -> Option<QueueId> {
+        match stage {
+            Stage::Queue(queue) if !self.is_stream(stage) => Some(queue),
+            _ => None,
+        }
+    }
+
+    /// The deliveries of a message from the removal's queue that a client had settled by then.
+    fn settled(&self, id: MessageId, removal: &Removal) -> impl Iterator<Item = &Delivery> {
+        self.history.deliveries_of(id).filter(|it| {
+            Stage::Queue(it.queue) == removal.stage
+                && it.settlement.is_some_and(|it| it.at_ms <= removal.at_ms)
+        })
+    }
+
+    fn is_settled(&self, id: MessageId, removal: &Removal, verdicts: &[Verdict]) -> bool {
+        let is_meant = |it: Verdict| verdicts.contains(&it);
+        let mut settled = self.settled(id, removal);
+        settled.any(|it| !it.is_refused && it.verdict().is_some_and(is_meant))
+    }
+
+    fn judge_ack(&self, id: MessageId, copy: &MessageCopy, removal: &Removal) -> Judged {
+        let queue = match removal.stage {
+            Stage::Queue(queue) if !self.topology.has_mover(queue) => queue,
+            // `loss` follows the message to its next queue.
+            _ => return Ok(()),
+        };
+        let is_acked = self.is_settled(id, removal, &[Verdict::Ack, Verdict::Forward]);
+        if self.history.deliveries_of(id).any(|it| it.is_refused) {
+            let is_refused = self.settled(id, removal).any(|it| it.is_refused);
+            Check::AckOfRefusedTransaction.judge(is_acked || !is_refused)?;
+        }
+        // An automatic ack precedes the delivery's arrival.
+        let has_arrived = self.history.deliveries_of(id).any(|it| {
+            it.queue == queue && self.history.connections[it.connection].has_automatic_acks
+        });
+        Check::Ack.judge(is_acked || has_arrived || self.is_sent_into_break(copy))
+    }
+
+    /// Whether the copy left by an ack after it was sent while a connection with automatic acks broke.
+    pub(super) fn is_sent_into_break(&self, copy: &MessageCopy) -> bool {
+        let mut breaks = self.history.broken_automatic_acks.iter();
+        copy.is_acked
+            && breaks.any(|it| {
+                it.stage == copy.stage && copy.deliveries.iter().any(|&ms| it.overlaps(ms, ms))
+            })
+    }
+
+    fn judge_purge(&self, removal: &Removal) -> Judged {
+        let is_open =
+            |it: &Period| it.stage == removal.stage && it.overlaps(removal.at_ms, removal.at_ms);
+        Check::Purge.judge(self.history.purges.iter().any(is_open))?;
+        Check::RemovalOfReady.judge(removal.state != Some(State::Unacked))
+    }
+
+    fn judge_expiry(&self, id: MessageId, copy: &MessageCopy, removal: &Removal) -> Judged {
+        let (message, at_ms) = (&self.history.messages[id], removal.at_ms);
+        if let Stage::Inlet(queue) = removal.stage
+            && self.topology.queues[queue].inlet == Inlet::Delayed
+        {
+            // `timing` judges when a due message arrives.
+            return Ok(());
+        }
+        // A message keeps the TTL that its queue had when it arrived. Retention has no history.
+        let rules = match self.is_stream(removal.stage) {
+            true => self.rules_of(removal.stage, at_ms, at_ms),
+            false => {
+                Check::RemovalOfReady.judge(removal.state == Some(State::Waiting))?;
+                let stored_ms = copy.stored_ms.unwrap_or(at_ms);
+                self.rules_of(removal.stage, copy.admitted_ms, stored_ms)
+            }
+        };
+        let own_ms = message
+            .expiration_ms
+            .filter(|_| self.topology.keeps_expiration(removal.stage));
+        let ttl_ms = rules.iter().filter_map(|it| it.ttl_ms).chain(own_ms).min();
+        let since_ms = self.ttl_start_ms(id, copy);
+        Check::ExpiryNotEarly
+            .judge(ttl_ms.is_some_and(|ms| !self.is_early(since_ms, ms, at_ms)))?;
+        if let Some(queue) = self.consumed_queue(removal.stage)
+            && copy.deliveries.is_empty()
+            && at_ms < copy.admitted_ms + PROTECTED_MS
+            && !self.history.reserved.contains(&queue)
+            && !self.faults.may_have_wrong_time
+            && let Some(free) = self.free_slots(queue, since_ms, at_ms)
+        {
+            Check::ExpiryBesideConsumer.judge(free == 0)?;
+        }
+        Ok(())
+    }
+
+    /// A TTL counts from the publish. A message that the broker hands on starts again with the
+    /// attempt that brings it into the queue, and only a fault can keep that attempt in flight.
+    fn ttl_start_ms(&self, id: MessageId, copy: &MessageCopy) -> u64 {
+        let is_calm = self.faults.is_calm(copy.admitted_ms, copy.admitted_ms);
+        let handovers = self.handovers(id, copy.stage).into_iter();
+        let sent = handovers.filter(|it| it.is_publish || !is_calm);
+        let first_ms = sent.map(|it| it.from_ms).min();
+        let published_ms = (!is_calm).then(|| self.history.messages[id].published_ms());
+        (first_ms.or(published_ms)).map_or(copy.admitted_ms, |ms| ms.min(copy.admitted_ms))
+    }
+
+    /// The length that a limit of these rules applies to.
+    fn length(&self, removal: &Removal, rules: &Rules, more: &[State]) -> (u64, u64) {
+        let mut states = [&[State::Waiting], more].concat();
+        states.extend(rules.keeps_dead_letters().then_some(State::DeadLetter));
+        // Reading a stream removes nothing.
+        states.extend(self.is_stream(removal.stage).then_some(State::Unacked));
+        removal.length.of(&states)
+    }
+
+    fn judge_drop(&self, copy: &MessageCopy, removal: &Removal) -> Judged {
+        let at_ms = removal.at_ms;
+        let is_over = |rules: &Rules| {
+            let (messages, bytes) = self.length(removal, rules, &[]);
+            !rules.refuses() && rules.is_exceeded_by(messages, bytes)
+        };
+        let rules = self.rules_of(removal.stage, at_ms, at_ms);
+        Check::DropOverLimit.judge(rules.iter().any(is_over))?;
+        let Some(queue) = self.consumed_queue(removal.stage) else {
+            return Ok(());
+        };
+        Check::RemovalOfReady.judge(removal.state == Some(State::Waiting))?;
+        if !self.topology.queues[queue].has_priorities
+            && copy.deliveries.is_empty()
+            && !self.history.reserved.contains(&queue)
+        {
+            Check::DropOfOldest.judge(!removal.passes_older)?;
+        }
+        match self.free_slots(queue, at_ms, at_ms) {
+            Some(free) if at_ms < copy.admitted_ms + PROTECTED_MS => {
+                Check::DropBesideConsumer.judge(free == 0)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn judge_refusal(&self, removal: &Removal) -> Judged {
+        let at_ms = removal.at_ms;
+        let is_full = |rules: &Rules, (messages, bytes): (u64, u64)| {
+            rules.refuses() && rules.is_exceeded_by(messages + 1, bytes + removal.body_bytes)
+        };
+        let rules = self.rules_of(removal.stage, at_ms, at_ms);
+        let is_over = |it: &Rules| is_full(it, self.length(removal, it, &[State::Admitted]));
+        Check::RefusalOverLimit.judge(rules.iter().any(is_over))?;
+        // No consumer can take dead letters, retries or the batch of a job.
+        let is_blocked = |it: &Rules| is_full(it, removal.length.of(&[State::DeadLetter]));
+        if let Some(queue) = self.consumed_queue(removal.stage)
+            && !rules.iter().any(is_blocked)
+            && !self.topology.queues[queue].may(|it| it.retry_ms.is_some())
+            && !self.history.reserved.contains(&queue)
+            && let Some(free) = self.free_slots(queue, at_ms, at_ms)
+        {
+            let (ahead, _) = removal.length.of(&[State::Waiting, State::Admitted]);
+            Check::RefusalBesideConsumer.judge(free <= ahead)?;
+        }
+        Ok(())
+    }
+
+    fn judge_exhaustion(&self, id: MessageId, copy: &MessageCopy, removal: &Removal) -> Judged {
+        let (since_ms, at_ms) = (copy.admitted_ms, removal.at_ms);
+        let rules = self.rules_of(removal.stage, at_ms, at_ms);
+        let limit = rules.iter().filter_map(|it| it.delivery_limit).min();
+        let sent = copy.deliveries.iter().filter(|ms| **ms <= at_ms).count();
+        Check::DeliveryLimitUsed.judge(limit.is_some_and(|limit| sent as u64 > limit))?;
+        let (Some(limit), Stage::Queue(queue)) = (limit, removal.stage) else {
+            return Ok(());
+        };
+        let seen = self.history.deliveries_of(id);
+        let seen = seen.filter(|it| it.queue == queue).count() as u64;
+        // A delivery in flight to a consumer that goes away counts, as in RabbitMQ.
+        let readers = self.history.connections.iter().filter(|it| {
+            it.reads == Some(queue)
+                && it.opened_ms <= at_ms
+                && !self
+                    .faults
+                    .is_over(it.ended_ms.unwrap_or(u64::MAX), since_ms)
+                && (it.stopped_ms() <= at_ms + TRANSIT_MS
+                    || !self.faults.is_planned(since_ms, at_ms))
+        });
+        let failures = self.faults.during(since_ms, at_ms);
+        let failures = failures.filter(|it| it.kind != DisturbanceKind::Planned);
+        let unseen = (readers.count() + failures.count()) as u64;
+        Check::DeliveryLimitUsedByClients
+            .judge(seen > limit || Excuse::UnseenDelivery.covers(seen + unseen > limit))
+    }
+
+    /// Whether a client has asked for this deletion.
+    pub(super) fn is_requested(&self, lifetime: &Lifetime, at_ms: u64) -> bool {
+        let mut requests = self.history.deletes.iter();
+        requests.any(|it| it.stage == lifetime.stage && it.overlaps(at_ms, at_ms))
+    }
+
+    /// The earliest time at which the broker may have ended the queue, which it deleted at `at_ms`.
+    pub(super) fn earliest_end_ms(&self, lifetime: &Lifetime, at_ms: u64) -> Option<u64> {
+        let Stage::Queue(queue) = lifetime.stage else {
+            return None;
+        };
+        let consumers = self.subscribers(queue).filter(|(_, connection, it)| {
+            let until_ms = connection.stopped_ms().min(at_ms);
+            it.started_ms
+                .is_some_and(|ms| (lifetime.declared_ms..at_ms).contains(&ms))
+                && !connection.cancels_on_failover
+                && self
+                    .faults
+                    .spares(connection.node, connection.opened_ms, until_ms)
+        });
+        let stops_ms = consumers.map(|(_, connection, _)| connection.stopped_ms());
+        let unused_ms = stops_ms.max().unwrap_or(lifetime.declared_ms);
+        let rules = self.rules(queue, unused_ms.min(at_ms), at_ms);
+        let idle_ms = rules.iter().filter_map(|it| it.expires_ms).min();
+        let is_auto_delete = self.topology.queues[queue].is_auto_delete;
+        Some(unused_ms.saturating_add(is_auto_delete.then_some(0).or(idle_ms)?))
+    }
+
+    fn judge_deletion(&self, lifetime: &Lifetime, at_ms: u64) -> Judged {
+        let is_requested = self.is_requested(lifetime, at_ms);
+        let earliest_ms = self.earliest_end_ms(lifetime, at_ms);
+        Check::QueueDelete.judge(is_requested || earliest_ms.is_some())?;
+        match (earliest_ms, lifetime.stage) {
+            (Some(ms), Stage::Queue(queue)) if !is_requested => {
+                match self.topology.queues[queue].is_auto_delete {
+                    true => Check::AutoDelete.judge(ms <= at_ms),
+                    false => Check::QueueExpiry.judge(!self.is_early(0, ms, at_ms)),
+                }
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether a consumer has acked the message, without passing it on.
+    pub(super) fn is_consumed(&self, id: MessageId, queue: QueueId) -> bool {
+        let mut deliveries = self.history.deliveries_of(id);
+        !self.topology.queues[queue].is_stream()
+            && deliveries.any(|it| it.queue == queue && it.verdict() == Some(Verdict::Ack))
+    }
+}

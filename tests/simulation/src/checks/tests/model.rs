@@ -1,0 +1,309 @@
+//! The model rejects a removal whose reason was not true, and a message that ends without one.
+
+use std::collections::BTreeMap;
+
+use leveret_protocol::BasicProperties;
+use leveret_queue::account::Reason;
+use leveret_queue::history::Event;
+use leveret_queue::{EntryBuilder, NewMessage, entry::EntryReader};
+
+use super::*;
+use crate::workload::topology::{LONG_MS, Stage};
+
+/// The broker's id of the delay queue in front of q0. The other queues have their own numbers.
+const DELAY_QUEUE: usize = 9;
+
+/// A stored message of 10 bytes with this id.
+fn stored(id: MessageId) -> leveret_queue::Message {
+    let properties = BasicProperties {
+        message_id: Some(id.to_string().as_str().try_into().unwrap()),
+        ..Default::default()
+    };
+    let mut entry = EntryBuilder::default();
+    let message = NewMessage {
+        exchange: b"",
+        routing_key: b"",
+        properties: &properties.to_bytes(),
+        body: &[&[0; 10]],
+        persistent: true,
+        expiration_ms: None,
+        priority: 0,
+        time_ms: 0,
+    };
+    entry.enqueue(&[1], &message, true);
+    let entry = entry.finish(None);
+    let reader = EntryReader::new(&entry).unwrap();
+    reader.message(&reader.ops().next().unwrap().unwrap())
+}
+
+impl Run {
+    /// A chain whose first queue has `rules` and all messages, since time 0.
+    fn filled(outlets: &[Outlet], messages: usize, rules: Rules) -> Run {
+        let mut run = Run::new(outlets, messages);
+        run.topology.queues[0].arguments = rules;
+        for queue in 0..=outlets.len() {
+            run.declare(queue, &format!("q{queue}"));
+        }
+        (0..messages).for_each(|id| run.enqueue(0, 0, id));
+        run
+    }
+
+    fn event(&mut self, at_ms: u64, queue: QueueId, event: Event<'_>) {
+        self.ledger.record(at_ms, 1, queue as u64, event);
+    }
+
+    fn declare(&mut self, queue: QueueId, name: &str) {
+        self.event(0, queue, Event::Declared { vhost: "/", name });
+        self.event(0, queue, Event::Began);
+    }
+
+    /// A message's sequence number is one above its id.
+    fn enqueue(&mut self, at_ms: u64, queue: QueueId, id: MessageId) {
+        let seq = id as u64 + 1;
+        self.event(at_ms, queue, Event::Admitted(seq, &stored(id)));
+        self.event(at_ms, queue, Event::Enqueued(seq..seq + 1));
+    }
+
+    fn leave(&mut self, at_ms: u64, id: MessageId, reason: Reason) {
+        let seq = id as u64 + 1;
+        self.event(at_ms, 0, Event::Left(seq..seq + 1, reason));
+    }
+
+    fn discard(&mut self, at_ms: u64, id: MessageId, reason: Reason) {
+        self.event(at_ms, 0, Event::Discarded(id as u64 + 1, reason));
+        self.leave(at_ms, id, reason);
+    }
+
+    /// Makes connection 2 a consumer of q0 that has had five free slots since `started_ms`.
+    fn subscribe(&mut self, started_ms: u64) {
+        let subscription = self.history.connections[2].subscription.as_mut().unwrap();
+        (subscription.started_ms, subscription.is_steady) = (Some(started_ms), true);
+    }
+}
+
+fn period(stage: Stage, from_ms: u64, until_ms: u64) -> Period {
+    Period {
+        stage,
+        from_ms,
+        until_ms,
+    }
+}
+
+fn ttl(ms: u64) -> Rules {
+    Rules {
+        ttl_ms: Some(ms),
+        ..Rules::default()
+    }
+}
+
+fn limit(messages: u64, overflow: Overflow) -> Rules {
+    Rules {
+        max_length: Some(messages),
+        overflow: Some(overflow),
+        ..Rules::default()
+    }
+}
+
+fn with_dead_letters(rules: Rules) -> Rules {
+    Rules {
+        has_dead_letters: true,
+        ..rules
+    }
+}
+
+#[test]
+fn ttl_excuses_only_the_message_that_expired() {
+    let mut run = Run::filled(&[], 2, ttl(1000));
+    run.discard(1000, 0, Reason::Expired);
+    run.fails("confirmed message is lost");
+    run.discard(1000, 1, Reason::Expired);
+    run.passes();
+    run.topology.queues[0].arguments = ttl(1100);
+    run.fails("expires early");
+}
+
+#[test]
+fn message_keeps_the_ttl_of_its_arrival() {
+    let mut run = Run::filled(&[], 1, Rules::default());
+    run.topology.queues[0].policies = vec![ttl(5000), ttl(100)];
+    let change = |policy, requested_ms| PolicyChange {
+        queue: 0,
+        policy,
+        requested_ms,
+        reply: Some((requested_ms, true)),
+    };
+    run.history.policy_changes = vec![change(0, 0), change(1, 500)];
+    run.discard(1000, 0, Reason::Expired);
+    run.fails("expires early");
+    run.history.policy_changes[1] = change(1, 0);
+    run.passes();
+}
+
+#[test]
+fn length_limit_drops_the_oldest_message_of_a_queue_over_its_limit() {
+    let dropped = |id, max| {
+        let mut run = Run::filled(&[], 2, limit(max, Overflow::DropHead));
+        run.discard(1000, id, Reason::MaxLen);
+        run.ack(1 - id);
+        run
+    };
+    dropped(0, 1).passes();
+    dropped(0, 2).fails("within its limit");
+    dropped(1, 1).fails("before an older one");
+}
+
+#[test]
+fn ready_consumer_protects_a_message_unless_its_own_node_fails() {
+    for (rules, reason) in [
+        (limit(0, Overflow::DropHead), Reason::MaxLen),
+        (ttl(0), Reason::Expired),
+    ] {
+        let mut run = Run::filled(&[], 0, rules);
+        run.history.messages = Run::new(&[], 1).history.messages;
+        run.history.messages[0].publishes[0].at_ms = 1000;
+        run.enqueue(1000, 0, 0);
+        run.discard(1000, 0, reason);
+        run.subscribe(900);
+        run.passes();
+        run.subscribe(500);
+        run.fails("beside a ready consumer");
+        run.disturb(DisturbanceKind::Planned, 3);
+        run.fails("beside a ready consumer");
+        run.disturb(DisturbanceKind::Exit, 2);
+        run.passes();
+    }
+}
+
+#[test]
+fn refusal_needs_a_full_queue() {
+    let mut run = Run::filled(&[], 1, limit(1, Overflow::Reject));
+    run.history
+        .messages
+        .extend(Run::new(&[], 1).history.messages);
+    run.reply(1, Some(Outcome::Refused));
+    run.event(1, 0, Event::Refused(Reason::MaxLen, &stored(1)));
+    run.ack(0);
+    run.passes();
+    run.topology.queues[0].arguments = limit(2, Overflow::Reject);
+    run.fails("refused by a queue within its limit");
+}
+
+#[test]
+fn delivery_limit_is_used_up_only_by_deliveries_that_a_client_saw() {
+    let rules = Rules {
+        delivery_limit: Some(0),
+        ..Rules::default()
+    };
+    let mut run = Run::filled(&[], 1, rules);
+    run.discard(1000, 0, Reason::DeliveryLimit);
+    run.fails("before its delivery limit");
+    let mut run = Run::filled(&[], 1, rules);
+    run.event(400, 0, Event::Delivered(1));
+    run.discard(1000, 0, Reason::DeliveryLimit);
+    run.fails("broker itself uses up");
+    run.deliver(0, 1, Some(Verdict::Requeue));
+    run.passes();
+}
+
+#[test]
+fn ack_needs_a_client_whose_transaction_was_not_refused() {
+    let mut run = Run::filled(&[Outlet::Worker], 1, Rules::default());
+    run.event(400, 0, Event::Delivered(1));
+    run.leave(600, 0, Reason::Acknowledged);
+    run.fails("without an ack");
+    run.deliver(0, 2, Some(Verdict::Forward)).queue = 0;
+    run.ack(0);
+    run.passes();
+    run.history.deliveries[0].is_refused = true;
+    run.fails("refused transaction");
+}
+
+#[test]
+fn purge_needs_a_request_in_flight() {
+    let mut run = Run::filled(&[], 1, Rules::default());
+    run.history.purges.push(period(Stage::Queue(0), 0, 10));
+    run.fails("lost");
+    run.leave(11, 0, Reason::Purged);
+    run.fails("without a request");
+    run.history.purges[0].until_ms = 11;
+    run.passes();
+}
+
+#[test]
+fn only_an_at_most_once_dead_letter_ends_at_a_refusal_or_a_missing_binding() {
+    for is_refused in [true, false] {
+        let mut run = Run::filled(&[DEAD_LETTERS], 1, with_dead_letters(ttl(0)));
+        run.topology.queues[1].arguments = limit(0, Overflow::Reject);
+        run.discard(1000, 0, Reason::Expired);
+        run.fails("lost");
+        match is_refused {
+            true => run.event(1000, 1, Event::Refused(Reason::MaxLen, &stored(0))),
+            false => (run.history.absences).push(period(Stage::Queue(1), 900, 1100)),
+        }
+        run.passes();
+        let source = &mut run.topology.queues[0].arguments;
+        (source.is_at_least_once, source.overflow) = (true, Some(Overflow::Reject));
+        run.fails("lost");
+    }
+}
+
+#[test]
+fn queue_that_expires_still_owes_its_dead_letters() {
+    let rules = Rules {
+        expires_ms: Some(2000),
+        ..with_dead_letters(ttl(1000))
+    };
+    let mut run = Run::filled(&[DEAD_LETTERS], 2, rules);
+    run.event(1000, 0, Event::Discarded(1, Reason::Expired));
+    run.event(2000, 0, Event::Deleted);
+    run.fails("lost");
+    run.ack(0);
+    run.passes();
+    run.subscribe(500);
+    run.fails("queue expires early");
+    run.topology.queues[0].arguments.expires_ms = None;
+    run.fails("deleted without a cause");
+    run.history.deletes.push(period(Stage::Queue(0), 0, 2000));
+    run.passes();
+}
+
+#[test]
+fn lost_storage_excuses_only_messages_that_a_later_leader_lacks() {
+    let mut run = Run::filled(&[], 1, Rules::default());
+    run.faults.may_have_lost = Box::new(|stored, _| !stored.durable);
+    run.topology.queues[0].kind = Kind::NonDurable;
+    run.fails("lost");
+    run.event(1000, 0, Event::Began);
+    run.passes();
+    run.topology.queues[0].kind = Kind::Classic;
+    run.fails("lost");
+    run.topology.queues[0].kind = Kind::NonDurable;
+    run.event(1000, 0, Event::Restored(1..2));
+    run.fails("lost");
+}
+
+#[test]
+fn delayed_message_waits_until_it_is_due() {
+    let mut run = Run::new(&[], 1);
+    run.topology.queues[0].inlet = Inlet::Delayed;
+    run.history.messages[0].delay_ms = Some(LONG_MS);
+    run.fails("lost");
+    run.declare(DELAY_QUEUE, "amq.delayed.x0");
+    run.enqueue(0, DELAY_QUEUE, 0);
+    run.passes();
+    let lengths = |count| BTreeMap::from([("amq.delayed.x0".to_owned(), count)]);
+    assert!(run.checker().check_delay_queues(&lengths(1)).is_ok());
+    assert!(run.checker().check_delay_queues(&lengths(0)).is_err());
+    run.ack(0);
+    run.fails("delayed message is early");
+}
+
+#[test]
+fn death_header_names_a_removal() {
+    let mut run = Run::filled(&[DEAD_LETTERS], 1, with_dead_letters(ttl(100)));
+    run.discard(100, 0, Reason::Expired);
+    run.ack(0).deaths = vec![(0, "maxlen".to_owned())];
+    run.fails("did not happen");
+    run.history.deliveries[0].deaths = vec![(0, "expired".to_owned())];
+    run.passes();
+}

@@ -1,0 +1,69 @@
+//! Uses the message tools on the queues of the routes, while messages flow.
+
+use serde_json::{Value, json};
+
+use super::Context;
+use super::features::Feature;
+use super::topology::{Inlet, QueueId, Stage, VHOST, queue_name};
+use crate::checks::Period;
+use crate::operator::message_tool;
+
+/// Runs a job to its end. Returns its state, or `None` if a fault keeps that unknown.
+async fn run_job(cx: &Context, queue: &str, order: Value) -> Option<Value> {
+    let node = cx.any_node();
+    let call = async |operation, data| {
+        let reply = message_tool(&cx.world, node, (VHOST, queue), operation, data);
+        reply.await.ok()
+    };
+    let (mut job, deadline) = (call("start", order).await?, cx.deadline());
+    while job["ended_at"].is_null() {
+        deadline.pause(format!("a job on {queue} runs")).await;
+        job = call("job", job["id"].clone()).await?;
+    }
+    Some(job)
+}
+
+/// Moves the messages of a queue to the next one of its chain, until the faults end.
+pub(super) async fn move_messages(cx: Context, id: QueueId) {
+    let next = cx.topology().inlet_address(id + 1);
+    let destination = match next.exchange.is_empty() {
+        true => json!({"queue": next.key}),
+        false => json!({"exchange": next.exchange, "routing_key": next.key}),
+    };
+    cx.history().reserved.insert(id);
+    while !cx.world.has_faults_ended() {
+        cx.world.sleep(cx.between(1, cx.longest_pause_ms())).await;
+        let (limit, rate) = (cx.skewed(1, 200), cx.skewed(50, 100_000));
+        let order =
+            json!({"action": "move", "destination": destination, "limit": limit, "rate": rate});
+        let job = run_job(&cx, &queue_name(id), order).await;
+        if job.is_none_or(|job| job["state"] != "done") {
+            cx.history().failed_moves.insert(id);
+        }
+    }
+}
+
+/// Searches a queue or its delays, which must change nothing, and deletes a few messages. A fault
+/// may fail any request.
+pub(super) async fn search_and_delete(cx: &Context, id: QueueId) {
+    let queue = &cx.topology().queues[id];
+    let (name, stage) = match queue.inlet == Inlet::Delayed && cx.one_in(2) {
+        true => (cx.topology().delay_queue_name(id), Stage::Inlet(id)),
+        false => (queue_name(id), Stage::Queue(id)),
+    };
+    if cx.uses(Feature::MessageSearches, 2) {
+        let operation = ["search", "summary", "unacked"][cx.between(0, 2) as usize];
+        let query = json!({"limit": 5, "truncate": 16});
+        let _ = message_tool(&cx.world, cx.any_node(), (VHOST, &name), operation, query).await;
+    }
+    if !queue.is_stream() && cx.uses(Feature::MessageDeletes, 8) {
+        let period = Period::open(&mut cx.history().purges, stage, cx.now());
+        cx.history().reserved.insert(id);
+        let filter = json!({"newer_than_ms": cx.skewed(10, 10_000)});
+        let order = json!({"action": "delete", "limit": cx.between(1, 9), "filter": filter});
+        let job = run_job(cx, &name, order).await;
+        if job.is_some_and(|job| job["state"] == "done") {
+            cx.history().purges[period].until_ms = cx.now();
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! The settings by which a queue removes or refuses messages, as `docs/queues.md` describes them.
+
+use serde_json::{Value, json};
+
+use super::topology::{Address, LONG_MS};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Overflow {
+    DropHead,
+    Reject,
+    RejectToDeadLetters,
+}
+
+/// A queue's arguments, one of its policies, or both together.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Rules {
+    /// The TTL of messages, or the retention of a stream.
+    pub(crate) ttl_ms: Option<u64>,
+    pub(crate) max_length: Option<u64>,
+    pub(crate) max_bytes: Option<u64>,
+    pub(crate) overflow: Option<Overflow>,
+    pub(crate) has_dead_letters: bool,
+    pub(crate) is_at_least_once: bool,
+    pub(crate) delivery_limit: Option<u64>,
+    pub(crate) retry_ms: Option<u64>,
+    pub(crate) expires_ms: Option<u64>,
+}
+
+impl std::fmt::Debug for Rules {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let next = Address::queue("next".to_owned());
+        write!(f, "{}", self.keys(false, &next))
+    }
+}
+
+impl Rules {
+    /// The rules of a queue that has these arguments and `policy`.
+    pub(crate) fn with_policy(&self, policy: &Rules, is_stream: bool) -> Rules {
+        let smaller = |a: Option<u64>, b: Option<u64>| a.into_iter().chain(b).min();
+        Rules {
+            ttl_ms: match is_stream {
+                true => policy.ttl_ms.or(self.ttl_ms),
+                false => smaller(self.ttl_ms, policy.ttl_ms),
+            },
+            max_length: smaller(self.max_length, policy.max_length),
+            max_bytes: smaller(self.max_bytes, policy.max_bytes),
+            overflow: self.overflow.or(policy.overflow),
+            has_dead_letters: self.has_dead_letters || policy.has_dead_letters,
+            is_at_least_once: self.is_at_least_once || policy.is_at_least_once,
+            delivery_limit: smaller(self.delivery_limit, policy.delivery_limit),
+            retry_ms: smaller(self.retry_ms, policy.retry_ms),
+            expires_ms: smaller(self.expires_ms, policy.expires_ms),
+        }
+    }
+
+    pub(crate) fn has_short_ttl(&self) -> bool {
+        self.ttl_ms.is_some_and(|ms| ms < LONG_MS)
+    }
+
+    pub(crate) fn has_limit(&self) -> bool {
+        self.max_length.or(self.max_bytes).is_some()
+    }
+
+    pub(crate) fn is_exceeded_by(&self, messages: u64, bytes: u64) -> bool {
+        self.max_length.is_some_and(|max| messages > max)
+            || self.max_bytes.is_some_and(|max| bytes > max)
+    }
+
+    /// Whether a full queue refuses the new message, instead of dropping its oldest.
+    pub(crate) fn refuses(&self) -> bool {
+        self.has_limit() && self.overflow.is_some_and(|it| it != Overflow::DropHead)
+    }
+
+    pub(crate) fn dead_letters_refusals(&self) -> bool {
+        self.has_dead_letters && self.overflow == Some(Overflow::RejectToDeadLetters)
+    }
+
+    /// Whether a dead letter stays until a queue has accepted it.
+    pub(crate) fn keeps_dead_letters(&self) -> bool {
+        self.has_dead_letters && self.is_at_least_once && self.overflow == Some(Overflow::Reject)
+    }
+
+    /// The keys of a policy or, with the prefix `x-`, the arguments. Dead letters go to `next`.
+    pub(super) fn keys(&self, is_stream: bool, next: &Address) -> Value {
+        let overflow = self.overflow.map(|it| match it {
+            Overflow::DropHead => "drop-head",
+            Overflow::Reject => "reject-publish",
+            Overflow::RejectToDeadLetters => "reject-publish-dlx",
+        });
+        let max_age = self.ttl_ms.map(|ms| format!("{}s", ms / 1000));
+        let mut keys = json!({
+            "max-age": max_age.filter(|_| is_stream),
+            "message-ttl": self.ttl_ms.filter(|_| !is_stream),
+            "max-length": self.max_length,
+            "max-length-bytes": self.max_bytes,
+            "overflow": overflow,
+            "dead-letter-exchange": self.has_dead_letters.then_some(&next.exchange),
+            "dead-letter-routing-key": self.has_dead_letters.then_some(&next.key),
+            "dead-letter-strategy": self.is_at_least_once.then_some("at-least-once"),
+            "delivery-limit": self.delivery_limit,
+            "delayed-retry-type": self.retry_ms.map(|_| "all"),
+            "delayed-retry-min": self.retry_ms,
+            "delayed-retry-max": self.retry_ms.map(|ms| 2 * ms),
+            "expires": self.expires_ms,
+            "consumer-timeout": self.expires_ms.filter(|ms| *ms == LONG_MS),
+        });
+        if let Some(keys) = keys.as_object_mut() {
+            keys.retain(|_, value| !value.is_null());
+        }
+        keys
+    }
+}
