@@ -24,6 +24,8 @@ pub enum Event<'a> {
     Admitted(Seq, &'a Message),
     /// The message was offered, and does not enter the queue.
     Refused(Reason, &'a Message),
+    /// The queue has refused the message, and stores it under this number as a dead letter.
+    PassedOn(Seq, &'a Message),
     /// The entry with these messages is applied.
     Enqueued(Range<Seq>),
     /// The message goes to a consumer or a `basic.get`.
@@ -58,39 +60,46 @@ pub fn report<'a>(queue: QueueId, event: impl FnOnce() -> Event<'a>) {
     }
 }
 
-/// The messages of an entry before its admission: each one's offset, and the slot of a queue.
-pub(crate) struct Offers(Vec<(usize, usize)>);
+/// The messages of an entry before its admission: each one's op and offset, and a queue's slot.
+pub(crate) struct Offers(Vec<(u32, usize, usize)>);
 
 impl Offers {
     #[cold]
     pub fn of(entry: &mut EntryBuilder) -> Offers {
         let mut offers = Vec::new();
-        entry.refuse_where(|_, at, slot, _| {
-            offers.push((at, slot));
+        entry.refuse_where(|op, at, slot, _| {
+            offers.push((op, at, slot));
             false
         });
         Offers(offers)
     }
 
-    /// Reports each message of the admitted entry. `duplicates` lists those refused or dropped as such.
+    /// Reports each message of the admitted entry. The lists name messages by op and slot.
     #[cold]
-    pub fn report(self, entry: &mut EntryBuilder, duplicates: &[(usize, usize)]) {
+    pub fn report(
+        self,
+        entry: &mut EntryBuilder,
+        duplicates: &[(u32, usize)],
+        passed_on: &[(u32, usize)],
+    ) {
         let mut taken = Offers::of(entry).0.into_iter().peekable();
         let mut slots = Vec::from_iter(entry.slots.iter().map(|it| (it.queue, it.seq_first)));
-        for offer in self.0 {
+        for offer @ (op, at, slot) in self.0 {
             let (Some(message), Some((queue, next))) =
-                (entry.copy_message(offer.0), slots.get_mut(offer.1))
+                (entry.copy_message(at), slots.get_mut(slot))
             else {
                 continue;
             };
-            if taken.next_if_eq(&offer).is_some() {
-                report(*queue, || Event::Admitted(*next, &message));
-                *next = next.saturating_add(1);
-            } else if duplicates.contains(&offer) {
-                report(*queue, || Event::Refused(Reason::Duplicate, &message));
-            } else {
-                report(*queue, || Event::Refused(Reason::MaxLen, &message));
-            }
+            let is_taken = taken.next_if_eq(&offer).is_some();
+            report(*queue, || match is_taken {
+                true if passed_on.contains(&(op, slot)) => Event::PassedOn(*next, &message),
+                true => Event::Admitted(*next, &message),
+                false if duplicates.contains(&(op, slot)) => {
+                    Event::Refused(Reason::Duplicate, &message)
+                }
+                false => Event::Refused(Reason::MaxLen, &message),
+            });
+            *next = next.saturating_add(is_taken.into());
         }
     }
 }

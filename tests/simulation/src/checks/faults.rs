@@ -1,5 +1,7 @@
 //! The outcomes that a run's faults permit. A check applies wherever no fault voids its guarantee.
 
+use leveret_cluster::version::V7;
+
 use crate::world::{Disturbance, DisturbanceKind, NodeId, Stored, World};
 
 /// How long the effects of a fault outlast it: elections, reattaching consumers, returning shovels.
@@ -19,6 +21,8 @@ pub(crate) struct Faults {
     /// The run began with a standalone node.
     pub(super) is_standalone: bool,
     pub(super) standalone_until_ms: u64,
+    /// Cluster version 7 has applied from the start.
+    pub(super) starts_with_version_7: bool,
     /// The times at which a shovel or link moved to another node.
     pub(super) mover_moves_ms: Vec<u64>,
 }
@@ -32,6 +36,7 @@ impl Faults {
             may_have_wrong_time: world.may_have_wrong_time(),
             is_standalone: world.plan().standalone,
             standalone_until_ms: world.standalone_until_ms(),
+            starts_with_version_7: world.plan().starts_with(V7),
             mover_moves_ms: crate::logs::mover_moves_ms(),
         }
     }

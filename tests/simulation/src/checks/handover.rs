@@ -109,46 +109,45 @@ impl Checker<'_> {
     }
 
     fn dead_letters(&self, id: MessageId, source: QueueId) -> Vec<Handover> {
-        let handover = |from_ms, until_ms, is_refusal: bool| {
+        let handover = |copy: &MessageCopy| {
+            let (from_ms, until_ms) = (copy.discard?.0, self.gone_ms(copy));
             let rules = self.rules(source, from_ms, until_ms);
-            let ends = is_refusal || rules.iter().any(|it| !it.keeps_dead_letters());
-            Handover {
+            let ends = rules.iter().any(|it| !it.keeps_dead_letters());
+            let mut handover = Handover {
                 from_ms,
                 until_ms,
                 is_publish: false,
                 ends_if_refused: ends,
                 ends_if_unroutable: ends,
+            };
+            // A message that is passed on keeps the rule of its source.
+            let before = self.handovers(id, Stage::Queue(source));
+            if copy.is_passed_on
+                && self.faults.starts_with_version_7
+                && rules.iter().all(|it| it.dead_letters_refusals())
+                && !before.is_empty()
+            {
+                let is_own = |it: &Handover| it.is_publish || it.ends_if_refused;
+                handover.ends_if_refused = before.iter().any(is_own);
+                handover.ends_if_unroutable = before.iter().any(|it| it.ends_if_unroutable);
             }
+            Some(handover)
         };
         let copies = self.ledger.copies_of(id, Stage::Queue(source));
-        let letters =
-            copies.filter_map(|it| Some(handover(it.discard?.0, self.gone_ms(it), false)));
-        let refusals = self.refusals_ms(id, source).filter(|&ms| {
-            let rules = self.rules(source, ms, ms);
-            rules.iter().any(|it| it.dead_letters_refusals())
-        });
-        let refusals = refusals.map(|ms| handover(ms, self.faults.settled_ms(ms), true));
-        letters.chain(refusals).collect()
+        copies.filter_map(handover).collect()
     }
 
-    /// The times at which the queue refused the message for its length limit.
-    pub(super) fn refusals_ms(&self, id: MessageId, queue: QueueId) -> impl Iterator<Item = u64> {
-        let removals = self.ledger.removals_of(id, Stage::Queue(queue));
-        removals
-            .filter(|it| it.step == Step::Refused && it.reason == Reason::MaxLen)
-            .map(|it| it.at_ms)
-    }
-
-    /// Whether the message has ended because `queue` refused it.
+    /// Whether the message has ended because `queue` refused it for its length limit.
     pub(super) fn ends_refused(&self, id: MessageId, queue: QueueId) -> bool {
-        self.refusals_ms(id, queue).any(|at_ms| {
-            let rules = self.rules(queue, at_ms, self.faults.settled_ms(at_ms));
-            let may_pass_on = rules.iter().any(|it| it.dead_letters_refusals());
+        let removals = self.ledger.removals_of(id, Stage::Queue(queue));
+        let mut refusals =
+            removals.filter(|it| it.step == Step::Refused && it.reason == Reason::MaxLen);
+        refusals.any(|refusal| {
+            // A source keeps what a queue with `reject-publish-dlx` cannot pass on at the moment.
+            let rules = self.rules(queue, refusal.at_ms, refusal.at_ms);
             let mut handovers = self.handovers(id, Stage::Queue(queue)).into_iter();
-            // The queue may have lost its dead-letter exchange before it passed the message on.
-            (may_pass_on && rules.iter().any(|it| !it.has_dead_letters))
-                || (rules.iter().any(|it| !it.dead_letters_refusals())
-                    && handovers.any(|it| it.ends_if_refused && it.from_ms <= at_ms))
+            rules.iter().any(|it| !it.dead_letters_refusals())
+                && handovers.any(|it| it.ends_if_refused && it.from_ms <= refusal.at_ms)
         })
     }
 

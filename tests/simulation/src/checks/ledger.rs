@@ -43,6 +43,8 @@ pub(super) struct MessageCopy {
     pub(super) discard: Option<(u64, Reason)>,
     pub(super) left_ms: Option<u64>,
     pub(super) is_acked: bool,
+    /// The queue has refused it, and stores it only as a dead letter.
+    pub(super) is_passed_on: bool,
 }
 
 /// A queue from its declaration to its deletion.
@@ -80,6 +82,8 @@ impl Length {
 pub(super) enum Step {
     /// The message did not enter the queue.
     Refused,
+    /// The message did not enter the queue, but became one of its dead letters.
+    PassedOn,
     /// A rule removed the copy. It stays as a dead letter, if the queue has any.
     Discarded(CopyId),
     /// The queue gave the copy up.
@@ -276,11 +280,11 @@ impl Change<'_> {
                 };
             }
             Event::Restored(seqs) | Event::Enqueued(seqs) => seqs.for_each(|seq| self.store(seq)),
-            Event::Admitted(seq, message) => self.admit(seq, message),
-            Event::Refused(reason, message) => {
-                let bytes = message.body_len().into();
-                let removal = self.removal(id_of(message), bytes, reason, Step::Refused);
-                self.add(removal);
+            Event::Admitted(seq, message) => self.admit(seq, message, false),
+            Event::Refused(reason, message) => self.refuse(message, reason, Step::Refused),
+            Event::PassedOn(seq, message) => {
+                self.refuse(message, Reason::MaxLen, Step::PassedOn);
+                self.admit(seq, message, true);
             }
             Event::Delivered(seq) => {
                 if let Some(copy) = self.set(seq, Some(State::Unacked)) {
@@ -314,7 +318,12 @@ impl Change<'_> {
         Some(copy)
     }
 
-    fn admit(&mut self, seq: Seq, message: &Message) {
+    fn refuse(&mut self, message: &Message, reason: Reason, step: Step) {
+        let removal = self.removal(id_of(message), message.body_len().into(), reason, step);
+        self.add(removal);
+    }
+
+    fn admit(&mut self, seq: Seq, message: &Message, is_passed_on: bool) {
         let (id, body_bytes) = (self.ledger.copies.len(), message.body_len().into());
         let message = id_of(message);
         self.ledger.copies.push(MessageCopy {
@@ -326,7 +335,8 @@ impl Change<'_> {
             stored_ms: None,
             machine: self.machine.number,
             deliveries: Vec::new(),
-            discard: None,
+            discard: is_passed_on.then_some((self.at_ms, Reason::MaxLen)),
+            is_passed_on,
             left_ms: None,
             is_acked: false,
         });
@@ -345,7 +355,11 @@ impl Change<'_> {
         if copies[*known].machine <= self.machine.number {
             *known = id;
         }
-        self.machine.set(seq, id, body_bytes, Some(State::Admitted));
+        let state = match is_passed_on {
+            true => State::DeadLetter,
+            false => State::Admitted,
+        };
+        self.machine.set(seq, id, body_bytes, Some(state));
     }
 
     fn store(&mut self, seq: Seq) {
@@ -357,12 +371,15 @@ impl Change<'_> {
         let copy = &mut self.ledger.copies[id];
         copy.stored_ms.get_or_insert(self.at_ms);
         copy.machine = copy.machine.max(self.machine.number);
-        if copy.left_ms.is_some() && copy.machine == self.machine.number {
-            // The earlier leader or process did not commit the removal.
+        if copy.machine == self.machine.number {
+            // An earlier leader or process may not have committed the removal.
             copy.left_ms = None;
         }
-        self.machine
-            .set(seq, id, copy.body_bytes, Some(State::Waiting));
+        let state = match copy.is_passed_on {
+            true => State::DeadLetter,
+            false => State::Waiting,
+        };
+        self.machine.set(seq, id, copy.body_bytes, Some(state));
     }
 
     fn removal(&self, id: Option<MessageId>, bytes: u64, reason: Reason, step: Step) -> Removal {

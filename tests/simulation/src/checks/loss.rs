@@ -220,9 +220,8 @@ impl Checker<'_> {
             let mut removals = self
                 .stages(at)
                 .flat_map(|it| self.ledger.removals_of(id, it));
-            // A message that a queue refuses and passes on is in no queue meanwhile.
             let is_gone = copies().any(|it| self.ledger.has_vanished(it))
-                || removals.any(|it| it.reason == Reason::Damaged || it.step == Step::Refused);
+                || removals.any(|it| it.reason == Reason::Damaged);
             if is_gone && self.may_have_lost_before(message, at) {
                 return Fate::Excused(Excuse::LostStorage);
             }

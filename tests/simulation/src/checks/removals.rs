@@ -44,7 +44,7 @@ impl Checker<'_> {
                 let mut copies = self.ledger.copies_of(id, removal.stage);
                 Check::Duplicate.judge(copies.any(|it| it.admitted_ms <= removal.at_ms))
             }
-            (Step::Refused, _) => self.judge_refusal(removal),
+            (Step::Refused | Step::PassedOn, _) => self.judge_refusal(removal),
             // A new leader finds the dead letters of its predecessor.
             (Step::Discarded(_), _) if removal.is_repeat => Ok(()),
             (Step::Discarded(copy), reason) => {
@@ -222,7 +222,9 @@ impl Checker<'_> {
     fn judge_refusal(&self, removal: &Removal) -> Judged {
         let at_ms = removal.at_ms;
         let is_full = |rules: &Rules, (messages, bytes): (u64, u64)| {
-            rules.refuses() && rules.is_exceeded_by(messages + 1, bytes + removal.body_bytes)
+            (removal.step == Step::Refused || rules.dead_letters_refusals())
+                && rules.refuses()
+                && rules.is_exceeded_by(messages + 1, bytes + removal.body_bytes)
         };
         let rules = self.rules_of(removal.stage, at_ms, at_ms);
         let is_over = |it: &Rules| is_full(it, self.length(removal, it, &[State::Admitted]));

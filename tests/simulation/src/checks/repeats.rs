@@ -57,7 +57,11 @@ impl Checker<'_> {
             match self.topology.fed_by(at) {
                 Some(Outlet::DeadLetters) => {
                     // Each refused attempt of a shovel or a resend becomes a dead letter.
-                    level = level.max(if self.refusals_ms(id, at - 1).next().is_some() {
+                    let mut stored = self.ledger.copies_of(id, Stage::Queue(at - 1));
+                    let is_passed_on = stored.any(|it| it.is_passed_on)
+                        && (level >= Duplicates::AfterDisturbance
+                            || !self.faults.starts_with_version_7);
+                    level = level.max(if is_passed_on {
                         Duplicates::Always
                     } else {
                         Duplicates::Flagged

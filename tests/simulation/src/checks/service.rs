@@ -75,7 +75,7 @@ impl Checker<'_> {
         let mut heads = self.topology.routes[message.route].chains.iter();
         let has_refused = heads.any(|chain| {
             let mut removals = self.ledger.removals_of(id, Stage::Queue(chain.start));
-            removals.any(|it| it.step == Step::Refused)
+            removals.any(|it| matches!(it.step, Step::Refused | Step::PassedOn))
         });
         // One refused message fails a whole transaction.
         let is_in_refused_unit = message.transaction.is_some()

@@ -1,6 +1,7 @@
 //! Creates a route on the broker: its policies, queues, exchanges, shovels and federation links.
 
 use leveret_client::amqp::Closed;
+use leveret_cluster::version::V7;
 use leveret_protocol::method::{ExchangeBind, ExchangeDeclare, QueueDeclare};
 use leveret_protocol::{FieldTable, FieldValue};
 use serde_json::{Value, json};
@@ -175,7 +176,9 @@ pub(super) async fn set_policy(cx: &Context, id: QueueId, policy: usize) -> Resu
 
 /// Sets a retention policy for streams that also matches the queue, and must leave it alone.
 async fn set_foreign_policy(cx: &Context, id: QueueId) -> Result<()> {
-    let is_rabbitmq_4 = cx.world.plan().get("leveret.compatibility") == Some("rabbitmq-4");
+    let plan = cx.world.plan();
+    let is_rabbitmq_4 =
+        plan.get("leveret.compatibility") == Some("rabbitmq-4") && plan.starts_with(V7);
     if !cx.topology().queues[id].has_foreign_policy || !is_rabbitmq_4 {
         return Ok(());
     }

@@ -112,7 +112,7 @@ impl Machine {
             if !is_restore && let Some(verdict) = admission.find_duplicate(queue, own) {
                 refused.extend((verdict == Verdict::Refuse).then_some(op));
                 queue.tally.refuse(Reason::Duplicate, 1);
-                self.duplicates.extend(is_observed().then_some((at, slot)));
+                self.duplicates.extend(is_observed().then_some((op, slot)));
                 return verdict;
             }
             let verdict = overflows(op, at, slot, body);

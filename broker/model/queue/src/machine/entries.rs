@@ -63,7 +63,7 @@ impl Machine {
             }
         }
         if let Some(offers) = offers {
-            offers.report(entry, &std::mem::take(&mut self.duplicates));
+            offers.report(entry, &std::mem::take(&mut self.duplicates), &passed_on);
         }
         if has_stream {
             // A stream also journals transient messages.

@@ -320,7 +320,7 @@ pub struct Machine {
     /// The counts of deleted queues, and of the messages that still arrived for them.
     deleted: Tally,
     /// The duplicates in the entry that is being admitted, if the queues are observed.
-    duplicates: Vec<(usize, usize)>,
+    duplicates: Vec<(u32, usize)>,
 }
 
 impl std::fmt::Debug for Machine {
