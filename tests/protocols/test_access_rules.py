@@ -6,6 +6,7 @@ from contextlib import closing
 
 import pika
 import proton
+import proton.reactor
 import pytest
 from harness.access import NAMES, SERVICE_GRANTS, Denied, Site, Tenant, cells, expect_success, refusals_as_denied, service_answer
 from harness.authority import Authority
@@ -23,6 +24,7 @@ pytestmark = pytest.mark.leveret_only
 SETTINGS = {"mqtt.disconnect_on_unauthorized": "false", "handshake_timeout": 120_000, "leveret.worker_threads": 8}
 SESSION_QUEUE = "mqtt-subscription-idqos1"
 DEAD = {"x-dead-letter-exchange": "amq.topic"}
+DEAD_KEY = DEAD | {"x-dead-letter-routing-key": "a"}
 ALTERNATE = {"alternate-exchange": "amq.topic"}
 
 
@@ -100,6 +102,12 @@ ACTIONS = {
         "AMQP 1.0": lambda t: t.manage("PUT", "/queues/q", {"arguments": DEAD}),
         "STOMP": lambda t: t.stomp().call("SUBSCRIBE", id="s", destination="/queue/q", **DEAD),
         "HTTP": lambda t: t.http("PUT", "/queues/%/q", {"durable": True, "arguments": DEAD}),
+    },
+    "declare a queue with a dead-letter routing key": {
+        "AMQP 0-9-1": lambda t: t.channel().queue_declare("q", durable=True, arguments=DEAD_KEY),
+        "AMQP 1.0": lambda t: t.manage("PUT", "/queues/q", {"arguments": DEAD_KEY}),
+        "STOMP": lambda t: t.stomp().call("SUBSCRIBE", id="s", destination="/queue/q", **DEAD_KEY),
+        "HTTP": lambda t: t.http("PUT", "/queues/%/q", {"durable": True, "arguments": DEAD_KEY}),
     },
     "delete a queue": {
         "AMQP 0-9-1": lambda t: t.channel().queue_delete("q"),
@@ -195,6 +203,9 @@ ACTIONS = {
         "MQTT": lambda t: subscribe(t, "$share/g/a"),
         "STOMP": lambda t: t.stomp().call("SUBSCRIBE", id="s", destination="/topic/a", durable="true", auto_delete="false", x_queue_name="q"),
     },
+    "resume a subscription with a further key": {
+        "STOMP": lambda t: t.stomp().call("SUBSCRIBE", id="s", destination="/topic/a", durable="true", auto_delete="false", x_queue_name="q"),
+    },
     "resume a session": {"MQTT": lambda t: t.mqtt(resumes=True)},
     "resume an imported session": {"MQTT": lambda t: t.mqtt(resumes=True)},
     "move messages to a queue": {"HTTP": lambda t: job(t, "move", destination={"queue": "seen"})},
@@ -218,6 +229,8 @@ def prepare(t, operation, protocol):
         t.names["QUEUE"] = "amq.gen-*"
     if operation in ("delete an exchange", "bind an exchange"):
         t.admin.exchange_declare("other")
+    elif operation == "resume a subscription with a further key":
+        t.queue("q", "b")
     elif operation == "resume an imported session":
         t.queue(SESSION_QUEUE, "a")
     elif protocol == "MQTT":
@@ -368,6 +381,35 @@ def test_mqtt_and_stomp_cannot_add_routing_keys(node):
         assert (count(t), count(t, "hidden")) == (2, 0)
 
 
+def test_redeclare_needs_no_permission_for_the_dead_letter_routing_key(node):
+    with Tenant(Site(node, node)) as t:
+        t.admin.queue_declare("q", durable=True, arguments=DEAD_KEY)
+        t.grant(["configure QUEUE"])
+        assert t.channel().queue_declare("q", durable=True, arguments=DEAD_KEY).method.queue == "q"
+
+
+def test_subscription_with_invalid_consumer_arguments_leaves_no_queue(node):
+    with Tenant(Site(node, node)) as t:
+        t.api.put(f"/permissions/{t.vhost}/tenant", dict.fromkeys(("configure", "write", "read"), ".*"))
+        before, stream = t.state(False), {"destination": "/queue/q", "x_queue_type": "stream"}
+        for refusal, headers in [
+            ("x-stream-offset", {"destination": "/queue/q", "x_stream_offset": "first"}),
+            ("x-stream-offset", {"destination": "/topic/a", "x_stream_offset": "first", "durable": "true", "auto_delete": "false"}),
+            ("prefetch count is not set", stream | {"ack": "client"}),
+            ("automatic acknowledgement", stream | {"prefetch_count": 1}),
+        ]:
+            with pytest.raises(StompError, match=refusal):
+                t.stomp().call("SUBSCRIBE", id="s", **headers)
+            assert t.state(False) == before
+        offset = proton.reactor.Filter({proton.symbol("offset"): proton.Described(proton.symbol("rabbitmq:stream-offset-spec"), "first")})
+        for refusal, option in ("only a stream", proton.reactor.Copy()), ("x-stream-offset", offset):
+            for address in "/queue/q", "/topic/a":
+                with pytest.raises(proton.LinkException, match=refusal):
+                    t.amqp10().create_receiver(address, options=option)
+                assert t.state(False) == before
+        t.stomp().call("SUBSCRIBE", id="s", ack="client", prefetch_count=1, x_stream_offset="first", **stream)
+
+
 def test_commit_checks_the_hidden_keys_of_a_transaction(node):
     with Tenant(Site(node, node)) as t:
         t.grant(["write EXCHANGE", "write KEY", "write CC"])
@@ -430,6 +472,18 @@ def test_local_shovel_has_the_permissions_of_a_restricted_policymaker(node):
         assert maker.get(path).json["value"]["src-uri"] == uri
 
 
+def test_external_policymaker_must_give_credentials_for_a_local_link(external):
+    with Tenant(Site(external[0], external[0], "token", user="tom")) as t:
+        # The scopes match every name that starts with `l`.
+        t.secret = token("tag:policymaker", *(f"{it}:*/l*" for it in ("configure", "write", "read")), "read:*/amq.topic/l*", "write:*/amq.topic/l*")
+        path = "/parameters/federation-upstream/%/u"
+        with pytest.raises(AssertionError, match="external backend, so the URI needs a user and its password"):
+            t.http("PUT", path, {"value": {"uri": "amqp://"}})
+        t.http("PUT", path, {"value": {"uri": "amqp://tenant:secret@"}})
+        t.secret = token("tag:administrator", "read:*/*")
+        t.http("PUT", path, {"value": {"uri": "amqp://"}})
+
+
 @pytest.mark.parametrize("source", ["stored", "service", "token"])
 def test_job_stops_when_its_permission_ends(external, source):
     with Tenant(Site(external[0], external[0], source, user="tenant" if source == "stored" else "web")) as t:
@@ -459,10 +513,29 @@ def test_will_ends_with_its_token(external):
             lose_connection(t)
 
 
-def test_will_ends_with_its_entry_in_the_directory(launch, tmp_path):
+def test_delayed_will_of_a_backend_user_is_checked_only_when_it_is_due(external):
+    with Tenant(Site(external[0], external[0], "service", user="web")) as t:
+        needs = ["write EXCHANGE", "write KEY"]
+        t.grant(needs)
+        device = MqttWire(external[0].server, "id", 3600, will=Will("a", 3600), login=(f"{t.vhost}:web", "secret"))
+        assert device.code == 0
+        t.grant([])
+        # The broker closes the socket after a DISCONNECT that keeps the will.
+        device.send(0xE0, b"\4")
+        device.await_close()
+        t.api.eventually(f"/vhosts/{t.vhost}/connections", lambda it: "web" not in [each["user"] for each in it])
+        t.grant(needs)
+        # A clean start ends the session, so the will is due.
+        t.guest_device("id").leave()
+        until(lambda: count(t) == 1, "the will is published")
+
+
+@pytest.mark.parametrize("other_bind", [{}, {"user_dn": "cn=service,ou=people,dc=test", "password": PASSWORD}], ids=["as_user", "service"])
+def test_will_ends_with_its_entry_in_the_directory(launch, tmp_path, other_bind):
     settings = {"auth_backends.1": "internal", "auth_backends.2": "ldap", "auth_ldap.servers.1": "127.0.0.1", "auth_ldap.timeout": 60_000, **PATTERN}
     directory = Directory(tmp_path)
     settings |= {"auth_ldap.port": directory.port, "auth_ldap.queries.vhost_access": '{exists, "${user_dn}"}'}
+    settings |= {f"auth_ldap.other_bind.{key}": value for key, value in other_bind.items()}
     with directory.running(), (node := start_with_protocols(launch, SETTINGS | settings)).server, Tenant(Site(node, node, user="ann")) as t:
         t.secret = PASSWORD
         set_will(t)
@@ -470,7 +543,7 @@ def test_will_ends_with_its_entry_in_the_directory(launch, tmp_path):
         t.kept = t.mqtt(will="a")
         directory.delete("cn=ann,ou=people,dc=test")
         t.kept.socket.close()
-        until(lambda: "dropped a will" in node.server.report(), "the connection withdraws its will")
+        until(lambda: "dropped a will" in node.server.report(), "the will is dropped")
         assert count(t) == 0
 
 

@@ -134,6 +134,20 @@ def test_retained_messages(launch):
         assert retain("first", "old", b"n"), "a message can still be replaced"
 
 
+def test_retained_message_grows_beyond_the_share(launch):
+    with tenants(launch, {"mqtt.retained_message_store.max_size_bytes": 100_000}) as (node, _):
+        def retain(topic, size):
+            device = MqttWire(node.server, "", login=("first:first", "first"))
+            device.publish(topic, bytes(size), retain=True)
+            device.subscribe(topic).publish(topic, b"live")
+            return device.receive().body == bytes(size)
+
+        assert retain("old", 84_000)
+        assert not retain("new", 2000)
+        assert retain("old", 94_000)
+        assert not retain("old", 96_000)
+
+
 def test_open_transactions(launch):
     with tenants(launch, {"vm_memory_high_watermark.absolute": "400MiB"}) as (node, stack):
         def hold(user):

@@ -129,6 +129,11 @@ pub(crate) trait Backend: Send + Sync {
     fn resume<'a>(&'a self, login: &'a Login) -> Boxed<'a, Grant> {
         self.authorize(login)
     }
+
+    /// Whether [`Backend::resume`] fails, because the backend needs the user's secret.
+    fn needs_secret(&self) -> bool {
+        false
+    }
 }
 
 /// The permissions of a logged-in user. The text of a refusal is shown to the client.

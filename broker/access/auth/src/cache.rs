@@ -150,6 +150,10 @@ impl Backend for Cached<dyn Backend> {
         self.inner.resume(login)
     }
 
+    fn needs_secret(&self) -> bool {
+        self.inner.needs_secret()
+    }
+
     fn authenticate<'a>(&'a self, login: &'a Login) -> Boxed<'a, Grant> {
         Box::pin(self.grant(login, true))
     }

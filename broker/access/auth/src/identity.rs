@@ -73,6 +73,11 @@ impl Identity {
         self.needs_rechecks().then_some(self.backend_name)
     }
 
+    /// Whether the backend decides only with the user's secret, so that [`crate::Auth::resume`] fails.
+    pub fn backend_needs_secret(&self) -> bool {
+        self.backend.needs_secret()
+    }
+
     /// Whether the broker's stored permissions apply to the user.
     pub fn has_stored_permissions(&self) -> bool {
         self.grant.authorizer.is_none()

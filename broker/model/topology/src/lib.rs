@@ -69,7 +69,7 @@ pub use model::{
     NodeState, Overflow, OwnerId, QueueId, QueueInfo, QueueType, Resource, ResourceKind,
     strip_cr_lf,
 };
-pub use ops::arguments::{check_consume_arguments, takes_queue_argument};
+pub use ops::arguments::{check_consume_arguments, check_consumer_of, takes_queue_argument};
 pub use ops::exchanges::{EVENT_EXCHANGE, check_not_default};
 pub use ops::queues::{check_exclusive_access, in_use, not_empty};
 pub use outcome::{BindingChange, Outcome, QueueChange};

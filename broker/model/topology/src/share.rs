@@ -46,6 +46,14 @@ impl Tenant {
         }
     }
 
+    /// The same user, if nothing were kept for other virtual hosts.
+    pub(crate) fn without_neighbours(self) -> Tenant {
+        Tenant {
+            has_neighbours: false,
+            ..self
+        }
+    }
+
     /// The text that explains a refusal at the [ceiling](Tenant::ceiling) of a limit.
     pub fn refusal(vhost: &str, name: &str, limit: u64) -> String {
         format!(

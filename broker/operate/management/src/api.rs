@@ -23,7 +23,7 @@ const LISTINGS_MAX: usize = 8;
 /// The same for scrapes of per-object metrics, which need no login and must not delay listings.
 const SCRAPES_MAX: usize = 4;
 /// Limit on concurrent requests that read messages.
-const SEARCHES_MAX: usize = 2;
+pub(crate) const SEARCHES_MAX: usize = 4;
 /// The shortest time between two samplings.
 const GAP_MIN_MS: u64 = 1_000;
 

@@ -112,6 +112,13 @@ mod tests {
     }
 
     #[test]
+    fn searches_of_one_user_do_not_make_the_next_user_wait() {
+        let permits = Permits::new(crate::api::SEARCHES_MAX);
+        let held = ["a", "b"].map(|name| take_all(&permits, name, "management"));
+        assert_eq!(held.each_ref().map(Vec::len), [2, 1]);
+    }
+
+    #[test]
     fn one_user_leaves_permits_to_the_next_and_to_administrators() {
         let permits = Permits::new(8);
         let users = [

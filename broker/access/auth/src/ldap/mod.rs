@@ -248,7 +248,11 @@ impl Backend for Ldap {
     fn authorize<'a>(&'a self, login: &'a Login) -> Boxed<'a, Grant> {
         // The password is another backend's. It is tried only if queries need the user's bind.
         let password = login.secret.as_deref();
-        Box::pin(self.log_in(login, password.filter(|_| self.0.query_account.is_none())))
+        Box::pin(self.log_in(login, password.filter(|_| self.needs_secret())))
+    }
+
+    fn needs_secret(&self) -> bool {
+        self.0.query_account.is_none()
     }
 }
 

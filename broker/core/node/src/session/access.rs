@@ -3,9 +3,11 @@
 //! Each step of a request checks its own permissions. A protocol whose request has several steps
 //! also calls these checks first, so that a refusal of the last step leaves nothing of the others.
 
+use std::sync::Arc;
+
 use leveret_topology::{
-    Arguments, DeclareQueue, Destination, Name, Permission, Resource, check_exclusive_access,
-    check_not_default,
+    Arguments, Binding, DeclareQueue, Destination, Name, Permission, QueueType, Resource,
+    check_exclusive_access, check_not_default,
 };
 
 use super::{BindingSpec, ClientSession, Fault, QueueSpec};
@@ -86,14 +88,24 @@ impl ClientSession {
 
     /// Checks the subscriptions that a connection inherits with the queues of a stored session.
     pub(super) fn check_inherited_bindings(&mut self, queues: &[Name]) -> Result<(), Fault> {
-        let (vhost, settings) = (self.session.vhost.clone(), self.parts.protocols().clone());
-        let source = Resource::exchange(&vhost, &settings.mqtt.exchange);
+        let exchange = &self.parts.protocols().mqtt.exchange;
         let bindings = queues.iter().flat_map(|queue| self.known_bindings(queue));
-        let bindings: Vec<_> = bindings.filter(|it| it.id.source == source.name).collect();
+        let bindings: Vec<_> = bindings.filter(|it| *it.id.source == **exchange).collect();
+        self.check_bindings(&bindings)
+    }
+
+    /// Checks that the user may read the key of each binding from its exchange.
+    ///
+    /// # Errors
+    /// 403 ACCESS_REFUSED.
+    pub fn check_bindings(&mut self, bindings: &[Arc<Binding>]) -> Result<(), Fault> {
+        let vhost = self.session.vhost.clone();
         self.check(|topology, actor| {
             // An external backend learns of every undecided key in one run.
             let mut checked = Ok(());
-            for key in bindings.iter().map(|it| it.id.routing_key.as_bytes()) {
+            for id in bindings.iter().map(|it| &it.id) {
+                let source = Resource::exchange(&vhost, &id.source);
+                let key = id.routing_key.as_bytes();
                 checked = checked.and(topology.check_binding_key(actor, source, key));
             }
             checked
@@ -104,6 +116,24 @@ impl ClientSession {
     pub fn next_queue_name(&mut self) -> Name {
         let random = || crate::base::random::name("amq.gen-").into();
         self.declaring.get_or_insert_with(random).clone()
+    }
+
+    fn declare_of(&self, queue: &Name, spec: &QueueSpec) -> DeclareQueue {
+        DeclareQueue {
+            server_named: spec.name.is_none(),
+            durable: spec.durable && !spec.exclusive,
+            auto_delete: spec.auto_delete,
+            exclusive_owner: spec.exclusive.then_some(self.id),
+            arguments: Arguments::from(spec.arguments.clone()),
+            ..DeclareQueue::new(&self.session.vhost, queue)
+        }
+    }
+
+    /// The type that `queue` gets if `spec` creates it.
+    pub fn new_queue_type(&self, queue: &Name, spec: &QueueSpec) -> QueueType {
+        let (topology, declare) = (self.base.topology(), self.declare_of(queue, spec));
+        let vhost = topology.vhost(&self.session.vhost);
+        vhost.map_or_else(QueueType::default, |it| it.declared_type(&declare))
     }
 
     /// Checks all steps of a subscription to `queue`: its `declare` and its `binding` if it has
@@ -119,14 +149,7 @@ impl ClientSession {
     ) -> Result<(), Fault> {
         self.await_metadata()?;
         let (vhost, owner) = (self.session.vhost.clone(), self.id);
-        let declare = declare.map(|spec| DeclareQueue {
-            server_named: spec.name.is_none(),
-            durable: spec.durable && !spec.exclusive,
-            auto_delete: spec.auto_delete,
-            exclusive_owner: spec.exclusive.then_some(owner),
-            arguments: Arguments::from(spec.arguments.clone()),
-            ..DeclareQueue::new(&vhost, queue)
-        });
+        let declare = declare.map(|spec| self.declare_of(queue, spec));
         self.check(|topology, actor| {
             let resource = Resource::queue(&vhost, queue);
             match (&declare, topology.queue(&vhost, queue)) {

@@ -7,9 +7,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
 
 use leveret_protocol::ReplyCode;
-use leveret_topology::{
-    INTERNAL_USER, Name, Refusal, RetainedLimits, SESSION_BYTES_MAX, Tenant, Topology, VHost,
-};
+use leveret_topology::{INTERNAL_USER, Name, Refusal, SESSION_BYTES_MAX, Tenant, Topology, VHost};
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 
@@ -81,7 +79,7 @@ impl ClientSession {
         topology.tenant(self.is_administrator(topology, info))
     }
 
-    fn own_tenant(&self, topology: &Topology) -> Tenant {
+    pub(super) fn own_tenant(&self, topology: &Topology) -> Tenant {
         let info = self.info.as_ref();
         info.map_or(topology.tenant(true), |info| self.tenant(topology, info))
     }
@@ -224,12 +222,6 @@ impl ClientSession {
             return Err(Fault::new(ReplyCode::ResourceError, text));
         }
         Ok(())
-    }
-
-    /// The part of `limits` up to which the user may retain messages.
-    pub(super) fn retained_share(&self, limits: RetainedLimits) -> RetainedLimits {
-        let topology = self.base.topology();
-        topology.retained_share(&self.session.vhost, self.own_tenant(&topology), limits)
     }
 
     /// Counts a transaction that has grown to `bytes` for the virtual host, until `held` is dropped.

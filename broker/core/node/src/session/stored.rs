@@ -285,15 +285,19 @@ impl ClientSession {
         retained: &[StoredMessage],
         limits: RetainedLimits,
     ) -> Result<(Option<Location>, Option<Name>), Fault> {
-        let (owner, limits) = (self.id, self.retained_share(limits));
+        let (owner, tenant) = (self.id, self.own_tenant(&self.base.topology()));
+        let (base, vhost) = (Arc::clone(&self.base), self.session.vhost.clone());
         let stored = self.stored_session().filter(|_| !self.has_proposed());
         if let Some((new, old)) = progress.zip(stored) {
             self.check_progress_share(8 * new.len().saturating_sub(old.progress.len()) as u64)?;
         }
-        let at = self.change_stored(|| SessionChange::Save {
-            progress: progress.map(|it| (owner, it.to_vec())),
-            retained: retained.to_vec(),
-            limits,
+        let at = self.change_stored(|| {
+            let mut retained = retained.to_vec();
+            SessionChange::Save {
+                progress: progress.map(|it| (owner, it.to_vec())),
+                limits: (base.topology()).retained_share(&vhost, tenant, limits, &mut retained),
+                retained,
+            }
         })?;
         let mut seen = rustc_hash::FxHashSet::default();
         let mut latest = retained

@@ -106,7 +106,11 @@ impl ClientSession {
             return stored;
         };
         if self.base.cluster_version() < V7 {
-            stored.retain = will.retain.map(|limits| self.retained_share(limits));
+            let (topology, vhost) = (self.base.topology(), &self.session.vhost);
+            let messages = std::slice::from_mut(&mut stored.message);
+            let tenant = self.own_tenant(&topology);
+            stored.retain = (will.retain)
+                .map(|limits| topology.retained_share(vhost, tenant, limits, messages));
             return stored;
         }
         let identity = self.identity().filter(|it| !it.has_stored_permissions());
@@ -135,11 +139,9 @@ impl ClientSession {
     }
 
     /// Whether the connection checks its will as it ends, because the metadata leader may be unable
-    /// to: the will has no author, or the user's backend may need the password.
+    /// to: the will has no author, or the user's backend needs the password.
     pub(super) fn checks_will_itself(&self, will: &Will) -> bool {
-        self.identity()
-            .is_some_and(|it| it.backend_name().is_some())
-            || open(will).is_none()
+        self.identity().is_some_and(|it| it.backend_needs_secret()) || open(will).is_none()
     }
 
     /// Proposes the `release` of the stored session. If the connection checks its `will` and that is
@@ -270,6 +272,7 @@ async fn is_allowed(parts: &Sessions, author: &Author, id: &WillId, will: &Will)
 
 /// Retains a will that asks for it, and waits for the commit.
 async fn retain(parts: &Sessions, author: &Author, (vhost, id, _): &WillId, will: &Will) {
+    let mut retained = vec![will.message.clone()];
     let limits = author.retain.and_then(|limits| {
         let (topology, key) = (parts.base.topology(), will.message.key.as_str());
         let mut later = topology
@@ -280,12 +283,12 @@ async fn retain(parts: &Sessions, author: &Author, (vhost, id, _): &WillId, will
         let present = later.next().filter(|it| it.key == key);
         let tenant = topology.tenant(author.is_administrator);
         (present.is_none_or(|it| it.time_ms <= will.message.time_ms))
-            .then(|| topology.retained_share(vhost, tenant, limits))
+            .then(|| topology.retained_share(vhost, tenant, limits, &mut retained))
     });
     let Some(limits) = limits else { return };
     let save = SessionChange::Save {
         progress: None,
-        retained: vec![will.message.clone()],
+        retained,
         limits,
     };
     let command = save.command(vhost, id, parts.base.queue_time().now_ms());

@@ -250,8 +250,19 @@ pub(crate) fn inequivalent(
 /// # Errors
 /// 406 with RabbitMQ's text for the first invalid argument.
 pub fn check_consume_arguments(queue: &QueueInfo, arguments: &FieldTable) -> Result<(), Refusal> {
-    let resource = queue.resource();
-    let is_stream = queue.kind == QueueType::Stream;
+    check_consumer_of(queue.resource(), queue.kind, arguments)
+}
+
+/// Like [`check_consume_arguments`], for a queue that need not exist.
+///
+/// # Errors
+/// 406 with RabbitMQ's text for the first invalid argument.
+pub fn check_consumer_of(
+    resource: Resource<'_>,
+    kind: QueueType,
+    arguments: &FieldTable,
+) -> Result<(), Refusal> {
+    let is_stream = kind == QueueType::Stream;
     let checks: &[(&str, Check)] = match is_stream {
         true => &[("x-stream-offset", stream_offset)],
         false => &[
@@ -270,7 +281,7 @@ pub fn check_consume_arguments(queue: &QueueInfo, arguments: &FieldTable) -> Res
     };
     for (name, _) in arguments {
         if misplaced.contains(&name.as_bytes()) {
-            let module = queue.kind.module();
+            let module = kind.module();
             let text = format!("invalid arg '{name}' for {resource} of queue type {module}");
             return Err(Refusal::precondition(text));
         }

@@ -65,7 +65,7 @@ impl Topology {
     }
 
     /// Checks that `x-dead-letter-exchange` is a string, and that the actor may read from the queue
-    /// and write to that exchange.
+    /// and write to that exchange, with the `x-dead-letter-routing-key` if there is one.
     fn check_dead_letter_exchange(
         &self,
         declare: &DeclareQueue,
@@ -80,7 +80,11 @@ impl Topology {
         let Some(actor) = actor else { return Ok(()) };
         self.check_permission(actor, queue, Permission::Read)?;
         let exchange = Resource::exchange(&declare.vhost, &exchange);
-        self.check_permission(actor, exchange, Permission::Write)
+        let routing_key = declare.arguments.get("x-dead-letter-routing-key");
+        match routing_key.and_then(FieldValue::as_longstr) {
+            Some(key) => self.check_routing_key(actor, exchange, key),
+            None => self.check_permission(actor, exchange, Permission::Write),
+        }
     }
 
     pub(crate) fn apply_declare_queue(
@@ -175,7 +179,7 @@ impl Topology {
 impl VHost {
     /// The declared queue type, or else the vhost's default. An unknown type counts as classic
     /// here, and is refused later.
-    pub(crate) fn declared_type(&self, declare: &DeclareQueue) -> QueueType {
+    pub fn declared_type(&self, declare: &DeclareQueue) -> QueueType {
         match declare.arguments.get("x-queue-type") {
             Some(value) => value
                 .as_text()

@@ -3,6 +3,8 @@
 //! A change travels as a `SetParameter` of a reserved component, which earlier releases refuse.
 //! The parameter's name is the client id.
 
+use std::collections::BTreeMap;
+
 use leveret_protocol::ReplyCode;
 use serde::{Deserialize, Serialize};
 
@@ -29,24 +31,53 @@ pub struct RetainedLimits {
 }
 
 impl Topology {
-    /// The part of `limits` up to which a tenant of `vhost` may retain messages. It is not below
-    /// the present total, so that the tenant can still replace a message.
+    /// The part of `limits` with which a tenant of `vhost` proposes to retain `messages`.
+    ///
+    /// A new topic gets the tenant's share. A topic that is already retained may use all but the
+    /// administrators' part, and at least the present total. A change has only one limit, so if
+    /// `messages` has both kinds, this empties the bodies of new topics that exceed the share.
     pub fn retained_share(
         &self,
         vhost: &str,
         tenant: Tenant,
         limits: RetainedLimits,
+        messages: &mut [StoredMessage],
     ) -> RetainedLimits {
-        let share = |limit: u64, of: fn(RetainedLimits) -> u64| {
-            let size = |vhost: &VHost| of(vhost.stored.retained_size());
-            let used = self.vhosts().map(size).sum();
-            let own = self.vhost(vhost).map_or(0, size);
-            tenant.ceiling(limit, used, own).max(used).min(limit)
+        let Some(stored) = self.vhost(vhost).map(VHost::stored) else {
+            return limits;
         };
-        RetainedLimits {
-            messages: share(limits.messages, |it| it.messages),
-            bytes: share(limits.bytes.min(RETAINED_BYTES_MAX), |it| it.bytes),
+        let sizes = || self.vhosts().map(|it| it.stored.retained_size());
+        let mut count: u64 = sizes().map(|it| it.messages).sum();
+        let mut bytes: u64 = sizes().map(|it| it.bytes).sum();
+        let [share, widest] = [tenant, tenant.without_neighbours()].map(|tenant| {
+            let part = |limit, used, own| tenant.ceiling(limit, used, own).max(used).min(limit);
+            let own = stored.retained_size();
+            RetainedLimits {
+                messages: part(limits.messages, count, own.messages),
+                bytes: part(limits.bytes.min(RETAINED_BYTES_MAX), bytes, own.bytes),
+            }
+        });
+        let replaces = |it: &StoredMessage| !it.body.is_empty() && stored.is_retained(&it.key);
+        if !messages.iter().any(replaces) {
+            return share;
         }
+        // The size of each topic's message after the earlier `messages`.
+        let mut topics = BTreeMap::new();
+        for message in messages {
+            let present = stored.retained.get(&message.key).map(|it| it.bytes());
+            let size = topics.entry(message.key.clone()).or_insert(present);
+            let old = size.take();
+            count -= u64::from(old.is_some());
+            bytes -= old.unwrap_or(0);
+            if old.is_none() && (count >= share.messages || bytes + message.bytes() > share.bytes) {
+                message.body = Vec::new();
+            }
+            if !message.body.is_empty() {
+                count += 1;
+                bytes += *size.insert(message.bytes());
+            }
+        }
+        widest
     }
 }
 

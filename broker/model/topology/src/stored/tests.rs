@@ -178,3 +178,27 @@ fn cluster_refuses_changes_below_version_6() {
         assert_eq!(world.save(None, vec![message("a", 1)]), version == 6);
     }
 }
+
+#[test]
+fn replacement_gives_no_room_to_new_topics_of_the_same_change() {
+    let mut world = World::new();
+    let limits = RetainedLimits {
+        messages: 100,
+        bytes: 100_000,
+    };
+    let mut retain = |mut retained: Vec<StoredMessage>| {
+        let limits = (world.0).retained_share("/", crate::Tenant::ORDINARY, limits, &mut retained);
+        let save = SessionChange::Save {
+            progress: None,
+            retained,
+            limits,
+        };
+        world.change("c", 0, save).unwrap();
+        let stored = world.0.vhost("/").unwrap().stored();
+        Vec::from_iter(stored.retained.values().map(|it| it.body.len()))
+    };
+    assert_eq!(retain(vec![message("a", 80_000)]), [80_000]);
+    let mixed = [("b", 1000), ("c", 5000), ("a", 90_000), ("d", 1)];
+    let mixed = mixed.map(|(key, bytes)| message(key, bytes));
+    assert_eq!(retain(mixed.into()), [90_000, 1000]);
+}

@@ -2,11 +2,12 @@
 //!
 //! A URI without a host and without a password connects to this broker with every permission, or
 //! with those of any user that it names. An administrator may set such a URI, and so may a user who
-//! has every permission in its virtual host. For any other user the link runs as that user.
+//! has every permission in its virtual host. For any other stored user the link runs as that user.
+//! An external backend cannot list permissions, so its users must put credentials into the URI.
 
 use leveret_client::amqp::uri::Uri;
 use leveret_client::link::{federation, shovel};
-use leveret_topology::{Actor, Permission, Refusal, Resource, SetParameter, Topology, VHost};
+use leveret_topology::{Refusal, SetParameter, VHost};
 use serde_json::Value;
 
 use crate::call::Call;
@@ -48,10 +49,8 @@ fn confine_uri(call: &Call, text: &mut String, default_vhost: &str) -> Result<()
     let identity = call.caller.identity.as_ref();
     let is_stored = identity.is_none_or(|it| it.has_stored_permissions());
     let topology = call.topology();
-    let is_unrestricted = topology.vhost(vhost).is_some_and(|vhost| match is_stored {
-        true => has_every_stored_permission(vhost, user),
-        false => may_use_any_name(&topology, vhost, user),
-    });
+    let is_unrestricted = is_stored
+        && (topology.vhost(vhost)).is_some_and(|it| has_every_stored_permission(it, user));
     if is_unrestricted || uri.user.is_some() && uri.password.is_some() {
         return Ok(());
     }
@@ -62,9 +61,12 @@ fn confine_uri(call: &Call, text: &mut String, default_vhost: &str) -> Result<()
     if is_stored && Uri::parse(text).is_ok_and(|it| it.user.as_ref() == Some(user)) {
         return Ok(());
     }
+    let reason = match is_stored {
+        true => format!("does not have every permission in vhost \"{vhost}\""),
+        false => "has its permissions from an external backend".to_owned(),
+    };
     Err(Refusal::precondition(format!(
-        "Validation failed\n\nuser \"{user}\" does not have every permission in vhost \
-         \"{vhost}\", so the URI needs a user and its password\n"
+        "Validation failed\n\nuser \"{user}\" {reason}, so the URI needs a user and its password\n"
     ))
     .into())
 }
@@ -83,30 +85,4 @@ fn has_every_stored_permission(vhost: &VHost, user: &str) -> bool {
     own.is_some_and(|(_, it)| {
         [&it.configure, &it.write, &it.read].map(|it| matches_all(it.source())) == [true; 3]
     }) && topics.all(|(.., it)| matches_all(it.write.source()) && matches_all(it.read.source()))
-}
-
-/// A backend cannot list permissions, so it is asked about a name that nobody has granted.
-fn may_use_any_name(topology: &Topology, vhost: &VHost, user: &str) -> bool {
-    const NAME: &str = "leveret-permission-probe";
-    let actor = Actor {
-        user,
-        connection: None,
-        variables: &[],
-    };
-    let resources = [Resource::queue, Resource::exchange].map(|of| of(vhost.name(), NAME));
-    let topic = topology.exchange(vhost.name(), "amq.topic");
-    [Permission::Configure, Permission::Write, Permission::Read]
-        .into_iter()
-        .all(|permission| {
-            let has_key = |topic: &std::sync::Arc<_>| {
-                permission == Permission::Configure
-                    || topology
-                        .check_topic_permission(&actor, topic, NAME.as_bytes(), permission)
-                        .is_ok()
-            };
-            resources
-                .iter()
-                .all(|it| topology.check_permission(&actor, *it, permission).is_ok())
-                && topic.is_none_or(has_key)
-        })
 }

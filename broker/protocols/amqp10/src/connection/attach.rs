@@ -4,6 +4,7 @@ use leveret_amqp10_codec::Value::{self, Bool, Encoded, Null, Symbol, Ubyte, Uint
 use leveret_amqp10_codec::descriptor::{ATTACH, COORDINATOR, DELETE_ON_CLOSE, SOURCE, TARGET};
 use leveret_amqp10_codec::encode::{self, SYMBOL};
 use leveret_node::session::{BindingSpec, QueueSpec, Subscribe};
+use leveret_protocol::FieldTable;
 use leveret_topology::{Destination, Name, QueueType};
 
 use super::{Connection, channel_of};
@@ -47,7 +48,43 @@ struct Attach<'a> {
 enum Usage<'a> {
     Target,
     /// It consumes from the queue, which it may first bind to the exchange of an address.
-    Source(&'a Attach<'a>, Option<&'a Address<'a>>),
+    Source(Consumer<'a>, Option<&'a Address<'a>>),
+}
+
+/// The consumer that a link asks for.
+#[derive(Clone, Copy)]
+struct Consumer<'a> {
+    attach: &'a Attach<'a>,
+    filters: &'a Filters,
+    browses: bool,
+}
+
+impl Consumer<'_> {
+    /// The consumer's arguments. Fails if the link asks for a feature that its queue lacks.
+    fn arguments(self, is_stream: bool) -> Result<FieldTable> {
+        if !is_stream && (self.browses || self.filters.conditions.is_some()) {
+            return Err(Error::link(
+                NOT_IMPLEMENTED,
+                "only a stream can be filtered or browsed",
+            ));
+        }
+        let mut arguments = self.filters.arguments.clone();
+        let priority = self.attach.properties.get("rabbitmq:priority");
+        if let Some(priority) = priority.filter(|_| !is_stream) {
+            arguments.insert("x-priority", priority.number::<i64>()?);
+        }
+        Ok(arguments)
+    }
+}
+
+fn request<'a>(queue: Name, tag: &'a [u8], arguments: &'a FieldTable) -> Subscribe<'a> {
+    Subscribe {
+        queue,
+        tag,
+        no_ack: false,
+        exclusive: false,
+        arguments,
+    }
 }
 
 fn binding(address: &Address<'_>, queue: &Name) -> BindingSpec {
@@ -277,15 +314,22 @@ impl Connection {
     }
 
     fn check_usage(&mut self, spec: &QueueSpec, usage: Usage<'_>) -> Result {
-        let Usage::Source(attach, bound_to) = usage else {
+        let Usage::Source(consumer, bound_to) = usage else {
             return Ok(self.client.check_exchange("")?);
         };
         let queue = (spec.name.clone()).unwrap_or_else(|| self.client.next_queue_name());
         let binding = bound_to.map(|address| binding(address, &queue));
         (self.client).check_subscription(&queue, Some(spec), binding.as_ref())?;
-        let open = channel_of(&mut self.channels, attach.channel)?;
-        open.admit_consumer(&mut self.client, &consumer_tag(attach.handle))?;
-        Ok(())
+        let kind = self.client.new_queue_type(&queue, spec);
+        let arguments = consumer.arguments(kind == QueueType::Stream)?;
+        let tag = consumer_tag(consumer.attach.handle);
+        let open = channel_of(&mut self.channels, consumer.attach.channel)?;
+        Ok(open.check_consumer(
+            &mut self.client,
+            &request(queue, &tag, &arguments),
+            kind,
+            true,
+        )?)
     }
 
     /// Returns an incoming link and its encoded target.
@@ -366,12 +410,18 @@ impl Connection {
             ));
             Source::Replies
         } else {
+            let browses = mode.text() == Some("copy");
+            let consumer = Consumer {
+                attach,
+                filters: &parsed,
+                browses,
+            };
             let queue = match is_dynamic {
-                true => self.ensure_queue(None, false, Usage::Source(attach, None))?,
-                false => self.source_queue(attach, given, durable.number_or(0_u32)? > 0)?,
+                true => self.ensure_queue(None, false, Usage::Source(consumer, None))?,
+                false => self.source_queue(consumer, given, durable.number_or(0_u32)? > 0)?,
             };
             created = is_dynamic.then(|| (address::of_queue(queue.as_bytes()), TEMPORARY_QUEUE));
-            is_stream = self.subscribe(attach, queue, &mut parsed, mode.text() == Some("copy"))?;
+            is_stream = self.subscribe(attach, queue, &mut parsed, browses)?;
             Source::Queue
         };
         let (created, capability) = created.unzip();
@@ -398,7 +448,7 @@ impl Connection {
     /// The queue of a source. An exchange in the older format gets a temporary one.
     fn source_queue(
         &mut self,
-        attach: &Attach<'_>,
+        consumer: Consumer<'_>,
         given: Value<'_>,
         durable: bool,
     ) -> Result<Name> {
@@ -406,12 +456,12 @@ impl Connection {
         match (address.queue(), address.declares) {
             (Some(queue), false) => Ok(queue.into()),
             (Some(queue), true) => {
-                self.ensure_queue(Some(queue), durable, Usage::Source(attach, None))
+                self.ensure_queue(Some(queue), durable, Usage::Source(consumer, None))
             }
             (None, false) => Err(address::invalid(given.text().unwrap_or_default())),
             (None, true) => {
                 let queue =
-                    self.ensure_queue(None, false, Usage::Source(attach, Some(&address)))?;
+                    self.ensure_queue(None, false, Usage::Source(consumer, Some(&address)))?;
                 if !self.steps().is_bound {
                     let at = self.client.bind(binding(&address, &queue))?;
                     self.steps().is_bound = true;
@@ -436,29 +486,13 @@ impl Connection {
             None => self.client.queue_info(&queue)?.kind == QueueType::Stream,
         };
         self.steps().is_stream = Some(is_stream);
-        if !is_stream && (browses || filters.conditions.is_some()) {
-            return Err(Error::link(
-                NOT_IMPLEMENTED,
-                "only a stream can be filtered or browsed",
-            ));
-        }
-        if let Some(priority) = attach
-            .properties
-            .get("rabbitmq:priority")
-            .filter(|_| !is_stream)
-        {
-            filters
-                .arguments
-                .insert("x-priority", priority.number::<i64>()?);
-        }
-        let tag = consumer_tag(attach.handle);
-        let request = Subscribe {
-            queue,
-            tag: &tag,
-            no_ack: false,
-            exclusive: false,
-            arguments: &filters.arguments,
+        let consumer = Consumer {
+            attach,
+            filters,
+            browses,
         };
+        let (tag, arguments) = (consumer_tag(attach.handle), consumer.arguments(is_stream)?);
+        let request = request(queue, &tag, &arguments);
         let open = channel_of(&mut self.channels, attach.channel)?;
         open.subscribe_with_credit(&mut self.client, &request, filters.conditions.take())?;
         Ok(is_stream)

@@ -27,6 +27,18 @@ pub(super) struct Consumer {
     pub arguments: FieldTable,
 }
 
+impl Consumer {
+    fn request(&self) -> Subscribe<'_> {
+        Subscribe {
+            queue: self.queue.clone(),
+            tag: &self.tag,
+            no_ack: self.mode == AckMode::Auto,
+            exclusive: false,
+            arguments: &self.arguments,
+        }
+    }
+}
+
 pub(super) enum Step {
     /// With a user and a secret, if the client gave them.
     LogIn(Option<(String, Vec<u8>)>),
@@ -195,10 +207,17 @@ impl Connection {
             _ => None,
         };
         self.client.check_subscription(queue, declare, binding)?;
-        if let (Some(Step::Consume(consumer)), [_, Some(channel)]) =
-            (self.steps.get(1), &mut self.channels)
+        if binding.is_some() {
+            // A subscription that finds its queue also gets the messages of the earlier bindings.
+            let inherited = self.client.known_bindings(queue);
+            self.client.check_bindings(&inherited)?;
+        }
+        let created = declare.filter(|_| self.client.known_queue(queue).is_none());
+        if let (Some(spec), Some(Step::Consume(consumer)), [_, Some(channel)]) =
+            (created, self.steps.get(1), &mut self.channels)
         {
-            channel.admit_consumer(&mut self.client, &consumer.tag)?;
+            let (kind, request) = (self.client.new_queue_type(queue, spec), consumer.request());
+            channel.check_consumer(&mut self.client, &request, kind, consumer.prefetch > 0)?;
         }
         Ok(())
     }
@@ -238,13 +257,7 @@ impl Connection {
                 }
             }
             (Step::Consume(consumer), [_, Some(channel)]) => {
-                let request = Subscribe {
-                    queue: consumer.queue.clone(),
-                    tag: &consumer.tag,
-                    no_ack: consumer.mode == AckMode::Auto,
-                    exclusive: false,
-                    arguments: &consumer.arguments,
-                };
+                let request = consumer.request();
                 channel.set_prefetch(client, consumer.prefetch, false);
                 channel.subscribe(client, &request)?;
                 // A cumulative ACK must not settle what an earlier subscription with the id got.

@@ -3,10 +3,10 @@
 
 use leveret_protocol::{FieldTable, FieldValue, PropertiesRef, ReplyCode};
 use leveret_queue::{Seq, Start};
-use leveret_topology::{QueueInfo, QueueType, parse_max_age};
+use leveret_topology::{QueueInfo, QueueType, Resource, parse_max_age};
 
 use super::{SessionChannel, Subscribe};
-use crate::session::Fault;
+use crate::session::{ClientSession, Fault};
 
 /// The basic.consume argument with the start position, and the delivery header with the offset.
 pub(super) const OFFSET: &str = "x-stream-offset";
@@ -23,13 +23,12 @@ pub(super) fn offset(seq: Seq) -> i64 {
 /// Refuses, with 540, a method that would remove messages from a stream.
 pub(crate) fn refuse(method: &str, queue: &QueueInfo) -> Result<(), Fault> {
     match is_stream(queue) {
-        true => Err(not_supported(method, queue)),
+        true => Err(not_supported(method, queue.resource())),
         false => Ok(()),
     }
 }
 
-fn not_supported(what: &str, stream: &QueueInfo) -> Fault {
-    let stream = stream.resource();
+fn not_supported(what: &str, stream: Resource<'_>) -> Fault {
     let text = format!("{what} not supported by stream queues {stream}");
     Fault::new(ReplyCode::NotImplemented, text)
 }
@@ -104,21 +103,51 @@ impl SessionChannel {
         if !is_stream(queue) {
             return Ok(None);
         }
-        let stream = queue.resource();
-        if self.prefetch == 0 && !has_credit {
+        self.check_stream_consumer(queue.resource(), request, self.prefetch > 0 || has_credit)?;
+        Ok(Some(start(request.arguments, time.now_ms(), |ms| {
+            time.at_wall(ms)
+        })))
+    }
+
+    fn check_stream_consumer(
+        &self,
+        stream: Resource<'_>,
+        request: &Subscribe<'_>,
+        has_window: bool,
+    ) -> Result<(), Fault> {
+        if !has_window {
             let text = format!("consumer prefetch count is not set for '{stream}'");
             return Err(Fault::precondition(text));
         }
         if request.no_ack {
-            return Err(not_supported("automatic acknowledgement", queue));
+            return Err(not_supported("automatic acknowledgement", stream));
         }
         if self.limiter.as_ref().is_some_and(|l| l.limit() > 0) {
             let text = format!("{stream} does not support global qos");
             return Err(Fault::new(ReplyCode::NotImplemented, text));
         }
-        Ok(Some(start(request.arguments, time.now_ms(), |ms| {
-            time.at_wall(ms)
-        })))
+        Ok(())
+    }
+
+    /// Checks a consumer before its queue is declared with the type `kind`. `has_window` is set if
+    /// the consumer will have a prefetch or link credit.
+    ///
+    /// # Errors
+    /// The refusal that the consumer would meet.
+    pub fn check_consumer(
+        &self,
+        client: &mut ClientSession,
+        request: &Subscribe<'_>,
+        kind: QueueType,
+        has_window: bool,
+    ) -> Result<(), Fault> {
+        self.admit_consumer(client, request.tag)?;
+        let queue = Resource::queue(&client.session.vhost, &request.queue);
+        leveret_topology::check_consumer_of(queue, kind, request.arguments)?;
+        match kind {
+            QueueType::Stream => self.check_stream_consumer(queue, request, has_window),
+            _ => Ok(()),
+        }
     }
 }
 
