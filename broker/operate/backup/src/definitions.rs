@@ -204,11 +204,9 @@ impl Definitions {
             }
         }
         for (queue, arguments) in commands.iter_mut().filter_map(created_queue) {
-            match self.given.get(&queue) {
-                Some(given) => given.add_to(arguments),
-                // A client may have declared the queue with an argument of the same name.
-                None => Given::remove_from(arguments),
-            }
+            // Empty settings still tell the node that the queue is restored.
+            let given = self.given.get(&queue);
+            given.unwrap_or(&Given::default()).add_to(arguments);
         }
         Ok(commands)
     }

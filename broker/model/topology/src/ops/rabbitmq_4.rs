@@ -36,9 +36,11 @@ impl DeclareQueue {
     }
 
     /// Makes policies apply to a new queue by RabbitMQ 4's rule for its type, if that release's
-    /// behaviour is chosen. It needs cluster version 7.
+    /// behaviour is chosen. It needs cluster version 7. A restored queue keeps the rule that its
+    /// [`Given`] names.
     pub fn choose_strict_policies(&mut self) {
-        if self.arguments.get(ARGUMENT) == Some(&FieldValue::Bool(true)) {
+        let is_restored = self.keep_existing && Given::is_in(&self.arguments);
+        if !is_restored && self.arguments.get(ARGUMENT) == Some(&FieldValue::Bool(true)) {
             self.arguments.insert(STRICT_ARGUMENT, true);
         }
     }
@@ -71,5 +73,28 @@ impl Topology {
             is_paused: false,
             has_strict_policies: is_strict && kind != Some(QueueType::Stream),
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::State;
+
+    #[test]
+    fn restored_queue_keeps_its_rule_for_policies() {
+        for (given, expected) in [(None, true), (Some(false), false), (Some(true), true)] {
+            let mut declare = DeclareQueue::new("/", "q");
+            declare.keep_existing = true;
+            if let Some(strict_policies) = given {
+                let mut given = Given::default();
+                given.strict_policies = strict_policies;
+                given.add_to(&mut declare.arguments);
+            }
+            declare.choose_rabbitmq_4(true);
+            declare.choose_strict_policies();
+            let queue = State::new().apply(declare).queue.unwrap();
+            assert_eq!(queue.arguments.marks().has_strict_policies, expected);
+        }
     }
 }

@@ -49,6 +49,11 @@ impl Given {
         arguments.insert(ARGUMENT, serde_json::json!(self).to_string().as_str());
     }
 
+    /// Whether [`Given::add_to`] has added to `arguments`.
+    pub(crate) fn is_in(arguments: &Arguments) -> bool {
+        arguments.contains(ARGUMENT)
+    }
+
     /// Undoes [`Given::add_to`].
     pub fn remove_from(arguments: &mut Arguments) {
         *arguments = arguments.without(ARGUMENT);
