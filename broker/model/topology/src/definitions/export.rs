@@ -297,7 +297,9 @@ fn policies(vhost: &VHost) -> Vec<Value> {
 fn objects(vhost: &VHost) -> Objects {
     let (mut queues, mut exchanges, mut bindings) =
         (vhost.queues(), vhost.exchanges(), vhost.bindings());
-    queues.retain(|queue| !queue.is_exclusive() && queue.delayed_exchange().is_none());
+    queues.retain(|queue| {
+        !queue.is_exclusive() && !queue.is_ending() && queue.delayed_exchange().is_none()
+    });
     exchanges.retain(|exchange| !exchange.is_default() && !exchange.name.starts_with("amq."));
     bindings.retain(|binding| match &binding.id.destination {
         Destination::Queue(name) => vhost

@@ -5,10 +5,9 @@
 //!
 //! - An exclusive queue with a dead-letter exchange ends with its connection. It loses its bindings
 //!   and takes a reserved name, so that its own can be declared again.
+//! - Such a queue of a stored session ends with that session, in the same way. It stays durable.
 //! - The delay queue of an auto-delete exchange ends with the exchange's last binding. Its deletion
 //!   takes the exchange along, unless a declare or a new binding has come first.
-
-use std::sync::Arc;
 
 use leveret_protocol::FieldValue;
 
@@ -19,12 +18,12 @@ use crate::state::{Topology, VHost};
 
 /// The first cluster version with ending queues.
 const VERSION: u16 = 7;
-/// The start of an ending exclusive queue's name. Its id follows.
+/// The start of the name of an ending queue whose owner has gone. Its id follows.
 const PREFIX: &str = "amq.ending.";
 /// The argument that marks an ending queue. Its value is the queue's declared name.
 const ARGUMENT: &str = "x-ending";
 
-/// Whether `name` is that of an exclusive queue whose connection has ended.
+/// Whether `name` is that of a queue whose connection or stored session has ended.
 pub(crate) fn is_ownerless(name: &str) -> bool {
     name.starts_with(PREFIX)
 }
@@ -98,18 +97,21 @@ impl Topology {
                 continue;
             };
             let vhost = self.expect_vhost_mut(&queue.vhost)?;
-            match may_outlive && queue.passes_messages_on() {
-                true => vhost.end_exclusive_queue(queue, outcome),
-                false => vhost.remove_queue(&queue.name, outcome),
-            }
+            vhost.end_queue(&queue.name, may_outlive, outcome);
         }
         Ok(())
     }
 }
 
 impl VHost {
-    fn end_exclusive_queue(&mut self, queue: Arc<QueueInfo>, outcome: &mut Outcome) {
-        self.remove_queue(&queue.name, outcome);
+    /// Removes a queue whose owner has gone. If it `may_outlive` that owner and has a dead-letter
+    /// exchange, it stays as an ending queue.
+    pub(crate) fn end_queue(&mut self, name: &str, may_outlive: bool, outcome: &mut Outcome) {
+        let queue = self.queues.get(name).cloned();
+        self.remove_queue(name, outcome);
+        let Some(queue) = queue.filter(|it| may_outlive && it.passes_messages_on()) else {
+            return;
+        };
         let name = format!("{PREFIX}{}", queue.id.0);
         if self.queues.get(&name).is_some() {
             return;

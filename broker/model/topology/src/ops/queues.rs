@@ -13,6 +13,7 @@ use crate::model::{
 use crate::ops::arguments::{
     check_equivalent_arguments, check_queue_arguments, inequivalent, queue_type,
 };
+use crate::ops::ending::is_ownerless;
 use crate::outcome::{Outcome, QueueChange};
 use crate::refusal::Refusal;
 use crate::state::{Topology, VHost};
@@ -369,7 +370,7 @@ fn check_stream_properties(
     )))
 }
 
-/// Checks that a queue is not exclusive to another connection.
+/// Checks that a queue is not exclusive to another connection, and has not lost its owner.
 ///
 /// # Errors
 /// 405 RESOURCE_LOCKED.
@@ -378,9 +379,9 @@ pub fn check_exclusive_access(
     connection: Option<OwnerId>,
 ) -> Result<(), Refusal> {
     match queue.exclusive_owner {
-        None => Ok(()),
-        owner if owner == connection => Ok(()),
-        Some(_) => Err(Refusal::locked(queue.resource())),
+        None if !(is_ownerless(&queue.name) && queue.is_ending()) => Ok(()),
+        Some(owner) if Some(owner) == connection => Ok(()),
+        _ => Err(Refusal::locked(queue.resource())),
     }
 }
 

@@ -154,6 +154,8 @@ struct Applying<'a> {
     vhost: &'a mut VHost,
     id: &'a Name,
     now_ms: u64,
+    /// See [`Topology::has_ending_queues`].
+    has_ending_queues: bool,
     /// The size of the sessions of all virtual hosts.
     session_bytes: u64,
     /// The number and size of the retained messages of the other virtual hosts.
@@ -175,6 +177,7 @@ impl Topology {
         let mut applying = Applying {
             id: &set.name,
             now_ms,
+            has_ending_queues: self.has_ending_queues(),
             session_bytes: self.vhosts().map(|it| it.stored.session_bytes).sum(),
             retained_elsewhere,
             vhost: self.expect_vhost_mut(&set.vhost)?,
@@ -279,7 +282,8 @@ impl Applying<'_> {
             .filter_map(|it| self.vhost.queues.get(it).cloned())
             .collect();
         for queue in self.vhost.stored.set_session(self.id, session) {
-            self.vhost.remove_queue(&queue, &mut self.outcome);
+            self.vhost
+                .end_queue(&queue, self.has_ending_queues, &mut self.outcome);
         }
         // The session's expiry replaces the `x-expires` of an imported queue.
         for before in adopted {
@@ -304,7 +308,9 @@ impl Applying<'_> {
             // Imported definitions have the queues of sessions, and nothing else of them.
             for (queue, _) in &new.queues {
                 match is_clean {
-                    true => self.vhost.remove_queue(queue, &mut self.outcome),
+                    true => self
+                        .vhost
+                        .end_queue(queue, self.has_ending_queues, &mut self.outcome),
                     false => new.is_resumed |= self.vhost.queues.get(queue).is_some(),
                 }
             }

@@ -202,3 +202,25 @@ fn replacement_gives_no_room_to_new_topics_of_the_same_change() {
     let mixed = mixed.map(|(key, bytes)| message(key, bytes));
     assert_eq!(retain(mixed.into()), [90_000, 1000]);
 }
+
+#[test]
+fn queue_of_an_expired_session_stays_for_its_dead_letters() {
+    let mut world = World::new();
+    world.claim("a", 1, 0, false);
+    world.release("a", 1, Some(0));
+    assert_eq!(world.0.queues().count(), 0);
+
+    let mut declare = DeclareQueue::new("/", "q");
+    declare.durable = true;
+    declare.arguments.insert("x-dead-letter-exchange", "dlx");
+    world.apply(&Command::DeclareQueue(declare)).unwrap();
+    world.claim("a", 2, 0, false);
+    world.release("a", 2, None);
+    let outcome = world.change("a", 10, SessionChange::Expire).unwrap();
+    assert!(outcome.queues_deleted.is_empty());
+    let restored = Topology::restore(&world.0.snapshot()).unwrap();
+    let queue = restored.queues().next().unwrap();
+    assert!(queue.is_ending() && queue.durable && queue.passes_messages_on());
+    assert!(restored.queue("/", "q").is_none());
+    assert!(crate::ops::queues::check_exclusive_access(queue, None).is_err());
+}

@@ -3,18 +3,18 @@
 //! Queues keep their ids and messages keep their numbers, so journaled messages are not copied: the
 //! new checkpoints refer to the same records.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use leveret_cluster::name::NodeName;
-use leveret_cluster::version::V1;
+use leveret_cluster::version::{V1, V7};
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_queue::{Location, Machine, Replica, SessionId, StoreError};
 use leveret_replication::proposals::Applied;
 use leveret_storage::disk::Disk;
 use leveret_storage::{Journal, RecordKind};
-use leveret_topology::{Command, DeleteQueue, QueueId, Topology};
+use leveret_topology::{CloseConnection, Command, DeleteQueue, QueueId, Topology};
 
 use super::files;
 use crate::Base;
@@ -68,7 +68,10 @@ impl Formation {
             machines.iter().map(|m| m.unjournaled_bytes()).sum(),
         )?;
         let index = metadata.next_index.max(FIRST_INDEX_MIN);
-        delete_exclusive_queues(&mut topology, index)?;
+        match self.base.cluster_version() >= V7 {
+            true => end_exclusive_queues(&mut topology, index)?,
+            false => delete_exclusive_queues(&mut topology, index)?,
+        }
         // The features that the node uses must work from the cluster's first moment.
         if self.base.cluster_version() > V1 {
             let keep_version = Command::set_cluster_version(self.base.cluster_version());
@@ -86,7 +89,20 @@ impl Formation {
     }
 }
 
-/// Deletes the exclusive queues of connections that did not close in time.
+/// Closes the connections that did not close in time. Their exclusive queues, and those that are
+/// ending already, hand on their dead letters in the cluster.
+fn end_exclusive_queues(topology: &mut Topology, index: u64) -> Result<(), ConversionError> {
+    let owners = topology.queues().filter_map(|queue| queue.exclusive_owner);
+    for connection in owners.collect::<BTreeSet<_>>() {
+        topology.apply(
+            index,
+            &Command::CloseConnection(CloseConnection { connection }),
+        )?;
+    }
+    Ok(())
+}
+
+/// Deletes all exclusive queues. A cluster below version 7 has no ending queues.
 fn delete_exclusive_queues(topology: &mut Topology, index: u64) -> Result<(), ConversionError> {
     let exclusive = topology.queues().filter(|queue| queue.is_exclusive());
     let deletes = exclusive.map(|queue| DeleteQueue {
@@ -236,5 +252,41 @@ pub(super) fn check_sizes(base: &Base, machine: &Machine) -> Result<(), Unreplic
         Ok(None) => Ok(()),
         Ok(Some(queue)) => Err(Unreplicable::TooLarge(QueueId(queue))),
         Err(error) => Err(Unreplicable::Unreadable(error)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use leveret_topology::{DeclareQueue, OwnerId};
+
+    use super::*;
+
+    #[test]
+    fn conversion_keeps_the_queues_that_may_owe_dead_letters() {
+        let mut topology = Topology::new();
+        let vhost = serde_json::from_str(r#"{"PutVhost": {"name": "/"}}"#).unwrap();
+        topology.apply(1, &vhost).unwrap();
+        for (index, name) in [(2, "ending"), (3, "open"), (4, "plain")] {
+            let mut declare = DeclareQueue::new("/", name);
+            declare.exclusive_owner = Some(OwnerId(index.into()));
+            if name != "plain" {
+                declare.arguments.insert("x-dead-letter-exchange", "dlx");
+            }
+            topology
+                .apply(index, &Command::DeclareQueue(declare))
+                .unwrap();
+        }
+        let close = CloseConnection {
+            connection: OwnerId(2),
+        };
+        topology.apply(5, &Command::CloseConnection(close)).unwrap();
+        end_exclusive_queues(&mut topology, 6).unwrap();
+        let left = topology
+            .queues()
+            .map(|it| (it.declared_name(), it.is_ending()));
+        assert_eq!(
+            BTreeSet::from_iter(left),
+            [("ending", true), ("open", true)].into()
+        );
     }
 }
