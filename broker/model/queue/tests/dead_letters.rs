@@ -2,6 +2,8 @@
 
 #[path = "common/delays.rs"]
 mod delays;
+#[path = "common/passed_on.rs"]
+mod passed_on;
 #[path = "common/stuck.rs"]
 mod stuck;
 

@@ -6,10 +6,10 @@ use rustc_hash::FxHashMap;
 
 use super::keys::{KeyAction, KeyRecord, RECORD_BYTES};
 use super::{
-    DUPLICATE, EntryBuf, EntryError, EntryReader, FLAG_AGAIN, FLAG_PASSED_ON, FLAG_PERSISTENT,
-    FLAGS_HAND_ON, HAS_REFUSED, HEADER, HandOn, KIND_DELIVER, KIND_ENQUEUE, KIND_RELOCATED,
-    KIND_RETURN, KIND_SETTLE, KIND_TTL, MESSAGE_HEADER, MemoryGauge, OP_HEADER, Op, REFUSED,
-    RESTORES, VERSION, pad8, u16_at, u32_at,
+    DUPLICATE, EntryBuf, EntryError, EntryReader, FLAG_AGAIN, FLAG_PERSISTENT, FLAGS_HAND_ON,
+    HAS_REFUSED, HEADER, HandOn, KIND_DELIVER, KIND_ENQUEUE, KIND_RELOCATED, KIND_RETURN,
+    KIND_SETTLE, KIND_TTL, MESSAGE_HEADER, MemoryGauge, OP_HEADER, Op, REFUSED, RESTORES, VERSION,
+    pad8, u16_at, u32_at,
 };
 use crate::dedup::{KeyCheck, Scope};
 use crate::{QueueId, Seq, ttl};
@@ -575,7 +575,6 @@ impl EntryBuilder {
                     let (mark, flag) = match judge(op, at, slot as usize, body) {
                         Verdict::Take => continue,
                         Verdict::PassOn => {
-                            self.buf[at + 1] |= FLAG_PASSED_ON;
                             self.buf[1] |= HAS_REFUSED;
                             continue;
                         }
@@ -637,10 +636,67 @@ impl EntryBuilder {
         self.each_message(|head| head[1] = head[1] & !FLAGS_HAND_ON | hand_on as u8);
     }
 
-    /// Whether [`EntryBuilder::set_hand_on`] has marked its messages.
-    pub(crate) fn has_source(&self) -> bool {
-        let flags = self.buf.get(HEADER + 1);
-        flags.is_some_and(|flags| flags & FLAGS_HAND_ON != 0)
+    /// The mark of [`EntryBuilder::set_hand_on`].
+    pub(crate) fn hand_on(&self) -> Option<HandOn> {
+        HandOn::of(*self.buf.get(HEADER + 1)?)
+    }
+
+    /// Whether its messages are dead letters. This is known at every cluster version.
+    pub(crate) fn has_deaths(&self) -> bool {
+        let head = self.buf.get(HEADER..HEADER + MESSAGE_HEADER);
+        head.is_some_and(|head| head[0] == KIND_ENQUEUE && head[19] > 0)
+    }
+
+    /// Records which messages are passed on, as the last step of admission. `passed_on` has their
+    /// ops and slots, sorted.
+    ///
+    /// A message of another queue keeps its [`HandOn`] only if it is among them. Any other message
+    /// among them gets one more slot, a refused one, from which every release reads the nack.
+    #[cold]
+    pub(crate) fn record_passed_on(&mut self, passed_on: &[(u32, usize)]) {
+        let is_passed_on = |op: u32| passed_on.binary_search_by_key(&op, |it| it.0).is_ok();
+        let has_source = self.hand_on().is_some();
+        let mut nacked = Vec::new();
+        let mut at = HEADER;
+        for op in 0..self.ops {
+            let Some(length) = u32_at(&self.buf, at + 4) else {
+                break;
+            };
+            match (has_source, is_passed_on(op)) {
+                (true, false) => self.buf[at + 1] &= !FLAGS_HAND_ON,
+                (false, true) => nacked.push(at..at + length as usize),
+                _ => {}
+            }
+            at += length as usize;
+        }
+        if nacked.is_empty() {
+            return;
+        }
+        let capacity = self.buf.len() + 8 * nacked.len() + self.tail_bytes();
+        let old = std::mem::replace(&mut self.buf, Vec::with_capacity(capacity));
+        let mut copied = 0;
+        for range in nacked {
+            self.buf.extend_from_slice(&old[copied..range.start]);
+            copied = range.end;
+            self.copy_with_refusal(&old[range]);
+        }
+        self.buf.extend_from_slice(&old[copied..]);
+        self.open_settle = None;
+    }
+
+    /// Appends a valid Enqueue op with a further slot that is refused.
+    fn copy_with_refusal(&mut self, op: &[u8]) {
+        let (at, slots) = (self.buf.len(), u16_at(op, 2).unwrap_or(0));
+        let (head, content) = op.split_at(MESSAGE_HEADER + 2 * usize::from(slots));
+        let length = |at| u32_at(op, at).unwrap_or(0) as usize;
+        let content_len = usize::from(op[16]) + usize::from(op[17]) + length(8) + length(12);
+        self.buf.extend_from_slice(head);
+        if let Some(slots) = slots.checked_add(1) {
+            self.buf[at + 2..at + 4].copy_from_slice(&slots.to_le_bytes());
+            self.buf.extend_from_slice(&REFUSED.to_le_bytes());
+        }
+        self.buf.extend_from_slice(&content[..content_len]);
+        self.end(at);
     }
 
     /// Adds the dead-letter marks of the entry's own messages that `queue` passes on.

@@ -23,7 +23,7 @@
 //!         8  body, then slots × u16   (indices of the queue table; 0xFFFF: refused; 0xFFFE: dropped as a duplicate)
 //!
 //! Enqueue (1)   flags: 1 persistent, 2 has expiration, 4 expiration is in seconds, 8 may be in its queues already,
-//!               16 and 32: a `HandOn`, from cluster version 7 on; 64: a queue has refused it and passes it on
+//!               16 and 32: a `HandOn`, from cluster version 7 on; after admission, only if a queue passes it on
 //!         8  body_len u32
 //!        12  props_len u32
 //!        16  exchange_len u8, routing_key_len u8, priority u8, deaths u8
@@ -41,7 +41,8 @@
 //!         8  slot u16, 6 reserved
 //!        16  seqs × { seq u64, delivery_count u32, reserved u32 }
 //!            bit 31 of a delivery count: a dead letter that waits; see `queue/dead/mark.rs`
-//!            in an entry with flag 1: the entry's own messages that the queue passes on
+//!            in an entry with flag 1: the entry's own messages that the queue passes on;
+//!            such an Enqueue has one more slot, 0xFFFF, unless it has a `HandOn`
 //!
 //! Deliver (5)   slots = 1; replicated queues only
 //!         8  slot u16, 6 reserved
@@ -91,7 +92,6 @@ pub(crate) const FLAG_EXPIRATION: u8 = 2;
 pub(crate) const FLAG_EXPIRATION_SECONDS: u8 = 4;
 pub(crate) const FLAG_AGAIN: u8 = 8;
 pub(crate) const FLAGS_HAND_ON: u8 = 16 | 32;
-pub(crate) const FLAG_PASSED_ON: u8 = 64;
 
 /// How long a queue keeps a dead letter or a due message for its targets. The message carries this
 /// into a target that passes it on, so that no later hop is weaker than the first.

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use super::keys::{KeyAction, KeyRecord, RECORD_BYTES};
 use super::{
-    DUPLICATE, EntryBuf, EntryError, FLAG_PASSED_ON, FLAGS_HAND_ON, HAS_REFUSED, HEADER,
-    KIND_DELIVER, KIND_ENQUEUE, KIND_RELOCATED, KIND_RETURN, KIND_SETTLE, KIND_TTL, MESSAGE_HEADER,
-    Message, OP_HEADER, REFUSED, TABLE_ITEM, VERSION, pad8, u16_at, u32_at, u64_at,
+    DUPLICATE, EntryBuf, EntryError, HAS_REFUSED, HEADER, KIND_DELIVER, KIND_ENQUEUE,
+    KIND_RELOCATED, KIND_RETURN, KIND_SETTLE, KIND_TTL, MESSAGE_HEADER, Message, OP_HEADER,
+    REFUSED, TABLE_ITEM, VERSION, pad8, u16_at, u32_at, u64_at,
 };
 use crate::dedup::Scope;
 use crate::{QueueId, Seq, ttl};
@@ -220,9 +220,7 @@ impl<'a> EntryReader<'a> {
         if !self.has_refused() {
             return Vec::new();
         }
-        let is_nacked = |flags: &u8| flags & (FLAG_PASSED_ON | FLAGS_HAND_ON) == FLAG_PASSED_ON;
-        let is_refused =
-            |op: &OpRef<'_>| op.refused() > 0 || op.bytes.get(1).is_some_and(is_nacked);
+        let is_refused = |op: &OpRef<'_>| op.refused() > 0;
         let ops = (0..).zip(self.ops().map_while(Result::ok));
         ops.filter(|(_, op)| is_refused(op))
             .map(|(number, _)| number)

@@ -65,6 +65,9 @@ impl Machine {
         if let Some(offers) = offers {
             offers.report(entry, &std::mem::take(&mut self.duplicates), &passed_on);
         }
+        if !passed_on.is_empty() || entry.hand_on().is_some() {
+            entry.record_passed_on(&passed_on);
+        }
         if has_stream {
             // A stream also journals transient messages.
             entry.set_durable();
@@ -158,7 +161,7 @@ impl Machine {
     ) -> Vec<(u32, usize)> {
         // Each slot's remaining capacity. One that passes messages on also has its next number and
         // their marks.
-        let has_source = entry.has_source();
+        let (hand_on, has_deaths) = (entry.hand_on(), entry.has_deaths());
         let armed = self.lead == Lead::Armed;
         let mut left: Vec<_> = entry
             .slots
@@ -166,7 +169,7 @@ impl Machine {
             .map(|slot| {
                 let queue = self.queues.get(&slot.queue)?;
                 (queue.settings.overflow != Overflow::DropHead).then(|| {
-                    let passes_on = queue.passes_on(has_source, store);
+                    let passes_on = queue.passes_on(hand_on, has_deaths, store);
                     let marks = passes_on.then(|| (queue.next_seq, Vec::new()));
                     (queue.capacity(armed, now_ms), marks)
                 })
@@ -186,7 +189,7 @@ impl Machine {
             if let Some((seq, (_, marks))) = seq.zip(marks.as_mut()) {
                 marks.push((seq, Queue::passed_on_mark()));
                 passed_on.push((op, slot));
-                outcome.refused.extend((!has_source).then_some(op));
+                outcome.refused.extend(hand_on.is_none().then_some(op));
                 return Verdict::PassOn;
             }
             outcome.refused.push(op);

@@ -149,6 +149,8 @@ pub(crate) struct Dead {
     /// See [`Queue::admitted_letters`].
     admitted: u64,
     end: End,
+    /// When `end` last left [`End::Open`].
+    ending_since_ms: u64,
     /// Work was held back, and resumes when fewer letters are in flight.
     holds: bool,
     /// Restored messages that an earlier leader or process marked as dead letters, each with its

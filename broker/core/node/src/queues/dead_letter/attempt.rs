@@ -81,13 +81,14 @@ fn passes_on(queue: &QueueInfo) -> bool {
         && settings.dead_letter_exchange.is_some()
 }
 
-/// How long `source` keeps a letter. One that it passes on is kept as its previous queue kept it.
+/// How long `source` keeps a letter. One that it passes on is kept as its previous queue kept it:
+/// admission leaves the mark only on such a message.
 fn hand_on(source: &QueueInfo, dead: &DeadLetter) -> HandOn {
     if dead.sure {
         HandOn::AtLeastOnce
     } else if source.delayed_exchange().is_some() {
         HandOn::WhenRoom
-    } else if dead.reason == DeadReason::MaxLen && passes_on(source) {
+    } else if dead.reason == DeadReason::MaxLen {
         dead.message.hand_on().unwrap_or(HandOn::AtMostOnce)
     } else {
         HandOn::AtMostOnce
@@ -162,6 +163,12 @@ impl Attempt {
         }
     }
 
+    /// Whether `queue` takes over the message if it has no room for it.
+    fn is_passed_on_by(&self, queue: &QueueInfo) -> bool {
+        let is_strong_enough = queue.durable || self.hand_on == HandOn::AtMostOnce;
+        self.marks_entries && passes_on(queue) && is_strong_enough
+    }
+
     /// Builds the entries for the queues of `route` that lack the message and can get it now.
     pub fn add(
         &mut self,
@@ -205,7 +212,7 @@ impl Attempt {
             // A `drop-head` queue refuses only duplicates. It accepts a message of any size.
             if bytes_max.is_some_and(|max| body_bytes as u64 > max)
                 && settings(&queue).overflow != Overflow::DropHead
-                && !(self.marks_entries && passes_on(&queue))
+                && !self.is_passed_on_by(&queue)
             {
                 // The message never fits, and must not hold back those that do.
                 self.postpone(Obstacle::Unroutable, &[id]);

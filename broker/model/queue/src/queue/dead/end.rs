@@ -12,6 +12,9 @@ use crate::queue::{Ctx, Queue};
 
 /// The poll interval of an unused queue that has not been deleted yet.
 const POLL_MS: u64 = 250;
+/// A queue that waits polls after an eighth of the time that it has waited, up to this interval. The
+/// arrival of its last letter wakes it at once.
+const POLL_MS_MAX: u64 = 30_000;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum End {
@@ -65,6 +68,9 @@ impl Queue {
             self.mark_in_flight(ctx);
         }
         let dead = self.dead.get_or_insert_default();
+        if dead.end == End::Open {
+            dead.ending_since_ms = ctx.now_ms;
+        }
         let awaited = match dead.end {
             End::Open => dead.last,
             End::Waiting(place) => place,
@@ -81,7 +87,12 @@ impl Queue {
             End::Closed
         };
         let is_done = !waits && dead.letters.is_empty();
-        self.ring(ctx.now_ms.saturating_add(POLL_MS), ctx);
+        let poll_ms = match waits {
+            true => ctx.now_ms.saturating_sub(dead.ending_since_ms) / 8,
+            false => 0,
+        };
+        let poll_ms = poll_ms.clamp(POLL_MS, POLL_MS_MAX);
+        self.ring(ctx.now_ms.saturating_add(poll_ms), ctx);
         is_done
     }
 

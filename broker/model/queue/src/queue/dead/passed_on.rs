@@ -8,19 +8,25 @@ use super::mark::mark;
 use super::{TargetFilter, queue_max};
 use crate::queue::{Ctx, Queue};
 use crate::ready::Hot;
-use crate::{DeadReason, Overflow, Store};
+use crate::{DeadReason, HandOn, Overflow, Store};
 
 /// A queue passes on no further messages of other queues while its pending dead letters are this
 /// many times its limit in flight.
 const BACKLOG_FACTOR: u64 = 32;
 
 impl Queue {
-    /// Whether a message that the queue refuses now becomes its dead letter. One that `has_source`
-    /// can wait in that other queue instead. Publishers are held back by the memory alarm.
-    pub fn passes_on(&self, has_source: bool, store: &dyn Store) -> bool {
+    /// Whether a message that the queue refuses now becomes its dead letter.
+    ///
+    /// A message with a `hand_on` can wait in its source instead. If that source promises to keep
+    /// it, only a durable queue takes over. Below cluster version 7, `has_deaths` is the only sign
+    /// of a source. Publishers are held back by the memory alarm.
+    pub fn passes_on(&self, hand_on: Option<HandOn>, has_deaths: bool, store: &dyn Store) -> bool {
+        let has_source = hand_on.is_some() || has_deaths;
+        let is_kept = matches!(hand_on, Some(HandOn::WhenRoom | HandOn::AtLeastOnce));
         let letters = self.dead.as_ref().map_or(0, |it| it.len() + it.admitted);
         self.settings.overflow == Overflow::RejectPublishDlx
             && self.settings.dead_letter
+            && (self.settings.durable || !is_kept)
             && !self.is_closed()
             && !(has_source && letters >= BACKLOG_FACTOR * queue_max(store).0 as u64)
     }
