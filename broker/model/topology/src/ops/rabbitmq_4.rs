@@ -87,8 +87,8 @@ mod tests {
             let mut declare = DeclareQueue::new("/", "q");
             declare.keep_existing = true;
             if let Some(strict_policies) = given {
-                let mut given = Given::default();
-                given.strict_policies = strict_policies;
+                let json = serde_json::json!({ "strict_policies": strict_policies });
+                let given: Given = serde_json::from_value(json).unwrap();
                 given.add_to(&mut declare.arguments);
             }
             declare.choose_rabbitmq_4(true);
