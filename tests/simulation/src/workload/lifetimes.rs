@@ -33,6 +33,13 @@ pub(super) async fn keep(cx: Context, id: QueueId) {
         // Another client may have declared the queue after the last attempt.
         restore(&cx, id).await;
         cx.history().absences[period].until_ms = cx.now();
+        // A link copies the queue's binding to the upstream, where it was missing too.
+        let (route, chain) = cx.topology().locate(id);
+        if id == chain.start && cx.topology().routes[route].entry == Entry::Federated {
+            let period = Period::open(&mut cx.history().absences, Stage::Link(route), from_ms);
+            let cx = cx.clone();
+            (cx.world.clone()).spawn(async move { await_link(&cx, route, period).await });
+        }
     }
 }
 
@@ -107,6 +114,11 @@ async fn redeclare_upstream(cx: &Context, route: usize) {
     if connection.call(delete).await.is_err() {
         await_late_commands(cx).await;
     }
+    await_link(cx, route, period).await;
+}
+
+/// Ends the absence with the index `period` once the route's link reads its upstream.
+async fn await_link(cx: &Context, route: usize, period: usize) {
     let deadline = cx.deadline();
     while let Err(error) = declare::upstream(cx, route).await {
         deadline.pause(format!("route {route}: {error}")).await;
