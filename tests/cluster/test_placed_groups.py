@@ -62,7 +62,8 @@ def forget_both(through, lost):
     until(lambda: serves(through.port), "the node accepts clients")
     assert f"cannot change without {name_of(lost[1])}." in ctl(through, "forget_cluster_node", name_of(lost[0]), code=69)
     said = ctl(through, "forget_cluster_node", name_of(lost[1]))
-    assert len(status(through)["membership"]) == 3
+    # The second command waits only for its own node. The first removal goes on by itself.
+    until(lambda: len(status(through)["membership"]) == 3, "both nodes are removed")
     return said
 
 
