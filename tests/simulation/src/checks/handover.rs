@@ -122,11 +122,7 @@ impl Checker<'_> {
             };
             // A message that is passed on keeps the rule of its source.
             let before = self.handovers(id, Stage::Queue(source));
-            if copy.is_passed_on
-                && self.faults.starts_with_version_7
-                && rules.iter().all(|it| it.dead_letters_refusals())
-                && !before.is_empty()
-            {
+            if copy.is_passed_on && self.faults.starts_with_version_7 && !before.is_empty() {
                 let is_own = |it: &Handover| it.is_publish || it.ends_if_refused;
                 handover.ends_if_refused = before.iter().any(is_own);
                 handover.ends_if_unroutable = before.iter().any(|it| it.ends_if_unroutable);
@@ -143,10 +139,11 @@ impl Checker<'_> {
         let mut refusals =
             removals.filter(|it| it.step == Step::Refused && it.reason == Reason::MaxLen);
         refusals.any(|refusal| {
-            // A source keeps what a queue with `reject-publish-dlx` cannot pass on at the moment.
+            // From version 7, a source keeps what `reject-publish-dlx` cannot pass on at the moment.
             let rules = self.rules(queue, refusal.at_ms, refusal.at_ms);
             let mut handovers = self.handovers(id, Stage::Queue(queue)).into_iter();
-            rules.iter().any(|it| !it.dead_letters_refusals())
+            (rules.iter().any(|it| !it.dead_letters_refusals())
+                || !self.faults.starts_with_version_7)
                 && handovers.any(|it| it.ends_if_refused && it.from_ms <= refusal.at_ms)
         })
     }
