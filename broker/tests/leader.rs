@@ -1766,42 +1766,24 @@ fn handover_commits_delivery_counts_and_pauses_only_queues_with_a_limit() {
 }
 
 #[test]
-fn handover_pauses_no_queue_that_drops_waiting_messages() {
+fn handover_pauses_queues_with_a_ttl_or_a_length_limit_and_drops_nothing() {
     for queue in DROPPING {
         let (group, from) = claimed();
         group.consumes(from, 7, queue);
-        let _pause = DeliveryPause::begin(&group.group).expect("a leader");
-        group.publishes_to(queue, from, 1);
+        let pause = DeliveryPause::begin(&group.group).expect("a leader");
+        for number in 1..=2 {
+            group.publishes_to(queue, from, number);
+            group.commit();
+        }
+        group.group.tick(NOW_MS + TTL_MS + 1);
+        assert_eq!(group.delivered(), [], "queue {queue}");
+
+        // The transfer has failed.
+        drop(pause);
+        group.group.tick(NOW_MS + TTL_MS + 200);
         group.commit();
-        assert_eq!(group.delivered(), [(from, 1)], "queue {queue}");
+        assert_eq!(group.delivered(), [(from, 1), (from, 2)], "queue {queue}");
     }
-}
-
-#[test]
-fn handover_pauses_a_restored_queue_until_a_message_with_a_ttl_arrives() {
-    let (mut group, from) = claimed();
-    let (request, queue) = (1, LIMITED);
-    group.publishes_to(queue, from, 1);
-    group.commit();
-    group.hears(from, ToLeader::Purge { request, queue });
-    group.commit();
-
-    group.leads(&[1]);
-    let own = session(1, 1);
-    group.claims(own, 0, Vec::new());
-    group.consumes(own, 7, queue);
-    let _pause = DeliveryPause::begin(&group.group).expect("a leader");
-    group.publishes_to(queue, own, 1);
-    group.commit();
-    assert_eq!(group.delivered(), []);
-
-    let expiring = NewMessage {
-        expiration_ms: Some(60_000),
-        ..message()
-    };
-    group.publishes_these(&[expiring], queue, own, 2);
-    group.commit();
-    assert_eq!(group.delivered().len(), 2);
 }
 
 #[test]
