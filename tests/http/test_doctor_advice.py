@@ -17,6 +17,7 @@ from harness.federation import federate, until
 from harness.logins import code, service_settings, web_service
 from harness.management import DEADLINE_S, start
 from harness.paths import ROOT
+from harness.protocols import start_with_protocols
 from harness.servers import free_port, serves
 from harness.slow_disk import slow_syncs
 
@@ -312,6 +313,13 @@ def test_exposed_guest(launch):
         ctl(node, "add_user", "nova", "secret")
         ctl(node, "set_permissions", "nova", ".*", ".*", ".*")
         cure(node, "guest_exposed", last_resort=True, client=connect(node, "nova", "secret"))
+
+
+def test_websocket_that_admits_guest_from_any_site(launch):
+    with start_with_protocols(launch).server as node:
+        ctl(node, "add_user", "nova", "secret")
+        ctl(node, "set_permissions", "nova", ".*", ".*", ".*")
+        cure(node, "websocket_open", by_hand=lambda: ctl(node, "delete_user", "guest"), client=connect(node, "nova", "secret"))
 
 
 def test_failing_authentication_backend(launch):
