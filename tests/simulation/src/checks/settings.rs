@@ -17,12 +17,12 @@ impl Checker<'_> {
         if changes.is_empty() {
             return vec![queue.rules(0)];
         }
-        let is_possible = |old: &&&PolicyChange| {
-            old.requested_ms <= until_ms
-                && !changes.iter().any(|new| self.replaces(new, old, from_ms))
+        let is_possible = |(at, old): &(usize, &&PolicyChange)| {
+            let mut later = changes[at + 1..].iter();
+            old.requested_ms <= until_ms && !later.any(|new| self.replaces(new, old, from_ms))
         };
-        let possible = changes.iter().filter(is_possible);
-        possible.map(|it| queue.rules(it.policy)).collect()
+        let possible = changes.iter().enumerate().filter(is_possible);
+        possible.map(|(_, it)| queue.rules(it.policy)).collect()
     }
 
     /// Whether `new` has taken the place of `old` on every node by `at_ms`.

@@ -340,6 +340,7 @@ fn lost_message_frees_one_prefetch_slot() {
     run.faults.may_have_lost = Box::new(|_, _| true);
     run.deliver(0, 1, None);
     run.ack(1).unsettled = 5;
+    run.ack(0);
     run.passes();
     run.history.deliveries[1].unsettled = 6;
     run.fails("prefetch");
