@@ -267,7 +267,8 @@ impl Topology {
     pub(crate) fn keeps_expiration(&self, stage: Stage) -> bool {
         let (last, before) = (self.path_to(self.queue_of(stage)).split_last()).expect("a queue");
         let removes = |it: &Queue| matches!(it.outlet, Some(Outlet::DeadLetters | Outlet::Worker));
-        !before.iter().any(removes) && !(last.is_stream() && matches!(stage, Stage::Queue(_)))
+        let is_stream = last.is_stream() && matches!(stage, Stage::Queue(_));
+        !is_stream && !before.iter().any(removes)
     }
 
     /// The queue that `stage` is or leads to.
