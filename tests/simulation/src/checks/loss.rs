@@ -110,7 +110,7 @@ impl Checker<'_> {
             .collect()
     }
 
-    /// The queues, including the broker's own, that a message passes on its way into `queue`.
+    /// The queues, including the broker's own, through which a message enters `queue`.
     pub(super) fn stages(&self, queue: QueueId) -> impl Iterator<Item = Stage> {
         let (route, chain) = self.topology.locate(queue);
         let has_link =

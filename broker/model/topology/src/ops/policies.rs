@@ -185,7 +185,7 @@ impl VHost {
     /// The settings of a queue under `policies`.
     ///
     /// A queue that a stored session names ends with that session. Its `x-expires` argument does not
-    /// count, because it is fixed at the declare, and each connect sets the session's expiry anew.
+    /// count, because it is fixed at the declare, and each connect sets the session's expiry again.
     pub(crate) fn queue_settings(
         &self,
         name: &Name,
