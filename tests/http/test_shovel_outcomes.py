@@ -146,13 +146,22 @@ def test_messages_that_are_set_aside_do_not_fill_the_prefetch_window(api, vhost,
 
 @pytest.mark.parametrize("ack_mode", ["on-publish", "no-ack"])
 def test_shovel_without_confirms_notices_a_deleted_destination(api, vhost, channel, ack_mode):
+    def consumers():
+        return {it["channel_details"]["name"] for it in api.get(f"/consumers/{vhost}").json}
+
     shovel(api, vhost, dest_queue="to", ack_mode=ack_mode)
-    status(api, vhost, "running")
+    first = until(consumers, "the shovel consumes")
     channel.queue_delete("to")
     channel.basic_publish("", "from", b"unconfirmed")
     until(lambda: api.get(f"/queues/{vhost}/to").status == 200, "the shovel has declared its destination")
+    # With `no-ack`, a delivery to the failed connection would be lost.
+    until(lambda: consumers() - first and channel.queue_declare("from", passive=True).method.consumer_count == 1, "only the new connection consumes")
     channel.basic_publish("", "from", b"moved")
-    assert take(channel, "to")[2] == b"moved"
+    body = take(channel, "to")[2]
+    if ack_mode == "on-publish" and body == b"unconfirmed":
+        # The return came before the shovel had acknowledged the message, so the source delivered it again.
+        body = take(channel, "to")[2]
+    assert body == b"moved"
 
 
 def test_shovel_delivers_after_its_source_is_declared_again(api, vhost, channel):
