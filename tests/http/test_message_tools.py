@@ -228,11 +228,21 @@ def test_replay_counts_the_messages_that_its_destination_has(queue, overflow):
     assert (origin.bodies(), dlq.bodies()) == (["a", "b"], ["c"])
 
 
-def test_slow_move_keeps_its_expiring_queues_in_use(queue):
-    source = queue(expires=1500).fill(range(25))
-    target = queue(expires=1500)
-    source.cli("move", "--to", target.name, "--rate", 10)
-    assert target.bodies() == numbers(range(25))
+def test_slow_move_keeps_its_expiring_queues_in_use(nodes, queue):
+    source, target = queue(expires=3_600_000).fill(range(1000)), queue(expires=3_600_000)
+    job = source.post("jobs", 202, action="move", destination={"queue": target.name}, rate=10)
+    # The short expiry applies only while the job runs, because nothing else uses the queues.
+    api, policy = nodes[0].api, f"/policies/%2F/{source.name}"
+    assert api.put(policy, {"pattern": f"^({source.name}|{target.name})$", "definition": {"expires": 3000}}).status == 201
+    try:
+        unused = queue(expires=3500)
+        until(lambda: api.get(unused.path).status == 404, "an unused queue has expired")
+    finally:
+        api.delete(policy)
+    api.delete(f"{source.path}/messages/jobs/{job['id']}")
+    ended = source.watch(job)
+    assert ended["state"] == "cancelled" and ended["done"] > 0
+    assert (target.bodies(), source.bodies()) == (numbers(range(ended["done"])), numbers(range(ended["done"], 1000)))
 
 
 @one_node
