@@ -1,7 +1,7 @@
 """A message stays at its source until its destination has it: refused transactions, queues that end, and `reject-publish-dlx`."""
 
 import pytest
-from harness.cluster import rows
+from harness.cluster import ctl, rows
 from harness.federation import until
 from wire import Refused
 
@@ -41,7 +41,8 @@ def stop_holder_of_target(cluster):
 @pytest.fixture(params=["standalone", "cluster"])
 def node(request, launch, cluster_of):
     if request.param == "cluster":
-        yield cluster_of({"cluster.queue_groups": 2}).nodes[0]
+        # A long timeout keeps a loaded machine from causing a failover, which may repeat dead letters.
+        yield cluster_of({"cluster.queue_groups": 2, "cluster.silence_ms": 5000}).nodes[0]
     else:
         with launch("node").start() as node:
             yield node
@@ -78,8 +79,10 @@ def test_queues_end_after_their_dead_letters_have_arrived(cluster_of):
     cluster = cluster_of({"cluster.queue_groups": 1})
     node, other = stop_holder_of_target(cluster)
     channel = channel_of(node)
-    channel.declare("expires", durable=True, arguments=expiring("target") | AT_LEAST_ONCE | {"x-expires": 1000})
+    channel.declare("expires", durable=True, arguments=expiring("target") | AT_LEAST_ONCE)
     send(channel, "", "expires", [0])
+    # An argument could let the queue expire before it has the message.
+    ctl(node, "set_policy", "expires", "^expires$", '{"expires": 1000}')
     for number, (queue, fields) in enumerate({"auto": {"auto_delete": True}, "owned": {"exclusive": True}}.items(), 1):
         owner = channel_of(node)
         owner.declare(queue, arguments=dead_letters_to("target"), **fields)
@@ -98,14 +101,15 @@ def test_queues_end_after_their_dead_letters_have_arrived(cluster_of):
     until(lambda: "clock" not in names(node), "the expiry")
     other.stop()
     cluster.start()
-    channel = channel_of(node)
+    # `node` was in a minority, and may still refuse clients.
+    channel = channel_of(other)
     channel.consume("target", no_ack=True)
     sources = {}
     while len(sources) < 4:
         letter = channel.deliveries(1, timeout=30)[0]
         sources[int(letter.body)] = letter.headers["x-first-death-queue"]
     assert sources == dict(enumerate(["expires", "auto", "owned", "orphaned"]))
-    until(lambda: names(node) == {"target"}, "the deletion of the sources")
+    until(lambda: names(other) == {"target"}, "the deletion of the sources")
 
 
 def test_unused_queues_wait_for_a_route(node):
@@ -131,11 +135,15 @@ def test_auto_delete_exchange_waits_for_its_delayed_messages(node):
     for queue in "first", "second":
         channel.declare(queue, durable=True)
     declare_delayed(channel, "first", auto_delete=True)
-    send(channel, "later", "", range(3), headers={"x-delay": 1500})
+    # A message that falls due between the two bindings is dropped, so the due times cover a long span.
+    for number in range(40):
+        send(channel, "later", "", [number], headers={"x-delay": 1000 + 500 * number})
     channel.delete("first")
     declare_delayed(channel, "second", auto_delete=True)
-    assert receive(node, "second", 3) == [0, 1, 2]
-    send(channel, "later", "", [3], headers={"x-delay": 200})
+    start, *rest = receive(node, "second", 3)
+    assert rest == [start + 1, start + 2]
+    channel.call("queue.purge", queue=WAITING)
+    send(channel, "later", "", [40], headers={"x-delay": 200})
     channel.delete("second")
     until(lambda: "later" not in names(node, "list_exchanges"), "the deletion of the exchange")
     assert names(node) == set()

@@ -150,8 +150,10 @@ def test_change_of_leader(cluster_of, change):
     cluster = cluster_of(SETTINGS)
     queues = {"ttl": TTL, "length": LIMIT, "refusing": REFUSING, "counted": {**TTL, "x-queue-type": "quorum", "x-delivery-limit": 9}}
     for queue, arguments in queues.items():
-        node = declare(cluster, queue, arguments)
+        fill(cluster.nodes[0], queue, [], arguments)
+    # A new cluster still balances its leaders, so one answer decides both roles.
     leader = leader_of(cluster, "ttl")
+    node = next(it for it in cluster.nodes if it is not leader)
     changes = {"drain": lambda: ctl(leader, "drain"), "stop": leader.stop, "kill": leader.kill}
     with connect(node) as connection, ThreadPoolExecutor() as pool:
         channel, sent = connection.channel(), []
