@@ -1,15 +1,17 @@
 //! Writing an entry.
 
+mod admission;
+
 use std::sync::Arc;
 
 use rustc_hash::FxHashMap;
 
+pub(crate) use self::admission::Verdict;
 use super::keys::{KeyAction, KeyRecord, RECORD_BYTES};
 use super::{
-    DUPLICATE, EntryBuf, EntryError, EntryReader, FLAG_AGAIN, FLAG_PERSISTENT, FLAGS_HAND_ON,
-    HAS_REFUSED, HEADER, HandOn, KIND_DELIVER, KIND_ENQUEUE, KIND_RELOCATED, KIND_RETURN,
-    KIND_SETTLE, KIND_TTL, MESSAGE_HEADER, MemoryGauge, OP_HEADER, Op, REFUSED, RESTORES, VERSION,
-    pad8, u16_at, u32_at,
+    DUPLICATE, EntryBuf, FLAG_AGAIN, FLAG_PERSISTENT, HEADER, KIND_DELIVER, KIND_ENQUEUE,
+    KIND_RELOCATED, KIND_RETURN, KIND_SETTLE, KIND_TTL, MESSAGE_HEADER, MemoryGauge, OP_HEADER,
+    RESTORES, VERSION, pad8, u32_at,
 };
 use crate::dedup::{KeyCheck, Scope};
 use crate::{QueueId, Seq, ttl};
@@ -42,18 +44,6 @@ pub(crate) struct Slot {
     /// Enqueues to it in this entry.
     pub enqueues: u32,
     pub seq_first: Seq,
-}
-
-/// A queue's decision on a message at admission.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
-    Take,
-    /// The publish is nacked.
-    Refuse,
-    /// The publish is nacked, and the queue stores the message as a dead letter.
-    PassOn,
-    /// The message is dropped, and the publish is confirmed.
-    Duplicate,
 }
 
 /// An entry being filled.
@@ -491,237 +481,6 @@ impl EntryBuilder {
         self.buf.extend_from_slice(properties);
         self.buf.extend_from_slice(body);
         self.end(at);
-    }
-
-    /// Reopens a finished entry from a session, so that [`crate::Machine::admit`] can assign
-    /// sequence numbers. The entry may contain only enqueues.
-    ///
-    /// # Errors
-    /// The entry is malformed, or has other ops.
-    pub fn reopen(entry: Vec<u8>) -> Result<EntryBuilder, EntryError> {
-        let entry = EntryBuf::owned(entry, None);
-        let reader = EntryReader::new(&entry)?;
-        let restores = entry[1] & RESTORES;
-        let slots = reader.queues().map(|(queue, position)| Slot {
-            queue,
-            enqueues: 0,
-            seq_first: if restores == 0 { 0 } else { position },
-        });
-        let mut slots: Vec<Slot> = slots.collect();
-        if slots.len() > SLOTS_MAX {
-            return Err(EntryError::Malformed(2));
-        }
-        for op in reader.ops() {
-            let op = op?;
-            if op.op != Op::Enqueue {
-                return Err(EntryError::Malformed(op.at as usize));
-            }
-            for slot in op.slots() {
-                if let Some(slot) = slots.get_mut(usize::from(slot)) {
-                    slot.enqueues = slot.enqueues.saturating_add(1);
-                }
-            }
-        }
-        let (ops, table) = (reader.ops_len(), reader.table());
-        let keys: Vec<KeyRecord> = reader.keys().collect();
-        if keys.iter().any(|key| key.action != KeyAction::Check) {
-            return Err(EntryError::Malformed(12));
-        }
-        let mut buf = EntryBuf::into_vec(entry);
-        buf.truncate(table);
-        buf[..HEADER].fill(0);
-        buf[1] = restores;
-        Ok(EntryBuilder {
-            buf,
-            slots,
-            keys,
-            index: FxHashMap::default(),
-            ops,
-            durable: true,
-            last: None,
-            open_settle: None,
-            ahead_ms: None,
-        })
-    }
-
-    /// Calls `refuse` with (op, offset, slot, body length) for each target of every Enqueue, in
-    /// order. Marks the slot as refused if it returns true.
-    pub(crate) fn refuse_where(&mut self, mut refuse: impl FnMut(u32, usize, usize, u32) -> bool) {
-        self.judge(|op, at, slot, body| match refuse(op, at, slot, body) {
-            true => Verdict::Refuse,
-            false => Verdict::Take,
-        });
-    }
-
-    /// Like [`EntryBuilder::refuse_where`], and may also drop a message as a duplicate.
-    pub(crate) fn judge(&mut self, mut judge: impl FnMut(u32, usize, usize, u32) -> Verdict) {
-        let mut at = HEADER;
-        for op in 0..self.ops {
-            let (Some(slots), Some(length)) =
-                (u16_at(&self.buf, at + 2), u32_at(&self.buf, at + 4))
-            else {
-                return;
-            };
-            if self.buf[at] == KIND_ENQUEUE {
-                let body = u32_at(&self.buf, at + 8).unwrap_or(0);
-                for i in 0..slots as usize {
-                    let place = at + MESSAGE_HEADER + i * 2;
-                    let Some(slot) = u16_at(&self.buf, place) else {
-                        return;
-                    };
-                    if slot >= DUPLICATE {
-                        continue;
-                    }
-                    let (mark, flag) = match judge(op, at, slot as usize, body) {
-                        Verdict::Take => continue,
-                        Verdict::PassOn => {
-                            self.buf[1] |= HAS_REFUSED;
-                            continue;
-                        }
-                        Verdict::Refuse => (REFUSED, HAS_REFUSED),
-                        Verdict::Duplicate => (DUPLICATE, 0),
-                    };
-                    self.buf[place..place + 2].copy_from_slice(&mark.to_le_bytes());
-                    self.buf[1] |= flag;
-                    self.slots[slot as usize].enqueues -= 1;
-                }
-            }
-            at += length as usize;
-        }
-    }
-
-    /// Records that this node's clock is `ahead_ms` ahead of the one that timestamped the messages.
-    pub fn dated_by(&mut self, ahead_ms: i64) {
-        self.ahead_ms = Some(ahead_ms);
-    }
-
-    /// Converts the publish times to this node's clock, capped at `now_ms`. Uses `now_ms` if the
-    /// clock offset is unknown.
-    pub fn date(&mut self, now_ms: u64) {
-        let ahead_ms = self.ahead_ms;
-        self.each_message(|head| {
-            if let Some(time) = head.last_chunk_mut::<8>() {
-                let then_ms = ahead_ms.map_or(now_ms, |ahead_ms| {
-                    u64::from_le_bytes(*time).saturating_add_signed(ahead_ms)
-                });
-                *time = then_ms.min(now_ms).to_le_bytes();
-            }
-        });
-    }
-
-    /// Converts the times of its messages from steady time to queue time.
-    pub(crate) fn convert_times(&mut self, clock: &crate::QueueClock) {
-        if clock.shift_ms != 0 {
-            self.each_message(|head| {
-                if let Some(time) = head.last_chunk_mut::<8>() {
-                    *time = clock.to_queue(u64::from_le_bytes(*time)).to_le_bytes();
-                }
-            });
-        }
-    }
-
-    /// Flags all messages as possible duplicates, so that they count as redelivered.
-    pub fn may_be_again(&mut self) {
-        self.each_message(|head| head[1] |= FLAG_AGAIN);
-    }
-
-    /// Sets [`Message::deaths`](super::Message::deaths) of all its messages.
-    pub fn set_deaths(&mut self, deaths: u8) {
-        self.each_message(|head| head[19] = deaths);
-    }
-
-    /// Marks all its messages as coming from a queue. A target that passes one on does not report it
-    /// as refused. Needs cluster version 7.
-    pub fn set_hand_on(&mut self, hand_on: HandOn) {
-        self.each_message(|head| head[1] = head[1] & !FLAGS_HAND_ON | hand_on as u8);
-    }
-
-    /// The mark of [`EntryBuilder::set_hand_on`].
-    pub(crate) fn hand_on(&self) -> Option<HandOn> {
-        HandOn::of(*self.buf.get(HEADER + 1)?)
-    }
-
-    /// Whether its messages are dead letters. This is known at every cluster version.
-    pub(crate) fn has_deaths(&self) -> bool {
-        let head = self.buf.get(HEADER..HEADER + MESSAGE_HEADER);
-        head.is_some_and(|head| head[0] == KIND_ENQUEUE && head[19] > 0)
-    }
-
-    /// Records which messages are passed on, as the last step of admission. `passed_on` has their
-    /// ops and slots, sorted.
-    ///
-    /// A message of another queue keeps its [`HandOn`] only if it is among them. Any other message
-    /// among them gets one more slot, a refused one, from which every release reads the nack.
-    #[cold]
-    pub(crate) fn record_passed_on(&mut self, passed_on: &[(u32, usize)]) {
-        let is_passed_on = |op: u32| passed_on.binary_search_by_key(&op, |it| it.0).is_ok();
-        let has_source = self.hand_on().is_some();
-        let mut nacked = Vec::new();
-        let mut at = HEADER;
-        for op in 0..self.ops {
-            let Some(length) = u32_at(&self.buf, at + 4) else {
-                break;
-            };
-            match (has_source, is_passed_on(op)) {
-                (true, false) => self.buf[at + 1] &= !FLAGS_HAND_ON,
-                (false, true) => nacked.push(at..at + length as usize),
-                _ => {}
-            }
-            at += length as usize;
-        }
-        if nacked.is_empty() {
-            return;
-        }
-        let capacity = self.buf.len() + 8 * nacked.len() + self.tail_bytes();
-        let old = std::mem::replace(&mut self.buf, Vec::with_capacity(capacity));
-        let mut copied = 0;
-        for range in nacked {
-            self.buf.extend_from_slice(&old[copied..range.start]);
-            copied = range.end;
-            self.copy_with_refusal(&old[range]);
-        }
-        self.buf.extend_from_slice(&old[copied..]);
-        self.open_settle = None;
-    }
-
-    /// Appends a valid Enqueue op with a further slot that is refused.
-    fn copy_with_refusal(&mut self, op: &[u8]) {
-        let (at, slots) = (self.buf.len(), u16_at(op, 2).unwrap_or(0));
-        let (head, content) = op.split_at(MESSAGE_HEADER + 2 * usize::from(slots));
-        let length = |at| u32_at(op, at).unwrap_or(0) as usize;
-        let content_len = usize::from(op[16]) + usize::from(op[17]) + length(8) + length(12);
-        self.buf.extend_from_slice(head);
-        if let Some(slots) = slots.checked_add(1) {
-            self.buf[at + 2..at + 4].copy_from_slice(&slots.to_le_bytes());
-            self.buf.extend_from_slice(&REFUSED.to_le_bytes());
-        }
-        self.buf.extend_from_slice(&content[..content_len]);
-        self.end(at);
-    }
-
-    /// Adds the dead-letter marks of the entry's own messages that `queue` passes on.
-    pub(crate) fn mark_passed_on(&mut self, queue: QueueId, marks: &[(Seq, u32)]) {
-        // The marks of transient messages need no journal.
-        let durable = self.durable;
-        self.returned(queue, marks);
-        self.durable = durable;
-    }
-
-    /// Calls `change` on the header of each enqueued message.
-    fn each_message(&mut self, mut change: impl FnMut(&mut [u8; MESSAGE_HEADER])) {
-        let mut at = HEADER;
-        for _ in 0..self.ops {
-            let Some(length) = u32_at(&self.buf, at + 4) else {
-                return;
-            };
-            let head = self.buf.get_mut(at..).and_then(|op| op.first_chunk_mut());
-            if let Some(head) =
-                head.filter(|head: &&mut [u8; MESSAGE_HEADER]| head[0] == KIND_ENQUEUE)
-            {
-                change(head);
-            }
-            at += length as usize;
-        }
     }
 
     /// The message of the op at `at`, before the entry is finished.
