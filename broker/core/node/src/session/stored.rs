@@ -5,6 +5,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
+use leveret_cluster::version::V7;
 use leveret_protocol::ReplyCode;
 use leveret_topology::{
     Binding, Destination, Name, OwnerId, Permission, QueueInfo, Resource, RetainedLimits,
@@ -161,9 +162,7 @@ impl ClientSession {
                 return Err(self.retry_soon());
             }
         }
-        if let Some(claimed) = &mut self.claimed {
-            claimed.until_ms = self.now_ms + HANDOVER_TIMEOUT_MS;
-        }
+        let previous = self.claimed.as_ref().and_then(|it| it.previous);
         let will = claim.will.as_ref().map(|will| self.stored_will(will));
         let (owner, may_import) = (
             self.id,
@@ -178,18 +177,39 @@ impl ClientSession {
             .iter()
             .map(|it| (it.clone(), note(it.as_str())))
             .collect();
-        self.change_stored(|| SessionChange::Claim {
-            is_clean: claim.is_clean,
-            session: Box::new(StoredSession {
-                owner,
-                left_ms: None,
-                expiry_s: claim.expiry_s,
-                is_resumed: false,
-                will,
-                queues,
-                progress: Vec::new(),
-            }),
-        })
+        let session = Box::new(StoredSession {
+            owner,
+            left_ms: None,
+            expiry_s: claim.expiry_s,
+            is_resumed: false,
+            will,
+            queues,
+            progress: Vec::new(),
+        });
+        let (is_clean, is_conditional) = (claim.is_clean, self.base.cluster_version() >= V7);
+        let result = self.change_stored(|| match is_conditional {
+            true => SessionChange::ClaimFrom {
+                previous,
+                session,
+                is_clean,
+            },
+            false => SessionChange::Claim { session, is_clean },
+        });
+        // Another claim came first. The protocol decides again whether this one is outdated, and
+        // the new owner gets no further time to say goodbye.
+        let has_lost_race = matches!(&result, Err(it) if it.code == ReplyCode::ResourceLocked);
+        if let Some(claimed) = &mut self.claimed {
+            claimed.until_ms = self.now_ms
+                + if has_lost_race {
+                    0
+                } else {
+                    HANDOVER_TIMEOUT_MS
+                };
+        }
+        match has_lost_race {
+            true => Err(self.retry_soon()),
+            false => result,
+        }
     }
 
     fn check_claim(&mut self, claim: &Claim) -> Result<(), Fault> {
@@ -406,7 +426,7 @@ impl ClientSession {
 
     /// Whether every node understands the notes of cluster version 7.
     pub fn may_store_long_notes(&self) -> bool {
-        self.base.cluster_version() >= leveret_cluster::version::V7
+        self.base.cluster_version() >= V7
     }
 
     /// A queue of the virtual host, as far as this node knows it.

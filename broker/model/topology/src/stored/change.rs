@@ -118,6 +118,17 @@ pub enum SessionChange {
     ExpireRetained,
     /// Removes the due will of this connection, which its queues have committed.
     WillPublished(OwnerId),
+    /// A [`SessionChange::Claim`] that is refused with 405 if the session has changed hands since it
+    /// was proposed. A claim that a partition has held back then displaces no newer connection.
+    /// Needs cluster version 7.
+    ClaimFrom {
+        /// The session's owner as the proposer knew it, or `None` if there was no session.
+        previous: Option<OwnerId>,
+        /// The session as it is if none is resumed.
+        session: Box<StoredSession>,
+        /// Ends an existing session first.
+        is_clean: bool,
+    },
 }
 
 impl SessionChange {
@@ -195,6 +206,17 @@ impl Applying<'_> {
     fn apply(&mut self, change: SessionChange) -> Result<(), Refusal> {
         match change {
             SessionChange::Claim { session, is_clean } => self.claim(*session, is_clean)?,
+            SessionChange::ClaimFrom {
+                previous,
+                session,
+                is_clean,
+            } => {
+                if self.vhost.stored.session(self.id).map(|it| it.owner) != previous {
+                    let text = "the session has changed hands since it was claimed";
+                    return Err(Refusal::new(ReplyCode::ResourceLocked, text));
+                }
+                self.claim(*session, is_clean)?;
+            }
             SessionChange::Save {
                 progress,
                 retained,

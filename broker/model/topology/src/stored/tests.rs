@@ -114,6 +114,33 @@ fn displaced_connection_changes_nothing() {
 }
 
 #[test]
+fn claim_that_another_has_overtaken_changes_nothing() {
+    let mut world = World::new();
+    world.claim("a", 1, 0, false);
+    let session = Box::new(StoredSession {
+        owner: OwnerId(2),
+        ..StoredSession::clone(world.state().session("a").unwrap())
+    });
+    let claim = |previous: Option<u128>| SessionChange::ClaimFrom {
+        previous: previous.map(OwnerId),
+        session: session.clone(),
+        is_clean: true,
+    };
+    world.claim("a", 3, 0, false);
+    let before = world.0.snapshot();
+    for previous in [None, Some(1)] {
+        let refusal = world.change("a", 0, claim(previous)).unwrap_err();
+        assert_eq!(
+            refusal.reply_code,
+            leveret_protocol::ReplyCode::ResourceLocked
+        );
+        assert_eq!(world.0.snapshot(), before);
+    }
+    let outcome = world.change("a", 0, claim(Some(3))).unwrap();
+    assert_eq!(outcome.connection_closed, Some(OwnerId(3)));
+}
+
+#[test]
 fn will_is_due_after_its_delay_or_at_the_end_of_its_session() {
     for (now_s, is_clean, is_due, is_resumed) in [
         (4, false, false, true),
