@@ -229,9 +229,9 @@ def test_replay_counts_the_messages_that_its_destination_has(queue, overflow):
 
 
 def test_slow_move_keeps_its_expiring_queues_in_use(nodes, queue):
-    source, target = queue(expires=3_600_000).fill(range(1000)), queue(expires=3_600_000)
+    source, target = queue().fill(range(1000)), queue()
     job = source.post("jobs", 202, action="move", destination={"queue": target.name}, rate=10)
-    # The short expiry applies only while the job runs, because nothing else uses the queues.
+    # The expiry begins after the job has started, and nothing else uses the queues.
     api, policy = nodes[0].api, f"/policies/%2F/{source.name}"
     assert api.put(policy, {"pattern": f"^({source.name}|{target.name})$", "definition": {"expires": 3000}}).status == 201
     try:

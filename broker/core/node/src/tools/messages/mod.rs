@@ -139,10 +139,13 @@ impl Messages {
     /// that has already been decided.
     fn keep_in_use<'a>(&self, queues: impl IntoIterator<Item = &'a Arc<QueueInfo>>) -> Result<()> {
         let mut replies = BTreeMap::new();
-        let expiring = queues
-            .into_iter()
-            .filter(|it| it.settings.expires_ms.is_some());
-        for queue in expiring {
+        // A policy may have changed since the job found the queue.
+        let topology = self.base.topology();
+        let current = (queues.into_iter()).filter_map(|it| topology.queue_by_id(it.id));
+        let expiring = current.filter(|it| it.settings.expires_ms.is_some());
+        let expiring: Vec<_> = expiring.cloned().collect();
+        drop(topology);
+        for queue in &expiring {
             replies.entry(queue.id).or_insert_with(|| {
                 let reply = PendingReply::new(Question::Counts, Arc::default());
                 let answer = self
