@@ -14,8 +14,11 @@ impl Membership {
             return;
         };
         let is_removed = |peer: &&Peer| !peers.iter().any(|p| p.node == peer.node);
-        for peer in before.iter().filter(is_removed) {
-            self.leases.record_removal(peer.node);
+        // After a start, `before` is empty, and the connections are those of the address book.
+        for node in self.rpc.others() {
+            if !peers.iter().any(|it| it.node == node) {
+                self.leases.record_removal(node);
+            }
         }
         connections.set_forgotten(forgotten);
         self.directory.connect(connections, peers);

@@ -56,15 +56,20 @@ impl Polls {
             .reported_ms
             .iter()
             .filter(|(_, ms)| now_ms <= *ms + LEASE_MS);
+        let mut holders = self.removed(members, now_ms);
+        holders.extend(reported.map(|it| *it.0));
+        holders
+    }
+
+    /// The nodes that may hold a lease from before they left `members`, as far as this node has
+    /// seen it itself. A report is not passed on, so two nodes cannot keep it alive.
+    pub(super) fn removed(&self, members: &[u64], now_ms: u64) -> BTreeSet<u64> {
         let polled = self.direct.iter().map(|(node, it)| (node, &it.last_ms));
         let removed = polled
             .filter(|(node, _)| !members.contains(node))
             .chain(&self.removed_ms)
             .filter(|(_, ms)| now_ms <= *ms + REMOVED_MS);
-        reported
-            .map(|it| *it.0)
-            .chain(removed.map(|it| *it.0))
-            .collect()
+        removed.map(|it| *it.0).collect()
     }
 }
 
@@ -88,6 +93,7 @@ mod tests {
         polls.record_removal(5, 1000);
         let holders = |ms| Vec::from_iter(polls.holders(&[2, 4], ms));
         assert_eq!(holders(1000 + LEASE_MS), [3, 4, 5]);
+        assert_eq!(Vec::from_iter(polls.removed(&[2], 1000)), [3, 5]);
         assert_eq!(holders(1001 + LEASE_MS), [3, 5]);
         assert!(holders(1001 + 2 * LEASE_MS).is_empty());
     }

@@ -112,15 +112,28 @@ impl Leases {
 
     /// Records a poll, and reports it to the peers that may not wait for `from`. The report precedes
     /// each later index that this node sends them, so they acknowledge no later change without it.
+    ///
+    /// A node that has just returned learns in the same way of removed nodes that may still hold a
+    /// lease. If it has restarted, it has no other way to know them.
     fn record_poll(&self, from: u64) {
         let has_returned = self.polls.lock().record(from, self.base.now_ms());
         if self.base.store().data_version() < V6 {
             return;
         }
-        for peer in self.others() {
+        let report = |to: u64, node: u64| {
+            self.rpc
+                .push_urgently(to, kind::POLLED, node.to_le_bytes().to_vec());
+        };
+        let members = self.others();
+        for &peer in &members {
             if peer != from && (has_returned || !self.detector.reaches(peer, from)) {
-                self.rpc
-                    .push_urgently(peer, kind::POLLED, from.to_le_bytes().to_vec());
+                report(peer, from);
+            }
+        }
+        if has_returned {
+            let removed = self.polls.lock().removed(&members, self.base.now_ms());
+            for node in removed.into_iter().filter(|node| *node != from) {
+                report(from, node);
             }
         }
     }
