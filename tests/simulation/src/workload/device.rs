@@ -45,6 +45,8 @@ pub(super) struct Device {
     sessions: Cell<u64>,
     /// The session exists at least until this time.
     kept_until_ms: Cell<u64>,
+    /// A CONNECT got no answer. It may have replaced an expired session by an empty one.
+    has_unanswered_connect: Cell<bool>,
     sent: Cell<usize>,
     /// The commands that may wait in the queue, and those of them that were acknowledged.
     waiting: RefCell<BTreeSet<usize>>,
@@ -216,6 +218,7 @@ impl Device {
             await_connack(&mut link, wait_ms).await.inspect_err(|_| {
                 // The attempt may still take effect, with the expiry of its node.
                 self.is_imported.set(false);
+                self.has_unanswered_connect.set(true);
                 if self.has_changing_settings {
                     let until_ms = sent_ms + u64::from(SHORT_EXPIRY_S) * 1000;
                     (self.kept_until_ms).set(self.kept_until_ms.get().min(until_ms));
@@ -224,10 +227,12 @@ impl Device {
         cx.world.note(format_args!(
             "the device's session is present: {is_present}, and lasts {granted_s} s"
         ));
-        if self.session.get().is_some() && cx.now() + TOLERANCE_MS < self.kept_until_ms.get() {
+        let may_have_expired = cx.now() + TOLERANCE_MS >= self.kept_until_ms.get();
+        if self.session.get().is_some() && !may_have_expired {
             self.require(cx, Check::MqttSessionKept, is_present);
         }
-        if !is_present {
+        let may_be_empty = self.has_unanswered_connect.take() && may_have_expired;
+        if !is_present || may_be_empty {
             self.session.set(None);
             self.owed.borrow_mut().clear();
         }

@@ -244,6 +244,7 @@ impl Draw<'_> {
         if self.uses(Feature::Ttl, discards) {
             rules.ttl_ms = Some(match queue.is_stream() {
                 true => self.pick(&[1000, 2000, 4000]),
+                false if self.uses(Feature::TightRules, 2) => self.small(1, 30),
                 false => self.small(10, 2500),
             });
         } else if self.uses(Feature::LongTimers, 2) {
@@ -257,7 +258,10 @@ impl Draw<'_> {
                 rules.max_bytes = Some(self.random.skewed(500, 50_000));
             }
             if !queue.is_stream() && kind > 0 {
-                rules.max_length = Some(self.small(2, 40));
+                rules.max_length = Some(match self.uses(Feature::TightRules, 2) {
+                    true => self.random.between(1, 3),
+                    false => self.small(2, 40),
+                });
             }
         }
         if queue.is_stream() {
@@ -270,7 +274,10 @@ impl Draw<'_> {
             Some(Overflow::Reject),
             Some(Overflow::RejectToDeadLetters),
         ]);
-        if rules.has_dead_letters && self.uses(Feature::DeadLettersAtLeastOnce, 2) {
+        if is_fed && rules.has_dead_letters && self.uses(Feature::SecondHops, 2) {
+            rules.max_length = Some(self.random.between(0, 3));
+            rules.overflow = Some(Overflow::RejectToDeadLetters);
+        } else if rules.has_dead_letters && self.uses(Feature::DeadLettersAtLeastOnce, 2) {
             rules.is_at_least_once = true;
             if !self.random.one_in(8) {
                 rules.overflow = Some(Overflow::Reject);
