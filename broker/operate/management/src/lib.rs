@@ -33,6 +33,7 @@ pub mod metrics;
 mod openapi;
 mod page;
 mod pattern;
+mod phash2;
 mod rates;
 mod reply;
 mod restrictions;

@@ -15,9 +15,9 @@ use serde_json::{Value, json};
 
 use super::amqp::{refused, short};
 use crate::call::Call;
-use crate::json;
 use crate::reply::{Failure, Reply, Result};
 use crate::text::{quote, unquote};
+use crate::{json, phash2};
 
 const ORDER: &[&str] = &[
     "vhost",
@@ -28,22 +28,24 @@ const ORDER: &[&str] = &[
     "properties_key",
 ];
 
-/// Identifies a binding among those with the same source and destination: the routing key (`~` if
-/// empty), then a hash of any arguments. The hash differs from RabbitMQ's, but clients never
-/// compute it.
+/// Identifies a binding among those with the same source and destination, as RabbitMQ does: the
+/// routing key, then `~` and a hash of any arguments. With neither it is `~`.
 fn properties_key(id: &BindingId) -> String {
-    let key = id.routing_key.to_string_lossy();
-    let key = match key.as_ref() {
-        "" => "~".to_owned(),
-        key => quote(key),
-    };
+    let key = quote(&id.routing_key.to_string_lossy());
     match id.arguments.is_empty() {
+        true if key.is_empty() => "~".to_owned(),
         true => key,
         false => format!("{key}~{}", hash(&id.arguments)),
     }
 }
 
 fn hash(arguments: &Arguments) -> String {
+    let hash = phash2::of_table(arguments.clone().sorted().as_table());
+    URL_SAFE_NO_PAD.encode(hash.to_be_bytes())
+}
+
+/// The hash that releases up to 0.3.0 gave out. Clients may have stored it.
+fn released_hash(arguments: &Arguments) -> String {
     let sorted = arguments.clone().sorted();
     let mut hasher = FxHasher::default();
     hasher.write(arguments_to_json(&sorted).to_string().as_bytes());
@@ -167,7 +169,7 @@ fn find(call: &Call) -> Result<BindingId> {
     let wanted = call.param("props");
     let (key, wanted_hash) = match wanted.strip_prefix('~') {
         Some("") => ("", None),
-        Some(rest) => ("", rest.strip_prefix('~')),
+        Some(hash) => ("", Some(hash.trim_start_matches('~'))),
         None => match wanted.split_once('~') {
             Some((key, hash)) => (key, Some(hash)),
             None => (wanted, None),
@@ -177,8 +179,12 @@ fn find(call: &Call) -> Result<BindingId> {
     let exists = topology.queue(call.vhost(), to.name()).is_some();
     let mut found = pair(call, vhost, &to, exists).into_iter();
     let is_it = |id: &BindingId| {
-        let own = (!id.arguments.is_empty()).then(|| hash(&id.arguments));
-        id.routing_key.to_string_lossy() == key.as_str() && own.as_deref() == wanted_hash
+        let has_arguments = match wanted_hash {
+            None => id.arguments.is_empty(),
+            Some(_) if id.arguments.is_empty() => false,
+            Some(it) => it == hash(&id.arguments) || it == released_hash(&id.arguments),
+        };
+        has_arguments && id.routing_key.to_string_lossy() == key.as_str()
     };
     found.find(is_it).ok_or_else(Failure::missing)
 }
@@ -285,6 +291,6 @@ mod tests {
         );
         let key = properties_key(&id("a.b", one()));
         assert!(key.starts_with("a.b~") && key.len() == 10, "{key}");
-        assert!(properties_key(&id("", one())).starts_with("~~"));
+        assert_eq!(properties_key(&id("", one())), key["a.b".len()..]);
     }
 }

@@ -1,6 +1,9 @@
 //! Users.
 
-use leveret_topology::{Command, DeleteUser, HashingAlgorithm, Name, PasswordHash, PutUser, User};
+use leveret_topology::{
+    Command, DeleteUser, HashingAlgorithm, Name, PasswordHash, PutUser, SetPermissions,
+    SetUserLimits, User, check_pattern,
+};
 use serde_json::{Map, Value, json};
 
 use crate::call::Call;
@@ -99,6 +102,55 @@ fn password(call: &Call, body: &Map<String, Value>) -> Result<PasswordHash> {
     }
 }
 
+/// The command for the body's `limits`, if it has any.
+fn limits(user: &str, body: &Map<String, Value>) -> Result<Option<Command>> {
+    let Some(limits) = body.get("limits").and_then(Value::as_object).cloned() else {
+        return Ok(None);
+    };
+    let is_valid = |(name, value): (&String, &Value)| {
+        matches!(name.as_str(), "max-connections" | "max-channels") && value.is_i64()
+    };
+    if !limits.iter().all(is_valid) {
+        let reason = "limits are whole numbers named max-connections and max-channels";
+        return Err(Failure::bad_request(reason));
+    }
+    let user = Name::from(user);
+    Ok(Some(Command::SetUserLimits(SetUserLimits { user, limits })))
+}
+
+/// The commands for the body's `permissions`, which are given by virtual host.
+fn permissions(call: &Call, user: &str, body: &Map<String, Value>) -> Result<Vec<Command>> {
+    let malformed = || Failure::bad_request("permissions are not an object for each virtual host");
+    let Some(all) = body.get("permissions").filter(|it| !it.is_null()) else {
+        return Ok(Vec::new());
+    };
+    let grant = |(vhost, grant): (&String, &Value)| {
+        if call.topology().vhost(vhost).is_none() {
+            return Err(Failure::bad_request(json!(["no_such_vhost", vhost])));
+        }
+        let pattern = |name: &'static str| -> Result<String> {
+            let [value] = json::fields(grant.as_object().ok_or_else(malformed)?, [name])?;
+            let text = json::text(value, name)?;
+            check_pattern(text)
+                .map_err(|_| Failure::bad_request(json!(["invalid_regexp", text])))?;
+            Ok(text.to_owned())
+        };
+        Ok(Command::SetPermissions(SetPermissions {
+            user: Name::from(user),
+            vhost: Name::from(vhost.as_str()),
+            configure: pattern("configure")?,
+            write: pattern("write")?,
+            read: pattern("read")?,
+        }))
+    };
+    all.as_object()
+        .ok_or_else(malformed)?
+        .iter()
+        .map(grant)
+        .collect()
+}
+
+/// Creates or changes a user. As in RabbitMQ, only a new user gets the body's `permissions`.
 pub fn put(call: &Call) -> Result {
     let name = call.param("user");
     if is_protected(call, name) {
@@ -118,7 +170,13 @@ pub fn put(call: &Call) -> Result {
         must_exist: false,
     };
     let exists = call.topology().user(name).is_some();
-    call.propose(Command::PutUser(put))?;
+    // Check everything first, so that a bad request changes nothing.
+    let mut commands = vec![Command::PutUser(put)];
+    commands.extend(limits(name, &body)?);
+    if !exists {
+        commands.extend(permissions(call, name, &body)?);
+    }
+    commands.into_iter().try_for_each(|it| call.propose(it))?;
     Ok(Reply::Put { made: !exists })
 }
 
