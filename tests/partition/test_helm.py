@@ -198,7 +198,9 @@ def test_one_replica_grows_to_three_with_its_messages(pods):
     three = render(*SECRETS)
     for pod in pods[1:]:
         pod.start(three)
-    # A rolling update restarts the first pod only after the others are ready, so the operator deletes it.
+    # A rolling update restarts the first pod only after the others are ready.
+    for pod in pods[1:]:
+        pod.await_ready()
     pods[0].stop()
     pods[0].start(three)
     for pod in pods:

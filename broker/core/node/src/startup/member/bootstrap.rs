@@ -12,6 +12,7 @@ use leveret_cluster::wire::hello::Cookie;
 use leveret_cluster::{METADATA_GROUP, Recovered};
 use leveret_config::Config;
 
+use super::first_pod::request_conversion;
 use super::host::ClusterHost;
 use crate::Node;
 use crate::base::cluster_config::listener::{inter_node_tls, listen_for_nodes};
@@ -111,13 +112,14 @@ impl Joining {
         own: &NodeAddress,
         seeds: &[NodeAddress],
     ) -> Result<Identity, String> {
-        let founded = self
-            .founding
-            .found(peers, own, seeds, |why| {
-                crate::membership::formation::report_waiting(node.base().readiness(), why)
-            })
-            .await
-            .map_err(|e| e.to_string())?;
+        let found = self.founding.found(peers, own, seeds, |why| {
+            crate::membership::formation::report_waiting(node.base().readiness(), why)
+        });
+        let founded = tokio::select! {
+            biased;
+            founded = found => founded.map_err(|e| e.to_string())?,
+            never = request_conversion(node.base(), peers, seeds, &self.names) => match never {},
+        };
         let (Bootstrapped::TakePart(identity) | Bootstrapped::Initialise(identity, _)) = founded;
         peers.set_me(self.me(&identity));
         Ok(identity)

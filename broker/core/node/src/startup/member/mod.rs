@@ -3,6 +3,7 @@
 mod bootstrap;
 mod catch_up;
 mod files;
+mod first_pod;
 mod groups;
 pub(crate) mod host;
 
