@@ -195,6 +195,11 @@ pub trait Broker: Send + Sync + 'static {
     -> Vec<ChannelReport>;
     /// Message counters of exchanges, one report for each node on which an exchange was used.
     fn exchanges(&self, which: Exchanges, window: Option<Window>) -> Vec<ExchangeReport>;
+    /// This node's counters of each exchange: those of its queues, and the outcomes of its
+    /// publishes. The default knows of none.
+    fn own_exchanges(&self) -> Vec<(ExchangeReport, leveret_stats::MessageStats)> {
+        Vec::new()
+    }
     /// Traffic of the virtual hosts that have had a connection, per responding node. Bytes and
     /// messages are sampled over separate windows.
     fn vhosts(&self, bytes: Option<Window>, messages: Option<Window>) -> Vec<VhostReport>;
@@ -292,6 +297,10 @@ pub trait Broker: Send + Sync + 'static {
     /// The limit at which this node refuses new clients now, in words that need no login.
     fn reached_limit(&self) -> Option<&'static str> {
         None
+    }
+    /// Whether this node refuses new clients for lack of file descriptors.
+    fn lacks_descriptors(&self) -> bool {
+        false
     }
     /// The damage that nodes have found, repaired and set aside.
     fn damage(&self, _reach: Reach) -> Vec<leveret_stats::DamageReport> {

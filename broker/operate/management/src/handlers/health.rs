@@ -235,9 +235,18 @@ pub fn cluster_size(call: &Call) -> Result {
     has_target_size(call.broker(), true)
 }
 
-/// Whether the configured number of nodes run, or all members if none is configured. `names_nodes`
-/// is false for a caller that has not logged in.
+/// Whether the cluster has the configured number of members or, if none is configured, all members
+/// run. `names_nodes` is false for a caller that has not logged in.
 fn has_target_size(broker: &dyn Broker, names_nodes: bool) -> Result {
+    // As in RabbitMQ, members count while they are down. This is a startup probe, and a pod must
+    // be able to restart while another one is missing.
+    let members = broker.member_names().len();
+    if broker
+        .target_cluster_size()
+        .is_some_and(|target| members >= target)
+    {
+        return ok();
+    }
     let nodes = broker.nodes();
     let down: Vec<&str> = nodes
         .iter()

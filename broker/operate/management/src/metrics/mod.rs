@@ -2,7 +2,7 @@
 //!
 //! Each node reports only itself, so Prometheus scrapes every node. RabbitMQ's dashboards join all
 //! series with `rabbitmq_identity_info`. Erlang runtime metrics are absent, except those that the
-//! Overview dashboard needs.
+//! Overview dashboard and the Cluster Operator's alerts need.
 
 mod accounts;
 mod ages;
@@ -15,6 +15,7 @@ mod groups;
 mod logs;
 mod node;
 mod objects;
+mod rates;
 mod slices;
 mod space;
 mod text;
@@ -89,9 +90,13 @@ pub(crate) fn pieces(api: &Api, scope: Scope, query: &[(String, String)]) -> Pie
             identity(&mut text, api, "per-object");
             let queues = own_queues(api, &[]);
             of_node(&mut text, api, &node, &queues);
-            for families in [COARSE, CONSUMERS, FINE] {
+            for families in [COARSE, CONSUMERS, FINE, rates::DELIVERIES] {
                 each(&mut text, families, &queues);
             }
+            objects::queue_info(&mut text, api, &[]);
+            let all = rates::own_exchanges(api, &[]);
+            rates::publishes(&mut text, &all);
+            rates::routed(&mut text, api, &all);
             ages::write(&mut text, broker, &queues, true);
             accounts::queues(&mut text, broker, &[]);
             let all = own_connections(api, &[]);
@@ -181,7 +186,10 @@ fn detailed(text: &mut Text, api: &Api, query: &[(String, String)]) {
         let named = query.iter().filter(|(key, _)| key == name);
         named.map(|(_, value)| value.as_str()).collect()
     };
-    let (families, vhosts) = (all("family"), Vec::from_iter(all("vhost")));
+    let (mut families, vhosts) = (all("family"), Vec::from_iter(all("vhost")));
+    if families.contains("queue_metrics") {
+        families.insert("queue_consumer_count");
+    }
     let wants = |of: &str| families.iter().any(|family| family.starts_with(of));
     text.prefix = "rabbitmq_detailed_";
     let queues = match wants("queue_") {
@@ -196,6 +204,13 @@ fn detailed(text: &mut Text, api: &Api, query: &[(String, String)]) {
         true => own_channels(api, &vhosts),
         false => Vec::new(),
     };
+    let of_exchanges = match wants("exchange_metrics") || wants("queue_exchange_metrics") {
+        true => rates::own_exchanges(api, &vhosts),
+        false => Vec::new(),
+    };
+    if wants("queue_coarse_metrics") || wants("queue_consumer_count") {
+        objects::queue_info(text, api, &vhosts);
+    }
     for family in &families {
         match *family {
             "queue_coarse_metrics" => each(text, COARSE, &queues),
@@ -203,6 +218,9 @@ fn detailed(text: &mut Text, api: &Api, query: &[(String, String)]) {
             "queue_message_account" => accounts::queues(text, api.broker(), &vhosts),
             "queue_message_age" => ages::write(text, api.broker(), &queues, true),
             "queue_metrics" => each(text, FINE, &queues),
+            "queue_delivery_metrics" => each(text, rates::DELIVERIES, &queues),
+            "queue_exchange_metrics" => rates::routed(text, api, &of_exchanges),
+            "exchange_metrics" => rates::publishes(text, &of_exchanges),
             "connection_coarse_metrics" => connections(text, BYTES, &of_connections),
             "connection_metrics" => connections(text, PACKETS, &of_connections),
             "channel_metrics" => channels(text, &of_channels),

@@ -3,7 +3,7 @@
 use leveret_stats::{LoginReport, MessageStats, NodeReport, QueueReport};
 
 use super::objects::{Named, sum};
-use super::text::Text;
+use super::text::{Text, labels};
 use crate::api::Api;
 
 /// Writes the node-wide metrics.
@@ -13,7 +13,7 @@ pub(super) fn whole(text: &mut Text, api: &Api, node: &NodeReport, queues: &[Nam
         (
             "alarms_file_descriptor_limit",
             "is 1 if file descriptor limit alarm is in effect",
-            false,
+            api.broker().lacks_descriptors(),
         ),
         (
             "alarms_free_disk_space_watermark",
@@ -84,6 +84,29 @@ pub(super) fn whole(text: &mut Text, api: &Api, node: &NodeReport, queues: &[Nam
         api.broker().dead_letter_cycles(),
     );
     logins(text, api);
+    links(text, api);
+}
+
+/// Writes the state of the connection to each other member, under the name and with the values
+/// that the Cluster Operator's alert on missing links uses.
+fn links(text: &mut Text, api: &Api) {
+    let broker = api.broker();
+    let topology = broker.topology();
+    let peers = topology.nodes().filter(|it| it.name != broker.node_name());
+    let peers: Vec<_> = peers.map(|it| (it.id, it.name.clone())).collect();
+    drop(topology);
+    let name = "erlang_vm_dist_node_state";
+    let prefix = std::mem::take(&mut text.prefix);
+    text.head(
+        name,
+        "gauge",
+        "State of the link to a member: 3 is up, 1 is pending",
+    );
+    for (id, peer) in peers {
+        let state = if broker.is_heard(id) { 3 } else { 1 };
+        text.line(name, &labels(&[("peer", &peer)]), state);
+    }
+    text.prefix = prefix;
 }
 
 /// Writes RabbitMQ's family `connection_churn_metrics`.

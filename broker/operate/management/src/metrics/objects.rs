@@ -171,9 +171,46 @@ pub(super) fn own_queues(api: &Api, wanted: &[&str]) -> Vec<Named> {
     named
 }
 
+/// Writes `queue_info` for each queue of which this node has a replica.
+pub(super) fn queue_info(text: &mut Text, api: &Api, vhosts: &[&str]) {
+    let broker = api.broker();
+    let mut queues: Vec<_> = broker.topology().queues().cloned().collect();
+    queues.retain(|queue| vhosts.is_empty() || vhosts.contains(&queue.vhost.as_str()));
+    let mut roles = BTreeMap::new();
+    let rows = queues.iter().filter_map(|queue| {
+        let role = roles.entry(queue.group).or_insert_with(|| {
+            let (place, own) = (broker.place(queue), broker.node_name());
+            match place.leader.as_deref() == Some(own) {
+                true => Some("leader"),
+                false => place
+                    .members
+                    .iter()
+                    .any(|it| it == own)
+                    .then_some("follower"),
+            }
+        });
+        let labels = labels(&[
+            ("vhost", &queue.vhost),
+            ("queue", &queue.name),
+            (
+                "queue_type",
+                &format!("rabbit_{}_queue", queue.kind.as_str()),
+            ),
+            ("membership", (*role)?),
+        ]);
+        Some((labels, vec![1]))
+    });
+    let head = (
+        "queue_info",
+        "gauge",
+        "The type of a queue and this node's role in it",
+    );
+    text.table(std::iter::once(head), rows);
+}
+
 /// Writes one series per object. Objects with equal labels are summed, because a new connection may
 /// reuse the name of one that is closing.
-fn write_series<'a, T: 'a>(
+pub(super) fn write_series<'a, T: 'a>(
     text: &mut Text,
     families: &[Family<T>],
     all: impl Iterator<Item = (String, &'a T)>,

@@ -351,6 +351,7 @@ impl Flow {
             let part = left.min(*waiting);
             if let Some(tracked) = tracked.as_ref().filter(|_| confirmed) {
                 tracked.tally.add([0, part, 0, 0]);
+                tracked.exchange.add_confirmed(part);
             }
             left -= part;
             *waiting -= part;
@@ -363,13 +364,12 @@ impl Flow {
 
     /// Counts the last publish as unroutable.
     pub fn unroutable(&mut self, returned: bool) -> bool {
-        if let Some(tracked) = self
-            .publishes
-            .as_ref()
-            .and_then(|last| last.tracked.as_ref())
-        {
-            let returned = u64::from(returned);
-            tracked.tally.add([0, 0, 1 - returned, returned]);
+        if let Some(last) = &self.publishes {
+            last.exchange.add_unroutable(returned);
+            if let Some(tracked) = &last.tracked {
+                let returned = u64::from(returned);
+                tracked.tally.add([0, 0, 1 - returned, returned]);
+            }
         }
         match returned {
             true => self.stats.return_unroutable += 1,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use leveret_queue::QueueId;
-use leveret_stats::{Counted, ExchangeReport, Exchanges, Look, Series, Window};
+use leveret_stats::{Counted, ExchangeReport, Exchanges, Look, MessageStats, Series, Window};
 use leveret_topology::{Name, QueueInfo, Topology};
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
@@ -36,6 +36,9 @@ pub struct ExchangeFlow {
     gone: AtomicBool,
     incoming: AtomicU64,
     outgoing: AtomicU64,
+    confirmed: AtomicU64,
+    /// Unroutable messages, as (dropped, returned).
+    unroutable: [AtomicU64; 2],
     /// Samples of `incoming` and `outgoing`.
     series: Mutex<Series<2>>,
     queues: Mutex<FxHashMap<QueueId, ToQueue>>,
@@ -55,6 +58,16 @@ impl ExchangeFlow {
     /// Counts messages published to the exchange.
     pub fn add(&self, count: u64) {
         self.incoming.fetch_add(count, Ordering::Relaxed);
+    }
+
+    /// Counts publishes that were confirmed.
+    pub(crate) fn add_confirmed(&self, count: u64) {
+        self.confirmed.fetch_add(count, Ordering::Relaxed);
+    }
+
+    /// Counts a publish that reached no queue.
+    pub(crate) fn add_unroutable(&self, returned: bool) {
+        self.unroutable[usize::from(returned)].fetch_add(1, Ordering::Relaxed);
     }
 
     /// Counts messages that were each routed to a single queue, given as (queue, count).
@@ -144,6 +157,8 @@ impl ExchangeFlows {
             gone: AtomicBool::new(false),
             incoming: AtomicU64::new(0),
             outgoing: AtomicU64::new(0),
+            confirmed: AtomicU64::new(0),
+            unroutable: Default::default(),
             series: Mutex::default(),
             queues: Mutex::default(),
         });
@@ -170,6 +185,24 @@ impl ExchangeFlows {
         for flow in flows.values() {
             flow.sample(look, exists);
         }
+    }
+
+    /// Reports each exchange with the counters of all its queues, and with the outcomes of its
+    /// publishes.
+    pub fn details(&self) -> Vec<(ExchangeReport, MessageStats)> {
+        let flows: Vec<_> = self.0.lock().values().cloned().collect();
+        let of = |flow: &Arc<ExchangeFlow>| {
+            let [dropped, returned] = &flow.unroutable;
+            let stats = MessageStats {
+                publish: flow.incoming.load(Ordering::Relaxed),
+                confirm: flow.confirmed.load(Ordering::Relaxed),
+                drop_unroutable: dropped.load(Ordering::Relaxed),
+                return_unroutable: returned.load(Ordering::Relaxed),
+                ..MessageStats::default()
+            };
+            (flow.report(|_| true, None), stats)
+        };
+        flows.iter().map(of).collect()
     }
 
     /// Reports the counters of the exchanges that `which` selects.
