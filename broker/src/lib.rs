@@ -12,7 +12,7 @@
 //! - `doctor`: gathers the facts for a diagnosis.
 //! - `status`: the reports of this node and of its peers.
 //! - [`shovels`]: runs the shovels that are placed on this node.
-//! - `listeners`: opens the listeners of the optional protocols.
+//! - `listeners`: opens the listeners of HTTP and of the optional protocols.
 //! - [`logging`]: the log's outputs and formats.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]

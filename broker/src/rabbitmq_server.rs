@@ -15,7 +15,12 @@ use std::process::{Command, ExitCode, Stdio};
 use leveret_cluster::name::NodeAddress;
 use leveret_config::{Config, IgnoredSetting, ListenAddr, ListenHost, Loaded};
 
+use leveret_ctl::enabled_plugins::SWITCHED;
 pub use leveret_ctl::environment::Environment;
+use leveret_ctl::offline::BUILT_IN_PLUGINS;
+
+use crate::listeners::http::follows_plugin;
+use crate::listeners::plugin_list::PluginList;
 
 /// The program name that selects this mode.
 pub const NAME: &str = "rabbitmq-server";
@@ -43,10 +48,11 @@ pub fn main(words: &[String]) -> Result<ExitCode, String> {
     }
     let is_child = std::env::var_os(DETACHED_VARIABLE).is_some();
     let environment = Environment::read()?;
-    let loaded = configure(&environment, detached || is_child, Files::Create)?;
+    let (loaded, plugins) = configure(&environment, detached || is_child, Files::Create)?;
     if detached {
         return detach();
     }
+    plugins.install();
     crate::server::run_loaded(loaded)
 }
 
@@ -55,14 +61,7 @@ pub fn main(words: &[String]) -> Result<ExitCode, String> {
 pub(crate) fn inspect() -> Result<(Loaded, bool), String> {
     let environment = Environment::read()?;
     let creates_cookie = environment.variable("RABBITMQ_ERLANG_COOKIE").is_some();
-    let mut loaded = configure(&environment, false, Files::Leave)?;
-    for plugin in leveret_ctl::enabled_plugins::read(&environment).unwrap_or_default() {
-        if !leveret_ctl::offline::BUILT_IN_PLUGINS.contains(&plugin.as_str()) {
-            loaded
-                .warnings
-                .push(format!("enabled_plugins: Leveret does not have {plugin}"));
-        }
-    }
+    let (loaded, _) = configure(&environment, false, Files::Leave)?;
     Ok((loaded, creates_cookie))
 }
 
@@ -93,27 +92,41 @@ fn detach() -> Result<ExitCode, String> {
         .map_err(|e| format!("cannot start the node: {e}"))
 }
 
-/// Builds the node's configuration from RabbitMQ's files and environment.
+/// Builds the node's configuration and its list of plugins from RabbitMQ's files and environment.
 ///
 /// # Errors
 /// Fails if a file is unreadable or a setting is invalid.
-fn configure(environment: &Environment, no_console: bool, files: Files) -> Result<Loaded, String> {
+fn configure(
+    environment: &Environment,
+    no_console: bool,
+    files: Files,
+) -> Result<(Loaded, PluginList), String> {
     let directory = environment.folder("etc/rabbitmq");
     let variables = |name: &str| environment.variable(name).map(str::to_owned);
     let load = |settings: &[(String, String)]| {
         Loaded::for_rabbitmq_server(&directory, &variables, settings).map_err(|e| e.to_string())
     };
-    let given = load(&[])?.config.given;
-    let mut loaded = load(&settings(environment, &given, no_console, files)?)?;
+    let of_files = load(&[])?.config;
+    let plugins = PluginList::read(environment, &of_files)?;
+    let mut loaded = load(&settings(
+        environment,
+        &of_files.given,
+        &plugins,
+        no_console,
+        files,
+    )?)?;
+    for plugin in plugins.names() {
+        if !BUILT_IN_PLUGINS.contains(&plugin.as_str()) {
+            let warning = format!("enabled_plugins: Leveret does not have {plugin}");
+            loaded.warnings.push(warning);
+        }
+    }
     let config = &mut loaded.config;
-    for (plugin, keys, http) in [
-        ("rabbitmq_management", "management.", &mut config.management),
-        ("rabbitmq_prometheus", "prometheus.", &mut config.prometheus),
+    for (family, http) in [
+        ("management", &mut config.management),
+        ("prometheus", &mut config.prometheus),
     ] {
-        let chosen = given.iter().any(|(key, _)| {
-            key.starts_with(keys) && (key.ends_with(".ip") || key.ends_with(".tcp.listener"))
-        });
-        if !chosen && is_enabled(environment, plugin) {
+        if follows_plugin(&of_files, family, &plugins) {
             http.ip = None;
         }
     }
@@ -124,7 +137,7 @@ fn configure(environment: &Environment, no_console: bool, files: Files) -> Resul
         why: "It is for Erlang, or for what Leveret does not have.",
     });
     config.ignored.extend(unused);
-    Ok(loaded)
+    Ok((loaded, plugins))
 }
 
 /// The settings derived from the environment. Most apply only if `given`, the configuration file's
@@ -132,6 +145,7 @@ fn configure(environment: &Environment, no_console: bool, files: Files) -> Resul
 fn settings(
     environment: &Environment,
     given: &[(String, String)],
+    plugins: &PluginList,
     no_console: bool,
     files: Files,
 ) -> Result<Vec<(String, String)>, String> {
@@ -151,11 +165,13 @@ fn settings(
         create_parent_dir(&log, files)?;
         set("log.file", shown(log));
     }
-    let plugins = leveret_ctl::enabled_plugins::read(environment).unwrap_or_default();
-    for (plugin, key) in leveret_ctl::enabled_plugins::SWITCHED {
-        if !is_given(key) && plugins.iter().any(|name| name == plugin) {
+    for (plugin, key) in SWITCHED {
+        if !is_given(key) && plugins.has(plugin) {
             set(key, "true".to_owned());
         }
+    }
+    if !is_given("leveret.plugins.all_interfaces") {
+        set("leveret.plugins.all_interfaces", "true".to_owned());
     }
     if !is_given("leveret.compatibility")
         && let Ok(value) = std::env::var(leveret_config::COMPATIBILITY_VARIABLE)
@@ -209,15 +225,6 @@ fn configure_inter_node(config: &mut Config, environment: &Environment) -> Resul
         });
     }
     Ok(())
-}
-
-/// Whether `enabled_plugins` lists a plugin. An enabled HTTP plugin listens on all interfaces, and
-/// otherwise on loopback.
-fn is_enabled(environment: &Environment, plugin: &str) -> bool {
-    let path = environment.folder("etc/rabbitmq/enabled_plugins");
-    let text = std::fs::read_to_string(path).unwrap_or_default();
-    text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_')
-        .any(|word| word == plugin)
 }
 
 fn create_parent_dir(path: &Path, files: Files) -> Result<(), String> {

@@ -105,9 +105,11 @@ def test_states_that_an_operator_has_left_behind(node):
 
 
 def test_port_that_another_program_holds(launch):
-    with socket.create_server(("127.0.0.1", free_port())) as other:
-        address = other.getsockname()
-        with launch("taken", **{"stomp.listeners.tcp.default": f"127.0.0.1:{address[1]}"}).start() as node:
+    address = "127.0.0.1", free_port()
+    with launch("taken", **{"stomp.listeners.tcp.default": f"127.0.0.1:{address[1]}"}).start() as node:
+        ctl(node, "stop_app")
+        with socket.create_server(address) as other:
+            ctl(node, "start_app")
             cure(node, "node_refuses_clients", "did not open", by_hand=other.close, client=connect(node))
             socket.create_connection(address).close()
 

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from harness.cluster import ctl
+from harness.doctor import find
 from harness.federation import until
 from harness.logins import listens
 from harness.management import DEADLINE_S
@@ -72,7 +73,7 @@ def test_plugins_open_and_close_their_default_ports(node):
     assert "stomp" not in listeners() and not listens(61613)
 
 
-def test_enabled_plugins_file_opens_ports_on_loopback(pytestconfig, tmp_path):
+def test_config_check_lists_the_ports_of_enabled_plugins(pytestconfig, tmp_path):
     def run(line):
         environment = {"SYS_PREFIX": str(tmp_path), "HOME": str(tmp_path)}
         return subprocess.check_output(line.split(), executable=pytestconfig.getoption("--binary"), env=environment, cwd=tmp_path, text=True)
@@ -80,18 +81,38 @@ def test_enabled_plugins_file_opens_ports_on_loopback(pytestconfig, tmp_path):
     (tmp_path / "etc/rabbitmq").mkdir(parents=True)
     run("rabbitmq-plugins enable --offline rabbitmq_web_mqtt")
     report = run("leveret config check --rabbitmq-server")
-    for line in "  mqtt on 127.0.0.1:1883", "http/web-mqtt on 127.0.0.1:15675", "Set `mqtt.listeners.tcp.default` for other hosts":
+    for line in "  mqtt on port 1883 of all interfaces", "http/web-mqtt on port 15675 of all interfaces", "Warnings: none":
         assert line in report
     assert "stomp on" not in report
+    (tmp_path / "etc/rabbitmq/rabbitmq.conf").write_text("leveret.plugins.all_interfaces = FALSE\n")
+    report = run("leveret config check --rabbitmq-server")
+    for line in "  mqtt on 127.0.0.1:1883", "http/web-mqtt on 127.0.0.1:15675", "Set `mqtt.listeners.tcp.default` for other hosts":
+        assert line in report
 
 
-def test_node_starts_despite_a_bad_value_a_taken_port_and_no_certificate(launch):
-    node = launch("lenient", **{"mqtt.allow_anonymous": "never", "web_stomp.ssl.port": 0, "link_max_per_session": "many"})
-    ports = enable(node)
-    with socket.create_server(("127.0.0.1", ports["stomp"])), node.start():
-        assert not any(listens(ports[name]) for name in ("mqtt", "web_mqtt", "web_stomp"))
-        until(lambda: node.log().count("cannot open the listeners of a protocol") == 2, "both failures are logged")
-        assert "`mqtt.allow_anonymous = never`: expected `true` or `false`. The ports of this protocol stay closed" in node.log()
+@pytest.mark.parametrize(
+    "setting, cause",
+    [
+        ("mqtt.allow_anonymous=never", "`mqtt.allow_anonymous = never`: expected `true` or `false`"),
+        ("stomp.listener.tcp.1=127.0.0.1:0", "unknown key `stomp.listener.tcp.1`"),
+        ("web_stomp.ssl.port=0", "web_stomp: "),
+    ],
+)
+def test_requested_listener_that_cannot_open_fails_the_check_and_the_start(pytestconfig, tmp_path, setting, cause):
+    settings = "listeners.tcp.1=127.0.0.1:0", "mqtt.listeners.tcp.1=127.0.0.1:0", "management.tcp=none", "prometheus.tcp=none", setting
+    for command in ["config", "check"], ["server"]:
+        words = [pytestconfig.getoption("--binary"), *command, "--data-dir", tmp_path / "data", *(f"--set={it}" for it in settings)]
+        done = subprocess.run(words, capture_output=True, text=True, timeout=DEADLINE_S, check=False)
+        assert done.returncode == 1 and cause in done.stderr, done
+        assert "startup complete" not in done.stdout + done.stderr
+
+
+def test_bad_setting_of_an_unused_protocol_keeps_only_its_ports_closed(launch):
+    with launch("lenient", **{"mqtt.allow_anonymous": "never", "link_max_per_session": "many"}).start() as node:
+        until(lambda: "expected `true` or `false`. The ports of this protocol stay closed" in node.log(), "the warning is logged")
+        enabling = subprocess.run(["rabbitmq-plugins", "--data-dir", node.data_dir, "enable", "rabbitmq_mqtt"], executable=node.binary, check=False)
+        assert enabling.returncode == 69 and "mqtt" not in ctl(node, "listeners")
+        find(node, "node_refuses_clients", "mqtt.allow_anonymous")
 
 
 def test_anonymous_clients_connect_only_from_where_guest_may(launch):

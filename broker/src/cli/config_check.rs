@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
-use leveret_config::{Config, Loaded};
+use leveret_config::{Config, ListenHost, Loaded, Protocol};
 use leveret_ctl::options::option;
 use leveret_net::tls::TlsState;
 use leveret_node::DefinitionsTrial;
@@ -149,33 +149,25 @@ fn warnings(config: &Config, trial: &DefinitionsTrial) -> Vec<String> {
     lines
 }
 
-/// One line for each protocol whose listeners will not open, or only for this host.
+/// One line for each protocol that listens only for this host.
 fn protocol_warnings(config: &Config) -> impl Iterator<Item = String> {
     let protocols = config.protocols();
-    leveret_config::Protocol::OPTIONAL
-        .into_iter()
-        .filter_map(move |protocol| {
-            let ((own, limits), key) = (protocols.listener(protocol, config)?, protocol.key());
-            if !own.net.tls_listeners.is_empty()
-                && let Err(error) = TlsState::load_with(&own.tls, &limits)
-            {
-                return Some(format!("the listeners of `{key}` will not open: {error}"));
-            }
-            let address = if protocol.is_web() {
-                "tcp.ip"
-            } else {
-                "listeners.tcp"
-            };
-            let is_chosen = [address, "tcp.listener"]
-                .iter()
-                .any(|it| !config.section(key).section(it).is_empty());
-            let name = if protocol.is_web() { "" } else { ".default" };
-            (!is_chosen && !own.net.tcp_listeners.is_empty()).then(|| {
-                format!(
-                    "`{key}` listens on loopback only. Set `{key}.{address}{name}` for other hosts"
-                )
-            })
+    Protocol::OPTIONAL.into_iter().filter_map(move |protocol| {
+        let ((own, _), key) = (protocols.listener(protocol, config)?, protocol.key());
+        let address = if protocol.is_web() {
+            "tcp.ip"
+        } else {
+            "listeners.tcp"
+        };
+        let is_chosen = [address, "tcp.listener"]
+            .iter()
+            .any(|it| !config.section(key).section(it).is_empty());
+        let name = if protocol.is_web() { "" } else { ".default" };
+        let mut plain = own.net.tcp_listeners.iter();
+        (!is_chosen && plain.any(|it| it.host != ListenHost::All)).then(|| {
+            format!("`{key}` listens on loopback only. Set `{key}.{address}{name}` for other hosts")
         })
+    })
 }
 
 /// Runs the checks of a start that need more than the configuration's own text.
@@ -189,23 +181,28 @@ fn check(config: &Config, creates_cookie: bool) -> Result<(), String> {
     }
     leveret_node::check_config(config)?;
     let restrictions = config.restrictions();
-    let http = |http| crate::management::listener(config, http, None);
-    let listeners = [
-        ("listeners.ssl", config.clone(), &restrictions.amqp_tls),
+    let http = |http| crate::listeners::http::listener(config, http, None);
+    let mut listeners = vec![
+        ("listeners.ssl", config.clone(), restrictions.amqp_tls),
         (
             "management.ssl",
             http(&config.management),
-            &restrictions.management.tls,
+            restrictions.management.tls,
         ),
         (
             "prometheus.ssl",
             http(&config.prometheus),
-            &restrictions.prometheus.tls,
+            restrictions.prometheus.tls,
         ),
     ];
+    let protocols = config.protocols();
+    listeners.extend(Protocol::OPTIONAL.into_iter().filter_map(|protocol| {
+        let (listener, limits) = protocols.listener(protocol, config)?;
+        Some((protocol.key(), listener, limits))
+    }));
     for (key, listener, limits) in listeners {
         if !listener.net.tls_listeners.is_empty() {
-            TlsState::load_with(&listener.tls, limits).map_err(|e| format!("{key}: {e}"))?;
+            TlsState::load_with(&listener.tls, &limits).map_err(|e| format!("{key}: {e}"))?;
         }
     }
     Ok(())

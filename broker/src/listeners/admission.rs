@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use leveret_config::Protocol;
+use leveret_config::{IgnoredSetting, Protocol};
 use leveret_doctor::service::Barrier;
 use leveret_net::{FailedHandshakes, Full, Gate, ListenError, Listeners};
 use leveret_node::Node;
@@ -16,6 +16,15 @@ struct Gates(Mutex<BTreeMap<Protocol, Result<Gate, String>>>);
 pub(crate) fn record(node: &Node, protocol: Protocol, bound: Result<&Listeners, &ListenError>) {
     let gate = bound.map(Listeners::gate).map_err(ToString::to_string);
     node.extension::<Gates>().0.lock().insert(protocol, gate);
+}
+
+/// Records that a bad setting keeps the listeners of a protocol closed.
+pub(crate) fn record_bad_setting(node: &Node, protocol: Protocol, setting: &IgnoredSetting) {
+    let reason = format!("{}: `{}` is invalid", setting.origin, setting.key);
+    node.extension::<Gates>()
+        .0
+        .lock()
+        .insert(protocol, Err(reason));
 }
 
 /// Forgets a protocol that is turned off.
@@ -56,6 +65,13 @@ pub(crate) fn reached_limit(node: &Node) -> Option<&'static str> {
         (_, Barrier::Channels) => Some("node channel limit is reached"),
         _ => None,
     })
+}
+
+/// Whether the node refuses new clients for lack of file descriptors.
+pub(crate) fn lacks_descriptors(node: &Node) -> bool {
+    let gates = node.extension::<Gates>().0.lock();
+    let mut open = gates.values().flatten();
+    open.any(|gate| matches!(gate.full(), Some(Full::Descriptors)))
 }
 
 /// The current runs of failed TLS and PROXY handshakes.

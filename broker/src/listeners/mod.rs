@@ -1,4 +1,7 @@
-//! The listeners of the optional protocols, and the reasons why a listener refuses clients.
+//! The listeners of HTTP and of the optional protocols, the plugins that open them, and the reasons
+//! why a listener refuses clients.
 
 pub(crate) mod admission;
+pub(crate) mod http;
 pub(crate) mod optional;
+pub(crate) mod plugin_list;

@@ -1,19 +1,19 @@
 //! The listeners of MQTT, STOMP and WebSockets. They open and close with those of AMQP, and when
 //! an operator switches their plugins.
 //!
-//! A listener that cannot open is logged and left out, because earlier releases started with its
-//! settings.
+//! A listener that the configuration asks for stops the start if it cannot open. Any other failure
+//! is logged and reported by `doctor`, because only a running node can undo an `enable`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
 
-use leveret_config::Protocol;
+use leveret_config::{NetConfig, Protocol, Protocols};
 use leveret_net::{ConnectionLimit, Listeners, LocalAddr, Serving, Stopped};
 use leveret_node::Node;
 use leveret_node::events::explicit_plugins;
 use tokio::runtime::Handle;
 
-use super::admission;
+use super::{admission, plugin_list};
 
 /// The state of the optional listeners, as an extension of the node.
 #[derive(Default)]
@@ -28,6 +28,10 @@ struct OptionalListeners {
 struct Sockets {
     /// The node's limit on connections, while it accepts clients.
     limit: Option<ConnectionLimit>,
+    /// The settings of the sockets in the following maps.
+    settings: BTreeMap<Protocol, NetConfig>,
+    /// The sockets that the start has bound, until they accept.
+    bound: BTreeMap<Protocol, Listeners>,
     open: BTreeMap<Protocol, Serving>,
     stopped: BTreeMap<Protocol, Stopped>,
 }
@@ -39,6 +43,24 @@ pub(crate) fn addresses(node: &Node) -> Vec<(Protocol, LocalAddr)> {
         .iter()
         .map(|(protocol, all)| all.iter().map(|at| (*protocol, *at)));
     each.flatten().collect()
+}
+
+/// Binds the listeners that the configuration asks for. They accept clients after [`open`].
+///
+/// # Errors
+/// An address or a certificate cannot be used.
+pub(crate) async fn bind(node: &Node) -> Result<(), String> {
+    let mut sockets = node.extension::<OptionalListeners>().sockets.lock().await;
+    let settings = node.sessions().protocols();
+    for protocol in Protocol::OPTIONAL {
+        if let Some((config, tls)) = settings.listener(protocol, node.config()) {
+            let bound = Listeners::bind_with(&config, &tls).await;
+            let bound = bound.map_err(|error| format!("{}: {error}", protocol.plugin()))?;
+            sockets.bound.insert(protocol, bound);
+            sockets.settings.insert(protocol, config.net);
+        }
+    }
+    Ok(())
 }
 
 /// Opens the listeners. Their connections count towards `limit`.
@@ -55,6 +77,7 @@ pub(crate) async fn open(node: &Arc<Node>, limit: ConnectionLimit) {
 pub(crate) async fn close(node: &Node) {
     let mut sockets = node.extension::<OptionalListeners>().sockets.lock().await;
     sockets.limit = None;
+    sockets.bound.clear();
     while let Some((protocol, open)) = sockets.open.pop_first() {
         let stopped = open.stop().await;
         sockets.stopped.insert(protocol, stopped);
@@ -71,22 +94,54 @@ pub(crate) fn follow_plugins(node: &Node) {
     }
 }
 
+/// The settings of the protocols without the plugins that a command can disable.
+pub(crate) fn configured(node: &Node) -> Protocols {
+    match plugin_list::get() {
+        Some(list) => list.protocols.clone(),
+        None => node.sessions().protocols().as_ref().clone(),
+    }
+}
+
+/// The settings for the listeners of `protocol`, with the plugins that are enabled now.
+fn settings_of(node: &Node, protocol: Protocol) -> Protocols {
+    let mut settings = configured(node);
+    for plugin in Protocol::OPTIONAL {
+        if plugin_list::get().is_some_and(|list| list.has(plugin.plugin())) {
+            settings.enable(plugin);
+        }
+    }
+    // Under `rabbitmq-server`, a plugin that only the data directory names stays on loopback,
+    // because RabbitMQ would not open it at all.
+    settings.all_interfaces &=
+        plugin_list::get().is_none() || settings.service(protocol).is_enabled;
+    let plugins = explicit_plugins(&node.config().node.data_dir).unwrap_or_default();
+    for plugin in plugins.iter().filter_map(|name| Protocol::of_plugin(name)) {
+        settings.enable(plugin);
+    }
+    settings
+}
+
 /// Opens the listeners that the settings and the plugins ask for, and closes the others.
 async fn reconcile(node: &Arc<Node>) {
     let state = node.extension::<OptionalListeners>();
     let mut sockets = state.sockets.lock().await;
-    let mut settings = node.sessions().protocols().as_ref().clone();
-    let plugins = explicit_plugins(&node.config().node.data_dir).unwrap_or_default();
-    for protocol in plugins.iter().filter_map(|name| Protocol::of_plugin(name)) {
-        settings.enable(protocol);
-    }
     for protocol in Protocol::OPTIONAL {
-        let Some((config, tls)) = settings.listener(protocol, node.config()) else {
+        let settings = settings_of(node, protocol);
+        let wanted = settings.listener(protocol, node.config());
+        if sockets.settings.get(&protocol) != wanted.as_ref().map(|(config, _)| &config.net) {
+            sockets.settings.remove(&protocol);
+            sockets.bound.remove(&protocol);
+            sockets.stopped.remove(&protocol);
             if let Some(open) = sockets.open.remove(&protocol) {
                 open.stop().await;
             }
+        }
+        let Some((config, tls)) = wanted else {
             state.addresses.lock().remove(&protocol);
-            admission::forget(node, protocol);
+            match settings.obstacle(protocol, node.config()) {
+                Some(setting) => admission::record_bad_setting(node, protocol, setting),
+                None => admission::forget(node, protocol),
+            }
             let reason = "broker forced connection closure with reason 'plugin disabled'";
             node.connections()
                 .close_where(|it| it.listener() == protocol, reason);
@@ -99,10 +154,13 @@ async fn reconcile(node: &Arc<Node>) {
         else {
             continue;
         };
-        let bound = match sockets.stopped.get(&protocol) {
-            Some(stopped) => Listeners::again(stopped).await,
-            None => Listeners::bind_with(&config, &tls).await,
+        let bound = sockets.bound.remove(&protocol);
+        let bound = match (bound, sockets.stopped.get(&protocol)) {
+            (Some(bound), _) => Ok(bound),
+            (None, Some(stopped)) => Listeners::again(stopped).await,
+            (None, None) => Listeners::bind_with(&config, &tls).await,
         };
+        sockets.settings.insert(protocol, config.net);
         admission::record(node, protocol, bound.as_ref());
         let addresses = bound
             .as_ref()

@@ -298,6 +298,10 @@ impl Broker for NodeBroker {
         queries::gather(&self.node, &Ask::Exchanges(which, window), own)
     }
 
+    fn own_exchanges(&self) -> Vec<(ExchangeReport, leveret_stats::MessageStats)> {
+        self.node.exchange_flows().details()
+    }
+
     fn vhosts(&self, bytes: Option<Window>, messages: Option<Window>) -> Vec<VhostReport> {
         let own = self.node.connections().vhosts(bytes, messages);
         queries::gather(&self.node, &Ask::Vhosts { bytes, messages }, own)
@@ -364,9 +368,7 @@ impl Broker for NodeBroker {
     }
 
     fn target_cluster_size(&self) -> Option<usize> {
-        let mut given = self.node.config().given.iter();
-        let hint = given.rfind(|(key, _)| key == "cluster_formation.target_cluster_size_hint")?;
-        hint.1.parse().ok()
+        crate::status::target_cluster_size(&self.node)
     }
 
     fn check_parameter(&self, command: &Command, user: &str) -> Result<(), Refusal> {
@@ -418,6 +420,10 @@ impl Broker for NodeBroker {
 
     fn reached_limit(&self) -> Option<&'static str> {
         crate::listeners::admission::reached_limit(&self.node)
+    }
+
+    fn lacks_descriptors(&self) -> bool {
+        crate::listeners::admission::lacks_descriptors(&self.node)
     }
 
     fn damage(&self, reach: Reach) -> Vec<leveret_stats::DamageReport> {

@@ -5,25 +5,20 @@
 
 mod broker;
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use broker::NodeBroker;
-use leveret_config::{Config, HttpConfig};
-use leveret_management::{Api, CONNECTIONS_MAX, Http};
-use leveret_net::{Listeners, Serving};
+use leveret_management::{Api, Http};
 use leveret_node::Node;
 use tokio::runtime::{Builder, Handle, Runtime};
 
 #[doc(hidden)]
 pub use crate::compat::management::*;
+use crate::listeners::http::{self, Endpoint, HttpListeners};
 
 /// Name of the threads that handle HTTP requests.
 pub const THREADS: &str = "management";
-/// How long a client may read nothing of a response. The whole response stays in memory until then,
-/// and metrics need no login.
-const UNREAD_TIMEOUT_MS: u64 = 60_000;
 /// Maximum concurrent requests; more wait. `leveret_management::server` reserves some of these
 /// threads for read-only requests.
 const THREADS_MAX: usize = 8;
@@ -36,34 +31,19 @@ const THREAD_KEEP_ALIVE: Duration = Duration::from_millis(250);
 pub struct Management {
     /// `None` in the simulation, which runs all tasks itself.
     runtime: Option<Runtime>,
-    /// Dropping these closes the listeners.
-    serving: Vec<Serving>,
+    /// Dropping this closes the listeners.
+    listeners: Option<Arc<HttpListeners>>,
     /// Kept alive even without a local listener, because peers query it too.
     _api: Arc<Api>,
 }
 
 impl Drop for Management {
     fn drop(&mut self) {
-        self.serving.clear();
+        self.listeners = None;
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }
     }
-}
-
-/// The listener configuration of the API or of the metrics endpoint.
-pub(crate) fn listener(config: &Config, http: &HttpConfig, connections_max: Option<u64>) -> Config {
-    let mut config = config.clone();
-    config.tls = http.tls(&config.tls);
-    // The service's `TlsLimits` decide the versions.
-    config.tls.versions.clear();
-    config.net.tcp_listeners = http.tcp_listener().into_iter().collect();
-    config.net.tls_listeners = http.tls_listener().into_iter().collect();
-    config.net.connection_max =
-        Some(connections_max.map_or(CONNECTIONS_MAX, |n| n.min(CONNECTIONS_MAX)));
-    config.net.tcp.unread_timeout_ms = Some(UNREAD_TIMEOUT_MS);
-    config.net.proxy_protocol = false;
-    config
 }
 
 #[allow(clippy::disallowed_methods, reason = "only in a real process")]
@@ -94,74 +74,27 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
     // block, which is not allowed on a thread of another runtime.
     let mut management = Management {
         runtime,
-        serving: Vec::new(),
+        listeners: None,
         _api: Arc::clone(&api),
     };
-    let config = node.config();
-    let both = [
-        (
-            &config.management,
-            &node.rules().restrictions().management,
-            Http::api(&api, &config.management.path),
-            "http",
-        ),
-        (
-            &config.prometheus,
-            &node.rules().restrictions().prometheus,
-            Http::metrics(&api, &config.prometheus.path, config.prometheus.per_object),
-            "http/prometheus",
-        ),
+    let (config, restrictions) = (node.config(), node.rules().restrictions());
+    let endpoints = [
+        Endpoint {
+            family: "management",
+            protocol: "http",
+            http: config.management.clone(),
+            limits: restrictions.management.clone(),
+            service: Http::api(&api, &config.management.path),
+        },
+        Endpoint {
+            family: "prometheus",
+            protocol: "http/prometheus",
+            http: config.prometheus.clone(),
+            limits: restrictions.prometheus.clone(),
+            service: Http::metrics(&api, &config.prometheus.path, config.prometheus.per_object),
+        },
     ];
-    let _entered = management.runtime.is_some().then(|| handle.enter());
-    let mut addresses: Vec<(SocketAddr, String)> = Vec::new();
-    for (http, limits, service, protocol) in both {
-        let config = listener(config, http, limits.connections_max);
-        if config.net.tcp_listeners.is_empty() && config.net.tls_listeners.is_empty() {
-            continue;
-        }
-        let is_default =
-            *http == Config::default().management || *http == Config::default().prometheus;
-        // Bind in a task of the HTTP runtime, and block until it is done.
-        let (sender, receiver) = std::sync::mpsc::channel();
-        let tls = limits.tls.clone();
-        leveret_host::spawn_on(&handle, async move {
-            // The receiver waits below, so the send cannot fail.
-            let _ = sender.send(Listeners::bind_with(&config, &tls).await);
-        });
-        let listeners = leveret_host::sync::recv_timeout(&receiver, Duration::MAX)
-            .map_err(|_| "the runtime of the HTTP API ended".to_owned())?;
-        let listeners = match listeners {
-            Ok(listeners) => listeners,
-            // A taken default port is not fatal, so that a second broker on the host needs no
-            // settings.
-            Err(error) if is_default => {
-                tracing::warn!(
-                    %error,
-                    "cannot bind the default {protocol} listener; continuing without it. Free \
-                     the port or configure another"
-                );
-                continue;
-            }
-            Err(error) => return Err(error.to_string()),
-        };
-        let open = listeners.accept(move |accepted| {
-            let service = service.clone();
-            async move {
-                let _slot = accepted.slot;
-                service.serve(accepted.stream, accepted.peer).await;
-            }
-        });
-        for local in open.local_addrs() {
-            tracing::info!(address = %local.address, tls = local.tls, "listening for {protocol}");
-            let protocol = match local.tls {
-                true => protocol.replacen("http", "https", 1),
-                false => protocol.to_owned(),
-            };
-            addresses.push((local.address, protocol));
-        }
-        management.serving.push(open);
-    }
-    node.admin().addresses().set_http_listeners(addresses);
+    management.listeners = Some(http::open(node, &handle, endpoints)?);
     // `doctor` and the other nodes need the samples even if this node has no HTTP listener.
     leveret_host::spawn_on(&handle, api.sample());
     leveret_host::spawn_on(&handle, Arc::clone(node.admin().audit()).copy_to_peers());

@@ -11,6 +11,7 @@ use leveret_node::{Maintenance, Node, Presence, STOPPED};
 use super::listeners::{follow_serving_state, serve_listeners};
 use super::{Frontend, Signals};
 use crate::admin::CtlServer;
+use crate::listeners::optional;
 use crate::management::Management;
 use crate::shovels::Supervisor;
 
@@ -26,6 +27,15 @@ struct Services {
     maintenance: Maintenance,
     shovels: Supervisor,
     ctl: CtlServer,
+}
+
+/// Binds the configured listeners of all protocols, and returns those of AMQP.
+async fn bind(node: &Node) -> Result<Listeners, String> {
+    let listeners = Listeners::bind(node.config())
+        .await
+        .map_err(|e| e.to_string())?;
+    optional::bind(node).await?;
+    Ok(listeners)
 }
 
 /// Starts all services. On failure, those already started are stopped.
@@ -60,10 +70,8 @@ pub(super) async fn serve(
     mut signals: Signals,
     frontend: &dyn Frontend,
 ) -> Result<(), String> {
-    let started = match Listeners::bind(node.config()).await {
-        Ok(listeners) => start_services(&node, listeners, ctl, frontend),
-        Err(error) => Err(error.to_string()),
-    };
+    let started = bind(&node).await;
+    let started = started.and_then(|listeners| start_services(&node, listeners, ctl, frontend));
     let (listeners, services) = match started {
         Ok(started) => started,
         // Close the store, or the next start would treat this exit as a crash.
@@ -84,7 +92,10 @@ pub(super) async fn serve(
     let accepts_clients = node.serving_state().presence() != Presence::Stopped;
     let mut serving = match accepts_clients.then_some(listeners) {
         Some(listeners) => Some(serve_listeners(listeners, &node).await),
-        None => None,
+        None => {
+            optional::close(&node).await;
+            None
+        }
     };
     node.serving_state().set_listening(accepts_clients);
     node.base().readiness().set_not_ready_reason(None);
@@ -155,7 +166,7 @@ pub(super) async fn serve(
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     drop((ctl, management, shovels));
-    crate::listeners::optional::close(&node).await;
+    optional::close(&node).await;
     if let Some(serving) = serving {
         serving.stop().await;
     }

@@ -3,3 +3,9 @@
 pub(crate) mod certificates;
 pub(crate) mod queries;
 pub(crate) mod report;
+
+/// The value of `cluster_formation.target_cluster_size_hint`.
+pub(crate) fn target_cluster_size(node: &leveret_node::Node) -> Option<usize> {
+    let formation = node.config().section("cluster_formation");
+    formation.get("target_cluster_size_hint")?.parse().ok()
+}

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use leveret_host::net::TcpStream;
-use leveret_tls::{Credentials, FileError, Files, Loaded, Watched, explained};
+use leveret_tls::{Credentials, FileError, Files, Loaded, Verifier, Watched, explained};
 use rustls::pki_types::ServerName;
 use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, ServerConfig};
@@ -24,6 +24,20 @@ pub struct TlsFiles {
     pub cert: PathBuf,
     /// Its private key.
     pub key: PathBuf,
+}
+
+/// What a node allows in TLS connections with its peers. The default is TLS 1.3 with all checks.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct TlsPolicy {
+    /// The IANA numbers of the allowed cipher suites, which also decide the versions.
+    pub suites: Option<Vec<u16>>,
+    /// The maximum number of intermediate certificates in a peer's chain.
+    pub depth: Option<usize>,
+    /// A peer's certificate need not name its host.
+    pub skips_hostname: bool,
+    /// A connecting peer's certificate need not permit client authentication.
+    pub skips_purpose: bool,
 }
 
 /// An invalid TLS configuration.
@@ -52,6 +66,7 @@ struct Configs {
     server: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
     credentials: Credentials,
+    verifier: Arc<Verifier>,
     /// The host that the other nodes dial.
     host: Option<String>,
 }
@@ -62,13 +77,14 @@ impl Loaded for Configs {
     }
 
     fn flaw(&self) -> Option<FileError> {
-        self.credentials.mutual_flaw(self.host.as_deref())
+        self.credentials
+            .flaw_for(&self.verifier, self.host.as_deref())
     }
 
     /// A refusal would keep all nodes from changing their CA at the same time.
     fn warn_of_change(&self, current: &Self) {
-        let (new, old) = (&self.credentials, &current.credentials);
-        if current.flaw().is_none() && (new.is_rejected_by(old) || old.is_rejected_by(new)) {
+        let rejects = |a: &Self, b: &Self| b.credentials.flaw_for(&a.verifier, None).is_some();
+        if current.flaw().is_none() && (rejects(current, self) || rejects(self, current)) {
             tracing::warn!(
                 "the new inter-node TLS files and the previous ones reject each other; a node \
                  that still has the previous ones cannot reconnect to this node. Replace the \
@@ -98,8 +114,20 @@ impl Tls {
     /// # Errors
     /// [`TlsError`], with the file at fault.
     pub fn load_for(files: Files, host: Option<String>) -> Result<Tls, TlsError> {
+        Tls::load_with(files, host, TlsPolicy::default())
+    }
+
+    /// Like [`Tls::load_for`], with other versions or checks than the default ones. Blocks.
+    ///
+    /// # Errors
+    /// [`TlsError`], with the file at fault.
+    pub fn load_with(
+        files: Files,
+        host: Option<String>,
+        policy: TlsPolicy,
+    ) -> Result<Tls, TlsError> {
         let paths = files.paths();
-        let load = move || configs(&files, host.clone());
+        let load = move || configs(&files, host.clone(), &policy);
         Watched::load("inter-node TLS certificates", paths, load).map(Tls)
     }
 
@@ -201,7 +229,7 @@ fn plain(socket: TcpStream) -> (ReadHalf, WriteHalf) {
     (Box::new(read), Box::new(write))
 }
 
-fn configs(files: &Files, host: Option<String>) -> Result<Configs, TlsError> {
+fn configs(files: &Files, host: Option<String>, policy: &TlsPolicy) -> Result<Configs, TlsError> {
     let parts = |error: rustls::Error| TlsError::Parts(error.to_string());
     let credentials = files.load()?;
     let (Some(identity), Some(_)) = (credentials.identity(), &files.ca) else {
@@ -210,23 +238,40 @@ fn configs(files: &Files, host: Option<String>) -> Result<Configs, TlsError> {
         ));
     };
     let identity = Arc::new(SingleCertAndKey::from(identity));
-    let verifier = Arc::new(credentials.verifier());
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let mut verifier = credentials.verifier();
+    verifier.checks_name = !policy.skips_hostname;
+    verifier.checks_purpose = !policy.skips_purpose;
+    verifier.depth = policy.depth.unwrap_or(usize::MAX);
+    let verifier = Arc::new(verifier);
+    let mut provider = rustls::crypto::ring::default_provider();
+    provider.cipher_suites.retain(|suite| match &policy.suites {
+        Some(allowed) => allowed.contains(&suite.suite().into()),
+        None => suite.tls13().is_some(),
+    });
+    let mut versions = rustls::ALL_VERSIONS.to_vec();
+    versions.retain(|version| {
+        provider
+            .cipher_suites
+            .iter()
+            .any(|it| it.version() == *version)
+    });
+    let provider = Arc::new(provider);
     let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
-        .with_protocol_versions(&[&rustls::version::TLS13])
+        .with_protocol_versions(&versions)
         .map_err(parts)?
         .with_client_cert_verifier(verifier.clone())
         .with_cert_resolver(identity.clone());
     let client = ClientConfig::builder_with_provider(provider)
-        .with_protocol_versions(&[&rustls::version::TLS13])
+        .with_protocol_versions(&versions)
         .map_err(parts)?
         .dangerous()
-        .with_custom_certificate_verifier(verifier)
+        .with_custom_certificate_verifier(verifier.clone())
         .with_client_cert_resolver(identity);
     Ok(Configs {
         server: Arc::new(server),
         client: Arc::new(client),
         credentials,
+        verifier,
         host,
     })
 }

@@ -92,12 +92,17 @@ impl Credentials {
     /// Why a peer with the same CA file would reject this certificate, as that of a client or of
     /// the server `host`.
     pub fn mutual_flaw(&self, host: Option<&str>) -> Option<FileError> {
+        self.flaw_for(&self.verifier(), host)
+    }
+
+    /// Like [`Self::mutual_flaw`], for a peer that verifies with `verifier`.
+    pub fn flaw_for(&self, verifier: &Verifier, host: Option<&str>) -> Option<FileError> {
         let ((path, identity), trust) = self.identity.as_ref().zip(self.trust.as_ref())?;
         let (leaf, chain) = identity.cert.split_first()?;
         let name = host.and_then(|host| ServerName::try_from(host).ok());
         let mut roles = [Role::Server(name.as_ref()), Role::Client].into_iter();
         let error =
-            roles.find_map(|role| trust.verify(leaf, chain, role, UnixTime::now()).err())?;
+            roles.find_map(|role| verifier.verify(leaf, chain, role, UnixTime::now()).err())?;
         let reason = format!(
             "nodes with the CA file {} reject this certificate: it {}",
             trust.path.display(),

@@ -111,7 +111,10 @@ pub struct Verifier {
     pub checks_name: bool,
     /// Whether a client must send a certificate. The default is true.
     pub requires_certificate: bool,
-    /// How many of a client's intermediate certificates are used. The default is all.
+    /// Whether a client's certificate must permit client authentication. If not, one that permits
+    /// server authentication is accepted too. The default is true.
+    pub checks_purpose: bool,
+    /// How many of a peer's intermediate certificates are used. The default is all.
     pub depth: usize,
 }
 
@@ -121,7 +124,29 @@ impl Verifier {
             trust,
             checks_name: true,
             requires_certificate: true,
+            checks_purpose: true,
             depth: usize::MAX,
+        }
+    }
+
+    /// Verifies the certificate of a peer in `role`. Without a CA file, any is accepted.
+    pub(crate) fn verify(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        role: Role<'_>,
+        now: UnixTime,
+    ) -> Result<(), CertificateError> {
+        let Some(trust) = &self.trust else {
+            return Ok(());
+        };
+        // A peer sends its chain in order, starting with its own issuer.
+        let allowed = intermediates.get(..self.depth).unwrap_or(intermediates);
+        let verify = |role| trust.verify(leaf, allowed, role, now);
+        match role {
+            Role::Server(name) => verify(Role::Server(name.filter(|_| self.checks_name))),
+            Role::Client if self.checks_purpose => verify(role),
+            Role::Client => verify(role).or_else(|_| verify(Role::Server(None))),
         }
     }
 }
@@ -168,10 +193,7 @@ impl ServerCertVerifier for Verifier {
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if let Some(trust) = &self.trust {
-            let role = Role::Server(self.checks_name.then_some(name));
-            trust.verify(leaf, intermediates, role, now)?;
-        }
+        self.verify(leaf, intermediates, Role::Server(Some(name)), now)?;
         Ok(ServerCertVerified::assertion())
     }
 
@@ -197,10 +219,8 @@ impl ClientCertVerifier for Verifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let trust = self.trust.as_ref().ok_or(CertificateError::UnknownIssuer)?;
-        // A client sends its chain in order, starting with its own issuer.
-        let allowed = intermediates.get(..self.depth).unwrap_or(intermediates);
-        trust.verify(leaf, allowed, Role::Client, now)?;
+        self.trust.as_ref().ok_or(CertificateError::UnknownIssuer)?;
+        self.verify(leaf, intermediates, Role::Client, now)?;
         Ok(ClientCertVerified::assertion())
     }
 

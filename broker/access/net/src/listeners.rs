@@ -134,7 +134,11 @@ impl Listeners {
         let net = &shared.net;
         let mut sockets = Vec::new();
         for (addresses, tls) in [(&net.tcp_listeners, false), (&net.tls_listeners, true)] {
-            for address in addresses {
+            for (at, address) in addresses.iter().enumerate() {
+                // As in RabbitMQ, two keys may name one address.
+                if address.port != 0 && addresses[..at].contains(address) {
+                    continue;
+                }
                 let bound = listen(address, &net.tcp).await?;
                 sockets.extend(bound.into_iter().map(|socket| (socket, tls)));
             }

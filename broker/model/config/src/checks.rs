@@ -86,7 +86,7 @@ fn tls(config: &Config, problem: &mut impl FnMut(&str, &str)) {
         }
     }
     let all = config.restrictions();
-    let mut unusable = Vec::new();
+    let mut unusable = Vec::from_iter(config.inter_node_tls().limits.problem());
     unusable.extend(all.amqp_tls.problem().filter(|_| has_listener));
     for (name, http, limits) in [
         ("management", &config.management, &all.management),

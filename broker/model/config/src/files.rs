@@ -52,6 +52,8 @@ pub(crate) struct Settings {
     pub(crate) problems: Vec<Problem>,
     /// Problems that count only if an external backend is enabled, as (origin, message).
     pub(crate) backend_problems: Vec<(String, String)>,
+    /// Problems that count only if their protocol is to listen, as (key, origin, message).
+    pub(crate) protocol_problems: Vec<(Key, String, String)>,
     /// Erlang parameters and flags without effect.
     pub(crate) ignored: Vec<IgnoredSetting>,
     /// Lines for the log at level WARN.

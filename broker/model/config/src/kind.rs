@@ -107,6 +107,21 @@ impl Kind {
         Ok(())
     }
 
+    /// Puts a boolean such as `True` or `FALSE`, which templates write, into lower case. The values
+    /// of keys that take no boolean stay as they are.
+    pub(crate) fn normalize(&self, text: &mut String) {
+        let lower = text.to_ascii_lowercase();
+        let is_taken = match self {
+            Self::Flag(_) | Self::NamedFlag(_) => true,
+            Self::Choice(choices) => choices.iter().any(|(word, _)| *word == lower),
+            Self::Absent(words) => words.contains(&lower.as_str()),
+            _ => false,
+        };
+        if is_taken && flag(&lower).is_ok() {
+            *text = lower;
+        }
+    }
+
     /// The form in words, to be read after "expected".
     pub(crate) fn expected(&self) -> String {
         match self {

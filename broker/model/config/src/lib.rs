@@ -22,6 +22,7 @@ mod events;
 mod files;
 #[doc(hidden)]
 pub mod fuzzing;
+mod inter_node_tls;
 pub mod keys;
 mod kind;
 mod load;
@@ -46,6 +47,7 @@ pub use dead_letters::DeadLetterSettings;
 pub use erlang::Term;
 pub use error::{ConfigError, Problem};
 pub use events::EventExchangeSettings;
+pub use inter_node_tls::InterNodeTls;
 pub use page::reference;
 pub use placement::PlacementSettings;
 pub use protocols::{

@@ -78,7 +78,7 @@ pub(crate) fn apply(mut settings: Settings, variables: Variables) -> Result<Load
     let mut unknown_count = 0;
     let mut all = last_of_each_key(std::mem::take(&mut settings.all));
     let is_external = backends::set_aside_unused(&mut all, &mut settings);
-    for setting in values::resolve(&all, variables, &mut settings) {
+    for mut setting in values::resolve(&all, variables, &mut settings) {
         let origin = &setting.origin;
         let mut ignore = |why| {
             let (key, origin) = (setting.key.to_string(), origin.clone());
@@ -93,6 +93,7 @@ pub(crate) fn apply(mut settings: Settings, variables: Variables) -> Result<Load
                         .warnings
                         .extend(stray.map(|it| format!("{origin}: {it}"))),
                 }
+                spec.kind.normalize(&mut setting.value);
                 known.push((place, spec, setting));
             }
             None if is_external && backends::is_backend_key(&setting.key) => {
@@ -138,6 +139,7 @@ pub(crate) fn apply(mut settings: Settings, variables: Variables) -> Result<Load
             settings.refuse(&setting.key, &setting.origin, refused(spec, setting));
         }
     }
+    settings.check_requested_protocols(&draft.protocols);
     draft.ignored.append(&mut settings.ignored);
     if settings.problems.is_empty() {
         checks::conflicts(&draft, |key, message| {

@@ -1,7 +1,8 @@
 //! The settings of AMQP 1.0, MQTT, STOMP and WebSockets.
 //!
-//! Earlier releases ignored these keys, so a bad one must not stop the start. It may be a
-//! restriction, so it keeps its protocol's ports closed instead.
+//! A bad setting stops the start if its protocol is to listen. Otherwise the node starts, as
+//! releases without these protocols did. The setting may be a restriction, so no command can then
+//! open the protocol's ports.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -95,6 +96,11 @@ impl Protocol {
     pub fn is_web(self) -> bool {
         self.carried() != self
     }
+
+    /// Whether the keys that start with the word `family` apply to this protocol.
+    fn has_keys_in(self, family: &str) -> bool {
+        [self.key(), self.carried().key()].contains(&family)
+    }
 }
 
 /// Defines a struct of settings together with its defaults.
@@ -128,6 +134,8 @@ settings! {
         pub mqtt: MqttSettings,
         /// STOMP.
         pub stomp: StompSettings,
+        /// An enabled plugin listens on all interfaces unless its keys name one.
+        pub all_interfaces: bool,
         pub(crate) anonymous_user: String = "guest".into(),
         pub(crate) anonymous_password: String = "guest".into(),
         services: [ServiceSettings; 5],
@@ -242,8 +250,11 @@ pub(crate) struct Endpoint {
 }
 
 impl Endpoint {
-    fn addresses(&self, default_port: Option<u16>) -> Vec<ListenAddr> {
-        let host = ListenHost::Ip(self.ip.unwrap_or(Ipv4Addr::LOCALHOST.into()));
+    fn addresses(&self, all_interfaces: bool, default_port: Option<u16>) -> Vec<ListenAddr> {
+        let host = match self.ip {
+            None if all_interfaces => ListenHost::All,
+            ip => ListenHost::Ip(ip.unwrap_or(Ipv4Addr::LOCALHOST.into())),
+        };
         let single = self
             .port
             .or(default_port)
@@ -282,20 +293,42 @@ impl Protocols {
         self.service_mut(protocol.carried()).is_enabled = true;
     }
 
-    /// `config` with the listeners of an optional protocol in place of AMQP's, if it has any.
-    pub fn listener(&self, protocol: Protocol, config: &Config) -> Option<(Config, TlsLimits)> {
+    /// The addresses, without and with TLS, that the plugin and the keys of `protocol` ask for.
+    fn addresses(&self, protocol: Protocol) -> [Vec<ListenAddr>; 2] {
         let service = self.service(protocol);
         let [plain, secure] = &service.endpoints;
         let has_default = service.is_enabled || plain.ip.is_some();
-        let plain = plain.addresses(has_default.then_some(protocol.facts().3));
-        let secure = secure.addresses(None);
-        let closes = |it: &IgnoredSetting| {
+        let all_interfaces = self.all_interfaces && service.is_enabled;
+        [
+            plain.addresses(all_interfaces, has_default.then_some(protocol.facts().3)),
+            secure.addresses(all_interfaces, None),
+        ]
+    }
+
+    fn is_requested(&self, protocol: Protocol) -> bool {
+        self.addresses(protocol).iter().any(|it| !it.is_empty())
+    }
+
+    /// The bad setting that keeps the requested listeners of `protocol` closed.
+    pub fn obstacle<'a>(
+        &self,
+        protocol: Protocol,
+        config: &'a Config,
+    ) -> Option<&'a IgnoredSetting> {
+        let closes = |it: &&IgnoredSetting| {
             let family = it.key.split('.').next().unwrap_or_default();
-            it.why == PORTS_CLOSED && [protocol.key(), protocol.carried().key()].contains(&family)
+            it.why == PORTS_CLOSED && protocol.has_keys_in(family)
         };
-        if plain.is_empty() && secure.is_empty() || config.ignored.iter().any(closes) {
+        let found = config.ignored.iter().find(closes);
+        found.filter(|_| self.is_requested(protocol))
+    }
+
+    /// `config` with the listeners of an optional protocol in place of AMQP's, if it has any.
+    pub fn listener(&self, protocol: Protocol, config: &Config) -> Option<(Config, TlsLimits)> {
+        if !self.is_requested(protocol) || self.obstacle(protocol, config).is_some() {
             return None;
         }
+        let (service, [plain, secure]) = (self.service(protocol), self.addresses(protocol));
         let (own, keys) = (&service.tls, config.section(protocol.key()).section("ssl"));
         let has_certificate = own.cert_file.is_some() || own.key_file.is_some();
         let mut limits = service.tls_limits.clone();
@@ -338,14 +371,35 @@ impl Config {
 }
 
 impl Settings {
-    /// Reports a setting that cannot be followed. It stops the start unless it is a protocol's.
+    /// Reports a setting that cannot be followed. It stops the start unless it is a protocol's; see
+    /// [`Self::check_requested_protocols`].
     pub(crate) fn refuse(&mut self, key: &Key, origin: &str, message: String) {
         let Some(why) = consequence(key) else {
             return self.problem(origin, message);
         };
         self.warnings.push(format!("{origin}: {message}. {why}"));
+        if why == PORTS_CLOSED {
+            let problem = (key.clone(), origin.to_owned(), message);
+            self.protocol_problems.push(problem);
+        }
         let (key, origin) = (key.to_string(), origin.to_owned());
         self.ignored.push(IgnoredSetting { key, origin, why });
+    }
+
+    /// Stops the start for each bad setting that keeps a requested listener closed, or that is
+    /// itself the request for one.
+    pub(crate) fn check_requested_protocols(&mut self, protocols: &Protocols) {
+        for (key, origin, message) in std::mem::take(&mut self.protocol_problems) {
+            let words = key.words();
+            let names_address = |word: &String| word.contains("listener") || word == "port";
+            let is_kept_closed = |it: Protocol| {
+                protocols.is_requested(it) && words.first().is_some_and(|word| it.has_keys_in(word))
+            };
+            if words.iter().any(names_address) || Protocol::OPTIONAL.into_iter().any(is_kept_closed)
+            {
+                self.problem(&origin, message);
+            }
+        }
     }
 }
 

@@ -102,6 +102,7 @@ fn defaults(config: &Config) -> Vec<String> {
         never_busy_polls: !config.busy_polls(),
         placement: config.placement(),
         protocols: Draft::of_given(config).protocols,
+        inter_node_tls: config.inter_node_tls(),
         name: String::new(),
     };
     let given = config.given.iter();

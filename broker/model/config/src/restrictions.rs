@@ -185,6 +185,7 @@ pub(crate) struct Draft {
     pub(crate) never_busy_polls: bool,
     pub(crate) placement: crate::PlacementSettings,
     pub(crate) protocols: crate::Protocols,
+    pub(crate) inter_node_tls: crate::InterNodeTls,
     /// The free word of the key that is being set.
     pub(crate) name: String,
 }

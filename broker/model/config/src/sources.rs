@@ -235,8 +235,9 @@ impl Sources {
                 Err(reason) => settings.problem(&origin, reason),
             }
         }
-        for name in ARGUMENT_VARIABLES {
-            settings.add_arguments(&variables(name).unwrap_or_default(), name);
+        let arguments = ARGUMENT_VARIABLES.map(|name| (name, variables(name).unwrap_or_default()));
+        for (name, line) in &arguments {
+            settings.add_arguments(line, name);
         }
         for (key, name) in DEFAULT_VARIABLES {
             if let Some(value) = non_empty(variables, name) {
@@ -247,7 +248,7 @@ impl Sources {
         }
         settings.add_overrides(overrides);
         prefer_absolute(&mut settings);
-        require_inter_node_tls(&mut settings, variables);
+        settings.add_distribution_tls(&arguments);
 
         let mut loaded = load::apply(settings, variables)?;
         loaded.config.files = files.iter().map(|path| load::absolute(path)).collect();
@@ -257,23 +258,6 @@ impl Sources {
             loaded.warnings.push(NO_HTTP_LOGIN.to_owned());
         }
         Ok(loaded)
-    }
-}
-
-/// Stops the start if an Erlang argument asks for TLS between nodes and Leveret's keys for it are
-/// not set, because the nodes would accept peers without a certificate.
-fn require_inter_node_tls(settings: &mut Settings, variables: Variables) {
-    let keys = Key::dotted("cluster.ssl_options");
-    if settings.all.iter().any(|set| set.key.starts_with(&keys)) {
-        return;
-    }
-    for name in ARGUMENT_VARIABLES {
-        if variables(name).is_some_and(|line| erlang::has_distribution_tls(&line)) {
-            let message = "`-proto_dist` asks for TLS between nodes. Set \
-                `cluster.ssl_options.cacertfile`, `.certfile` and `.keyfile` on all nodes, or \
-                remove the flag to run without TLS";
-            settings.problem(name, message.to_owned());
-        }
     }
 }
 

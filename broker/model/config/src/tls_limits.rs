@@ -56,6 +56,12 @@ impl TlsLimits {
         })
     }
 
+    /// The IANA numbers of the allowed cipher suites.
+    pub fn suites(&self) -> Vec<u16> {
+        let numbers = SUITES.iter().map(|(number, ..)| *number);
+        numbers.filter(|number| self.allows(*number)).collect()
+    }
+
     /// The key of the cipher list, if one is set.
     pub fn ciphers_key(&self) -> Option<&'static str> {
         self.ciphers.as_ref().map(|list| list.key)

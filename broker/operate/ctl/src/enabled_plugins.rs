@@ -1,10 +1,12 @@
-//! RabbitMQ's file `enabled_plugins`, which `rabbitmq-server` reads at its start.
+//! RabbitMQ's file `enabled_plugins`, which `rabbitmq-server` reads at its start, and the variable
+//! that replaces it.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use crate::args::Invocation;
 use crate::environment::Environment;
+use crate::offline::BUILT_IN_PLUGINS;
 use crate::protocol::{Failure, Request, exit};
 use crate::transport::has_explicit_target;
 
@@ -17,62 +19,136 @@ pub const SWITCHED: [(&str, &str); 5] = [
     ("rabbitmq_web_stomp", "leveret.plugins.web_stomp"),
 ];
 
-fn path(environment: &Environment) -> PathBuf {
+/// The variable whose comma-separated names, or `ALL`, replace those of the file.
+pub const VARIABLE: &str = "RABBITMQ_ENABLED_PLUGINS";
+
+/// The plugins that need another one with a listener, as (plugin, dependency).
+const DEPENDENCIES: [(&str, &str); 11] = [
+    ("rabbitmq_federation_management", "rabbitmq_management"),
+    ("rabbitmq_federation_prometheus", "rabbitmq_prometheus"),
+    ("rabbitmq_shovel_management", "rabbitmq_management"),
+    ("rabbitmq_shovel_prometheus", "rabbitmq_prometheus"),
+    ("rabbitmq_stream_management", "rabbitmq_management"),
+    ("rabbitmq_top", "rabbitmq_management"),
+    ("rabbitmq_tracing", "rabbitmq_management"),
+    ("rabbitmq_web_mqtt", "rabbitmq_mqtt"),
+    ("rabbitmq_web_mqtt_examples", "rabbitmq_web_mqtt"),
+    ("rabbitmq_web_stomp", "rabbitmq_stomp"),
+    ("rabbitmq_web_stomp_examples", "rabbitmq_web_stomp"),
+];
+
+/// Whether RabbitMQ runs `plugin` when `name` is enabled.
+pub fn implies(name: &str, plugin: &str) -> bool {
+    let needs = |(of, dependency): &(&str, &str)| *of == name && implies(dependency, plugin);
+    name == plugin || DEPENDENCIES.iter().any(needs)
+}
+
+/// Changes a list of plugins as the command `enable`, `disable` or `set` in `request` does. As in
+/// RabbitMQ, a disabled plugin takes those that need it along.
+pub fn apply(request: &Request, names: &mut Vec<String>) {
+    match request.verb.as_str() {
+        "disable" => {
+            return names.retain(|name| !request.args.iter().any(|off| implies(name, off)));
+        }
+        "set" => names.retain(|name| request.args.contains(name)),
+        _ => {}
+    }
+    for name in &request.args {
+        if !names.contains(name) {
+            names.push(name.clone());
+        }
+    }
+}
+
+/// The path of the file.
+pub fn path(environment: &Environment) -> PathBuf {
     let given = environment.get("ENABLED_PLUGINS_FILE").map(PathBuf::from);
     given.unwrap_or_else(|| environment.folder("etc/rabbitmq/enabled_plugins"))
 }
 
-/// The names in the file. A missing file has none.
+/// The names in [`VARIABLE`], or else in the file. A missing file has none.
 ///
 /// # Errors
 /// The file cannot be read.
 pub fn read(environment: &Environment) -> io::Result<Vec<String>> {
-    let bytes = match std::fs::read(path(environment)) {
+    match environment.variable(VARIABLE) {
+        Some("ALL") => Ok(BUILT_IN_PLUGINS.iter().map(|it| (*it).to_owned()).collect()),
+        Some(list) => Ok(names_in(list)),
+        None => read_file(&path(environment)),
+    }
+}
+
+fn read_file(path: &Path) -> io::Result<Vec<String>> {
+    let bytes = match std::fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         bytes => bytes?,
     };
     // The names are ASCII, so dropping zero bytes also decodes UTF-16.
-    let text = String::from_utf8_lossy(&bytes).replace('\0', "");
-    let code = text.lines().filter_map(|line| line.split('%').next());
-    let words = code.flat_map(|it| it.split(|c: char| !c.is_ascii_alphanumeric() && c != '_'));
-    Ok(words
-        .filter(|it| !it.is_empty())
-        .map(str::to_owned)
-        .collect())
+    Ok(names_in(&String::from_utf8_lossy(&bytes).replace('\0', "")))
 }
 
-/// `enable` and `set` without a running node. Returns the message for the operator.
-pub(crate) fn enable_offline(
+fn names_in(text: &str) -> Vec<String> {
+    let code = text.lines().filter_map(|line| line.split('%').next());
+    let words = code.flat_map(|it| it.split(|c: char| !c.is_ascii_alphanumeric() && c != '_'));
+    words
+        .filter(|it| !it.is_empty())
+        .map(str::to_owned)
+        .collect()
+}
+
+/// Applies a command to the file. It is written in place, because it may be a mount of its own.
+///
+/// # Errors
+/// The file cannot be read or written.
+pub fn change_file(path: &Path, request: &Request) -> io::Result<()> {
+    let before = read_file(path)?;
+    let mut names = before.clone();
+    apply(request, &mut names);
+    match names == before {
+        true => Ok(()),
+        false => std::fs::write(path, format!("[{}].\n", names.join(","))),
+    }
+}
+
+/// `enable`, `disable` and `set` without a running node. Returns the message for the operator.
+pub(crate) fn change_offline(
     request: &Request,
     invocation: &Invocation,
 ) -> Result<String, Failure> {
+    let changed = match has_explicit_target(invocation) {
+        true => Err("the node does not answer".to_owned()),
+        false => Environment::read().and_then(|environment| {
+            let path = path(&environment);
+            change_file(&path, request).map_err(|error| format!("{}: {error}", path.display()))?;
+            Ok(path)
+        }),
+    };
     let named = SWITCHED
         .into_iter()
         .filter(|it| request.args.iter().any(|name| name == it.0));
     let (plugins, keys): (Vec<_>, Vec<_>) = named.unzip();
     let (list, keys) = (plugins.join(", "), keys.join(" = true, "));
-    if plugins.is_empty() {
-        return Ok("Plugin configuration unchanged.\n".to_owned());
+    let disables = request.verb == "disable";
+    match changed {
+        Ok(path) if disables || plugins.is_empty() => Ok(format!(
+            "{} is up to date, for the next start of rabbitmq-server.\n",
+            path.display()
+        )),
+        Ok(path) => Ok(format!(
+            "{} now lists {list}, for the next start of rabbitmq-server. For `leveret server`, \
+             set {keys} = true.\n",
+            path.display()
+        )),
+        Err(why) if disables => {
+            let text = format!("nothing was disabled: {why}");
+            Err(Failure::new(exit::UNAVAILABLE, text))
+        }
+        // The other plugins are built in, and work without the file.
+        Err(_) if plugins.is_empty() => Ok("Plugin configuration unchanged.\n".to_owned()),
+        Err(why) => {
+            let text =
+                format!("cannot enable {list}: {why}. Start the node first, or set {keys} = true");
+            Err(Failure::new(exit::UNAVAILABLE, text))
+        }
     }
-    let failed = |why: String| {
-        let text =
-            format!("cannot enable {list}: {why}. Start the node first, or set {keys} = true");
-        Failure::new(exit::UNAVAILABLE, text)
-    };
-    if has_explicit_target(invocation) {
-        return Err(failed("the node does not answer".to_owned()));
-    }
-    let environment = Environment::read().map_err(failed)?;
-    let path = path(&environment);
-    let written = read(&environment).and_then(|mut names| {
-        names.retain(|name| !plugins.contains(&name.as_str()));
-        names.extend(plugins.iter().map(|name| (*name).to_owned()));
-        std::fs::write(&path, format!("[{}].\n", names.join(",")))
-    });
-    written.map_err(|error| failed(format!("{}: {error}", path.display())))?;
-    Ok(format!(
-        "{} now lists {list}, for the next start of rabbitmq-server. For `leveret server`, \
-         set {keys} = true.\n",
-        path.display()
-    ))
 }

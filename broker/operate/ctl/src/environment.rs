@@ -293,6 +293,7 @@ const COOKIE: &str = ".erlang.cookie";
 
 /// The variables that Leveret reads, without the `RABBITMQ_` prefix.
 const USED: &[&str] = &[
+    "ENABLED_PLUGINS",
     "ENABLED_PLUGINS_FILE",
     "ADVANCED_CONFIG_FILE",
     "CONFIG_FILE",

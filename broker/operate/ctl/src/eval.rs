@@ -1,29 +1,35 @@
-//! The one `rabbitmqctl eval` expression that Leveret understands: the password check that Puppet's
-//! `rabbitmq_user` makes on every run.
+//! The `rabbitmqctl eval` expressions that Leveret understands: the password check that Puppet's
+//! `rabbitmq_user` makes on every run, and the startup probe of RabbitMQ's Cluster Operator.
 //!
-//! The CLI runs it as `authenticate_user`, so the node sees no Erlang.
+//! The CLI runs them as commands, so the node sees no Erlang.
 
 use crate::args::Invocation;
+use crate::commands::describe;
 use crate::protocol::{Failure, exit};
 use crate::tools::Tool;
 
 const FUNCTION: &str = "rabbit_access_control:check_user_pass_login";
+const PROBE: &str = "rabbit_nodes:reached_target_cluster_size().";
 
-/// Turns a password check into `authenticate_user`. Returns false, and changes nothing, for every
-/// other command line.
+/// Turns an expression that Leveret understands into its command, and leaves every other command
+/// line as it is. Returns true for a password check, whose result [`term`] has to translate.
 pub(crate) fn rewrite(tool: Tool, invocation: &mut Invocation) -> bool {
     let ([expression], Some("eval")) = (invocation.args.as_slice(), invocation.name.as_deref())
     else {
         return false;
     };
-    let (Some(credentials), Some(verb)) = (parse(expression), tool.find("authenticate_user"))
-    else {
-        return false;
+    let (name, args) = match parse(expression) {
+        _ if !tool.has("authenticate_user") => return false,
+        Some(credentials) => ("authenticate_user", credentials.into()),
+        None if expression.replace(char::is_whitespace, "") == PROBE => {
+            ("reached_target_cluster_size", Vec::new())
+        }
+        None => return false,
     };
-    invocation.name = Some(verb.name.to_owned());
-    invocation.verb = Some(verb);
-    invocation.args = credentials.into();
-    true
+    invocation.name = Some(name.to_owned());
+    invocation.verb = Some(&describe(name).verb);
+    invocation.args = args;
+    name == "authenticate_user"
 }
 
 /// The Erlang term for the result of `authenticate_user`. Puppet searches it for `refused`, so it
@@ -85,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_password_check_is_understood() {
+    fn password_check_must_be_the_whole_expression() {
         let call = |rest: &str| parse(&format!("{FUNCTION}{rest}"));
         let credentials = |password: &str| Some(["ann".to_owned(), password.to_owned()]);
         let puppet = r#"(list_to_binary("ann"), list_to_binary("a\"),\\b"))."#;

@@ -6,6 +6,7 @@ use crate::args::Invocation;
 use crate::banner::banner;
 use crate::commands::{Property, describe};
 use crate::console::{Console, print};
+use crate::enabled_plugins::change_offline;
 use crate::files::write_definitions;
 use crate::format::{Format, Style, render};
 use crate::offline::check_plugins_exist;
@@ -22,13 +23,13 @@ pub(crate) fn show(
 ) -> Result<(), Failure> {
     let reply = match reply {
         Ok(reply) => reply,
+        // Like `rabbitmq-plugins`, these commands work without a running node.
         Err(NoReply::Unreachable(..)) if matches!(&*request.verb, "enable" | "set") => {
-            // Like `rabbitmq-plugins`, these commands work without a running node.
             check_plugins_exist(request)?;
-            return print(
-                console,
-                &crate::enabled_plugins::enable_offline(request, invocation)?,
-            );
+            return print(console, &change_offline(request, invocation)?);
+        }
+        Err(NoReply::Unreachable(..)) if request.verb == "disable" && request.flag("offline") => {
+            return print(console, &change_offline(request, invocation)?);
         }
         Err(no_reply) => return Err(no_reply_error(request, no_reply)),
     };

@@ -93,6 +93,7 @@ pub(super) fn handler(name: &str) -> Option<Handler> {
         "node_health_check" => |node, _| serving::health_check(node),
         "wait" => |node, _| serving::wait(node),
         "forget_cluster_node" => cluster::forget,
+        "reached_target_cluster_size" => |node, _| cluster::reached_target_size(node),
         "await_online_nodes" => cluster::await_online_nodes,
         "await_online_quorum_plus_one" | "await_online_synchronized_mirror" => {
             |node, _| checks::await_quorum_plus_one(node)

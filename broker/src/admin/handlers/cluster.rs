@@ -76,6 +76,18 @@ pub fn await_online_nodes(node: &Node, request: &Request) -> Result {
     }
 }
 
+/// `eval 'rabbit_nodes:reached_target_cluster_size().'`. As in RabbitMQ, members count while they
+/// are down.
+pub fn reached_target_size(node: &Node) -> Result {
+    let target = crate::status::target_cluster_size(node).unwrap_or(1);
+    let is_reached = node.admin().overview().nodes().len() >= target;
+    let (text, value) = (
+        format!("{is_reached}\n"),
+        json!({"result": "ok", "value": is_reached}),
+    );
+    Ok(Output::Report { text, value }.into())
+}
+
 /// The class of a group: metadata, durable or transient.
 pub fn kind_of(group: GroupId) -> &'static str {
     match group {

@@ -16,7 +16,8 @@ use leveret_topology::Pattern;
 use serde_json::{Value, json};
 
 use super::{Handled, Result, arg, backends::is_in_use, refused};
-use crate::listeners::optional;
+use crate::listeners::{http, optional, plugin_list};
+use leveret_ctl::enabled_plugins;
 use leveret_ctl::offline::{BUILT_IN_PLUGINS, check_plugins_exist};
 
 fn file_error(error: std::io::Error) -> Failure {
@@ -24,35 +25,49 @@ fn file_error(error: std::io::Error) -> Failure {
     Failure::new(exit::SOFTWARE, text)
 }
 
-/// The plugins that `enable` or `set` named.
-fn explicit(node: &Node) -> Result<BTreeSet<String>> {
+/// The plugins that the data directory names.
+fn stored(node: &Node) -> Result<BTreeSet<String>> {
     events::explicit_plugins(&node.config().node.data_dir).map_err(file_error)
 }
 
-/// Changes the list of explicitly enabled plugins. `events_on` is the wanted state of the event
-/// exchange, if the command has one.
-fn change_explicit(
-    node: &Node,
-    events_on: Option<bool>,
-    change: impl FnOnce(&mut BTreeSet<String>),
-) -> Result {
+/// The switched plugins in the list of `rabbitmq-server`.
+fn listed() -> impl Iterator<Item = String> {
+    let names = plugin_list::get().into_iter().flat_map(|list| list.names());
+    names.filter(|name| is_switched(name))
+}
+
+/// The plugins that `enable` or `set` named, and the switched ones in `enabled_plugins`.
+fn explicit(node: &Node) -> Result<BTreeSet<String>> {
+    Ok(stored(node)?.into_iter().chain(listed()).collect())
+}
+
+/// Applies `enable`, `disable` or `set` to the explicitly enabled plugins. `events_on` is the
+/// wanted state of the event exchange, if the command has one.
+fn change_explicit(node: &Node, request: &Request, events_on: Option<bool>) -> Result {
     static WRITER: WaitMutex<()> = WaitMutex::new(());
     let _writer = WRITER.lock();
-    let before = explicit(node)?;
+    let before = stored(node)?;
     let were_on = enabled(node);
     let durable = match events_on {
         Some(true) => node.event_exchange().enable().map_err(refused)?,
         Some(false) => node.event_exchange().disable().map_err(refused)?,
         None => None,
     };
-    let mut names = before.clone();
-    change(&mut names);
+    let saved = plugin_list::get().map(|list| list.change(request));
+    let mut names = Vec::from_iter(before.iter().cloned());
+    enabled_plugins::apply(request, &mut names);
+    let mut names = BTreeSet::from_iter(names);
+    if saved == Some(Ok(())) {
+        // Only `enabled_plugins` keeps these, so that an edit of that file can disable them.
+        names.retain(|name| !is_switched(name) || !request.args.contains(name));
+    }
     if names != before {
         let path = node.config().node.data_dir.join(EXPLICIT_FILE);
         let text: String = names.iter().map(|name| format!("{name}\n")).collect();
         small::replace(&RealDisk, &path, text.as_bytes()).map_err(file_error)?;
     }
     optional::follow_plugins(node);
+    http::follow_plugins(node).map_err(|error| Failure::new(exit::UNAVAILABLE, error))?;
     let mut are_on = enabled(node);
     if let Some(on) = events_on {
         are_on.retain(|name| *name != events::PLUGIN);
@@ -75,10 +90,17 @@ fn change_explicit(
         true => "Plugin configuration unchanged.".to_owned(),
         false => lines.join("\n"),
     };
-    if events_on == Some(false) && node.config().event_exchange().enabled {
+    if let Some(Err(why)) = saved {
+        text.push_str(&format!(
+            "\nenabled_plugins does not have this change: {why}. The next start enables the \
+             plugins that are listed there, and opens other enabled ones on loopback only."
+        ));
+    }
+    let has_events = plugin_list::get().map(|list| list.has_events);
+    if events_on == Some(false) && has_events.unwrap_or(node.config().event_exchange().enabled) {
         text.push_str(
-            "\nThe next start enables the event exchange again. To prevent that, remove it from \
-             enabled_plugins, or unset leveret.event_exchange.",
+            "\nThe next start enables the event exchange again. To prevent that, unset \
+             leveret.event_exchange.",
         );
     }
     for name in before.difference(&names).filter(|name| !is_switched(name)) {
@@ -93,9 +115,7 @@ fn change_explicit(
 }
 
 fn is_switched(name: &str) -> bool {
-    leveret_ctl::enabled_plugins::SWITCHED
-        .iter()
-        .any(|it| it.0 == name)
+    enabled_plugins::SWITCHED.iter().any(|it| it.0 == name)
 }
 
 fn names_events(request: &Request) -> bool {
@@ -228,10 +248,8 @@ pub fn is_enabled(node: &Node, request: &Request) -> Result {
 pub fn enable(node: &Node, request: &Request) -> Result {
     arg(request, 0)?;
     check_enabled(node, request)?;
-    change_explicit(node, names_events(request).then_some(true), |names| {
-        names.extend(request.args.iter().cloned())
-    })
-    .and_then(|done| check_listening(node, request).map(|()| done))
+    change_explicit(node, request, names_events(request).then_some(true))
+        .and_then(|done| check_listening(node, request).map(|()| done))
 }
 
 /// Checks that the protocols which a request has enabled have a listener.
@@ -283,19 +301,15 @@ pub fn disable(node: &Node, request: &Request) -> Result {
             .iter()
             .any(|name| name == it.plugin() || name == it.carried().plugin())
     };
-    let is_configured = |it| {
-        node.sessions()
-            .protocols()
-            .listener(it, node.config())
-            .is_some()
-    };
+    let configured = optional::configured(node);
+    let is_configured = |it| configured.listener(it, node.config()).is_some();
     if let Some(kept) = Protocol::OPTIONAL
         .into_iter()
         .find(|it| is_named(*it) && is_configured(*it))
     {
         let text = format!(
-            "nothing was done: the configuration or enabled_plugins turns {} on. Remove it there, \
-             and restart the node",
+            "nothing was done: the configuration turns {} on. Remove it there, and \
+             restart the node",
             kept.plugin()
         );
         return Err(Failure::new(exit::UNAVAILABLE, text));
@@ -314,11 +328,7 @@ pub fn disable(node: &Node, request: &Request) -> Result {
             && (admits_clients || !explicit.contains(*name))
     };
     match request.args.iter().find(is_refused) {
-        None => change_explicit(node, names_events(request).then_some(false), |names| {
-            names.retain(|name| {
-                !request.args.contains(name) && !Protocol::of_plugin(name).is_some_and(is_named)
-            })
-        }),
+        None => change_explicit(node, request, names_events(request).then_some(false)),
         Some(on) => Err(Failure::new(
             exit::UNAVAILABLE,
             format!(
@@ -329,15 +339,13 @@ pub fn disable(node: &Node, request: &Request) -> Result {
 }
 
 /// `set NAME...`: like `enable`. Unlike in RabbitMQ, the other plugins stay enabled, except for the
-/// event exchange and the protocols that a command enabled.
+/// event exchange and the protocols that the configuration does not turn on.
 pub fn set(node: &Node, request: &Request) -> Result {
     match request.args.is_empty() {
         false => {
             check_enabled(node, request)?;
-            change_explicit(node, Some(names_events(request)), |names| {
-                *names = request.args.iter().cloned().collect()
-            })
-            .and_then(|done| check_listening(node, request).map(|()| done))
+            change_explicit(node, request, Some(names_events(request)))
+                .and_then(|done| check_listening(node, request).map(|()| done))
         }
         true => Err(Failure::new(
             exit::UNAVAILABLE,

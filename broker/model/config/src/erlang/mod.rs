@@ -5,6 +5,7 @@
 //! the start if it concerns access, and is logged as ignored otherwise.
 
 mod backends;
+mod distribution;
 mod term;
 mod translate;
 
@@ -292,13 +293,6 @@ fn take_value<'a>(words: &'a [&'a str]) -> Option<(Term, &'a [&'a str])> {
         let (value, after) = words.split_at(count);
         Some((term::parse(&value.join(" ")).ok()??, after))
     })
-}
-
-/// Whether an Erlang command line turns on TLS between nodes.
-pub(crate) fn has_distribution_tls(line: &str) -> bool {
-    let words = line.split_whitespace();
-    let mut pairs = words.clone().zip(words.skip(1));
-    pairs.any(|(flag, value)| flag == "-proto_dist" && value.contains("tls"))
 }
 
 fn is_translated(application: &str) -> bool {

@@ -1,8 +1,11 @@
 //! The other nodes, the HTTP API and the metrics.
 
 use super::KeySpec;
-use crate::config::{Config, PartitionHandling, PeerDiscovery};
+use super::net::{CIPHERS, DEPTH_MAX};
+use crate::config::{Config, PartitionHandling, PeerDiscovery, TlsVersion};
+use crate::inter_node_tls::VERSIONS;
 use crate::kind::Kind;
+use crate::restrictions::Draft;
 
 pub(super) const ONE_NODE: &str =
     "Nodes find each other by `cluster_formation.classic_config.nodes.*` only.";
@@ -10,6 +13,10 @@ const ALL_INTERFACES: &str = "RabbitMQ's default is every interface.";
 const SOME_CERTIFICATE: &str = "PEM file of the TLS port's certificate; that of `ssl_options` when neither it nor the key is given.";
 const PORT_MAX: u64 = u16::MAX as u64;
 const ALARM_SCOPE: &str = "cluster.alarm_scope";
+
+fn allow_between_nodes(draft: &mut Draft, version: Option<TlsVersion>) {
+    draft.inter_node_tls.limits.allow_version(VERSIONS, version);
+}
 
 impl Config {
     /// Whether an alarm on one node blocks the publishers of all nodes (`cluster.alarm_scope`).
@@ -42,7 +49,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         "cluster.ssl_options.cacertfile",
         "",
         Kind::Existing(|c, path| c.cluster.tls.ca_file = Some(path)),
-        "Leveret's own: PEM file of the authorities that the other nodes' certificates are checked against. With this, `certfile` and `keyfile` nodes speak TLS 1.3 to each other, each with a certificate; all of them, or none. The three files are read again when they changed (`leveret.tls_reload_interval`), and on SIGHUP.",
+        "Leveret's own: PEM file of the authorities that the other nodes' certificates are checked against. With this, `certfile` and `keyfile` nodes speak TLS to each other, each with a certificate; all of them, or none. The three files are read again when they changed (`leveret.tls_reload_interval`), and on SIGHUP.",
     ),
     KeySpec::used(
         "cluster.ssl_options.certfile",
@@ -58,6 +65,50 @@ pub(super) const KEYS: &[KeySpec] = &[
     ),
     super::net::password("cluster.ssl_options.password"),
     super::net::crl_check("cluster.ssl_options.crl_check"),
+    KeySpec::used(
+        "cluster.ssl_options.versions.$version",
+        "",
+        Kind::Choice(&[
+            ("tlsv1.3", |c| {
+                allow_between_nodes(c, Some(TlsVersion::V1_3))
+            }),
+            ("tlsv1.2", |c| {
+                allow_between_nodes(c, Some(TlsVersion::V1_2))
+            }),
+            ("tlsv1.1", |c| allow_between_nodes(c, None)),
+            ("tlsv1", |c| allow_between_nodes(c, None)),
+        ]),
+        "Leveret's own: TLS versions between nodes; 1.3 alone when neither versions nor ciphers are given. Those before 1.2 are never offered.",
+    ),
+    KeySpec::used(
+        "cluster.ssl_options.ciphers.$cipher",
+        "",
+        Kind::Text(|c, names| {
+            let limits = &mut c.inter_node_tls.limits;
+            limits.allow_ciphers("cluster.ssl_options.ciphers", &names);
+        }),
+        CIPHERS,
+    ),
+    KeySpec::used(
+        "cluster.ssl_options.depth",
+        "",
+        Kind::Int(0, DEPTH_MAX, "certificates", |c, n| {
+            c.inter_node_tls.limits.depth = Some(n)
+        }),
+        "Leveret's own: the most intermediate certificates in another node's chain.",
+    ),
+    KeySpec::used(
+        "cluster.ssl_options.check_hostname",
+        "true",
+        Kind::Flag(|c, on| c.inter_node_tls.checks_hostname = on),
+        "Leveret's own: a node's certificate must name the host that the others dial. Its chain is always verified.",
+    ),
+    KeySpec::used(
+        "cluster.ssl_options.check_purpose",
+        "true",
+        Kind::Flag(|c, on| c.inter_node_tls.checks_purpose = on),
+        "Leveret's own: a connecting node's certificate must permit client authentication. With `false`, one for servers is accepted too.",
+    ),
     KeySpec::used(
         "cluster.queue_groups",
         "8",
@@ -181,7 +232,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         "cluster_formation.target_cluster_size_hint",
         "",
         Kind::Int(0, u64::MAX, "nodes", |_, _| ()),
-        "With the backend `k8s` or `dns`: the number of pods of the StatefulSet that form the cluster. The health check `reached-target-cluster-size` also waits for this many nodes.",
+        "With the backend `k8s` or `dns`: the number of pods of the StatefulSet that form the cluster. The health check `reached-target-cluster-size` also waits for this many members.",
     ),
     KeySpec::used(
         "cluster_formation.k8s.ordinal_start",

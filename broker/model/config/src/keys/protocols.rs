@@ -40,7 +40,7 @@ macro_rules! keys {
 macro_rules! service {
     ($key:literal, $p:expr) => { keys! {
         "leveret.plugins." $key = "false", Flag(|c, on| enable(c, $p, on)),
-            "Enables the plugin, which opens its [default port](protocols.md#listeners) on loopback.";
+            "Enables the plugin, which opens its [default port](protocols.md#listeners).";
         $key ".proxy_protocol" = "false", Flag(|c, on| of(c, $p).proxy_protocol = on),
             "Every connection must begin with a PROXY header.";
         $key ".max_connections" = "infinity",
@@ -94,7 +94,7 @@ macro_rules! endpoint {
             Int(0, U16, "a port", |c, n| of(c, $p).endpoints[$at].port = Some(n as u16)),
             "Opens a WebSocket listener.";
         $key ".ip" = "", Ip(|c, ip| of(c, $p).endpoints[$at].ip = Some(ip)),
-            "The listener's interface; loopback when not given.";
+            "The listener's interface; see `leveret.plugins.all_interfaces`.";
         $key ".listener" = "",
             AddressOrNone(|c, at| of(c, $p).endpoints[$at].listed = Some(Vec::from_iter(at))),
             "Replaces the interface and the port.";
@@ -169,6 +169,11 @@ const AMQP: &[KeySpec] = keys! {
     "deprecated_features.permit.amqp_address_v1" = "true",
         Flag(|c, on| c.protocols.amqp10.permits_v1_addresses = on),
         "Whether AMQP 1.0 clients may use the addresses of RabbitMQ 3.";
+};
+
+const PLUGINS: &[KeySpec] = keys! {
+    "leveret.plugins.all_interfaces" = "false", Flag(|c, on| c.protocols.all_interfaces = on),
+        "An enabled MQTT, STOMP or WebSocket plugin listens on all interfaces instead of loopback, unless its keys name one. The default of `rabbitmq-server` is `true`.";
 };
 
 const MQTT: &[KeySpec] = keys! {
@@ -264,6 +269,7 @@ const STOMP: &[KeySpec] = keys! {
 
 pub(super) const TABLES: &[&[KeySpec]] = &[
     AMQP,
+    PLUGINS,
     service!("mqtt", Mqtt),
     socket!("mqtt", Mqtt),
     MQTT,

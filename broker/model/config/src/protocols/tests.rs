@@ -30,22 +30,39 @@ fn only_a_plugin_or_a_listener_key_opens_a_port() {
         ("stomp.listeners.ssl.1 = 7", "stomp 7"),
         ("web_mqtt.tcp.port = 7", "web_mqtt 127.0.0.1:7"),
         ("web_mqtt.tcp.ip = 0.0.0.0", "web_mqtt 0.0.0.0:15675"),
+        (
+            "leveret.plugins.all_interfaces = true\nleveret.plugins.web_stomp = true\nweb_mqtt.tcp.port = 7",
+            "stomp 61613, web_mqtt 127.0.0.1:7, web_stomp 15674",
+        ),
     ] {
         assert_eq!(ports(&conf(text)).join(", "), expected, "{text}");
     }
 }
 
 #[test]
-fn bad_setting_closes_only_its_protocol() {
+fn bad_setting_stops_the_start_if_its_protocol_is_to_listen() {
     for bad in [
         "mqtt.allow_anonymous = no",
         "mqtt.allow_anonymus = false",
         "mqtt.default_pass = $(UNSET)",
         "mqtt.default_pass = encrypted:AAAA",
-        "mqtt.listeners.tcp.2 = nowhere",
     ] {
-        let text = format!("leveret.plugins.web_mqtt = true\nstomp.listeners.tcp.1 = 7\n{bad}");
-        assert_eq!(ports(&conf(&text)), ["stomp 7"], "{bad}");
+        let config = conf(&format!("stomp.listeners.tcp.1 = 7\n{bad}"));
+        assert_eq!(ports(&config), ["stomp 7"], "{bad}");
+        let mut enabled_later = config.protocols();
+        enabled_later.enable(Protocol::WebMqtt);
+        assert!(enabled_later.listener(Protocol::WebMqtt, &config).is_none());
+        for request in ["leveret.plugins.web_mqtt = true", "web_mqtt.tcp.port = 7"] {
+            let error = Config::from_text(&format!("{request}\n{bad}"), "a.conf").unwrap_err();
+            assert!(error.to_string().contains("a.conf:2"), "{error}");
+        }
+    }
+    for bad in [
+        "mqtt.listeners.tcp.2 = nowhere",
+        "mqtt.listener.tcp.1 = 7",
+        "web_stomp.tcp.port = x",
+    ] {
+        assert!(Config::from_text(bad, "a.conf").is_err(), "{bad}");
     }
     assert_eq!(
         conf("link_max_per_session = x").protocols().amqp10.link_max,
@@ -56,7 +73,7 @@ fn bad_setting_closes_only_its_protocol() {
 #[test]
 fn erlang_terms_configure_the_protocols() {
     let mut settings = Settings::text_only();
-    let terms = r#"[{rabbitmq_mqtt, [{tcp_listeners, [7]}, {allow_anonymous, 3}]},
+    let terms = r#"[{rabbitmq_mqtt, [{allow_anonymous, 3}]},
         {rabbitmq_stomp, [{tcp_listeners, [8]}, {default_user, [{login, "a"}, {passcode, "b"}]}]},
         {rabbitmq_web_stomp, [{tcp_config, [{port, 9}]}]}]."#;
     settings.add_terms(terms, "advanced.config");
@@ -77,6 +94,7 @@ fn anonymous_logins_follow_their_keys() {
         ("auth_mechanisms.1 = PLAIN", [false, true, true]),
         ("amqp1_0.default_user = none", [false, true, true]),
         ("mqtt.allow_anonymous = false", [true, false, true]),
+        ("mqtt.allow_anonymous = False", [true, false, true]),
     ] {
         let all = conf(text).protocols();
         let protocols = [Protocol::Amqp, Protocol::WebMqtt, Protocol::Stomp];
@@ -86,4 +104,16 @@ fn anonymous_logins_follow_their_keys() {
             "{text}"
         );
     }
+}
+
+#[test]
+fn booleans_have_any_case_and_text_keeps_its_own() {
+    let config = conf(
+        "management.listener.ssl = TRUE\nmanagement.enable_uaa = False\ndefault_pass = True\n\
+         loopback_users.guest = FALSE\nstomp.implicit_connect = On",
+    );
+    assert_eq!(config.management.tls_port, Some(15672));
+    assert_eq!(config.section("default_pass").get(""), Some("True"));
+    assert_eq!(config.section("loopback_users").flag("guest"), Some(false));
+    assert_eq!(config.section("stomp").flag("implicit_connect"), Some(true));
 }

@@ -40,7 +40,7 @@ pub(crate) const SECTIONS: &[(&str, &[Command])] = &[
     ("Other", other::OTHER),
 ];
 
-/// The requests of `leveret backup`, `restore` and `messages`. No tool lists them.
+/// The requests of `leveret backup`, `restore`, `messages` and `eval`. No tool lists them.
 const INTERNAL: &[Command] = &[
     command("backup"),
     command("backup_read").step_of("backup"),
@@ -48,6 +48,7 @@ const INTERNAL: &[Command] = &[
     command("restore_write").step_of("restore"),
     command("messages_read").properties(&[Property::ReadOnly]),
     command("messages_write").step_of("messages"),
+    command("reached_target_cluster_size").properties(&[Property::ReadOnly]),
 ];
 
 /// The commands of `leveret ctl`, in help order.

@@ -41,21 +41,21 @@ pub(super) const PLUGINS: &[Command] = &[
             false => "Asking node {node} if plugins {0..} are enabled...",
         }),
     command("enable")
-        .about("Succeeds for built-in plugins, which are always enabled")
+        .about("Enables built-in plugins, and opens their ports")
         .usage("<plugin1> [ <plugin2>] [--offline]")
         .args(1, ANY)
         .switches(PLUGIN_SWITCHES)
         .tools(&[Plugins])
         .banner("Enabling plugins on node {node}:\n{lines}"),
     command("disable")
-        .about("Fails for built-in plugins; turn them off in the configuration")
+        .about("Disables the event exchange, MQTT, STOMP or a WebSocket plugin")
         .usage("<plugin1> [ <plugin2>] [--offline]")
         .args(1, ANY)
         .switches(PLUGIN_SWITCHES)
         .tools(&[Plugins])
         .banner("Disabling plugins on node {node}:\n{lines}"),
     command("set")
-        .about("Succeeds for built-in plugins, and disables none")
+        .about("Enables these plugins, and disables the others that can be disabled")
         .usage("[<plugin1> [ <plugin2>]] [--offline]")
         .args(0, ANY)
         .switches(PLUGIN_SWITCHES)

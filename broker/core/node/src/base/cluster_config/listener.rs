@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use leveret_cluster::name::NodeAddress;
 use leveret_cluster::peers::Peers;
-use leveret_cluster::wire::tls::Tls;
+use leveret_cluster::wire::tls::{Tls, TlsPolicy};
 use leveret_config::{Config, ListenAddr, ListenHost, TcpOptions};
 use leveret_tls::{CrlCheck, Files};
 
@@ -57,7 +57,7 @@ pub(crate) fn load_inter_node_tls(config: &Config) -> Result<Option<Tls>, String
             files.crl_sources = options.crl_sources;
             let name = config.node.name.clone().unwrap_or_else(default_name);
             let host = NodeAddress::parse(&name, 0).ok().map(|own| own.host);
-            Tls::load_for(files, host)
+            Tls::load_with(files, host, policy(config))
                 .map(Some)
                 .map_err(|e| e.to_string())
         }
@@ -65,4 +65,13 @@ pub(crate) fn load_inter_node_tls(config: &Config) -> Result<Option<Tls>, String
             "cluster.ssl_options: set all of cacertfile, certfile and keyfile, or none".to_owned(),
         ),
     }
+}
+
+fn policy(config: &Config) -> TlsPolicy {
+    let (tls, mut policy) = (config.inter_node_tls(), TlsPolicy::default());
+    policy.suites = Some(tls.limits.suites());
+    policy.depth = tls.limits.depth.and_then(|depth| depth.try_into().ok());
+    policy.skips_hostname = !tls.checks_hostname;
+    policy.skips_purpose = !tls.checks_purpose;
+    policy
 }

@@ -1,0 +1,83 @@
+//! The enabled plugins of a process that was started as `rabbitmq-server`.
+//!
+//! The list starts as `enabled_plugins` or its variable says. `rabbitmq-plugins` changes it and the
+//! file, as in RabbitMQ. A process of `leveret server` has no list.
+
+use std::path::PathBuf;
+use std::sync::OnceLock;
+
+use leveret_config::{Config, Protocols};
+use leveret_ctl::enabled_plugins::{self, SWITCHED, implies};
+use leveret_ctl::environment::Environment;
+use leveret_ctl::protocol::Request;
+use parking_lot::Mutex;
+
+static LIST: OnceLock<PluginList> = OnceLock::new();
+
+/// The plugins, and the settings that apply without them.
+pub(crate) struct PluginList {
+    names: Mutex<Vec<String>>,
+    /// The file that the next start reads, unless the variable replaces it.
+    file: Option<PathBuf>,
+    /// The protocols' settings without the listed plugins.
+    pub(crate) protocols: Protocols,
+    /// Whether the settings enable the event exchange without the list.
+    pub(crate) has_events: bool,
+}
+
+/// The list of this process.
+pub(crate) fn get() -> Option<&'static PluginList> {
+    LIST.get()
+}
+
+impl PluginList {
+    /// Reads the list. `config` has the settings of the configuration files alone.
+    pub(crate) fn read(environment: &Environment, config: &Config) -> Result<Self, String> {
+        let path = enabled_plugins::path(environment);
+        let names = enabled_plugins::read(environment);
+        let mut names = names.map_err(|error| format!("{}: {error}", path.display()))?;
+        // A key such as `leveret.plugins.mqtt = false` takes precedence.
+        for (plugin, key) in SWITCHED {
+            if config.section(key).flag("") == Some(false) {
+                names.retain(|name| !implies(name, plugin));
+            }
+        }
+        let mut protocols = config.protocols();
+        let chosen = config.section("leveret.plugins").flag("all_interfaces");
+        protocols.all_interfaces = chosen.unwrap_or(true);
+        let is_replaced = environment.variable(enabled_plugins::VARIABLE).is_some();
+        Ok(PluginList {
+            names: Mutex::new(names),
+            file: (!is_replaced).then_some(path),
+            protocols,
+            has_events: config.event_exchange().enabled,
+        })
+    }
+
+    /// Makes this the list of the process.
+    pub(crate) fn install(self) {
+        LIST.get_or_init(|| self);
+    }
+
+    pub(crate) fn names(&self) -> Vec<String> {
+        self.names.lock().clone()
+    }
+
+    /// Whether `plugin` is listed, or needed by a listed one.
+    pub(crate) fn has(&self, plugin: &str) -> bool {
+        self.names.lock().iter().any(|name| implies(name, plugin))
+    }
+
+    /// Applies `enable`, `disable` or `set`.
+    ///
+    /// # Errors
+    /// Returns the reason why the next start will not see the change. It is in effect until then.
+    pub(crate) fn change(&self, request: &Request) -> Result<(), String> {
+        enabled_plugins::apply(request, &mut self.names.lock());
+        let Some(path) = &self.file else {
+            return Err(format!("{} is set", enabled_plugins::VARIABLE));
+        };
+        let changed = enabled_plugins::change_file(path, request);
+        changed.map_err(|error| format!("{}: {error}", path.display()))
+    }
+}
