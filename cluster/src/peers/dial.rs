@@ -20,12 +20,6 @@ use crate::wire::hello::{Cookie, Hello, NodeId, Purpose};
 use crate::wire::sender::{FrameSender, Lane};
 use crate::wire::{ReadHalf, WriteHalf, tls};
 
-/// How long a newly bootstrapped peer, which may not know this node yet, may refuse it without a
-/// warning.
-const BOOTSTRAP_GRACE: std::time::Duration = std::time::Duration::from_secs(10);
-/// How long a restarted peer may refuse this node without a warning. It listens before it has read
-/// the list of members.
-pub(super) const RESTART_GRACE: std::time::Duration = std::time::Duration::from_secs(3);
 /// A connection that lasted this long is redialled without backoff.
 const LONG: std::time::Duration = std::time::Duration::from_secs(1);
 /// The socket send buffer of `raft` connections. A heartbeat may queue behind this much data.
@@ -273,8 +267,6 @@ pub(super) async fn keep(
     let mut wait = timing.redial_min;
     let mut known = None;
     let mut complaint = String::new();
-    let begun = Instant::now();
-    let mut refused_since: Option<Instant> = None;
     // A direct connection that replaces the relayed one.
     let mut next = None;
     let mut has_broken = false;
@@ -294,18 +286,11 @@ pub(super) async fn keep(
             (None, None) => connect_to(&inner, &entry, purpose, &mut known).await,
         };
         if purpose == Purpose::Raft {
-            let mut rejection = entry.rejection.lock();
-            let since = rejection.take().map_or_else(Instant::now, |(at, _)| at);
-            if let Err(DialError::Handshake(error)) = &dialled
-                && !matches!(error, HandshakeError::TimedOut)
-            {
-                *rejection = Some((since, error.to_string()));
-            }
+            entry.rejection.lock().record(dialled.as_ref().err());
         }
         match dialled {
             Ok(connected) => {
                 complaint.clear();
-                refused_since = None;
                 let since = Instant::now();
                 reached = Some(PeerId::from(&connected.hello));
                 let ended = run(&inner, &entry, purpose, connected);
@@ -351,13 +336,10 @@ pub(super) async fn keep(
                     inner.board.set(PeerState::Gone, &peer);
                 }
                 let text = error.to_string();
-                let refused = matches!(error, DialError::Handshake(HandshakeError::Refused { .. }));
-                refused_since = refused.then(|| refused_since.unwrap_or_else(Instant::now));
-                let is_starting = refused_since.is_some_and(|at| at.elapsed() < RESTART_GRACE);
                 // The exit of a peer has its own warning.
-                let is_restarting = inner.board.state(entry.peer.node).0 == PeerState::Gone
-                    && (is_starting || matches!(error, DialError::Nobody(_)));
-                if is_restarting || refused && begun.elapsed() < BOOTSTRAP_GRACE {
+                let has_exited = inner.board.state(entry.peer.node).0 == PeerState::Gone
+                    && matches!(error, DialError::Nobody(_));
+                if has_exited || super::rejection::is_from_starting_peer(&error) {
                     tracing::debug!(peer = %entry.address(), "{text}");
                 } else if text != complaint && purpose == Purpose::Raft {
                     tracing::warn!(

@@ -39,8 +39,7 @@ pub(super) struct Entry {
     /// Its build and version range, once it has connected.
     pub(super) release: Mutex<Option<Release>>,
     pub(super) measured: Mutex<pulse::Measured>,
-    /// Since when every handshake with the peer has failed, and the latest reason.
-    pub(super) rejection: Mutex<Option<(tokio::time::Instant, String)>>,
+    pub(super) rejection: Mutex<super::Rejection>,
 }
 
 impl Entry {

@@ -48,6 +48,7 @@ mod liveness;
 mod open;
 mod places;
 mod pulse;
+mod rejection;
 mod relay;
 mod versions;
 
@@ -63,6 +64,7 @@ use entry::{Entry, slot};
 use events::Board;
 use liveness::{ContactRecorder, heartbeat, heartbeats, watch};
 use places::Places;
+use rejection::{NO_CLUSTER, NO_MEMBERS, Rejection, UNKNOWN_MEMBER};
 use versions::Versions;
 
 /// The maximum size of a status.
@@ -136,7 +138,7 @@ impl Inner {
             return Ok(());
         }
         if me.cluster == [0; 16] {
-            return Err(format!("{} is not a member of a cluster yet", me.name));
+            return Err(format!("{} {NO_CLUSTER}", me.name));
         }
         if hello.cluster != me.cluster {
             return Err(format!("{} is a member of another cluster", me.name));
@@ -149,10 +151,10 @@ impl Inner {
                     hello.name
                 ));
             }
-            return Err(format!(
-                "{} has no member with node id {}",
-                me.name, hello.node
-            ));
+            return Err(match entries.is_empty() {
+                true => format!("{} {NO_MEMBERS}", me.name),
+                false => format!("{} {UNKNOWN_MEMBER} {}", me.name, hello.node),
+            });
         };
         if entry.peer.address.name != hello.name {
             let known = &entry.peer.address.name;
@@ -310,8 +312,13 @@ impl Peers {
 
     /// Why handshakes keep failing with a peer that accepts connections.
     pub fn rejection(&self, node: NodeId) -> Option<String> {
-        let (since, reason) = self.0.entry(node)?.rejection.lock().clone()?;
-        (since.elapsed() >= dial::RESTART_GRACE).then_some(reason)
+        self.0.entry(node)?.rejection.lock().lasting_reason()
+    }
+
+    /// Whether a peer runs, and refuses this node until it has finished starting.
+    pub fn is_starting(&self, node: NodeId) -> bool {
+        let entry = self.0.entry(node);
+        entry.is_some_and(|it| matches!(*it.rejection.lock(), Rejection::Starting))
     }
 
     /// The status in a peer's last heartbeat.

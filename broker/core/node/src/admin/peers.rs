@@ -61,6 +61,18 @@ impl Peers {
         peers.nodes().into_iter().filter_map(one).collect()
     }
 
+    /// The names of the peers that run and have not finished starting.
+    pub fn starting(&self) -> Vec<String> {
+        let Some(peers) = self.rpc.get().and_then(|rpc| rpc.peers()) else {
+            return Vec::new();
+        };
+        let starting = peers
+            .nodes()
+            .into_iter()
+            .filter(|id| peers.is_starting(*id));
+        starting.map(|id| self.name_of(id)).collect()
+    }
+
     /// Sends a request and does not wait for its answer.
     pub fn send(&self, node: u64, kind: RequestKind, body: &[u8]) {
         if let Some(rpc) = self.rpc.get() {
