@@ -59,7 +59,14 @@ impl Loaded {
 fn line(spec: &KeySpec, key: &str, value: &str) -> String {
     let hidden = matches!(spec.kind, Kind::Text(_)) && is_secret(&Key::dotted(spec.name));
     let hidden = hidden || crate::has_url_credentials(value);
-    format!("{key} = {}", if hidden { HIDDEN } else { value })
+    // The line must give the same value when it is copied into a file.
+    let needs_quotes = value.is_empty() || value.contains('#') || value.trim() != value;
+    match value {
+        _ if hidden => format!("{key} = {HIDDEN}"),
+        _ if !needs_quotes => format!("{key} = {value}"),
+        _ if value.contains('\'') => format!("{key} = ''' {value} '''"),
+        _ => format!("{key} = '{value}'"),
+    }
 }
 
 fn listeners(config: &Config) -> Vec<String> {
