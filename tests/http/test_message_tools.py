@@ -352,6 +352,46 @@ def test_export_and_import_keep_every_property_and_header_type(queue, channel, t
     assert "Message 1" in source.cli("search")
 
 
+@one_node
+def test_every_json_form_of_a_message_is_read_again(queue, channel):
+    source = queue()
+    headers = {"eta": None, "timelimit": [None, None], "nested": {"none": None, "text": 'a"],\\'}, "retries": 0, "flag": True}
+    typed = [["never", "timestamp", 2**64 - 1], ["ratio", "double", "0.5"]]
+    channel.basic_publish("", source.name, b"\xff", pika.BasicProperties(headers=headers))
+    source.post("import", lines=line("typed", headers=typed, timestamp=2**64 - 1) + '{"payload": "bare"}')
+
+    def get(of):
+        return of.node.api.post(f"{of.path}/get", {"count": 3, "ackmode": "ack_requeue_true", "encoding": "auto"})
+
+    def contents(of):
+        return [(it["payload"], it["properties"]) for it in of.search()]
+
+    expected, searched, got = contents(source), source.cli("search", "--json"), get(source)
+    assert expected[0][1]["headers"] == headers
+    source.shows(lambda it: it["messages_ready"] == 3)
+    channel.basic_get(source.name)
+    assert queue().cli("import", "-", given=source.cli("unacked", "--json").encode()) == "Imported 1 message.\n"
+    for text in (got.body.decode(), json.dumps(got.json, indent=2), "".join(json.dumps(it) + "\n" for it in got.json), searched):
+        target = queue()
+        assert target.cli("import", "-", given=text.encode()) == "Imported 3 messages.\n"
+        assert contents(target) == expected
+    target = queue()
+    for message in got.json:
+        assert target.node.api.post("/exchanges/%2F/amq.default/publish", message | {"routing_key": target.name}).json == {"routed": True}
+    assert "truncated" in target.cli("import", "-", given=got.body[:-1], code=65)
+    assert "follows" in target.cli("import", "-", given=got.body + b"{}", code=65)
+    assert contents(target) == expected
+
+
+@one_node
+def test_headers_beyond_the_depth_of_json_are_read_again(queue, channel):
+    source, deep = queue(), {}
+    for _ in range(50):
+        deep = {"inner": deep}
+    channel.basic_publish("", source.name, b"", pika.BasicProperties(headers=deep))
+    assert queue().cli("import", "-", given=source.cli("search", "--json").encode()) == "Imported 1 message.\n"
+
+
 def test_large_message_is_moved_whole(queue, channel):
     source, target, body = queue(), queue(), bytes(range(251)) * 36_000
     channel.basic_publish("", source.name, body)

@@ -59,7 +59,7 @@ pub use defaults::DefaultContent;
 pub use definitions::{
     DefinitionsError, Exported, ImportOptions, ImportPlan, ImportStep, RABBITMQ_4_VERSION,
     RABBITMQ_VERSION, arguments_from_json, arguments_to_json, definitions_text, hide_exported,
-    hide_passwords, keep_passwords, plan_import,
+    hide_passwords, keep_passwords, plan_import, table_from_json,
 };
 pub use delay::{DELAY_HEADER, DelayedRetry, delay_ms};
 pub use limits::VhostLimits;
@@ -79,7 +79,7 @@ pub use placement::{
     PLACED_TRANSIENT, PLACEMENT_VERSION, PlacedGroup, PlacedReplica, PlacementChange, ReplicaClass,
     ReplicaRequest, ReplicaState,
 };
-pub use policy::{ApplyTo, Policy, parse_max_age};
+pub use policy::{ApplyTo, Policy, parse_max_age, policy_keys};
 pub use refusal::Refusal;
 pub use routing::{HopLimit, RECEIVED_FROM, has_visited};
 pub use routing::{MessageAttributes, NoAttributes, Publication};

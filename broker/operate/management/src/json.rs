@@ -3,7 +3,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use leveret_protocol::{BasicProperties, FieldTable, ShortStr};
-use leveret_topology::{arguments_from_json, arguments_to_json};
+use leveret_topology::{Arguments, arguments_from_json, arguments_to_json, table_from_json};
 use serde_json::{Map, Value, json};
 
 use crate::reply::{Failure, Result};
@@ -121,14 +121,13 @@ pub fn arguments(body: &Map<String, Value>) -> Result<FieldTable> {
     match body.get("arguments") {
         None | Some(Value::Null) => Ok(FieldTable::new()),
         Some(Value::Array(none)) if none.is_empty() => Ok(FieldTable::new()),
-        Some(Value::Object(fields)) => table(fields),
+        Some(Value::Object(fields)) => table(arguments_from_json(fields)),
         Some(_) => Err(Failure::bad_request("arguments are not an object")),
     }
 }
 
-fn table(fields: &Map<String, Value>) -> Result<FieldTable> {
-    let arguments = arguments_from_json(fields).map_err(Failure::bad_request)?;
-    Ok(arguments.as_table().clone())
+fn table(parsed: Result<Arguments, String>) -> Result<FieldTable> {
+    Ok(parsed.map_err(Failure::bad_request)?.as_table().clone())
 }
 
 /// Properties of a message to publish.
@@ -163,7 +162,7 @@ pub fn properties(value: &Value) -> Result<BasicProperties> {
             "content_encoding" => out.content_encoding = Some(short()?),
             "headers" => {
                 let headers = value.as_object().ok_or_else(|| bad_property(name))?;
-                out.headers = Some(table(headers)?);
+                out.headers = Some(table(table_from_json(headers))?);
             }
             "delivery_mode" => out.delivery_mode = Some(octet()?),
             "priority" => out.priority = Some(octet()?),
@@ -172,8 +171,10 @@ pub fn properties(value: &Value) -> Result<BasicProperties> {
             "expiration" => out.expiration = Some(short()?),
             "message_id" => out.message_id = Some(short()?),
             "timestamp" => {
-                let seconds = integer(value)?;
-                out.timestamp = Some(u64::try_from(seconds).map_err(|_| bad_property(name))?);
+                out.timestamp = Some(match value.as_u64() {
+                    Some(seconds) => seconds,
+                    None => u64::try_from(integer(value)?).map_err(|_| bad_property(name))?,
+                });
             }
             "type" => out.kind = Some(short()?),
             "user_id" => out.user_id = Some(short()?),

@@ -65,7 +65,7 @@ pub fn list(node: &Node, request: &Request) -> Result {
 /// Formats client properties, which the node stores as JSON, as an AMQP table.
 fn client_properties(given: &str) -> Value {
     let fields = serde_json::from_str(given).unwrap_or_default();
-    let table = leveret_topology::arguments_from_json(&fields).unwrap_or_default();
+    let table = leveret_topology::table_from_json(&fields).unwrap_or_default();
     super::listing::arguments(&table)
 }
 

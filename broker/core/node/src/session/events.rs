@@ -5,7 +5,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use leveret_stats::ProtocolName;
-use leveret_topology::{QueueInfo, arguments_from_json};
+use leveret_topology::{QueueInfo, table_from_json};
 use serde_json::{Value, json};
 
 use super::{ClientSession, Peer, Subscribe};
@@ -23,7 +23,7 @@ fn host(address: SocketAddr) -> String {
 
 fn client_properties(info: &ConnectionInfo) -> Option<Value> {
     let fields = serde_json::from_str(&info.client_properties).ok()?;
-    Some(terms(arguments_from_json(&fields).ok()?.as_table()))
+    Some(terms(table_from_json(&fields).ok()?.as_table()))
 }
 
 /// `error` is the reason for a refusal.

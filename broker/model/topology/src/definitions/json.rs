@@ -15,52 +15,58 @@ const DEPTH_MAX: usize = 32;
 /// # Errors
 /// A value is null, a name is too long, a number is too large, or the nesting is too deep.
 pub fn arguments(fields: &Map<String, Value>) -> Result<Arguments, String> {
-    let refused = |name: &str| Err(format!("argument '{name}' is null"));
-    table(fields, DEPTH_MAX, refused).map(Arguments::from)
+    table(fields, DEPTH_MAX, false).map(Arguments::from)
 }
 
-/// Converts the output of [`object`] back to arguments. Null becomes a void value.
+/// Converts the output of [`object`] back to a table. Null becomes a void value, and an integer
+/// beyond `long` a timestamp, the only type that holds one.
 ///
 /// # Errors
-/// As for [`arguments`], except that null is accepted.
+/// A name is too long, or the nesting is too deep.
 pub fn exported(fields: &Map<String, Value>) -> Result<Arguments, String> {
-    table(fields, DEPTH_MAX, |_| Ok(FieldValue::Void)).map(Arguments::from)
+    table(fields, DEPTH_MAX, true).map(Arguments::from)
 }
 
-/// Converts or rejects a null value, given the argument's name.
-type Null = fn(&str) -> Result<FieldValue, String>;
-
-fn table(fields: &Map<String, Value>, depth: usize, null: Null) -> Result<FieldTable, String> {
+fn table(
+    fields: &Map<String, Value>,
+    depth: usize,
+    is_exported: bool,
+) -> Result<FieldTable, String> {
     fields
         .iter()
         .map(|(name, value)| {
             let short = ShortStr::new(name.as_bytes())
                 .map_err(|_| format!("the name of an argument is too long: '{name}'"))?;
-            Ok((short, field(name, value, depth, null)?))
+            Ok((short, field(name, value, depth, is_exported)?))
         })
         .collect()
 }
 
-fn field(name: &str, value: &Value, depth: usize, null: Null) -> Result<FieldValue, String> {
+fn field(name: &str, value: &Value, depth: usize, is_exported: bool) -> Result<FieldValue, String> {
+    // An export has null in place of the values beyond the depth limit.
+    if is_exported && value.is_null() {
+        return Ok(FieldValue::Void);
+    }
     let deeper = depth
         .checked_sub(1)
         .ok_or_else(|| format!("argument '{name}' is too deep"))?;
     Ok(match value {
-        Value::Null => null(name)?,
+        Value::Null => return Err(format!("argument '{name}' is null")),
         Value::Bool(value) => FieldValue::Bool(*value),
         Value::String(text) => FieldValue::from(text.as_str()),
-        Value::Number(number) => match (number.as_i64(), number.as_f64()) {
-            (Some(number), _) => FieldValue::Long(number),
-            (None, Some(float)) if !number.is_u64() => FieldValue::Double(float),
+        Value::Number(number) => match (number.as_i64(), number.as_u64(), number.as_f64()) {
+            (Some(number), ..) => FieldValue::Long(number),
+            (None, Some(seconds), _) if is_exported => FieldValue::Timestamp(seconds),
+            (None, None, Some(float)) => FieldValue::Double(float),
             _ => return Err(format!("argument '{name}' is too large: {number}")),
         },
         Value::Array(values) => FieldValue::Array(
             values
                 .iter()
-                .map(|value| field(name, value, deeper, null))
+                .map(|value| field(name, value, deeper, is_exported))
                 .collect::<Result<_, _>>()?,
         ),
-        Value::Object(fields) => FieldValue::Table(table(fields, deeper, null)?),
+        Value::Object(fields) => FieldValue::Table(table(fields, deeper, is_exported)?),
     })
 }
 

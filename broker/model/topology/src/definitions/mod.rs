@@ -12,7 +12,9 @@ mod secrets;
 pub use export::{Exported, RABBITMQ_4_VERSION, RABBITMQ_VERSION};
 pub use file::definitions_text;
 pub use import::{DefinitionsError, ImportOptions, ImportPlan, ImportStep, plan_import};
-pub use json::{arguments as arguments_from_json, object as arguments_to_json};
+pub use json::{
+    arguments as arguments_from_json, exported as table_from_json, object as arguments_to_json,
+};
 pub use secrets::{hide_exported, hide_passwords, keep_passwords};
 
 #[cfg(test)]

@@ -78,6 +78,30 @@ const OPERATOR_KEYS: &[&str] = &[
     "delayed-retry-max",
 ];
 
+/// The keys that none of the lists above has.
+const OTHER_KEYS: &[&str] = &[
+    "alternate-exchange",
+    "consumer-timeout",
+    "federation-upstream",
+    "federation-upstream-pattern",
+    "federation-upstream-set",
+    "ha-sync-batch-size",
+    "queue-leader-locator",
+];
+
+/// The common keys of policies, with repeats, for suggestions after a typing error.
+pub fn policy_keys() -> impl Iterator<Item = &'static str> {
+    [
+        STREAM_UNSUPPORTED,
+        CLASSIC_UNSUPPORTED,
+        OPERATOR_KEYS,
+        OTHER_KEYS,
+    ]
+    .into_iter()
+    .flatten()
+    .copied()
+}
+
 /// RabbitMQ's maximum stream segment size in bytes.
 const STREAM_SEGMENT_SIZE_MAX: u64 = 3_000_000_000;
 

@@ -12,8 +12,8 @@ use serde_json::{Map, Value};
 use crate::model::{Arguments, Name, QueueType};
 use crate::pattern::Pattern;
 
-pub use keys::parse_max_age;
 pub(crate) use keys::{STREAM_UNSUPPORTED, validate_definition};
+pub use keys::{parse_max_age, policy_keys};
 pub(crate) use merge::{Effective, merged_definition};
 
 /// The kinds of object that a policy applies to.

@@ -220,7 +220,7 @@ pub fn command() -> Command {
         .args(conditions()),
         plain(
             "import",
-            "Checks a file of JSON Lines, and then publishes it to the queue",
+            "Checks a file of JSON Lines or a JSON array, and then publishes it to the queue",
         )
         .arg(
             file.required(true)

@@ -1,14 +1,14 @@
 //! `export` and `import`. Both pass the lines on in chunks, which the node writes and parses.
 
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read, Seek, Write};
+use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use super::{CANCELLED, Result, Tool, catch_interrupts, is_interrupted, number};
+use super::{CANCELLED, Result, Tool, array, catch_interrupts, is_interrupted, number};
 use crate::messages::counted;
 use crate::protocol::{Failure, exit};
 
@@ -27,17 +27,35 @@ fn create(path: &Path) -> io::Result<File> {
         .open(path)
 }
 
-/// Opens the input so that it can be read twice. A pipe is copied to a file without a name.
+/// Creates a file without a name.
+fn temporary() -> io::Result<File> {
+    let path = std::env::temp_dir().join(format!("leveret-import-{:x}", getrandom::u64()?));
+    let file = create(&path)?;
+    std::fs::remove_file(path).map(|()| file)
+}
+
+/// Opens the input so that it can be read twice. A pipe is copied to a temporary file.
 fn open_input(path: Option<&Path>) -> io::Result<File> {
     let mut input: Box<dyn Read> = match path.map(File::open).transpose()? {
         Some(file) if file.metadata()?.is_file() => return Ok(file),
         Some(pipe) => Box::new(pipe),
         None => Box::new(io::stdin()),
     };
-    let path = std::env::temp_dir().join(format!("leveret-import-{:x}", getrandom::u64()?));
-    let mut copy = create(&path)?;
-    std::fs::remove_file(path)?;
+    let mut copy = temporary()?;
     io::copy(&mut input, &mut copy).map(|_| copy)
+}
+
+/// Opens the input as JSON Lines. The items of a JSON array become lines.
+fn open_lines(path: Option<&Path>) -> io::Result<File> {
+    let mut file = open_input(path)?;
+    file.rewind()?;
+    let mut input = BufReader::new(&file);
+    if !array::starts(&mut input)? {
+        return Ok(file);
+    }
+    let lines = temporary()?;
+    array::to_lines(input, BufWriter::new(&lines))?;
+    Ok(lines)
 }
 
 /// Sleeps until `messages` are within `rate` since `began`, which it then sets to now.
@@ -113,7 +131,7 @@ impl<'a> Tool<'a> {
     }
 
     pub(super) fn import(&mut self) -> Result {
-        let file = open_input(self.path()).map_err(|it| self.file_error(exit::DATA_ERROR, &it))?;
+        let file = open_lines(self.path()).map_err(|it| self.file_error(exit::DATA_ERROR, &it))?;
         let with_note = |failure: Failure, note: &str| {
             Failure::plain(failure.code, format!("{}\n{note}", failure.text))
         };

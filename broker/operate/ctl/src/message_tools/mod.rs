@@ -1,6 +1,7 @@
 //! `leveret messages`. It reaches a node as `leveret ctl` does, and sends the JSON of the HTTP API.
 
 mod args;
+mod array;
 mod files;
 mod jobs;
 mod show;

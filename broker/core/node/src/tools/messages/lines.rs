@@ -18,8 +18,9 @@ const DEPTH_MAX: usize = 16;
 /// The limit on the JSON values of a line. A parsed value takes many times the size of its text.
 const VALUES_MAX: usize = 400_000;
 const ORIGINAL_BYTES_MAX: usize = 1 << 20;
-/// The fields of exports, searches and `basic.get` over HTTP that an import ignores.
-const IGNORED_FIELDS: &str = "id enqueued_at due_at age_ms state offset redelivered message_count death oslo formatted truncated";
+/// The fields of exports, listings and `basic.get` over HTTP that an import ignores.
+const IGNORED_FIELDS: &str = "id enqueued_at due_at age_ms state offset redelivered message_count death oslo formatted truncated \
+    unacked_ms node connection client user channel consumer_tag";
 
 /// The characters of JSON, each with whether it belongs to a string.
 pub(super) fn with_quoting(json: &str) -> impl Iterator<Item = (char, bool)> {
@@ -170,7 +171,7 @@ fn decode_value(kind: &Value, value: &Value) -> Option<FieldValue> {
 fn decode_headers(value: &Value) -> Result<FieldTable> {
     const SHAPE: &str = "headers must be an object, or a list of [name, type, value]";
     if let Value::Object(fields) = value {
-        return Ok(leveret_topology::arguments_from_json(fields)?
+        return Ok(leveret_topology::table_from_json(fields)?
             .as_table()
             .clone());
     }

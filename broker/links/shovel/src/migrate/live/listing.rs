@@ -7,7 +7,7 @@ use leveret_protocol::method::{
     ExchangeBind, ExchangeDeclare, ExchangeUnbind, QueueBind, QueueDeclare, QueueUnbind,
 };
 use leveret_protocol::{FieldTable, Method};
-use leveret_topology::arguments_from_json;
+use leveret_topology::table_from_json;
 use serde_json::{Value, json};
 
 use super::broker::Broker;
@@ -105,7 +105,7 @@ impl Object {
 }
 
 fn table(arguments: &Value) -> Result<FieldTable, Closed> {
-    match arguments.as_object().map(arguments_from_json) {
+    match arguments.as_object().map(table_from_json) {
         Some(Ok(table)) => Ok((*table).clone()),
         Some(Err(why)) => Err(Closed::Refused(
             leveret_protocol::ReplyCode::PreconditionFailed.code(),
