@@ -102,7 +102,9 @@ impl ClientSession {
             fault.code,
             ReplyCode::ResourceLocked | ReplyCode::ConnectionForced
         );
-        if !fault.waits && !is_routine {
+        // A migration asks with passive declares whether queues exist.
+        let is_lookup = self.is_migration && fault.code == ReplyCode::NotFound;
+        if !fault.waits && !is_routine && !is_lookup {
             self.note_step(RefusedStep::Request(fault.code.code()), Some(&fault.text));
         }
     }

@@ -152,6 +152,20 @@ impl Definitions {
         self
     }
 
+    /// The exchanges to which some of `queues` are bound.
+    pub fn exchanges_of(&self, vhost: &str, queues: &BTreeSet<&str>) -> BTreeSet<&str> {
+        let bindings = self.value["bindings"].as_array().into_iter().flatten();
+        let is_wanted = |it: &&Value| {
+            ["", vhost].contains(&text(it, "vhost"))
+                && text(it, "destination_type") == "queue"
+                && queues.contains(text(it, "destination"))
+        };
+        bindings
+            .filter(is_wanted)
+            .map(|it| text(it, "source"))
+            .collect()
+    }
+
     /// A summary of the object counts by kind.
     pub fn counts(&self) -> String {
         let kinds = [
@@ -201,7 +215,7 @@ impl Definitions {
 
     /// Splits the definitions into requests of bounded size. Users come last, because importing
     /// them may change the password that the migration uses.
-    fn parts(&self) -> Vec<Value> {
+    pub fn parts(&self) -> Vec<Value> {
         // Each part includes the version, which determines how password hashes are read.
         let some = |wanted: fn(&str) -> bool| -> Value {
             let fields = self.value.as_object().into_iter().flatten();

@@ -35,6 +35,11 @@ impl Http {
         Http { address }
     }
 
+    /// The user and the password.
+    pub fn login(&self) -> (&str, &str) {
+        self.address.login()
+    }
+
     /// The JSON at a path below `/api`.
     ///
     /// # Errors

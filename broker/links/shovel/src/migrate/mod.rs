@@ -9,6 +9,7 @@
 
 mod address;
 mod definitions;
+mod dry_run;
 mod headers;
 mod http;
 mod live;
@@ -31,6 +32,7 @@ use tokio::task::LocalSet;
 pub use address::Address;
 
 use definitions::Definitions;
+use dry_run::DryRun;
 use http::Http;
 use mover::{Mover, Outcome};
 use progress::Progress;
@@ -52,7 +54,7 @@ pub struct Options {
     pub vhost: Option<String>,
     /// The file that records the migration's progress.
     pub state: PathBuf,
-    /// Only print what would be done.
+    /// Only print the plan, and check that both brokers allow it.
     pub dry_run: bool,
 }
 
@@ -126,17 +128,23 @@ fn open(
     Ok((vhost, state))
 }
 
-/// Recommends the compatibility setting if only the source behaves like RabbitMQ 4. A dry run does
-/// not contact the destination.
+/// Recommends the compatibility setting if only the source behaves like RabbitMQ 4.
 async fn advise_compatibility(source: &Http, destination: &Http, dry_run: bool) {
     let is_4 = async |broker: &Http| {
         let overview = broker.get("/overview").await.unwrap_or_default();
         text(&overview, "rabbitmq_version").starts_with("4.")
     };
-    if is_4(source).await && (dry_run || !is_4(destination).await) {
+    if !is_4(source).await {
+        return;
+    }
+    if !is_4(destination).await {
         println!(
             "The source is RabbitMQ 4. Set `leveret.compatibility = rabbitmq-4` on every Leveret node: \
              quorum queues that are created without it behave as in RabbitMQ 3."
+        );
+    } else if dry_run {
+        println!(
+            "The source is RabbitMQ 4, and the destination has `leveret.compatibility = rabbitmq-4`."
         );
     }
 }
@@ -154,8 +162,15 @@ async fn migrate(options: &Options) -> Result<ExitCode, String> {
     print_plan(&exported, &queues, &skipped);
     advise_compatibility(&source, &destination, options.dry_run).await;
     if options.dry_run {
-        println!("Nothing was changed (--dry-run).");
-        return Ok(ExitCode::SUCCESS);
+        let dry_run = DryRun {
+            source: &source,
+            destination: &destination,
+            vhost: vhost.as_deref(),
+            state: &state,
+            definitions: &exported,
+            is_live: false,
+        };
+        return Ok(dry_run.run().await);
     }
     // Check that both brokers are reachable before changing anything.
     let amqp_from = source.amqp().await.map_err(|e| format!("--from: {e}"))?;

@@ -19,6 +19,10 @@ pub struct Queue {
     pub name: String,
     /// The message count from the source's statistics.
     pub messages: u64,
+    /// The bytes of the messages, from the same statistics.
+    pub bytes: u64,
+    /// Whether a live migration gives the queue a twin.
+    pub is_bridged: bool,
     /// The consumer count from the source's statistics.
     pub consumers: u64,
     /// The queue is auto-delete, so the migration must not consume from it.
@@ -65,7 +69,8 @@ pub fn why_not(name: &str, kind: Option<&str>, exclusive: bool) -> Option<&'stat
 /// # Errors
 /// The source is unreachable or refuses the request.
 pub async fn list(source: &Http, vhost: Option<&str>) -> Result<Vec<Queue>, String> {
-    const COLUMNS: &str = "vhost,name,messages,consumers,exclusive,auto_delete,type,arguments";
+    const COLUMNS: &str =
+        "vhost,name,messages,message_bytes,consumers,exclusive,auto_delete,type,arguments";
     let place = vhost.map_or_else(String::new, |vhost| format!("/{}", quote(vhost)));
     let listed = source
         .get(&format!("/queues{place}?columns={COLUMNS}"))
@@ -87,7 +92,11 @@ fn queue(item: &Value) -> Queue {
     Queue {
         vhost: text(item, "vhost").to_owned(),
         why_not: why_not(&name, kind, flag("exclusive")),
+        is_bridged: !flag("exclusive")
+            && !name.starts_with("amq.")
+            && !name.starts_with(OWN_PREFIX),
         name,
+        bytes: count(item, "message_bytes"),
         messages: count(item, "messages"),
         consumers: count(item, "consumers"),
         auto_delete: flag("auto_delete"),

@@ -145,6 +145,17 @@ impl State {
         written().map_err(|e| format!("{}: {e}", self.path.display()))
     }
 
+    /// Checks that the file's directory takes a new file, and leaves none behind.
+    ///
+    /// # Errors
+    /// The state file could not be written.
+    pub fn check_writable(&self) -> Result<(), String> {
+        let mut beside = self.path.clone().into_os_string();
+        beside.push(format!(".{}", std::process::id()));
+        let tried = File::create_new(&beside).and_then(|_| std::fs::remove_file(&beside));
+        tried.map_err(|e| format!("cannot write {}: {e}", self.path.display()))
+    }
+
     /// Whether the definitions are imported.
     pub fn definitions_done(&self) -> bool {
         self.definitions

@@ -22,6 +22,13 @@ pub enum Trouble {
     All(String),
 }
 
+impl Trouble {
+    pub fn into_text(self) -> String {
+        let (Trouble::Queue(text) | Trouble::Connection(text) | Trouble::All(text)) = self;
+        text
+    }
+}
+
 pub fn closed(side: &str, closed: Closed) -> Trouble {
     match closed {
         // The node is stopping or an operator closed the connection, so the queue is not at fault.

@@ -22,7 +22,7 @@ use crate::migrate::state::State;
 
 /// An exclusive queue at the destination. Two bridges would take each other for consumers and pass
 /// messages back and forth.
-const LOCK: &str = "leveret-migrate.lock";
+pub const LOCK: &str = "leveret-migrate.lock";
 /// The time that the destination may take to release the lock of a killed bridge.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time for which a queue is asked for its consumers after a change: twice RabbitMQ's

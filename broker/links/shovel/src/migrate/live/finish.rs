@@ -71,6 +71,8 @@ pub async fn finish(
                     declared.await.map_err(|why| bridge.error(why))?;
                 }
                 queues.push(Queue {
+                    bytes: 0,
+                    is_bridged: true,
                     vhost,
                     name,
                     messages: 0,

@@ -6,7 +6,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use leveret_client::amqp::{Client, Closed, Delivery, short};
-use leveret_protocol::method::{BasicCancel, BasicConsume, BasicGet, BasicPublish};
+use leveret_protocol::method::{
+    BasicCancel, BasicConsume, BasicGet, BasicPublish, TxRollback, TxSelect,
+};
 use leveret_protocol::{FieldTable, Method, ReplyCode};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -74,6 +76,16 @@ pub struct Forwarder {
 fn parse_tag(tag: &[u8]) -> Option<(u32, &str)> {
     let (number, queue) = str::from_utf8(tag).ok()?.split_once(' ')?;
     Some((number.parse().ok()?, queue))
+}
+
+/// Fails if the user may not publish, before any message is taken from the source. The trial
+/// message is rolled back, so that the broker does not count it as unroutable.
+async fn check_write_permission(destination: &mut Client) -> Result<(), Closed> {
+    destination.call(TxSelect::default()).await?;
+    destination.publish(BasicPublish::default(), &[0, 0], &[]);
+    destination.call(TxRollback::default()).await?;
+    // A transactional channel cannot get confirms.
+    destination.reopen().await
 }
 
 impl Forwarder {
@@ -166,9 +178,8 @@ impl Forwarder {
             patience: None,
         };
         let shared = self.shared.clone();
-        // This message routes nowhere. Without write permission it closes the channel before any
-        // message is taken from the source.
-        destination.publish(BasicPublish::default(), &[0, 0], &[]);
+        let checked = check_write_permission(destination).await;
+        checked.map_err(Failure::Destination)?;
         let mut transfer = Transfer::open(source, destination, &plan, self).await?;
         shared.is_connected.set(true);
         shared.changed.notify_one();

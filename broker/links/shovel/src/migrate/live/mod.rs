@@ -30,9 +30,12 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::bridge::Bridge;
+pub(super) use self::bridge::LOCK;
 use self::broker::{Broker, NODE_TIMEOUT};
 use self::report::Report;
+pub(super) use self::report::line;
 use super::definitions::Definitions;
+use super::dry_run::DryRun;
 use super::state::State;
 use super::{Options, advise_compatibility, open, text};
 
@@ -63,35 +66,44 @@ pub async fn run(
     let new = Broker::parse("destination", &options.to).map_err(|e| format!("--to: {e}"))?;
     let (vhost, mut state) = open(options, &old.first, &new.first)?;
     old.discover().await?;
-    if !options.dry_run {
-        new.discover().await?;
-    }
+    // A dry run reports an unusable destination together with the other problems.
+    new.discover()
+        .await
+        .or_else(|why| options.dry_run.then_some(()).ok_or(why))?;
     let (source, destination) = (old.http(), new.http());
-    let advice = advise_compatibility(&source, &destination, options.dry_run);
-    let _ = timeout(NODE_TIMEOUT, advice).await;
+    let _ = timeout(
+        NODE_TIMEOUT,
+        advise_compatibility(&source, &destination, options.dry_run),
+    )
+    .await;
     let report = Rc::new(Report::default());
-    if !state.definitions_done() {
-        let definitions = Definitions::fetch(&old.http(), vhost.as_deref()).await?;
-        println!("Definitions: {}.", definitions.counts());
-        for line in definitions.remarks() {
-            report::line(&format!("  {line}"));
+    if options.dry_run || !state.definitions_done() {
+        let definitions = Definitions::fetch(&source, vhost.as_deref()).await?;
+        if !state.definitions_done() {
+            println!("Definitions: {}.", definitions.counts());
+            for line in definitions.remarks() {
+                report::line(&format!("  {line}"));
+            }
         }
-        if !options.dry_run {
-            definitions
-                .without_queues()
-                .import(&new.http(), vhost.as_deref())
-                .await?;
-            state.set_definitions_done()?;
-            let hint = "the definitions may have changed this user's password to the source's";
-            new.get("/whoami")
-                .await
-                .map_err(|why| format!("{why} ({hint})"))?;
+        if options.dry_run {
+            report.clients(old.clients(vhost.as_deref()).await?);
+            let dry_run = DryRun {
+                source: &source,
+                destination: &destination,
+                vhost: vhost.as_deref(),
+                state: &state,
+                definitions: &definitions,
+                is_live: true,
+            };
+            return Ok(dry_run.run().await);
         }
-    }
-    if options.dry_run {
-        report.clients(old.clients(vhost.as_deref()).await?);
-        println!("Nothing was changed (--dry-run).");
-        return Ok(ExitCode::SUCCESS);
+        let definitions = definitions.without_queues();
+        definitions.import(&destination, vhost.as_deref()).await?;
+        state.set_definitions_done()?;
+        let hint = "the definitions may have changed this user's password to the source's";
+        new.get("/whoami")
+            .await
+            .map_err(|why| format!("{why} ({hint})"))?;
     }
     let brokers = [old, new].map(Rc::new);
     let mut migration = Migration {
