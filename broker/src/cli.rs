@@ -131,7 +131,7 @@ fn migrate_command() -> Command {
             Arg::new("dry-run")
                 .long("dry-run")
                 .action(ArgAction::SetTrue)
-                .help("Prints the plan and changes nothing"),
+                .help("Prints the plan, checks that both brokers allow it, and changes nothing"),
         )
         .arg(
             Arg::new("live")
@@ -165,9 +165,10 @@ pub fn main() -> ExitCode {
             ExitCode::FAILURE
         });
     }
-    let matches = command()
-        .try_get_matches()
-        .unwrap_or_else(|error| help::with_ctl_tip(error).exit());
+    let matches = command().try_get_matches().unwrap_or_else(|error| {
+        let words = words.map(|word| word.to_string_lossy().into_owned());
+        help::with_tip(error, &Vec::from_iter(words)).exit()
+    });
     let result = match matches.subcommand() {
         Some(("server", matches)) => server(matches),
         Some(("local-cluster", matches)) => local_cluster::main(matches),

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shlex
 import subprocess
 import urllib.request
@@ -58,6 +59,61 @@ def test_typos_get_suggestions(run):
     assert "'--port'" in run("server", "--prot", "1", code=2)
     assert "'leveret ctl list_queues'" in run("list_queues", code=2)
     assert "Did you mean 'status'?" in run("ctl", "stauts", code=64)
+
+
+GUESSES = {
+    "list": "leveret ctl list_queues",
+    "list users": "leveret ctl list_users",
+    "user create": "leveret ctl add_user",
+    "start": "leveret server",
+    "send q x": "leveret publish",
+    "enable rabbitmq_mqtt": "leveret ctl enable",
+    "--prot=1": "leveret server --port",
+    "messages list q": "leveret messages search",
+    "messages serach q": "search",
+    "config show": "leveret config check",
+    "local-cluster stop 2": "leveret local-cluster kill",
+    "ctl delete_policy p": "clear_policy",
+    "ctl add user ann": "add_user",
+    "ctl list-queue": "list_queues",
+    "ctl list queues": "list_queues",
+    "ctl backup": "leveret backup",
+    "ctl --vhots a list_queues": "--vhost",
+    "ctl list_queues --json": "--formatter json",
+    "ctl list_queues --format json": "--formatter",
+    "ctl list_queues --formatter jsno": "json",
+    "ctl list_queues name mesages": "messages",
+    "ctl list_queues ready": "messages_ready",
+    'ctl set_policy p q {"x-max-length":1}': "max-length",
+    'ctl set_vhost_limits {"max_queues":1}': "max-queues",
+    'ctl set_parameter shovel s {"src-queu":"q"}': "src-queue",
+    "ctl enable rabbitmq_mqt": "rabbitmq_mqtt",
+    "ctl set_user_tags guest administrator monitorng": "monitoring",
+}
+
+
+def test_guesses_lead_to_what_they_mean(binary, server, tmp_path):
+    def tips(program, line):
+        environment = {**os.environ, "LEVERET_DATA_DIR": str(server.data_dir)}
+        done = subprocess.run([program, *line.split()], capture_output=True, text=True, env=environment, timeout=60)
+        return re.findall(r"(?:id you mean|exists:) '(.*?)'", done.stderr)
+
+    assert {line: tips(binary, line) for line in GUESSES} == {line: [meant] for line, meant in GUESSES.items()}
+    for line in ("ctl bogus_verb", "ctl list mqtt", "ctl list_queues name messages", "ctl set_user_tags guest administrator own-tag"):
+        assert tips(binary, line) == [], line
+    (tmp_path / "rabbitmqctl").symlink_to(os.path.abspath(binary))
+    assert tips(tmp_path / "rabbitmqctl", "drain") == ["rabbitmq-upgrade drain"]
+
+
+def test_printed_settings_are_read_again(run, tmp_path):
+    def settings(*words):
+        return run("config", "check", *words).partition("Settings:\n")[2].partition("\n\n")[0]
+
+    file = tmp_path / "printed.conf"
+    file.write_text(settings("--set=cluster_name=it's #1", "--set=default_permissions.read=^a#b", "--set=default_permissions.write=") + "\n")
+    again = settings("--config", file)
+    for line in ("cluster_name = ''' it's #1 '''", "default_permissions.read = '^a#b'", "default_permissions.write = ''"):
+        assert line in again
 
 
 def test_help_is_grouped_and_has_examples(run):

@@ -1,8 +1,9 @@
-//! The top-level help, with the commands in groups, and a tip for a misplaced `ctl` command.
+//! The top-level help, with the commands in groups, and tips for mistyped commands.
 
-use clap::Command;
 use clap::builder::StyledStr;
-use clap::error::{ContextKind, ContextValue, Error};
+use clap::error::{ContextKind, ContextValue, Error, ErrorKind};
+use clap::{Arg, Command};
+use leveret_ctl::suggest;
 
 /// Each heading with the names of its commands. The commands that are not named follow last.
 const GROUPS: &[(&str, &[&str])] = &[
@@ -45,19 +46,46 @@ pub(super) fn grouped(command: Command) -> Command {
     command.help_template(template).after_help(EXAMPLES)
 }
 
-/// Points to `leveret ctl` if the unknown command of a usage error is one of its commands.
-pub(super) fn with_ctl_tip(mut error: Error) -> Error {
-    if let Some(ContextValue::String(name)) = error.get(ContextKind::InvalidSubcommand)
-        && let Some(verb) = leveret_ctl::verbs::nearest(name, |_| true)
-        && is_only_in_ctl(verb)
-    {
-        let tip = StyledStr::from(format!("did you mean 'leveret ctl {verb}'?"));
+/// Adds to a usage error the command that `words` probably stand for. clap's own suggestions know
+/// only the spelling of the commands at one level.
+pub(super) fn with_tip(mut error: Error, words: &[String]) -> Error {
+    let is_suggested = |meant: &String| match error.get(ContextKind::SuggestedSubcommand) {
+        Some(ContextValue::Strings(names)) => names.contains(meant),
+        _ => false,
+    };
+    if let Some(meant) = meant(&error, words).filter(|it| !is_suggested(it)) {
+        let tip = StyledStr::from(format!("did you mean 'leveret {meant}'?"));
+        error.remove(ContextKind::SuggestedSubcommand);
+        error.remove(ContextKind::SuggestedArg);
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip]));
     }
     error
 }
 
-/// Whether the top level has no command of this name. clap suggests those itself.
-fn is_only_in_ctl(name: &str) -> bool {
-    name != "help" && super::ungrouped_command().find_subcommand(name).is_none()
+fn meant(error: &Error, words: &[String]) -> Option<String> {
+    let command = super::ungrouped_command();
+    let mut words = words
+        .iter()
+        .map(String::as_str)
+        .skip_while(|it| *it == "help");
+    let first = words.next()?;
+    match error.get(ContextKind::InvalidSubcommand) {
+        Some(ContextValue::String(name)) if name == first => {
+            let names = command.get_subcommands().map(Command::get_name);
+            let names = Vec::from_iter(names.chain(["help"]));
+            suggest::for_leveret(name, words.next(), &names)
+        }
+        Some(ContextValue::String(name)) => suggest::for_subcommand(first, name).map(str::to_owned),
+        // `leveret` alone runs a node, but only `leveret server` takes options.
+        _ if error.kind() == ErrorKind::UnknownArgument => {
+            let typed = first.strip_prefix("--")?.split('=').next()?;
+            if let Some(verb) = words.find(|it| leveret_ctl::verbs::find(it).is_some()) {
+                return Some(format!("ctl {verb} --{typed}"));
+            }
+            let options = command.find_subcommand("server")?.get_arguments();
+            let option = suggest::closest(typed, options.filter_map(Arg::get_long))?;
+            Some(format!("server --{option}"))
+        }
+        _ => None,
+    }
 }

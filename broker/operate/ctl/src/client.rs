@@ -16,8 +16,8 @@ use crate::reply::show;
 use crate::timeouts::{await_startup, poll_until_ready, timeout};
 use crate::tools::Tool;
 use crate::transport::{Target, URI_VARIABLE, has_explicit_target, send};
-use crate::usage::{CommandLine, check, general_help, help, unknown, usage_error, verb_help};
-use crate::{eval, offline, validate};
+use crate::usage::{CommandLine, check, general_help, help, tip, unknown, usage_error, verb_help};
+use crate::{eval, offline, suggest, validate};
 
 /// The environment variable that names the target node.
 const NODE_VARIABLE: &str = "RABBITMQ_NODENAME";
@@ -88,7 +88,7 @@ fn execute(
         return Err(Failure::plain(exit::USAGE, general_help(tool)));
     };
     let Some(verb) = invocation.verb else {
-        return Err(unknown(tool, name));
+        return Err(unknown(tool, name, invocation));
     };
     if invocation.has("help") {
         return print(console, &verb_help(tool, verb));
@@ -140,7 +140,8 @@ fn execute(
         let definitions = read_definitions(&request, &line, console)?;
         request.options.insert("definitions".into(), definitions);
     }
-    validate::check(&request).map_err(|invalid| usage_error(&line, invalid.code, &invalid.text))?;
+    let tip = tip(suggest::for_request(tool, &request));
+    validate::check(&request).map_err(|it| usage_error(&line, it.code, &(it.text + &tip)))?;
     if verb.name == "resolve_hostname" && request.flag("offline") {
         let result = match offline::resolve("", &request) {
             Ok(output) => Answer::Ok(output),
@@ -181,7 +182,18 @@ fn execute(
         name if describe(name).is(Property::Polled) => poll_until_ready(&target, &request, limit),
         _ => send(&target, &request, limit),
     };
-    show(&request, reply, invocation, format, console)
+    let shown = show(&request, reply, invocation, format, console);
+    if format.is_machine_readable() || tip.is_empty() {
+        return shown;
+    }
+    // These commands accept any word, so a typing error does not make them fail.
+    if shown.is_ok() && matches!(verb.name, "list" | "set_user_tags") {
+        let _ = writeln!(console.err, "{}", tip.trim_start());
+    }
+    shown.map_err(|it| Failure {
+        text: format!("{}{tip}", it.text.trim_end()),
+        ..it
+    })
 }
 
 /// The version to print. Under a RabbitMQ tool name it is RabbitMQ's, because scripts compare it

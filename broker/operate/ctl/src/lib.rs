@@ -44,6 +44,7 @@ pub mod protocol;
 pub mod remote;
 mod reply;
 mod report;
+pub mod suggest;
 pub mod table_cell;
 pub mod thresholds;
 mod timeouts;

@@ -5,8 +5,9 @@ use crate::commands::{Property, SECTIONS, describe};
 use crate::console::{Console, print};
 use crate::format::Format;
 use crate::protocol::{Failure, exit};
+use crate::suggest;
 use crate::tools::Tool;
-use crate::verbs::{Verb, absent, closest, nearest};
+use crate::verbs::{Verb, absent};
 
 /// A command line whose command is known. Usage errors are built from it.
 pub(crate) struct CommandLine<'a> {
@@ -24,12 +25,7 @@ pub(crate) fn check(invocation: &Invocation, line: &CommandLine<'_>) -> Result<F
         let mut lines = String::new();
         for (name, value) in &invocation.invalid {
             lines.push_str(&format!("\n{name} : {}", value.as_deref().unwrap_or("")));
-            let typed = name.trim_start_matches('-');
-            let known = invocation.switches().map(|switch| switch.name);
-            if let Some(meant) = closest(typed, known).filter(|meant| *name != format!("--{meant}"))
-            {
-                lines.push_str(&format!("\nDid you mean '--{meant}'?"));
-            }
+            lines.push_str(&tip(suggest::for_switch(invocation, name)));
         }
         return refuse(&format!("Invalid options for this command:{lines}"));
     }
@@ -46,8 +42,18 @@ pub(crate) fn check(invocation: &Invocation, line: &CommandLine<'_>) -> Result<F
     let name = invocation.option("formatter").unwrap_or(default);
     match Format::from_name(name) {
         Some(format) => Ok(format),
-        None => refuse(&format!("unknown formatter: {name}")),
+        None => {
+            let meant = suggest::closest_or_longer(name, ["table", "pretty_table", "csv", "json"]);
+            refuse(&format!("unknown formatter: {name}{}", tip(meant)))
+        }
     }
+}
+
+/// A further line with a suggestion, or nothing.
+pub(crate) fn tip(meant: Option<impl std::fmt::Display>) -> String {
+    meant
+        .map(|it| format!("\nDid you mean '{it}'?"))
+        .unwrap_or_default()
 }
 
 fn usage(tool: Tool, verb: &Verb) -> String {
@@ -77,12 +83,24 @@ pub(crate) fn usage_error(line: &CommandLine<'_>, code: u8, what: &str) -> Failu
     Failure::plain(code, text)
 }
 
-pub(crate) fn unknown(tool: Tool, name: &str) -> Failure {
+pub(crate) fn unknown(tool: Tool, name: &str, invocation: &Invocation) -> Failure {
     if let Some(why) = absent::reason(tool, name) {
         let text = format!("'{name}' is not supported: {why}");
         return Failure::new(exit::UNAVAILABLE, text);
     }
-    let text = match nearest(name, |verb| tool.has(verb)) {
+    // The value of a mistyped switch before the command is taken for the command.
+    let has_verb_later = invocation
+        .args
+        .iter()
+        .any(|it| it != name && tool.find(it).is_some());
+    let switch = invocation.invalid.first().filter(|_| has_verb_later);
+    let switch = switch.and_then(|(typed, _)| suggest::for_switch(invocation, typed));
+    let next = invocation
+        .args
+        .iter()
+        .map(String::as_str)
+        .find(|it| *it != name);
+    let text = match switch.or_else(|| suggest::for_tool(tool, name, next)) {
         Some(nearest) => {
             format!("\nCommand '{name}' not found. \nDid you mean '{nearest}'? \n")
         }
@@ -167,7 +185,7 @@ pub(crate) fn help(
         None => print(console, &format!("{}\n", general_help(tool))),
         Some(name) => match tool.find(name) {
             Some(verb) => print(console, &verb_help(tool, verb)),
-            None => Err(unknown(tool, name)),
+            None => Err(unknown(tool, name, invocation)),
         },
     }
 }

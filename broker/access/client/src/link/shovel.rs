@@ -249,6 +249,11 @@ const FIELDS: &[(&str, Option<Check>)] = &[
     ("internal", Some(boolean)),
 ];
 
+/// The keys of a shovel's parameter.
+pub fn keys() -> impl Iterator<Item = &'static str> {
+    FIELDS.iter().map(|(key, _)| *key)
+}
+
 /// One error that lists all unknown keys, if there are any.
 pub(crate) fn unrecognised(terms: &[String], name: &str) -> Wrong {
     let terms = terms.join(",");

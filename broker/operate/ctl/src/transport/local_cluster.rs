@@ -8,6 +8,8 @@ use crate::protocol::SOCKET_NAME;
 
 /// The default directory of a local cluster.
 pub const DEFAULT_DIR: &str = "leveret-cluster";
+/// The variable in which a node gets the absolute path of its cluster's directory.
+pub const DIR_VARIABLE: &str = "LEVERET_LOCAL_CLUSTER";
 /// The maximum number of nodes.
 pub const NODES_MAX: u16 = 9;
 

@@ -1,9 +1,10 @@
-//! The syntax of the commands in the [table](crate::commands), and suggestions for mistyped ones.
+//! The syntax of the commands in the [table](crate::commands).
 
 pub mod absent;
 
 use crate::args::Switch;
 use crate::commands::{self, Property};
+use crate::suggest::closest;
 
 /// The syntax of a CLI command.
 #[derive(Debug)]
@@ -47,18 +48,6 @@ pub fn find(name: &str) -> Option<&'static Verb> {
 /// Suggests the command closest to a mistyped `name`, among those that `has` accepts.
 pub fn nearest(name: &str, has: impl Fn(&str) -> bool) -> Option<&'static str> {
     closest(name, all().map(|verb| verb.name).filter(|name| has(name)))
-}
-
-/// The candidate with the smallest edit distance from `word`, if at most a quarter of it differs.
-pub(crate) fn closest(
-    word: &str,
-    candidates: impl Iterator<Item = &'static str>,
-) -> Option<&'static str> {
-    candidates
-        .map(|candidate| (strsim::osa_distance(word, candidate), candidate))
-        .min()
-        .filter(|(distance, candidate)| distance * 4 <= candidate.len())
-        .map(|(_, candidate)| candidate)
 }
 
 #[cfg(test)]
