@@ -1,5 +1,6 @@
 """`leveret local-cluster`: what the README has people try first."""
 
+import json
 import os
 import re
 import signal
@@ -118,6 +119,24 @@ def test_it_serves_survives_a_kill_ends_as_a_whole_and_starts_again(local):
     # Ctrl-C in a terminal reaches all processes.
     os.killpg(local.process.pid, signal.SIGINT)
     assert local.ended() == 0
+
+
+def test_advice_of_doctor_works_in_any_shell(local):
+    def ctl(*words):
+        return subprocess.run([local.words[0], "ctl", "--data-dir", local.words[-1], *words], capture_output=True, text=True, timeout=DEADLINE_S).stdout
+
+    def commands(kind):
+        return [it["command"] for it in json.loads(ctl("doctor", "--formatter", "json") or "{}").get("findings", []) if it["kind"] == kind]
+
+    def follow(kind):
+        until(lambda: commands(kind), f"doctor does not find {kind}")
+        subprocess.run(["/bin/sh", "-c", commands(kind)[0]], cwd="/", env={"PATH": os.environ["PATH"]}, check=True, timeout=DEADLINE_S)
+        until(lambda: not commands(kind) and serves(local.base + 1), f"{kind} does not end")
+
+    ctl("drain", "--node", "leveret2")
+    follow("node_drained")
+    os.kill(local.pid(1), signal.SIGKILL)
+    follow("node_down")
 
 
 def test_its_nodes_do_not_outlive_it(local):

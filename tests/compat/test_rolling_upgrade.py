@@ -18,6 +18,7 @@ from harness.history import Confirm, Send
 from harness.management import Three
 from harness.options import address
 from harness.paths import TESTS
+from harness.quiet import assert_quiet
 from harness.servers import Leveret, StartFailed, free_port
 from harness.switches import timing_is_checked
 from previous_release import RELEASES
@@ -289,6 +290,25 @@ def test_doctor_works_beside_the_previous_release(old, new, tmp_path, closing):
     restart_with(previous, new)
     until(lambda: "$ leveret ctl finalize_upgrade" in ctl(asked, "doctor", code=None), "doctor asks to finalize")
     assert gap not in ctl(asked, "doctor", code=None)
+
+
+@EVERY_RELEASE
+def test_doctor_and_alerts_are_quiet_after_an_upgrade(release, old, new, tmp_path, closing):
+    cluster = closing(Three(old, tmp_path))
+    first = cluster.start().nodes[0]
+    with cluster.managed(0).connect() as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        for queue, durable in (("durable", True), ("transient", False)):
+            channel.queue_declare(queue, durable=durable)
+            channel.basic_publish("", queue, b"x", pika.BasicProperties(delivery_mode=2))
+    for node in cluster.nodes:
+        upgrade_steps.replace_binary(node, new)
+    await_upgraded(cluster, release)
+    upgrade_steps.run(first, upgrade_steps.FINALIZE)
+    with cluster.managed(1).connect() as connection:
+        assert [connection.channel().basic_get(queue, auto_ack=True)[2] for queue in ("durable", "transient")] == [b"x", b"x"]
+    assert_quiet(map(cluster.managed, range(3)))
 
 
 @EVERY_RELEASE

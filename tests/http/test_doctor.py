@@ -4,6 +4,7 @@ The rules themselves have unit tests in broker/operate/doctor.
 """
 
 import json
+import re
 import subprocess
 import time
 
@@ -45,8 +46,8 @@ def wait_for(node, kinds, *words, meanwhile=lambda: None):
 
 def paste(node, finding, folder):
     """Runs a finding's last command in a shell."""
-    script = 'leveret() { shift; "$BINARY" ctl --data-dir "$DATA" "$@"; }\n' + finding.get("last_resort", finding)["command"]
-    environment = {"BINARY": str(node.binary), "DATA": str(node.data_dir), "PATH": "/usr/bin:/bin"}
+    script = 'leveret() { "$BINARY" "$@"; }\n' + finding.get("last_resort", finding)["command"]
+    environment = {"BINARY": str(node.binary), "PATH": "/usr/bin:/bin"}
     done = subprocess.run(["bash", "-c", script], cwd=folder, env=environment, capture_output=True, text=True, timeout=DEADLINE_S, check=False)
     assert done.returncode == 0, (finding["command"], done.stderr)
 
@@ -154,7 +155,7 @@ def test_one_node_finds_the_trouble_of_clients_on_the_others(three, name, tmp_pa
     kinds = {"queue_growing", "consumer_stuck", "redelivery_loop", "unroutable"}
     found = wait_for(asked, kinds, "--window", "10", meanwhile=misbehave)
     assert found["queue_growing"]["queue"] == growing
-    assert "is full in" in found["queue_growing"]["evidence"][1]
+    assert "0 consumers" in found["queue_growing"]["evidence"][0]
     assert found["consumer_stuck"]["summary"].startswith("Client 'sleeper' ")
     assert found["redelivery_loop"]["queue"] == "poison"
     assert "from 'worker' to exchange 'amq.direct'" in found["unroutable"]["evidence"][1]
@@ -167,6 +168,24 @@ def test_one_node_finds_the_trouble_of_clients_on_the_others(three, name, tmp_pa
     worker.close()
     for queue in (growing, "held", "poison"):
         assert api.delete(f"/queues/%2F/{q(queue)}").status == 204
+
+
+def test_forecast_counts_the_messages_of_a_fanout_once(launch):
+    managed = start(launch, "fanout")
+    with managed.server as node, connect(node, "publisher") as connection:
+        # At most 100 GB are left, so that the forecast is within its 30 days.
+        ctl(node, "set_disk_free_limit", str(max(managed.api.get("/nodes").json[0]["disk_free"] - 10**11, 10**8)))
+        channel = connection.channel()
+        for number in range(100):
+            channel.queue_declare(f"copy{number}", durable=True)
+            channel.queue_bind(f"copy{number}", "amq.fanout")
+
+        def publish():
+            channel.basic_publish("amq.fanout", "", bytes(30_000), pika.BasicProperties(delivery_mode=2))
+
+        found = wait_for(node, {"queue_growing"}, "--window", "10", meanwhile=lambda: [publish() for _ in range(5)])
+        # At most 300 kB/s are published. The sum over the queues is a hundred times that.
+        assert re.match(r"At \S+ KiB/s .* is full in ", found["queue_growing"]["evidence"][1])
 
 
 def test_nothing_claims_zero_messages_or_a_lag_that_is_unknown(three, chromium):
@@ -240,7 +259,7 @@ def test_the_page_names_clients_and_features_and_keeps_its_order(chromium, launc
         expect(tab.locator("#version")).to_have_text(overview["product_version"])
         panel = tab.get_by_role("region", name="What is wrong right now?")
         panel.get_by_text("Queue '<b>abandoned</b>' in vhost '/' has messages and no consumer").click()
-        expect(panel.locator("pre").last).to_have_text("leveret ctl purge_queue --vhost=/ '<b>abandoned</b>'")
+        expect(panel.locator("pre").last).to_have_text(f"leveret ctl purge_queue --data-dir={node.data_dir} --vhost=/ '<b>abandoned</b>'")
         with tab.expect_response(lambda answer: "overview?lengths_age=86400&lengths_incr=600" in answer.url) as day:
             tab.get_by_label("Charts show the").select_option(label="last day")
         details = day.value.json()["queue_totals"]["messages_details"]

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 from harness.clock import HostClock
-from harness.cluster import Cluster, ctl, name_of, rows
+from harness.cluster import Cluster, ctl, name_of, rows, wipe
 from harness.doctor import connect, cure, find, paste, poll, shell
 from harness.federation import federate, until
 from harness.logins import code, service_settings, web_service
@@ -382,7 +382,7 @@ def test_missing_nodes(make):
     client = connect(first)
     fill(client, "jobs")
     third.kill()
-    assert cure(first, "node_down", by_hand=third.start, client=client)["command"] == "systemctl start leveret"
+    cure(first, "node_down", by_hand=third.start, client=client)
 
     def lose_majority():
         second.kill()
@@ -395,6 +395,35 @@ def test_missing_nodes(make):
     cluster.kill()
     first.start(wait=False)
     cure(first, "not_started", by_hand=cluster.start)
+
+
+def test_start_command_is_that_of_the_nodes_supervisor(make):
+    cluster = make()
+    first, _, third = cluster.start().nodes
+    third.kill()
+    # The node is the first process of its namespace, as in a container.
+    contained = ["unshare", "--user", "--map-root-user", "--pid", "--fork"]
+    for prefix, expected in (
+        (["sh", "-c", 'SYSTEMD_EXEC_PID=$$ exec "$@"', "sh"], r"systemctl( --user)? start \S+$"),
+        (["env", "SYSTEMD_EXEC_PID=1", "INVOCATION_ID=inherited"], "leveret ctl cluster_status "),
+        (["env", "KUBERNETES_SERVICE_HOST=127.0.0.1", *contained], "kubectl "),
+        (["env", "KUBERNETES_SERVICE_HOST=", "KOLLA_SERVICE_NAME=rabbitmq", *contained], "(docker|podman) start rabbitmq$"),
+    ):
+        first.kill()
+        first.start(prefix)
+        assert re.match(expected, find(first, "node_down", name_of(third))["command"])
+
+
+def test_member_that_has_yet_to_find_its_cluster(make):
+    cluster = make()
+    first, _, third = cluster.start().nodes
+    third.kill()
+    # Without its data and with unreachable initial members, it listens and belongs to no cluster.
+    wipe(third)
+    third.settings |= {f"cluster_formation.classic_config.nodes.{at}": f"node{at}@127.0.0.1:{free_port()}" for at in (1, 2)}
+    third.start(wait=False)
+    find(first, "node_down", "is starting")
+    assert "refuses this node" not in first.log()
 
 
 def test_full_and_slow_member(make, tmp_path):

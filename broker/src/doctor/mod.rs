@@ -3,6 +3,7 @@
 //! Everything but `probe` and `service` uses requests that release 0.1.0 has too.
 
 mod clients;
+mod deployment;
 mod probe;
 mod service;
 mod settings;
@@ -24,8 +25,9 @@ use crate::status::{queries, report};
 /// Timeout for a peer's clock. A slower answer would say little about the offset.
 const CLOCK_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Diagnoses the cluster over the last `window_s` seconds. Blocks.
-pub(crate) fn diagnose(node: &Node, scope: &Scope, window_s: u64) -> Diagnosis {
+/// Diagnoses the cluster over the last `window_s` seconds. Blocks. With `is_remote`, the commands
+/// of the advice have no paths of this host.
+pub(crate) fn diagnose(node: &Node, scope: &Scope, window_s: u64, is_remote: bool) -> Diagnosis {
     let api = node.extension::<ApiSlot>().get();
     let past = |age_ms| api.as_ref().map(|api| api.past(age_ms)).unwrap_or_default();
     let (start, middle) = (past(window_s * 1000), past(window_s * 500));
@@ -63,6 +65,8 @@ pub(crate) fn diagnose(node: &Node, scope: &Scope, window_s: u64) -> Diagnosis {
     facts.past_age_ms = start.at_ms.map(|ms| node.now_ms().saturating_sub(ms));
     let mut more = facts::MoreFacts::default();
     more.tls = tls;
+    more.starting_nodes = node.admin().peers().starting();
+    more.deployment = deployment::detect((!is_remote).then_some(&node.config().node.data_dir));
     more.services = service::ask_all(node, window_s);
     clients::gather(node, scope, &mut facts, &mut more);
     let shovels = queries::shovels(node)

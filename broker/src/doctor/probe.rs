@@ -34,11 +34,13 @@ pub(super) struct Answer {
     pub file_problems: Vec<String>,
 }
 
-/// The recent history of a node's journal syncs.
+/// The recent history of a node's journal syncs and writes.
 #[derive(Default)]
 struct DiskHistory {
     /// The number of syncs and their total duration in microseconds.
     syncs: Series<2>,
+    /// The bytes written to the journal and the pager.
+    written: Series<1>,
     /// The durable position while writes wait for a sync, and when it was first seen there.
     waiting: Option<(Location, u64)>,
 }
@@ -48,11 +50,28 @@ fn sync_totals(node: &Node) -> [u64; 2] {
     [syncs.count(), syncs.sum]
 }
 
+fn written_bytes(node: &Node) -> u64 {
+    node.store().journal().stats().written_bytes + node.store().pager().stats().written_bytes
+}
+
+/// The rate of this node's writes within the window, or since its first sample if that is later.
+pub(super) fn written_bytes_per_s(node: &Node, window_s: u64) -> Option<u64> {
+    let (now, now_ms) = (written_bytes(node), node.now_ms());
+    let history = node.extension::<Mutex<DiskHistory>>().lock();
+    let start_ms = now_ms.saturating_sub(window_s.saturating_mul(1000));
+    let start_ms = start_ms.max(history.written.known_since_ms()?);
+    let [before] = history.written.all_at(start_ms);
+    let written = now.saturating_sub(before).saturating_mul(1000);
+    written.checked_div(now_ms.saturating_sub(start_ms))
+}
+
 /// Records the journal's progress. Call every five seconds.
 pub(crate) fn sample_disk(node: &Node) {
     let (journal, now_ms) = (node.store().journal(), node.now_ms());
     let (durable, end, totals) = (journal.durable(), journal.end(), sync_totals(node));
+    let written = written_bytes(node);
     let mut history = node.extension::<Mutex<DiskHistory>>().lock();
+    history.written.push(now_ms, [written], SAMPLES_MAX);
     history.syncs.push(now_ms, totals, SAMPLES_MAX);
     let unchanged = history.waiting.filter(|(at, _)| *at == durable);
     history.waiting = (durable < end).then(|| unchanged.unwrap_or((durable, now_ms)));

@@ -48,6 +48,7 @@ fn own(node: &Node, window_s: u64) -> Service {
     service.refusals = refusals(node, window_s.saturating_mul(1000));
     service.open_websockets = open_websockets(node);
     service.rejected_peers = node.admin().peers().rejections();
+    service.written_bytes_per_s = super::probe::written_bytes_per_s(node, window_s);
     service.machine_bytes = leveret_host::machine::machine_memory_bytes();
     // The real process's figures would change a seed's trace.
     if !leveret_host::is_simulated() {

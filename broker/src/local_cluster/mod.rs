@@ -14,7 +14,9 @@ use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 
 use clap::{Arg, ArgAction, ArgMatches, value_parser};
-use leveret_ctl::local_cluster::{DEFAULT_DIR, NODES_MAX, node_dir, node_name, node_number};
+use leveret_ctl::local_cluster::{
+    DEFAULT_DIR, DIR_VARIABLE, NODES_MAX, node_dir, node_name, node_number,
+};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::server::ENDS_WITH_VARIABLE;
@@ -175,6 +177,10 @@ impl LocalCluster {
         command
             .args(self.arguments(index))
             .env(ENDS_WITH_VARIABLE, std::process::id().to_string())
+            .env(
+                DIR_VARIABLE,
+                std::path::absolute(&self.dir).unwrap_or_default(),
+            )
             .stdin(Stdio::null());
         for name in leveret_config::setting_variables() {
             command.env_remove(name);

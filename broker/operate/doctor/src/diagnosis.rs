@@ -5,6 +5,7 @@ use std::fmt;
 
 use serde::Serialize;
 
+use crate::deployment::Deployment;
 use crate::text::{counted, some_of};
 
 /// Limit on the findings of one kind that are listed in full. One more finding stands for the rest.
@@ -157,6 +158,9 @@ pub struct Finding {
     /// The connection that it is about.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub connection: Option<String>,
+    /// A command that [`Finding::locate`] puts before `command`.
+    #[serde(skip)]
+    prelude: Option<String>,
     /// Names the object in a finding that stands for several.
     #[serde(skip)]
     pub(crate) subject: String,
@@ -181,6 +185,7 @@ impl Finding {
             vhost: None,
             queue: None,
             connection: None,
+            prelude: None,
             subject,
             weight: 0,
         }
@@ -196,6 +201,24 @@ impl Finding {
     pub(crate) fn fix(mut self, advice: impl Into<String>, command: Option<String>) -> Finding {
         (self.advice, self.command) = (advice.into(), command);
         self
+    }
+
+    /// Sets a command that has to succeed before that of [`Finding::fix`].
+    pub(crate) fn after(self, prelude: Option<String>) -> Finding {
+        Finding { prelude, ..self }
+    }
+
+    /// Completes the commands for the place where the node runs.
+    pub(crate) fn locate(&mut self, deployment: &Deployment) {
+        if let Some(command) = &mut self.command {
+            *command = deployment.locate(command);
+            if let Some(prelude) = self.prelude.take() {
+                *command = format!("{} && {command}", deployment.locate(&prelude));
+            }
+        }
+        if let Some(LastResort { command, .. }) = &mut self.last_resort {
+            *command = deployment.locate(command);
+        }
     }
 
     /// Sets the last resort. `loss` completes the sentence "This command …".

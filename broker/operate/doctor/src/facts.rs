@@ -356,6 +356,10 @@ pub struct MoreFacts {
     pub paused_queues: BTreeSet<u64>,
     /// The virtual host, name and error of each shovel that has failed.
     pub failed_shovels: Vec<(String, String, String)>,
+    /// The nodes that run, and do not answer before they have finished starting.
+    pub starting_nodes: Vec<String>,
+    /// Where the node that gathered the facts runs.
+    pub deployment: crate::Deployment,
 }
 
 impl MoreFacts {

@@ -8,6 +8,7 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod checks;
+mod deployment;
 mod diagnosis;
 pub mod facts;
 pub mod service;
@@ -17,6 +18,7 @@ mod tests;
 mod text;
 mod tls;
 
+pub use deployment::{Deployment, Launcher};
 pub use diagnosis::{Diagnosis, Finding, Kind, LastResort, Severity};
 pub use facts::{Facts, Scope};
 pub use tls::TlsFacts;
@@ -31,5 +33,13 @@ pub fn diagnose_with(mut facts: Facts, more: &facts::MoreFacts, scope: &Scope) -
     facts.restrict(scope);
     let mut findings = checks::run(&facts, more, scope);
     tls::check(&more.tls, scope, &mut findings);
-    Diagnosis::new(findings, facts.window_s, checks::notes(&facts, more, scope))
+    let notes = checks::notes(&facts, more, scope);
+    let mut diagnosis = Diagnosis::new(findings, facts.window_s, notes);
+    // Paths are facts about a node.
+    if scope.nodes {
+        for finding in &mut diagnosis.findings {
+            finding.locate(&more.deployment);
+        }
+    }
+    diagnosis
 }

@@ -29,6 +29,8 @@ pub struct Service {
     pub client_descriptors: u64,
     /// The memory of its machine or container.
     pub machine_bytes: u64,
+    /// The bytes a second that it wrote to its disk within the window; `None` if unknown.
+    pub written_bytes_per_s: Option<u64>,
     /// The WebSocket listeners at which a page of any site can log in as `guest`: the prefix of
     /// their configuration keys, and their address.
     pub open_websockets: Vec<(String, String)>,

@@ -3,7 +3,7 @@
 use crate::text::is_printable;
 
 /// Quotes one word. Returns `None` for a NUL byte, which no argument of a process can contain.
-fn word(text: &str) -> Option<String> {
+pub(crate) fn word(text: &str) -> Option<String> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-./:@".contains(c);
     if text.contains('\0') {
         return None;

@@ -175,11 +175,37 @@ fn growth_is_serious_if_it_fills_a_disk_within_a_day() {
     one(
         Kind::QueueGrowing,
         Warning,
-        &["full in 1213 days", "0 consumers"],
+        &["full in 12 days", "0 consumers"],
         |facts| {
-            facts.queues = vec![abandoned("in", [0, 30, 60])];
+            facts.queues = vec![abandoned("in", [0, 3000, 6000])];
         },
     );
+}
+
+#[test]
+fn slow_growth_gets_no_forecast() {
+    let slow = Queue {
+        ready_bytes: 40,
+        ..abandoned("in", [0, 10, 20])
+    };
+    let evidence = &findings(|facts| facts.queues = vec![slow])[0].evidence;
+    assert!(
+        evidence.len() == 1 && evidence[0].contains("under 1 B/s"),
+        "{evidence:?}"
+    );
+}
+
+#[test]
+fn forecast_counts_the_messages_of_a_fanout_once() {
+    let (mut facts, mut more) = (healthy(), MoreFacts::default());
+    facts.queues = vec![abandoned("in", [0, 3000, 6000]); 100];
+    for node in &facts.nodes {
+        let service = more.services.entry(node.name.clone()).or_default();
+        service.written_bytes_per_s = Some(100 << 10);
+    }
+    let found = &diagnose_with(facts, &more, &Scope::ALL).findings[0];
+    assert_eq!(found.severity, Warning);
+    assert!(found.evidence[1].ends_with("full in 12 days."), "{found:?}");
 }
 
 #[test]
@@ -764,7 +790,7 @@ fn waiting_queue_names_the_nodes_of_its_group() {
 #[test]
 fn forecast_ignores_a_node_outside_the_group() {
     one(Kind::QueueGrowing, Warning, &["disk of a@h"], |facts| {
-        facts.queues[0] = queue("tasks", [100, 200, 300], 5000);
+        facts.queues[0] = queue("tasks", [0, 3000, 6000], 5000);
         place(facts);
         facts.nodes[4].disk_free.now = 3 * GIB;
     });

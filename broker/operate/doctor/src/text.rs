@@ -50,6 +50,14 @@ pub(crate) fn bytes(amount: u64) -> String {
     }
 }
 
+/// A rate of growth, which is never zero.
+pub(crate) fn rate(bytes_per_s: f64) -> String {
+    match bytes_per_s as u64 {
+        0 => "under 1 B/s".to_owned(),
+        amount => format!("{}/s", bytes(amount)),
+    }
+}
+
 /// A duration, rounded down to a unit of which it has at least two.
 pub(crate) fn duration(seconds: u64) -> String {
     match seconds {

@@ -25,7 +25,8 @@ pub fn run(node: &Node, request: &Request) -> Result {
         let text = format!("the window must be a number of seconds from {least} to {most}");
         Failure::new(exit::DATA_ERROR, text)
     })?;
-    let diagnosis = crate::doctor::diagnose(node, &scope(node, request)?, window_s);
+    let is_remote = request.flag("remote");
+    let diagnosis = crate::doctor::diagnose(node, &scope(node, request)?, window_s, is_remote);
     let value = serde_json::to_value(&diagnosis);
     let value = value.map_err(|error| Failure::new(exit::SOFTWARE, error.to_string()))?;
     let text = diagnosis.to_string();

@@ -56,7 +56,7 @@ pub(super) fn check(facts: &Facts, more: &MoreFacts, findings: &mut Vec<Finding>
     findings.extend(rejected.values().cloned());
     for node in &facts.nodes {
         if node.presence != Presence::Running {
-            findings.extend((!rejected.contains_key(&node.name)).then(|| down(facts, node)));
+            findings.extend((!rejected.contains_key(&node.name)).then(|| down(facts, more, node)));
             continue;
         }
         findings.extend(minority(facts, more, node));
@@ -97,13 +97,26 @@ fn answering(facts: &Facts) -> String {
     format!("Nodes that answer: {running} of {}.", facts.nodes.len())
 }
 
-fn down(facts: &Facts, node: &Node) -> Finding {
-    let (predicate, advice) = match node.presence {
-        Presence::Down => ("is down", "Start it: run this on its host."),
+fn down(facts: &Facts, more: &MoreFacts, node: &Node) -> Finding {
+    let (start, command) = more.deployment.start(&node.name);
+    let (predicate, advice, command) = match node.presence {
+        _ if more.starting_nodes.contains(&node.name) => (
+            "is starting",
+            "Wait for it, and stop no other node. If this lasts, its log says what it waits for."
+                .to_owned(),
+            ctl("cluster_status", None, &[]),
+        ),
+        Presence::Down => (
+            "is down",
+            format!("It has stopped, unless it is still reading its data after a start. {start}"),
+            command,
+        ),
         _ => (
             "does not answer",
-            "Check its host and the network between the nodes. If it has stopped, run this on its \
-             host.",
+            format!(
+                "Check its host and the network between the nodes. It may have stopped. {start}"
+            ),
+            command,
         ),
     };
     let severity = if node.drained { Warning } else { Serious };
@@ -111,13 +124,13 @@ fn down(facts: &Facts, node: &Node) -> Finding {
     about(node, Kind::NodeDown, severity, predicate)
         .because(answering(facts))
         .because(node.drained.then(|| planned.to_owned()))
-        .fix(advice, Some("systemctl start leveret".to_owned()))
+        .fix(advice, command)
 }
 
 fn rejection(peer: &str, by: &str, reason: &str) -> Finding {
-    let advice = "Run this on the host of each node. If a hash differs, give that node the cookie \
-                  file of the others and restart it. Otherwise compare their inter-node TLS \
-                  settings and releases, and read their logs.";
+    let advice = "Run this for each node, on its host and with its data directory. If a hash \
+                  differs, give that node the cookie file of the others and restart it. Otherwise \
+                  compare their inter-node TLS settings and releases, and read their logs.";
     let predicate = "runs, but handshakes with it fail";
     let mut finding = Finding::new(
         Kind::PeerRejected,
@@ -138,6 +151,9 @@ fn peers_advice(more: &MoreFacts) -> &'static str {
         .any(|it| !it.rejected_peers.is_empty())
     {
         true => "Fix the handshakes with the other nodes first.",
+        false if !more.starting_nodes.is_empty() => {
+            "Wait for the nodes that are starting, and start those that are down."
+        }
         false => "Start the nodes that are down, or repair the network between the nodes.",
     }
 }
@@ -219,7 +235,8 @@ fn relieve(finding: Finding, facts: &Facts, node: &Node) -> Finding {
             on(node, "drain"),
         ),
         false => finding.fix(
-            "Find out what else loads its host, or move the data directory to a faster disk.",
+            "Run this on its host to see what else loads it, or move the data directory to a faster \
+             disk.",
             Some("vmstat 1 3".to_owned()),
         ),
     }

@@ -6,7 +6,7 @@ use crate::diagnosis::{Finding, Kind, Severity};
 use crate::facts::{Facts, MoreFacts, Node, Presence, Queue, Sample, Scope};
 use crate::service::{Step, Tier};
 use crate::shell::ctl;
-use crate::text::{bytes, counted, duration, quoted, some_of};
+use crate::text::{bytes, counted, duration, quoted, rate, some_of};
 
 /// Less growth than this within the window, in messages, is ordinary variation.
 const GROWTH_MIN: u64 = 10;
@@ -14,6 +14,8 @@ const GROWTH_MIN: u64 = 10;
 const REDELIVERIES_MIN: u64 = 10;
 /// Growth is serious if it fills a disk within this many seconds.
 const FULL_SOON_S: u64 = 86_400;
+/// A window of some minutes says nothing about a time further ahead than this many seconds.
+const FORECAST_MAX_S: u64 = 30 * 86_400;
 /// The smallest length limit that is suggested, in bytes.
 const SUGGESTED_BYTES_MIN: u64 = 64 << 20;
 
@@ -23,7 +25,7 @@ const NOTIFICATIONS_ADVICE: &str = "Start their listener, such as Ceilometer. If
 pub(super) fn check(facts: &Facts, more: &MoreFacts, scope: &Scope, findings: &mut Vec<Finding>) {
     findings.extend(unavailable(facts, scope));
     // A forecast reveals a node's free space.
-    let forecast = Forecast::of(facts).filter(|_| scope.nodes);
+    let forecast = Forecast::of(facts, more).filter(|_| scope.nodes);
     for queue in &facts.queues {
         let Some(now) = &queue.now else { continue };
         findings.extend(looping(facts, more, queue, now));
@@ -131,7 +133,7 @@ struct Forecast<'a> {
 }
 
 impl<'a> Forecast<'a> {
-    fn of(facts: &'a Facts) -> Option<Forecast<'a>> {
+    fn of(facts: &'a Facts, more: &MoreFacts) -> Option<Forecast<'a>> {
         let unbounded = facts.queues.iter().filter(|queue| !queue.bounded);
         let growth = |queue: &'a Queue| Some((queue, Growth::of(facts, queue)?.bytes_per_s));
         let growing: Vec<(&Queue, f64)> = unbounded.filter_map(growth).collect();
@@ -142,6 +144,10 @@ impl<'a> Forecast<'a> {
             };
             let stored = growing.iter().filter(|(queue, _)| stores(queue));
             let bytes_per_s: f64 = stored.map(|(_, bytes_per_s)| bytes_per_s).sum();
+            // The sum counts a message once for each queue, but the disk stores it once.
+            let service = more.services.get(&node.name);
+            let written = service.and_then(|it| it.written_bytes_per_s);
+            let bytes_per_s = written.map_or(bytes_per_s, |it| bytes_per_s.min(it as f64));
             let spare = node.disk_free.now.saturating_sub(node.disk_free.limit);
             (node.presence == Presence::Running && bytes_per_s > 0.0).then(|| Forecast {
                 node,
@@ -150,6 +156,7 @@ impl<'a> Forecast<'a> {
             })
         };
         let forecasts = facts.nodes.iter().filter_map(forecast);
+        let forecasts = forecasts.filter(|forecast| forecast.full_in_s <= FORECAST_MAX_S);
         forecasts.min_by_key(|forecast| forecast.full_in_s)
     }
 }
@@ -174,22 +181,24 @@ fn growing(
     let severity = if is_urgent { Serious } else { Warning };
     let finding = about(queue, Kind::QueueGrowing, severity, "keeps growing")
         .because(format!(
-            "It went from {} to {} messages in {} s ({}/s): {} published, {} consumed, {}.",
+            "It went from {} to {} messages in {} s ({}): {} published, {} consumed, {}.",
             start.length(),
             now.length(),
             facts.past_age_ms? / 1000,
-            bytes(bytes_per_s as u64),
+            rate(bytes_per_s),
             now.published.saturating_sub(start.published),
             now.consumed.saturating_sub(start.consumed),
             counted(queue.consumers.into(), "consumer"),
         ))
         .because(forecast.map(|forecast| {
-            format!(
-                "At {}/s for all growing queues, the disk of {} is full in {}.",
-                bytes(forecast.bytes_per_s as u64),
-                forecast.node.name,
-                duration(forecast.full_in_s)
-            )
+            let (node, rate) = (&forecast.node.name, rate(forecast.bytes_per_s));
+            match forecast.full_in_s {
+                0 => format!("The disk of {node} has reached its limit."),
+                left_s => format!(
+                    "At {rate} for all growing queues, the disk of {node} is full in {}.",
+                    duration(left_s)
+                ),
+            }
         }))
         .weighing(bytes_per_s as u64);
     let advice = match () {

@@ -79,12 +79,12 @@ fn barred(facts: &Facts, more: &MoreFacts, node: &Node, barrier: &Barrier) -> Op
             on(node, "resume_listeners"),
         ),
         Barrier::CannotListen(error) => {
-            finding(&format!("A listener did not open: {}.", quoted(error))).fix(
-                "Free the port, or restore the address. Then reopen the listeners.",
-                on(node, "suspend_listeners")
-                    .zip(on(node, "resume_listeners"))
-                    .map(|(a, b)| format!("{a} && {b}")),
-            )
+            finding(&format!("A listener did not open: {}.", quoted(error)))
+                .fix(
+                    "Free the port, or restore the address. Then reopen the listeners.",
+                    on(node, "resume_listeners"),
+                )
+                .after(on(node, "suspend_listeners"))
         }
         // These causes have findings of their own.
         Barrier::NotListening if node.drained || node.minority || facts.not_started.is_some() => {

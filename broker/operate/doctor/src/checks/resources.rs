@@ -60,9 +60,11 @@ pub(super) fn low_on_descriptors(finding: Finding, more: &MoreFacts, node: &Node
     let finding = finding.because(format!(
         "Open: {now} of {limit}, of which some are reserved."
     ));
-    let advice = "Look for a client that leaks connections, or raise LimitNOFILE.";
+    let setting = more.deployment.descriptor_setting();
+    let advice = format!("Look for a client that leaks connections, or raise {setting}.");
     let raised = limit.max(now).max(512).saturating_mul(2);
-    match more.services.get(&node.name) {
+    let service = more.services.get(&node.name);
+    match service.filter(|_| !more.deployment.is_in_container()) {
         Some(service) => finding.fix(
             format!("{advice} To raise the limit at once, run this as root where the node runs."),
             Some(format!(

@@ -53,9 +53,10 @@ pub fn get(call: &Call) -> Result {
 
 /// `leveret ctl --uri URI doctor`, whose request is `body`.
 pub(super) fn command(call: &Call, mut body: Map<String, Value>) -> Result {
-    let options = match body.remove("options") {
+    let mut options = match body.remove("options") {
         Some(Value::Object(options)) => options,
         _ => Map::new(),
     };
+    options.insert("remote".to_owned(), json!("true"));
     run(call, options).map(Reply::Json)
 }
