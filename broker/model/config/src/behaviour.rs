@@ -9,7 +9,7 @@ use crate::restrictions::Draft;
 /// image that is asked for its version before it has a configuration.
 pub const COMPATIBILITY_VARIABLE: &str = "LEVERET_COMPATIBILITY";
 
-/// The compatibility mode, the default queue type, the interceptors and the static shovels.
+/// The compatibility mode, the rules of declares, the interceptors and the static shovels.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Behaviour {
@@ -17,6 +17,8 @@ pub struct Behaviour {
     pub rabbitmq_4: bool,
     /// `default_queue_type = quorum`.
     pub defaults_to_quorum: bool,
+    /// `leveret.redeclare_ignores_durability`.
+    pub redeclare_ignores_durability: bool,
     /// The timestamp interceptor, if it is on, and whether it overwrites a publisher's values.
     pub timestamp: Option<bool>,
     /// The same for the interceptor that names the routing node.

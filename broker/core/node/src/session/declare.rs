@@ -98,18 +98,39 @@ impl ClientSession {
             user: Some(self.session.user.clone()),
             ..DeclareExchange::new(&self.session.vhost, &spec.name, &spec.kind)
         };
-        let is_new = self.has_proposed()
-            || self.check(|topology, actor| {
-                let found = topology.check_declare_exchange(&declare, Some(actor))?;
+        loop {
+            let result = self.find_or_declare_exchange(&declare);
+            if !self.lost_durability_race(&result) {
+                return result;
+            }
+            self.asked.clear();
+        }
+    }
+
+    fn find_or_declare_exchange(
+        &mut self,
+        declare: &DeclareExchange,
+    ) -> Result<Option<Location>, Fault> {
+        let (is_new, as_existing) = match self.has_proposed() {
+            true => (true, None),
+            false => self.authorized(|client| {
+                let (topology, variables) = (client.base.topology(), client.variables());
+                let as_existing = client.as_existing_exchange(&topology, declare);
+                let checked = as_existing.as_ref().unwrap_or(declare);
+                let actor = client.actor(&variables);
+                let found = topology.check_declare_exchange(checked, Some(&actor))?;
                 // The declare keeps an exchange that is about to be deleted.
-                Ok(found.is_none_or(|it| topology.is_ending_exchange(it)))
-            })?;
+                let is_new = found.is_none_or(|it| topology.is_ending_exchange(it));
+                Ok((is_new, as_existing))
+            })?,
+        };
         if is_new && !self.has_proposed() {
             self.check_exchange_share()?;
             if declare.delay_queue().is_some() {
                 self.check_queue_share()?;
             }
         }
+        let declare = as_existing.unwrap_or_else(|| declare.clone());
         self.propose_if(is_new, Command::DeclareExchange(declare))
     }
 
@@ -223,7 +244,11 @@ impl ClientSession {
             ..DeclareQueue::new(vhost, &name)
         };
         queues.prefer_local_group(&mut declare, is_for_replies);
-        let result = self.find_or_declare(&declare);
+        let mut result = self.find_or_declare(&declare);
+        while self.lost_durability_race(&result) {
+            self.asked.clear();
+            result = self.find_or_declare(&declare);
+        }
         if server_named && result.as_ref().is_err_and(|fault| fault.waits) {
             self.declaring = Some(name);
         }
@@ -254,7 +279,9 @@ impl ClientSession {
             let found = self.authorized(|client| {
                 let (topology, variables) = (client.base.topology(), client.variables());
                 let actor = client.actor(&variables);
-                let found = topology.check_declare_queue(declare, Some(&actor))?;
+                let as_existing = client.as_existing_queue(&topology, declare);
+                let checked = as_existing.as_ref().unwrap_or(declare);
+                let found = topology.check_declare_queue(checked, Some(&actor))?;
                 if let Some(found) = found {
                     leveret_topology::check_exclusive_access(found, actor.connection)?;
                     client.parts.queues.touch(found, client.now_ms);
@@ -262,6 +289,9 @@ impl ClientSession {
                 Ok(found.cloned())
             })?;
             if let Some(found) = found {
+                if declare.durable && !found.durable {
+                    self.warn_not_durable(found.resource());
+                }
                 self.await_propagation(Some(found.id.0))?;
                 return Ok((Some(found), None));
             }

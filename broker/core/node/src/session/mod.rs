@@ -37,6 +37,7 @@ mod channels;
 mod connection;
 mod declare;
 mod deliveries;
+mod durability;
 mod encoder;
 mod events;
 mod external;
@@ -182,6 +183,8 @@ pub struct ClientSession {
     counters: Option<Arc<crate::Counters>>,
     /// The generated name of a queue whose declare waits for an answer.
     declaring: Option<Name>,
+    /// The log says that a durable declare of this connection has found a non-durable queue.
+    warned_not_durable: bool,
     /// The audit entry of a purge or delete that waits for an answer.
     discarding: Option<Box<leveret_audit::Pending>>,
     /// The journal record for which a wakeup was last registered.
@@ -266,6 +269,7 @@ impl ClientSession {
             info: None,
             counters: None,
             declaring: None,
+            warned_not_durable: false,
             discarding: None,
             wakeup_at: Location::ZERO,
             checked_s: 0,

@@ -67,6 +67,12 @@ pub(super) const KEYS: &[KeySpec] = &[
         "With `rabbitmq-4`, new quorum queues behave [as in RabbitMQ 4.2](compatibility.md#rabbitmq-4), and tools see that version.",
     ),
     KeySpec::used(
+        "leveret.redeclare_ignores_durability",
+        "false",
+        Kind::Flag(|c, on| c.behaviour.redeclare_ignores_durability = on),
+        "A redeclare of a queue or exchange with another durability succeeds. The existing object [keeps its durability](queues.md#redeclaring-with-another-durability).",
+    ),
+    KeySpec::used(
         "leveret.static_shovels.$name",
         "",
         Kind::Text(|c, term| {
