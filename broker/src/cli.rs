@@ -13,6 +13,7 @@ use leveret_config::{Config, Loaded};
 use leveret_ctl::Tool;
 
 use crate::local_cluster;
+use crate::server::Ephemeral;
 
 /// The definition of the `leveret` command line.
 pub fn command() -> Command {
@@ -30,7 +31,15 @@ fn ungrouped_command() -> Command {
                     "Examples:
   leveret server --port 5673 --http-port 15673 --data-dir /tmp/second
   leveret server --config /etc/leveret/leveret.conf
-  leveret server --set listeners.tcp.1=0.0.0.0:5672",
+  leveret server --set listeners.tcp.1=0.0.0.0:5672
+  leveret server --ephemeral",
+                )
+                .arg(
+                    Arg::new("ephemeral")
+                        .long("ephemeral")
+                        .action(ArgAction::SetTrue)
+                        .conflicts_with("data-dir")
+                        .help("For tests: uses free ports and a temporary directory, prints its URLs as JSON, and ends with its parent process"),
                 )
                 .arg(port_option("port").help("AMQP port, on the configured interfaces [default: 5672, on loopback]"))
                 .arg(port_option("http-port").help("Port of the web page and the HTTP API [default: 15672]"))
@@ -187,7 +196,7 @@ pub fn main() -> ExitCode {
             let words = verb.into_iter().chain(words.cloned()).collect();
             Ok(leveret_ctl::client::main(Tool::Leveret, words))
         }
-        _ => run(None, &[], None),
+        _ => run(None, &[], None, None),
     };
     result.unwrap_or_else(|error| {
         eprintln!("leveret: {error}");
@@ -223,11 +232,19 @@ fn server(matches: &ArgMatches) -> Result<ExitCode, String> {
     if let Some(port) = matches.get_one::<u16>("http-port") {
         overrides.push(("management.tcp.port".to_owned(), port.to_string()));
     }
-    run(
-        matches.get_one::<PathBuf>("config").map(PathBuf::as_path),
-        &overrides,
-        matches.get_one("port").copied(),
-    )
+    let config = matches.get_one::<PathBuf>("config").map(PathBuf::as_path);
+    let port = matches.get_one("port").copied();
+    if !matches.get_flag("ephemeral") {
+        return run(config, &overrides, port, None);
+    }
+    let settings = matches.get_many::<String>("set").unwrap_or_default();
+    let mut keys = settings.filter_map(|setting| setting.split('=').next());
+    if keys.any(|key| key.trim() == "leveret.data_dir") {
+        return Err("--ephemeral conflicts with `leveret.data_dir`; set TMPDIR instead".to_owned());
+    }
+    let ephemeral = Ephemeral::new()?;
+    overrides.extend(ephemeral.settings(&load(config, &overrides)?.config)?);
+    run(config, &overrides, port, Some(&ephemeral))
 }
 
 fn migrate(matches: &ArgMatches) -> Result<ExitCode, String> {
@@ -253,18 +270,22 @@ fn migrate(matches: &ArgMatches) -> Result<ExitCode, String> {
     }
 }
 
+fn load(config: Option<&Path>, overrides: &[(String, String)]) -> Result<Loaded, String> {
+    let variables = |name: &str| std::env::var(name).ok();
+    Loaded::for_server(config, &variables, overrides).map_err(|e| e.to_string())
+}
+
 fn run(
     config: Option<&Path>,
     overrides: &[(String, String)],
     port: Option<u16>,
+    ephemeral: Option<&Ephemeral>,
 ) -> Result<ExitCode, String> {
-    let variables = |name: &str| std::env::var(name).ok();
-    let mut loaded =
-        Loaded::for_server(config, &variables, overrides).map_err(|e| e.to_string())?;
+    let mut loaded = load(config, overrides)?;
     if let Some(port) = port {
         set_port(&mut loaded.config, port)?;
     }
-    crate::server::run_loaded(loaded)
+    crate::server::run_loaded_as(loaded, ephemeral)
 }
 
 /// Moves the plain AMQP listeners to `port`. They keep their interfaces, so that `--port` never

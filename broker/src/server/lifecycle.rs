@@ -11,7 +11,7 @@ use leveret_node::formation;
 use leveret_node::members::rejoin;
 use leveret_node::{Node, Presence, StartReport, Stop, machine_memory_bytes};
 use leveret_shovel::registry::check_import;
-use leveret_storage::disk::HostDisk;
+use leveret_storage::disk::{Disk, HostDisk};
 use tokio::runtime::Handle;
 
 use super::cluster_start::{self, Begun};
@@ -41,6 +41,14 @@ pub trait Frontend: Sync {
     fn http(&self, _node: &Arc<Node>) -> Result<Option<Management>, String> {
         Ok(None)
     }
+
+    /// The disk of a standalone node's data.
+    fn disk(&self) -> Arc<dyn Disk> {
+        Arc::new(HostDisk)
+    }
+
+    /// Reports the node once all of its listeners are bound, just before [`Self::ready`].
+    fn listening(&self, _node: &Node) {}
 
     /// Reports that the start is complete.
     fn ready(&self) {}
@@ -102,9 +110,8 @@ pub fn run_node(
         join_via = join_file::apply(&config)?;
     }
     let (node, report, ctl, signals) = if config.cluster.nodes.is_empty() && join_via.is_empty() {
-        let (node, report) =
-            Node::start_with(config, memory_bytes, Arc::new(HostDisk), check_import)
-                .map_err(|e| e.to_string())?;
+        let (node, report) = Node::start_with(config, memory_bytes, frontend.disk(), check_import)
+            .map_err(|e| e.to_string())?;
         crate::admin::register(&node);
         node.serving_state().set(presence);
         let node = Arc::new(node);

@@ -3,6 +3,7 @@
 mod announce;
 pub(crate) mod cluster_start;
 pub(crate) mod discovery;
+mod ephemeral;
 mod lifecycle;
 mod listeners;
 mod panic_hook;
@@ -12,6 +13,7 @@ mod serve;
 mod signal;
 
 pub use crate::logging;
+pub(crate) use ephemeral::Ephemeral;
 #[doc(hidden)]
 pub use leveret_node::STOPPED;
 pub use leveret_transport::{dial, serve_stream};
@@ -26,6 +28,7 @@ use leveret_config::{Config, Loaded};
 use leveret_net::worker;
 use leveret_node::Node;
 use leveret_node::data_dir::reset;
+use leveret_storage::disk::{Disk, HostDisk};
 use parking_lot::Mutex;
 
 use crate::admin::CtlServer;
@@ -42,17 +45,31 @@ const GLOBAL_QUEUE_INTERVAL: u32 = 1;
 /// The interfaces of a real process: the control socket, HTTP and systemd's notifications. The
 /// notifications do nothing unless systemd has set `NOTIFY_SOCKET`.
 #[derive(Default)]
-struct Process {
+struct Process<'a> {
     panic_guard: Mutex<Option<AbortOnPanic>>,
+    ephemeral: Option<&'a Ephemeral>,
 }
 
-impl Frontend for Process {
+impl Frontend for Process<'_> {
     fn control(&self, node: &Arc<Node>) -> Result<CtlServer, String> {
         CtlServer::start(node).map_err(|e| format!("cannot listen for control commands: {e}"))
     }
 
     fn http(&self, node: &Arc<Node>) -> Result<Option<Management>, String> {
         management::start(node, &tokio::runtime::Handle::current()).map(Some)
+    }
+
+    fn disk(&self) -> Arc<dyn Disk> {
+        match self.ephemeral {
+            Some(ephemeral) => ephemeral.disk(),
+            None => Arc::new(HostDisk),
+        }
+    }
+
+    fn listening(&self, node: &Node) {
+        if let Some(ephemeral) = self.ephemeral {
+            ephemeral.announce(node);
+        }
     }
 
     fn ready(&self) {
@@ -70,13 +87,21 @@ impl Frontend for Process {
 
 /// Opens the log, writes the configuration's warnings to it, and calls [`run`].
 pub(crate) fn run_loaded(loaded: Loaded) -> Result<ExitCode, String> {
+    run_loaded_as(loaded, None)
+}
+
+/// Like [`run_loaded`], for a node that may be ephemeral.
+pub(crate) fn run_loaded_as(
+    loaded: Loaded,
+    ephemeral: Option<&Ephemeral>,
+) -> Result<ExitCode, String> {
     logging::start(&loaded.config.log)?;
     announce::starting();
     for warning in &loaded.warnings {
         tracing::warn!("{warning}");
     }
     let has_log_file = loaded.config.log.file.is_some();
-    let result = run(loaded.config);
+    let result = run_as(loaded.config, ephemeral);
     // The caller prints the error to standard error, which does not reach the log file.
     if has_log_file && let Err(error) = &result {
         tracing::error!("the node exits with an error: {error}");
@@ -89,8 +114,12 @@ pub(crate) fn run_loaded(loaded: Loaded) -> Result<ExitCode, String> {
 ///
 /// # Errors
 /// Returns the reason why the node did not start or had to stop.
-#[allow(clippy::disallowed_methods, reason = "only in a real process")]
 pub fn run(config: Config) -> Result<ExitCode, String> {
+    run_as(config, None)
+}
+
+#[allow(clippy::disallowed_methods, reason = "only in a real process")]
+fn run_as(config: Config, ephemeral: Option<&Ephemeral>) -> Result<ExitCode, String> {
     let _flush_logs = logging::thread::Finish;
     leveret_node::check_restrictions(&config)?;
     let threads = leveret_node::worker_threads(&config);
@@ -108,7 +137,10 @@ pub fn run(config: Config) -> Result<ExitCode, String> {
         .map_err(|e| format!("cannot start the runtime: {e}"))?;
     runtime.spawn(worker::busy_poll());
     let panic_guard = Mutex::new(Some(AbortOnPanic::install()));
-    let process = Process { panic_guard };
+    let process = Process {
+        panic_guard,
+        ephemeral,
+    };
     for ignored in &config.ignored {
         tracing::info!(
             key = ignored.key,
@@ -124,10 +156,21 @@ pub fn run(config: Config) -> Result<ExitCode, String> {
     let _pid_file = pid_file.transpose()?;
     leveret_tls::poll_at_least_every(Duration::from_millis(config.tls.reload_interval_ms));
     let presence = initial_presence();
-    let exit = run_node(config, presence, signals(), runtime.handle(), &process);
+    let signals = match ephemeral {
+        // A signal during the start must not leave the data directory behind.
+        Some(ephemeral) => {
+            let _context = runtime.enter();
+            signal::listen(Some(ephemeral.parent()))?
+        }
+        None => signals(),
+    };
+    let exit = run_node(config, presence, signals, runtime.handle(), &process);
     // Restart at once: from here on a termination signal would not be handled.
     if let Ok(Exit::Restart(presence)) = exit {
-        return Err(restart(presence));
+        return Err(restart(
+            presence,
+            ephemeral.map(Ephemeral::restart_variable),
+        ));
     }
     drop(process);
     runtime.shutdown_timeout(Duration::from_secs(1));

@@ -18,16 +18,17 @@ pub(super) fn initial_presence() -> Presence {
     }
 }
 
-/// Restarts the process into `presence`. Returns only on failure, with the error text.
-pub(super) fn restart(presence: Presence) -> String {
+/// Restarts the process into `presence`, with `variable` added to its environment. Returns only on
+/// failure, with the error text.
+pub(super) fn restart(presence: Presence, variable: Option<(&str, String)>) -> String {
     format!(
         "cannot restart the process: {}. Its data are intact; start it again",
-        exec(presence)
+        exec(presence, variable)
     )
 }
 
 /// Replaces this process with the same program and arguments (`exec`). Returns only on failure.
-fn exec(presence: Presence) -> std::io::Error {
+fn exec(presence: Presence, variable: Option<(&str, String)>) -> std::io::Error {
     use std::os::unix::process::CommandExt;
     let program = match std::env::current_exe() {
         Ok(program) if program.exists() => program,
@@ -42,7 +43,7 @@ fn exec(presence: Presence) -> std::io::Error {
     if let Some(name) = words.next() {
         command.arg0(name);
     }
-    command.args(words);
+    command.args(words).envs(variable);
     match presence {
         Presence::Stopped => command.env(STOPPED_VARIABLE, "1"),
         _ => command.env_remove(STOPPED_VARIABLE),

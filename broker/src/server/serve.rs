@@ -100,6 +100,7 @@ pub(super) async fn serve(
     node.serving_state().set_listening(accepts_clients);
     node.base().readiness().set_not_ready_reason(None);
     super::announce::started(&node, accepts_clients);
+    frontend.listening(&node);
     frontend.ready();
     let mut signalled = false;
     let is_replaced = async {

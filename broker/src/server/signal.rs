@@ -1,4 +1,4 @@
-//! The external events that stop the process: signals, and the exit of a parent `local-cluster`.
+//! The external events that stop the process: signals, and the exit of the parent process.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -13,31 +13,40 @@ pub const ENDS_WITH_VARIABLE: &str = "LEVERET_ENDS_WITH";
 /// poll.
 pub type Signals = Pin<Box<dyn Future<Output = Result<&'static str, String>> + Send>>;
 
-/// Listens for SIGTERM, SIGINT and the exit of a parent `local-cluster` process.
+/// How often a process that ends with its parent checks on it.
+const PARENT_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Listens for SIGTERM, SIGINT and the exit of the parent that [`ENDS_WITH_VARIABLE`] names.
 pub fn signals() -> Signals {
-    Box::pin(async {
-        let listen = |kind| signal(kind).map_err(|e| format!("cannot listen for signals: {e}"));
-        let mut term = listen(SignalKind::terminate())?;
-        let mut int = listen(SignalKind::interrupt())?;
-        let mut hup = listen(SignalKind::hangup())?;
+    let parent = std::env::var(ENDS_WITH_VARIABLE).ok();
+    let parent = parent.and_then(|id| id.parse().ok());
+    Box::pin(async move { listen(parent)?.await })
+}
+
+/// Like [`signals`], but misses no signal after this call. It needs the context of a runtime.
+pub(super) fn listen(parent: Option<u32>) -> Result<Signals, String> {
+    let listen = |kind| signal(kind).map_err(|e| format!("cannot listen for signals: {e}"));
+    let mut term = listen(SignalKind::terminate())?;
+    let mut int = listen(SignalKind::interrupt())?;
+    let mut hup = listen(SignalKind::hangup())?;
+    Ok(Box::pin(async move {
         loop {
             tokio::select! {
                 _ = term.recv() => return Ok("SIGTERM"),
                 _ = int.recv() => return Ok("SIGINT"),
-                () = parent_exits() => return Ok("local-cluster exited"),
+                () = exit_of(parent) => return Ok("the parent process exited"),
                 // `leveret_tls` reloads certificates and cookies. Nothing else reacts to SIGHUP.
                 _ = hup.recv() => tracing::info!("received SIGHUP; reloading any TLS certificates"),
             }
         }
-    })
+    }))
 }
 
-async fn parent_exits() {
-    let parent = std::env::var(ENDS_WITH_VARIABLE).ok();
-    let Some(parent) = parent.and_then(|id| id.parse::<u32>().ok()) else {
+async fn exit_of(parent: Option<u32>) {
+    let Some(parent) = parent else {
         return std::future::pending().await;
     };
     while std::os::unix::process::parent_id() == parent {
-        tokio::time::sleep(Duration::from_millis(500)).await;
+        tokio::time::sleep(PARENT_POLL_INTERVAL).await;
     }
 }

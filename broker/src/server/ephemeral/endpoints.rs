@@ -1,0 +1,123 @@
+//! The listeners of an ephemeral node: the settings that give them free ports, and their URLs.
+
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, SocketAddr};
+
+use leveret_config::{Config, Protocol};
+use leveret_node::Node;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::{Map, Value};
+
+use crate::listeners::optional;
+
+/// All characters except those that RFC 3986 calls unreserved.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~');
+
+/// The settings that move each listener without a configured port to a free one, or to its port in
+/// `ports`. WebSockets listen only if they are enabled, because any web page could reach them.
+pub(super) fn settings(config: &Config, ports: &BTreeMap<String, u16>) -> Vec<(String, String)> {
+    let has = |prefix: &str| config.given.iter().any(|(key, _)| key.starts_with(prefix));
+    let port = |listener: &str| ports.get(listener).copied().unwrap_or(0);
+    let mut settings = Vec::new();
+    for (listener, list) in [
+        ("amqp", "listeners.tcp"),
+        ("mqtt", "mqtt.listeners.tcp"),
+        ("stomp", "stomp.listeners.tcp"),
+    ] {
+        if !has(list) {
+            let address = format!("127.0.0.1:{}", port(listener));
+            settings.push((format!("{list}.ephemeral"), address));
+        }
+    }
+    let protocols = config.protocols();
+    let is_enabled = |protocol| protocols.listener(protocol, config).is_some();
+    for (listener, family, listens) in [
+        ("http", "management", config.management.port.is_some()),
+        (
+            "http/prometheus",
+            "prometheus",
+            config.prometheus.port.is_some(),
+        ),
+        ("http/web-mqtt", "web_mqtt", is_enabled(Protocol::WebMqtt)),
+        (
+            "http/web-stomp",
+            "web_stomp",
+            is_enabled(Protocol::WebStomp),
+        ),
+    ] {
+        let port_keys = ["tcp.port", "tcp.listener", "listener.port", "port"];
+        if listens && !port_keys.iter().any(|key| has(&format!("{family}.{key}"))) {
+            settings.push((format!("{family}.tcp.port"), port(listener).to_string()));
+        }
+    }
+    settings
+}
+
+/// The first address of each kind of listener, by RabbitMQ's name for the kind.
+pub(super) fn listeners(node: &Node) -> BTreeMap<String, SocketAddr> {
+    let addresses = node.admin().addresses();
+    let amqp = addresses.listeners().into_iter();
+    let amqp = amqp.map(|(address, tls)| (address, Protocol::Amqp.listener(tls).to_owned()));
+    let others = optional::addresses(node).into_iter();
+    let others = others.map(|(protocol, at)| (at.address, protocol.listener(at.tls).to_owned()));
+    let mut listeners = BTreeMap::new();
+    for (mut address, name) in amqp.chain(others).chain(addresses.http_listeners()) {
+        if address.ip().is_unspecified() {
+            address.set_ip(Ipv4Addr::LOCALHOST.into());
+        }
+        listeners.entry(name).or_insert(address);
+    }
+    listeners
+}
+
+/// The JSON object that the node prints when it is ready. docs/testing.md lists its keys.
+pub(super) fn describe(node: &Node, listeners: &BTreeMap<String, SocketAddr>) -> Value {
+    let (config, protocols) = (node.config(), node.sessions().protocols());
+    let access = &config.access;
+    let [user, password, vhost] = [
+        &access.default_user,
+        &access.default_pass,
+        &access.default_vhost,
+    ]
+    .map(|text| utf8_percent_encode(text, ESCAPED));
+    let (login, vhost) = (format!("{user}:{password}@"), vhost.to_string());
+    let page = match config.management.path.trim_matches('/') {
+        "" => String::new(),
+        prefix => format!("{prefix}/"),
+    };
+    let metrics = &config.prometheus.path;
+    let web = |protocol| &protocols.service(protocol).path;
+
+    let mut object = Map::new();
+    for (name, address) in listeners {
+        // RabbitMQ marks a listener with TLS in one of two ways.
+        let plain = name.trim_end_matches("/ssl").replacen("https", "http", 1);
+        let (key, scheme, login, path) = match plain.as_str() {
+            "amqp" => ("amqp", "amqp", login.as_str(), Some(&vhost)),
+            "mqtt" => ("mqtt", "mqtt", login.as_str(), None),
+            "stomp" => ("stomp", "stomp", login.as_str(), None),
+            "http" => ("http", "http", "", Some(&page)),
+            "http/prometheus" => ("metrics", "http", "", Some(metrics)),
+            "http/web-mqtt" => ("web_mqtt", "ws", "", Some(web(Protocol::WebMqtt))),
+            "http/web-stomp" => ("web_stomp", "ws", "", Some(web(Protocol::WebStomp))),
+            _ => continue,
+        };
+        let (key, scheme) = match plain == *name {
+            true => (key.to_owned(), scheme.to_owned()),
+            false => (format!("{key}_tls"), format!("{scheme}s")),
+        };
+        let path = path.map(|path| format!("/{}", path.trim_start_matches('/')));
+        let url = format!("{scheme}://{login}{address}{}", path.unwrap_or_default());
+        object.insert(key, url.into());
+    }
+    let data_dir = config.node.data_dir.display().to_string();
+    object.insert("user".into(), access.default_user.as_str().into());
+    object.insert("password".into(), access.default_pass.as_str().into());
+    object.insert("data_dir".into(), data_dir.into());
+    object.insert("pid".into(), std::process::id().into());
+    object.into()
+}
