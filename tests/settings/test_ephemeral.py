@@ -98,6 +98,15 @@ def test_two_nodes_share_nothing(start):
     assert first["web_mqtt"].endswith("/ws") and first["web_stomp"].startswith("ws://127.0.0.1:")
 
 
+def test_tls_listeners_get_urls_and_no_plain_websocket(start, authority):
+    files = dict(zip(("ssl_options.certfile", "ssl_options.keyfile"), authority.server(), strict=True))
+    settings = {**files, "listeners.ssl.1": "127.0.0.1:0", "web_mqtt.ssl.port": 0, "management.ssl.port": 0}
+    _, ready = start(*(f"--set={key}={value}" for key, value in settings.items()))
+    schemes = {key: urlsplit(url).scheme for key, url in ready.items() if key.endswith("_tls")}
+    assert schemes == {"amqp_tls": "amqps", "web_mqtt_tls": "wss", "http_tls": "https"}
+    assert not {"web_mqtt", "http"} & set(ready)
+
+
 def test_signal_right_after_the_line_leaves_nothing(start, temporary):
     process, _ = start("--set", "log.console.level=info")
     process.terminate()
@@ -158,12 +167,12 @@ def test_settings_apply_except_for_the_data_directory(start, tmp_path):
     kept, port = tmp_path / "kept", free_port()
     kept.mkdir()
     lines = [f"leveret.data_dir = {kept}", f"listeners.tcp.1 = 127.0.0.1:{port}", "default_vhost = a/b", "management.path_prefix = /mq"]
-    (tmp_path / "rabbitmq.conf").write_text("\n".join([*lines, "prometheus.tcp = none", "mqtt.listeners.tcp = none"]))
+    (tmp_path / "rabbitmq.conf").write_text("\n".join([*lines, "prometheus.tcp = none", "mqtt.listeners.tcp = none", "leveret.plugins.stomp = false"]))
     process, ready = start("--config", tmp_path / "rabbitmq.conf", RABBITMQ_DEFAULT_PASS="p@ss:/ é", LEVERET_DATA_DIR=str(kept))
     assert ready["amqp"] == f"amqp://guest:p%40ss%3A%2F%20%C3%A9@127.0.0.1:{port}/a%2Fb"
     connect(ready).close()
     assert json.loads(get(ready, ready["http"] + "api/whoami"))["name"] == "guest"
-    assert not {"metrics", "mqtt"} & set(ready)
+    assert not {"metrics", "mqtt", "stomp"} & set(ready)
     process.terminate()
     assert process.wait(60) == 0
     assert not list(kept.iterdir())

@@ -22,19 +22,24 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
 pub(super) fn settings(config: &Config, ports: &BTreeMap<String, u16>) -> Vec<(String, String)> {
     let has = |prefix: &str| config.given.iter().any(|(key, _)| key.starts_with(prefix));
     let port = |listener: &str| ports.get(listener).copied().unwrap_or(0);
+    let protocols = config.protocols();
     let mut settings = Vec::new();
-    for (listener, list) in [
-        ("amqp", "listeners.tcp"),
-        ("mqtt", "mqtt.listeners.tcp"),
-        ("stomp", "stomp.listeners.tcp"),
+    for (protocol, list) in [
+        (Protocol::Amqp, "listeners.tcp"),
+        (Protocol::Mqtt, "mqtt.listeners.tcp"),
+        (Protocol::Stomp, "stomp.listeners.tcp"),
     ] {
-        if !has(list) {
-            let address = format!("127.0.0.1:{}", port(listener));
+        let is_disabled = has(&format!("leveret.plugins.{}", protocol.key()))
+            && !protocols.service(protocol).is_enabled;
+        if !has(list) && !is_disabled {
+            let address = format!("127.0.0.1:{}", port(protocol.listener(false)));
             settings.push((format!("{list}.ephemeral"), address));
         }
     }
-    let protocols = config.protocols();
-    let is_enabled = |protocol| protocols.listener(protocol, config).is_some();
+    let is_enabled = |protocol| {
+        let listener = protocols.listener(protocol, config);
+        listener.is_some_and(|(config, _)| !config.net.tcp_listeners.is_empty())
+    };
     for (listener, family, listens) in [
         ("http", "management", config.management.port.is_some()),
         (
