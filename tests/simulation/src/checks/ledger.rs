@@ -127,6 +127,7 @@ pub(crate) struct Ledger {
     /// The lifetime of each of the broker's queue ids.
     ids: BTreeMap<u64, usize>,
     machines: BTreeMap<(NodeId, u64), Machine>,
+    repeated_deletions: Vec<(Stage, u64)>,
     machines_begun: usize,
     newest_machines: BTreeMap<Stage, usize>,
     is_closed: bool,
@@ -208,6 +209,12 @@ impl Ledger {
         self.lifetimes_of(stage).filter_map(|it| it.deleted_ms)
     }
 
+    /// The times at which a node reported a deletion that was already known.
+    pub(crate) fn repeated_deletions_ms(&self, stage: Stage) -> impl Iterator<Item = u64> {
+        let deletions = self.repeated_deletions.iter();
+        deletions.filter_map(move |it| (it.0 == stage).then_some(it.1))
+    }
+
     /// Whether a later leader or process has begun without the copy, which no queue removed.
     pub(super) fn has_vanished(&self, copy: &MessageCopy) -> bool {
         copy.left_ms.is_none() && self.newest_machines.get(&copy.stage) > Some(&copy.machine)
@@ -268,7 +275,9 @@ impl Change<'_> {
             Event::Declared { .. } => {}
             Event::Deleted => {
                 let lifetime = &mut self.ledger.lifetimes[self.lifetime];
-                lifetime.deleted_ms.get_or_insert(at_ms);
+                if *lifetime.deleted_ms.get_or_insert(at_ms) < at_ms {
+                    self.ledger.repeated_deletions.push((self.stage, at_ms));
+                }
             }
             Event::Began => {
                 self.ledger.machines_begun += 1;

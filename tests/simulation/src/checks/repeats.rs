@@ -93,8 +93,10 @@ impl Checker<'_> {
                 Inlet::Shovel => level = level.max(Duplicates::AfterDisturbance),
                 _ => {}
             }
-            // A job's copy is no duplicate, and a queue's keys are deleted with it.
+            // A job's copy is no duplicate, a queue's keys are deleted with it, and a refused
+            // message leaves no key.
             let deduplicates = self.topology.fed_by(at) != Some(Outlet::Job)
+                && !(self.ledger.copies_of(id, Stage::Queue(at))).any(|it| it.is_passed_on)
                 && self.ledger.deletions_ms(Stage::Queue(at)).next().is_none();
             if deduplicates
                 && (queue.inlet == Inlet::Deduplicating

@@ -32,14 +32,33 @@ pub(super) async fn keep(cx: Context, id: QueueId) {
         }
         // Another client may have declared the queue after the last attempt.
         restore(&cx, id).await;
-        cx.history().absences[period].until_ms = cx.now();
-        // A link copies the queue's binding to the upstream, where it was missing too.
-        let (route, chain) = cx.topology().locate(id);
-        if id == chain.start && cx.topology().routes[route].entry == Entry::Federated {
-            let period = Period::open(&mut cx.history().absences, Stage::Link(route), from_ms);
-            let cx = cx.clone();
-            (cx.world.clone()).spawn(async move { await_link(&cx, route, period).await });
+        end_absence(&cx, id, period, from_ms);
+    }
+}
+
+/// Like [`keep`], for a queue that a crash of a standalone node has brought back after its deletion.
+pub(super) async fn keep_after_crash(cx: Context, id: QueueId) {
+    let stage = Stage::Queue(id);
+    for count in 0.. {
+        let deleted_ms = || ledger::with(|it| it.repeated_deletions_ms(stage).nth(count));
+        (cx.world.wait_until(u64::MAX, || deleted_ms().is_some())).await;
+        if let Some(from_ms) = deleted_ms().filter(|ms| *ms < cx.world.standalone_until_ms()) {
+            let period = Period::open(&mut cx.history().absences, stage, from_ms);
+            restore(&cx, id).await;
+            end_absence(&cx, id, period, from_ms);
         }
+    }
+}
+
+/// Ends the absence with the index `period` of a queue that is declared again.
+fn end_absence(cx: &Context, id: QueueId, period: usize, from_ms: u64) {
+    cx.history().absences[period].until_ms = cx.now();
+    // A link copies the queue's binding to the upstream, where it was missing too.
+    let (route, chain) = cx.topology().locate(id);
+    if id == chain.start && cx.topology().routes[route].entry == Entry::Federated {
+        let period = Period::open(&mut cx.history().absences, Stage::Link(route), from_ms);
+        let cx = cx.clone();
+        (cx.world.clone()).spawn(async move { await_link(&cx, route, period).await });
     }
 }
 

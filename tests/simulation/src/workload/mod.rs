@@ -128,7 +128,10 @@ impl Workload {
             world.reached(feature.name());
         }
         for id in (0..self.topology.queues.len()).filter(|&id| self.topology.queues[id].may_end()) {
-            world.spawn(lifetimes::keep(cx.clone(), id));
+            let (kept, after_crash) = (lifetimes::keep(cx.clone(), id), cx.clone());
+            world.spawn(async move {
+                tokio::join!(biased; kept, lifetimes::keep_after_crash(after_crash, id));
+            });
         }
         let declare = async |index: usize| {
             let route = &self.topology.routes[index];
