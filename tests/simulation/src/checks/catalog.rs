@@ -16,6 +16,7 @@ macro_rules! names {
         }
 
         impl $type {
+            #[allow(dead_code, reason = "a run need not use every excuse")]
             pub(crate) const ALL: &[$type] = &[$($type::$variant,)*];
 
             /// The name in the coverage report.
@@ -113,6 +114,7 @@ names! {
     /// A fault that voids a guarantee, so that one message or removal is not judged.
     Excuse, "excuse: ":
     AutomaticAck = "sent with an automatic ack on a connection that broke",
+    LoneCopy = "removed by the old rules of a disk copy that runs alone",
     LostStorage = "lost with its storage",
     LostStorageRepeat = "repeated after its storage was lost",
     UnseenDelivery = "a counted delivery was in flight when a connection or node failed",

@@ -106,6 +106,8 @@ pub(super) struct Removal {
     pub(super) passes_older: bool,
     /// A rule has removed the copy before, for the same reason.
     pub(super) is_repeat: bool,
+    /// The node may have run on a copy of its disk from when it was the only member.
+    pub(super) is_on_lone_copy: bool,
 }
 
 /// One leader's view of one queue.
@@ -404,6 +406,7 @@ impl Change<'_> {
             length: self.machine.length,
             passes_older: false,
             is_repeat: false,
+            is_on_lone_copy: super::raft::is_lone_copy(self.node),
         }
     }
 

@@ -12,6 +12,9 @@ use super::ledger::{MessageCopy, Removal, Step};
 use super::{Check, Checked, Checker, Delivery, End, Excuse, MessageId, Outcome};
 use crate::workload::topology::{Chain, Entry, Inlet, LONG_MS, Queue, QueueId, Stage};
 
+/// The age at which a message with a short delay can wait only because of a wrong clock.
+const OVERDUE_MS: u64 = 40_000;
+
 /// Where a message is in a chain.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Fate {
@@ -143,8 +146,8 @@ impl Checker<'_> {
                 it.stored_ms.is_some() && it.left_ms.is_none() && !self.ledger.has_vanished(it)
             };
             if queue.inlet == Inlet::Delayed
-                && self.history.messages[id].delay_ms == Some(LONG_MS)
                 && self.ledger.copies_of(id, Stage::Inlet(at)).any(is_waiting)
+                && self.may_outlast_run(id)
             {
                 return Fate::Delayed(at);
             }
@@ -159,6 +162,14 @@ impl Checker<'_> {
             }
         }
         self.excuse(id, chain.clone(), last)
+    }
+
+    /// Whether a delayed message may not fall due in this run. It must then still be stored.
+    fn may_outlast_run(&self, id: MessageId) -> bool {
+        let message = &self.history.messages[id];
+        let is_overdue = || crate::kernel::now_ms() > message.published_ms() + OVERDUE_MS;
+        message.delay_ms == Some(LONG_MS)
+            || Excuse::WrongTime.covers(self.faults.may_have_wrong_time && is_overdue())
     }
 
     /// How the message has ended in `stage`, or on the way into it.

@@ -39,12 +39,7 @@ const LISTED_REMOVALS_MAX: usize = 6;
 pub(crate) fn expected() -> Vec<String> {
     let checks = Check::ALL.iter().map(|it| it.name());
     let ends = End::ALL.iter().map(|it| it.name());
-    let excuses = Excuse::ALL.iter().map(|it| it.name());
-    checks
-        .chain(ends)
-        .chain(excuses)
-        .map(str::to_owned)
-        .collect()
+    checks.chain(ends).map(str::to_owned).collect()
 }
 
 #[derive(Debug)]

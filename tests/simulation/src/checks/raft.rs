@@ -32,8 +32,12 @@ pub(crate) fn set_lone_copy(node: Option<NodeId>) {
     LONE_COPY.set(node);
 }
 
+pub(super) fn is_lone_copy(node: NodeId) -> bool {
+    LONE_COPY.get() == Some(node)
+}
+
 pub(crate) fn observe(node: NodeId, event: &Event<'_>) -> Checked {
-    if LONE_COPY.get() == Some(node) {
+    if is_lone_copy(node) {
         return Ok(());
     }
     let mut report = Report::default();

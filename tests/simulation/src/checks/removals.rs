@@ -21,7 +21,9 @@ impl Checker<'_> {
     pub(super) fn check_removals(&self) -> Checked {
         for removal in &self.ledger.removals {
             let Some(id) = removal.message else { continue };
-            if let Err(check) = self.judge_removal(id, removal) {
+            if let Err(check) = self.judge_removal(id, removal)
+                && !Excuse::LoneCopy.covers(removal.is_on_lone_copy)
+            {
                 let queue = self.topology.queue_of(removal.stage);
                 return Err(self.violation(check, queue, &[id]).with(removal));
             }

@@ -69,6 +69,9 @@ impl Habits {
             cancels_on_failover: is_plain && cx.uses(Feature::ConsumerArguments, 8),
             prefetch: if is_idle {
                 1000
+            } else if queue.may(|it| it.has_limit()) && cx.uses(Feature::TightRules, 1) {
+                // A queue reaches its limit only beside consumers that are full.
+                cx.between(1, 3) as u16
             } else {
                 cx.skewed(1, 60) as u16
             },
