@@ -129,6 +129,7 @@ pub(crate) struct Ledger {
     /// The lifetime of each of the broker's queue ids.
     ids: BTreeMap<u64, usize>,
     machines: BTreeMap<(NodeId, u64), Machine>,
+    last_begun_ms: BTreeMap<Stage, u64>,
     repeated_deletions: Vec<(Stage, u64)>,
     machines_begun: usize,
     newest_machines: BTreeMap<Stage, usize>,
@@ -222,6 +223,14 @@ impl Ledger {
         copy.left_ms.is_none() && self.newest_machines.get(&copy.stage) > Some(&copy.machine)
     }
 
+    /// Whether the copy is stored and has not left. A newer machine that began before the copy's
+    /// admission does not count: it was that of a node which ran alone for a moment.
+    pub(super) fn is_stored(&self, copy: &MessageCopy) -> bool {
+        let is_replaced = self.last_begun_ms.get(&copy.stage) >= Some(&copy.admitted_ms);
+        let is_gone = copy.left_ms.is_some() || (is_replaced && self.has_vanished(copy));
+        copy.stored_ms.is_some() && !is_gone
+    }
+
     pub(super) fn record(&mut self, at_ms: u64, node: NodeId, queue: u64, event: Event<'_>) {
         if let Event::Declared { vhost, name } = event {
             return self.declare(at_ms, queue, Stage::of(vhost, name));
@@ -285,6 +294,7 @@ impl Change<'_> {
                 self.ledger.machines_begun += 1;
                 let number = self.ledger.machines_begun;
                 self.ledger.newest_machines.insert(self.stage, number);
+                self.ledger.last_begun_ms.insert(self.stage, at_ms);
                 self.machine = Machine {
                     number,
                     ..Machine::default()

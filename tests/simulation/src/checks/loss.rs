@@ -142,9 +142,7 @@ impl Checker<'_> {
                 Some(end) => return Fate::Ended(end),
                 None => {}
             }
-            let is_waiting = |it: &MessageCopy| {
-                it.stored_ms.is_some() && it.left_ms.is_none() && !self.ledger.has_vanished(it)
-            };
+            let is_waiting = |it: &MessageCopy| self.ledger.is_stored(it);
             if queue.inlet == Inlet::Delayed
                 && self.ledger.copies_of(id, Stage::Inlet(at)).any(is_waiting)
                 && self.may_outlast_run(id)
