@@ -7,6 +7,7 @@ import socket
 import subprocess
 import sys
 import urllib.request
+from contextlib import ExitStack
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -184,6 +185,7 @@ def test_settings_apply_except_for_the_data_directory(start, tmp_path):
         (["--data-dir", "d"], "cannot be used with"),
         (["--set", "leveret.data_dir=d"], "set TMPDIR"),
         (["--set", "cluster_formation.classic_config.nodes.1=a@127.0.0.1"], "local-cluster"),
+        (["--set", "cluster_formation.peer_discovery_backend=k8s"], "local-cluster"),
         (["--set", "no_such_key=1"], "no_such_key"),
         (["--set", "load_definitions=missing.json"], "missing.json"),
     ],
@@ -200,9 +202,13 @@ def test_reset_keeps_the_ports_and_the_directory(start, command, temporary):
     process, ready = start()
     with connect(ready) as connection:
         connection.channel().queue_declare("q", durable=True)
-    for verb in ("stop_app", "reset", "start_app"):
-        subprocess.run([command[0], "ctl", "--data-dir", ready["data_dir"], verb], check=True, timeout=60)
-    until(lambda: serves(urlsplit(ready["amqp"]).port))
+    with ExitStack() as held:
+        # The kernel gives no other program a port that still has a connection, even while nothing listens on it.
+        for listener in ("amqp", "mqtt", "stomp", "http", "metrics"):
+            held.enter_context(socket.create_connection(("127.0.0.1", urlsplit(ready[listener]).port), timeout=60))
+        for verb in ("stop_app", "reset", "start_app"):
+            subprocess.run([command[0], "ctl", "--data-dir", ready["data_dir"], verb], check=True, timeout=60)
+        until(lambda: serves(urlsplit(ready["amqp"]).port))
     assert json.loads(get(ready, ready["http"] + "api/queues")) == []
     assert list(temporary.iterdir()) == [Path(ready["data_dir"])]
     process.terminate()

@@ -14,6 +14,9 @@ const SUFFIX_DIGITS: usize = 16;
 /// created its directory, and during a restart in place, which begins by changing the directory.
 const ABANDONED_AFTER: Duration = Duration::from_secs(60);
 
+/// After a failure, the store's threads may still create a file while the directory is removed.
+const REMOVE_ATTEMPTS: usize = 10;
+
 /// A locked directory. Dropping it removes the directory with its content.
 pub(super) struct Directory {
     path: PathBuf,
@@ -50,8 +53,12 @@ impl Directory {
 
 impl Drop for Directory {
     fn drop(&mut self) {
-        // If this fails, a later node finds the directory abandoned.
-        let _ = fs::remove_dir_all(&self.path);
+        // If all attempts fail, a later node finds the directory abandoned.
+        for _ in 0..REMOVE_ATTEMPTS {
+            if fs::remove_dir_all(&self.path).is_ok() {
+                return;
+            }
+        }
     }
 }
 

@@ -15,7 +15,7 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use leveret_config::Config;
+use leveret_config::{Config, PeerDiscovery};
 use leveret_node::Node;
 use leveret_storage::disk::Disk;
 use parking_lot::Mutex;
@@ -79,10 +79,11 @@ impl Ephemeral {
 
     /// The settings to apply on top of `configured`, which the user's own settings give.
     pub(crate) fn settings(&self, configured: &Config) -> Result<Vec<(String, String)>, String> {
-        if !configured.cluster.nodes.is_empty() {
+        let cluster = &configured.cluster;
+        if !cluster.nodes.is_empty() || cluster.discovery != PeerDiscovery::ClassicConfig {
             return Err(
-                "--ephemeral runs a standalone node, but the settings list a cluster's nodes. \
-                 Remove them, or use `leveret local-cluster`"
+                "--ephemeral runs a standalone node, but `cluster_formation.*` lists or discovers \
+                 a cluster's nodes. Remove those settings, or use `leveret local-cluster`"
                     .to_owned(),
             );
         }
