@@ -5,6 +5,7 @@ import os
 import socket
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
 import pika
@@ -23,6 +24,8 @@ def leveret(pytestconfig, monkeypatch, tmp_path):
     monkeypatch.setenv("LEVERET_BINARY", str(Path(pytestconfig.getoption("--binary")).resolve()))
     monkeypatch.setenv("PYTHONPATH", str(SOURCE))
     monkeypatch.setenv("TMPDIR", str(tmp_path))
+    # Otherwise `tempfile` could cache this folder, which is removed after the test.
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     monkeypatch.syspath_prepend(SOURCE)
     return importlib.import_module("leveret")
 
