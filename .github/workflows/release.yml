@@ -31,7 +31,7 @@ jobs:
           path: target/dist/leveret*
           if-no-files-found: error
   release:
-    if: github.ref_type == 'tag'
+    if: github.event_name == 'push'
     needs: build
     runs-on: ubuntu-24.04
     timeout-minutes: 20
