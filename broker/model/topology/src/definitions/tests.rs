@@ -308,8 +308,8 @@ fn errors_name_the_object() {
         ),
         (
             json!({"exchanges": [{"vhost": "/", "name": "x", "type": "direct",
-                                  "arguments": {"a": u64::MAX}}]}),
-            "exchange 'x' in vhost '/': argument 'a' is too large: 18446744073709551615",
+                                  "arguments": {"a": (0..40).fold(json!(1), |it, _| json!([it]))}}]}),
+            "exchange 'x' in vhost '/': argument 'a' is too deep",
         ),
         (
             json!({"users": [{"name": "u", "password_hash": "!"}]}),
@@ -344,7 +344,7 @@ fn errors_name_the_object() {
 }
 
 #[test]
-fn export_of_deeply_nested_arguments_is_parseable_json() {
+fn export_of_deeply_nested_arguments_is_imported_again() {
     let deep = |levels| {
         (0..levels).fold(FieldValue::Int(1), |inner, _| {
             FieldValue::Array(vec![inner])
@@ -361,10 +361,9 @@ fn export_of_deeply_nested_arguments_is_parseable_json() {
     };
     import(&mut empty(), file(&state).as_bytes(), None);
     state.apply(queue("deep").arg("x", deep(127)));
-    assert_eq!(
-        plan(file(&state).as_bytes(), None),
-        Err("queue 'deep' in vhost '/': argument 'x' is too deep".to_owned())
-    );
+    let mut other = empty();
+    import(&mut other, file(&state).as_bytes(), None);
+    assert!(other.topology.queue("/", "deep").is_some());
 }
 
 /// Clients send a void value for `None`. In a binding it matches any value of the header.
