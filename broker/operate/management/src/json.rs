@@ -3,7 +3,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use leveret_protocol::{BasicProperties, FieldTable, ShortStr};
-use leveret_topology::{Arguments, arguments_from_json, arguments_to_json, table_from_json};
+use leveret_topology::{arguments_to_json, table_from_json};
 use serde_json::{Map, Value, json};
 
 use crate::reply::{Failure, Result};
@@ -121,13 +121,14 @@ pub fn arguments(body: &Map<String, Value>) -> Result<FieldTable> {
     match body.get("arguments") {
         None | Some(Value::Null) => Ok(FieldTable::new()),
         Some(Value::Array(none)) if none.is_empty() => Ok(FieldTable::new()),
-        Some(Value::Object(fields)) => table(arguments_from_json(fields)),
+        Some(Value::Object(fields)) => table(fields),
         Some(_) => Err(Failure::bad_request("arguments are not an object")),
     }
 }
 
-fn table(parsed: Result<Arguments, String>) -> Result<FieldTable> {
-    Ok(parsed.map_err(Failure::bad_request)?.as_table().clone())
+fn table(fields: &Map<String, Value>) -> Result<FieldTable> {
+    let arguments = table_from_json(fields).map_err(Failure::bad_request)?;
+    Ok(arguments.as_table().clone())
 }
 
 /// Properties of a message to publish.
@@ -162,7 +163,7 @@ pub fn properties(value: &Value) -> Result<BasicProperties> {
             "content_encoding" => out.content_encoding = Some(short()?),
             "headers" => {
                 let headers = value.as_object().ok_or_else(|| bad_property(name))?;
-                out.headers = Some(table(table_from_json(headers))?);
+                out.headers = Some(table(headers)?);
             }
             "delivery_mode" => out.delivery_mode = Some(octet()?),
             "priority" => out.priority = Some(octet()?),
@@ -311,6 +312,13 @@ mod tests {
         for bad in [json!({"delivery_mode": 300}), json!("x")] {
             assert_eq!(properties(&bad).unwrap_err().status, 400);
         }
+    }
+
+    #[test]
+    fn listed_arguments_are_read_again() {
+        let listed = json!({"none": null, "timestamp": u64::MAX});
+        let given = Map::from_iter([("arguments".to_owned(), listed.clone())]);
+        assert_eq!(arguments_to_json(&arguments(&given).unwrap()), listed);
     }
 
     #[test]

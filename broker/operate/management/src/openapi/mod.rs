@@ -502,9 +502,9 @@ pub fn description() -> Value {
     });
     schemas.insert("Refusal".to_owned(), refusal);
     let any = json!({
-        "description": "What a table of AMQP can hold: anything but null.",
+        "description": "A value of an AMQP table. Null is the void value.",
         "anyOf": [
-            {"type": ["string", "number", "boolean"]},
+            {"type": ["string", "number", "boolean", "null"]},
             {"type": "array", "items": value},
             {"type": "object", "additionalProperties": value},
         ],
