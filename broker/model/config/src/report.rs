@@ -60,7 +60,8 @@ fn line(spec: &KeySpec, key: &str, value: &str) -> String {
     let hidden = matches!(spec.kind, Kind::Text(_)) && is_secret(&Key::dotted(spec.name));
     let hidden = hidden || crate::has_url_credentials(value);
     // The line must give the same value when it is copied into a file.
-    let needs_quotes = value.is_empty() || value.contains('#') || value.trim() != value;
+    let needs_quotes =
+        value.is_empty() || value.contains('#') || value.starts_with('\'') || value.trim() != value;
     match value {
         _ if hidden => format!("{key} = {HIDDEN}"),
         _ if !needs_quotes => format!("{key} = {value}"),
@@ -129,9 +130,18 @@ fn defaults(config: &Config) -> Vec<String> {
     all()
         .filter(|spec| !spec.default.is_empty() && !given.contains(&spec.name))
         .filter(is_in_effect)
-        .map(|spec| match spec.name.rsplit_once(".$") {
-            Some((list, _)) => format!("{list}.* = {}", spec.default),
-            None => line(spec, spec.name, spec.default),
-        })
+        .flat_map(default_lines)
         .collect()
+}
+
+/// The lines that set a key's default in a file. A list has one line for each item.
+fn default_lines(spec: &KeySpec) -> Vec<String> {
+    let Some((list, _)) = spec.name.rsplit_once(".$") else {
+        return vec![line(spec, spec.name, spec.default)];
+    };
+    let item = |(number, value): (u32, &str)| match spec.kind {
+        Kind::NamedFlag(_) => format!("{list}.{value} = true"),
+        _ => line(spec, &format!("{list}.{number}"), value),
+    };
+    (1..).zip(spec.default.split(", ")).map(item).collect()
 }

@@ -235,7 +235,8 @@ fn report_has_origins_and_no_secrets() {
         "default_pass = ********  # a.conf:1",
         "heartbeat = 7  # advanced.config",
         "channel_max = 2047",
-        "loopback_users.* = guest",
+        "loopback_users.guest = true",
+        "auth_mechanisms.2 = AMQPLAIN",
         "mqtt.default_pass = ********  # a.conf:3",
     ] {
         assert!(report.contains(&format!("\n  {line}")), "{line}\n{report}");
