@@ -81,6 +81,10 @@ def test_new_user_gets_its_permissions_and_limits_or_is_not_created(api, vhost, 
     assert api.put(path, user | {"permissions": {"/": EVERYTHING}}).status == 204
     assert api.get(f"{path}/permissions").json == [{"user": name, "vhost": name, **EVERYTHING}]
     assert api.get(path).json["limits"] == {"max-channels": 3}
+    # An update keeps the limits that it does not name.
+    for limits in {"max-connections": 2}, {}:
+        assert api.put(path, user | {"limits": limits}).status == 204
+        assert api.get(path).json["limits"] == {"max-channels": 3, "max-connections": 2}
     api.delete(path)
 
 

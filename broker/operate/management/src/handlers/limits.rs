@@ -87,7 +87,7 @@ pub fn delete_of_vhost(call: &Call) -> Result {
     }
 }
 
-fn of_user(call: &Call) -> Result<Map<String, Value>> {
+pub(super) fn of_user(call: &Call) -> Result<Map<String, Value>> {
     let topology = call.topology();
     let user = topology.user(call.param("user"));
     let user = user.ok_or_else(|| Failure::not_found("user_not_found"))?;

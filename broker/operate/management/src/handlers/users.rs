@@ -102,18 +102,21 @@ fn password(call: &Call, body: &Map<String, Value>) -> Result<PasswordHash> {
     }
 }
 
-/// The command for the body's `limits`, if it has any.
-fn limits(user: &str, body: &Map<String, Value>) -> Result<Option<Command>> {
-    let Some(limits) = body.get("limits").and_then(Value::as_object).cloned() else {
+/// The command for the body's `limits`, if it has any. As in RabbitMQ, the user keeps the others.
+fn limits(call: &Call, user: &str, body: &Map<String, Value>) -> Result<Option<Command>> {
+    let given = body.get("limits").and_then(Value::as_object);
+    let Some(given) = given.filter(|it| !it.is_empty()) else {
         return Ok(None);
     };
     let is_valid = |(name, value): (&String, &Value)| {
         matches!(name.as_str(), "max-connections" | "max-channels") && value.is_i64()
     };
-    if !limits.iter().all(is_valid) {
+    if !given.iter().all(is_valid) {
         let reason = "limits are whole numbers named max-connections and max-channels";
         return Err(Failure::bad_request(reason));
     }
+    let mut limits = super::limits::of_user(call).unwrap_or_default();
+    limits.extend(given.clone());
     let user = Name::from(user);
     Ok(Some(Command::SetUserLimits(SetUserLimits { user, limits })))
 }
@@ -172,7 +175,7 @@ pub fn put(call: &Call) -> Result {
     let exists = call.topology().user(name).is_some();
     // Check everything first, so that a bad request changes nothing.
     let mut commands = vec![Command::PutUser(put)];
-    commands.extend(limits(name, &body)?);
+    commands.extend(limits(call, name, &body)?);
     if !exists {
         commands.extend(permissions(call, name, &body)?);
     }
