@@ -125,5 +125,6 @@ def test_options_that_cannot_be_followed_stop_the_start(files):
         assert code == 1 and named in report, report
     # A key that names no file does not turn TLS on.
     files.conf.write_text("cluster.ssl_options.password = x\n")
-    files.environment[FLAGS] = "-proto_dist inet_tls"
-    assert files.check()[0] == 1
+    for flags in "-proto_dist inet_tls", '"-proto_dist inet_tls"':
+        files.environment[FLAGS] = flags
+        assert files.check()[0] == 1

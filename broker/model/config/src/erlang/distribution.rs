@@ -38,14 +38,14 @@ impl Settings {
     /// `cluster.ssl_options` that are set take precedence.
     pub(crate) fn add_distribution_tls(&mut self, lines: &[(&str, String)]) {
         let asks_for_tls = |line: &str| {
-            let words: Vec<&str> = line.split_whitespace().collect();
+            let words: Vec<&str> = unquoted_words(line).collect();
             values_of(&words, "-proto_dist").any(|value| value.contains("tls"))
         };
         let Some((variable, _)) = lines.iter().find(|(_, line)| asks_for_tls(line)) else {
             return;
         };
-        let words = lines.iter().flat_map(|(_, line)| line.split_whitespace());
-        let words: Vec<&str> = words.map(|it| it.trim_matches(['\'', '"'])).collect();
+        let words = lines.iter().flat_map(|(_, line)| unquoted_words(line));
+        let words: Vec<&str> = words.collect();
         if words.windows(2).any(|it| it == ["fips_mode", "true"]) {
             self.warnings.push(format!(
                 "{variable}: `-crypto fips_mode true` has no effect; Leveret's cryptography is not \
@@ -94,6 +94,12 @@ impl Settings {
                 .push(Setting::literal(Key::dotted(&key), value, origin));
         }
     }
+}
+
+/// The words of a command line. A compose file or an env file may leave quotes around them.
+fn unquoted_words(line: &str) -> impl Iterator<Item = &str> {
+    line.split_whitespace()
+        .map(|it| it.trim_matches(['\'', '"']))
 }
 
 /// The word after each occurrence of `flag`.
