@@ -19,7 +19,7 @@ use leveret_ctl::enabled_plugins::SWITCHED;
 pub use leveret_ctl::environment::Environment;
 use leveret_ctl::offline::BUILT_IN_PLUGINS;
 
-use crate::listeners::http::follows_plugin;
+use crate::listeners::http::apply_plugin;
 use crate::listeners::plugin_list::PluginList;
 
 /// The program name that selects this mode.
@@ -126,9 +126,7 @@ fn configure(
         ("management", &mut config.management),
         ("prometheus", &mut config.prometheus),
     ] {
-        if follows_plugin(&of_files, family, &plugins) {
-            http.ip = None;
-        }
+        apply_plugin(&of_files, family, &plugins, http);
     }
     configure_inter_node(config, environment)?;
     let unused = environment.unused().map(|(key, path)| IgnoredSetting {

@@ -7,6 +7,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from harness.authority import Authority
 from harness.cluster import ctl
 from harness.doctor import find
 from harness.federation import until
@@ -88,6 +89,22 @@ def test_config_check_lists_the_ports_of_enabled_plugins(pytestconfig, tmp_path)
     report = run("leveret config check --rabbitmq-server")
     for line in "  mqtt on 127.0.0.1:1883", "http/web-mqtt on 127.0.0.1:15675", "Set `mqtt.listeners.tcp.default` for other hosts":
         assert line in report
+
+
+def test_tls_port_of_an_enabled_plugin_ignores_the_plain_ports_interface(pytestconfig, tmp_path):
+    certificate, key = Authority(tmp_path / "ca", "http").server()
+    (etc := tmp_path / "etc/rabbitmq").mkdir(parents=True)
+    settings = f"management.tcp.ip = 127.0.0.1\nmanagement.ssl.port = 15671\nmanagement.ssl.certfile = {certificate}\nmanagement.ssl.keyfile = {key}\n"
+    words = [pytestconfig.getoption("--binary"), "config", "check", "--rabbitmq-server"]
+    for plugin, more, address in [
+        ("rabbitmq_management", "", "0.0.0.0"),
+        ("rabbitmq_management", "management.ssl.ip = 127.0.0.2", "127.0.0.2"),
+        ("", "", "127.0.0.1"),
+    ]:
+        (etc / "enabled_plugins").write_text(f"[{plugin}].")
+        (etc / "rabbitmq.conf").write_text(settings + more)
+        report = subprocess.check_output(words, env={"SYS_PREFIX": str(tmp_path), "HOME": str(tmp_path)}, text=True)
+        assert f"https on {address}:15671" in report
 
 
 @pytest.mark.parametrize(

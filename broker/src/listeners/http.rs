@@ -3,6 +3,7 @@
 //! Under `rabbitmq-server`, an endpoint without a configured interface listens on loopback until
 //! its plugin is enabled, and then on all interfaces.
 
+use std::net::Ipv4Addr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -41,10 +42,24 @@ fn has_any(config: &Config, family: &str, keys: &[&str]) -> bool {
     keys.iter().any(|key| section.get(key).is_some())
 }
 
-/// Whether the endpoint of `family` listens on all interfaces because its plugin is enabled.
-pub(crate) fn follows_plugin(config: &Config, family: &str, plugins: &PluginList) -> bool {
-    plugins.has(&format!("rabbitmq_{family}"))
-        && !has_any(config, family, &["tcp.ip", "tcp.listener", "listener.ip"])
+/// If the plugin of `family` is enabled, moves each port of `http` that has no configured interface
+/// to all interfaces.
+pub(crate) fn apply_plugin(
+    config: &Config,
+    family: &str,
+    plugins: &PluginList,
+    http: &mut HttpConfig,
+) {
+    // The old form of the keys has one interface for both ports.
+    if !plugins.has(&format!("rabbitmq_{family}")) || has_any(config, family, &["listener.ip"]) {
+        return;
+    }
+    if !has_any(config, family, &["tcp.ip", "tcp.listener"]) {
+        http.ip = None;
+    } else if http.tls_port.is_some() && http.ip.is_some_and(|ip| !ip.is_unspecified()) {
+        // As in RabbitMQ, the plain port's interface does not restrict the TLS port.
+        http.tls_ip = http.tls_ip.or(Some(Ipv4Addr::UNSPECIFIED.into()));
+    }
 }
 
 /// The HTTP API or the metrics endpoint.
@@ -177,11 +192,11 @@ pub(crate) fn follow_plugins(node: &Node) -> Result<(), String> {
     let (config, runtime, mut result) = (node.config(), &listeners.runtime, Ok(()));
     let mut all = listeners.all.lock();
     for (endpoint, serving) in all.iter_mut() {
-        if endpoint.http.ip.is_none() || !follows_plugin(config, endpoint.family, plugins) {
+        let mut moved = endpoint.clone();
+        apply_plugin(config, endpoint.family, plugins, &mut moved.http);
+        if moved.http == endpoint.http {
             continue;
         }
-        let mut moved = endpoint.clone();
-        moved.http.ip = None;
         match moved.open(config, runtime, serving.take()) {
             Ok(open) => (*endpoint, *serving) = (moved, Some(open)),
             Err(error) => {

@@ -259,7 +259,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         "management.ssl.ip",
         "",
         Kind::Ip(|c, ip| c.management.tls_ip = Some(ip)),
-        "The interface of the TLS port; that of the plain one when not given.",
+        "The interface of the TLS port. When not given: all if `rabbitmq-server` has the plugin enabled, and otherwise that of the plain port.",
     ),
     KeySpec::used(
         "management.ssl.certfile",
@@ -361,7 +361,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         "prometheus.ssl.ip",
         "",
         Kind::Ip(|c, ip| c.prometheus.tls_ip = Some(ip)),
-        "The interface of the TLS port; that of the plain one when not given.",
+        "The interface of the TLS port. When not given: all if `rabbitmq-server` has the plugin enabled, and otherwise that of the plain port.",
     ),
     KeySpec::used(
         "prometheus.ssl.certfile",
