@@ -73,6 +73,24 @@ impl Checker<'_> {
         self.fates().into_iter().filter_map(missing).collect()
     }
 
+    /// The number of stored copies that have to leave their queues for these messages to arrive.
+    pub(crate) fn backlog(&self, missing: &[(MessageId, QueueId)]) -> usize {
+        let mut newest_ms = BTreeMap::new();
+        for &(id, queue) in missing {
+            let chain = self.topology.locate(queue).1;
+            let stages = chain.flat_map(|at| self.stages(at));
+            let copies = stages.flat_map(|stage| self.ledger.copies_of(id, stage));
+            for copy in copies.filter(|it| self.ledger.is_stored(it)) {
+                let ms = newest_ms.entry(copy.stage).or_default();
+                *ms = copy.admitted_ms.max(*ms);
+            }
+        }
+        let is_ahead = |it: &&MessageCopy| {
+            newest_ms.get(&it.stage) >= Some(&it.admitted_ms) && self.ledger.is_stored(it)
+        };
+        self.ledger.copies.iter().filter(is_ahead).count()
+    }
+
     /// The fate of each message in each chain that is known to have stored it.
     fn fates(&self) -> Vec<(MessageId, Fate)> {
         let (stored, mut fates) = (self.proven_stored(), Vec::new());
