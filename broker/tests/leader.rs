@@ -1005,6 +1005,25 @@ fn requests_for_an_expired_queue_wait_for_its_delete() {
     assert_eq!(answers(), 1);
 }
 
+/// A new leader has no record of its predecessor's delete, which the declaring node may not have
+/// applied yet.
+#[test]
+fn declare_of_a_deleted_queue_waits_until_all_nodes_know() {
+    let (group, session) = claimed();
+    group.group.remove(EXPIRING);
+    let (request, queue, touch) = (1, EXPIRING, true);
+    let declare = ToLeader::Counts {
+        request,
+        queue,
+        touch,
+    };
+    group.hears(session, declare);
+    assert_eq!(told_of_delete(&group), []);
+    assert_eq!(*group.world.unused.lock(), [EXPIRING]);
+    group.group.delete_finished(EXPIRING, NOW_MS);
+    assert_eq!(told_of_delete(&group), [(false, 0)]);
+}
+
 /// The reply to a delete: the messages deleted, or the messages and consumers that prevent it.
 fn told_of_delete(group: &Group) -> Vec<(bool, u64)> {
     let told = std::mem::take(&mut *group.world.told.lock());

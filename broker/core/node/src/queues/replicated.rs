@@ -190,12 +190,22 @@ impl Queues {
             return;
         };
         let replica = Arc::clone(&member.group);
-        let command = self.delete_command(id).map(|(_, command)| command);
-        let now_ms = self.base.now_ms();
-        let Some(command) = command.filter(|_| replica.prepare_delete(id, now_ms)) else {
-            return self.finish_delete(replica, id);
-        };
         let queues = Arc::downgrade(self);
+        let Some((_, command)) = self.delete_command(id) else {
+            // The queue is gone. The requests for it wait until their nodes know that too.
+            let index = self.base.topology.latest_command();
+            return cluster
+                .groups
+                .proposals()
+                .await_propagation(index, move || {
+                    if let Some(queues) = queues.upgrade() {
+                        queues.finish_delete(replica, id);
+                    }
+                });
+        };
+        if !replica.prepare_delete(id, self.base.now_ms()) {
+            return self.finish_delete(replica, id);
+        }
         let on_done = move |result: Result<Outcome, Refusal>| {
             let Some(queues) = queues.upgrade() else {
                 return;

@@ -120,6 +120,24 @@ impl ReplicatedGroup {
         leading.propose_now();
     }
 
+    /// Holds back the reply to a declare of a deleted queue until every node knows of the deletion.
+    /// An earlier leader may have proposed it, and the declaring node would still find the queue.
+    pub(super) fn await_past_delete(
+        &self,
+        leading: &mut LeaderState,
+        (session, request): Requester,
+        queue: QueueId,
+    ) {
+        let declare = ToLeader::Counts {
+            request,
+            queue,
+            touch: true,
+        };
+        let pending = leading.pending_deletes.entry(queue).or_default();
+        pending.waiting.push((session, declare));
+        self.actions.lock().push_back(Action::DeleteQueue(queue));
+    }
+
     /// Asks the host to delete a queue, now that the decision is committed.
     pub(super) fn request_delete(&self, leading: &mut LeaderState, id: QueueId) {
         if let Some(pending) = leading.pending_deletes.get_mut(&id)
@@ -201,7 +219,17 @@ impl ReplicatedGroup {
                 self.send(leading, session, FromLeader::Purged { request, messages });
             }
             for (session, msg) in finished.waiting {
-                self.handle(leading, &state.replica, session, msg, now_ms);
+                match msg {
+                    ToLeader::Counts { request, .. } if leading.machine.queue(id).is_none() => {
+                        let reply = FromLeader::Counts {
+                            request,
+                            ready: 0,
+                            consumers: 0,
+                        };
+                        self.send(leading, session, reply);
+                    }
+                    msg => self.handle(leading, &state.replica, session, msg, now_ms),
+                }
             }
             if finished.is_empty && !self.retry_held_back(leading, &state.replica, now_ms) {
                 drop(guard);

@@ -309,6 +309,9 @@ impl ReplicatedGroup {
                 queue,
                 touch,
             } => {
+                if touch && leading.machine.queue(queue).is_none() {
+                    return self.await_past_delete(leading, (session, request), queue);
+                }
                 if touch {
                     if store.has_data_version(leveret_cluster::version::V7) {
                         leading.machine.forget_use(queue, &mut leading.effects);
