@@ -325,6 +325,20 @@ fn mass_reject_is_dead_lettered_in_ordered_batches() {
     );
 }
 
+/// The arrival of one letter makes room in flight before the timer sends the next waiting one.
+#[test]
+fn new_dead_letter_does_not_overtake_waiting_ones() {
+    let mut sender = Sender::new([Q], dead_lettering());
+    sender.publish(Q, 0..12, MIB);
+    let link = FakeLink::new(usize::MAX >> 8);
+    let slot = sender.attach(&link);
+    sender.reject_all(slot, 11);
+    sender.arrive();
+    sender.reject_all(slot, 12);
+    sender.settle_down();
+    assert_eq!(sender.arrived, ids(Q, 0..12));
+}
+
 #[test]
 fn a_dead_letter_that_cannot_be_read_stops_the_node() {
     let mut sender = Sender::new([Q], dead_lettering());
