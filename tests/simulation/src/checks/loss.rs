@@ -153,8 +153,7 @@ impl Checker<'_> {
                 last = at;
             }
             // A stream keeps a message, and its shovel passes on a copy. Both must arrive.
-            let has_passed =
-                queue.is_stream() && queue.outlet.is_some() && self.stages(at + 1).any(is_in);
+            let has_passed = queue.is_stream() && self.has_reached(id, at + 1..chain.end);
             match self.stages(at).find_map(|stage| self.end_in(id, stage)) {
                 Some(_) if has_passed => continue,
                 Some(end) => return Fate::Ended(end),
@@ -178,6 +177,16 @@ impl Checker<'_> {
             }
         }
         self.excuse(id, chain.clone(), last)
+    }
+
+    /// Whether the first of `queues` has had the message for good. A crash can undo a copy that was
+    /// not confirmed yet, and on a standalone node also its further steps.
+    fn has_reached(&self, id: MessageId, queues: Chain) -> bool {
+        let copies = |at| (self.stages(at)).flat_map(move |it| self.ledger.copies_of(id, it));
+        let is_undone = |it: &MessageCopy| self.ledger.has_vanished(it);
+        !queues.is_empty()
+            && !copies(queues.start).all(is_undone)
+            && !(self.faults.is_standalone && queues.flat_map(copies).any(is_undone))
     }
 
     /// Whether a delayed message may not fall due in this run. It must then still be stored.
