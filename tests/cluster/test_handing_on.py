@@ -172,6 +172,29 @@ def test_refused_messages_wait_for_the_next_queue_across_a_restart(cluster_of, b
         seen.add(int(channel.deliveries(1, timeout=30)[0].body))
 
 
+def test_new_dead_letters_stay_behind_those_that_waited_for_their_target(cluster_of):
+    cluster = cluster_of({"cluster.queue_groups": 1, "cluster.silence_ms": 5000})
+    nodes = stop_holder_of_target(cluster)
+    node, (holder,) = nodes[0], [it for it in cluster.nodes if it not in nodes]
+    channel, sent = channel_of(node), [0]
+    channel.declare("source", durable=True, arguments=expiring("target"))
+    send(channel, "", "source", [0])
+    wait_for(node, "source", "messages_dlx", 1)
+    holder.start(wait=False)
+
+    def has_returned():
+        sent.append(len(sent))
+        send(channel, "", "source", sent[-1:])
+        return any(row["name"] == "source" and row["messages_dlx"] == 0 for row in rows(node, "list_queues", "name", "messages_dlx"))
+
+    until(has_returned, "the waiting dead letters have arrived")
+    channel.consume("target", no_ack=True)
+    arrived = {}
+    while len(arrived) < len(sent):
+        arrived.setdefault(int(channel.deliveries(1, timeout=30)[0].body))
+    assert list(arrived) == sent
+
+
 def test_second_hop_waits_for_room_as_the_first_would(node):
     channel = channel_of(node)
     channel.declare("target", durable=True, arguments=FULL | {"x-max-length": 1})

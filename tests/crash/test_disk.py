@@ -187,6 +187,25 @@ def test_what_finds_no_room_is_refused_and_the_node_goes_on(launch, small_disk):
     server.close()
 
 
+def test_each_commit_waits_for_its_own_sync(launch, tmp_path):
+    """Syncs are slowed down, so commits that did not wait would share them."""
+    if not have("strace"):
+        missing_tool("strace is not installed")
+    server, trace, commits = launch("commit"), tmp_path / "trace", 20
+    server.start(prefix=["strace", "-f", "-qq", "-o", str(trace), "-e", "trace=fdatasync", "-e", "inject=fdatasync:delay_enter=20000"])
+    declare(server, "q")
+    wire = Wire.opened(address(server))
+    channel = wire.channel()
+    channel.call("tx.select")
+    before = trace.read_text().count("fdatasync(")
+    for _ in range(commits):
+        channel.publish("", "q", b"committed", delivery_mode=2)
+        channel.call("tx.commit")
+    assert trace.read_text().count("fdatasync(") - before >= commits
+    wire.close()
+    server.close()
+
+
 # Some syncs belong to the start (header blocks, checkpoints); later ones to the load.
 @pytest.mark.parametrize("when", [1, 2, 5, 20, 60])
 def test_failed_sync_ends_the_process_and_confirms_nothing_more(launch, tmp_path, when):
