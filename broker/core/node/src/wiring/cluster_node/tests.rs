@@ -370,6 +370,7 @@ async fn metadata_changes_wait_for_removed_node_whose_polls_were_missed() {
     cluster.rpc().connect(here.clone());
     cluster.proposals().peer_applied(2, 9);
     let (forgotten, before) = (BTreeSet::from([2, 3]), [peer(2, 1), peer(3, 1)]);
+    cluster.directory().connect(&here, &before);
     cluster.membership().update_peers(&[], forgotten, &before);
     assert!(!cluster.proposals().is_propagated(10));
     crate::replicas::lease::AppliedHistory::default().advance(&**cluster.leases());
