@@ -184,9 +184,10 @@ impl Checker<'_> {
     fn has_reached(&self, id: MessageId, queues: Chain) -> bool {
         let copies = |at| (self.stages(at)).flat_map(move |it| self.ledger.copies_of(id, it));
         let is_undone = |it: &MessageCopy| self.ledger.has_vanished(it);
-        !queues.is_empty()
-            && !copies(queues.start).all(is_undone)
-            && !(self.faults.is_standalone && queues.flat_map(copies).any(is_undone))
+        if queues.is_empty() || copies(queues.start).all(is_undone) {
+            return false;
+        }
+        !(self.faults.is_standalone && queues.flat_map(copies).any(is_undone))
     }
 
     /// Whether a delayed message may not fall due in this run. It must then still be stored.
