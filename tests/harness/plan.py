@@ -26,7 +26,7 @@ CHECKS = {
     "docs": [["env", "RUSTDOCFLAGS=-D warnings", "cargo", "doc", *WORKSPACE, "--no-deps", "--lib", "--bin", "leveret-bench", "--examples"]],
 }
 # Parts that start brokers, in the order in which they run. `cargo` is last, because the gate builds its tests beside the others.
-BROKER_PARTS = ("crash", "spec", "settings", "interop", "protocols", "compat", "cluster", "http", "mirrored", "partition", "abuse", "cargo")
+BROKER_PARTS = ("crash", "spec", "settings", "interop", "protocols", "judge", "compat", "cluster", "http", "mirrored", "partition", "abuse", "cargo")
 PARTS = (*CHECKS, "runner", *BROKER_PARTS)
 # The gate builds the Rust tests, and runs these checks and test binaries, at idle priority beside the other parts, which mostly wait.
 # The binaries only compute: they have no timeout that a busy machine could expire.
@@ -45,6 +45,7 @@ GATE_PROGRAMS = {
     "settings": ["openssl"],
     "crash": ["strace"],
     "protocols": ["mosquitto_pub", "mosquitto_sub", "rhea", "openssl", "chromium", "slapd"],
+    "judge": ["rabbitmq-4"],
     "cluster": ["openssl", "ip", "curl", "faketime", "haproxy"],
     "http": ["openssl", "chromium", "slapd"],
     "partition": ["ip"],

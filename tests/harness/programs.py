@@ -4,6 +4,7 @@ A package that contains a system service is never installed. It is unpacked unde
 user and no running process. A program that cannot be provided is left to its tests: see `switches.missing_tool`.
 """
 
+import fcntl
 import functools
 import hashlib
 import os
@@ -22,6 +23,7 @@ TOOLS = TARGET / "tools"
 UNPACKED = TOOLS / "root"
 ERLANG = UNPACKED / "usr/lib/erlang"
 WRAPPERS = TOOLS / "bin"
+RABBITMQ_4 = Path(os.environ.get("LEVERET_TEST_RABBITMQ_4", TOOLS / "rabbitmq4"))
 
 # Programs and their packages, installed with apt-get if the user is root.
 INSTALLED = {"ip": "iproute2", **{name: name for name in ("chromium", "curl", "faketime", "npm", "openssl", "strace")}}
@@ -79,6 +81,8 @@ def provide(programs: Iterable[str]) -> None:
                 wrap(program)
             elif program in NPM_LIBRARIES:
                 node_modules(program)
+            elif program == "rabbitmq-4":
+                install_rabbitmq_4()
             elif program in FROM_CONDA:
                 link_from_conda(program)
             elif program in FROM_NPM:
@@ -124,6 +128,16 @@ def link_from_conda(program: str) -> None:
     subprocess.run(["micromamba", "create", "-qy", "-p", prefix, "-c", "conda-forge", FROM_CONDA[program]], check=True)
     WRAPPERS.mkdir(exist_ok=True)
     (WRAPPERS / program).symlink_to(prefix / "bin" / program)
+
+
+def install_rabbitmq_4() -> None:
+    """Installs RabbitMQ 4.2 from conda-forge, unless it is there. It stays off the PATH, which may have Debian's."""
+    TOOLS.mkdir(parents=True, exist_ok=True)
+    with (TOOLS / "rabbitmq4.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not (RABBITMQ_4 / "bin/rabbitmq-server").exists():
+            package = "rabbitmq-server=4.2.5"
+            subprocess.run(["micromamba", "create", "-qy", "-p", RABBITMQ_4, "-c", "conda-forge", package], check=True)
 
 
 def link_from_npm(program: str) -> None:

@@ -1,27 +1,18 @@
 """RabbitMQ 4.2 from conda-forge, as the reference of the compatibility tests."""
 
-import fcntl
 import os
-import subprocess
-from pathlib import Path
 
-from harness.programs import UNPACKED
+from harness.programs import RABBITMQ_4 as PREFIX
+from harness.programs import install_rabbitmq_4
 from harness.servers import RabbitMQ, have
 from harness.switches import missing_tool
-
-PREFIX = Path(os.environ.get("LEVERET_TEST_RABBITMQ_4", UNPACKED.parent / "rabbitmq4"))
 
 
 def install() -> None:
     """Installs RabbitMQ under PREFIX, unless it is there."""
-    UNPACKED.parent.mkdir(parents=True, exist_ok=True)
-    with (UNPACKED.parent / "rabbitmq4.lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        if (PREFIX / "bin/rabbitmq-server").exists():
-            return
-        if not have("micromamba"):
-            missing_tool("RabbitMQ 4.2 needs micromamba, or LEVERET_TEST_RABBITMQ_4")
-        subprocess.run(["micromamba", "create", "-qy", "-p", PREFIX, "-c", "conda-forge", "rabbitmq-server=4.2.5"], check=True)
+    if not (PREFIX / "bin/rabbitmq-server").exists() and not have("micromamba"):
+        missing_tool("RabbitMQ 4.2 needs micromamba, or LEVERET_TEST_RABBITMQ_4")
+    install_rabbitmq_4()
 
 
 class RabbitMQ4(RabbitMQ):

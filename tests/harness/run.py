@@ -180,6 +180,10 @@ class Run:
     def protocols(self):
         return self.pytest("protocols", TESTS / "protocols", self.server_options(), workers=1)
 
+    def judge(self):
+        # One process, so that all tests share one RabbitMQ.
+        return self.pytest("judge", TESTS / "judge", self.server_options(), workers=1)
+
     def crash(self):
         # Alone on the machine: a crash test that has no processor time tests little.
         return self.pytest("crash", TESTS / "crash", self.server_options())

@@ -218,7 +218,7 @@ def test_keys_and_shapes_of_later_exports_import(four):
 
 
 def test_export_of_rabbitmq_4_2_loads_at_the_start(launch):
-    """`interop/test_rabbitmq_4.py` wrote the file."""
+    """`judge/test_definitions.py` wrote the file."""
     file = Path(__file__).with_name("rabbitmq-4.2.json")
     api = management.start(launch, load_definitions=file, **FOUR).api
     assert_imported(json.loads(file.read_text()), api.get("/definitions").json)

@@ -1,65 +1,11 @@
-"""Leveret with `leveret.compatibility = rabbitmq-4` against a running RabbitMQ 4.2."""
+"""Definitions files mean the same to both brokers."""
 
 import json
-import os
-import subprocess
-import sys
-from pathlib import Path
 
 import pytest
-from admin import HttpAdmin
-from differential import Run, Side
-from harness import management, rabbitmq4
 from harness.exports import assert_imported
-from harness.options import address
 
-pytestmark = [pytest.mark.leveret_only, pytest.mark.timeout(1200)]
-
-
-@pytest.fixture(scope="module")
-def rabbitmq(tmp_path_factory):
-    rabbitmq4.install()
-    server = rabbitmq4.RabbitMQ4(tmp_path_factory.mktemp("rabbitmq4") / "node")
-
-    def configured(_name, **settings):
-        server.settings = settings
-        return server
-
-    try:
-        yield management.start(configured, plugins=("rabbitmq_management", "rabbitmq_shovel", "rabbitmq_federation", "rabbitmq_consistent_hash_exchange"))
-    finally:
-        server.close()
-
-
-@pytest.fixture(scope="module")
-def leveret(launch):
-    return management.start(launch, **{"leveret.compatibility": "rabbitmq-4"})
-
-
-def api_url(node):
-    return f"http://127.0.0.1:{node.server.settings['management.tcp.port']}"
-
-
-def test_random_operations_get_the_same_answers(rabbitmq, leveret, pytestconfig):
-    """LEVERET_TEST_SEED chooses the seeds, separated by spaces."""
-    chosen = os.environ.get("LEVERET_TEST_SEED", "").split()
-    differences = []
-    for seed in map(int, chosen) if chosen else range(90 if pytestconfig.getoption("--long") else 12):
-        try:
-            Run(seed, *(Side(address(node.server), HttpAdmin(api_url(node))) for node in (rabbitmq, leveret))).run(150)
-        except AssertionError as difference:
-            differences.append(str(difference))
-    if differences:
-        pytest.fail("\n\n".join(differences), pytrace=False)
-
-
-@pytest.mark.parametrize("which", ["rabbitmq", "leveret"])
-def test_protocol_suite(request, which):
-    node = request.getfixturevalue(which)
-    options = ["-q", "-n", "4", "--tb=short", "--broker", node.server.url(), "--http-api", api_url(node)]
-    done = subprocess.run([sys.executable, "-m", "pytest", *options], cwd=Path(__file__).parents[1] / "spec", check=False)
-    assert done.returncode == 0
-
+from judge import brokers
 
 SHOVEL = {"src-protocol": "local", "src-uri": "amqp:///v", "src-queue": "quorum", "src-predeclared": True}
 POLICIES = {
@@ -93,13 +39,21 @@ OBJECTS = {
 }
 
 
-def test_exported_definitions_import(rabbitmq, leveret, tmp_path):
+@pytest.fixture
+def own(binary, tmp_path):
+    """Brokers of the test's own, because it changes users and global parameters."""
+    with brokers.rabbitmq(tmp_path) as (rabbitmq,), brokers.leveret(binary, tmp_path) as (leveret,):
+        yield rabbitmq, leveret
+
+
+def test_exported_definitions_import(own, tmp_path):
     """`settings/rabbitmq-4.2.json` is an indented copy of the file that `rabbitmqctl` writes here."""
+    rabbitmq, leveret = own
     for path, body in OBJECTS.items():
         assert (answer := rabbitmq.api.put(path, body)).status < 300, answer
     assert rabbitmq.api.post("/bindings/v/e/topic/q/quorum", {"routing_key": "a.#"}).status < 300
     file = tmp_path / "definitions.json"
-    subprocess.run([rabbitmq.server.home / "rabbitmqctl", "export_definitions", file], env=rabbitmq.server.environment(), check=True)
+    rabbitmq.ctl("export_definitions", str(file)).check_returncode()
     whole = rabbitmq.api.get("/definitions").json
     for path, export in ("", whole), ("", json.loads(file.read_text())), ("/v", rabbitmq.api.get("/definitions/v").json):
         leveret.api.delete("/vhosts/v")

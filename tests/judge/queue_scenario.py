@@ -31,7 +31,7 @@ class Side:
     """One broker, and its answers since the last comparison."""
 
     def __init__(self, broker: Broker, admin: HttpAdmin) -> None:
-        self.wire, self.admin = Wire.opened(broker), admin
+        self.wire, self.admin, self.vhost = Wire.opened(broker), admin, broker.vhost
         self.channel = self.wire.channel()
         self.seen: list[dict[str, Any]] = []
 
@@ -188,7 +188,7 @@ class Run:
         self.definition = definition
         self.history.append(f"policy {definition}")
         for side in self.sides:
-            side.admin.set_policy("/", "differential", f"^{self.queue}$", definition, apply_to="queues")
+            side.admin.set_policy(side.vhost, "differential", f"^{self.queue}$", definition, apply_to="queues")
 
     def redeclare(self) -> None:
         change = self.random.choice([{}, {"x-max-length": 4}, {"x-message-ttl": 9}, {"x-unknown": 1}])
