@@ -9,10 +9,6 @@ use std::time::Duration;
 /// The leader lease. It runs from the time at which the leader sent a request that a majority then
 /// answered (Ongaro's dissertation, section 6.4.1).
 pub const LEADER_LEASE: Duration = Duration::from_millis(500);
-/// openraft credits a reply to every request sent so far that ends with the same entry, so a paused
-/// leader could take an old reply for a new one. Older replies are withheld from it, which bounds
-/// that error to this duration.
-pub(crate) const REPLY_AGE_MAX: Duration = Duration::from_millis(300);
 /// The metadata lease: how long a node may route by its own copy of the metadata. It runs from the
 /// time at which the node sent a request that a majority then answered.
 pub const METADATA_LEASE: Duration = Duration::from_millis(800);
@@ -20,6 +16,11 @@ pub const METADATA_LEASE: Duration = Duration::from_millis(800);
 /// A connection on which nothing is acknowledged is closed this long after the failure-detection
 /// timeout. Data still queued in the kernel is then never delivered.
 pub const CONNECTION_ENDS_AFTER: Duration = Duration::from_secs(1);
+
+/// The timeout of a heartbeat. The next one follows before the follower's lease of 800 ms expires.
+pub const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(600);
+/// The timeout of a vote request. The voter may need four syncs, and a late vote does no harm.
+pub const VOTE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A follower's lease expires this long before its leader counts as unreachable, so that the first
 /// candidate finds it expired on every voter.
@@ -51,6 +52,6 @@ impl FailureTimeout {
 
 const _: () = {
     let lease = FailureTimeout::SHORTEST.lease().as_millis();
-    assert!(LEADER_LEASE.as_millis() + REPLY_AGE_MAX.as_millis() <= lease);
+    assert!(LEADER_LEASE.as_millis() < lease);
     assert!(METADATA_LEASE.as_millis() < FailureTimeout::SHORTEST.duration().as_millis());
 };

@@ -1,7 +1,7 @@
 //! Tests leadership, replication and restarts with three in-process members, in real time.
 
+mod follower;
 mod fork;
-mod guards;
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;

@@ -1,21 +1,14 @@
-//! Lets a Raft request replace the timeout that openraft puts around it.
-//!
-//! openraft abandons a heartbeat after one heartbeat interval, and a vote after the shortest
-//! election timeout. Both are fixed when a group starts, and are shorter than a long round trip or
-//! a slow sync. The runtime therefore gives openraft a [`Timeout`], which does not expire while the
-//! request inside it runs under [`with_own_timeout`].
+//! Items of earlier releases that Leveret itself does not use: a timeout that a request can suspend.
+
+#![doc(hidden)]
 
 use std::cell::Cell;
 use std::convert::Infallible;
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
-use std::time::Duration;
 
-/// Timeout of a heartbeat. The next one follows before the follower's lease of 800 ms expires.
-pub const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(600);
-/// Timeout of a vote request. The voter may need four syncs, and a late vote does no harm.
-pub const VOTE_TIMEOUT: Duration = Duration::from_secs(30);
+pub use crate::timeouts::{HEARTBEAT_TIMEOUT, VOTE_TIMEOUT};
 
 thread_local! {
     /// The future that was just polled on this thread waits under its own timeout.
@@ -62,27 +55,5 @@ impl<F: Future, T: Future<Output = Result<Infallible, E>>, E> Future for Timeout
         }
         let expired = self.timer.as_mut().poll(context);
         expired.map(|result| result.map(|never| match never {}))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use openraft::rt::AsyncRuntime;
-    use tokio::time::sleep;
-
-    use super::*;
-    use crate::raft::runtime::NodeRuntime;
-
-    #[tokio::test(start_paused = true)]
-    async fn timeout_is_suspended_only_while_a_request_has_its_own() {
-        let (short, long) = (Duration::from_millis(150), Duration::from_secs(5));
-        let own = || with_own_timeout(sleep(long));
-        assert!(NodeRuntime::timeout(short, sleep(long)).await.is_err());
-        assert!(NodeRuntime::timeout(short, own()).await.is_ok());
-        let both = async {
-            own().await;
-            sleep(long).await;
-        };
-        assert!(NodeRuntime::timeout(short, both).await.is_err());
     }
 }

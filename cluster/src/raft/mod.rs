@@ -13,7 +13,7 @@
 //! - `seed`: the first entry of a placed group.
 //! - [`figures`]: metrics for operators.
 //! - [`snapshot`]: state transfer to a member that is far behind.
-//! - [`runtime`]: the tokio adapter; [`deadline`]: requests with a timeout of their own.
+//! - [`runtime`]: the tokio adapter.
 //! - [`rpc`]: the encoding of Raft RPCs; [`network`]: their transport.
 
 pub mod checkpoint;

@@ -22,8 +22,8 @@
 use bytes::Bytes;
 use leveret_storage::Location;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, StreamAppendError, StreamAppendResult, TransferLeaderError,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::type_config::AsyncRuntime;
 
@@ -135,18 +135,13 @@ pub fn decode_append<R: AsyncRuntime>(
     Ok((target, stream, request))
 }
 
-/// Converts a stream result to the response to a single append. `last` is the request's last entry,
-/// or its previous log id if it has no entries.
+/// Converts a decoded result to the reply that openraft expects for a single append.
+#[doc(hidden)]
 pub fn response_of<R: AsyncRuntime>(
-    last: Option<LogId>,
+    _last: Option<LogId>,
     result: StreamAppendResult<Types<R>>,
-) -> AppendEntriesResponse<Types<R>> {
-    match result {
-        Ok(matching) if matching == last => AppendEntriesResponse::Success,
-        Ok(matching) => AppendEntriesResponse::PartialSuccess(matching),
-        Err(StreamAppendError::Conflict(_)) => AppendEntriesResponse::Conflict,
-        Err(StreamAppendError::HigherVote(vote)) => AppendEntriesResponse::HigherVote(vote),
-    }
+) -> AppendResult<Types<R>> {
+    result.map_err(Into::into)
 }
 
 /// Encodes the result of an append.
@@ -192,12 +187,15 @@ pub fn encode_vote<R: AsyncRuntime>(target: MemberId, request: &VoteRequest<Type
     let mut out = Vec::with_capacity(64);
     out.extend_from_slice(&target.to_le_bytes());
     put_vote(&mut out, &request.vote);
-    out.push(u8::from(request.leadership_transfer));
+    out.push(u8::from(request.leadership_transfer_from.is_some()));
     put_optional_log_id(&mut out, request.last_log_id.as_ref());
     out
 }
 
 /// Decodes a vote or pre-vote request and its target.
+///
+/// The request of a leadership transfer does not name the old leader, so the result has the member
+/// id 0 there. That leader had the term before the candidate's, which identifies it.
 ///
 /// # Errors
 /// The input is malformed.
@@ -207,11 +205,12 @@ pub fn decode_vote<R: AsyncRuntime>(
     let mut reader = Reader::new(body);
     let target = reader.u64("vote")?;
     let vote = take_vote(&mut reader)?;
-    let leadership_transfer = take_bool(&mut reader)?;
+    let is_transfer = take_bool(&mut reader)?;
     let last_log_id = take_optional_log_id(&mut reader)?;
     reader.end("vote")?;
     let mut request = VoteRequest::new(vote, last_log_id);
-    request.leadership_transfer = leadership_transfer;
+    let term_before = vote.leader_id.term.saturating_sub(1);
+    request.leadership_transfer_from = is_transfer.then(|| Vote::new_committed(term_before, 0));
     Ok((target, request))
 }
 
@@ -436,7 +435,7 @@ mod tests {
             assert!(decode_appended::<Runtime>(&bytes[..bytes.len() - 1]).is_err());
         }
         let mut asked = VoteRequest::<TokioTypes>::new(vote, Some(log_id(1, 2)));
-        asked.leadership_transfer = true;
+        asked.leadership_transfer_from = Some(Vote::new_committed(3, 0));
         let bytes = encode_vote::<Runtime>(9, &asked);
         assert_eq!(decode_vote::<Runtime>(&bytes), Ok((9, asked)));
         let voted = VoteResponse::<TokioTypes>::new(vote, None, true);

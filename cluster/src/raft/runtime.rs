@@ -1,12 +1,11 @@
 //! openraft's runtime on a node: tokio with coalesced timers.
 //!
-//! Each group polls every few milliseconds for a due heartbeat or election. Seventeen unaligned
-//! groups would wake an idle node a thousand times a second. On shared ticks they cause one wakeup,
-//! and their heartbeats and replies each take one write per peer.
+//! Each group has a timer for its next heartbeat or election. With unaligned timers, every group
+//! would wake the node and write to each peer on its own. On shared ticks the groups cause one
+//! wakeup, and their heartbeats and replies each take one write per peer.
 
-use std::convert::Infallible;
 use std::fmt;
-use std::future::{Future, Pending, pending};
+use std::future::Future;
 use std::io;
 use std::time::Duration;
 
@@ -17,17 +16,26 @@ use openraft_rt_tokio::{
 };
 use tokio::time::Instant;
 
-use crate::raft::deadline::Timeout;
 use crate::ticks::{first_tick, on_even_tick};
 
 /// How long openraft waits to batch flush notifications. A tokio timer would round this up to a
 /// millisecond and delay commits.
 const AT_ONCE: Duration = Duration::from_micros(1);
 
-/// Tokio with a coarse [`AsyncRuntime::sleep_until`]. Deadlines, such as openraft's ticks, round up
-/// to every second shared tick. A deadline within a microsecond, as used to batch flush
-/// notifications, fires at once.
+/// Tokio with coarse deadlines: [`AsyncRuntime::sleep_until`] and [`AsyncRuntime::timeout_at`] round
+/// up to every second shared tick.
 pub struct NodeRuntime(TokioRuntime);
+
+/// The tick for `deadline`. A deadline within `margin` from now is due at once.
+fn tick_of(deadline: TokioInstant, margin: Duration) -> Instant {
+    // openraft's instant is opaque, so convert it through the remaining duration.
+    let left = deadline - <TokioInstant as openraft::Instant>::now();
+    if left <= margin {
+        first_tick()
+    } else {
+        on_even_tick(Instant::now() + left)
+    }
+}
 
 impl fmt::Debug for NodeRuntime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -41,8 +49,7 @@ impl AsyncRuntime for NodeRuntime {
     type Sleep = <TokioRuntime as AsyncRuntime>::Sleep;
     type Instant = TokioInstant;
     type TimeoutError = <TokioRuntime as AsyncRuntime>::TimeoutError;
-    type Timeout<R, T: Future<Output = R> + OptionalSend> =
-        Timeout<T, <TokioRuntime as AsyncRuntime>::Timeout<Infallible, Pending<Infallible>>>;
+    type Timeout<R, T: Future<Output = R> + OptionalSend> = tokio::time::Timeout<T>;
     type ThreadLocalRng = <TokioRuntime as AsyncRuntime>::ThreadLocalRng;
     type Mpsc = TokioMpsc;
     type Watch = TokioWatch;
@@ -62,26 +69,21 @@ impl AsyncRuntime for NodeRuntime {
     }
 
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
-        // openraft's instant is opaque, so convert it through the remaining duration.
-        let left = deadline - <TokioInstant as openraft::Instant>::now();
-        tokio::time::sleep_until(match left <= AT_ONCE {
-            true => first_tick(),
-            false => on_even_tick(Instant::now() + left),
-        })
+        tokio::time::sleep_until(tick_of(deadline, AT_ONCE))
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        Timeout::new(future, TokioRuntime::timeout(duration, pending()))
+        tokio::time::timeout(duration, future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(
         deadline: Self::Instant,
         future: F,
     ) -> Self::Timeout<R, F> {
-        Timeout::new(future, TokioRuntime::timeout_at(deadline, pending()))
+        tokio::time::timeout_at(tick_of(deadline, Duration::ZERO), future)
     }
 
     fn is_panic(error: &Self::JoinError) -> bool {

@@ -23,15 +23,13 @@ use leveret_storage::checkpoint::CheckpointError;
 use leveret_storage::{Location, Wait};
 use openraft::OptionalSend;
 use openraft::rt::{AsyncRuntime, Oneshot, OneshotSender, Watch, WatchSender};
-use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine, Snapshot};
+use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use parking_lot::Mutex;
 
 use super::checkpoint::Head;
 use super::log_storage::{Position, RaftLog};
 use super::snapshot::{Outgoing, Sending, SnapshotHandle, SnapshotSink, SnapshotSource, copy};
-use super::types::{
-    Body, CommittedLeaderId, LogId, MemberId, SnapshotMeta, StoredMembership, Types,
-};
+use super::types::{Body, LogId, MemberId, Snapshot, SnapshotMeta, StoredMembership, Types};
 use crate::LogStore;
 
 /// Maximum entries applied in one call.
@@ -623,9 +621,7 @@ impl<R: AsyncRuntime, M: Machine> RaftStateMachine<Types<R>> for StateMachine<R,
         Ok(())
     }
 
-    async fn get_current_snapshot(
-        &mut self,
-    ) -> Result<Option<Snapshot<CommittedLeaderId, MemberId, (), SnapshotHandle>>, io::Error> {
+    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
         if self.applied.is_none() {
             return Ok(None);
         }
@@ -667,9 +663,7 @@ impl<R> fmt::Debug for Builder<R> {
 impl<R: AsyncRuntime> RaftSnapshotBuilder<Types<R>> for Builder<R> {
     type SnapshotData = SnapshotHandle;
 
-    async fn build_snapshot(
-        &mut self,
-    ) -> Result<Snapshot<CommittedLeaderId, MemberId, (), SnapshotHandle>, io::Error> {
+    async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         let state = std::mem::replace(&mut self.state, Pending::empty());
         let head = self.head.clone();
         let number = self.number;

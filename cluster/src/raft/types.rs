@@ -46,13 +46,17 @@ pub type LogId = RaftLogId<CommittedLeaderId>;
 pub type Membership = openraft::Membership<MemberId, ()>;
 
 /// A membership and its log id.
-pub type StoredMembership = openraft::StoredMembership<CommittedLeaderId, MemberId, ()>;
+pub type StoredMembership = openraft::StoredMembership<CommittedLeaderId, Membership>;
 
 /// An entry's content: data, nothing, or a membership.
-pub type Body = EntryPayload<Payload, MemberId, ()>;
+pub type Body = EntryPayload<Payload, Membership>;
 
 /// A snapshot's last log id and membership.
-pub type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId, MemberId, ()>;
+pub type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId, Membership>;
+
+/// A snapshot as openraft passes it between the state machine and the network.
+pub(crate) type Snapshot =
+    openraft::Snapshot<CommittedLeaderId, Membership, super::snapshot::SnapshotHandle>;
 
 /// The types of a group on the runtime `R`.
 pub struct Types<R>(PhantomData<fn() -> R>);
@@ -234,10 +238,6 @@ impl openraft::entry::RaftEntry for Entry {
         (&self.log_id.leader_id, self.log_id.index)
     }
 
-    fn set_log_id(&mut self, new: LogId) {
-        self.log_id = new;
-    }
-
     fn get_membership(&self) -> Option<Membership> {
         match &self.body {
             Body::Membership(membership) => Some(membership.clone()),
@@ -280,6 +280,8 @@ impl<R: AsyncRuntime> RaftTypeConfig for Types<R> {
     type Term = Term;
     type LeaderId = LeaderId;
     type Vote = Vote;
+    type Membership = Membership;
+    type MembershipEdit = openraft::ChangeMembers<MemberId, ()>;
     type Payload = Body;
     type Entry = Entry;
     type AsyncRuntime = R;

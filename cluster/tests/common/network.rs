@@ -9,20 +9,20 @@ use futures_util::stream::{Stream, StreamExt};
 use leveret_cluster::GroupId;
 use leveret_cluster::raft::group::{BoxFuture, Inbound};
 use leveret_cluster::raft::snapshot::SnapshotHandle;
-use leveret_cluster::raft::types::{CommittedLeaderId, MemberId, Types, Vote};
+use leveret_cluster::raft::types::{CommittedLeaderId, MemberId, Membership, Types, Vote};
 use openraft::base::BoxStream;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::rt::AsyncRuntime;
 use openraft::storage::Snapshot;
 use openraft::{AnyError, OptionalSend};
 use parking_lot::Mutex;
 
-type Answers<'s, R> = BoxStream<'s, Result<StreamAppendResult<Types<R>>, RPCError<Types<R>>>>;
+type Answers<'s, R> = BoxStream<'s, Result<AppendResult<Types<R>>, RPCError<Types<R>>>>;
 type Groups<R> = HashMap<(GroupId, MemberId), Arc<dyn Inbound<R>>>;
 
 struct State<R> {
@@ -150,7 +150,7 @@ impl<R: AsyncRuntime> RaftNetworkV2<Types<R>> for Link<R> {
         &mut self,
         request: AppendEntriesRequest<Types<R>>,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types<R>>, RPCError<Types<R>>> {
+    ) -> Result<AppendResult<Types<R>>, RPCError<Types<R>>> {
         let _ = request;
         Err(broken("streams only"))
     }
@@ -169,7 +169,7 @@ impl<R: AsyncRuntime> RaftNetworkV2<Types<R>> for Link<R> {
             let answers = peer.append(input.boxed());
             let checked = answers.map(move |answer| {
                 link.peer()?;
-                answer.map_err(broken)
+                Ok(answer.map_err(broken)?.map_err(Into::into))
             });
             let stream: Answers<'s, R> = Box::pin(checked);
             Ok(stream)
@@ -197,7 +197,7 @@ impl<R: AsyncRuntime> RaftNetworkV2<Types<R>> for Link<R> {
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: Snapshot<CommittedLeaderId, MemberId, (), SnapshotHandle>,
+        snapshot: Snapshot<CommittedLeaderId, Membership, SnapshotHandle>,
         _cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types<R>>, StreamingError<Types<R>>> {

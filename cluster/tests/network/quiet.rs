@@ -186,7 +186,7 @@ async fn follower_refuses_an_offer_for_another_log_or_during_a_vote() {
     assert!(!idle.follower().extend_lease(longer));
     assert!(idle.follower().extend_lease(idle.offer()));
     let mut transfer = idle.candidacy();
-    transfer.leadership_transfer = true;
+    transfer.leadership_transfer_from = Some(idle.offer().vote);
     let _not_yet_handled = idle.follower().vote(transfer);
     assert!(!idle.follower().extend_lease(idle.offer()));
 }

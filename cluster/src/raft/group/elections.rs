@@ -18,7 +18,7 @@ use crate::raft::state_machine::{Machine, StateMachine};
 use crate::raft::types::{LeaderId, Types, Vote, node_of};
 
 use super::quiet::Quiet;
-use super::{RaftGroup, Role, guards};
+use super::{RaftGroup, Role};
 
 /// Interval at which a leader checks whether a majority answers it.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -42,11 +42,11 @@ struct State<I> {
 }
 
 impl<I: Instant> Elections<I> {
-    pub(super) fn new(lease: Duration) -> Self {
+    pub(super) fn new(lease: Duration, may_elect: bool) -> Self {
         Elections {
             source: OnceLock::new(),
             started: I::now(),
-            quiet: Quiet::new(lease),
+            quiet: Quiet::new(lease, may_elect),
             state: Mutex::new(State {
                 candidate: None,
                 ended: None,
@@ -155,14 +155,23 @@ fn withholds_heartbeats(age: Duration, lease: Duration, timings: &Timings) -> bo
     (overdue.as_millis() / period.as_millis().max(1)).is_multiple_of(2)
 }
 
-/// Adapts the heartbeats of a group while this member leads it, and ends a leadership whose
-/// transfer has failed. Ends with the group.
+/// Switches openraft's heartbeats. Each use of the switch wakes the group's task, so it is read first.
+fn allow_heartbeats<R: AsyncRuntime, M: Machine>(
+    raft: &Raft<Types<R>, StateMachine<R, M>>,
+    allowed: bool,
+) {
+    let switches = raft.runtime_config();
+    if switches.is_heartbeat_enabled() != allowed {
+        switches.heartbeat(allowed);
+    }
+}
+
+/// Adapts the heartbeats of a group while this member leads it. Ends with the group.
 pub(super) async fn pace_heartbeats<R: AsyncRuntime, M: Machine>(
     group: Weak<RaftGroup<R, M>>,
     mut roles: <R::Watch as Watch>::Receiver<Role>,
 ) {
     let mut elected = (0, R::Instant::now());
-    let mut transfer_began = None;
     let mut was_quiet = false;
     loop {
         let role = *roles.borrow_and_update();
@@ -171,7 +180,7 @@ pub(super) async fn pace_heartbeats<R: AsyncRuntime, M: Machine>(
         };
         group.review_extension();
         let (Role::Elected { term } | Role::Leading { term, .. }) = role else {
-            group.raft.runtime_config().heartbeat(true);
+            allow_heartbeats(&group.raft, true);
             drop(group);
             match roles.changed().await {
                 Ok(()) => continue,
@@ -180,7 +189,6 @@ pub(super) async fn pace_heartbeats<R: AsyncRuntime, M: Machine>(
         };
         if elected.0 != term {
             elected = (term, R::Instant::now());
-            transfer_began = None;
         }
         if group.is_quiet() {
             was_quiet = true;
@@ -196,16 +204,8 @@ pub(super) async fn pace_heartbeats<R: AsyncRuntime, M: Machine>(
         let timings = group.elections.timings();
         let sends = !withholds_heartbeats(age, lease, &timings);
         let raft = group.raft.clone();
-        if group.elections.state.lock().ended == Some(Vote::new_committed(term, group.member())) {
-            // Heartbeats have stopped, so within two leases every follower has tried an election.
-            let began = transfer_began.get_or_insert_with(R::Instant::now);
-            if began.elapsed() >= lease * 2 + timings.allowance() {
-                let last = group.log.with_index(|log| log.last());
-                guards::step_down(&raft, term, last).await;
-            }
-        }
         drop(group);
-        raft.runtime_config().heartbeat(sends);
+        allow_heartbeats(&raft, sends);
         // A follower has one heartbeat in flight. The next one counts from when it was made, not
         // sent, so a stale one would shorten the leader lease.
         let renews = sends && timings.majority_round_trip() >= SLOW_ROUND_TRIP;
@@ -242,7 +242,7 @@ mod tests {
     }
 
     fn member(timings: Timings) -> Elections<Clock> {
-        let elections = Elections::new(Duration::ZERO);
+        let elections = Elections::new(Duration::ZERO, true);
         let _ = elections.source.set(Arc::new(move || timings.clone()));
         elections
     }

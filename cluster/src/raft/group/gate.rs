@@ -11,7 +11,7 @@ use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use openraft::rt::AsyncRuntime;
 
 use super::fork::ForkGuard;
-use super::{Appended, Asked, RaftGroup, guards};
+use super::{Appended, Asked, RaftGroup};
 use crate::GroupId;
 use crate::raft::state_machine::Machine;
 use crate::raft::types::{LeaderId, LogId, MemberId, Types, Vote};
@@ -124,10 +124,6 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
             && standing.hold((self.group(), self.member())).is_none()
     }
 
-    pub(crate) fn allow_elections(&self, allowed: bool) {
-        self.raft.runtime_config().elect(allowed);
-    }
-
     /// Durably raises this member's term to that of a peer's vote, so that it neither votes again
     /// in that term nor follows an earlier leader. Returns whether that is done.
     pub(crate) async fn adopt_vote(&self, vote: Vote) -> bool {
@@ -137,8 +133,15 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
             own.map_or(0, |own| own.leader_id.term)
         };
         if vote.committed && vote.leader_id.voted_for != self.config.member {
-            // This also renews the lease that the member may have granted to that leader.
-            return guards::await_flush(&self.raft, vote).await.is_ok() && own_term() >= term;
+            // An empty append stores the vote, and renews the lease that the member may have
+            // granted to that leader.
+            let empty = AppendEntriesRequest {
+                vote,
+                prev_log_id: None,
+                entries: Vec::new(),
+                leader_commit: None,
+            };
+            return self.raft.append_entries(empty).await.is_ok() && own_term() >= term;
         }
         if own_term() < term {
             if self.admit_vote(term, false).is_err() {

@@ -17,7 +17,7 @@ use crate::raft::state_machine::Machine;
 use crate::raft::types::{MemberId, SnapshotMeta, Types, Vote};
 
 use super::gate::refused;
-use super::{BoxFuture, LeaseOffer, RaftGroup, elections, guards};
+use super::{BoxFuture, LeaseOffer, RaftGroup, elections};
 
 /// A pending reply to another member.
 pub type Asked<T, E> = BoxFuture<'static, Result<T, E>>;
@@ -100,8 +100,9 @@ impl<R: AsyncRuntime, M: Machine> Inbound<R> for RaftGroup<R, M> {
 
     fn append(&self, requests: BoxStream<'static, AppendEntriesRequest<Types<R>>>) -> Appended<R> {
         let (requests, refusal) = self.gate().filter(requests);
-        let requests = requests.map(guards::without_later_commit::<R>);
-        self.raft.stream_append(requests).chain(refusal).boxed()
+        let replies = self.raft.stream_append(requests.map(without_later_commit));
+        let replies = replies.map(|reply| Ok(reply?.map_err(Into::into)));
+        replies.chain(refusal).boxed()
     }
 
     fn heartbeat(
@@ -117,11 +118,12 @@ impl<R: AsyncRuntime, M: Machine> Inbound<R> for RaftGroup<R, M> {
             .prev_log_id
             .filter(|id| request.leader_commit == Some(*id));
         Box::pin(async move {
-            let reply = guards::heartbeat(&raft, request).await?;
+            let reply = raft.append_entries(without_later_commit(request)).await;
+            let reply = reply.map_err(|error| error.into_fatal().unwrap_or(Fatal::Stopped))?;
             if let (Ok(_), Some(last)) = (&reply, committed) {
                 elections.quiet.expect(LeaseOffer { vote, last }, received);
             }
-            Ok(reply)
+            Ok(reply.map_err(Into::into))
         })
     }
 
@@ -135,14 +137,19 @@ impl<R: AsyncRuntime, M: Machine> Inbound<R> for RaftGroup<R, M> {
 
     fn vote(
         &self,
-        request: VoteRequest<Types<R>>,
+        mut request: VoteRequest<Types<R>>,
     ) -> Asked<VoteResponse<Types<R>>, RaftError<Types<R>>> {
         if !self.gate().considers(&request.vote, request.last_log_id) {
             return refused::<R, _, _>();
         }
+        // A request from the network names only the term of the transferring leader.
+        let own = self.log.with_index(|log| log.vote());
+        request.leadership_transfer_from = request.leadership_transfer_from.and_then(|from| {
+            own.filter(|own| own.committed && own.leader_id.term == from.leader_id.term)
+        });
         self.elections.note_candidate(request.vote.leader_id);
         let term = request.vote.leader_id.term;
-        if let Err(leader) = self.admit_vote(term, request.leadership_transfer) {
+        if let Err(leader) = self.admit_vote(term, request.leadership_transfer_from.is_some()) {
             let last = self.log.with_index(|log| log.last());
             return Box::pin(async move { Ok(VoteResponse::new(leader, last, false)) });
         }
@@ -223,13 +230,22 @@ impl<R: AsyncRuntime, M: Machine> Inbound<R> for RaftGroup<R, M> {
         let raft = self.raft.clone();
         let snapshot = SnapshotHandle::Received(Received::new(received));
         let snapshot = Snapshot { meta, snapshot };
-        let installing = Arc::clone(&self.installing);
-        Box::pin(async move {
-            let _one = installing.lock().await;
-            guards::before_snapshot(&raft, vote, snapshot.meta.last_log_id).await?;
-            let response = raft.install_full_snapshot(vote, snapshot).await?;
-            guards::await_flush(&raft, vote).await?;
-            Ok(response)
-        })
+        Box::pin(async move { raft.install_full_snapshot(vote, snapshot).await })
     }
+}
+
+/// Removes a commit index that belongs to a later term than the request.
+///
+/// A leader of Leveret 0.3.0 or earlier that was deposed and elected again can send its new commit
+/// index on a stream of its old term. A follower of that term would commit entries that were
+/// replaced meanwhile. A leader announces only commits of its own term, so the term identifies
+/// every such request.
+fn without_later_commit<R: AsyncRuntime>(
+    mut request: AppendEntriesRequest<Types<R>>,
+) -> AppendEntriesRequest<Types<R>> {
+    let term = request.vote.leader_id.term;
+    request.leader_commit = request
+        .leader_commit
+        .filter(|commit| commit.leader_id.term <= term);
+    request
 }

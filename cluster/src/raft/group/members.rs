@@ -1,16 +1,20 @@
 //! Membership changes, made by a group's leader.
+//!
+//! Every change of voters goes through a joint configuration, although openraft would make most in
+//! one entry. A majority of the old voters therefore has each change, and so the peers of a node
+//! that has lost its log can tell it who votes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use openraft::ChangeMembers;
 use openraft::errors::{ClientWriteError, RaftError};
-use openraft::raft::ClientWriteResponse;
+use openraft::raft::{ClientWriteResponse, Precondition};
 use openraft::rt::{AsyncRuntime, WatchReceiver};
 
 use crate::raft::reconcile::{self, Present, Step, Wanted};
 use crate::raft::state_machine::Machine;
-use crate::raft::types::{LogId, MemberId, Membership, Types};
+use crate::raft::types::{Body, LogId, MemberId, Membership, Types};
 
 use super::{GroupError, RaftGroup, stopped};
 
@@ -30,8 +34,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
     /// # Errors
     /// As [`RaftGroup::add_learner`].
     pub async fn promote(&self, member: MemberId) -> Result<LogId, GroupError> {
-        self.change(ChangeMembers::AddVoterIds(BTreeSet::from([member])))
-            .await
+        self.change_voters(Some(member), None, false).await
     }
 
     /// Promotes the learner `new` and removes the voter `old` in one change.
@@ -39,10 +42,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
     /// # Errors
     /// As [`RaftGroup::add_learner`].
     pub async fn replace(&self, old: MemberId, new: MemberId) -> Result<LogId, GroupError> {
-        let mut voters: BTreeSet<MemberId> = self.membership().voter_ids().collect();
-        voters.remove(&old);
-        voters.insert(new);
-        self.change(ChangeMembers::ReplaceAllVoters(voters)).await
+        self.change_voters(Some(new), Some(old), false).await
     }
 
     /// Removes a voter or learner.
@@ -50,13 +50,13 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
     /// # Errors
     /// As [`RaftGroup::add_learner`].
     pub async fn remove(&self, member: MemberId) -> Result<LogId, GroupError> {
-        let members = BTreeSet::from([member]);
-        let votes = self.membership().voter_ids().any(|id| id == member);
-        self.change(match votes {
-            true => ChangeMembers::RemoveVoters(members),
-            false => ChangeMembers::RemoveNodes(members),
-        })
-        .await
+        if self.membership().voter_ids().any(|id| id == member) {
+            return self.change_voters(None, Some(member), false).await;
+        }
+        let _one = openraft::rt::Mutex::lock(&self.changing).await;
+        self.wake_for_change().await;
+        let change = ChangeMembers::RemoveNodes(BTreeSet::from([member]));
+        done(self.raft.change_membership(change, false).await)
     }
 
     /// Turns a voter into a learner.
@@ -64,10 +64,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
     /// # Errors
     /// As [`RaftGroup::add_learner`].
     pub async fn demote(&self, member: MemberId) -> Result<LogId, GroupError> {
-        let _one = openraft::rt::Mutex::lock(&self.changing).await;
-        self.wake_for_change().await;
-        let change = ChangeMembers::RemoveVoters(BTreeSet::from([member]));
-        done(self.raft.change_membership(change, true).await)
+        self.change_voters(None, Some(member), true).await
     }
 
     /// Completes a joint-consensus change that an earlier leader left unfinished.
@@ -75,8 +72,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
     /// # Errors
     /// As [`RaftGroup::add_learner`].
     pub async fn flatten(&self) -> Result<LogId, GroupError> {
-        self.change(ChangeMembers::AddVoterIds(BTreeSet::new()))
-            .await
+        self.change_voters(None, None, false).await
     }
 
     /// The committed membership, or `None` while a later change is uncommitted.
@@ -169,10 +165,52 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         }
     }
 
-    async fn change(&self, change: ChangeMembers<MemberId, ()>) -> Result<LogId, GroupError> {
+    /// Adds a learner to the latest set of voters, and removes a voter from it. The members that
+    /// lose their vote leave the group, unless they `stay` as learners.
+    async fn change_voters(
+        &self,
+        added: Option<MemberId>,
+        removed: Option<MemberId>,
+        stay: bool,
+    ) -> Result<LogId, GroupError> {
         let _one = openraft::rt::Mutex::lock(&self.changing).await;
         self.wake_for_change().await;
-        done(self.raft.change_membership(change, false).await)
+        let Some((mut last_id, current, _)) = self.last_membership().await else {
+            return Err(GroupError::NotLeader { leader: None });
+        };
+        let before = current.get_joint_config().last().cloned();
+        let before = before.unwrap_or_default();
+        let kept = before.iter().copied().filter(|id| Some(*id) != removed);
+        let after: BTreeSet<MemberId> = kept.chain(added).collect();
+        let mut members: BTreeMap<MemberId, ()> =
+            current.nodes().map(|(id, ())| (*id, ())).collect();
+        if after != before {
+            let joint = vec![before, after.clone()];
+            last_id = self.append_membership(last_id, joint, &members).await?;
+        }
+        if !stay {
+            members.retain(|id, ()| after.contains(id) || current.voter_ids().all(|v| v != *id));
+        }
+        self.append_membership(last_id, vec![after], &members).await
+    }
+
+    /// Commits a membership, unless another has followed the one at `last_id`.
+    async fn append_membership(
+        &self,
+        last_id: LogId,
+        voters: Vec<BTreeSet<MemberId>>,
+        members: &BTreeMap<MemberId, ()>,
+    ) -> Result<LogId, GroupError> {
+        let membership = Membership::new(voters, members.clone())
+            .map_err(|refused| GroupError::Refused(refused.to_string()))?;
+        let unchanged = Precondition::LastMembershipLogId {
+            last_membership_log_id: Some(last_id),
+        };
+        let raft = &self.raft;
+        done(
+            raft.append_membership(membership, Body::Blank, [unchanged])
+                .await,
+        )
     }
 }
 

@@ -19,13 +19,11 @@
 //! - `pause`: members to which the leader sends no entries.
 //! - `fork`: refuses a leader whose log contradicts applied entries.
 //! - `gate`: the restrictions of a node that may have lost data.
-//! - `guards`: guards against defects of the pinned openraft.
 
 mod config;
 mod elections;
 mod fork;
 mod gate;
-mod guards;
 mod inbound;
 mod members;
 mod pause;
@@ -129,8 +127,6 @@ pub struct RaftGroup<R: AsyncRuntime, M: Machine> {
     elections: Arc<elections::Elections<R::Instant>>,
     /// One change of members at a time.
     changing: R::Mutex<()>,
-    /// Held while a snapshot is installed.
-    installing: Arc<futures_util::lock::Mutex<()>>,
     fork: Arc<fork::ForkGuard>,
     /// Set by [`RaftGroup::guard`].
     standing: std::sync::OnceLock<Arc<crate::repair::Standing>>,
@@ -237,7 +233,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         let raft = Raft::new(
             config.member,
             Arc::new(settings),
-            PausingNetwork::<R, N>::new(network, Arc::clone(&pauses), guards::last_purged(&log)),
+            PausingNetwork::<R, N>::new(network, Arc::clone(&pauses)),
             LogStorage::<R>::new(Arc::clone(&log)),
             machine,
         )
@@ -251,9 +247,6 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
                     .unwrap_or_else(|| e.to_string()),
             )
         })?;
-        guards::renew_lease(&raft, config.member)
-            .await
-            .map_err(|e| refused(e.to_string()))?;
         raft.external_state_machine_request(|machine| {
             machine.start();
             Box::pin(async {})
@@ -265,6 +258,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         let (roles, role) = R::Watch::channel(Role::NoLeader { term: 0 });
         drop(R::spawn(watch_role::<R>(
             raft.server_metrics(),
+            raft.watch_vote_progress(),
             terms,
             roles,
         )));
@@ -284,9 +278,8 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
             role,
             ahead: Arc::new(Mutex::new(R::Watch::channel(0).0)),
             gone: Mutex::new(R::Watch::channel(None).0),
-            elections: Arc::new(elections::Elections::new(lease)),
+            elections: Arc::new(elections::Elections::new(lease, elects)),
             changing: openraft::rt::Mutex::new(()),
-            installing: Arc::default(),
             standing: std::sync::OnceLock::new(),
         });
         let paced = elections::pace_heartbeats(Arc::downgrade(&group), group.watch_role());

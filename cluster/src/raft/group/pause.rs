@@ -19,18 +19,16 @@ use openraft::network::{
     RaftNetworkFactory,
 };
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::rt::{AsyncRuntime, Select2};
-use openraft::storage::Snapshot;
 use parking_lot::Mutex;
 
-use super::guards::{LastPurged, Reversions, until_purged};
 use super::{BoxFuture, GroupError, RaftGroup};
 use crate::raft::snapshot::{SnapshotChunks, SnapshotHandle, SnapshotSource};
 use crate::raft::state_machine::Machine;
-use crate::raft::types::{CommittedLeaderId, MemberId, Types, Vote};
+use crate::raft::types::{MemberId, Snapshot, Types, Vote};
 
 /// Interval at which a replication task checks whether its member was paused or resumed.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -123,38 +121,28 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
     }
 }
 
-/// A network factory whose clients obey [`Pauses`], drop the acknowledgements that [`Reversions`]
-/// makes stale, and end a stream whose entries are purged.
+/// A network factory whose clients obey [`Pauses`].
 pub(super) struct PausingNetwork<R, N> {
     inner: N,
-    reversions: BTreeMap<MemberId, Arc<Reversions>>,
-    last_purged: LastPurged,
     pauses: Arc<Pauses>,
     runtime: PhantomData<fn() -> R>,
 }
 
 impl<R, N> PausingNetwork<R, N> {
-    pub(super) fn new(inner: N, pauses: Arc<Pauses>, last_purged: LastPurged) -> Self {
+    pub(super) fn new(inner: N, pauses: Arc<Pauses>) -> Self {
         let runtime = PhantomData;
         PausingNetwork {
             inner,
-            reversions: BTreeMap::new(),
-            last_purged,
             pauses,
             runtime,
         }
     }
 
-    fn client<T>(&mut self, inner: T, target: MemberId) -> PausingClient<R, T> {
-        self.reversions
-            .retain(|_, used| Arc::strong_count(used) > 1);
+    fn client<T>(&self, inner: T, target: MemberId) -> PausingClient<R, T> {
         PausingClient {
             inner,
             target,
             pauses: Arc::clone(&self.pauses),
-            reversions: Arc::clone(self.reversions.entry(target).or_default()),
-            last_purged: Arc::clone(&self.last_purged),
-            is_heartbeat: false,
             runtime: PhantomData,
         }
     }
@@ -178,7 +166,6 @@ where
         let mut client = self.client(inner, target);
         // Heartbeats are never paused.
         client.pauses = Arc::default();
-        client.is_heartbeat = true;
         client
     }
 
@@ -192,15 +179,12 @@ where
 pub(super) struct PausingClient<R, T> {
     inner: T,
     target: MemberId,
-    reversions: Arc<Reversions>,
-    last_purged: LastPurged,
-    is_heartbeat: bool,
     pauses: Arc<Pauses>,
     runtime: PhantomData<fn() -> R>,
 }
 
 type Failure<R> = RPCError<Types<R>>;
-type Replies<'s, R> = BoxStream<'s, Result<StreamAppendResult<Types<R>>, Failure<R>>>;
+type Replies<'s, R> = BoxStream<'s, Result<AppendResult<Types<R>>, Failure<R>>>;
 
 fn paused<R: AsyncRuntime>() -> Unreachable<Types<R>> {
     Unreachable::from_string("replication to this member is paused")
@@ -224,9 +208,6 @@ impl<R: AsyncRuntime, T: NetStreamAppend<Types<R>>> NetStreamAppend<Types<R>>
         S: Stream<Item = AppendEntriesRequest<Types<R>>> + OptionalSend + Unpin + 'static,
     {
         let (inner, pauses, target) = (&mut self.inner, &*self.pauses, self.target);
-        let (reversions, is_heartbeat) = (&*self.reversions, self.is_heartbeat);
-        let count = reversions.count();
-        let input = until_purged::<R>(input, Arc::clone(&self.last_purged));
         Box::pin(async move {
             if pauses.has(target) {
                 // The error lets openraft purge its log. It retries at once, hence the delay.
@@ -236,14 +217,6 @@ impl<R: AsyncRuntime, T: NetStreamAppend<Types<R>>> NetStreamAppend<Types<R>>
             let replies = inner.stream_append(input, option).await?;
             let replies = replies.map(move |reply| match reply {
                 Ok(Ok(_)) if pauses.has(target) => Err(paused::<R>().into()),
-                Ok(Ok(_)) => {
-                    reversions.check::<R>(count)?;
-                    reply
-                }
-                Ok(Err(StreamAppendError::Conflict(_))) if is_heartbeat => {
-                    reversions.note();
-                    reply
-                }
                 reply => reply,
             });
             Ok(replies.boxed())
@@ -261,22 +234,17 @@ where
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        mut snapshot: Snapshot<CommittedLeaderId, MemberId, (), SnapshotHandle>,
+        mut snapshot: Snapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<Types<R>>, StreamingError<Types<R>>> {
         let (inner, pauses, target) = (&mut self.inner, &*self.pauses, self.target);
-        let (reversions, count) = (&*self.reversions, self.reversions.count());
-        let unless_stale = move |response| {
-            reversions.check::<R>(count)?;
-            Ok(response)
-        };
         if let Some(bytes_max) = pauses.take_allowance(target) {
             if let SnapshotHandle::Outgoing(outgoing) = &mut snapshot.snapshot {
                 let source = Arc::clone(&outgoing.source);
                 outgoing.source = Arc::new(LimitedSource { source, bytes_max });
             }
-            return unless_stale(inner.full_snapshot(vote, snapshot, cancel, option).await?);
+            return inner.full_snapshot(vote, snapshot, cancel, option).await;
         }
         if pauses.has(target) {
             // A snapshot pins the log and its messages. openraft takes a new one after the error.
@@ -289,7 +257,7 @@ where
         }
         let sent = inner.full_snapshot(vote, snapshot, cancel, option);
         match R::select2(sent, until::<R>(move || pauses.has(target))).await {
-            Select2::First(result) => unless_stale(result?),
+            Select2::First(result) => result,
             Select2::Second(()) => Err(paused::<R>().into()),
         }
     }
@@ -357,86 +325,6 @@ mod tests {
 
     use super::*;
     use crate::raft::snapshot::memory_source;
-    use crate::raft::types::log_id;
-
-    type Runtime = openraft_rt_tokio::TokioRuntime;
-
-    /// A member that always gives the same reply.
-    struct Replying(StreamAppendResult<Types<Runtime>>);
-
-    impl NetStreamAppend<Types<Runtime>> for Replying {
-        fn stream_append<'s, S>(
-            &'s mut self,
-            _: S,
-            _: RPCOption,
-        ) -> BoxFuture<'s, Result<Replies<'s, Runtime>, Failure<Runtime>>>
-        where
-            S: Stream<Item = AppendEntriesRequest<Types<Runtime>>> + OptionalSend + Unpin + 'static,
-        {
-            let replies = futures_util::stream::repeat(self.0.clone()).map(Ok);
-            Box::pin(std::future::ready(Ok(replies.boxed())))
-        }
-    }
-
-    async fn open(client: &mut PausingClient<Runtime, Replying>) -> Replies<'_, Runtime> {
-        let (input, option) = (futures_util::stream::empty(), RPCOption::new(POLL_INTERVAL));
-        client.stream_append(input, option).await.expect("a stream")
-    }
-
-    #[tokio::test]
-    async fn acknowledgement_from_before_a_log_reversion_is_dropped() {
-        let mut network = PausingNetwork::<Runtime, ()>::new((), Arc::default(), Arc::new(|| None));
-        let mut reverted = network.client(Replying(Ok(Some(log_id(1, 9)))), 2);
-        let mut healthy = network.client(Replying(Ok(Some(log_id(1, 9)))), 3);
-        let conflict = Err(StreamAppendError::Conflict(log_id(1, 5)));
-        let mut heartbeats = network.client(Replying(conflict), 2);
-        heartbeats.is_heartbeat = true;
-        let (mut stale, mut other) = (open(&mut reverted).await, open(&mut healthy).await);
-        assert!(matches!(stale.next().await, Some(Ok(Ok(_)))));
-        open(&mut heartbeats).await.next().await;
-        assert!(matches!(stale.next().await, Some(Err(_))));
-        assert!(matches!(other.next().await, Some(Ok(Ok(_)))));
-        drop(stale);
-        let fresh = open(&mut reverted).await.next().await;
-        assert!(matches!(fresh, Some(Ok(Ok(_)))));
-    }
-
-    /// A member that accepts every request.
-    struct Accepting;
-
-    impl NetStreamAppend<Types<Runtime>> for Accepting {
-        fn stream_append<'s, S>(
-            &'s mut self,
-            input: S,
-            _: RPCOption,
-        ) -> BoxFuture<'s, Result<Replies<'s, Runtime>, Failure<Runtime>>>
-        where
-            S: Stream<Item = AppendEntriesRequest<Types<Runtime>>> + OptionalSend + Unpin + 'static,
-        {
-            let replies = input.map(|request| Ok(request.prev_log_id)).map(Ok);
-            Box::pin(std::future::ready(Ok(replies.boxed())))
-        }
-    }
-
-    /// openraft repeats the empty request, and starts no other stream until this one ends.
-    #[tokio::test]
-    async fn stream_ends_when_its_next_entry_is_purged() {
-        let last_purged = Arc::new(|| Some(log_id(1, 7)));
-        let mut network = PausingNetwork::<Runtime, ()>::new((), Arc::default(), last_purged);
-        let mut client = network.client(Accepting, 2);
-        for (prev, expected) in [(Some(8), 10), (Some(7), 10), (Some(6), 1), (None, 1)] {
-            let empty = move || AppendEntriesRequest::<Types<Runtime>> {
-                vote: Vote::new_committed(1, 1),
-                prev_log_id: prev.map(|index| log_id(1, index)),
-                entries: Vec::new(),
-                leader_commit: None,
-            };
-            let input = futures_util::stream::repeat_with(empty).take(10);
-            let replies = client.stream_append(input, RPCOption::new(POLL_INTERVAL));
-            let count = replies.await.expect("a stream").count().await;
-            assert_eq!(count, expected, "after entry {prev:?}");
-        }
-    }
 
     #[test]
     fn snapshot_over_the_limit_does_not_open() {

@@ -52,6 +52,8 @@ pub(super) struct Quiet<I> {
 struct State<I> {
     /// openraft's timers are stopped.
     is_quiet: bool,
+    /// The node's standing lets this member start elections.
+    may_elect: bool,
     /// The leader whose lease is extended, and the start of the extension. That is the arrival of
     /// the offer on a follower, and the sending of an offer that a majority accepted on the leader.
     extended: Option<(Vote, I)>,
@@ -75,9 +77,10 @@ impl<I: Instant> State<I> {
 }
 
 impl<I: Instant> Quiet<I> {
-    pub(super) fn new(lease: Duration) -> Self {
+    pub(super) fn new(lease: Duration, may_elect: bool) -> Self {
         let state = Mutex::new(State {
             is_quiet: false,
+            may_elect,
             extended: None,
             contested: 0,
             expected: None,
@@ -122,9 +125,19 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         self.elections.is_lease_extended()
     }
 
+    /// Allows or forbids this member to start elections on its own timer.
+    pub(crate) fn allow_elections(&self, allowed: bool) {
+        let mut state = self.elections.quiet.state.lock();
+        if std::mem::replace(&mut state.may_elect, allowed) != allowed {
+            self.raft.runtime_config().elect(allowed && !state.is_quiet);
+        }
+    }
+
     fn set_quiet(&self, state: &mut State<R::Instant>, is_quiet: bool) {
         if std::mem::replace(&mut state.is_quiet, is_quiet) != is_quiet {
-            self.raft.runtime_config().tick(!is_quiet);
+            let switches = self.raft.runtime_config();
+            switches.tick(!is_quiet);
+            switches.elect(!is_quiet && state.may_elect);
             if !is_quiet {
                 self.elections.quiet.woken.notify_one();
             }

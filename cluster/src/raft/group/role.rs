@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use openraft::ServerState;
-use openraft::raft::TransferLeaderRequest;
-use openraft::rt::{AsyncRuntime, Watch, WatchReceiver, WatchSender};
+use openraft::raft::{TransferLeaderRequest, VoteProgress};
+use openraft::rt::{AsyncRuntime, Select2, Watch, WatchReceiver, WatchSender};
 
 use crate::raft::state_machine::Machine;
 use crate::raft::types::{LogId, MemberId, Term, Types, Vote, node_of, rank};
@@ -167,7 +167,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
             }
             let woken = R::select2(ahead.changed(), R::sleep(tick)).await;
             match (woken, &mut turn) {
-                (openraft::rt::Select2::First(Ok(())), Some(turn)) => {
+                (Select2::First(Ok(())), Some(turn)) => {
                     turn.at = turn.at.map(|at| at.min(waited));
                 }
                 _ => waited += tick,
@@ -233,23 +233,27 @@ type ServerMetrics<R> = openraft::metrics::RaftServerMetrics<Types<R>>;
 /// Derives the role from openraft's metrics and publishes each change.
 pub(super) async fn watch_role<R: AsyncRuntime>(
     mut metrics: <R::Watch as Watch>::Receiver<ServerMetrics<R>>,
+    mut votes: VoteProgress<Types<R>>,
     mut terms: <R::Watch as Watch>::Receiver<Option<LogId>>,
     roles: <R::Watch as Watch>::Sender<Role>,
 ) {
     loop {
-        let role = {
+        let (role, vote) = {
             let seen = metrics.borrow_and_update();
             let applied = *terms.borrow_and_update();
-            role_of::<R>(&seen, applied)
+            (role_of::<R>(&seen, applied), seen.vote)
         };
         roles.send_if_different(role);
         if role == Role::Stopped {
             return;
         }
-        let changed = R::select2(metrics.changed(), terms.changed()).await;
-        let ended = match changed {
-            openraft::rt::Select2::First(result) => result.is_err(),
-            openraft::rt::Select2::Second(result) => result.is_err(),
+        let ended = if matches!(role, Role::Following { .. }) && votes.get() == Some(vote) {
+            // A follower's metrics change with every append, but its role only with its vote.
+            votes.wait_until(|new| *new != Some(vote)).await.is_err()
+        } else {
+            let (Select2::First(changed) | Select2::Second(changed)) =
+                R::select2(metrics.changed(), terms.changed()).await;
+            changed.is_err()
         };
         if ended {
             roles.send_if_different(Role::Stopped);

@@ -174,9 +174,6 @@ impl<R: AsyncRuntime> RaftLogReader<Types<R>> for LogStorage<R> {
         for _ in 0..FETCH_RETRIES {
             match self.log.entries(start, end, READ_BYTES_MAX) {
                 Err(error) if fetched::is_pending(&error) => {}
-                // openraft can purge under a stream that it has given up. That stream would send
-                // the remaining entries as if they began at `start`.
-                Ok(entries) if entries.first().is_some_and(|e| e.log_id.index != start) => break,
                 entries => return entries,
             }
             R::sleep(fetched::RETRY_INTERVAL).await;

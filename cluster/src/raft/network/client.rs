@@ -15,25 +15,23 @@ use openraft::OptionalSend;
 use openraft::errors::{NetworkError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{Backoff, RPCOption, RPCTypes, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
-use openraft::storage::Snapshot;
 use tokio::time::{Instant, timeout};
 
 use crate::peers::{Answer, Link, RequestError};
 use crate::raft::codec::{Malformed, Reader, take_vote};
-use crate::raft::deadline::{HEARTBEAT_TIMEOUT, VOTE_TIMEOUT, with_own_timeout};
 use crate::raft::rpc::{self, kind};
+use crate::raft::runtime::NodeRuntime;
 use crate::raft::snapshot::{SnapshotChunks, SnapshotHandle};
-use crate::raft::types::{CommittedLeaderId, MemberId, Vote, node_of};
+use crate::raft::types::{MemberId, Snapshot, Vote, node_of};
+use crate::timeouts::{HEARTBEAT_TIMEOUT, VOTE_TIMEOUT};
 use crate::wire::hello::Purpose;
 use crate::wire::sender::Lane;
 
 use super::pipeline::Pipeline;
 use super::{AppendResult, C, GroupNetwork, RpcError, WINDOW_CHUNKS, blocking};
-
-type SnapshotOf = Snapshot<CommittedLeaderId, MemberId, (), SnapshotHandle>;
 
 /// How long an append to a disconnected member waits before it fails.
 const UNREACHABLE_PAUSE: Duration = Duration::from_millis(100);
@@ -88,16 +86,13 @@ impl Client {
     ) -> Result<T, RpcError> {
         let asked = async {
             let link = self.link(Purpose::Raft)?;
-            let own = match kind {
-                kind::VOTE => Some(VOTE_TIMEOUT),
-                _ => self.heartbeat.then_some(HEARTBEAT_TIMEOUT),
+            let timeout = match kind {
+                kind::VOTE => VOTE_TIMEOUT,
+                _ if self.heartbeat => HEARTBEAT_TIMEOUT,
+                _ => self.network.shared.config.short,
             };
-            let timeout = own.unwrap_or(self.network.shared.config.short);
-            let request = link.request(Lane::Urgent, kind, self.network.group, body, timeout);
-            match own {
-                Some(_) => with_own_timeout(request).await,
-                None => request.await,
-            }
+            link.request(Lane::Urgent, kind, self.network.group, body, timeout)
+                .await
         };
         let frame = asked.await.map_err(|error| self.error(action, error))?;
         decode(&frame.body).map_err(|error| NetworkError::new(&error).into())
@@ -106,14 +101,14 @@ impl Client {
     async fn append_one(&self, request: AppendEntriesRequest<C>) -> Result<AppendResult, RpcError> {
         let body = rpc::encode_append(self.target, 0, &request);
         let about = (kind::APPEND_ONE, RPCTypes::AppendEntries);
-        self.ask(about, body, |body| rpc::decode_appended(body))
-            .await
+        let decode = |body: &Bytes| rpc::decode_appended::<NodeRuntime>(body);
+        Ok(self.ask(about, body, decode).await?.map_err(Into::into))
     }
 
     async fn send_snapshot(
         &self,
         vote: Vote,
-        snapshot: SnapshotOf,
+        snapshot: Snapshot,
     ) -> Result<SnapshotResponse<C>, StreamingError<C>> {
         let SnapshotHandle::Outgoing(outgoing) = snapshot.snapshot else {
             return Err(Unreachable::from_string("this snapshot is not one to be sent").into());
@@ -242,10 +237,8 @@ impl RaftNetworkV2<C> for Client {
         &mut self,
         request: AppendEntriesRequest<C>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<C>, RpcError> {
-        let last = request.entries.last().map(|entry| entry.log_id);
-        let last = last.or(request.prev_log_id);
-        Ok(rpc::response_of(last, self.append_one(request).await?))
+    ) -> Result<AppendResult, RpcError> {
+        self.append_one(request).await
     }
 
     fn stream_append<'s, S>(
@@ -304,7 +297,7 @@ impl RaftNetworkV2<C> for Client {
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: SnapshotOf,
+        snapshot: Snapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<C>, StreamingError<C>> {
@@ -351,7 +344,6 @@ impl RaftNetworkV2<C> for Client {
 mod tests {
     use std::future::{pending, ready};
 
-    use openraft::entry::RaftEntry;
     use openraft::errors::{Fatal, RaftError};
     use tokio::net::TcpListener;
     use tokio::sync::Semaphore;
@@ -362,10 +354,8 @@ mod tests {
     use crate::name::NodeAddress;
     use crate::peers::{Handlers, Me, Peer, Peers, PeersConfig};
     use crate::raft::group::{Appended, Asked, Inbound};
-    use crate::raft::runtime::NodeRuntime;
     use crate::raft::snapshot::{MemorySink, Outgoing, Sending, SnapshotSink, memory_source};
-    use crate::raft::types::{Body, Entry, SnapshotMeta, StoredMembership, log_id, member_id};
-    use crate::timeouts::REPLY_AGE_MAX;
+    use crate::raft::types::{SnapshotMeta, StoredMembership, member_id};
     use crate::wire::hello::Cookie;
     use crate::{GroupId, METADATA_GROUP};
 
@@ -473,7 +463,7 @@ mod tests {
         nodes
     }
 
-    fn snapshot() -> SnapshotOf {
+    fn snapshot() -> Snapshot {
         Snapshot {
             meta: SnapshotMeta {
                 last_log_id: None,
@@ -526,57 +516,6 @@ mod tests {
         };
         let sent = timeout(Duration::from_secs(10), sent).await;
         assert!(sent.is_ok(), "the places are taken");
-        for peers in nodes {
-            peers.stop().await;
-        }
-    }
-
-    /// openraft would credit the answer to the entry to the later request, and so extend its lease.
-    #[tokio::test]
-    async fn old_answer_is_withheld_once_a_later_request_ends_with_the_same_entry() {
-        let (asked, may_answer) = (Arc::new(Semaphore::new(0)), Arc::new(Semaphore::new(0)));
-        let service = Arc::new(RaftService::new());
-        service.add(Arc::new(Slow {
-            group: 256,
-            asked: Arc::clone(&asked),
-            may_answer: Arc::clone(&may_answer),
-        }));
-        let nodes = two(service).await;
-        while nodes[0].link(2, Purpose::Raft).is_none() {
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-        let network = Network::new(nodes[0].clone(), NetworkConfig::default());
-        let mut client = network
-            .group(256, member_id(1, 0))
-            .client(member_id(2, 0), false);
-        let append = |prev: u64, last: u64| AppendEntriesRequest::<C> {
-            vote: Vote::new_committed(1, member_id(1, 0)),
-            prev_log_id: Some(log_id(1, prev)),
-            entries: (prev + 1..=last)
-                .map(|index| Entry::new(log_id(1, index), Body::Blank))
-                .collect(),
-            leader_commit: None,
-        };
-        let (requests, mut input) = tokio::sync::mpsc::unbounded_channel();
-        let input = futures_util::stream::poll_fn(move |context| input.poll_recv(context));
-        let answers = client.stream_append(input, RPCOption::new(Duration::ZERO));
-        let answers = answers.await.expect("a stream").collect::<Vec<_>>();
-        let leader = async move {
-            requests.send(append(0, 1)).expect("open");
-            requests.send(append(1, 2)).expect("open");
-            asked.acquire_many(2).await.expect("open").forget();
-            tokio::time::sleep(REPLY_AGE_MAX).await;
-            requests.send(append(2, 2)).expect("open");
-            requests.send(append(2, 3)).expect("open");
-            asked.acquire_many(2).await.expect("open").forget();
-            may_answer.add_permits(1);
-        };
-        let (answers, ()) = tokio::join!(answers, leader);
-        let acked = answers
-            .into_iter()
-            .map(|a| a.expect("an answer").expect("accepted"));
-        let acked: Vec<u64> = acked.flatten().map(|id| id.index).collect();
-        assert_eq!(acked, [1, 2, 3], "four requests have three answers");
         for peers in nodes {
             peers.stop().await;
         }

@@ -30,8 +30,7 @@ use std::time::Duration;
 use leveret_host::spawn_blocking;
 use openraft::errors::RPCError;
 use openraft::network::RaftNetworkFactory;
-use openraft::raft::StreamAppendResult;
-use openraft::rt::WatchReceiver;
+use openraft::rt::{AsyncRuntime, Select2, WatchReceiver};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -39,7 +38,7 @@ use crate::GroupId;
 use crate::pace::TimingSource;
 use crate::peers::Peers;
 use crate::raft::driver::Driver;
-use crate::raft::group::RaftGroup;
+use crate::raft::group::{RaftGroup, Role};
 use crate::raft::runtime::NodeRuntime;
 use crate::raft::state_machine::Machine;
 use crate::raft::types::{MemberId, TokioTypes};
@@ -51,7 +50,7 @@ pub use service::{RaftService, StatusHandler};
 
 type C = TokioTypes;
 type RpcError = RPCError<C>;
-type AppendResult = StreamAppendResult<C>;
+type AppendResult = openraft::raft::AppendResult<C>;
 
 /// Maximum appends in flight per stream.
 const WINDOW_REQUESTS: usize = 64;
@@ -147,8 +146,10 @@ impl GroupNetwork {
         group.log().keep_with(quorum.clone());
         group.log().drive_with(Arc::clone(&self.shared.driver));
         let mut metrics = group.raft().server_metrics();
+        let mut roles = group.watch_role();
         leveret_host::spawn(async move {
             loop {
+                let is_follower = matches!(*roles.borrow_and_update(), Role::Following { .. });
                 let voters = {
                     let metrics = metrics.borrow_and_update();
                     let membership = metrics.membership_config.membership();
@@ -156,7 +157,15 @@ impl GroupNetwork {
                     (!changing).then(|| membership.voter_ids().collect())
                 };
                 quorum.set_voters(voters.unwrap_or_default());
-                if metrics.changed().await.is_err() {
+                // A follower needs no voters, and its metrics change with every append.
+                let changed = if is_follower {
+                    roles.changed().await
+                } else {
+                    let (Select2::First(changed) | Select2::Second(changed)) =
+                        NodeRuntime::select2(metrics.changed(), roles.changed()).await;
+                    changed
+                };
+                if changed.is_err() {
                     return;
                 }
             }

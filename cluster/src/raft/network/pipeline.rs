@@ -23,7 +23,6 @@ use crate::wire::sender::Lane;
 use super::client::Client;
 use super::commits::CommitPacer;
 use crate::ticks::on_even_tick;
-use crate::timeouts::REPLY_AGE_MAX;
 
 use super::quorum::GATHER;
 use super::{AppendResult, C, RpcError, WINDOW_REQUESTS};
@@ -52,11 +51,6 @@ const SPARSE_BYTES: usize = 4 << 10;
 struct Owed {
     answer: Answer,
     bytes: usize,
-    sent: Instant,
-    /// The entry with which it ends.
-    last: Option<LogId>,
-    /// openraft is not told that it succeeded; see [`Pipeline::take`].
-    is_superseded: bool,
 }
 
 /// A stream of appends to one member, which yields the replies in order.
@@ -203,7 +197,7 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
                 biased;
                 answered = front(&mut self.window), if waits => {
                     let owed = self.window.pop_front();
-                    self.window_bytes -= owed.as_ref().map_or(0, |owed| owed.bytes);
+                    self.window_bytes -= owed.map_or(0, |owed| owed.bytes);
                     let now = Instant::now();
                     if now - self.progress < METADATA_APPEND_TIMEOUT {
                         client.given_up.store(0, Ordering::Relaxed);
@@ -211,10 +205,9 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
                     self.late_after = Some(quorum.answered(client.target, now - self.progress));
                     self.progress = now;
                     return match answered.map(|frame| rpc::decode_appended::<NodeRuntime>(&frame.body)) {
-                        Ok(Ok(Ok(_))) if owed.is_some_and(|owed| owed.is_superseded) => continue,
                         Ok(Ok(result)) => {
                             self.has = result.as_ref().ok().copied().flatten();
-                            Some(Ok(result))
+                            Some(Ok(result.map_err(Into::into)))
                         }
                         Ok(Err(error)) => Some(Err(NetworkError::new(&error).into())),
                         Err(error) => failed(error),
@@ -261,22 +254,10 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
     /// Stages a request. A commit index is piggybacked on the next entries if they come soon, since
     /// a follower needs it only for its own state. Metadata commits are sent at once, because all
     /// nodes must learn of them.
-    ///
-    /// openraft credits an answer to all requests that end with the same entry, and renews the
-    /// leader lease from the time of the last. If this request is [`REPLY_AGE_MAX`] younger than such an
-    /// earlier one, only its own answer may count. It is then sent at once.
     fn take(&mut self, mut request: AppendEntriesRequest<C>) {
         let group = self.client.network.group;
-        let mut supersedes = false;
-        if request.entries.is_empty() {
-            let window = self.window.iter_mut().rev();
-            for owed in window.take_while(|owed| owed.last >= request.prev_log_id) {
-                owed.is_superseded |= owed.sent.elapsed() >= REPLY_AGE_MAX;
-                supersedes |= owed.is_superseded;
-            }
-        }
         let news = request.entries.is_empty() && self.sent == Some(request.prev_log_id);
-        if news && !supersedes && u32::from(group) != METADATA_GROUP {
+        if news && u32::from(group) != METADATA_GROUP {
             let by = self.held.take().map(|(_, by)| by);
             self.held = Some((request, by.unwrap_or_else(|| Instant::now() + COMMIT_HOLD)));
         } else {
@@ -322,13 +303,7 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
             self.ignores_commits = now + COMMIT_IGNORED;
         }
         let last = last.or(request.prev_log_id);
-        self.window.push_back(Owed {
-            answer,
-            bytes,
-            sent: now,
-            last,
-            is_superseded: false,
-        });
+        self.window.push_back(Owed { answer, bytes });
         self.window_bytes += bytes;
         self.commits.sent(bytes);
         self.sent = Some(last);

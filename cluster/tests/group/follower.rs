@@ -1,14 +1,13 @@
-//! One follower, with the test as its leader: the defects of openraft that the group guards
-//! against.
+//! One follower, with the test as its leader: the orders of requests, flushes and snapshots on
+//! which Leveret relies.
 
 use futures_util::{FutureExt, StreamExt};
 use leveret_cluster::raft::group::Inbound;
-use leveret_cluster::raft::log_storage::LogStorage;
+use leveret_cluster::raft::rpc;
 use leveret_cluster::raft::types::{Body, Entry, LogId, SnapshotMeta, Types, Vote, log_id};
 use leveret_storage::Wait;
 use openraft::entry::RaftEntry;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
-use openraft::storage::RaftLogReader;
 
 use super::*;
 
@@ -204,23 +203,20 @@ async fn late_transfer_vote_does_not_depose_a_later_leader() {
     heartbeat.vote = vote;
     send(&cluster, heartbeat).await;
     let mut request = VoteRequest::new(Vote::new(2, member_id(4, 0)), Some(log_id(1, 1)));
-    request.leadership_transfer = true;
+    request.leadership_transfer_from = Some(leader());
     let response = group(&cluster).vote(request).await.expect("a reply");
     assert_eq!((response.vote_granted, response.vote), (false, vote));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn replication_reads_nothing_from_a_purged_index() {
+async fn transfer_vote_from_the_network_overrides_the_lease() {
     let cluster = follower().await;
-    send(&cluster, append(Some(1), 2..8, Some(log_id(1, 4)))).await;
-    until_applied(&cluster, log_id(1, 4)).await;
-    let log = group(&cluster).log();
-    while log.with_index(|index| index.purged()) < Some(log_id(1, 4)) {
-        group(&cluster).compact_log().await.expect("a checkpoint");
-    }
-    let mut reader = LogStorage::<TokioRuntime>::new(Arc::clone(log));
-    assert_eq!(reader.limited_get_log_entries(3, 8).await.unwrap().len(), 0);
-    assert_eq!(reader.limited_get_log_entries(5, 8).await.unwrap().len(), 3);
+    let mut request = VoteRequest::new(Vote::new(2, member_id(4, 0)), Some(log_id(1, 1)));
+    request.leadership_transfer_from = Some(leader());
+    let bytes = rpc::encode_vote::<TokioRuntime>(member_id(1, 0), &request);
+    let (_, request) = rpc::decode_vote(&bytes).expect("a request");
+    let response = group(&cluster).vote(request).await.expect("a reply");
+    assert!(response.vote_granted);
 }
 
 /// Only the old leader can win, as when the remaining follower has a shorter log.
