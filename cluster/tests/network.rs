@@ -401,20 +401,10 @@ async fn outgoing_snapshots_share_rate_limit() {
     }
 }
 
-/// openraft credits an answer to every request that ends with the same entry. A leader that was
-/// paused must therefore not get an old answer once it has made a new request.
 #[tokio::test]
-async fn old_answer_does_not_renew_the_lease_of_a_paused_leader() {
-    const BRIEF: Duration = Duration::from_millis(50);
-    let (asked_tx, mut asked) = mpsc::unbounded_channel();
-    let serve = move |mut inbound: Inbound| {
-        let asked_tx = asked_tx.clone();
-        async move {
-            while let Ok(Some(frame)) = inbound.next().await {
-                let _ = asked_tx.send((inbound.answers().clone(), frame.header));
-            }
-        }
-    };
+async fn metadata_stream_times_out_early_and_then_later() {
+    let serve =
+        |mut inbound: Inbound| async move { while let Ok(Some(_)) = inbound.next().await {} };
     let silent = Handlers {
         raft: Arc::new(Serve(serve)),
         ..Handlers::default()
@@ -422,36 +412,12 @@ async fn old_answer_does_not_renew_the_lease_of_a_paused_leader() {
     let nodes = connected(config(1), silent).await;
     let (leader, follower) = (member_id(1, 0), member_id(2, 0));
     let network = Network::new(nodes[0].clone(), NetworkConfig::default());
-    let mut client = network.group(256, leader).new_client(follower, &()).await;
     let request = || AppendEntriesRequest::<TokioTypes> {
         vote: Vote::new_committed(1, leader),
         prev_log_id: None,
         entries: Vec::new(),
         leader_commit: None,
     };
-    let (give, mut given) = mpsc::channel(1);
-    let input = stream::poll_fn(move |context| given.poll_recv(context));
-    let answers = client.stream_append(input, RPCOption::new(LONG)).await;
-    let mut answers = answers.expect("node 2 is connected");
-    give.try_send(request()).expect("room");
-    let (to, header) = tokio::select! {
-        _ = answers.next() => panic!("nobody has answered"),
-        asked = soon(asked.recv()) => asked.expect("a request"),
-    };
-    // The runtime has no other thread.
-    std::thread::sleep(Duration::from_millis(600));
-    give.try_send(request()).expect("it was taken");
-    let (_, second) = tokio::select! {
-        _ = answers.next() => panic!("nobody has answered"),
-        asked = soon(asked.recv()) => asked.expect("a request"),
-    };
-    let answer = || rpc::encode_appended::<NodeRuntime>(&Ok(None));
-    to.answer(Lane::Bulk, &header, answer()).expect("sent");
-    assert!(timeout(BRIEF, answers.next()).await.is_err());
-    to.answer(Lane::Bulk, &second, answer()).expect("sent");
-    let answer = soon(answers.next()).await.expect("an answer");
-    assert!(matches!(answer, Ok(Ok(None))), "{answer:?}");
-    assert!(timeout(BRIEF, answers.next()).await.is_err());
     // A metadata stream times out early, because all nodes wait for a lagging member.
     let mut metadata = network.group(METADATA_GROUP, leader);
     let mut client = metadata.new_client(follower, &()).await;

@@ -387,6 +387,37 @@ def test_message_without_a_good_copy_does_not_block_the_snapshot_that_a_majority
     assert equal_mirrors(cluster.nodes) == 3
 
 
+@pytest.mark.parametrize("copy", ["good", "damaged"])
+def test_follower_that_needs_a_snapshot_answers_from_its_unapplied_entries(start, copy):
+    cluster = start()
+    one, two, three = cluster.nodes
+    publish(one, range(100))
+    equal_mirrors(cluster.nodes)
+    # The third node has no checkpoint of these messages, and cannot learn that they are committed.
+    three.kill()
+    for node in one, two:
+        assert node.stop() == 0
+        node.settings.update(SHORT_LOG)
+        node.start(wait=False)
+    one.wait_serving()
+    publish(one, range(100, 3000))
+    until(lambda: has_purged(one) and has_purged(two), "the logs are purged")
+    assert one.stop() == 0 and two.stop() == 0
+    three.start(wait=False)
+    wait_for_log(three, "waiting for a majority of the cluster")
+    for node in (one, two) if copy == "good" else (one, two, three):
+        flip_byte(node, 60)
+    one.start(wait=False)
+    two.start()
+    if copy == "good":
+        assert_consumes(two, 3000)
+    else:
+        assert_consumes(two, 3000, lost=range(50, 100))
+        await_loss(two, "queue 'orders' in vhost '/' lost 50 messages, numbers 51-100")
+    three.wait_serving()
+    assert equal_mirrors(cluster.nodes) == 3
+
+
 def test_follower_gets_a_snapshot_if_no_running_node_can_read_an_entry(start):
     cluster = start()
     one, two, three = cluster.nodes
@@ -517,8 +548,10 @@ def test_cluster_that_shrank_to_one_is_repaired_after_damage_to_its_last_members
     assert_consumes(one, 100)
 
 
-def test_node_exits_and_cuts_a_damaged_entry_that_its_peer_never_received(start, tmp_path):
-    cluster = start(count=2)
+@pytest.mark.parametrize("group", ["base", "placed"])
+@pytest.mark.parametrize("found", ["running", "at the start"])
+def test_node_cuts_a_damaged_entry_that_its_peer_never_received(start, tmp_path, group, found):
+    cluster = start(count=2, **({"cluster.default_replicas": "3"} if group == "placed" else {}))
     one, two = cluster.nodes
     publish(one, range(50))
     cluster.kill()
@@ -534,14 +567,16 @@ def test_node_exits_and_cuts_a_damaged_entry_that_its_peer_never_received(start,
     shutil.copytree(tmp_path / "copy", two.data_dir)
     progress.write_bytes(marks)
 
-    one.start(wait=False)
-    wait_for_log(one, "waiting for a majority of the cluster")
+    if found == "running":
+        one.start(wait=False)
+        wait_for_log(one, "waiting for a majority of the cluster")
     flip_byte(one, 1010)
     two.start(wait=False)
-    until(lambda: one.look() is not None, "node 1 exits")
-    assert one.wait() != 0 and "never received it" in one.log()
+    if found == "running":
+        until(lambda: one.look() is not None, "node 1 exits")
+        assert one.wait() != 0 and "never received it" in one.log()
     one.start()
     two.wait_serving()
     publish(two, range(50, 100))
     assert_consumes(one, 100)
-    assert equal_mirrors(cluster.nodes) == 3
+    assert equal_mirrors(cluster.nodes) == (4 if group == "placed" else 3)

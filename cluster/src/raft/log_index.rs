@@ -196,6 +196,12 @@ impl LogIndex {
     /// Appends an entry, which must satisfy [`LogIndex::is_next`].
     pub(super) fn push(&mut self, id: LogId, location: Location, bytes: usize) {
         let (term, index) = (id.leader_id.term, id.index);
+        leveret_host::invariant!(
+            self.slots
+                .back()
+                .is_none_or(|last| last.location < location),
+            "entry {id} is at {location}, before its predecessor"
+        );
         if self.slots.is_empty() {
             self.first = index;
         }

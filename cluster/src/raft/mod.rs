@@ -5,6 +5,7 @@
 //! - [`log_index`]: the in-memory log index and its replay.
 //! - [`flush`]: callbacks that wait for the journal's writer.
 //! - [`log_storage`]: openraft's log storage.
+//! - `invariants`: the checks before each change of a log or a state machine.
 //! - [`checkpoint`]: the Raft header of a checkpoint.
 //! - [`state_machine`]: applies entries and writes checkpoints.
 //! - [`group`]: one group's leadership, proposals and membership.
@@ -25,6 +26,7 @@ pub mod figures;
 pub mod flush;
 pub mod group;
 mod history;
+mod invariants;
 pub mod log_index;
 pub mod log_storage;
 pub mod network;

@@ -27,6 +27,7 @@ use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use parking_lot::Mutex;
 
 use super::checkpoint::Head;
+use super::invariants;
 use super::log_storage::{Position, RaftLog};
 use super::snapshot::{Outgoing, Sending, SnapshotHandle, SnapshotSink, SnapshotSource, copy};
 use super::types::{Body, LogId, MemberId, Snapshot, SnapshotMeta, StoredMembership, Types};
@@ -461,10 +462,12 @@ impl<R: AsyncRuntime, M: Machine> StateMachine<R, M> {
             return Ok(());
         };
         super::history::applying(self.writer.log.group(), self.member, batch);
-        let follows: Vec<bool> = self.writer.log.with_index(|index| {
+        let log = &self.writer.log;
+        let follows: Vec<bool> = log.with_index(|index| {
+            log.check(|| invariants::apply(index, self.applied, batch))?;
             let of = |entry: &super::types::Entry| index.follows(entry.log_id.index);
-            batch.iter().map(of).collect()
-        });
+            io::Result::Ok(batch.iter().map(of).collect())
+        })?;
         let before = self.applied.map(|id| id.leader_id);
         let first = batch
             .iter()
@@ -556,6 +559,9 @@ impl<R: AsyncRuntime, M: Machine> RaftStateMachine<Types<R>> for StateMachine<R,
         meta: &SnapshotMeta,
         snapshot: SnapshotHandle,
     ) -> Result<(), io::Error> {
+        self.writer
+            .log
+            .check(|| invariants::install(self.applied, meta.last_log_id))?;
         let received = match snapshot {
             SnapshotHandle::Received(received) => received.into_inner(),
             SnapshotHandle::Outgoing(outgoing) => {

@@ -4,6 +4,7 @@
 //! one, whether it is committed or not.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use bytes::Bytes;
 use leveret_storage::{ReadError, RecordKind};
@@ -11,6 +12,7 @@ use openraft::rt::{AsyncRuntime, WatchReceiver};
 
 use super::Salvage;
 use super::message::{Fetch, Offered, WantedEntries};
+use super::table::{Action, Finding, UnreadableEntry, decide};
 use crate::raft::group::RaftGroup;
 use crate::raft::log_storage::{READ_BYTES_MAX, RaftLog};
 use crate::raft::state_machine::Machine;
@@ -85,7 +87,20 @@ pub fn answer_entries<R: AsyncRuntime, M: Machine>(
 ) -> Vec<u8> {
     let mut log = &**raft.log();
     let (first, last) = log.with_index(|log| (log.first_index(), log.last()));
+    let members = {
+        let metrics = raft.raft().metrics();
+        let metrics = metrics.borrow_watched();
+        // The metrics follow the log, so they may lack its last membership.
+        let is_current = metrics.last_log_index == last.map(|id| id.index);
+        is_current.then(|| {
+            (
+                raft.member(),
+                metrics.membership_config.membership().clone(),
+            )
+        })
+    };
     let mut offered = Offered {
+        members: members.filter(|_| !raft.is_recovering()),
         is_whole: true,
         leads: raft.quorum_age().is_some_and(|age| age < LEADER_LEASE),
         generation: generation_of(raft.member()),
@@ -117,15 +132,58 @@ pub(super) fn holders_answers(answers: &[Bytes], peers: usize) -> (Vec<Offered>,
     (offered, is_everyone)
 }
 
+/// Whether the `answers` prove that nothing is committed beyond the most recent of their logs,
+/// whatever the log of the member `own` holds.
+///
+/// The next entry needs a majority of that log's last membership, even if it changes the voters.
+/// If `own` is no such majority and all other voters have answered, one of them would have it.
+pub(super) fn peers_have_all_commits(own: MemberId, answers: &[Offered]) -> bool {
+    let current = || {
+        let answers = answers.iter();
+        answers.filter(move |peer| peer.generation == generation_of(own))
+    };
+    let latest = current().max_by_key(|peer| peer.last);
+    let Some((_, membership)) = latest.and_then(|peer| peer.members.as_ref()) else {
+        return false;
+    };
+    let has_answered =
+        |id: MemberId| current().any(|p| p.members.as_ref().is_some_and(|m| m.0 == id));
+    let configs = membership.get_joint_config();
+    !configs.is_empty()
+        && configs.iter().all(|voters| !voters.iter().eq([&own]))
+        && membership
+            .voter_ids()
+            .all(|id| id == own || has_answered(id))
+}
+
+/// The indexes of the unapplied entries that the ids of `committed` entries prove to be committed
+/// too. One leader wrote all entries of a term in order, so an entry precedes each later one of its
+/// term, and so does the log before it.
+pub fn proven_entries(log: &RaftLog, committed: &[LogId]) -> Range<u64> {
+    let applied = log.applied_index();
+    log.with_index(|log| {
+        let unapplied = log.first_index().max(applied + 1)..log.next_index();
+        let is_proven = |index: &u64| {
+            let own = log.id_of(*index).map(|id| id.leader_id);
+            committed
+                .iter()
+                .any(|id| Some(id.leader_id) == own && *index <= id.index)
+        };
+        let last = unapplied.clone().rev().find(is_proven);
+        unapplied.start..last.map_or(unapplied.start, |last| last + 1)
+    })
+}
+
 /// Whether the next start of the member `own` can cut an entry that the nodes in `lacking` have not
-/// received. The entry is uncommitted if all other voters lack it. In a placed group, the cut also
-/// needs a leader, so those voters must be a majority.
+/// received. The entry is uncommitted if all other voters lack it. The start of a placed
+/// group cannot trust its own log to name the voters. It needs the proof of
+/// [`peers_have_all_commits`], or a leader, for which the other voters must be a majority.
 pub(super) fn can_cut_uncommitted(
     (group, own): (GroupId, MemberId),
     membership: &Membership,
-    lacking: &BTreeSet<NodeId>,
+    (lacking, has_proof): (&BTreeSet<NodeId>, bool),
 ) -> bool {
-    let voters_min = if is_placed(group) { 3 } else { 2 };
+    let voters_min = if is_placed(group) && !has_proof { 3 } else { 2 };
     let sizes = membership.get_joint_config().iter().map(BTreeSet::len);
     let mut others = membership.voter_ids().filter(|id| *id != own);
     sizes.min() >= Some(voters_min) && others.all(|id| lacking.contains(&node_of(id)))
@@ -190,45 +248,48 @@ impl Unread {
         raft: &RaftGroup<R, M>,
         answers: &[(NodeId, Bytes)],
     ) -> Supplied {
-        let mut copies = BTreeMap::new();
-        let mut purged_by = None;
-        let (first, mut lacking) = (self.ids.first().copied(), BTreeSet::new());
-        for (peer, answer) in answers {
-            let offered = Offered::decode(answer).ok();
-            let Some(offered) = offered.filter(|o| o.generation == self.wanted.generation) else {
-                continue;
-            };
-            if offered.is_whole && offered.first > self.wanted.anchor.index {
-                purged_by = Some(*peer);
-            }
-            if offered.is_whole && offered.last < first {
-                lacking.insert(*peer);
-            }
-            let entries = offered.entries.into_iter();
-            let entries = entries.filter(|(id, _)| self.ids.contains(id));
-            copies.extend(entries.filter_map(|(id, p)| Some((id, Bytes::copy_from_slice(&p?)))));
-        }
-        if !copies.is_empty() {
-            let count = copies.len();
-            raft.log().fetched().put(copies);
-            return Supplied::Entries(count);
-        }
+        let offers = answers.iter().filter_map(|(peer, answer)| {
+            let offered = Offered::decode(answer).ok()?;
+            (offered.generation == self.wanted.generation).then_some((*peer, offered))
+        });
+        let (peers, offers): (Vec<NodeId>, Vec<Offered>) = offers.unzip();
+        let entries = offers.iter().flat_map(|offered| &offered.entries);
+        let copies: BTreeMap<LogId, Bytes> = entries
+            .filter(|(id, _)| self.ids.contains(id))
+            .filter_map(|(id, payload)| Some((*id, Bytes::copy_from_slice(payload.as_ref()?))))
+            .collect();
+        let whole_peers = |has: &dyn Fn(&Offered) -> bool| -> BTreeSet<NodeId> {
+            let found = peers.iter().zip(&offers);
+            let found = found.filter(|(_, offered)| offered.is_whole && has(offered));
+            found.map(|(peer, _)| *peer).collect()
+        };
+        let (first, anchor) = (self.ids.first().copied(), self.wanted.anchor);
+        let purged_by = whole_peers(&|offered| offered.first > anchor.index);
+        let lacking = whole_peers(&|offered| offered.last < first);
         let applied = raft.raft().data_metrics().borrow_watched().last_applied;
         let membership = raft.membership();
-        if applied < first
-            && can_cut_uncommitted((raft.group(), raft.member()), &membership, &lacking)
-            && is_damaged(raft.log(), self.wanted.first)
-        {
-            return Supplied::NeedsRestart;
-        }
-        if applied < Some(self.wanted.anchor) {
-            return purged_by.map_or(Supplied::Nothing, |_| Supplied::NeedsRestart);
-        }
+        let evidence = (&lacking, peers_have_all_commits(raft.member(), &offers));
+        let is_uncommitted = applied < first
+            && can_cut_uncommitted((raft.group(), raft.member()), &membership, evidence)
+            && is_damaged(raft.log(), self.wanted.first);
         let mut voters = membership.voter_ids();
-        let voter = voters.find(|id| Some(node_of(*id)) == purged_by && raft.is_near(*id));
-        voter.map_or(
-            Supplied::Applied(self.wanted.anchor.index),
-            Supplied::PurgedBy,
-        )
+        let successor = voters.find(|id| purged_by.contains(&node_of(*id)) && raft.is_near(*id));
+        let facts = UnreadableEntry {
+            is_supplied: !copies.is_empty(),
+            is_applied: applied >= Some(anchor),
+            can_cut: is_uncommitted || !purged_by.is_empty(),
+            has_successor: successor.is_some(),
+        };
+        match (decide(Finding::UnreadableEntry(facts)), successor) {
+            (Action::Continue, _) => {
+                let count = copies.len();
+                raft.log().fetched().put(copies);
+                Supplied::Entries(count)
+            }
+            (Action::Restart, _) => Supplied::NeedsRestart,
+            (Action::HandOver, Some(voter)) => Supplied::PurgedBy(voter),
+            (Action::Purge, _) => Supplied::Applied(anchor.index),
+            _ => Supplied::Nothing,
+        }
     }
 }

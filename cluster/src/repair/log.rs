@@ -10,9 +10,10 @@ use std::ops::Bound;
 use bytes::Bytes;
 use leveret_storage::{Location, RecordHeader, RecordKind};
 
-use super::entries::previous_in_term;
+use super::entries::{peers_have_all_commits, previous_in_term};
 use super::message::Offered;
 use super::standing::vote_rank;
+use super::table::{Action, Cover, Finding, Gap, decide};
 use crate::is_placed;
 use crate::raft::checkpoint::Head;
 use crate::raft::codec::{self, Reader};
@@ -90,8 +91,8 @@ impl PiecedLog {
         match (header.kind, payload) {
             _ if location < self.from => {}
             (RecordKind::Entry, _) => {
-                // Damage can hide the change of a placed group. Peers that have a majority of it
-                // elect a leader, whose log then permits the cut.
+                // Damage can hide the change of a placed group. Only the peers' logs can then
+                // permit the cut.
                 self.may_have_shrunk |= is_placed(header.group) && !self.lacks_checkpoint
                     || payload.is_some_and(|payload| self.leaves_only_self(payload));
                 self.has_unknown_tail = false;
@@ -230,23 +231,35 @@ impl PiecedLog {
         added
     }
 
-    /// Whether the peers have every committed entry that giving up would discard here.
-    /// `is_everyone` says that all of them have answered.
-    ///
-    /// Short of a working leader, this waits for all peers: one that is absent may be the only one
-    /// with a good copy of some entry, and may need this node's copy of another.
-    pub(super) fn may_give_up(&self, answers: &[Offered], is_everyone: bool) -> bool {
+    /// What to do about the log's gap, which the `answers` have not filled. `all_answered` says that
+    /// they are those of all peers, and `may_lose` that the operator permits a loss.
+    pub(super) fn action(&self, answers: &[Offered], all_answered: bool, may_lose: bool) -> Action {
+        decide(Finding::Gap(Gap {
+            cover: self.cover(answers),
+            all_answered,
+            may_lose,
+        }))
+    }
+
+    /// Which peers have every committed entry that a cut would discard.
+    fn cover(&self, answers: &[Offered]) -> Cover {
         let own = (self.generation(), self.last());
         let has_all = |peer: &Offered| peer.is_whole && (peer.generation, peer.last) >= own;
-        if !is_everyone {
-            return answers.iter().any(|peer| peer.leads && has_all(peer));
-        }
         // A committed entry is on a majority, so on at least one peer, unless this node votes
         // alone.
         let voters = self.head.membership.voter_ids();
         let has_other_voter =
             !answers.is_empty() && !voters.eq([self.head.member]) && !self.may_have_shrunk;
-        has_other_voter && answers.iter().all(|peer| peer.is_whole) || answers.iter().any(has_all)
+        if answers.iter().any(|peer| peer.leads && has_all(peer)) {
+            Cover::Leader
+        } else if answers.iter().any(has_all)
+            || has_other_voter && answers.iter().all(|peer| peer.is_whole)
+            || peers_have_all_commits(self.head.member, answers)
+        {
+            Cover::Peers
+        } else {
+            Cover::None
+        }
     }
 
     /// The wanted entry, if this node is the one to replace it: no peer has applied it, and none

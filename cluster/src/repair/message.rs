@@ -7,13 +7,15 @@
 //!            from version 6: position (see `lineage`)
 //! entries    1 u8 | group u64 | generation u64 | log id of the anchor | lowest index u64
 //!   answer   whole u8 | leads u8 | generation u64 | first index u64 | optional last log id |
-//!            count u16 | of each, descending: log id, length u64, payload (length 0: none);
-//!            empty if the sender is not in the group
-//! messages   2 u8 | group u64 | queue u64 | first number u64 | end u64
+//!            count u16 | of each, descending: log id, length u64, payload (length 0: none) |
+//!            optional: member id u64, membership; empty if the sender is not in the group
+//! messages   2 u8 | group u64 | queue u64 | first number u64 | end u64 |
+//!            any number of: the log id of a committed entry
 //! log        3 u8 | group u64; from version 4, and answered with a report
 //! ```
 //!
 //! A status is answered with a status. `leveret-replication` defines the answer with messages.
+//! Release 0.3.0 and earlier neither write nor read the optional parts at the end.
 
 use std::ops::Range;
 
@@ -23,12 +25,16 @@ use leveret_storage::Location;
 use super::lineage::{AppliedMembers, Position};
 use crate::GroupId;
 use crate::raft::codec::{self, Malformed, Reader};
-use crate::raft::types::{LogId, Membership, Vote};
+use crate::raft::types::{LogId, MemberId, Membership, Vote};
 
 const WHAT: &str = "repair message";
 const ENTRIES: u8 = 1;
 const MESSAGES: u8 = 2;
 const REPORT: u8 = 3;
+/// The length of an encoded [`Fetch::Messages`].
+const MESSAGES_BYTES: usize = 33;
+/// Limit on the committed ids of one request. One for each term suffices.
+const COMMITTED_MAX: usize = 1024;
 
 fn take_u32(reader: &mut Reader<'_>) -> Result<u32, Malformed> {
     u32::try_from(reader.u64(WHAT)?).map_err(|_| Malformed(WHAT))
@@ -247,6 +253,20 @@ impl Fetch {
     }
 }
 
+/// Appends the ids of entries that are known to be committed to an encoded [`Fetch::Messages`].
+pub fn put_committed(request: &mut Vec<u8>, ids: impl IntoIterator<Item = LogId>) {
+    for id in ids.into_iter().take(COMMITTED_MAX) {
+        codec::put_log_id(request, &id);
+    }
+}
+
+/// The ids that [`put_committed`] has appended to a request.
+pub fn take_committed(request: &[u8]) -> Vec<LogId> {
+    let reader = &mut Reader::new(request.get(MESSAGES_BYTES..).unwrap_or_default());
+    let ids = std::iter::from_fn(|| codec::take_log_id(reader).ok());
+    ids.take(COMMITTED_MAX).collect()
+}
+
 /// The answer to [`WantedEntries`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Offered {
@@ -261,6 +281,9 @@ pub(super) struct Offered {
     /// The anchor and its predecessors in descending order, each with its payload if the sender
     /// can read it.
     pub(super) entries: Vec<(LogId, Option<Bytes>)>,
+    /// The sender's member id, and the last membership of its log. Only a running member that has
+    /// lost nothing sends them.
+    pub(super) members: Option<(MemberId, Membership)>,
 }
 
 impl Offered {
@@ -276,6 +299,10 @@ impl Offered {
             out.put_u64_le(payload.len() as u64);
             out.extend_from_slice(payload);
         }
+        if let Some((member, membership)) = &self.members {
+            out.put_u64_le(*member);
+            codec::put_membership(&mut out, membership);
+        }
         out
     }
 
@@ -287,7 +314,7 @@ impl Offered {
             generation: take_u32(reader)?,
             first: reader.u64(WHAT)?,
             last: codec::take_optional_log_id(reader)?,
-            entries: Vec::new(),
+            ..Offered::default()
         };
         for _ in 0..reader.u16(WHAT)? {
             let id = codec::take_log_id(reader)?;
@@ -304,6 +331,9 @@ impl Offered {
                 codec::decode_body(payload.clone())?;
             }
             offered.entries.push((id, payload));
+        }
+        if let Ok(member) = reader.u64(WHAT) {
+            offered.members = Some((member, codec::take_membership(reader)?));
         }
         Ok(offered)
     }

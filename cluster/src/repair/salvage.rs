@@ -29,6 +29,7 @@ use super::entries::{Source, collect, holders_answers};
 use super::log::{Payload, PiecedLog};
 use super::message::{Fetch, Offered, WantedEntries};
 use super::progress::Progress;
+use super::table::Action;
 use crate::bootstrap::message::kind;
 use crate::identity::Identity;
 use crate::peers::{Handler, Inbound};
@@ -331,7 +332,7 @@ impl Salvage {
         if fetched > 0 || log.wanted() != wanted {
             return true;
         }
-        let gives_up = wanted.is_some() && log.may_give_up(&answers, is_everyone);
+        let gives_up = wanted.is_some() && log.action(&answers, is_everyone, false) == Action::Cut;
         if gives_up {
             log.give_up();
             self.outcome.lock().cut.push(group);
@@ -351,7 +352,9 @@ impl Salvage {
     ) -> bool {
         let (answers, is_everyone) = holders_answers(answers, peers);
         let mut logs = self.logs.write();
-        let mut log = logs.get_mut(&group).filter(|_| is_everyone);
+        let mut log = logs
+            .get_mut(&group)
+            .filter(|log| log.action(&answers, is_everyone, true) == Action::GiveUp);
         let is_only_replica = is_placed(group) && answers.is_empty();
         if is_only_replica && log.as_ref().is_some_and(|log| log.lacks_checkpoint) {
             logs.remove(&group);

@@ -8,15 +8,16 @@ use leveret_storage::disk::Disk;
 use leveret_storage::disk::sim::SimDisk;
 use leveret_storage::{Location, RecordHeader, RecordKind};
 
-use super::entries::{can_cut_uncommitted, holders_answers};
+use super::entries::{can_cut_uncommitted, holders_answers, peers_have_all_commits};
 use super::log::PiecedLog;
 use super::message::{Fetch, Mark, Offered, Report, Status};
 use super::progress::Progress;
 use super::standing::{Standing, demand};
+use super::table::Action;
 use crate::raft::checkpoint::Head;
 use crate::raft::codec::encode_body;
 use crate::raft::types::{
-    Body, LeaderId, LogId, Membership, StoredMembership, Vote, log_id, member_id,
+    Body, LeaderId, LogId, Membership, StoredMembership, Vote, log_id, member_id, with_admission,
 };
 
 const PAYLOAD: &[u8] = &[1, 42];
@@ -54,6 +55,10 @@ fn offer(entries: &[(u64, u64)]) -> Offered {
         ..Offered::default()
     };
     Offered::decode(&offered.encode().into()).expect("an answer")
+}
+
+fn may_cut(log: &PiecedLog, answers: &[Offered], all_answered: bool) -> bool {
+    log.action(answers, all_answered, false) == Action::Cut
 }
 
 fn whole(last: LogId) -> Offered {
@@ -99,7 +104,7 @@ fn lost_change_of_term_is_completed_if_the_peer_has_an_empty_log() {
         is_whole: true,
         ..Offered::default()
     }];
-    assert!(!log.may_give_up(&empty, true));
+    assert!(!may_cut(&log, &empty, true));
     assert!(log.link_across_terms(&empty));
     for lost in [log_id(1, 4), log_id(1, 3)] {
         assert_eq!(log.lost_entry(&empty), Some(lost));
@@ -209,12 +214,12 @@ fn entries_are_given_up_only_if_the_peers_have_all_that_may_be_committed() {
         leads: true,
         ..ahead.clone()
     };
-    assert!(!log.may_give_up(&[], true));
-    assert!(!log.may_give_up(&[behind.clone(), damaged.clone()], true));
-    assert!(!log.may_give_up(std::slice::from_ref(&ahead), false));
-    assert!(log.may_give_up(&[leader], false));
-    assert!(log.may_give_up(&[ahead, damaged], true));
-    assert!(log.may_give_up(&[behind.clone(), behind], true));
+    assert!(!may_cut(&log, &[], true));
+    assert!(!may_cut(&log, &[behind.clone(), damaged.clone()], true));
+    assert!(!may_cut(&log, std::slice::from_ref(&ahead), false));
+    assert!(may_cut(&log, &[leader], false));
+    assert!(may_cut(&log, &[ahead, damaged], true));
+    assert!(may_cut(&log, &[behind.clone(), behind], true));
     log.give_up();
     assert_eq!(log.chain(), Ok(vec![log_id(1, 2)]));
 }
@@ -226,13 +231,13 @@ fn only_voter_does_not_cut_its_log_for_outsiders_or_a_lagging_learner() {
     replay(&mut log, 1, 3, Some(PAYLOAD));
     let outsider = Bytes::from(super::answer_as_outsider());
     let (holders, is_everyone) = holders_answers(&[outsider.clone(), outsider], 2);
-    assert!(is_everyone && !log.may_give_up(&holders, true));
+    assert!(is_everyone && !may_cut(&log, &holders, true));
     assert_eq!(log.lost_entry(&holders), Some(log_id(1, 2)));
 
     log.head.member = member_id(1, 0);
     log.head.membership = StoredMembership::new(None, report(1, (1, 1), 1).membership);
-    assert!(!log.may_give_up(&[whole(log_id(1, 1))], true));
-    assert!(log.may_give_up(&[whole(log_id(1, 3))], true));
+    assert!(!may_cut(&log, &[whole(log_id(1, 1))], true));
+    assert!(may_cut(&log, &[whole(log_id(1, 3))], true));
 }
 
 #[test]
@@ -249,9 +254,9 @@ fn voter_that_was_left_alone_after_its_checkpoint_does_not_cut_its_log() {
         replay_in(group, &mut log, 1, 3, None);
         replay_in(group, &mut log, 1, 4, Some(PAYLOAD));
         let shorter = [whole(log_id(1, 2))];
-        assert!(!log.may_give_up(&shorter, true), "group {group}");
+        assert!(!may_cut(&log, &shorter, true), "group {group}");
         assert_eq!(log.lost_entry(&shorter), Some(log_id(1, 3)));
-        assert!(log.may_give_up(&[whole(log_id(2, 3))], true));
+        assert!(may_cut(&log, &[whole(log_id(2, 3))], true));
     }
 }
 
@@ -362,12 +367,35 @@ fn node_exits_for_an_uncommitted_entry_only_if_its_next_start_can_cut_it() {
     let exits = |group, nodes, lacking: &[u64]| {
         let membership = report(nodes, (1, 1), 1).membership;
         let lacking = lacking.iter().copied().collect();
-        can_cut_uncommitted((group, member_id(1, 0)), &membership, &lacking)
+        can_cut_uncommitted((group, member_id(1, 0)), &membership, (&lacking, false))
     };
     assert!(exits(256, 2, &[2]) && exits(288, 3, &[2, 3]));
     assert!(!exits(256, 3, &[2]), "node 3 may have the entry");
     assert!(!exits(256, 1, &[2]), "an only voter commits alone");
     assert!(!exits(288, 2, &[2]), "node 2 cannot elect a leader");
+}
+
+#[test]
+fn peers_prove_the_end_of_the_commits_only_if_all_other_voters_answer() {
+    let [own, two, three] = [1, 2, 3].map(|node| member_id(node, 0));
+    let answer = |member, index, configs: &[&[u64]]| {
+        let configs = configs.iter().map(|ids| ids.iter().copied().collect());
+        let offered = Offered {
+            members: Some((member, Membership::new_with_defaults(configs.collect(), []))),
+            ..whole(log_id(1, index))
+        };
+        Offered::decode(&offered.encode().into()).expect("an answer")
+    };
+    let proves = |answers: &[Offered]| peers_have_all_commits(own, answers);
+    assert!(proves(&[answer(two, 5, &[&[own, two]])]));
+    assert!(!proves(&[whole(log_id(1, 5))]), "an earlier release");
+    assert!(!proves(&[answer(two, 5, &[&[own, two, three]])]));
+    let shrinking = answer(two, 6, &[&[own, two], &[own]]);
+    assert!(!proves(&[shrinking]), "this member may commit alone");
+    let added_again = answer(with_admission(two, 2), 5, &[&[own, two]]);
+    assert!(!proves(&[added_again]), "the voter has deleted its log");
+    let stale = answer(three, 4, &[&[own, three]]);
+    assert!(!proves(&[stale, answer(two, 9, &[&[own]])]));
 }
 
 #[test]

@@ -10,6 +10,7 @@
 //! see [`sync::WaitMutex`].
 
 pub mod disk;
+mod invariant;
 pub mod machine;
 pub mod net;
 pub mod random;
@@ -23,6 +24,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
+pub use invariant::broken_invariant;
 pub use task::{block_on, set_blocking_hook, spawn, spawn_blocking, spawn_blocking_on, spawn_on};
 pub use time::{Age, now, origin, wall_time};
 

@@ -96,7 +96,7 @@ pub(crate) struct Tail {
     inflight: Option<Arc<Vec<Pending>>>,
     /// Emptied vector of an earlier batch.
     recycled: Vec<Pending>,
-    end: Location,
+    pub(super) end: Location,
     /// The size of the segment that contains `end`.
     capacity: u32,
     segment_size_bytes: u32,

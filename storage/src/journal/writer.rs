@@ -24,6 +24,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use leveret_host::Age;
+use leveret_host::invariant;
 use leveret_host::sync::WaitMutex;
 
 use super::segment::{SEGMENT_HEADER_BYTES, Segment};
@@ -507,8 +508,13 @@ impl Shared {
     /// first, so that a reader always finds a record in either the file or the tail.
     fn wrote(&self, batch: &[Pending], written: Location) {
         let bytes: usize = batch.iter().map(Pending::stored).sum();
-        self.written.store(written.to_u64(), Release);
+        self.advance_written(written);
         let mut tail = self.tail.lock();
+        invariant!(
+            written <= tail.end,
+            "the journal is written up to {written}, beyond its end at {}",
+            tail.end
+        );
         tail.forget_inflight();
         tail.bytes = tail.bytes.saturating_sub(bytes as u64);
         if tail.waiting_for_room {
@@ -517,9 +523,26 @@ impl Shared {
         }
     }
 
+    fn advance_written(&self, written: Location) {
+        let before = Location::from_u64(self.written.swap(written.to_u64(), Release));
+        invariant!(
+            before <= written,
+            "the journal's written location falls from {before} to {written}"
+        );
+    }
+
     fn publish(&self, written: Location, durable: Location) {
-        self.written.store(written.to_u64(), Release);
-        if self.durable.swap(durable.to_u64(), Release) != durable.to_u64() {
+        invariant!(
+            durable <= written,
+            "the journal is durable up to {durable}, but written only up to {written}"
+        );
+        self.advance_written(written);
+        let before = Location::from_u64(self.durable.swap(durable.to_u64(), Release));
+        invariant!(
+            before <= durable,
+            "the journal's durable location falls from {before} to {durable}"
+        );
+        if before != durable {
             self.wake_waiters();
         }
         (self.events)(Progress {

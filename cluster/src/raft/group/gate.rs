@@ -113,15 +113,8 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
 
     /// Whether this member may start an election.
     pub(crate) fn may_campaign(&self) -> bool {
-        let Some(standing) = self.standing.get() else {
-            return true;
-        };
-        let membership = self.membership();
-        let mut configs = membership.get_joint_config().iter();
-        configs.all(|voters| standing.has_status_from_majority(voters))
-            && !self.is_recovering()
-            && !standing.is_outdated()
-            && standing.hold((self.group(), self.member())).is_none()
+        let (key, standing) = ((self.group(), self.member()), self.standing.get());
+        standing.is_none_or(|standing| standing.may_campaign(key, &self.membership()))
     }
 
     /// Durably raises this member's term to that of a peer's vote, so that it neither votes again

@@ -208,6 +208,8 @@ impl<R: AsyncRuntime, M: Machine> Inbound<R> for RaftGroup<R, M> {
     }
 
     fn sink(&self) -> Asked<Box<dyn SnapshotSink>, Fatal<Types<R>>> {
+        let applied = self.log.applied_index();
+        *self.offered_at.lock() = Some(applied);
         let raft = self.raft.clone();
         Box::pin(async move {
             raft.with_state_machine(|machine| {

@@ -127,6 +127,8 @@ pub struct RaftGroup<R: AsyncRuntime, M: Machine> {
     elections: Arc<elections::Elections<R::Instant>>,
     /// One change of members at a time.
     changing: R::Mutex<()>,
+    /// The applied index at the last offer of a snapshot.
+    offered_at: Mutex<Option<u64>>,
     fork: Arc<fork::ForkGuard>,
     /// Set by [`RaftGroup::guard`].
     standing: std::sync::OnceLock<Arc<crate::repair::Standing>>,
@@ -212,6 +214,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
             recovered.checkpoint = None;
         }
         log.claim(config.member).map_err(failed)?;
+        log.check_invariants();
         let (term, terms) = R::Watch::channel(None);
         let (machine, checkpoints) = StateMachine::<R, M>::new(
             machine,
@@ -280,6 +283,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
             gone: Mutex::new(R::Watch::channel(None).0),
             elections: Arc::new(elections::Elections::new(lease, elects)),
             changing: openraft::rt::Mutex::new(()),
+            offered_at: Mutex::new(None),
             standing: std::sync::OnceLock::new(),
         });
         let paced = elections::pace_heartbeats(Arc::downgrade(&group), group.watch_role());
@@ -343,15 +347,23 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
     }
 
     /// The message for the operator, if the group has stopped at an entry or a snapshot that it
-    /// cannot apply.
+    /// cannot apply, or at a broken invariant.
     pub fn failure(&self) -> Option<&str> {
-        self.checkpoints.failure.get().map(String::as_str)
+        let unapplied = self.checkpoints.failure.get().map(String::as_str);
+        unapplied.or_else(|| self.log.broken())
     }
 
     /// Whether a received snapshot is waiting for disk space for its checkpoint. The group applies
     /// nothing meanwhile.
     pub fn waits_for_room(&self) -> bool {
         self.checkpoints.waits()
+    }
+
+    /// Whether a leader has offered this member a snapshot, and nothing was applied since. That
+    /// leader cannot tell the member which of its unapplied entries are committed.
+    pub fn awaits_snapshot(&self) -> bool {
+        let applied = self.log.applied_index();
+        *self.offered_at.lock() == Some(applied)
     }
 
     /// Writes a checkpoint of a state that is not older than this call; durable when this returns.

@@ -18,7 +18,7 @@ use openraft::storage::{
 use super::{READ_BYTES_MAX, RaftLog};
 use crate::raft::log_index::{LogIndex, TRUNCATE_ALL, encode_vote};
 use crate::raft::types::{Entry, LeaderId, LogId, Types, Vote};
-use crate::raft::{fetched, history};
+use crate::raft::{fetched, history, invariants};
 
 /// How often replication retries an entry that is being fetched before it returns to openraft,
 /// which may have to end it.
@@ -174,7 +174,11 @@ impl<R: AsyncRuntime> RaftLogReader<Types<R>> for LogStorage<R> {
         for _ in 0..FETCH_RETRIES {
             match self.log.entries(start, end, READ_BYTES_MAX) {
                 Err(error) if fetched::is_pending(&error) => {}
-                entries => return entries,
+                entries => {
+                    let entries = entries?;
+                    self.log.check(|| invariants::read(start, &entries))?;
+                    return Ok(entries);
+                }
             }
             R::sleep(fetched::RETRY_INTERVAL).await;
         }
@@ -209,6 +213,8 @@ impl<R: AsyncRuntime> RaftLogStorage<Types<R>> for LogStorage<R> {
         let (result_tx, waits) = R::Oneshot::channel();
         {
             let mut inner = self.log.inner.lock();
+            self.log
+                .check(|| invariants::vote(inner.index.vote, *vote))?;
             let term = vote.leader_id.term;
             let payload = encode_vote(vote);
             let location =
@@ -228,7 +234,9 @@ impl<R: AsyncRuntime> RaftLogStorage<Types<R>> for LogStorage<R> {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
-        self.log.inner.lock().index.committed = committed;
+        let index = &mut self.log.inner.lock().index;
+        self.log.check(|| invariants::commit(index, committed))?;
+        index.committed = committed;
         Ok(())
     }
 
@@ -303,6 +311,8 @@ impl<R: AsyncRuntime> RaftLogStorage<Types<R>> for LogStorage<R> {
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
         leveret_host::reached("a log is purged");
         let mut inner = self.log.inner.lock();
+        self.log
+            .check(|| invariants::purge(inner.applied, log_id))?;
         let (term, index) = (log_id.leader_id.term, log_id.index);
         let payload = bytes::Bytes::new();
         self.log

@@ -22,6 +22,7 @@ mod recent;
 
 use std::fmt;
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use leveret_storage::{Journal, Location, NewRecord, RecordKind, Wait};
@@ -31,6 +32,7 @@ use super::codec;
 use super::driver::Driver;
 use super::fetched::{self, Fetched};
 use super::flush::FlushQueue;
+use super::invariants::{self, Checked};
 use super::log_index::LogIndex;
 use super::types::{Body, Entry, LogId, MemberId, Vote, epoch_of, node_of};
 use crate::GroupId;
@@ -84,6 +86,10 @@ pub struct RaftLog {
     keeper: OnceLock<Arc<dyn Keeper>>,
     driver: OnceLock<Arc<Driver>>,
     fetched: Fetched,
+    /// A Raft group uses the log. openraft's test suite, in contrast, breaks Raft's rules.
+    is_checked: AtomicBool,
+    /// The message for the operator, once an invariant is broken.
+    broken: OnceLock<String>,
     inner: Mutex<Inner>,
 }
 
@@ -136,6 +142,8 @@ impl RaftLog {
             keeper: OnceLock::new(),
             driver: OnceLock::new(),
             fetched: Fetched::default(),
+            is_checked: AtomicBool::new(false),
+            broken: OnceLock::new(),
             inner: Mutex::new(Inner {
                 index,
                 recent,
@@ -169,6 +177,34 @@ impl RaftLog {
     /// The peers' copies of the entries that this node cannot read.
     pub(crate) fn fetched(&self) -> &Fetched {
         &self.fetched
+    }
+
+    /// Turns on the checks of [`invariants`].
+    pub(super) fn check_invariants(&self) {
+        self.is_checked.store(true, Ordering::Release);
+    }
+
+    /// Runs a check of [`invariants`]. Its error stops the group.
+    pub(super) fn check(&self, check: impl FnOnce() -> Checked) -> io::Result<()> {
+        if !self.is_checked.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        check().map_err(|what| {
+            let text = format!(
+                "broken invariant in group {}: {what}. This is a bug in Leveret; the node stops \
+                 before its replica can differ, and its next start recovers from the journal. \
+                 Please report it",
+                self.group
+            );
+            // The simulation fails at a panic, but restarts a node that has stopped.
+            assert!(!leveret_host::is_simulated(), "{text}");
+            io::Error::other(self.broken.get_or_init(|| text).clone())
+        })
+    }
+
+    /// The message for the operator, if an invariant is broken.
+    pub(super) fn broken(&self) -> Option<&str> {
+        self.broken.get().map(String::as_str)
     }
 
     /// The node's journal.
@@ -297,6 +333,7 @@ impl RaftLog {
         // but not in the index.
         let mut inner = self.inner.lock();
         // Check before writing: replay would reject a gap at every later start.
+        self.check(|| invariants::append(&inner.index, &entries))?;
         check_next(&inner.index, &entries)?;
         let committed = inner.index.committed;
         let hinted = inner.hinted.map_or(0, |id| id.index);

@@ -28,6 +28,7 @@ use parking_lot::RwLock;
 use super::lineage::{Lineage, Position};
 use super::message::{Mark, Report, Status};
 use super::progress::Progress;
+use super::table::{Action, Finding, Log, Member, Peer, decide};
 use crate::raft::codec::Malformed;
 use crate::raft::group::RaftGroup;
 use crate::raft::state_machine::Machine;
@@ -76,6 +77,23 @@ struct State {
     /// This node was outdated, and has no report yet from a current peer that is not recovering.
     /// The logs of the others may end before the members changed, and so name too few voters.
     lacks_whole_report: bool,
+}
+
+impl State {
+    fn action(&self, key: Key, peer: Peer, is_confirmed: bool) -> Action {
+        let log = match self.floors.get(&key) {
+            _ if !self.progress.is_recovering => Log::Whole,
+            None => Log::AwaitsReports,
+            Some(Floor::At(_)) => Log::BelowFloor,
+            Some(Floor::Reached) => Log::Whole,
+        };
+        decide(Finding::Member(Member {
+            peer,
+            log,
+            hold: self.holds.get(&key).copied(),
+            is_confirmed,
+        }))
+    }
 }
 
 /// This node's knowledge of whether its disk has all that it acknowledged.
@@ -497,26 +515,35 @@ impl Standing {
         sender: MemberId,
         candidate_last: Option<Option<LogId>>,
     ) -> bool {
-        if candidate_last.is_some() && self.hold(key) == Some(Hold::Votes) {
-            return false;
-        }
-        let mut state = self.state.read();
-        if !state.status_received.contains(&node_of(sender)) {
+        let (sender, mut state) = (node_of(sender), self.state.read());
+        let mut is_unheard = !state.status_received.contains(&sender);
+        if is_unheard {
             drop(state);
-            if self.awaits(node_of(sender)) {
-                return false;
-            }
+            is_unheard = self.awaits(sender);
             state = self.state.read();
         }
-        if state.refuses(self.node, node_of(sender)) {
-            return false;
-        }
-        !state.progress.is_recovering
-            || match state.floors.get(&key) {
-                None => false,
-                Some(Floor::At(floor)) => candidate_last.is_none_or(|last| last >= *floor),
-                Some(Floor::Reached) => true,
+        let peer = if is_unheard {
+            Peer::Unheard
+        } else if state.refuses(self.node, sender) {
+            Peer::Outdated
+        } else {
+            Peer::Trusted
+        };
+        match (state.action(key, peer, false), candidate_last) {
+            (Action::Refuse, _) | (Action::Follow, Some(_)) => false,
+            (Action::VoteAboveFloor, Some(last)) => {
+                matches!(state.floors.get(&key), Some(Floor::At(floor)) if last >= *floor)
             }
+            _ => true,
+        }
+    }
+
+    /// Whether a member with this membership may start an election.
+    pub(crate) fn may_campaign(&self, key: Key, membership: &Membership) -> bool {
+        let mut configs = membership.get_joint_config().iter();
+        let is_confirmed =
+            configs.all(|voters| self.has_status_from_majority(voters)) && !self.is_outdated();
+        self.state.read().action(key, Peer::Trusted, is_confirmed) == Action::Campaign
     }
 
     /// Whether this node has the status of a majority of `voters`, counting itself.

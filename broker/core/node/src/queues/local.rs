@@ -117,6 +117,9 @@ impl QueueGroup {
     /// Logs the settlements that the machine made itself, unlocks, and returns the follow-up work.
     fn finish(&self, mut guard: TimedGuard<'_, State>) -> FollowUp {
         let state = &mut *guard;
+        if leveret_host::is_simulated() {
+            assert_eq!(state.machine.check(), Ok(()), "group {}", self.id);
+        }
         Self::log_settles(state);
         if let Some(failure) = state.effects.failure.take() {
             self.store.read_failures().report(self.id, failure);

@@ -141,6 +141,9 @@ impl Checkpoints {
                     .remove_segment(segment.id)
                     .map_err(|e| CheckpointError::Store(e.into()))?;
                 removed += 1;
+                if leveret_host::is_simulated() {
+                    self.assert_unreferenced(segment.id);
+                }
             }
         }
         let groups = self
@@ -157,6 +160,20 @@ impl Checkpoints {
                 .map_err(|e| CheckpointError::Store(e.into()))?;
         }
         Ok(removed)
+    }
+
+    /// Checks that no replica has a live message in a segment that was removed. It reads all
+    /// replicas again, so only the simulation does that.
+    fn assert_unreferenced(&self, segment: u32) {
+        for mirrored in self.groups.all_groups() {
+            let mut live = BTreeMap::new();
+            mirrored.group.live(&mut live);
+            let group = mirrored.group.id();
+            leveret_host::invariant!(
+                !live.contains_key(&segment),
+                "group {group} has live messages in the removed segment {segment}"
+            );
+        }
     }
 }
 

@@ -315,6 +315,9 @@ impl ReplicatedGroup {
             if now_ms > 0 {
                 leading.resume_pooled(&self.store, now_ms);
             }
+            if leveret_host::is_simulated() {
+                assert_eq!(leading.machine.check(), Ok(()), "group {}", self.id);
+            }
             self.collect_effects(leading, now_ms);
             let announce = |action| self.actions.lock().push_back(action);
             leading.throttle.update(&leading.machine, now_ms, announce);

@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use leveret_queue::account::Reason;
-use leveret_queue::entry::{BatchBuilder, Part};
-use leveret_queue::{Effects, EntryError, Location, Machine, QueueId, Store};
+use leveret_queue::entry::{BatchBuilder, EntryReader, Part};
+use leveret_queue::{Applied, Effects, EntryError, Location, Machine, QueueId, Store};
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use super::actions::Action;
@@ -16,6 +16,15 @@ use super::state::{LeaderState, forget_before};
 use super::{LeaderEpoch, LeaderInit, REATTACH_TIMEOUT_MS, ReplicatedGroup};
 use crate::digests::{CheckId, ReplicaDigest};
 use crate::session::Leader;
+
+/// The queues that the entries of an applied batch name.
+fn queues_of(applied: &Applied) -> impl Iterator<Item = QueueId> {
+    let readers = applied.parts.iter().filter_map(|(part, _)| match part {
+        Part::Entry { entry, .. } => EntryReader::new(entry).ok(),
+        _ => None,
+    });
+    readers.flat_map(|reader| reader.queues().map(|(id, _)| id))
+}
 
 impl ReplicatedGroup {
     /// Applies a committed entry to the replica and, if this node leads, to the queue machine.
@@ -67,6 +76,21 @@ impl ReplicatedGroup {
                 &*self.store,
                 &mut leading.effects,
             )?;
+            if let Some((queue, account)) = leading.machine.find_unbalanced(queues_of(&applied)) {
+                // The replica is not affected, and the next era builds the machine from it.
+                assert!(!leveret_host::is_simulated(), "queue {queue}: {account:?}");
+                tracing::error!(
+                    group = self.id,
+                    queue,
+                    ?account,
+                    "broken invariant: a queue's messages do not add up. This is a bug in Leveret; \
+                     the leader rebuilds the group's queues from its replica, and no message is \
+                     lost. Please report it"
+                );
+                drop(guard);
+                self.step_down();
+                return Ok(());
+            }
             for (session, step) in leading.committed() {
                 self.run_after_commit(leading, session, step, now_ms);
             }

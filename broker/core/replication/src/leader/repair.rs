@@ -13,10 +13,11 @@ use std::ops::Range;
 
 use bytes::{BufMut, Bytes};
 use leveret_cluster::raft::codec::{Malformed, Reader};
+use leveret_cluster::raft::types::{LogId, log_id};
 use leveret_cluster::{METADATA_GROUP, STAGED};
-use leveret_queue::entry::batch::read_messages;
+use leveret_queue::entry::batch::{is_batch, read_messages};
 use leveret_queue::{EntryBuilder, Location, QueueId, QueueState, Run, Seq, Stored};
-use leveret_storage::RecordKind;
+use leveret_storage::{ReadError, RecordKind, Verify};
 
 use super::ReplicatedGroup;
 use crate::staging::subtract;
@@ -157,6 +158,111 @@ impl ReplicatedGroup {
             copies.add_unreadable(missing);
         }
         Ok(copies)
+    }
+
+    /// Like [`Self::copies_and_missing`], for a replica that will never apply its further log
+    /// entries. `entries` are the locations of those that are known to be committed, and their
+    /// messages count as copies. Blocks.
+    ///
+    /// # Errors
+    /// As for [`Self::copies`].
+    pub fn copies_with_unapplied(
+        &self,
+        queue: QueueId,
+        seqs: Range<Seq>,
+        entries: impl Iterator<Item = leveret_storage::Location>,
+    ) -> io::Result<Copies> {
+        let received = self.received(queue);
+        if seqs.start < received {
+            return self.copies(queue, seqs.start..seqs.end.min(received));
+        }
+        let (mut found, mut bytes) = (Vec::<Stored>::new(), 0);
+        let mut wanted = seqs.start..seqs.end.min(seqs.start.saturating_add(ANSWER_MESSAGES_MAX));
+        for at in entries {
+            let record = match self.store.journal().read(at) {
+                Err(ReadError::Damaged(_)) => continue,
+                record => record.map_err(io::Error::other)?,
+            };
+            let (location, before) = (Location(at.to_u64()), found.len());
+            // Blank entries and memberships are no batches, and have no messages.
+            if is_batch(&record.payload) {
+                read_messages(
+                    &record.payload,
+                    location,
+                    queue,
+                    &wanted,
+                    usize::MAX,
+                    &mut found,
+                )
+                .map_err(io::Error::other)?;
+            }
+            if let Some(last) = found.get(before..).and_then(<[Stored]>::last) {
+                bytes += record.payload.len();
+                if bytes >= ANSWER_BYTES_MAX {
+                    wanted.end = last.seq + 1;
+                    break;
+                }
+            }
+        }
+        let missing = self.copies_and_missing(queue, wanted, 0)?;
+        let mut copies = Copies {
+            end: missing.end,
+            ..Copies::default()
+        };
+        let mut entry = EntryBuilder::default();
+        for stored in &found {
+            entry.relocated(&[(queue, stored.seq)], &stored.message);
+        }
+        let supplied: Vec<_> = found
+            .iter()
+            .map(|stored| stored.seq..stored.seq + 1)
+            .collect();
+        for range in missing.unreadable {
+            subtract(range, &supplied)
+                .into_iter()
+                .for_each(|rest| copies.add_unreadable(rest));
+        }
+        if !entry.is_empty() {
+            copies.entry = entry.finish(None).to_bytes();
+        }
+        Ok(copies)
+    }
+
+    /// The ids of the log entries that hold the live messages `seqs` of a queue, as far as their
+    /// headers are intact: the last id of each term. All of them are committed. Blocks.
+    pub fn entries_holding(&self, queue: QueueId, seqs: Range<Seq>) -> Vec<LogId> {
+        let _pin = self.store.pins().pin_all();
+        let state = self.state.lock().replica.queue(queue).cloned();
+        let (mut last_indexes, mut next) = (BTreeMap::new(), seqs.start);
+        while let Some(run) = state.as_ref().and_then(|s| first_run(s, next..seqs.end)) {
+            next = run.end();
+            let start = leveret_storage::Location::from_u64(run.location.0);
+            let walk = self.store.journal().walk_with(start, Verify::Headers);
+            let records = walk.skipping_damage().map_while(Result::ok);
+            let records =
+                records.take_while(|record| run.covers(Location(record.location.to_u64())));
+            let entries = records
+                .filter(|r| (r.header.kind, r.header.group) == (RecordKind::Entry, self.id()));
+            let mut ids: Vec<_> = entries
+                .map(|r| (r.location, r.header.term, r.header.index))
+                .collect();
+            // No truncation lies within a run, so the entries before its last one are committed
+            // too. If the run ends otherwise, only its first record is known to hold a message.
+            if ids
+                .last()
+                .is_some_and(|(at, ..)| at.offset() - start.offset() != run.span)
+            {
+                ids.retain(|(at, ..)| *at == start);
+            }
+            for (_, term, index) in ids {
+                let last = last_indexes.entry(term).or_insert(index);
+                *last = index.max(*last);
+            }
+        }
+        last_indexes
+            .into_iter()
+            .map(|(term, index)| log_id(term, index))
+            .collect()
     }
 
     /// Adds the messages of a run to `entry` until it is full, and the damaged ones to `copies`.

@@ -13,6 +13,17 @@ impl Machine {
         }
     }
 
+    /// The first of these queues whose account does not balance. It takes constant time for each.
+    pub fn find_unbalanced(
+        &self,
+        ids: impl IntoIterator<Item = QueueId>,
+    ) -> Option<(QueueId, Account)> {
+        let mut accounts = ids
+            .into_iter()
+            .filter_map(|id| Some((id, self.queues.get(&id)?.account())));
+        accounts.find(|(_, account)| !account.is_balanced())
+    }
+
     /// The sum of the accounts of the queues that this machine has deleted.
     pub fn deleted_account(&self) -> Account {
         self.deleted.account()

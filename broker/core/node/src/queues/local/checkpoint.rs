@@ -19,6 +19,18 @@ impl Reclaim for QueueGroup {
     fn snapshot(&self) -> Snapshot {
         let no_commit = self.sliced_commit.lock();
         let state = self.state.lock();
+        // The journal still has a message that has vanished from its queue, until this checkpoint.
+        let durable = state
+            .machine
+            .queues()
+            .filter(|queue| queue.settings().durable);
+        let unbalanced = state
+            .machine
+            .find_unbalanced(durable.map(|queue| queue.id()));
+        leveret_host::invariant!(
+            unbalanced.is_none(),
+            "a queue's messages do not add up: {unbalanced:?}"
+        );
         let (frozen, keys) = (state.machine.freeze(), state.machine.seen_keys());
         let covers = state.log.journal().end();
         let next_index = state.log.next_index();

@@ -13,8 +13,11 @@ use leveret_cluster::name::NodeAddress;
 use leveret_cluster::peers::{PeerState, Peers};
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
-use leveret_cluster::repair::message::{Fetch, Report};
-use leveret_cluster::repair::{Supplied, Unread, answer_as_outsider, answer_entries};
+use leveret_cluster::repair::message::{Fetch, Report, put_committed, take_committed};
+use leveret_cluster::repair::table::{Action, Finding, Message, decide};
+use leveret_cluster::repair::{
+    Supplied, Unread, answer_as_outsider, answer_entries, proven_entries,
+};
 use leveret_cluster::version::V3;
 use leveret_cluster::{GroupId, is_placed};
 use leveret_queue::{QueueId, Seq};
@@ -103,11 +106,19 @@ impl Repair {
                 Ok(answer_entries(&*running(wanted.group)?, salvage, &wanted))
             }
             Fetch::Messages { group, queue, seqs } => {
-                let unapplied = unapplied_end(&*running(group)?, queue);
+                let (raft, committed) = (running(group)?, take_committed(request));
                 let mirrored = self.groups.mirrored(group).ok_or(AnswerError::NoQueues)?;
-                // An entry that is not applied yet may hold a good copy.
-                let first = unapplied.unwrap_or(Seq::MAX);
-                let copies = mirrored.group.copies_and_missing(queue, seqs, first)?;
+                let copies = if raft.awaits_snapshot() && !committed.is_empty() {
+                    // This member will never apply its further entries, so it answers from them.
+                    let (log, proven) = (raft.log(), proven_entries(raft.log(), &committed));
+                    let entries =
+                        proven.filter_map(|index| log.with_index(|log| log.location_of(index)));
+                    mirrored.group.copies_with_unapplied(queue, seqs, entries)?
+                } else {
+                    // An entry that is not applied yet may hold a good copy.
+                    let first = unapplied_end(&raft, queue).unwrap_or(Seq::MAX);
+                    mirrored.group.copies_and_missing(queue, seqs, first)?
+                };
                 Ok(copies.encode())
             }
             Fetch::Report { group } => {
@@ -179,12 +190,20 @@ impl Repair {
                 seqs.start = own.end;
                 continue;
             };
-            let request = Fetch::Messages {
+            let wanted = first..own.end;
+            let mut committed = mirrored.group.entries_holding(queue, wanted.clone());
+            if let Some(raft) = mirrored.raft.get() {
+                committed.extend(raft.log().with_index(|log| log.purged()));
+                committed.extend(raft.covered().applied);
+            }
+            let mut request = Fetch::Messages {
                 group,
                 queue,
-                seqs: first..own.end,
-            };
-            let (answers, is_everyone) = self.ask_members_blocking(group, request.encode());
+                seqs: wanted,
+            }
+            .encode();
+            put_committed(&mut request, committed);
+            let (answers, is_everyone) = self.ask_members_blocking(group, request);
             let count = answers.len();
             let answers = answers.iter().filter_map(|(_, a)| Copies::decode(a).ok());
             let mut answers: Vec<Copies> = answers.filter(|answer| answer.end > first).collect();
@@ -201,7 +220,11 @@ impl Repair {
             };
             restored.messages += stored;
             // An answer may list a message as missing that arrived while it was read.
-            if is_everyone && answers.len() == count && stored == 0 {
+            let facts = Message {
+                is_supplied: stored > 0,
+                all_answered: is_everyone && answers.len() == count,
+            };
+            if decide(Finding::Message(facts)) == Action::SetAside {
                 answers.push(own);
                 restored.lost.extend(Copies::unreadable_in_all(&answers));
             }

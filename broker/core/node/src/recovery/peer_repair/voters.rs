@@ -9,6 +9,7 @@ use std::sync::Arc;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{MemberId, node_of};
 use leveret_cluster::repair::message::Report;
+use leveret_cluster::repair::table::{Action, Finding, Logged, Reports, Voters, decide};
 use leveret_cluster::repair::{Hold, Standing};
 use leveret_cluster::{GroupId, METADATA_GROUP, is_durable, is_placed};
 use leveret_topology::{NodeInfo, NodeState, PlacementChange, Topology};
@@ -43,18 +44,6 @@ struct Facts {
     started: Nodes,
 }
 
-#[derive(Debug, PartialEq, Eq)]
-enum Verdict {
-    Passed,
-    Held(Hold),
-    /// The group has grown through this node's log, which does not show it.
-    Outdated,
-    /// The group's only voter lacks committed entries. The group continues from the log of `heir`.
-    WentBack {
-        heir: u64,
-    },
-}
-
 impl Facts {
     fn gather(own: u64, raft: &NodeGroup, topology: &Topology, standing: &Standing) -> Facts {
         let group = raft.group();
@@ -86,42 +75,58 @@ impl Facts {
         }
     }
 
-    fn verdict(&self) -> Verdict {
-        let is_alone = |voters: &Nodes| voters.iter().eq([&self.own]);
-        if self.is_only_replica && (self.may_lack_entries || !is_alone(&self.logged)) {
-            return Verdict::WentBack { heir: self.own };
+    fn is_alone(&self, voters: &Nodes) -> bool {
+        voters.iter().eq([&self.own])
+    }
+
+    /// The holder of the most recent log, from which a group continues if it went back.
+    fn heir(&self) -> u64 {
+        let ahead = self.ahead.filter(|_| !self.is_only_replica);
+        ahead.unwrap_or(self.own)
+    }
+
+    fn reports(&self) -> Reports {
+        let Some(reported) = &self.reported else {
+            return Reports::NotNeeded;
+        };
+        // Recovery asks the voters of the latest log that it knows, so that log must be current.
+        let is_current =
+            |voters: &Nodes| voters.is_superset(&self.voters) && !self.is_alone(voters);
+        let has_all = self.others.iter().all(|id| reported.contains_key(id));
+        if !has_all && !reported.values().chain([&self.logged]).any(is_current) {
+            return Reports::NoCurrentLog;
         }
-        if let Some(reported) = &self.reported {
-            // Recovery asks the voters of the latest log that it knows, so that log must be
-            // current.
-            let is_current = |voters: &Nodes| voters.is_superset(&self.voters) && !is_alone(voters);
-            let has_all = self.others.iter().all(|id| reported.contains_key(id));
-            if !has_all && !reported.values().chain([&self.logged]).any(is_current) {
-                return Verdict::Held(Hold::Votes);
-            }
-            // If the other holders are learners, no leader can return what this node has lost.
-            let latest = self
-                .ahead
-                .map_or(Some(&self.logged), |peer| reported.get(&peer));
-            let names_no_other = latest.is_some_and(|voters| voters.is_empty() || is_alone(voters));
-            let is_only_voter = has_all && is_alone(&self.voters) && names_no_other;
-            let has_lost = self.may_lack_entries || self.ahead.is_some() || self.logged.is_empty();
-            if is_only_voter && has_lost && self.started.contains(&self.own) {
-                let heir = self.ahead.unwrap_or(self.own);
-                return match self.started.contains(&heir) {
-                    true => Verdict::WentBack { heir },
-                    false => Verdict::Held(Hold::Votes),
-                };
-            }
-        }
-        if self.logged.is_superset(&self.voters) {
-            Verdict::Passed
-        } else if is_alone(&self.logged) && self.reported.is_none() {
-            Verdict::Outdated
+        // If the other holders are learners, no leader can return what this node has lost.
+        let latest = self
+            .ahead
+            .map_or(Some(&self.logged), |peer| reported.get(&peer));
+        let names_no_other =
+            latest.is_some_and(|voters| voters.is_empty() || self.is_alone(voters));
+        let is_only_voter = has_all && self.is_alone(&self.voters) && names_no_other;
+        let has_lost = self.may_lack_entries || self.ahead.is_some() || self.logged.is_empty();
+        if !(is_only_voter && has_lost && self.started.contains(&self.own)) {
+            Reports::Enough
+        } else if self.started.contains(&self.heir()) {
+            Reports::OnlyVoterWentBack
         } else {
-            // A follower that has missed a change must vote, but could not win.
-            Verdict::Held(Hold::Elections)
+            Reports::HeirNotStarted
         }
+    }
+
+    fn action(&self) -> Action {
+        let logged = if self.logged.is_superset(&self.voters) {
+            Logged::AllVoters
+        } else if self.is_alone(&self.logged) {
+            Logged::OnlyItself
+        } else {
+            Logged::TooFew
+        };
+        let went_back = self.may_lack_entries || !self.is_alone(&self.logged);
+        decide(Finding::Voters(Voters {
+            only_replica_went_back: self.is_only_replica && went_back,
+            reports: self.reports(),
+            logged,
+        }))
     }
 }
 
@@ -188,7 +193,7 @@ impl Repair {
                 }
                 continue;
             }
-            let (verdict, revision) = {
+            let (facts, revision) = {
                 let topology = self.base.topology();
                 let is_holder = topology.holders_of(group).contains(&self.groups.id());
                 if !is_holder || !self.groups.is_listed(&topology, &raft) {
@@ -197,24 +202,25 @@ impl Repair {
                 }
                 let facts = Facts::gather(self.groups.id(), &raft, &topology, standing);
                 let revision = topology.placed_group(group).map_or(0, |g| g.revision);
-                (facts.verdict(), revision)
+                (facts, revision)
             };
-            match verdict {
-                Verdict::Passed => standing.set_hold(key, None),
-                Verdict::Held(hold) => standing.set_hold(key, Some(hold)),
-                Verdict::Outdated => {
+            match facts.action() {
+                Action::Campaign => standing.set_hold(key, None),
+                Action::Vote => standing.set_hold(key, Some(Hold::Elections)),
+                Action::Follow => standing.set_hold(key, Some(Hold::Votes)),
+                Action::Recover => {
                     standing.require_recovery();
                 }
                 // Sessions have seen terms and sequence numbers that this replica would use again.
                 // The next generation has higher ones.
-                Verdict::WentBack { heir } if self.note_loss(check, key).await => {
+                Action::Inherit if self.note_loss(check, key).await => {
                     self.holders.report_placement(PlacementChange::Inherit {
                         group,
                         revision,
-                        node: heir,
+                        node: facts.heir(),
                     });
                 }
-                Verdict::WentBack { .. } => {}
+                _ => {}
             }
         }
     }
@@ -259,17 +265,18 @@ mod tests {
         }
     }
 
+    fn assert_inherits(facts: &Facts, heir: u64) {
+        assert_eq!((facts.action(), facts.heir()), (Action::Inherit, heir));
+    }
+
     #[test]
     fn only_a_log_with_all_current_voters_starts_elections() {
-        assert_eq!(facts(&[1], &[1]).verdict(), Verdict::Passed);
-        assert_eq!(facts(&[1, 2, 3, 4], &[1, 2, 3]).verdict(), Verdict::Passed);
-        assert_eq!(facts(&[1], &[1, 2, 3]).verdict(), Verdict::Outdated);
+        assert_eq!(facts(&[1], &[1]).action(), Action::Campaign);
+        assert_eq!(facts(&[1, 2, 3, 4], &[1, 2, 3]).action(), Action::Campaign);
+        assert_eq!(facts(&[1], &[1, 2, 3]).action(), Action::Recover);
         let lagging = facts(&[1, 2, 3], &[1, 2, 4]);
-        assert_eq!(lagging.verdict(), Verdict::Held(Hold::Elections));
-        assert_eq!(
-            facts(&[1, 2, 3], &[1]).verdict(),
-            Verdict::WentBack { heir: 1 }
-        );
+        assert_eq!(lagging.action(), Action::Vote);
+        assert_inherits(&facts(&[1, 2, 3], &[1]), 1);
     }
 
     #[test]
@@ -277,14 +284,14 @@ mod tests {
         let mut copy = facts(&[1], &[1, 2]);
         (copy.voters, copy.started) = ([1].into(), [1].into());
         (copy.may_lack_entries, copy.reported) = (true, Some([(2, [1].into())].into()));
-        assert_eq!(copy.verdict(), Verdict::WentBack { heir: 1 });
+        assert_inherits(&copy, 1);
         copy.ahead = Some(2);
-        assert_eq!(copy.verdict(), Verdict::Held(Hold::Votes));
+        assert_eq!(copy.action(), Action::Follow);
         copy.started.insert(2);
-        assert_eq!(copy.verdict(), Verdict::WentBack { heir: 2 });
+        assert_inherits(&copy, 2);
         // A learner that was promoted can be elected.
         copy.reported = Some([(2, [1, 2].into())].into());
-        assert_eq!(copy.verdict(), Verdict::Passed);
+        assert_eq!(copy.action(), Action::Campaign);
     }
 
     #[test]
@@ -292,25 +299,25 @@ mod tests {
         let mut empty = facts(&[], &[1, 2]);
         (empty.voters, empty.started) = ([1].into(), [1, 2].into());
         empty.reported = Some(BTreeMap::new());
-        assert_eq!(empty.verdict(), Verdict::Held(Hold::Votes));
+        assert_eq!(empty.action(), Action::Follow);
         empty.reported = Some([(2, Nodes::new())].into());
-        assert_eq!(empty.verdict(), Verdict::WentBack { heir: 1 });
+        assert_inherits(&empty, 1);
     }
 
     #[test]
     fn recovering_member_waits_for_a_current_log_or_for_all_holders() {
         let mut grown = facts(&[1], &[1, 2, 3]);
         grown.reported = Some([(2, [1, 2].into())].into());
-        assert_eq!(grown.verdict(), Verdict::Held(Hold::Votes));
+        assert_eq!(grown.action(), Action::Follow);
         grown.reported = Some([(2, [1, 2, 3].into())].into());
-        assert_eq!(grown.verdict(), Verdict::Held(Hold::Elections));
+        assert_eq!(grown.action(), Action::Vote);
 
         // Node 2 is being added, and may vote already.
         let mut growing = facts(&[1], &[1, 2]);
         growing.voters = [1].into();
         growing.reported = Some(BTreeMap::new());
-        assert_eq!(growing.verdict(), Verdict::Held(Hold::Votes));
+        assert_eq!(growing.action(), Action::Follow);
         growing.reported = Some([(2, [1].into())].into());
-        assert_eq!(growing.verdict(), Verdict::Passed);
+        assert_eq!(growing.action(), Action::Campaign);
     }
 }

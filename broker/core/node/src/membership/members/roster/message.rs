@@ -11,6 +11,7 @@ use leveret_cluster::bootstrap::message::{Joined, decode_joined, encode_joined};
 use leveret_cluster::raft::codec::Reader;
 use leveret_cluster::raft::types::{LogId, log_id};
 use leveret_cluster::repair::AppliedMembers;
+use leveret_cluster::repair::table::{self, Action, Finding, decide};
 
 use crate::membership::members::MembershipError;
 
@@ -46,16 +47,6 @@ pub(super) struct Receiver {
     pub(super) is_only_voter: bool,
     /// It reaches a majority of the voters that it knows.
     pub(super) has_majority: bool,
-}
-
-/// What a roster says about the member that receives it.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Finding {
-    Nothing,
-    /// The member has missed changes, and can catch up.
-    Behind,
-    /// The member can have committed entries that the cluster does not have.
-    Forked,
 }
 
 impl Roster {
@@ -98,23 +89,17 @@ impl Roster {
         self.boot != u64::MAX && last >= Some(self.membership)
     }
 
-    pub(super) fn judge(&self, own: Receiver) -> Finding {
-        if self.membership <= own.membership || self.membership.index <= own.membership.index {
-            return Finding::Nothing;
-        }
-        // If the receiver merely lagged, the sender would have applied its boot number too.
-        if own.is_only_voter || own.has_forked || own.boot > self.boot {
-            return match self.can_restore {
-                true => Finding::Forked,
-                false => Finding::Nothing,
-            };
-        }
-        // A receiver that may have forked must not meet the new members, whose logs it could
-        // replace. A later roster decides, when both sides have applied their logs.
-        match own.last >= Some(self.membership) || own.has_majority && self.boot == u64::MAX {
-            true => Finding::Nothing,
-            false => Finding::Behind,
-        }
+    pub(super) fn judge(&self, own: Receiver) -> Action {
+        let membership = self.membership;
+        decide(Finding::Roster(table::Roster {
+            is_later: membership > own.membership && membership.index > own.membership.index,
+            // If the receiver merely lagged, the sender would have applied its boot number too.
+            has_forked: own.is_only_voter || own.has_forked || own.boot > self.boot,
+            // Such a receiver must not meet the new members, whose logs it could replace.
+            may_have_forked: own.last >= Some(membership)
+                || own.has_majority && self.boot == u64::MAX,
+            can_restore: self.can_restore,
+        }))
     }
 }
 
@@ -180,22 +165,22 @@ mod tests {
             is_only_voter: true,
             ..lagging
         };
-        assert_eq!(roster.judge(lagging), Finding::Behind);
-        assert_eq!(roster.judge(lone), Finding::Forked);
+        assert_eq!(roster.judge(lagging), Action::CatchUp);
+        assert_eq!(roster.judge(lone), Action::Rejoin);
         for membership in [log_id(3, 20), log_id(4, 19), log_id(2, 21)] {
             assert_eq!(
                 roster.judge(Receiver { membership, ..lone }),
-                Finding::Nothing
+                Action::Continue
             );
         }
         let (boot, last) = (101, Some(log_id(4, 16)));
-        assert_eq!(roster.judge(Receiver { boot, ..lagging }), Finding::Forked);
-        assert_eq!(roster.judge(Receiver { last, ..lagging }), Finding::Nothing);
+        assert_eq!(roster.judge(Receiver { boot, ..lagging }), Action::Rejoin);
+        assert_eq!(roster.judge(Receiver { last, ..lagging }), Action::Wait);
         let mut restarted = lagging;
         restarted.has_forked = true;
-        assert_eq!(roster.judge(restarted), Finding::Forked);
+        assert_eq!(roster.judge(restarted), Action::Rejoin);
         (roster.boot, roster.can_restore) = (u64::MAX, false);
-        assert_eq!(roster.judge(lagging), Finding::Nothing);
-        assert_eq!(roster.judge(lone), Finding::Nothing);
+        assert_eq!(roster.judge(lagging), Action::Wait);
+        assert_eq!(roster.judge(lone), Action::Wait);
     }
 }

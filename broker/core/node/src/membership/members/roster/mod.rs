@@ -16,10 +16,11 @@ use leveret_cluster::is_durable;
 use leveret_cluster::name::{NodeAddress, NodeName};
 use leveret_cluster::peers::PeerState;
 use leveret_cluster::raft::types::{Membership as Members, node_of};
+use leveret_cluster::repair::table::Action;
 use leveret_cluster::ticks::beat_within;
 use leveret_cluster::version::V6;
 
-use self::message::{Finding, Receiver};
+use self::message::Receiver;
 use super::admit::peers_of;
 use super::rejoin;
 use crate::Base;
@@ -99,7 +100,7 @@ impl Membership {
             .iter()
             .flat_map(|(_, members, _)| members.nodes().map(|(id, _)| node_of(*id)))
             .collect();
-        let finding = match logged {
+        let action = match logged {
             Some((membership, voters, _)) => roster.judge(Receiver {
                 membership,
                 last: metadata.log().with_index(|log| log.last()),
@@ -110,22 +111,22 @@ impl Membership {
                 is_only_voter: voters.voter_ids().map(node_of).eq([own]),
                 has_majority: self.detector.missing_majority().is_none(),
             }),
-            None => Finding::Behind,
+            None => Action::CatchUp,
         };
         let is_listed = roster.member(self.base.name()).is_some_and(|listed| {
             listed.node == own && [0, identity.incarnation].contains(&listed.incarnation)
         });
-        match finding {
+        match action {
             // The node may have stopped before it saved the addresses of the members in its log.
             // It cannot apply that log until it reaches them.
-            Finding::Nothing if is_listed => {
+            Action::Continue | Action::Wait if is_listed => {
                 let mut members = peers_of(&roster.cluster);
                 members.retain(|peer| logged_nodes.contains(&peer.node));
                 self.directory.learn_missing(members, &self.base.topology());
             }
-            Finding::Nothing => {}
+            Action::Continue | Action::Wait => {}
             _ if !is_listed => self.ask_whether_forgotten().await,
-            Finding::Behind => {
+            Action::CatchUp => {
                 // A node that has caught up since its start belongs to no majority of copies.
                 if !self.groups.is_ready() {
                     let committed = roster.applied.membership.min(roster.membership.index);
@@ -133,7 +134,8 @@ impl Membership {
                 }
                 self.directory.learn(peers_of(&roster.cluster));
             }
-            Finding::Forked => rejoin::order(Arc::clone(&self.base), roster).await,
+            Action::Rejoin => rejoin::order(Arc::clone(&self.base), roster).await,
+            _ => {}
         }
         Some(())
     }
