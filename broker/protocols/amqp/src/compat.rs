@@ -1,26 +1,38 @@
-//! Items of 0.1.0 and 0.2.0, kept for programs that were written against them.
+//! Items of earlier releases, kept for programs that were written against them.
 
+use std::io::IoSlice;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use leveret_node::auth::Principal;
 use leveret_node::outbox::{ChannelReport, Event, Outbox};
 use leveret_node::pending_reply::{Answer, PendingReply, Question};
 use leveret_node::session::{
-    ClientSession, Content, Delivery, Message, NewMessage, SessionChannel,
+    ClientSession, Content, Delivery, Lifecycle, Message, NewMessage, ProtocolConnection, Reading,
+    SessionChannel, driver,
 };
 use leveret_node::traffic::channel::Flow;
 use leveret_node::{InUse, Node};
 use leveret_topology::{OwnerId, QueueInfo};
 
 use crate::channel::Channel;
-use crate::connection::{Connection, Core, Fault};
+use crate::connection::{Connection, Core, Fault, Phase};
 
 /// Keeps methods that moved to the field `$part`.
 macro_rules! forward {
     ($part:ident, $this:ty; $(fn $name:ident($($arg:ident: $type:ty),*) $(-> $result:ty)?;)*) => {
         $(pub fn $name(self: $this, $($arg: $type),*) $(-> $result)? {
             self.$part.$name($($arg),*)
+        })*
+    };
+}
+
+/// Keeps methods that the driver implements. `#[inline]` compiles one only where it is called.
+macro_rules! driven {
+    ($this:ty; $(fn $name:ident($($arg:ident: $type:ty),*) $(-> $result:ty)?;)*) => {
+        $(#[inline] pub fn $name(self: $this, $($arg: $type),*) $(-> $result)? {
+            ProtocolConnection::$name(self, $($arg),*)
         })*
     };
 }
@@ -123,6 +135,80 @@ impl Core {
 
 #[doc(hidden)]
 impl Connection {
+    driven! { &Self;
+        fn has_confirmed_rpc() -> bool;
+        fn has_output() -> bool;
+        fn is_blocked_and_idle() -> bool;
+        fn reading() -> Reading;
+    }
+    driven! { &mut Self;
+        fn abort(why: &str);
+        fn account(input_bytes: usize);
+        fn advance_output(count: usize);
+        fn discard_output();
+        fn input(bytes: &[u8]) -> usize;
+        fn mark_lost_deliveries();
+        fn poll();
+        fn poll_unwoken();
+        fn take_input_deferred() -> bool;
+    }
+    forward! { core, &Self; fn outbox() -> &Arc<Outbox>; fn polled_ms() -> u64; }
+    forward! { core, &mut Self; fn take_congested() -> bool; }
+
+    /// The bytes to write, with copies of large bodies. The caller removes those that it has written.
+    pub fn output(&mut self) -> &mut Vec<u8> {
+        self.core.progress.flatten(&mut self.core.out);
+        &mut self.core.out
+    }
+
+    pub fn output_slices<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
+        ProtocolConnection::output_slices(self, slices)
+    }
+
+    pub fn tick(&mut self) {
+        ProtocolConnection::tick(self);
+    }
+
+    pub fn free_buffers(&mut self) {
+        driver::free_buffers(self);
+    }
+
+    pub fn is_closed(&self) -> bool {
+        self.phase == Phase::Closed
+    }
+
+    pub fn is_closing(&self) -> bool {
+        self.phase == Phase::Closing
+    }
+
+    pub fn is_closing_by_client(&self) -> bool {
+        self.lifecycle() == Lifecycle::Finishing
+    }
+
+    pub fn is_blocked(&self) -> bool {
+        self.core.published && self.phase == Phase::Running
+    }
+
+    pub fn finish_close_without_quorum(&mut self) -> bool {
+        let gives_up = self.is_closing_by_client() && !self.core.has_quorum();
+        if gives_up {
+            self.finish_close();
+        }
+        gives_up
+    }
+
+    pub fn set_traffic(&self, received: (u64, u64), sent: (u64, u64)) {
+        if let Some(info) = self.core.info() {
+            (info.traffic).set(received, sent, self.flow(), self.polled_ms());
+        }
+    }
+
+    pub fn set_hung_up(&self) {
+        if let Some(info) = self.core.info() {
+            info.hung_up.store(true, Ordering::Relaxed);
+        }
+    }
+
     #[deprecated(note = "renamed to `poll`")]
     pub fn turn(&mut self) {
         self.poll();

@@ -3,7 +3,6 @@
 //! Receipts leave in the order of their frames, each after the confirms of all earlier messages.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::io::IoSlice;
 use std::sync::Arc;
 
 use leveret_config::Protocols;
@@ -60,8 +59,8 @@ pub(crate) struct Writer {
     /// Each waiting receipt's id, with the number of the publish before it.
     receipts: VecDeque<(u64, Vec<u8>)>,
     receipt_bytes: usize,
-    /// The unwritten size of each frame, if each needs a WebSocket message of its own.
-    frame_sizes: Option<VecDeque<usize>>,
+    /// Each frame needs a WebSocket message of its own.
+    pub is_web: bool,
 }
 
 impl Writer {
@@ -77,12 +76,8 @@ impl Writer {
             first_rejected: None,
             receipts: VecDeque::new(),
             receipt_bytes: 0,
-            frame_sizes: is_web.then(VecDeque::new),
+            is_web,
         }
-    }
-
-    pub fn is_web(&self) -> bool {
-        self.frame_sizes.is_some()
     }
 
     pub fn frame(&mut self, command: &str, headers: &[(&str, &[u8])], body: &[u8]) {
@@ -116,29 +111,16 @@ impl Writer {
     /// `before` is the size of the output without the frame.
     fn end_frame(&mut self, before: usize, end: &[u8]) {
         self.output.buffer().extend(end);
-        if let Some(sizes) = &mut self.frame_sizes {
-            sizes.push_back(self.output.len() - before);
-        }
-    }
-
-    pub fn slices<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
-        let size = self.frame_sizes.as_ref().and_then(VecDeque::front);
-        self.output
-            .slices_up_to(size.copied().unwrap_or(usize::MAX), slices)
-    }
-
-    pub fn advance(&mut self, count: usize) {
-        self.output.advance(count);
-        if let Some(sizes) = &mut self.frame_sizes
-            && let Some(size) = sizes.pop_front().filter(|size| *size > count)
-        {
-            sizes.push_front(size - count);
+        if self.is_web {
+            let size = self.output.len() - before;
+            self.output.parts_mut().1.end_frame(size);
         }
     }
 
     /// Whether the client's input should wait.
-    pub fn is_backlogged(&self) -> bool {
-        self.output.is_backlogged() || self.receipt_bytes >= RECEIPT_BYTES_MAX
+    #[inline]
+    pub fn has_too_many_receipts(&self) -> bool {
+        self.receipt_bytes >= RECEIPT_BYTES_MAX
     }
 
     pub fn awaits_confirms(&self) -> bool {
@@ -225,6 +207,7 @@ pub(crate) fn mark_redelivered(bytes: &mut [u8]) {
 const _: () = assert!(REDELIVERY.len() == FIRST_DELIVERY.len());
 
 impl Encoder for Writer {
+    #[inline]
     fn is_full(&self) -> bool {
         self.output.is_full()
     }
@@ -239,9 +222,10 @@ impl Encoder for Writer {
             self.output.note_first_delivery(at);
         }
         let out = self.output.buffer();
-        out.extend(match outgoing.redelivered {
-            true => REDELIVERY.trim_ascii_start(),
-            false => FIRST_DELIVERY,
+        out.extend(if outgoing.redelivered {
+            REDELIVERY.trim_ascii_start()
+        } else {
+            FIRST_DELIVERY
         });
         let mut put = |name: &[u8], value: &[u8]| put_header(out, self.version, name, value);
         if let Some(id) = tag.strip_prefix(ID_TAG) {

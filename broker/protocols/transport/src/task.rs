@@ -210,9 +210,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: ProtocolConnection + ?Sized> Task<S, 
             if self.stage != Stage::Draining {
                 let has_news =
                     was_woken || ticked || self.connection.client().outbox().is_pending();
-                match has_news || is_first && !progress {
-                    true => self.connection.poll(),
-                    false => self.connection.poll_unwoken(),
+                if has_news || is_first && !progress {
+                    self.connection.poll();
+                } else {
+                    self.connection.poll_unwoken();
                 }
             }
             progress |= self.write(cx);
@@ -344,14 +345,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: ProtocolConnection + ?Sized> Task<S, 
             };
             // The deadline of the handshake is cleared once the connection is open.
             let is_watching = self.login_by_ms > 0 && self.connection.watches_for_hang_up();
-            let wanted = match is_watching && accepts_input {
-                true => self.missing_bytes(),
-                false => READ_BYTES,
+            let wanted = if is_watching && accepts_input {
+                self.missing_bytes()
+            } else {
+                READ_BYTES
             };
             let mut buf = ReadBuf::new(free.get_mut(..wanted).unwrap_or_default());
-            let ready = match self.peer_closed {
-                true => Poll::Ready(Ok(())),
-                false => Pin::new(&mut self.stream).poll_read(cx, &mut buf),
+            let ready = if self.peer_closed {
+                Poll::Ready(Ok(()))
+            } else {
+                Pin::new(&mut self.stream).poll_read(cx, &mut buf)
             };
             let read = buf.filled().len();
             self.count_read(read);

@@ -181,6 +181,9 @@ impl Outbox {
     pub fn take_urgent(&self, events: &mut Vec<Event>) {
         let mut inner = self.inner.lock();
         events.extend(inner.events.extract_if(.., |event| event.is_urgent()));
+        if inner.events.len() < EVENTS_MAX && self.is_congested() {
+            self.congested.store(false, Ordering::Relaxed);
+        }
     }
 
     /// Returns credit for `bytes` of deliveries that were sent. The result says whether the outbox

@@ -192,6 +192,7 @@ impl ClientSession {
         self.end_request();
         self.now_ms = self.base.now_ms();
         self.outbox.close();
+        self.driver.release();
         // Pause all consumers first, so that requeued messages do not go to another consumer of
         // this connection.
         each(channels).for_each(|channel| channel.pause_consumers(self));

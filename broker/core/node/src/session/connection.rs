@@ -1,4 +1,4 @@
-//! The interface between a protocol's state machine and the task that owns its socket.
+//! The interface between the [driver](super::driver) and the task that owns a socket.
 
 use std::io::IoSlice;
 
@@ -19,9 +19,10 @@ pub enum Reading {
 }
 
 /// The part of its life that a connection is in. Each has its own timeout.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Lifecycle {
     /// The client has not logged in. The handshake timeout runs.
+    #[default]
     Handshake,
     /// The connection serves its client.
     Open,
@@ -42,7 +43,8 @@ pub struct Heartbeats {
     pub timeout_ms: u64,
 }
 
-/// A client connection in any protocol, as a state machine from bytes to bytes.
+/// A client connection in any protocol, as a state machine from bytes to bytes. The
+/// [driver](super::driver) implements this for each protocol.
 ///
 /// In each iteration the task calls `input` if bytes arrived, then `poll`, and writes the output.
 /// It sleeps until the socket or the session's outbox wakes it.

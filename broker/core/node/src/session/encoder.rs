@@ -54,3 +54,27 @@ pub trait Encoder {
     /// Returns a mandatory message that reached no queue. Its confirm follows.
     fn unroutable(&mut self, channel: u16, reason: &str, content: Content<'_>);
 }
+
+impl<E: Encoder> Encoder for &mut E {
+    #[inline]
+    fn is_full(&self) -> bool {
+        E::is_full(self)
+    }
+
+    #[inline]
+    fn deliver(&mut self, outgoing: &Outgoing<'_>) {
+        E::deliver(self, outgoing);
+    }
+
+    fn confirm(&mut self, channel: u16, first: u64, last: u64) {
+        E::confirm(self, channel, first, last);
+    }
+
+    fn reject(&mut self, channel: u16, first: u64, last: u64) {
+        E::reject(self, channel, first, last);
+    }
+
+    fn unroutable(&mut self, channel: u16, reason: &str, content: Content<'_>) {
+        E::unroutable(self, channel, reason, content);
+    }
+}

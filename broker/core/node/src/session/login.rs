@@ -336,6 +336,7 @@ impl ClientSession {
         self.session.cancel_notify = negotiated.cancel_notify;
         self.session.blocked_notify = negotiated.blocked_notify;
         self.session.ignores_alarms = info.for_http;
+        self.set_alarm(self.alarms().reason());
         if protocol != ProtocolName::AMQP_0_9_1 {
             self.counters = Some(self.base.counters().of_protocol(protocol.label()));
         }

@@ -3,26 +3,14 @@
 //! A protocol turns bytes into requests to a [`ClientSession`] and its [`SessionChannel`]s, and
 //! implements [`Encoder`] for what they send. Permissions, limits, routing, leases, delays,
 //! duplicate checks, batching, statistics and tracing are behind them. They behave alike on a
-//! standalone node and in a cluster, and do no I/O. `broker/tests/session.rs` is a small protocol.
-//!
-//! | when | the protocol calls |
-//! |---|---|
-//! | a client connects | `new`; the requests `log_in`, `open` and `open_channel` |
-//! | bytes arrive | `begin_read`, the requests, `end_read`, `end_poll`; then it polls |
-//! | the outbox wakes it | `begin_poll`, `advance`, `poll_rechecks`, `deliver`, `take_events`, `await_journal`, `end_poll` |
-//! | before a write | `take_lost_deliveries` |
-//! | each second | `timed_out_channels` |
-//! | a request fails | `note_refusal` |
-//! | the client leaves | `flush`, then `release` or `close` |
+//! standalone node and in a cluster, and do no I/O. The [`driver`] polls the session and applies
+//! backpressure.
 //!
 //! A request is a method that can return a [`Fault`]. It runs between `begin_request` and
 //! `end_request`. If the fault [waits](Fault::waits), the protocol leaves out `end_request`, and
-//! repeats the request with the same arguments once `is_waiting` is false. Publishes and settlements
-//! collect in a batch, so `flush` must precede any other request. A reply to a request that returns
-//! a [`Location`] must wait until that `is_durable`.
-//!
-//! The protocol applies backpressure: it stops reading while `is_waiting` or `is_in_flight_full`
-//! holds, and at the first publish during an alarm.
+//! repeats the request with the same arguments. Publishes and settlements collect in a batch, so
+//! `flush` must precede any other request. A reply to a request that returns a [`Location`] must
+//! wait until that `is_durable`.
 //!
 //! This folder may use `metadata` and the later rows of the table in `lib.rs`.
 
@@ -37,6 +25,7 @@ mod channels;
 mod connection;
 mod declare;
 mod deliveries;
+pub mod driver;
 mod durability;
 mod encoder;
 mod events;
@@ -106,8 +95,8 @@ const LIMITED_FAN_OUT_MAX: usize = 2048;
 
 /// One client's connection to the node, in any protocol. See the [module](self) for its use.
 ///
-/// The public fields and the hidden methods keep the Rust interface of 0.2.0. A protocol does not
-/// use them.
+/// The public fields and the hidden methods keep released Rust interfaces. They are for the
+/// [`driver`] and the session's own modules.
 #[derive(Debug)]
 pub struct ClientSession {
     base: Arc<Base>,
@@ -132,6 +121,7 @@ pub struct ClientSession {
     /// The name is released: the `Core` of AMQP 0-9-1 dereferences to this field.
     pub crowded: bool,
     pacing: Pacing,
+    driver: driver::DriverState,
     /// What the targets of fanouts add to the bytes in flight at the next submit.
     fanout_bytes: usize,
     /// Fan-out of the current read: the sum of the destination queues of its messages. Messages
@@ -249,6 +239,7 @@ impl ClientSession {
             now_ms,
             crowded: false,
             pacing: Pacing::default(),
+            driver: driver::DriverState::new(),
             fanout_bytes: 0,
             places: 0,
             bulk: Default::default(),
@@ -403,7 +394,7 @@ impl ClientSession {
         self.now_ms
     }
 
-    /// The node's resource alarms. Changes arrive as [`Event::Blocked`].
+    /// The node's resource alarms. A protocol asks [`Self::blocks_publish`] instead.
     #[inline]
     pub fn alarms(&self) -> &Alarms {
         self.base.alarms()

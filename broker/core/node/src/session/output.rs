@@ -4,12 +4,7 @@ use std::io::IoSlice;
 
 use super::{ClientSession, Message, WriteProgress};
 
-/// Unwritten bytes at which deliveries wait: enough for one write.
-const DELIVER_BYTES_MAX: usize = 128 << 10;
-/// Unwritten bytes at which the broker stops reading from the socket.
-const BACKLOG_BYTES_MAX: usize = 4 << 20;
-
-/// The output of a [`ProtocolConnection`](super::ProtocolConnection). A message for many slow
+/// The output of a connection. A message for many slow
 /// consumers is in memory once.
 #[derive(Debug, Default)]
 pub struct Output {
@@ -22,6 +17,18 @@ impl Output {
     #[inline]
     pub fn buffer(&mut self) -> &mut Vec<u8> {
         &mut self.buffer
+    }
+
+    /// Lends the output to the [driver](super::driver).
+    #[inline]
+    pub fn parts(&self) -> (&[u8], &WriteProgress) {
+        (&self.buffer, &self.progress)
+    }
+
+    /// The same, to be written.
+    #[inline]
+    pub fn parts_mut(&mut self) -> (&mut Vec<u8>, &mut WriteProgress) {
+        (&mut self.buffer, &mut self.progress)
     }
 
     /// Appends `part`. A large slice of the body of `message` is not copied.
@@ -53,13 +60,13 @@ impl Output {
     /// Whether deliveries should wait: see [`Encoder::is_full`](super::Encoder::is_full).
     #[inline]
     pub fn is_full(&self) -> bool {
-        self.len() >= DELIVER_BYTES_MAX
+        self.progress.is_full(&self.buffer)
     }
 
     /// Whether the client leaves so much unread that its input should wait.
     #[inline]
     pub fn is_backlogged(&self) -> bool {
-        self.len() >= BACKLOG_BYTES_MAX
+        self.progress.is_backlogged(&self.buffer)
     }
 
     /// Notes the offset in the buffer at which a leased delivery says that it is a first one.
@@ -111,9 +118,7 @@ impl Output {
 
     /// Frees the buffers if they are empty.
     pub fn free(&mut self) {
-        if self.is_empty() {
-            self.discard();
-        }
+        self.progress.free(&mut self.buffer);
     }
 
     /// The allocated bytes, without shared bodies.

@@ -9,6 +9,8 @@ use std::ops::Range;
 
 use super::Message;
 
+/// Held bytes at which deliveries wait: enough for one write.
+const DELIVER_BYTES_MAX: usize = 128 << 10;
 /// A buffer with more capacity than this is freed when it is empty.
 const KEEP_BYTES: usize = 256 << 10;
 
@@ -39,11 +41,15 @@ pub struct WriteProgress {
     shared_bytes: usize,
     /// The offsets that `note_first_delivery` was given.
     first_deliveries: Vec<usize>,
+    /// The unwritten size of each frame, if each needs a write of its own.
+    frame_sizes: VecDeque<usize>,
 }
 
 impl WriteProgress {
     /// Bodies of this size and larger are worth sharing. A smaller one is cheaper to copy.
     pub const SHARED_BYTES_MIN: usize = 16 << 10;
+    /// Held bytes at which the broker stops reading from the socket.
+    pub const BACKLOG_BYTES_MAX: usize = 4 << 20;
 
     /// Inserts `range` of the message's body in parts of `part_max` bytes, which must not be 0. The
     /// first part belongs at the offset `at` of the buffer, and each further one `gap` bytes later.
@@ -70,6 +76,24 @@ impl WriteProgress {
     #[inline]
     pub fn held_bytes(&self, buffer: &[u8]) -> usize {
         buffer.len() + self.shared_bytes
+    }
+
+    /// Whether deliveries should wait. The written prefix counts, so that a slow reader's buffer
+    /// stays in its allocation.
+    #[inline]
+    pub fn is_full(&self, buffer: &[u8]) -> bool {
+        self.held_bytes(buffer) >= DELIVER_BYTES_MAX
+    }
+
+    #[inline]
+    pub(super) fn is_backlogged(&self, buffer: &[u8]) -> bool {
+        self.held_bytes(buffer) >= Self::BACKLOG_BYTES_MAX
+    }
+
+    /// Gives the `size` bytes that were appended last a write of their own, and so a WebSocket
+    /// message. A protocol calls this for all of its frames or for none.
+    pub fn end_frame(&mut self, size: usize) {
+        self.frame_sizes.push_back(size);
     }
 
     #[inline]
@@ -126,6 +150,10 @@ impl WriteProgress {
         mut left: usize,
         slices: &mut [IoSlice<'a>],
     ) -> usize {
+        left = self
+            .frame_sizes
+            .front()
+            .map_or(left, |size| left.min(*size));
         let mut filled = 0;
         self.visit(buffer, |bytes| {
             let Some(slot) = slices.get_mut(filled).filter(|_| left > 0) else {
@@ -141,6 +169,9 @@ impl WriteProgress {
 
     /// Records that `count` more bytes are written, and releases them.
     pub fn advance(&mut self, buffer: &mut Vec<u8>, mut count: usize) {
+        if let Some(size) = self.frame_sizes.pop_front().filter(|size| *size > count) {
+            self.frame_sizes.push_front(size - count);
+        }
         while count > 0
             && let Some(shared) = self.bodies.front_mut()
         {
@@ -160,9 +191,10 @@ impl WriteProgress {
         }
         let written = buffer.len().min(self.written + count);
         self.written = written;
-        match written == buffer.len() {
-            true => self.first_deliveries.clear(),
-            false => self.first_deliveries.retain(|at| *at >= written),
+        if written == buffer.len() {
+            self.first_deliveries.clear();
+        } else {
+            self.first_deliveries.retain(|at| *at >= written);
         }
         // Dropping the written prefix moves the remainder, so it waits until half is written.
         if written == buffer.len() || written > KEEP_BYTES.max(buffer.len() / 2) {
@@ -173,7 +205,14 @@ impl WriteProgress {
                 *at -= written;
             }
         }
-        if buffer.capacity() > KEEP_BYTES && self.held_bytes(buffer) == 0 {
+        if buffer.capacity() > KEEP_BYTES {
+            self.free(buffer);
+        }
+    }
+
+    /// Frees the buffer if everything is written.
+    pub(super) fn free(&mut self, buffer: &mut Vec<u8>) {
+        if self.held_bytes(buffer) == 0 {
             self.discard(buffer);
         }
     }

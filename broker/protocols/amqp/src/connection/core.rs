@@ -28,7 +28,7 @@ pub struct Core {
     /// Encoded frames waiting to be written to the socket.
     pub out: Vec<u8>,
     /// How much of `out` is written, and the large bodies that belong between its frames.
-    pub(crate) output: WriteProgress,
+    pub(crate) progress: WriteProgress,
     /// Replies that wait for the journal.
     pub hold: Option<Hold>,
     /// The negotiated maximum frame size in bytes, including the frame overhead; 0 means unlimited.
@@ -46,7 +46,7 @@ impl Core {
             node,
             client,
             out: Vec::new(),
-            output: WriteProgress::default(),
+            progress: WriteProgress::default(),
             hold: None,
             frame_max,
             published: false,
@@ -59,7 +59,7 @@ impl Core {
     pub(crate) fn split(&mut self) -> (&mut ClientSession, Frames<'_>) {
         let frames = Frames {
             out: &mut self.out,
-            output: &mut self.output,
+            progress: &mut self.progress,
             frame_max: self.frame_max,
         };
         (&mut self.client, frames)

@@ -1,5 +1,6 @@
 //! Parses input into frames and dispatches them to the handshake, the connection or a channel.
 
+use leveret_node::session::driver::{Parsed, RESERVED_BYTES_MIN};
 use leveret_node::session::generations;
 use leveret_protocol::content::ContentHeaderRef;
 use leveret_protocol::frame::{
@@ -13,7 +14,7 @@ use leveret_protocol::{
     BasicPublishRef, FrameKind, FrameRef, Method, MethodError, ReplyCode, parse_frame,
 };
 
-use super::{Connection, Fault, OUTPUT_BYTES_MAX, Phase};
+use super::{Connection, Fault, Phase};
 use crate::channel::{Channel, Publish};
 
 /// A fault, with the class and method id that caused it.
@@ -45,92 +46,89 @@ impl From<MethodError> for Failed {
 }
 
 impl Connection {
-    /// Processes bytes from the socket and returns how many were consumed. The caller passes the
-    /// rest again, followed by new bytes, when [`Connection::reading`] allows it.
-    pub fn input(&mut self, bytes: &[u8]) -> usize {
-        if self.discards_input {
-            return bytes.len();
-        }
-        self.core.client.begin_read();
-        let mut used = 0;
-        while let Some(rest) = bytes.get(used..) {
-            if rest.is_empty() || self.phase == Phase::Closed {
-                break;
-            }
-            if self.is_held()
-                || self.core.output_bytes() >= OUTPUT_BYTES_MAX
-                || self.core.client.should_yield()
-            {
-                self.input_deferred = true;
-                break;
-            }
-            if self.phase == Phase::Header {
-                match self.protocol_header(rest) {
-                    0 => break,
-                    n => used += n,
-                }
-                continue;
-            }
-            if self.blocked.is_some()
-                && self.phase == Phase::Running
-                && !self.core.client.has_open_request()
-                && is_publish(rest)
-                && !self.completes_reserved_body(rest)
-            {
-                // During an alarm, input stops at the first frame of a publish. A publish that is
-                // already waiting for an answer must finish, because deliveries wait for it.
-                self.core.published = true;
-                self.input_deferred = true;
-                break;
-            }
-            if rest.first() == Some(&HEADER) && !self.admit_header(rest) {
-                self.input_deferred = true;
-                break;
-            }
-            match self.next_frames(rest) {
-                0 => break,
-                n => used += n,
-            }
-        }
-        self.core.client.end_read(&self.channels);
-        self.send_committed();
-        self.notify_blocked();
-        self.confirmed_rpc = self.core.client.has_confirmed_rpc();
-        self.core.client.end_poll(&mut self.channels);
-        used
-    }
-
-    /// Handles one frame, or all three frames of a publish. Returns the bytes consumed; 0 if the
-    /// frame is incomplete or its method has to wait.
+    /// Handles the protocol header, one frame, or all three frames of a publish.
     #[inline]
-    fn next_frames(&mut self, bytes: &[u8]) -> usize {
+    pub(super) fn next_frames(&mut self, bytes: &[u8]) -> Parsed {
+        if self.discards_input {
+            return Parsed::Consumed(bytes.len());
+        }
+        if self.phase == Phase::Header {
+            return self.protocol_header(bytes);
+        }
+        if self.core.client.alarm().is_some() && self.is_blocked_by_alarm(bytes) {
+            self.notify_blocked();
+            return Parsed::Blocked;
+        }
         let (frame, size) = match parse_frame(
             bytes,
             self.core.frame_max.saturating_add(self.core.frame_slack),
         ) {
             Ok(Some(found)) => found,
-            Ok(None) => return 0,
+            Ok(None) => return Parsed::Incomplete,
             Err(error) => {
                 let fault = Fault::hard(error.reply_code(), error.to_string());
                 self.refuse_frame(fault);
-                return bytes.len();
+                return Parsed::Consumed(bytes.len());
             }
         };
+        if frame.kind == FrameKind::Header && !self.admit_header(&frame) {
+            return Parsed::Deferred;
+        }
         self.core.client.begin_request();
         let done = match self.frame(&frame, bytes.get(size..).unwrap_or_default()) {
             Ok(more) => size + more,
-            Err(failed) if failed.fault.waits => {
-                // The frame stays in the input and is handled again when the answer arrives.
-                self.input_deferred = true;
-                return 0;
-            }
+            // The frame stays in the input and is handled again when the answer arrives.
+            Err(failed) if failed.fault.waits => return Parsed::Deferred,
             Err(failed) => {
                 self.fail(frame.channel, failed);
                 size
             }
         };
         self.core.client.end_request();
-        done
+        Parsed::Consumed(done)
+    }
+
+    /// Whether `bytes` start with a frame that must wait for the end of the alarm. Content counts,
+    /// because a message begun before an alarm must not grow during it.
+    fn is_blocked_by_alarm(&self, bytes: &[u8]) -> bool {
+        let publish_id = BasicPublish::ID.to_be_bytes();
+        let reserved = match *bytes {
+            [METHOD, ..] if bytes.get(FRAME_HEAD..FRAME_HEAD + 4) == Some(&publish_id) => None,
+            [HEADER, ..] => None,
+            [BODY, high, low, ..] => {
+                let number = usize::from(u16::from_be_bytes([high, low]));
+                let channel = self.channels.get(number).and_then(Option::as_deref);
+                channel.and_then(Channel::reservation)
+            }
+            _ => return false,
+        };
+        // A publish that already waits for an answer must finish, because deliveries wait for it.
+        let client = &self.core.client;
+        self.phase == Phase::Running
+            && !client.has_open_request()
+            && client.blocks_publish(reserved)
+    }
+
+    /// Reserves memory for a large body. Returns `false` if the connection must wait. A malformed
+    /// header passes, and is refused when it is handled.
+    fn admit_header(&mut self, frame: &FrameRef<'_>) -> bool {
+        let client = &mut self.core.client;
+        let size = ContentHeaderRef::parse(frame.payload).map_or(0, |header| header.body_size);
+        if size < RESERVED_BYTES_MIN as u64 || client.check_body_size(size).is_err() {
+            return true;
+        }
+        let mut channels = self.channels.iter().flatten();
+        let may_wait = !channels.any(|channel| channel.reservation().is_some());
+        if let Some(Some(channel)) = self.channels.get_mut(usize::from(frame.channel))
+            && channel.expects_content()
+            && channel.reservation().is_none()
+        {
+            match client.admit_body(size, may_wait) {
+                Some(reservation) => channel.keep_reservation(reservation),
+                None => return false,
+            }
+        }
+        true
     }
 
     /// Closes the connection after a framing error.
@@ -310,13 +308,14 @@ impl Connection {
             }
             FrameKind::Header | FrameKind::Body => {
                 // Content without a preceding basic.publish has no method to report.
-                let expected = channel.expects_content();
+                let id = if channel.expects_content() {
+                    BasicPublish::ID
+                } else {
+                    0
+                };
                 channel
                     .content_frame(&mut self.core, frame)
-                    .map_err(|fault| match expected {
-                        true => Failed::of(BasicPublish::ID)(fault),
-                        false => Failed::plain(fault),
-                    })?;
+                    .map_err(Failed::of(id))?;
                 Ok(0)
             }
             FrameKind::Heartbeat => Ok(0),
@@ -514,17 +513,6 @@ impl Connection {
             _ => {}
         }
         Ok(())
-    }
-}
-
-/// Whether the input starts with basic.publish or a content frame. Content counts because a message
-/// begun before an alarm must not grow during it.
-fn is_publish(bytes: &[u8]) -> bool {
-    let id = BasicPublish::ID.to_be_bytes();
-    match bytes.first() {
-        Some(&METHOD) => bytes.get(FRAME_HEAD..FRAME_HEAD + 4) == Some(&id),
-        Some(&(HEADER | BODY)) => true,
-        _ => false,
     }
 }
 

@@ -1,90 +1,94 @@
-//! Presents a [`Connection`] to the task that owns its socket.
+//! Presents a [`Connection`] to the driver.
 
-use std::io::IoSlice;
-
-use leveret_node::session::{ClientSession, Flow, Heartbeats, Lifecycle, ProtocolConnection};
+use leveret_node::session::driver::{ClientProtocol, Notice, OutputRef, Parsed, Status};
+use leveret_node::session::{
+    Channels, ClientSession, Encoder, Heartbeats, Lifecycle, WriteProgress,
+};
 use leveret_protocol::encode::put_heartbeat;
 
-use super::{Connection, Phase, Reading};
+use super::frames::set_redelivered;
+use super::{Connection, Phase};
+use crate::channel::Channel;
 
-/// Implements methods by the inherent ones of the same name.
-macro_rules! inherent {
-    ($(fn $name:ident(self: $this:ty $(, $arg:ident: $kind:ty)*) $(-> $result:ty)?;)*) => {$(
-        #[inline]
-        fn $name(self: $this $(, $arg: $kind)*) $(-> $result)? {
-            Connection::$name(self $(, $arg)*)
-        }
-    )*};
-}
+impl ClientProtocol for Connection {
+    type Channel = Channel;
 
-impl ProtocolConnection for Connection {
-    inherent! {
-        fn input(self: &mut Self, bytes: &[u8]) -> usize;
-        fn take_input_deferred(self: &mut Self) -> bool;
-        fn poll(self: &mut Self);
-        fn poll_unwoken(self: &mut Self);
-        fn reading(self: &Self) -> Reading;
-        fn flow(self: &Self) -> Flow;
-        fn is_blocked_and_idle(self: &Self) -> bool;
-        fn has_confirmed_rpc(self: &Self) -> bool;
-        fn mark_lost_deliveries(self: &mut Self);
-        fn has_output(self: &Self) -> bool;
-        fn advance_output(self: &mut Self, count: usize);
-        fn discard_output(self: &mut Self);
-        fn account(self: &mut Self, input_bytes: usize);
-        fn abort(self: &mut Self, why: &str);
-        fn release(self: &mut Self);
+    const POLLS_AFTER_INPUT: bool = false;
+
+    #[inline]
+    fn parts(&self) -> (&ClientSession, &Channels<Channel>, OutputRef<'_>) {
+        let core = &self.core;
+        (&core.client, &self.channels, (&core.out, &core.progress))
     }
 
     #[inline]
-    fn client(&self) -> &ClientSession {
-        &self.core.client
+    fn split(&mut self) -> (&mut ClientSession, &mut Channels<Channel>, impl Encoder) {
+        let (client, frames) = self.core.split();
+        (client, &mut self.channels, frames)
     }
 
     #[inline]
-    fn client_mut(&mut self) -> &mut ClientSession {
-        &mut self.core.client
+    fn output(&mut self) -> (&mut Vec<u8>, &mut WriteProgress) {
+        (&mut self.core.out, &mut self.core.progress)
     }
 
-    #[inline]
-    fn frame_size(&self, partial: &[u8]) -> Option<usize> {
-        leveret_protocol::frame::frame_size(partial)
-    }
-
-    #[inline]
-    fn lifecycle(&self) -> Lifecycle {
-        match self.phase {
-            Phase::Header | Phase::Start | Phase::Tune | Phase::Open => Lifecycle::Handshake,
-            Phase::Running if self.core.client.is_open() => Lifecycle::Open,
-            Phase::Running => Lifecycle::Finishing,
-            Phase::Closing => Lifecycle::Closing,
-            Phase::Closed => Lifecycle::Closed,
-        }
-    }
-
-    #[inline]
-    fn output_slices<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
-        Connection::output_slices(self, slices)
-    }
-
-    fn heartbeats(&self) -> Heartbeats {
+    #[inline(always)]
+    fn status(&self) -> Status {
         let send_ms = u64::from(self.heartbeat_s) * 1000;
-        Heartbeats {
-            send_ms,
-            timeout_ms: send_ms * 2,
+        Status {
+            lifecycle: match self.phase {
+                Phase::Header | Phase::Start | Phase::Tune | Phase::Open => Lifecycle::Handshake,
+                Phase::Running if self.core.client.is_open() => Lifecycle::Open,
+                Phase::Running => Lifecycle::Finishing,
+                Phase::Closing => Lifecycle::Closing,
+                Phase::Closed => Lifecycle::Closed,
+            },
+            heartbeats: Heartbeats {
+                send_ms,
+                timeout_ms: send_ms * 2,
+            },
+            awaited_record: self.core.hold.as_ref().map(|hold| hold.at),
+            ..Status::default()
         }
     }
 
-    fn send_heartbeat(&mut self) {
-        put_heartbeat(self.output());
+    fn parse(&mut self, bytes: &[u8]) -> Parsed {
+        self.next_frames(bytes)
     }
 
-    fn tick(&mut self) -> bool {
-        if self.finish_close_without_quorum() {
-            return true;
+    #[inline]
+    fn resume(&mut self) -> bool {
+        self.core.send_held();
+        true
+    }
+
+    fn notify(&mut self, notice: Notice) {
+        match notice {
+            Notice::Alarm => self.alarm_changed(),
+            Notice::ConsumerCancelled(handle) => self.consumer_cancelled(handle),
+            Notice::ChannelFailed(number, fault) => self.close_channel(number, &fault, 0, 0),
+            Notice::Close(fault) => self.close(fault, 0, 0),
+            Notice::NoQuorum => self.finish_close(),
+            Notice::HeartbeatDue => put_heartbeat(&mut self.core.out),
+            Notice::HungUp(_) | Notice::Tick | Notice::FreeBuffers => {}
         }
-        Connection::tick(self);
-        self.free_buffers();
-        self.has_output()
+    }
+
+    #[inline]
+    fn mark_redeliveries(&mut self) {
+        let (client, frames) = self.core.split();
+        if client.take_lost_deliveries(frames.progress.has_first_deliveries()) {
+            (frames.progress).mark_first_deliveries(frames.out, set_redelivered);
+        }
+    }
+
+    fn terminate(&mut self) {
+        self.release();
+        self.phase = Phase::Closed;
+    }
+
+    #[inline]
+    fn announced_size(&self, partial: &[u8]) -> Option<usize> {
+        leveret_protocol::frame::frame_size(partial)
     }
 }

@@ -5,6 +5,7 @@
 //! announced `authentication_failure_close`.
 
 use leveret_config::Mechanism;
+use leveret_node::session::driver::Parsed;
 use leveret_node::session::{ClientSession, Credentials, Negotiated};
 use leveret_protocol::field_table::decode_table;
 use leveret_protocol::frame::{PROTOCOL_HEADER, parse_protocol_header};
@@ -46,10 +47,8 @@ pub(super) fn initial_frame_max(client: &ClientSession) -> u32 {
             .iter()
             .any(|(key, _)| key == "initial_frame_max")
     };
-    let least = match client.accepts_tokens() && (is_in_process || !is_given()) {
-        true => TOKEN_FRAME_BYTES,
-        false => 4096,
-    };
+    let has_tokens = client.accepts_tokens() && (is_in_process || !is_given());
+    let least = if has_tokens { TOKEN_FRAME_BYTES } else { 4096 };
     config.limits.initial_frame_max.max(least)
 }
 
@@ -58,19 +57,19 @@ fn longstr(text: &str) -> FieldValue {
 }
 
 impl Connection {
-    /// Handles the eight-byte protocol header. Returns the bytes consumed; 0 if it is incomplete.
-    pub(super) fn protocol_header(&mut self, bytes: &[u8]) -> usize {
+    /// Handles the eight-byte protocol header.
+    pub(super) fn protocol_header(&mut self, bytes: &[u8]) -> Parsed {
         match parse_protocol_header(bytes) {
-            Ok(None) => 0,
+            Ok(None) => Parsed::Incomplete,
             Ok(Some(_)) => {
                 self.start();
                 self.phase = Phase::Start;
-                PROTOCOL_HEADER.len()
+                Parsed::Consumed(PROTOCOL_HEADER.len())
             }
             Err(_) => {
                 self.core.out.extend_from_slice(&PROTOCOL_HEADER);
                 self.phase = Phase::Closed;
-                bytes.len()
+                Parsed::Consumed(bytes.len())
             }
         }
     }
@@ -121,9 +120,10 @@ impl Connection {
         let tls = self.core.client.peer().is_some_and(|peer| peer.tls);
         let configured = self.core.client.config().access.mechanisms.as_slice();
         let within = self.core.client.peer().is_some_and(|peer| peer.within);
-        let offered: &[Mechanism] = match within {
-            true => &[Mechanism::Plain],
-            false => configured,
+        let offered = if within {
+            &[Mechanism::Plain]
+        } else {
+            configured
         };
         let offered = offered.iter().copied();
         offered.filter(move |m| *m != Mechanism::External || tls)
@@ -261,9 +261,6 @@ impl Connection {
         }
         self.core.send(0, ConnectionOpenOk::default());
         self.phase = Phase::Running;
-        if let Some(reason) = self.core.client.alarms().reason() {
-            self.set_blocked(Some(reason));
-        }
         Ok(())
     }
 }

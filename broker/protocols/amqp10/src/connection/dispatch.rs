@@ -4,6 +4,7 @@ use leveret_amqp10_codec::Frame;
 use leveret_amqp10_codec::descriptor::{
     ATTACH, BEGIN, CLOSE, DETACH, DISPOSITION, END, FLOW, OPEN, SASL_INIT, SASL_RESPONSE, TRANSFER,
 };
+use leveret_node::session::driver::Parsed;
 
 use super::{Connection, Phase};
 use crate::error::{Error, FRAMING_ERROR, ILLEGAL_STATE, Result, Scope};
@@ -13,28 +14,27 @@ fn unexpected(code: u64) -> Error {
 }
 
 impl Connection {
-    /// Handles a protocol header or frame. Returns its size, or 0 if it is incomplete or must wait.
+    /// Handles a protocol header or frame.
     #[inline]
-    pub(super) fn next_frame(&mut self, input: &[u8]) -> usize {
+    pub(super) fn next_frame(&mut self, input: &[u8]) -> Parsed {
         if matches!(self.phase, Phase::SaslHeader | Phase::AmqpHeader) {
             return self.protocol_header(input);
         }
         let frame = match Frame::parse(input, self.frame_max) {
             Ok(Some(frame)) => frame,
-            Ok(None) => return 0,
+            Ok(None) => return Parsed::Incomplete,
             Err(malformed) => {
                 self.close(&Error::connection(FRAMING_ERROR, malformed.0));
                 // The client's close cannot be found in the further input.
                 self.phase = Phase::Closed;
-                return input.len();
+                return Parsed::Consumed(input.len());
             }
         };
         let Some(code) = frame.code else {
-            return frame.size;
+            return Parsed::Consumed(frame.size);
         };
         if code == TRANSFER && !self.is_suspended && !self.admit_transfer(&frame) {
-            self.input_deferred = true;
-            return 0;
+            return Parsed::Blocked;
         }
         self.client.begin_request();
         let handled = self.handle(code, &frame);
@@ -42,8 +42,7 @@ impl Connection {
             .as_ref()
             .is_err_and(|error| error.scope == Scope::Wait);
         if self.is_suspended {
-            self.input_deferred = true;
-            return 0;
+            return Parsed::Deferred;
         }
         self.client.end_request();
         self.steps = None;
@@ -56,7 +55,7 @@ impl Connection {
             // The handlers of a link's frames deal with that link's errors.
             Err(error) => self.close(&error),
         }
-        frame.size
+        Parsed::Consumed(frame.size)
     }
 
     #[inline]

@@ -7,9 +7,8 @@ use leveret_amqp10_codec::descriptor::{
 use leveret_amqp10_codec::encode::{self, SYMBOL};
 use leveret_amqp10_codec::{AMQP_HEADER, SASL_HEADER};
 use leveret_config::Mechanism;
-use leveret_node::session::{
-    ClientSession, Credentials, Heartbeats, Negotiated, ProtocolConnection,
-};
+use leveret_node::session::driver::Parsed;
+use leveret_node::session::{ClientSession, Credentials, Heartbeats, Negotiated};
 use leveret_topology::{Name, RABBITMQ_4_VERSION, arguments_to_json};
 
 use super::{Connection, Phase};
@@ -45,10 +44,10 @@ fn plain(response: &[u8]) -> Option<Credentials> {
 }
 
 impl Connection {
-    /// Answers with the header that the broker expects. Returns the bytes consumed.
-    pub(super) fn protocol_header(&mut self, input: &[u8]) -> usize {
+    /// Answers with the header that the broker expects.
+    pub(super) fn protocol_header(&mut self, input: &[u8]) -> Parsed {
         let Some(header) = input.first_chunk() else {
-            return 0;
+            return Parsed::Incomplete;
         };
         let expected = if self.phase == Phase::SaslHeader {
             SASL_HEADER
@@ -71,7 +70,7 @@ impl Connection {
         } else {
             self.phase = Phase::Open;
         }
-        header.len()
+        Parsed::Consumed(header.len())
     }
 
     fn mechanisms(&self) -> Vec<&'static str> {
@@ -167,7 +166,7 @@ impl Connection {
         self.send_open();
         self.phase = Phase::Running;
         // A new connection has never had credit, so none of its messages can be in flight.
-        self.intake.alarm_allowance = self.client.alarms().reason().map(|_| 0);
+        self.intake.alarm_allowance = self.client.alarm().map(|_| 0);
         Ok(())
     }
 

@@ -10,18 +10,17 @@ mod endpoints;
 mod handshake;
 mod publish;
 
-use std::io::IoSlice;
 use std::sync::Arc;
 
 use leveret_amqp10_codec::{Frame, HEARTBEAT};
-use leveret_node::outbox::Event;
+use leveret_node::session::driver::{ClientProtocol, Notice, OutputRef, Parsed, Status};
 use leveret_node::session::{
-    Area, Charge, ClientSession, Flow, Heartbeats, Lifecycle, Location, Peer, ProtocolConnection,
-    Reading, SessionChannel, Sessions, generations,
+    Channels, ClientSession, Encoder, Heartbeats, Lifecycle, Location, Peer, SessionChannel,
+    Sessions, WriteProgress, generations,
 };
 use leveret_topology::Name;
 
-use crate::error::{Error, FORCED, ILLEGAL_STATE, Result};
+use crate::error::{Error, ILLEGAL_STATE, Result};
 use crate::message::outbound::FALSE;
 use crate::session::channel_number;
 use crate::wire::Wire;
@@ -73,11 +72,9 @@ pub struct Connection {
     steps: Option<Box<Steps>>,
     /// The journal record that must be durable before the frame continues.
     hold: Option<Location>,
-    input_deferred: bool,
     /// The batch may hold a requeue.
     has_requeued: bool,
     intake: publish::Intake,
-    charge: Charge,
 }
 
 /// The channel of a session that has not ended.
@@ -107,10 +104,8 @@ impl Connection {
             is_suspended: false,
             steps: None,
             hold: None,
-            input_deferred: false,
             has_requeued: false,
             intake: publish::Intake::default(),
-            charge: Charge::new(Area::Connections, 0),
         }
     }
 
@@ -137,216 +132,108 @@ impl Connection {
             .send_confirms(&mut self.channels, &mut self.wire);
     }
 
-    #[inline]
-    fn must_wait(&self) -> bool {
-        self.hold.is_some()
-            || self.client.is_waiting()
-            || self.wire.output.is_backlogged()
-            || self.intake.is_stopped()
-    }
-
-    fn take_events(&mut self) {
-        // A detach follows the deliveries of its link, and interrupts no frame.
-        let (mut events, only_urgent) = (
-            Vec::new(),
-            self.is_suspended || self.client.has_deliveries(),
-        );
-        self.client.take_events(&mut events, only_urgent);
-        for event in events {
-            match event {
-                Event::ConsumerCancelled { handle } => self.consumer_cancelled(handle),
-                Event::Blocked(reason) => self.set_alarm(reason.is_some()),
-                Event::Close(text) => self.close(&Error::connection(FORCED, text)),
-                Event::Report(requester) => self.client.report(&self.channels, &requester),
-            }
-        }
-    }
-
-    fn free_buffers(&mut self) {
-        self.wire.output.free();
-        self.wire.scratch = Vec::new();
-        self.intake.properties = Vec::new();
-        self.client.free_buffers();
+    /// Releases the session, and keeps the phase.
+    fn release(&mut self) {
+        self.flush();
+        (self.hold, self.is_suspended) = (None, false);
+        self.intake = publish::Intake::default();
+        self.wire.sessions.clear();
+        self.client.release(&mut self.channels);
     }
 }
 
-impl ProtocolConnection for Connection {
-    fn client(&self) -> &ClientSession {
-        &self.client
+impl ClientProtocol for Connection {
+    type Channel = SessionChannel;
+
+    #[inline]
+    fn parts(&self) -> (&ClientSession, &Channels<SessionChannel>, OutputRef<'_>) {
+        (&self.client, &self.channels, self.wire.output.parts())
     }
 
-    fn client_mut(&mut self) -> &mut ClientSession {
-        &mut self.client
+    #[inline]
+    fn split(
+        &mut self,
+    ) -> (
+        &mut ClientSession,
+        &mut Channels<SessionChannel>,
+        impl Encoder,
+    ) {
+        (&mut self.client, &mut self.channels, &mut self.wire)
     }
 
-    fn input(&mut self, bytes: &[u8]) -> usize {
-        self.client.begin_read();
-        let mut used = 0;
-        while used < bytes.len() && self.phase != Phase::Closed {
-            if self.must_wait() || self.client.should_yield() {
-                self.input_deferred = true;
-                break;
-            }
-            match self.next_frame(&bytes[used..]) {
-                0 => break,
-                size => used += size,
-            }
+    #[inline]
+    fn output(&mut self) -> (&mut Vec<u8>, &mut WriteProgress) {
+        self.wire.output.parts_mut()
+    }
+
+    #[inline(always)]
+    fn status(&self) -> Status {
+        Status {
+            lifecycle: match self.phase {
+                Phase::Running => Lifecycle::Open,
+                Phase::Finishing => Lifecycle::Finishing,
+                Phase::Closing => Lifecycle::Closing,
+                Phase::Closed => Lifecycle::Closed,
+                _ => Lifecycle::Handshake,
+            },
+            heartbeats: self.heartbeats,
+            repeats_frame: self.is_suspended,
+            awaited_record: self.hold,
+            ..Status::default()
         }
-        self.client.end_read(&self.channels);
-        self.client
-            .send_confirms(&mut self.channels, &mut self.wire);
-        self.client.end_poll(&mut self.channels);
-        used
     }
 
-    fn take_input_deferred(&mut self) -> bool {
-        std::mem::take(&mut self.input_deferred)
+    fn parse(&mut self, bytes: &[u8]) -> Parsed {
+        self.next_frame(bytes)
     }
 
-    fn frame_size(&self, partial: &[u8]) -> Option<usize> {
+    fn announced_size(&self, partial: &[u8]) -> Option<usize> {
         Frame::size_of(partial).filter(|size| *size <= self.frame_max)
     }
 
-    fn poll(&mut self) {
-        self.client.begin_poll();
-        self.client.advance(&mut self.channels, &mut self.wire);
-        self.intake.retry_reservation(&self.client);
-        if self.client.has_rechecks() {
-            match self.client.poll_rechecks(&self.channels, self.is_suspended) {
-                Ok(refused) => self.end_sessions(refused),
-                Err(fault) => self.close(&fault.into()),
-            }
-        }
-        self.client.deliver(&mut self.channels, &mut self.wire);
+    fn resume(&mut self) -> bool {
+        self.hold.take_if(|at| self.client.is_durable(*at));
+        self.intake.reserve(&mut self.client);
+        true
+    }
+
+    fn after_deliveries(&mut self) {
         if self.acknowledge_presettled() {
             self.flush();
         }
         self.serve_links();
-        if self.client.has_events() {
-            self.take_events();
-        }
-        while self.client.await_journal(self.hold) {
-            self.client
-                .send_confirms(&mut self.channels, &mut self.wire);
-            if self
-                .hold
-                .take_if(|at| self.client.is_durable(*at))
-                .is_some()
-            {
-                self.client.outbox().wake();
-            }
-        }
-        self.client.end_poll(&mut self.channels);
     }
 
-    fn reading(&self) -> Reading {
-        // A frame that has its answer must finish, because deliveries wait for it.
-        let is_congested = self.client.outbox().is_congested() && !self.is_suspended;
-        match self.phase {
-            Phase::Closed => Reading::Over,
-            _ if self.must_wait() || is_congested || self.client.is_in_flight_full() => Reading::No,
-            _ => Reading::Yes,
+    fn notify(&mut self, notice: Notice) {
+        match notice {
+            Notice::Alarm => self.alarm_changed(),
+            Notice::ConsumerCancelled(handle) => self.consumer_cancelled(handle),
+            Notice::ChannelFailed(number, fault) => self.end_session(number - 1, &fault.into()),
+            Notice::Close(fault) => self.close(&fault.into()),
+            Notice::NoQuorum => self.finish_close(),
+            Notice::HeartbeatDue => self.wire.output.buffer().extend_from_slice(&HEARTBEAT),
+            Notice::FreeBuffers => (self.wire.scratch, self.intake.properties) = Default::default(),
+            Notice::HungUp(_) | Notice::Tick => {}
         }
     }
 
-    fn lifecycle(&self) -> Lifecycle {
-        match self.phase {
-            Phase::Running => Lifecycle::Open,
-            Phase::Finishing => Lifecycle::Finishing,
-            Phase::Closing => Lifecycle::Closing,
-            Phase::Closed => Lifecycle::Closed,
-            _ => Lifecycle::Handshake,
-        }
-    }
-
-    fn flow(&self) -> Flow {
-        match self.intake.alarm_allowance {
-            Some(_) if self.intake.is_blocked => Flow::Blocked,
-            // The transport drops the unread input of a blocked client that hangs up.
-            Some(_) if matches!(self.reading(), Reading::Yes) && self.has_publisher() => {
-                Flow::Blocked
-            }
-            Some(_) => Flow::Blocking,
-            None if self.client.is_in_flight_full() || self.wire.output.is_backlogged() => {
-                Flow::Flow
-            }
-            None => Flow::Running,
-        }
-    }
-
-    fn mark_lost_deliveries(&mut self) {
+    fn mark_redeliveries(&mut self) {
         let mark =
             |from_flag: &mut [u8]| from_flag.iter_mut().take(1).for_each(|flag| *flag = FALSE);
-        self.wire
-            .output
-            .mark_lost_deliveries(&mut self.client, mark);
+        (self.wire.output).mark_lost_deliveries(&mut self.client, mark);
     }
 
-    fn has_output(&self) -> bool {
-        !self.wire.output.is_empty()
+    fn own_bytes(&self) -> usize {
+        let sessions = self.wire.sessions.iter().flatten();
+        sessions.map(|session| session.held_bytes).sum::<usize>() + self.intake.partial_bytes()
     }
 
-    fn output_slices<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
-        self.wire.output.slices(slices)
+    fn withholds_credit(&self) -> bool {
+        self.has_publisher()
     }
 
-    fn advance_output(&mut self, count: usize) {
-        self.wire.output.advance(count);
-    }
-
-    fn discard_output(&mut self) {
-        self.wire.output.discard();
-    }
-
-    fn heartbeats(&self) -> Heartbeats {
-        self.heartbeats
-    }
-
-    fn send_heartbeat(&mut self) {
-        self.wire.output.buffer().extend_from_slice(&HEARTBEAT);
-    }
-
-    fn tick(&mut self) -> bool {
-        if self.phase == Phase::Finishing && !self.client.has_quorum() {
-            // The deletion is proposed, and completes without the client.
-            self.finish_close();
-        } else if !self.is_suspended {
-            let timed_out = self.client.timed_out_channels(&self.channels);
-            self.end_sessions(timed_out);
-        }
-        self.free_buffers();
-        self.has_output()
-    }
-
-    fn account(&mut self, input_bytes: usize) {
-        if self.client.alarms().memory() {
-            self.free_buffers();
-        }
-        let held: usize = self
-            .wire
-            .sessions
-            .iter()
-            .flatten()
-            .map(|it| it.held_bytes)
-            .sum();
-        let buffers = input_bytes + self.wire.output.capacity() + self.client.buffer_bytes();
-        self.charge
-            .set(size_of::<Connection>() + buffers + held + self.intake.partial_bytes());
-    }
-
-    fn abort(&mut self, why: &str) {
-        if self.phase == Phase::Running {
-            tracing::info!(connection = self.client.log_name(), "{why}");
-        }
+    fn terminate(&mut self) {
         self.release();
         self.phase = Phase::Closed;
-    }
-
-    fn release(&mut self) {
-        self.flush();
-        self.hold = None;
-        self.intake = publish::Intake::default();
-        self.wire.sessions.clear();
-        self.client.release(&mut self.channels);
     }
 }

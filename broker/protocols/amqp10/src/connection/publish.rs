@@ -8,6 +8,7 @@ use leveret_amqp10_codec::Value::{Bool, Encoded};
 use leveret_amqp10_codec::descriptor::REJECTED;
 use leveret_amqp10_codec::{Frame, Malformed, encode};
 use leveret_node::Reservation;
+use leveret_node::session::driver::RESERVED_BYTES_MIN;
 use leveret_node::session::{ClientSession, Publish};
 
 use super::{Connection, channel_of};
@@ -23,8 +24,6 @@ use crate::wire::Returns;
 
 /// The bytes that a client may publish after the start of an alarm, because they were in flight.
 const ALARM_ALLOWANCE: usize = 256 << 10;
-/// Incomplete deliveries of this total size need a reservation.
-const UNRESERVED_BYTES_MAX: usize = 256 << 10;
 /// The size of one reservation. A transfer does not announce the size of its message.
 const RESERVATION_BYTES: usize = 4 << 20;
 /// The limit on a connection's incomplete deliveries, unless two messages can be larger.
@@ -35,12 +34,9 @@ const PARTIAL_BYTES_MAX: u64 = 32 << 20;
 pub struct Intake {
     /// During an alarm, the bytes that the client may still publish.
     pub alarm_allowance: Option<usize>,
-    /// The input waits for the end of the alarm.
-    pub is_blocked: bool,
     /// The size of all incomplete deliveries.
     partial_bytes: usize,
     reservations: Vec<Reservation>,
-    awaits_reservation: bool,
     /// The stored properties of the message that is being published.
     pub properties: Vec<u8>,
 }
@@ -56,17 +52,13 @@ fn is_management(link: &Link) -> bool {
 }
 
 impl Intake {
-    #[inline]
-    pub fn is_stopped(&self) -> bool {
-        self.is_blocked || self.awaits_reservation
-    }
-
     /// The credit that an incoming link gets at each renewal.
     #[inline]
     pub fn credit_for(&self, client: &ClientSession, link: &Link) -> u32 {
-        match self.alarm_allowance.is_some() && !is_management(link) {
-            true => 0,
-            false => client.protocols().amqp10.link_credit,
+        if self.alarm_allowance.is_some() && !is_management(link) {
+            0
+        } else {
+            client.protocols().amqp10.link_credit
         }
     }
 
@@ -74,17 +66,14 @@ impl Intake {
         self.partial_bytes
     }
 
-    /// Counts further bytes of an incomplete delivery, and reserves memory ahead of the next.
-    fn grow(&mut self, client: &ClientSession, bytes: usize) {
-        self.partial_bytes += bytes;
-        if self.partial_bytes
-            > UNRESERVED_BYTES_MAX.max(self.reservations.len() * RESERVATION_BYTES)
+    /// Reserves memory ahead of the next frame, if the incomplete deliveries have used theirs.
+    #[inline]
+    pub fn reserve(&mut self, client: &mut ClientSession) {
+        if self.partial_bytes > RESERVED_BYTES_MIN.max(self.reservations.len() * RESERVATION_BYTES)
         {
-            // A connection that holds a reservation must not wait: only its own input releases that.
-            let reservation =
-                client.reserve_body(RESERVATION_BYTES as u64, self.reservations.is_empty());
-            self.awaits_reservation = reservation.is_none();
-            self.reservations.extend(reservation);
+            let may_wait = self.reservations.is_empty();
+            self.reservations
+                .extend(client.admit_body(RESERVATION_BYTES as u64, may_wait));
         }
     }
 
@@ -92,16 +81,6 @@ impl Intake {
         self.partial_bytes -= bytes;
         self.reservations
             .truncate(self.partial_bytes.div_ceil(RESERVATION_BYTES));
-    }
-
-    #[inline]
-    pub fn retry_reservation(&mut self, client: &ClientSession) {
-        if std::mem::take(&mut self.awaits_reservation) {
-            self.grow(client, 0);
-            if !self.awaits_reservation {
-                client.outbox().wake();
-            }
-        }
     }
 }
 
@@ -123,14 +102,12 @@ impl Connection {
     }
 
     /// Handles the start or end of a resource alarm.
-    pub(super) fn set_alarm(&mut self, is_on: bool) {
+    pub(super) fn alarm_changed(&mut self) {
+        let is_on = self.client.alarm().is_some();
         if is_on == self.intake.alarm_allowance.is_some() {
-            // The alarm may be of another kind now.
-            self.intake.is_blocked = false;
             return;
         }
-        (self.intake.alarm_allowance, self.intake.is_blocked) =
-            (is_on.then_some(ALARM_ALLOWANCE), false);
+        self.intake.alarm_allowance = is_on.then_some(ALARM_ALLOWANCE);
         for session in self.wire.sessions.iter_mut().flatten() {
             let credits = session
                 .links
@@ -156,18 +133,14 @@ impl Connection {
         let Ok(link) = session.and_then(|(session, _)| session.link(handle?)) else {
             return true;
         };
-        // Only the completion of a reserved message can free its memory.
-        let is_reserved = link.partial_bytes() > 0
-            && self
-                .intake
-                .reservations
-                .first()
-                .is_some_and(Reservation::is_within_limit);
-        if !(is_management(link) || is_reserved && !self.client.alarms().disk()) {
-            self.intake.is_blocked = *allowance == 0;
-            *allowance = allowance.saturating_sub(frame.size);
+        let reserved = self.intake.reservations.first();
+        let reserved = reserved.filter(|_| link.partial_bytes() > 0);
+        if is_management(link) || !self.client.blocks_publish(reserved) {
+            return true;
         }
-        !self.intake.is_blocked
+        let has_allowance = *allowance > 0;
+        *allowance = allowance.saturating_sub(frame.size);
+        has_allowance
     }
 
     #[inline]
@@ -245,7 +218,8 @@ impl Connection {
             }
             bytes.truncate(before);
         } else {
-            self.intake.grow(&self.client, payload.len());
+            self.intake.partial_bytes += payload.len();
+            self.intake.reserve(&mut self.client);
             if self.intake.partial_bytes as u64
                 > PARTIAL_BYTES_MAX.max(2 * self.client.body_bytes_max())
             {

@@ -3,7 +3,8 @@
 //! The claim is the first request that changes anything, and every reason for a refusal is checked
 //! before it. A connection that fails after its claim is accepted and then disconnected.
 
-use leveret_node::session::{Claim, Credentials, Lifecycle, Negotiated, ProtocolConnection};
+use leveret_node::session::driver::ClientProtocol;
+use leveret_node::session::{Claim, Credentials, Lifecycle, Negotiated};
 use leveret_topology::{Name, StoredMessage, Will};
 
 use super::publish::RECEIVE_MAXIMUM;
@@ -297,7 +298,6 @@ impl Connection {
                     ..Negotiated::default()
                 };
                 self.client.open(connecting.vhost.clone(), &negotiated)?;
-                self.has_alarm = self.client.alarms().reason().is_some();
                 Stage::OpenChannel
             }
             Stage::OpenChannel => {
@@ -317,7 +317,7 @@ impl Connection {
                     self.client.await_metadata()?;
                     if self.arrival.is_abandoned() && self.is_probe(&connecting.claim) {
                         self.accept(false, &connecting.reply);
-                        self.release();
+                        self.terminate();
                         return Ok(Ran::Done);
                     }
                     self.check_is_current()?;

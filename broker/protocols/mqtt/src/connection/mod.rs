@@ -1,4 +1,4 @@
-//! The state machine of a connection: reads packets, polls the session, and ends the connection.
+//! The state machine of a connection: reads packets, resumes their steps, and ends the connection.
 //!
 //! Publishes and acknowledgements of QoS 0 and 1 go straight into the session's batch. Any other
 //! packet becomes a list of [`Step`]s, and input and deliveries wait until those are done.
@@ -10,15 +10,16 @@ mod steps;
 mod subscribe;
 
 use std::collections::VecDeque;
-use std::io::IoSlice;
 use std::sync::Arc;
 
 use leveret_config::{Protocol, Protocols};
 use leveret_node::Reservation;
-use leveret_node::outbox::Event;
+use leveret_node::session::driver::{
+    ClientProtocol, Notice, OutputRef, Parsed, RESERVED_BYTES_MIN, Status,
+};
 use leveret_node::session::{
-    Area, Charge, ClientSession, Flow, Heartbeats, Lifecycle, Location, Peer, ProtocolConnection,
-    Reading, SessionChannel, Sessions, generations,
+    Channels, ClientSession, Encoder, Heartbeats, Lifecycle, Location, Peer, SessionChannel,
+    Sessions, WriteProgress, generations,
 };
 
 use self::connect::Arrival;
@@ -33,15 +34,11 @@ use crate::subscriptions::Source;
 
 /// The number of the session's only channel.
 const CHANNEL: u16 = 1;
-/// A packet of this size or larger needs a reservation of memory.
-const RESERVED_BYTES_MIN: usize = 256 << 10;
 /// Unacknowledged publishes at which input waits. No client has more packet ids.
 const OWED_MAX: usize = 1 << 16;
 
-type Channels = [Option<Box<SessionChannel>>; 2];
-
 #[inline]
-fn channel(channels: &mut Channels) -> Result<&mut SessionChannel, Failure> {
+fn channel(channels: &mut Channels<SessionChannel>) -> Result<&mut SessionChannel, Failure> {
     let open = channels[usize::from(CHANNEL)].as_deref_mut();
     open.ok_or_else(|| Reason::Unspecified.because("the session has ended"))
 }
@@ -49,7 +46,7 @@ fn channel(channels: &mut Channels) -> Result<&mut SessionChannel, Failure> {
 /// One MQTT client's connection.
 pub struct Connection {
     client: ClientSession,
-    channels: Channels,
+    channels: [Option<Box<SessionChannel>>; 2],
     settings: Arc<Protocols>,
     is_web: bool,
     lifecycle: Lifecycle,
@@ -67,14 +64,10 @@ pub struct Connection {
     keep_alive_s: u16,
     /// The largest packet that the client may send now.
     packet_bytes_max: usize,
-    has_alarm: bool,
-    /// A PUBLISH waits for the end of the alarm.
-    is_blocked: bool,
-    is_input_deferred: bool,
-    /// The size of a large packet that waits for its reservation.
-    awaited_bytes: Option<usize>,
+    /// The memory of the large packet that is arriving.
     reservation: Option<Reservation>,
-    charge: Charge,
+    /// The current poll encodes deliveries.
+    is_delivering: bool,
 }
 
 impl std::fmt::Debug for Connection {
@@ -89,7 +82,7 @@ impl Connection {
         let settings = Arc::clone(sessions.protocols());
         Connection {
             client: ClientSession::new(sessions, "MQTT", peer),
-            channels: Channels::default(),
+            channels: [None, None],
             is_web: protocol.is_web(),
             lifecycle: Lifecycle::Handshake,
             arrival: Arrival::default(),
@@ -102,12 +95,8 @@ impl Connection {
             expiry_s: 0,
             keep_alive_s: 0,
             packet_bytes_max: settings.mqtt.max_packet_size_unauthenticated as usize,
-            has_alarm: false,
-            is_blocked: false,
-            is_input_deferred: false,
-            awaited_bytes: None,
             reservation: None,
-            charge: Charge::new(Area::Connections, 0),
+            is_delivering: false,
             settings,
         }
     }
@@ -123,10 +112,10 @@ impl Connection {
         self.hold.is_some() || self.is_unsaved()
     }
 
-    /// Handles the packet with which `bytes` start. Returns its size, or `None` if it is incomplete
-    /// or must wait.
+    /// Handles the packet with which `bytes` start.
     #[inline]
-    fn read_packet(&mut self, first: u8, bytes: &[u8]) -> Result<Option<usize>, Failure> {
+    fn read_packet(&mut self, bytes: &[u8]) -> Result<Parsed, Failure> {
+        let first = bytes.first().copied().unwrap_or_default();
         let is_open = self.lifecycle == Lifecycle::Open;
         ensure(
             is_open || first == packet::CONNECT,
@@ -134,7 +123,7 @@ impl Connection {
             "the first packet is not CONNECT",
         )?;
         let Some((start, size)) = wire::sizes(bytes)? else {
-            return Ok(None);
+            return Ok(Parsed::Incomplete);
         };
         if size > self.packet_bytes_max {
             let text = format!(
@@ -143,37 +132,33 @@ impl Connection {
             );
             return Err(Reason::PacketTooLarge.because(text));
         }
-        // A reserved packet is completed during an alarm, because only that frees its memory.
-        if is_open && self.reservation.is_none() {
-            self.is_blocked = self.has_alarm && first & 0xf0 == packet::PUBLISH;
-            self.awaited_bytes = (size >= RESERVED_BYTES_MIN && !self.is_blocked).then_some(size);
-            self.reserve();
-            if self.is_blocked || self.awaited_bytes.is_some() {
-                self.is_input_deferred = true;
-                return Ok(None);
+        if is_open && self.is_blocked(first) {
+            return Ok(Parsed::Blocked);
+        }
+        if is_open && size >= RESERVED_BYTES_MIN && self.reservation.is_none() {
+            self.reservation = self.client.admit_body(size as u64, true);
+            if self.reservation.is_none() {
+                return Ok(Parsed::Deferred);
             }
         }
         let Some(body) = bytes.get(start..size) else {
-            return Ok(None);
+            return Ok(Parsed::Incomplete);
         };
-        match is_open {
-            true => self.handle(Packet::parse(first, body, self.sender.version)?)?,
-            false => {
-                let unread = &mut self.arrival.unread_bytes;
-                *unread = unread.map(|bytes| bytes.saturating_sub(size));
-                self.connect(body)?
-            }
+        if is_open {
+            self.handle(Packet::parse(first, body, self.sender.version)?)?;
+        } else {
+            let unread = &mut self.arrival.unread_bytes;
+            *unread = unread.map(|bytes| bytes.saturating_sub(size));
+            self.connect(body)?;
         }
         self.reservation = None;
-        Ok(Some(size))
+        Ok(Parsed::Consumed(size))
     }
 
+    /// Whether the packet with this first byte must wait for the end of an alarm.
     #[inline]
-    fn reserve(&mut self) {
-        if let Some(size) = self.awaited_bytes {
-            self.reservation = self.client.reserve_body(size as u64, true);
-            self.awaited_bytes.take_if(|_| self.reservation.is_some());
-        }
+    fn is_blocked(&self, first: u8) -> bool {
+        first & 0xf0 == packet::PUBLISH && self.client.blocks_publish(self.reservation.as_ref())
     }
 
     #[inline]
@@ -235,18 +220,12 @@ impl Connection {
     /// Stores the progress, and submits the batch.
     #[inline]
     fn submit(&mut self) {
-        if self.steps.is_empty() {
-            self.plan([]);
-            self.run_steps();
-        }
-        self.settle();
+        self.after_input();
         self.client.end_read(&self.channels);
     }
 
-    fn deliver(&mut self) {
-        self.sender.deliveries.now_ms = self.client.queue_time_ms();
-        self.sender.send_waiting();
-        self.client.deliver(&mut self.channels, &mut self.sender);
+    /// Sends retained messages, and stores the progress that the poll's deliveries have made.
+    fn finish_deliveries(&mut self) {
         if !self.sender.deliveries.replays.is_empty() {
             let has_more = self.sender.send_retained();
             // The deliveries that waited for the retained messages may go now.
@@ -263,42 +242,17 @@ impl Connection {
         }
     }
 
-    fn check_session(&mut self) -> Result<(), Failure> {
-        if self.client.has_events() {
-            let mut events = Vec::new();
-            self.client.take_events(&mut events, false);
-            events
-                .into_iter()
-                .try_for_each(|event| self.handle_event(event))?;
+    /// Plans the end of the connection, because it has lost a subscription.
+    fn consumer_cancelled(&mut self, handle: u64) {
+        let (_, _, index) = SessionChannel::split_handle(handle);
+        if let Ok(channel) = channel(&mut self.channels)
+            && let Some(tag) = channel.cancel_by_broker(&self.client, index)
+        {
+            let queue = self.queue_of(&Source::of_tag(&tag)).clone();
+            self.steps
+                .push_back(Step::Cancelled(queue, self.client.polled_ms()));
+            self.client.outbox().wake();
         }
-        if self.client.has_rechecks() {
-            let mut refused = self.client.poll_rechecks(&self.channels, false)?;
-            refused.pop().map_or(Ok(()), |(_, fault)| Err(fault))?;
-        }
-        Ok(())
-    }
-
-    fn handle_event(&mut self, event: Event) -> Result<(), Failure> {
-        match event {
-            Event::Close(text) => return Err(Failure::forced(text)),
-            Event::ConsumerCancelled { handle } => {
-                let (_, _, index) = SessionChannel::split_handle(handle);
-                if let Some(tag) =
-                    channel(&mut self.channels)?.cancel_by_broker(&self.client, index)
-                {
-                    let queue = self.queue_of(&Source::of_tag(&tag)).clone();
-                    self.steps
-                        .push_back(Step::Cancelled(queue, self.client.polled_ms()));
-                    self.client.outbox().wake();
-                }
-            }
-            Event::Blocked(reason) => {
-                self.has_alarm = reason.is_some();
-                self.is_blocked &= self.has_alarm;
-            }
-            Event::Report(requester) => self.client.report(&self.channels, &requester),
-        }
-        Ok(())
     }
 
     fn check_claim(&self) -> Result<(), Failure> {
@@ -308,16 +262,6 @@ impl Connection {
             Reason::TakenOver,
             leveret_topology::SESSION_TAKEN_OVER,
         )
-    }
-
-    fn await_journal(&mut self) {
-        while self.client.await_journal(self.hold) {
-            self.hold.take_if(|at| self.client.is_durable(*at));
-            self.client
-                .send_confirms(&mut self.channels, &mut self.sender);
-            // Steps and deliveries may have waited for this.
-            self.client.outbox().wake();
-        }
     }
 
     /// Ends the connection, and tells the client why if its version can express that.
@@ -360,62 +304,87 @@ impl Connection {
             }
             _ => {}
         }
-        self.release();
+        self.terminate();
     }
 }
 
-impl ProtocolConnection for Connection {
-    fn client(&self) -> &ClientSession {
-        &self.client
+impl ClientProtocol for Connection {
+    type Channel = SessionChannel;
+
+    #[inline]
+    fn parts(&self) -> (&ClientSession, &Channels<SessionChannel>, OutputRef<'_>) {
+        (&self.client, &self.channels, self.sender.output.parts())
     }
 
-    fn client_mut(&mut self) -> &mut ClientSession {
-        &mut self.client
+    #[inline]
+    fn split(
+        &mut self,
+    ) -> (
+        &mut ClientSession,
+        &mut Channels<SessionChannel>,
+        impl Encoder,
+    ) {
+        (&mut self.client, &mut self.channels, &mut self.sender)
     }
 
-    fn input(&mut self, bytes: &[u8]) -> usize {
-        self.client.begin_read();
-        let mut rest = bytes;
-        while let Some(&first) = rest.first() {
-            if self.reading() != Reading::Yes
-                || self.client.should_yield()
-                || self.publishing.is_full()
-            {
-                self.is_input_deferred = true;
-                break;
-            }
-            match self.read_packet(first, rest) {
-                Ok(Some(size)) => rest = &rest[size..],
-                Ok(None) => break,
-                Err(failure) => {
-                    self.plan([Step::Fail(failure)]);
-                    rest = &[];
-                }
-            }
-            if !self.steps.is_empty() {
-                self.run_steps();
-            }
+    #[inline]
+    fn output(&mut self) -> (&mut Vec<u8>, &mut WriteProgress) {
+        self.sender.output.parts_mut()
+    }
+
+    #[inline(always)]
+    fn status(&self) -> Status {
+        Status {
+            lifecycle: match self.lifecycle {
+                Lifecycle::Closed if self.hold.is_some() => Lifecycle::Finishing,
+                other => other,
+            },
+            heartbeats: Heartbeats {
+                send_ms: 0,
+                timeout_ms: u64::from(self.keep_alive_s) * 1500,
+            },
+            repeats_frame: false,
+            has_steps: !self.steps.is_empty(),
+            awaited_record: self.hold,
+            is_backlogged: self.sender.owed() >= OWED_MAX,
+            holds_output: self.is_output_held(),
+            // The packets before a DISCONNECT take effect without the client.
+            outlives_client: self.lifecycle == Lifecycle::Finishing,
+            watches_for_hang_up: self.lifecycle == Lifecycle::Handshake,
         }
-        self.submit();
-        self.client.end_poll(&mut self.channels);
-        bytes.len() - rest.len()
     }
 
-    fn take_input_deferred(&mut self) -> bool {
-        std::mem::take(&mut self.is_input_deferred)
+    fn parse(&mut self, bytes: &[u8]) -> Parsed {
+        if self.publishing.is_full() {
+            return Parsed::Deferred;
+        }
+        let parsed = self.read_packet(bytes).unwrap_or_else(|failure| {
+            self.plan([Step::Fail(failure)]);
+            Parsed::Consumed(bytes.len())
+        });
+        if !self.steps.is_empty() {
+            self.run_steps();
+        }
+        parsed
     }
 
-    fn frame_size(&self, partial: &[u8]) -> Option<usize> {
+    fn announced_size(&self, partial: &[u8]) -> Option<usize> {
         let (_, size) = wire::sizes(partial).ok()??;
-        (self.reservation.is_some() || self.lifecycle == Lifecycle::Handshake).then_some(size)
+        let is_admitted = self.reservation.is_some() && !self.is_blocked(*partial.first()?);
+        (is_admitted || self.lifecycle == Lifecycle::Handshake).then_some(size)
     }
 
-    fn poll(&mut self) {
+    fn after_input(&mut self) {
+        if self.steps.is_empty() {
+            self.plan([]);
+            self.run_steps();
+        }
+        self.settle();
+    }
+
+    fn resume(&mut self) -> bool {
         let was_held = self.is_output_held();
-        self.client.begin_read();
-        self.client.advance(&mut self.channels, &mut self.sender);
         self.hold.take_if(|at| self.client.is_durable(*at));
-        self.reserve();
         if !self.steps.is_empty() {
             self.drop_stuck_claim();
             self.run_steps();
@@ -425,78 +394,47 @@ impl ProtocolConnection for Connection {
         }
         let is_idle =
             self.lifecycle == Lifecycle::Open && self.steps.is_empty() && !self.is_output_held();
-        if is_idle && !was_held {
-            self.deliver();
-        } else {
-            self.client.take_urgent();
-        }
-        if is_idle && was_held {
+        self.is_delivering = is_idle && !was_held;
+        if self.is_delivering {
+            self.sender.deliveries.now_ms = self.client.queue_time_ms();
+            self.sender.send_waiting();
+        } else if is_idle {
             // The released output is written first, since a delivery may hold it again.
             self.client.outbox().wake();
         }
-        let refusal = ensure(
-            !self.sender.is_refused,
-            Reason::QuotaExceeded,
-            "a queue has refused a message",
-        );
-        if self.client.is_open()
-            && let Err(failure) = refusal.and_then(|()| self.check_session())
-        {
-            self.fail(&failure);
-        }
-        self.await_journal();
-        self.client.end_poll(&mut self.channels);
+        self.is_delivering
     }
 
-    #[inline]
-    fn reading(&self) -> Reading {
-        let waits = self.hold.is_some()
-            || !self.steps.is_empty()
-            || self.is_blocked
-            || self.awaited_bytes.is_some()
-            || self.client.is_waiting()
-            || self.client.is_in_flight_full()
-            || self.sender.output.is_backlogged()
-            || self.sender.owed() >= OWED_MAX;
-        match self.lifecycle() {
-            Lifecycle::Closed => Reading::Over,
-            _ if waits => Reading::No,
-            _ => Reading::Yes,
+    fn after_deliveries(&mut self) {
+        if self.is_delivering {
+            self.finish_deliveries();
+        }
+        if self.sender.is_refused && self.client.is_open() {
+            self.fail(&Reason::QuotaExceeded.because("a queue has refused a message"));
         }
     }
 
-    #[inline]
-    fn lifecycle(&self) -> Lifecycle {
-        match self.lifecycle {
-            Lifecycle::Closed if self.hold.is_some() => Lifecycle::Finishing,
-            other => other,
-        }
-    }
-
-    fn flow(&self) -> Flow {
-        match self.has_alarm {
-            true if self.is_blocked => Flow::Blocked,
-            true => Flow::Blocking,
-            false if self.client.is_in_flight_full() || self.sender.output.is_backlogged() => {
-                Flow::Flow
+    fn notify(&mut self, notice: Notice) {
+        match notice {
+            Notice::HungUp(unread_bytes) => self.arrival.unread_bytes = Some(unread_bytes),
+            Notice::FreeBuffers => self.sender.free(),
+            _ if self.lifecycle == Lifecycle::Closed => {}
+            Notice::ConsumerCancelled(handle) => self.consumer_cancelled(handle),
+            Notice::ChannelFailed(_, fault) | Notice::Close(fault) => self.fail(&fault.into()),
+            Notice::NoQuorum => {
+                self.fail(&Reason::ShuttingDown.because("the node has no majority"))
             }
-            false => Flow::Running,
+            // A node that catches up from a snapshot sees no claim that would close the connection.
+            Notice::Tick if self.lifecycle == Lifecycle::Open => {
+                if let Err(failure) = self.check_claim() {
+                    self.fail(&failure);
+                }
+            }
+            Notice::Alarm | Notice::HeartbeatDue | Notice::Tick => {}
         }
     }
 
-    fn is_blocked_and_idle(&self) -> bool {
-        self.is_blocked && self.sender.subscriptions.count() == 0
-    }
-
-    fn watches_for_hang_up(&self) -> bool {
-        self.lifecycle == Lifecycle::Handshake
-    }
-
-    fn note_hang_up(&mut self, unread_bytes: usize) {
-        self.arrival.unread_bytes = Some(unread_bytes);
-    }
-
-    fn mark_lost_deliveries(&mut self) {
+    fn mark_redeliveries(&mut self) {
         let Sender {
             output, deliveries, ..
         } = &mut self.sender;
@@ -513,64 +451,7 @@ impl ProtocolConnection for Connection {
         }
     }
 
-    fn has_output(&self) -> bool {
-        !self.sender.output.is_empty() && !self.is_output_held()
-    }
-
-    fn output_slices<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
-        self.sender.output.slices(slices)
-    }
-
-    fn advance_output(&mut self, count: usize) {
-        self.sender.output.advance(count);
-    }
-
-    fn discard_output(&mut self) {
-        self.sender.output.discard();
-    }
-
-    fn heartbeats(&self) -> Heartbeats {
-        Heartbeats {
-            send_ms: 0,
-            timeout_ms: u64::from(self.keep_alive_s) * 1500,
-        }
-    }
-
-    fn tick(&mut self) -> bool {
-        self.sender.free();
-        self.client.free_buffers();
-        let timed_out = self.client.timed_out_channels(&self.channels).pop();
-        let failure = match self.lifecycle {
-            // A node that catches up from a snapshot sees no claim that would close the connection.
-            Lifecycle::Open => self.check_claim().err().or(timed_out.map(|it| it.1.into())),
-            Lifecycle::Finishing if !self.client.has_quorum() => {
-                Some(Reason::ShuttingDown.because("the node has no majority"))
-            }
-            _ => None,
-        };
-        failure.inspect(|failure| self.fail(failure)).is_some()
-    }
-
-    fn account(&mut self, input_bytes: usize) {
-        if self.client.alarms().memory() {
-            self.sender.output.free();
-            self.client.free_buffers();
-        }
-        let buffers = input_bytes + self.sender.output.capacity() + self.client.buffer_bytes();
-        self.charge.set(size_of::<Connection>() + buffers);
-    }
-
-    fn abort(&mut self, why: &str) {
-        if self.lifecycle == Lifecycle::Open {
-            tracing::info!(connection = self.client.log_name(), "{why}");
-        }
-        // The packets before a DISCONNECT take effect without the client.
-        if self.lifecycle != Lifecycle::Finishing {
-            self.release();
-        }
-    }
-
-    fn release(&mut self) {
+    fn terminate(&mut self) {
         self.settle();
         if self.is_unsaved() {
             self.sender.output.discard();
@@ -583,7 +464,7 @@ impl ProtocolConnection for Connection {
             self.sender.progress,
             self.sender.deliveries,
         ) = Default::default();
-        (self.is_saving, self.awaited_bytes, self.reservation) = (false, None, None);
+        (self.is_saving, self.is_delivering, self.reservation) = (false, false, None);
         self.lifecycle = Lifecycle::Closed;
     }
 }

@@ -1,6 +1,7 @@
 //! Runs the work of packets that need several requests, or a commit of the metadata.
 
-use leveret_node::session::{Location, ProtocolConnection, generations};
+use leveret_node::session::driver::ClientProtocol;
+use leveret_node::session::{Location, generations};
 use leveret_topology::{Name, StoredMessage};
 
 use super::connect::Connecting;
@@ -113,7 +114,7 @@ impl Connection {
                 let at = self.client.leave_stored()?;
                 self.hold_until(at);
                 self.client.end_request();
-                self.release();
+                self.terminate();
             }
             Step::Fail(failure) => self.fail(failure),
         }

@@ -158,7 +158,6 @@ impl Sender {
 
     /// Frees the buffers that are empty.
     pub fn free(&mut self) {
-        self.output.free();
         self.owed.shrink_to_fit();
         self.deliveries.free();
     }

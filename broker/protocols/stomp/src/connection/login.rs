@@ -16,7 +16,7 @@ const MISSED_HEARTBEATS: u64 = 2;
 
 pub(super) fn protocol_name(writer: &Writer) -> &'static str {
     let name = ["Web STOMP 1-0", "Web STOMP 1-1", "Web STOMP 1-2"][writer.version as usize];
-    if writer.is_web() {
+    if writer.is_web {
         name
     } else {
         name.trim_start_matches("Web ")
@@ -149,7 +149,6 @@ impl Connection {
         channel.select_confirms()?;
         self.channels = [None, Some(Box::new(channel))];
         self.lifecycle = Lifecycle::Open;
-        self.has_alarm = self.client.alarms().reason().is_some();
         if is_answered {
             let Heartbeats {
                 send_ms,

@@ -1,19 +1,20 @@
-//! The state of a connection: its input, its backpressure and its end.
+//! The state of a connection: its input and its end.
 
 mod commands;
 mod login;
 mod steps;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::io::IoSlice;
 use std::sync::Arc;
 
 use leveret_config::Protocol;
 use leveret_node::Reservation;
-use leveret_node::outbox::Event;
+use leveret_node::session::driver::{
+    ClientProtocol, Notice, OutputRef, Parsed, RESERVED_BYTES_MIN, Status,
+};
 use leveret_node::session::{
-    Area, Charge, ClientSession, Fault, Flow, Heartbeats, Lifecycle, Peer, ProtocolConnection,
-    Reading, SessionChannel, Sessions, generations,
+    Channels, ClientSession, Encoder, Heartbeats, Lifecycle, Peer, SessionChannel, Sessions,
+    WriteProgress, generations,
 };
 
 use crate::error::{Error, Result, fatal, shown};
@@ -24,8 +25,6 @@ use steps::Step;
 
 /// The number of the connection's one channel.
 const CHANNEL: u16 = 1;
-/// A body of this size or larger needs a reservation.
-const RESERVED_BYTES_MIN: usize = 256 << 10;
 
 /// One STOMP client.
 pub struct Connection {
@@ -39,8 +38,6 @@ pub struct Connection {
     /// The frame whose body is arriving.
     incoming: Option<Frame>,
     reservation: Option<Reservation>,
-    /// The body of `incoming` waits for the end of an alarm, or for a reservation.
-    is_body_held: bool,
     /// The remaining work of the last frame. The next frame waits for it.
     steps: VecDeque<Step>,
     /// The receipt id of that frame, which an error names.
@@ -48,9 +45,6 @@ pub struct Connection {
     transactions: BTreeMap<Vec<u8>, Transaction>,
     /// The steps of a COMMIT are running.
     is_committing: bool,
-    has_alarm: bool,
-    input_deferred: bool,
-    charge: Charge,
 }
 
 impl Connection {
@@ -72,14 +66,10 @@ impl Connection {
             heartbeats: Heartbeats::default(),
             incoming: None,
             reservation: None,
-            is_body_held: false,
             steps: VecDeque::new(),
             receipt: None,
             transactions: BTreeMap::new(),
             is_committing: false,
-            has_alarm: false,
-            input_deferred: false,
-            charge: Charge::new(Area::Connections, 0),
         }
     }
 
@@ -124,45 +114,24 @@ impl Connection {
         Ok(Some(size))
     }
 
-    /// Whether the next bytes of the arriving body must wait. Reserves memory for a large one.
-    fn must_hold_body(&mut self) -> bool {
-        let Some(frame) = self
-            .incoming
-            .as_ref()
-            .filter(|_| self.reservation.is_none())
-        else {
-            // Only the rest of a reserved body can free its memory.
-            return false;
-        };
-        if self.has_alarm && frame.command == "SEND" {
-            return true;
+    /// Why the next bytes of the arriving body must wait. Reserves memory for a large one.
+    fn hold_body(&mut self) -> Option<Parsed> {
+        let frame = self.incoming.as_ref()?;
+        if frame.command == "SEND" && self.client.blocks_publish(self.reservation.as_ref()) {
+            return Some(Parsed::Blocked);
         }
-        if frame.content_length.unwrap_or(frame.body.len()) < RESERVED_BYTES_MIN {
-            return false;
+        let is_large = frame.content_length.unwrap_or(frame.body.len()) >= RESERVED_BYTES_MIN;
+        if is_large && self.reservation.is_none() {
+            let size = frame.content_length.unwrap_or(frame.body_bytes_max);
+            self.reservation = self.client.admit_body(size as u64, true);
         }
-        let size = frame.content_length.unwrap_or(frame.body_bytes_max);
-        self.reservation = self.client.reserve_body(size as u64, true);
-        self.reservation.is_none()
+        (is_large && self.reservation.is_none()).then_some(Parsed::Deferred)
     }
 
     fn flush(&mut self) {
         self.client.flush(generations(&self.channels));
         self.client
             .send_confirms(&mut self.channels, &mut self.writer);
-    }
-
-    fn handle_events(&mut self) {
-        let mut events = Vec::new();
-        let is_held = !self.steps.is_empty() || self.client.has_deliveries();
-        self.client.take_events(&mut events, is_held);
-        for event in events {
-            match event {
-                Event::ConsumerCancelled { handle } => self.consumer_cancelled(handle),
-                Event::Blocked(reason) => self.has_alarm = reason.is_some(),
-                Event::Close(text) => self.interrupt(fatal("connection_forced", text)),
-                Event::Report(requester) => self.client.report(&self.channels, &requester),
-            }
-        }
     }
 
     /// As in RabbitMQ, this ERROR leaves the connection and its other subscriptions open.
@@ -180,18 +149,6 @@ impl Connection {
                 Some(("subscription", id)),
             );
         }
-    }
-
-    fn close_channel(&mut self, mut failed: Vec<(u16, Fault)>) {
-        if let Some((_, fault)) = failed.pop() {
-            self.interrupt(fault.into());
-        }
-    }
-
-    /// Ends the connection for a reason that no frame gave.
-    fn interrupt(&mut self, error: Error) {
-        self.receipt = None;
-        self.end(Some(error));
     }
 
     /// Ends the connection. The ERROR of a refused message takes precedence over `error`.
@@ -223,186 +180,112 @@ impl Connection {
                 self.receipt.as_deref().map(|id| ("receipt-id", id)),
             );
         }
-        self.release();
+        self.terminate();
     }
 }
 
-impl ProtocolConnection for Connection {
-    fn client(&self) -> &ClientSession {
-        &self.client
+impl ClientProtocol for Connection {
+    type Channel = SessionChannel;
+
+    #[inline]
+    fn parts(&self) -> (&ClientSession, &Channels<SessionChannel>, OutputRef<'_>) {
+        (&self.client, &self.channels, self.writer.output.parts())
     }
 
-    fn client_mut(&mut self) -> &mut ClientSession {
-        &mut self.client
+    #[inline]
+    fn split(
+        &mut self,
+    ) -> (
+        &mut ClientSession,
+        &mut Channels<SessionChannel>,
+        impl Encoder,
+    ) {
+        (&mut self.client, &mut self.channels, &mut self.writer)
     }
 
-    fn input(&mut self, bytes: &[u8]) -> usize {
-        self.client.begin_read();
-        let mut used = 0;
-        while let Some(rest) = bytes.get(used..).filter(|rest| !rest.is_empty()) {
-            self.is_body_held = self.must_hold_body();
-            if self.reading() != Reading::Yes || self.client.should_yield() {
-                self.input_deferred = true;
-                break;
-            }
-            match self.read(rest) {
-                Ok(None) => break,
-                Ok(Some(count)) => used += count,
-                Err(error) => self.fail(error),
-            }
-            self.run_steps();
+    #[inline]
+    fn output(&mut self) -> (&mut Vec<u8>, &mut WriteProgress) {
+        self.writer.output.parts_mut()
+    }
+
+    #[inline(always)]
+    fn status(&self) -> Status {
+        Status {
+            lifecycle: self.lifecycle,
+            heartbeats: self.heartbeats,
+            has_steps: !self.steps.is_empty(),
+            awaited_record: match self.steps.front() {
+                Some(Step::AwaitJournal(at)) => Some(*at),
+                _ => None,
+            },
+            is_backlogged: self.writer.has_too_many_receipts(),
+            ..Status::default()
         }
-        self.client.end_read(&self.channels);
-        self.client.end_poll(&mut self.channels);
-        used
-    }
-
-    fn take_input_deferred(&mut self) -> bool {
-        std::mem::take(&mut self.input_deferred)
     }
 
     /// The connection collects a body itself, because a frame need not give its length.
-    fn frame_size(&self, _: &[u8]) -> Option<usize> {
-        None
+    fn parse(&mut self, bytes: &[u8]) -> Parsed {
+        if let Some(held) = self.hold_body() {
+            return held;
+        }
+        let read = self.read(bytes).unwrap_or_else(|error| {
+            self.fail(error);
+            Some(0)
+        });
+        self.run_steps();
+        read.map_or(Parsed::Incomplete, Parsed::Consumed)
     }
 
-    fn poll(&mut self) {
-        let was_held = self.reading() == Reading::No;
-        self.client.begin_poll();
-        loop {
-            self.client.advance(&mut self.channels, &mut self.writer);
-            if !self.steps.is_empty() {
-                self.run_steps();
-                self.client.end_read(&self.channels);
-                self.client
-                    .send_confirms(&mut self.channels, &mut self.writer);
-            }
-            if self.client.has_rechecks() {
-                match self.client.poll_rechecks(&self.channels, false) {
-                    Ok(refused) => self.close_channel(refused),
-                    Err(fault) => self.interrupt(fault.into()),
-                }
-            }
-            self.client.deliver(&mut self.channels, &mut self.writer);
-            self.handle_events();
-            if self.writer.refused_receipt().is_some() {
-                self.end(None);
-            }
-            let is_ready = match self.steps.front() {
-                Some(Step::AwaitConfirms) if !self.writer.awaits_confirms() => {
-                    !self.client.is_waiting()
-                }
-                Some(Step::AwaitJournal(at)) => self.client.await_journal(Some(*at)),
-                _ => self.client.await_journal(None),
-            };
-            if !is_ready {
-                break;
-            }
+    fn resume(&mut self) -> bool {
+        if !self.steps.is_empty() {
+            self.run_steps();
+            self.client.end_read(&self.channels);
+            self.client
+                .send_confirms(&mut self.channels, &mut self.writer);
         }
-        self.is_body_held = self.is_body_held && self.must_hold_body();
-        if was_held && self.input_deferred && self.reading() == Reading::Yes {
+        true
+    }
+
+    fn after_deliveries(&mut self) {
+        if self.writer.refused_receipt().is_some() {
+            self.end(None);
+        } else if matches!(self.steps.front(), Some(Step::AwaitConfirms))
+            && !self.writer.awaits_confirms()
+            && !self.client.is_waiting()
+        {
+            // The last confirm was sent after the step had run.
             self.client.outbox().wake();
         }
-        self.client.end_poll(&mut self.channels);
     }
 
-    fn reading(&self) -> Reading {
-        if self.lifecycle == Lifecycle::Closed {
-            Reading::Over
-        } else if !self.steps.is_empty()
-            || self.is_body_held
-            || self.writer.is_backlogged()
-            || self.client.is_waiting()
-            || self.client.is_in_flight_full()
-            || self.client.outbox().is_congested()
-        {
-            Reading::No
-        } else {
-            Reading::Yes
+    fn notify(&mut self, notice: Notice) {
+        match notice {
+            Notice::ConsumerCancelled(handle) => self.consumer_cancelled(handle),
+            Notice::ChannelFailed(_, fault) | Notice::Close(fault) => {
+                // No frame has caused this ERROR.
+                self.receipt = None;
+                self.end(Some(fault.into()));
+            }
+            Notice::NoQuorum => {
+                self.client.end_request();
+                self.steps
+                    .retain(|step| !matches!(step, Step::CloseSession));
+            }
+            Notice::HeartbeatDue => self.writer.heartbeat(),
+            Notice::FreeBuffers => self.steps.shrink_to_fit(),
+            Notice::Alarm | Notice::HungUp(_) | Notice::Tick => {}
         }
     }
 
-    fn lifecycle(&self) -> Lifecycle {
-        self.lifecycle
+    fn mark_redeliveries(&mut self) {
+        (self.writer.output).mark_lost_deliveries(&mut self.client, mark_redelivered);
     }
 
-    fn flow(&self) -> Flow {
-        match self.has_alarm {
-            true if self.is_body_held => Flow::Blocked,
-            true => Flow::Blocking,
-            false if self.client.is_in_flight_full() || self.writer.is_backlogged() => Flow::Flow,
-            false => Flow::Running,
-        }
+    fn own_bytes(&self) -> usize {
+        self.incoming.as_ref().map_or(0, Frame::bytes)
     }
 
-    fn is_blocked_and_idle(&self) -> bool {
-        self.flow() == Flow::Blocked && self.writer.subscriptions.is_empty()
-    }
-
-    fn mark_lost_deliveries(&mut self) {
-        self.writer
-            .output
-            .mark_lost_deliveries(&mut self.client, mark_redelivered);
-    }
-
-    fn has_output(&self) -> bool {
-        !self.writer.output.is_empty()
-    }
-
-    fn output_slices<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
-        self.writer.slices(slices)
-    }
-
-    fn advance_output(&mut self, count: usize) {
-        self.writer.advance(count);
-    }
-
-    fn discard_output(&mut self) {
-        self.writer.output.discard();
-    }
-
-    fn heartbeats(&self) -> Heartbeats {
-        self.heartbeats
-    }
-
-    fn send_heartbeat(&mut self) {
-        self.writer.heartbeat();
-    }
-
-    fn tick(&mut self) -> bool {
-        if self.lifecycle == Lifecycle::Finishing && !self.client.has_quorum() {
-            // The deletion of the exclusive queues is proposed, and completes without the client.
-            self.client.end_request();
-            self.steps
-                .retain(|step| !matches!(step, Step::CloseSession));
-        }
-        let timed_out = self.client.timed_out_channels(&self.channels);
-        self.close_channel(timed_out);
-        self.writer.output.free();
-        self.steps.shrink_to_fit();
-        self.client.free_buffers();
-        self.lifecycle != Lifecycle::Open
-    }
-
-    fn account(&mut self, input_bytes: usize) {
-        if self.has_alarm {
-            self.writer.output.free();
-            self.client.free_buffers();
-        }
-        let incoming = self.incoming.as_ref().map_or(0, Frame::bytes);
-        let buffers = self.writer.output.capacity() + self.client.buffer_bytes();
-        self.charge
-            .set(size_of::<Self>() + input_bytes + incoming + buffers);
-    }
-
-    fn abort(&mut self, why: &str) {
-        if self.lifecycle == Lifecycle::Open {
-            tracing::info!(connection = self.client.log_name(), "{why}");
-        }
-        self.release();
-    }
-
-    fn release(&mut self) {
+    fn terminate(&mut self) {
         self.lifecycle = Lifecycle::Closed;
         self.steps.clear();
         self.transactions.clear();

@@ -66,12 +66,8 @@ pub struct SessionChannel {
     fetching: Option<Arc<QueueInfo>>,
     /// The queue of the last peek, and the sequence number at which the next one starts.
     peeked: (QueueId, u64),
-    /// The route that was computed last may have delay queues.
-    may_delay: bool,
     /// Routing keys may exceed 255 bytes.
     takes_long_keys: bool,
-    /// The window of the current [`SessionChannel::publish_once`].
-    window_ms: Option<u64>,
     flow: Flow,
 }
 
@@ -94,9 +90,7 @@ impl SessionChannel {
             attaching_credit: None,
             fetching: None,
             peeked: (0, 0),
-            may_delay: false,
             takes_long_keys: false,
-            window_ms: None,
             flow: Flow::default(),
         }
     }

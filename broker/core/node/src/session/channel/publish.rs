@@ -29,6 +29,25 @@ pub struct Publish<'a> {
     pub body: &'a [u8],
 }
 
+/// How one message is published.
+#[derive(Clone, Copy)]
+pub(super) struct Mode {
+    /// The message gets a number and a confirm. Only a channel in confirm mode sets this.
+    pub is_confirmed: bool,
+    /// The message is returned if it reaches no queue.
+    pub is_mandatory: bool,
+    /// The window of [`SessionChannel::publish_once`].
+    window_ms: Option<u64>,
+}
+
+/// The destinations of a message.
+pub(super) struct Routed {
+    pub route: Route,
+    checks: Option<Arc<DuplicateChecks>>,
+    /// The route may have delay queues.
+    may_delay: bool,
+}
+
 /// Properties whose values the broker has to inspect.
 const SPECIAL: [Property; 4] = [
     Property::Headers,
@@ -82,10 +101,9 @@ impl SessionChannel {
         window_ms: u64,
         out: &mut dyn Encoder,
     ) -> Result<(), Fault> {
-        self.window_ms = Some(window_ms);
-        let result = self.publish(client, publish, out);
-        self.window_ms = None;
-        result
+        let mut mode = self.mode(publish.mandatory);
+        mode.window_ms = Some(window_ms);
+        self.publish_as(client, publish, mode, out)
     }
 
     /// Adds a message that the client may read, such as a retained one, to the queue of the consumer
@@ -109,22 +127,10 @@ impl SessionChannel {
             routing_key: stored_key(message.routing_key),
             ..*message
         };
-        let (exchange, routing_key, properties) =
-            (message.exchange, message.routing_key, message.properties);
-        let body = message.body.first().copied().unwrap_or_default();
-        self.count_publish(
-            client,
-            &Publish {
-                exchange,
-                routing_key,
-                mandatory: false,
-                immediate: false,
-                properties,
-                body,
-            },
-            &route,
-        );
-        self.enqueue_routed(client, &route, None, &message, false, out)
+        let mode = self.mode(false);
+        let size = message.body.first().map_or(0, |body| body.len());
+        self.count_publish(client, message.exchange, size, &route, mode);
+        self.enqueue_routed(client, &route, None, &message, mode, out)
     }
 
     /// Publishes a complete message. `out` gets it back if it is mandatory and unroutable.
@@ -136,6 +142,26 @@ impl SessionChannel {
         &mut self,
         client: &mut ClientSession,
         publish: &Publish<'_>,
+        out: &mut dyn Encoder,
+    ) -> Result<(), Fault> {
+        self.publish_as(client, publish, self.mode(publish.mandatory), out)
+    }
+
+    #[inline]
+    fn mode(&self, is_mandatory: bool) -> Mode {
+        Mode {
+            is_confirmed: self.confirm.is_some(),
+            is_mandatory,
+            window_ms: None,
+        }
+    }
+
+    #[inline]
+    fn publish_as(
+        &mut self,
+        client: &mut ClientSession,
+        publish: &Publish<'_>,
+        mode: Mode,
         out: &mut dyn Encoder,
     ) -> Result<(), Fault> {
         client.check_body_size(publish.body.len() as u64)?;
@@ -178,19 +204,18 @@ impl SessionChannel {
             message.priority = properties.priority().unwrap_or(0);
             client.has_rpc |= RPC.iter().any(|p| properties.has(*p));
             if SPECIAL.iter().any(|p| properties.has(*p)) {
-                return self.publish_special(client, publish, message, out);
+                return self.publish_special(client, publish, message, mode, out);
             }
         }
         if let Some(token) = reply_to::token(publish.exchange, publish.routing_key) {
-            return self.publish_reply(client, token, publish, &message, out);
+            return self.publish_reply(client, token, publish, &message, mode, out);
         }
-        let (route, checks) = self.route(client, publish, &[], &properties)?;
+        let Routed { route, checks, .. } = client.route(publish, &[], &properties)?;
         if client.tap.is_some() {
             self.tap_publish(client, &route, &message, &[]);
         }
-        self.count_publish(client, publish, &route);
-        let enqueue =
-            || self.enqueue_routed(client, &route, checks, &message, publish.mandatory, out);
+        self.count_publish(client, publish.exchange, publish.body.len(), &route, mode);
+        let enqueue = || self.enqueue_routed(client, &route, checks, &message, mode, out);
         run_blocking(publish.body.len(), enqueue)?;
         client.routes.give_back(route);
         Ok(())
@@ -205,10 +230,9 @@ impl SessionChannel {
         publish: &Publish<'_>,
         out: &mut dyn Encoder,
     ) -> Result<(), Fault> {
-        let confirm = self.confirm.take();
-        let published = self.publish(client, publish, out);
-        self.confirm = confirm;
-        published
+        let mut mode = self.mode(publish.mandatory);
+        mode.is_confirmed = false;
+        self.publish_as(client, publish, mode, out)
     }
 
     /// Checks a message without publishing it. A protocol calls this before it declares anything for
@@ -220,7 +244,7 @@ impl SessionChannel {
     ) -> Result<(), Fault> {
         client.check_body_size(publish.body.len() as u64)?;
         let properties = PropertiesRef::new(publish.properties);
-        self.route(client, publish, &[], &properties)?;
+        client.route(publish, &[], &properties)?;
         let special = self.special(client, &properties)?;
         let keys = special.extra_keys.iter();
         client.check_routing_keys(keys.map(|key| (publish.exchange, &key[..])))
@@ -232,6 +256,7 @@ impl SessionChannel {
         client: &mut ClientSession,
         publish: &Publish<'a>,
         message: NewMessage<'a>,
+        mode: Mode,
         out: &mut dyn Encoder,
     ) -> Result<(), Fault> {
         let properties = PropertiesRef::new(publish.properties);
@@ -239,7 +264,7 @@ impl SessionChannel {
             Ok(special) => special,
             Err(fault) => {
                 // An error about the exchange takes precedence over one about the message.
-                self.route(client, publish, &[], &properties)?;
+                client.route(publish, &[], &properties)?;
                 return Err(fault);
             }
         };
@@ -249,7 +274,7 @@ impl SessionChannel {
             message.properties = edited;
         }
         if let Some(token) = reply_to::token(publish.exchange, publish.routing_key) {
-            return self.publish_reply(client, token, publish, &message, out);
+            return self.publish_reply(client, token, publish, &message, mode, out);
         }
         let keys: Vec<&[u8]> = special.extra_keys.iter().map(Vec::as_slice).collect();
         let origin = super::mover::origin(client, publish.exchange, message.properties)?;
@@ -258,27 +283,28 @@ impl SessionChannel {
             message.routing_key = key;
             message.properties = rest;
         }
-        let (route, mut checks) = self.route(client, publish, &keys, &properties)?;
+        let Routed {
+            route,
+            mut checks,
+            may_delay,
+        } = client.route(publish, &keys, &properties)?;
         if let Some(tx) = &mut self.tx {
             for key in &keys {
                 tx.note_key(client, publish.exchange, key);
             }
         }
-        if let Some(window_ms) = self.window_ms {
+        if let Some(window_ms) = mode.window_ms {
             checks = DuplicateChecks::with_window(checks.as_deref(), &route, window_ms);
         }
         if client.tap.is_some() {
             self.tap_publish(client, &route, &message, &keys);
         }
-        self.count_publish(client, publish, &route);
-        if std::mem::take(&mut self.may_delay)
-            && let Some(delayed) = Delayed::split(&route, message.properties, &keys)
-        {
-            let enqueue = || self.enqueue_delayed(client, &delayed, checks, &message, out);
+        self.count_publish(client, publish.exchange, publish.body.len(), &route, mode);
+        if may_delay && let Some(delayed) = Delayed::split(&route, message.properties, &keys) {
+            let enqueue = || self.enqueue_delayed(client, &delayed, checks, &message, mode, out);
             return run_blocking(publish.body.len(), enqueue);
         }
-        let enqueue =
-            || self.enqueue_routed(client, &route, checks, &message, publish.mandatory, out);
+        let enqueue = || self.enqueue_routed(client, &route, checks, &message, mode, out);
         run_blocking(publish.body.len(), enqueue)?;
         // A route with extra keys does not come from the cache.
         if keys.is_empty() {
@@ -374,70 +400,36 @@ impl SessionChannel {
         }
     }
 
-    /// Checks the permission to publish and returns the destination queues, with their checks for
-    /// duplicates.
-    #[inline]
-    pub(super) fn route(
-        &mut self,
-        client: &mut ClientSession,
-        publish: &Publish<'_>,
-        extra_keys: &[&[u8]],
-        properties: &PropertiesRef<'_>,
-    ) -> Result<(Route, Option<Arc<DuplicateChecks>>), Fault> {
-        client.await_metadata()?;
-        let version = client.routes.follow(&client.base.topology);
-        if extra_keys.is_empty()
-            && let Some(route) = client
-                .routes
-                .get(version, publish.exchange, publish.routing_key)
-        {
-            return Ok((route, None));
-        }
-        if extra_keys.is_empty()
-            && let Some((route, checks)) =
-                (client.routes).get_checked(publish.exchange, publish.routing_key)
-        {
-            return Ok((route, Some(checks)));
-        }
-        let attributes = Attributes::new(properties);
-        let (route, checks, cacheable) = client.authorized(|client| {
-            let (exchange, key) = (publish.exchange, publish.routing_key);
-            crate::session::routing::route(
-                &client.base,
-                &client.session,
-                exchange,
-                key,
-                extra_keys,
-                &attributes,
-            )
-        })?;
-        // No route through a delayed exchange can be cached.
-        self.may_delay = !cacheable;
-        if cacheable && extra_keys.is_empty() && publish.routing_key.len() <= KEY_BYTES_MAX {
-            let (exchange, key, route) = (publish.exchange, publish.routing_key, route.clone());
-            match checks.clone() {
-                None => client.routes.put(version, exchange, key, route),
-                Some(checks) => client.routes.put_checked(exchange, key, (route, checks)),
-            }
-        }
-        Ok((route, checks))
-    }
-
     /// Counts a publish in the node's and the channel's statistics.
     #[inline]
     pub(super) fn count_publish(
         &mut self,
         client: &mut ClientSession,
-        publish: &Publish<'_>,
+        exchange: &[u8],
+        body_bytes: usize,
         route: &Route,
+        mode: Mode,
     ) {
-        client.counts.sized(publish.body.len());
-        self.flow.skip_confirms(self.confirm.is_none());
-        let (vhost, exchange) = (client.session.vhost.as_str(), publish.exchange);
+        client.counts.sized(body_bytes);
+        self.flow.skip_confirms(!mode.is_confirmed);
+        let vhost = client.session.vhost.as_str();
         let first = self
             .flow
             .count_publish(client.base.exchange_flows(), vhost, exchange, route);
         self.schedule_stats(client, first);
+    }
+
+    /// Numbers a publish that gets a confirm, and returns its channel and tag.
+    #[inline]
+    pub(super) fn next_mark(
+        &mut self,
+        client: &mut ClientSession,
+        mode: Mode,
+    ) -> Option<(u16, u64)> {
+        let tag = self.confirm.as_mut().filter(|_| mode.is_confirmed)?;
+        *tag += 1;
+        client.batch.confirm(self.number, *tag);
+        Some((self.number, *tag))
     }
 
     /// Adds a routed message to the batch or the open transaction. Returns an unroutable one to the
@@ -449,23 +441,18 @@ impl SessionChannel {
         queues: &[Arc<QueueInfo>],
         checks: Option<Arc<DuplicateChecks>>,
         message: &NewMessage<'_>,
-        mandatory: bool,
+        mode: Mode,
         out: &mut dyn Encoder,
     ) -> Result<(), Fault> {
-        client.counts.received(self.confirm.is_some(), queues.len());
+        let mandatory = mode.is_mandatory;
+        client.counts.received(mode.is_confirmed, queues.len());
         if let Some(tx) = &mut self.tx {
             let bytes_max = client.parts.queues.transaction_bytes_max();
             tx.note_key(client, message.exchange, message.routing_key);
             tx.publish(queues, checks.as_deref(), message, mandatory, bytes_max)?;
             return tx.account(client);
         }
-        let mark = self.confirm.as_mut().map(|tag| {
-            *tag += 1;
-            (self.number, *tag)
-        });
-        if let Some((channel, tag)) = mark {
-            client.batch.confirm(channel, tag);
-        }
+        let mark = self.next_mark(client, mode);
         if queues.is_empty() {
             client.counts.unroutable(mandatory);
             let first = self.flow.unroutable(mandatory);
@@ -486,17 +473,12 @@ impl SessionChannel {
         delayed: &Delayed<'_>,
         checks: Option<Arc<DuplicateChecks>>,
         message: &NewMessage<'_>,
+        mut mode: Mode,
         out: &mut dyn Encoder,
     ) -> Result<(), Fault> {
+        mode.is_mandatory = false;
         let waiting = delayed.message(message, client.base.now_ms());
-        self.enqueue_routed(
-            client,
-            &delayed.queues,
-            checks.clone(),
-            &waiting,
-            false,
-            out,
-        )?;
+        self.enqueue_routed(client, &delayed.queues, checks.clone(), &waiting, mode, out)?;
         if delayed.others.is_empty() {
             return Ok(());
         }
@@ -511,7 +493,8 @@ impl SessionChannel {
             )?;
             return tx.account(client);
         }
-        let mark = self.confirm.map(|tag| (self.number, tag));
+        let tag = self.confirm.filter(|_| mode.is_confirmed);
+        let mark = tag.map(|tag| (self.number, tag));
         client.enqueue_or_spread(&delayed.others, checks, message, mark);
         Ok(())
     }
@@ -533,6 +516,63 @@ impl SessionChannel {
 }
 
 impl ClientSession {
+    /// Checks the permission to publish and returns the destination queues, with their checks for
+    /// duplicates.
+    #[inline]
+    pub(super) fn route(
+        &mut self,
+        publish: &Publish<'_>,
+        extra_keys: &[&[u8]],
+        properties: &PropertiesRef<'_>,
+    ) -> Result<Routed, Fault> {
+        self.await_metadata()?;
+        let cached = |route, checks| Routed {
+            route,
+            checks,
+            may_delay: false,
+        };
+        let version = self.routes.follow(&self.base.topology);
+        if extra_keys.is_empty()
+            && let Some(route) = self
+                .routes
+                .get(version, publish.exchange, publish.routing_key)
+        {
+            return Ok(cached(route, None));
+        }
+        if extra_keys.is_empty()
+            && let Some((route, checks)) = self
+                .routes
+                .get_checked(publish.exchange, publish.routing_key)
+        {
+            return Ok(cached(route, Some(checks)));
+        }
+        let attributes = Attributes::new(properties);
+        let (route, checks, cacheable) = self.authorized(|client| {
+            let (exchange, key) = (publish.exchange, publish.routing_key);
+            crate::session::routing::route(
+                &client.base,
+                &client.session,
+                exchange,
+                key,
+                extra_keys,
+                &attributes,
+            )
+        })?;
+        if cacheable && extra_keys.is_empty() && publish.routing_key.len() <= KEY_BYTES_MAX {
+            let (exchange, key, route) = (publish.exchange, publish.routing_key, route.clone());
+            match checks.clone() {
+                None => self.routes.put(version, exchange, key, route),
+                Some(checks) => self.routes.put_checked(exchange, key, (route, checks)),
+            }
+        }
+        // No route through a delayed exchange can be cached.
+        Ok(Routed {
+            route,
+            checks,
+            may_delay: !cacheable,
+        })
+    }
+
     /// Returns an unroutable message ahead of its confirm, which is sent at the end of the batch.
     #[doc(hidden)]
     pub fn return_message(&self, channel: u16, content: Content<'_>, out: &mut dyn Encoder) {
@@ -540,9 +580,10 @@ impl ClientSession {
         let is_unbound = self.is_mover
             && !exchange.is_empty()
             && super::mover::is_unbound(self, exchange, routing_key, properties);
-        let reason = match is_unbound {
-            true => leveret_topology::NO_BINDINGS,
-            false => ReplyCode::NoRoute.name(),
+        let reason = if is_unbound {
+            leveret_topology::NO_BINDINGS
+        } else {
+            ReplyCode::NoRoute.name()
         };
         out.unroutable(channel, reason, content);
     }

@@ -10,6 +10,7 @@ use leveret_protocol::{PropertiesRef, ReplyCode};
 use leveret_queue::{Delivery, EntryBuilder, NewMessage};
 use leveret_topology::{Name, Refusal, Resource};
 
+use super::publish::Mode;
 use super::{Publish, SessionChannel};
 use crate::Taken;
 use crate::clients::pending_reply::{Answer, Question};
@@ -166,6 +167,7 @@ impl SessionChannel {
         token: &str,
         publish: &Publish<'_>,
         message: &NewMessage<'_>,
+        mode: Mode,
         out: &mut dyn Encoder,
     ) -> Result<(), Fault> {
         // The permission needed is that of the default exchange, so one route cache entry serves
@@ -175,9 +177,9 @@ impl SessionChannel {
             ..*publish
         };
         let properties = PropertiesRef::new(publish.properties);
-        let (route, _) = self.route(client, &to_pseudo_queue, &[], &properties)?;
+        let route = client.route(&to_pseudo_queue, &[], &properties)?.route;
         let home = client.parts.peers.reply_home(token);
-        let known = match home.filter(|_| publish.mandatory && self.confirm.is_none()) {
+        let known = match home.filter(|_| publish.mandatory && !mode.is_confirmed) {
             // Without a confirm, the client knows that no return is coming only from the reply to
             // its next method. So wait for the outcome here.
             Some(home) => Some(deliver_remote_and_wait(client, home, token, message)?),
@@ -186,11 +188,12 @@ impl SessionChannel {
         if client.tap.is_some() {
             self.tap_publish(client, &[], message, &[]);
         }
-        self.count_reply(client);
-        self.count_publish(client, publish, &route);
+        let mark = self.next_mark(client, mode);
+        client.counts.received(mode.is_confirmed, 0);
+        self.count_publish(client, publish.exchange, publish.body.len(), &route, mode);
         let taken = match known {
             Some(taken) => taken,
-            None => self.forward_reply(client, home, token, message, publish.mandatory)?,
+            None => Self::forward_reply(client, home, token, message, mark, publish.mandatory)?,
         };
         if taken == Taken::Yes {
             return Ok(());
@@ -200,11 +203,9 @@ impl SessionChannel {
         self.schedule_stats(client, first);
         if publish.mandatory {
             self.return_unrouted(client, message, out);
-        } else if taken == Taken::No
-            && let Some(tag) = self.confirm
-        {
+        } else if taken == Taken::No {
             // An ack would claim that the reply will be delivered.
-            client.batch.nacks.push((self.number, tag));
+            client.batch.nacks.extend(mark);
         }
         Ok(())
     }
@@ -212,11 +213,11 @@ impl SessionChannel {
     /// Passes a reply to a local consumer, or sends it to the consumer's node. In confirm mode, the
     /// confirm waits for that node's answer.
     fn forward_reply(
-        &self,
         client: &mut ClientSession,
         home: Option<u64>,
         token: &str,
         message: &NewMessage<'_>,
+        mark: Option<(u16, u64)>,
         mandatory: bool,
     ) -> Result<Taken, Fault> {
         let Some(single) = EntryBuilder::single(message) else {
@@ -225,24 +226,12 @@ impl SessionChannel {
         let Some(home) = home else {
             return Ok(client.parts.reply_routes.take_reply(token, single));
         };
-        if let Some(tag) = self.confirm {
-            client.send_reply(home, token, single, (self.number, tag), mandatory);
+        if let Some(mark) = mark {
+            client.send_reply(home, token, single, mark, mandatory);
         } else {
             client.parts.peers.send_reply(home, token, &single);
         }
         Ok(Taken::Yes)
-    }
-
-    /// Counts a reply as a publish and assigns its confirm tag.
-    fn count_reply(&mut self, client: &mut ClientSession) {
-        let mark = self.confirm.as_mut().map(|tag| {
-            *tag += 1;
-            *tag
-        });
-        if let Some(tag) = mark {
-            client.batch.confirm(self.number, tag);
-        }
-        client.counts.received(mark.is_some(), 0);
     }
 
     /// Encodes a direct reply for this channel's reply consumer.

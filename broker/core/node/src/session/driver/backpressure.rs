@@ -1,0 +1,130 @@
+//! The rules for when a connection's input waits, and the state that listings show for it.
+
+use super::{ClientProtocol, Status};
+use crate::Reservation;
+use crate::session::{ClientSession, Flow, Lifecycle, Reading};
+
+/// A body of this size or larger needs a reservation of memory.
+pub const RESERVED_BYTES_MIN: usize = 256 << 10;
+
+/// A large body whose reservation was refused at first.
+#[derive(Debug)]
+pub(super) enum AwaitedBody {
+    /// Each poll tries to reserve this many bytes.
+    Refused(u64),
+    /// The reservation is kept until the end of the next input.
+    Granted(Box<Reservation>),
+}
+
+impl ClientSession {
+    /// The reason for the resource alarm that applies to this client's publishes.
+    #[inline]
+    pub fn alarm(&self) -> Option<&str> {
+        self.driver.alarm.as_deref()
+    }
+
+    /// Whether a publish must wait for the end of an alarm. `reserved` is the memory of a body that
+    /// has begun to arrive. A memory alarm lets that body complete, which alone frees its memory.
+    #[inline]
+    pub fn blocks_publish(&self, reserved: Option<&Reservation>) -> bool {
+        let frees_memory = || self.alarms().memory() && !self.alarms().disk();
+        self.driver.alarm.is_some()
+            && !reserved.is_some_and(|body| body.is_within_limit() && frees_memory())
+    }
+
+    /// Reserves memory for a large body. After `None`, the driver stops the input until it has the
+    /// reservation, and the next call returns that. A connection that already holds a reservation
+    /// must pass `may_wait = false`, because only its own input releases that one.
+    pub fn admit_body(&mut self, bytes: u64, may_wait: bool) -> Option<Reservation> {
+        if let Some(AwaitedBody::Granted(reservation)) = self.driver.body.take() {
+            return Some(*reservation);
+        }
+        let reservation = self.reserve_body(bytes, may_wait);
+        self.driver.body = reservation.is_none().then_some(AwaitedBody::Refused(bytes));
+        reservation
+    }
+
+    #[inline]
+    pub(super) fn retry_awaited_body(&mut self) {
+        if let Some(AwaitedBody::Refused(bytes)) = self.driver.body
+            && let Some(reservation) = self.reserve_body(bytes, true)
+        {
+            self.driver.body = Some(AwaitedBody::Granted(Box::new(reservation)));
+        }
+    }
+
+    /// Starts (`Some`) or ends (`None`) an alarm. The next publish is judged again in both cases,
+    /// because the alarm may be of another kind.
+    pub(in crate::session) fn set_alarm(&mut self, reason: Option<String>) {
+        self.driver.alarm = reason.filter(|_| !self.session.ignores_alarms);
+        self.driver.is_blocked = false;
+    }
+}
+
+/// Whether a frame is unfinished, and so needs its channel and consumers.
+#[inline]
+pub(super) fn is_suspended(protocol: &impl ClientProtocol) -> bool {
+    let (status, client) = (protocol.status(), protocol.parts().0);
+    awaits_node(&status, client) || status.repeats_frame || client.has_open_request()
+}
+
+#[inline]
+fn awaits_node(status: &Status, client: &ClientSession) -> bool {
+    status.has_steps || status.awaited_record.is_some() || client.is_waiting()
+}
+
+/// Whether the client leaves too many replies unread.
+#[inline]
+fn is_backlogged(protocol: &impl ClientProtocol) -> bool {
+    let (buffer, progress) = protocol.parts().2;
+    progress.is_backlogged(buffer) || protocol.status().is_backlogged
+}
+
+/// Whether the next frame of a read must wait. This reads nothing that other threads write.
+#[inline]
+pub(super) fn stops_frames(protocol: &impl ClientProtocol) -> bool {
+    let client = protocol.parts().0;
+    awaits_node(&protocol.status(), client)
+        || is_backlogged(protocol)
+        || matches!(client.driver.body, Some(AwaitedBody::Refused(_)))
+}
+
+/// Whether a publish waits for the end of an alarm.
+#[inline]
+pub(super) fn is_blocked(protocol: &impl ClientProtocol) -> bool {
+    protocol.parts().0.driver.is_blocked && protocol.status().lifecycle == Lifecycle::Open
+}
+
+#[inline]
+pub(super) fn reading(protocol: &impl ClientProtocol) -> Reading {
+    let (client, _, (buffer, _)) = protocol.parts();
+    // Events wait for the deliveries before them. If the output is empty or a frame is unfinished,
+    // those deliveries wait for input, which therefore continues.
+    let is_congested =
+        || client.outbox().is_congested() && !buffer.is_empty() && !is_suspended(protocol);
+    if protocol.status().lifecycle == Lifecycle::Closed {
+        Reading::Over
+    } else if stops_frames(protocol)
+        || is_blocked(protocol)
+        || client.is_in_flight_full()
+        || is_congested()
+    {
+        Reading::No
+    } else {
+        Reading::Yes
+    }
+}
+
+#[inline]
+pub(super) fn flow(protocol: &impl ClientProtocol) -> Flow {
+    let client = protocol.parts().0;
+    // The task drops the unread input of a blocked client that hangs up, so a client whose input
+    // waits for another reason does not count as blocked.
+    let lacks_credit = || reading(protocol) == Reading::Yes && protocol.withholds_credit();
+    match client.alarm() {
+        Some(_) if is_blocked(protocol) || lacks_credit() => Flow::Blocked,
+        Some(_) => Flow::Blocking,
+        None if client.is_in_flight_full() || is_backlogged(protocol) => Flow::Flow,
+        None => Flow::Running,
+    }
+}

@@ -1,0 +1,333 @@
+//! The driver: the one [`ProtocolConnection`], for every [`ClientProtocol`].
+//!
+//! It owns the order of the session's calls, backpressure, alarms, the writing of the output and
+//! the connection's part of the memory breakdown.
+//!
+//! | call | order |
+//! |---|---|
+//! | `input` | `parse` for each frame until one must wait; `after_input`; submit the batch; confirms |
+//! | `poll` | confirms; `resume`; revoked permissions; deliveries; `after_deliveries`; events; journal wakeup |
+//! | `tick` | a close without a quorum; the consumer timeout; empty buffers |
+
+mod backpressure;
+mod protocol;
+
+use std::io::IoSlice;
+
+use leveret_protocol::ReplyCode;
+
+use self::backpressure::{AwaitedBody, is_blocked, is_suspended, stops_frames};
+use super::channels::each;
+use super::{
+    Area, Charge, ClientSession, Fault, Flow, Heartbeats, Lifecycle, ProtocolConnection, Reading,
+    SessionChannel,
+};
+use crate::clients::outbox::Event;
+
+pub use backpressure::RESERVED_BYTES_MIN;
+pub use protocol::{ClientProtocol, Notice, OutputRef, Parsed, Status};
+
+/// The driver's state of one connection. The session stores it.
+#[derive(Debug)]
+pub(super) struct DriverState {
+    /// The reason for the current resource alarm.
+    alarm: Option<String>,
+    /// The next frame is a publish that the alarm blocks.
+    is_blocked: bool,
+    body: Option<AwaitedBody>,
+    /// The last input left a complete frame.
+    is_input_deferred: bool,
+    /// The last input published a request or a reply, and added a confirm to the output.
+    has_confirmed_rpc: bool,
+    /// The last poll left the deliveries in the outbox, if there were any.
+    has_skipped_outbox: bool,
+    /// A tick could not check the consumer timeout, because a frame was unfinished.
+    is_timeout_check_due: bool,
+    /// Counts the connection's buffers in the memory breakdown.
+    charge: Charge,
+}
+
+impl DriverState {
+    pub(super) fn new() -> DriverState {
+        DriverState {
+            alarm: None,
+            is_blocked: false,
+            body: None,
+            is_input_deferred: false,
+            has_confirmed_rpc: false,
+            has_skipped_outbox: false,
+            is_timeout_check_due: false,
+            charge: Charge::new(Area::Connections, 0),
+        }
+    }
+
+    /// Gives up the large body that the connection waits for, because its session ends.
+    pub(super) fn release(&mut self) {
+        self.body = None;
+    }
+}
+
+impl<P: ClientProtocol> ProtocolConnection for P {
+    fn client(&self) -> &ClientSession {
+        self.parts().0
+    }
+
+    fn client_mut(&mut self) -> &mut ClientSession {
+        self.split().0
+    }
+
+    fn input(&mut self, bytes: &[u8]) -> usize {
+        self.client_mut().begin_read();
+        let mut rest = bytes;
+        while !rest.is_empty() && self.lifecycle() != Lifecycle::Closed {
+            let parsed = if stops_frames(self) || self.client().should_yield() {
+                Parsed::Deferred
+            } else {
+                self.parse(rest)
+            };
+            let Parsed::Consumed(size) = parsed else {
+                let state = &mut self.client_mut().driver;
+                state.is_input_deferred |= parsed != Parsed::Incomplete;
+                state.is_blocked |= parsed == Parsed::Blocked;
+                break;
+            };
+            rest = rest.get(size..).unwrap_or_default();
+            check_timeouts_if_due(self);
+        }
+        self.after_input();
+        let (client, channels, mut encoder) = self.split();
+        client.end_read(channels);
+        client.send_confirms(channels, &mut encoder);
+        client.driver.has_confirmed_rpc = client.has_confirmed_rpc();
+        // The frame that asked for an unclaimed reservation was refused, or is blocked now.
+        (client.driver.body).take_if(|body| matches!(body, AwaitedBody::Granted(_)));
+        client.end_poll(channels);
+        bytes.len() - rest.len()
+    }
+
+    fn take_input_deferred(&mut self) -> bool {
+        std::mem::take(&mut self.client_mut().driver.is_input_deferred)
+    }
+
+    fn frame_size(&self, partial: &[u8]) -> Option<usize> {
+        self.announced_size(partial)
+    }
+
+    fn poll(&mut self) {
+        let was_stopped = self.client().driver.is_input_deferred && self.reading() == Reading::No;
+        // Resumed steps publish as input does.
+        self.client_mut().begin_read();
+        self.client_mut().retry_awaited_body();
+        loop {
+            advance(self);
+            let may_deliver = self.resume();
+            check_timeouts_if_due(self);
+            if self.client().has_rechecks() {
+                recheck_permissions(self);
+            }
+            deliver(self, may_deliver);
+            self.after_deliveries();
+            if self.client().has_events() {
+                handle_events(self);
+            }
+            let record = self.status().awaited_record;
+            // A record that is durable already wakes nobody.
+            if !self.client_mut().await_journal(record) {
+                break;
+            }
+        }
+        if was_stopped && self.reading() == Reading::Yes {
+            // No new bytes may arrive that would make the task pass the deferred input.
+            self.client().outbox().wake();
+        }
+        let (client, channels, _) = self.split();
+        client.end_poll(channels);
+    }
+
+    /// Usually nothing is left to do, and this takes no lock and reads no clock.
+    fn poll_unwoken(&mut self) {
+        let client = self.client();
+        if P::POLLS_AFTER_INPUT
+            || client.has_deliveries()
+            || client.has_events()
+            || client.driver.has_skipped_outbox
+            || self.reading() != Reading::Yes
+            || self.client_mut().await_journal(None)
+        {
+            self.poll();
+        }
+    }
+
+    fn reading(&self) -> Reading {
+        backpressure::reading(self)
+    }
+
+    fn lifecycle(&self) -> Lifecycle {
+        self.status().lifecycle
+    }
+
+    fn flow(&self) -> Flow {
+        backpressure::flow(self)
+    }
+
+    fn is_blocked_and_idle(&self) -> bool {
+        is_blocked(self) && !each(self.parts().1).any(SessionChannel::has_consumers_or_unacked)
+    }
+
+    fn watches_for_hang_up(&self) -> bool {
+        self.status().watches_for_hang_up
+    }
+
+    fn note_hang_up(&mut self, unread_bytes: usize) {
+        self.notify(Notice::HungUp(unread_bytes));
+    }
+
+    fn has_confirmed_rpc(&self) -> bool {
+        self.client().driver.has_confirmed_rpc
+    }
+
+    fn mark_lost_deliveries(&mut self) {
+        self.mark_redeliveries();
+    }
+
+    fn has_output(&self) -> bool {
+        let (buffer, progress) = self.parts().2;
+        progress.held_bytes(buffer) > 0 && !self.status().holds_output
+    }
+
+    fn output_slices<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
+        let (buffer, progress) = self.parts().2;
+        progress.slices(buffer, usize::MAX, slices)
+    }
+
+    fn advance_output(&mut self, count: usize) {
+        let (buffer, progress) = self.output();
+        progress.advance(buffer, count);
+    }
+
+    fn discard_output(&mut self) {
+        let (buffer, progress) = self.output();
+        progress.discard(buffer);
+    }
+
+    fn heartbeats(&self) -> Heartbeats {
+        self.status().heartbeats
+    }
+
+    fn send_heartbeat(&mut self) {
+        self.notify(Notice::HeartbeatDue);
+    }
+
+    fn tick(&mut self) -> bool {
+        if self.lifecycle() == Lifecycle::Finishing && !self.client().has_quorum() {
+            self.notify(Notice::NoQuorum);
+        }
+        self.notify(Notice::Tick);
+        self.client_mut().driver.is_timeout_check_due = true;
+        check_timeouts_if_due(self);
+        free_buffers(self);
+        self.has_output() || self.lifecycle() != Lifecycle::Open
+    }
+
+    fn account(&mut self, input_bytes: usize) {
+        // A memory alarm wakes every connection.
+        if self.client().alarms().memory() {
+            free_buffers(self);
+        }
+        let buffers = input_bytes + self.output().0.capacity() + self.own_bytes();
+        let client = self.client_mut();
+        let bytes = size_of::<P>() + buffers + client.buffer_bytes();
+        client.driver.charge.set(bytes);
+    }
+
+    fn abort(&mut self, why: &str) {
+        if self.lifecycle() == Lifecycle::Open {
+            tracing::info!(connection = self.client().log_name(), "{why}");
+        }
+        if !self.status().outlives_client {
+            self.terminate();
+        }
+    }
+
+    fn release(&mut self) {
+        self.terminate();
+    }
+}
+
+/// Continues a large message, and sends the confirms that are ready.
+#[inline]
+fn advance(protocol: &mut impl ClientProtocol) {
+    let (client, channels, mut encoder) = protocol.split();
+    client.advance(channels, &mut encoder);
+}
+
+#[inline]
+fn deliver(protocol: &mut impl ClientProtocol, may_deliver: bool) {
+    let (client, channels, mut encoder) = protocol.split();
+    if !may_deliver {
+        client.take_urgent();
+    }
+    client.driver.has_skipped_outbox = !(may_deliver && client.deliver(channels, &mut encoder));
+}
+
+fn handle_events(protocol: &mut impl ClientProtocol) {
+    // A cancellation follows the reply to the frame that caused it, and the consumer's deliveries.
+    let only_urgent = is_suspended(protocol) || protocol.client().has_deliveries();
+    let mut events = Vec::new();
+    protocol.client_mut().take_events(&mut events, only_urgent);
+    for event in events {
+        if !protocol.client().is_open() {
+            break;
+        }
+        let notice = match event {
+            Event::ConsumerCancelled { handle } => Notice::ConsumerCancelled(handle),
+            Event::Close(text) => Notice::Close(Fault::hard(ReplyCode::ConnectionForced, text)),
+            Event::Blocked(reason) => {
+                protocol.client_mut().set_alarm(reason);
+                Notice::Alarm
+            }
+            Event::Report(requester) => {
+                let (client, channels, _) = protocol.parts();
+                client.report(channels, &requester);
+                continue;
+            }
+        };
+        protocol.notify(notice);
+    }
+}
+
+/// Closes what an external backend no longer permits.
+fn recheck_permissions(protocol: &mut impl ClientProtocol) {
+    let postpones = is_suspended(protocol);
+    let (client, channels, _) = protocol.split();
+    match client.poll_rechecks(channels, postpones) {
+        Ok(refused) => fail_channels(protocol, refused),
+        Err(fault) => protocol.notify(Notice::Close(fault)),
+    }
+}
+
+/// Runs after each frame too, because a client that pipelines requests is suspended at every poll.
+#[inline]
+fn check_timeouts_if_due(protocol: &mut impl ClientProtocol) {
+    if protocol.client().driver.is_timeout_check_due && !is_suspended(protocol) {
+        let (client, channels, _) = protocol.split();
+        client.driver.is_timeout_check_due = false;
+        let timed_out = client.timed_out_channels(channels);
+        fail_channels(protocol, timed_out);
+    }
+}
+
+fn fail_channels(protocol: &mut impl ClientProtocol, failed: Vec<(u16, Fault)>) {
+    for (number, fault) in failed {
+        protocol.notify(Notice::ChannelFailed(number, fault));
+    }
+}
+
+/// Frees the buffers that are empty. They grow again with the next traffic.
+#[doc(hidden)]
+pub fn free_buffers(protocol: &mut impl ClientProtocol) {
+    let (buffer, progress) = protocol.output();
+    progress.free(buffer);
+    protocol.client_mut().free_buffers();
+    protocol.notify(Notice::FreeBuffers);
+}
