@@ -82,10 +82,19 @@ class Amqp091(Client):
         self.channel.basic_publish("amq.topic", key, body, pika.BasicProperties(delivery_mode=2))
 
     def subscribe(self, key: str) -> None:
-        self.deliveries = self.channel.consume(self.bound_queue(key), auto_ack=True, inactivity_timeout=DEADLINE_S)
+        self.deliveries: list[Any] = []
+        self.channel.basic_consume(self.bound_queue(key), lambda *delivery: self.deliveries.append(delivery))
 
     def receive(self) -> bytes:
-        return next(self.deliveries)[2]
+        deadline = time.monotonic() + DEADLINE_S
+        while not self.deliveries:
+            assert time.monotonic() < deadline, "no message arrives"
+            if self.channel.is_closed:
+                raise ConnectionError("the channel is closed")
+            self.connection.process_data_events(1)
+        _, method, _, body = self.deliveries.pop(0)
+        self.channel.basic_ack(method.delivery_tag)
+        return bytes(body)
 
     def close(self) -> None:
         self.connection.close()
@@ -116,10 +125,14 @@ class Amqp10(Client):
         self.sender.send(message, error_states=[proton.Delivery.REJECTED])
 
     def subscribe(self, key: str) -> None:
-        self.receiver = self.connection.create_receiver(f"/queues/{self.bound_queue(key)}")
+        self.receiver = self.connection.create_receiver(f"/queues/{self.bound_queue(key)}", credit=1000)
 
     def receive(self) -> bytes:
-        message: Any = self.receiver.receive()
+        receiver: Any = self.receiver
+        self.connection.wait(lambda: receiver.fetcher.has_message or receiver.link.session.state & proton.Endpoint.REMOTE_CLOSED)
+        if not receiver.fetcher.has_message:
+            raise ConnectionError("the session has ended")
+        message = receiver.receive()
         self.receiver.accept()
         return bytes(message.body)
 

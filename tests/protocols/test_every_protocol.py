@@ -14,14 +14,18 @@ from harness.directory import PASSWORD, PATTERN, Directory
 from harness.federation import until
 from harness.logins import KEY, encoded, listens, service_settings, token, web_service
 from harness.management import DEADLINE_S, Three, q
+from harness.mqtt_wire import PUBACK, MqttWire, sized, text
 from harness.page import opened
 from harness.protocols import enable, start_with_protocols
+from harness.stomp_wire import encode
 from playwright.sync_api import expect
 
 pytestmark = pytest.mark.leveret_only
 NEW = [Amqp10, Mqtt, WebMqtt, Stomp, WebStomp]
 each = pytest.mark.parametrize("client", NEW)
+every = pytest.mark.parametrize("client", [Amqp091, *NEW])
 ALL = {"configure": ".*", "write": ".*", "read": ".*"}
+LARGE = bytes(300_000)
 
 
 @pytest.fixture(scope="module")
@@ -36,6 +40,7 @@ def node(launch, authority):
         "ssl_options.cacertfile": authority.pem, "ssl_options.certfile": certificate, "ssl_options.keyfile": key,
         "ssl_options.verify": "verify_peer", "ssl_cert_login_from": "common_name", "ssl_handshake_timeout": 120_000,
         "mqtt.ssl_cert_login": "true", "stomp.ssl_cert_login": "true", "max_message_size": 400_000, "leveret.event_exchange": "true",
+        "mqtt.prefetch": 1000,
         **{f"auth_mechanisms.{at}": name for at, name in enumerate(["PLAIN", "EXTERNAL", "ANONYMOUS"])},
     }
     with (node := start_with_protocols(launch, settings, tls=True)).server:
@@ -192,7 +197,7 @@ def test_limits(node, client, user):
                 first.publish("large", bytes(400_001))
 
 
-@each
+@every
 def test_alarm_blocks_publishers_and_not_consumers(node, client, user):
     with client(node, user) as sender, client(node) as receiver, ThreadPoolExecutor() as pool:
         receiver.subscribe(user)
@@ -213,9 +218,113 @@ def test_alarm_blocks_publishers_and_not_consumers(node, client, user):
             ctl(node.server, "set_vm_memory_high_watermark", "0.6")
         sent.result(DEADLINE_S)
         assert receiver.receive() == b"late"
+        listed(node.api, user, state="running")
 
 
-@each
+@pytest.mark.parametrize("protocol", ["mqtt", "stomp"])
+def test_disk_alarm_stops_a_large_message_that_has_begun(node, protocol, user):
+    with Stomp(node) as receiver, ExitStack() as stack:
+        receiver.subscribe(user)
+        if protocol == "mqtt":
+            wire = MqttWire(node.server, user, login=(user, "guest"))
+            stack.enter_context(wire.socket)
+            data = b"\x32" + sized(text(user) + b"\0\1\0" + LARGE)
+        else:
+            wire = stack.enter_context(Stomp(node, user)).wire
+            data = encode("SEND", LARGE, destination=f"/topic/{user}", receipt="r")
+        wire.socket.sendall(data[:-1000])
+        until(lambda: listed(node.api, user).get("recv_oct", 0) >= len(data) - 1000, "the start is read")
+        ctl(node.server, "set_disk_free_limit", "1000000GB")
+        try:
+            until(lambda: listed(node.api, user)["state"] in ("blocking", "blocked"), "the connection knows of the alarm")
+            wire.socket.sendall(data[-1000:])
+            listed(node.api, user, state="blocked")
+        finally:
+            ctl(node.server, "set_disk_free_limit", "50MB")
+        assert wire.expect(PUBACK) if protocol == "mqtt" else wire.receipt()
+        assert receiver.receive() == LARGE
+
+
+def queue_of(api, user):
+    def find():
+        return [it["queue"]["name"] for it in api.get("/consumers").json if it["channel_details"]["user"] == user]
+
+    return until(find, f"{user} has a consumer")[0]
+
+
+def fill_until_the_queue_grows(node, user):
+    """Publishes to a user that does not read, until the broker leaves messages in its queue. Returns their number."""
+    queue = queue_of(node.api, user)
+    with Stomp(node) as sender:
+        for count in range(1, 200):
+            sender.publish(user, bytes([count]) + LARGE)
+            if count % 8 == 0 and ready(node, queue) >= 4:
+                return count
+    raise AssertionError("the broker has buffered 60 MB for a client that does not read")
+
+
+def ready(node, queue):
+    return next(int(it["messages_ready"]) for it in rows(node.server, "list_queues", "name", "messages_ready") if it["name"] == queue)
+
+
+@every
+def test_slow_reader_leaves_messages_in_its_queue_and_gets_them_in_order(node, client, user):
+    with client(node, user) as slow:
+        slow.subscribe(user)
+        count = fill_until_the_queue_grows(node, user)
+        with client(node) as other:
+            echo(other)
+        assert [number for number in range(1, count + 1) if slow.receive() != bytes([number]) + LARGE] == []
+
+
+@every
+def test_deleted_user_is_disconnected_although_it_does_not_read(node, client, user):
+    with client(node, user) as slow:
+        slow.subscribe(user)
+        count = fill_until_the_queue_grows(node, user)
+        node.api.delete(f"/users/{user}")
+        node.api.eventually("/connections", lambda all: user not in [it["user"] for it in all])
+        with pytest.raises(REFUSED):
+            [slow.receive() for _ in range(count + 1)]
+    with pytest.raises(REFUSED):
+        client(node, user)
+
+
+@pytest.fixture(scope="module")
+def with_service(launch):
+    """A node, and the set of users and routes that its web service refuses."""
+    refused = set()
+    with web_service(lambda request: (200, "deny" if (request.parameters["username"], request.route) in refused else "allow")) as url:
+        settings = {"auth_backends.1": "internal", "auth_backends.2": "http", "auth_http.request_timeout": 60_000, **service_settings(url)}
+        with (node := start_with_protocols(launch, settings)).server:
+            yield node, refused
+
+
+@every
+@pytest.mark.parametrize("lost", ["/vhost", "/resource"])
+def test_backend_revokes_a_consumer(with_service, client, lost, name):
+    node, refused = with_service
+    with client(node, name, PASSWORD) as revoked:
+        echo(revoked)
+        queue_of(node.api, name)
+        refused.add((name, lost))
+        ctl(node.server, "clear_auth_backend_cache")
+        node.api.eventually("/consumers", lambda all: name not in [it["channel_details"]["user"] for it in all])
+        with pytest.raises(REFUSED):
+            revoked.receive()
+
+
+def test_consumer_timeout_ends_the_consumers_of_all_protocols(launch):
+    with (node := start_with_protocols(launch, {"consumer_timeout": 1000})).server, ExitStack() as stack:
+        idle = [stack.enter_context(client(node)) for client in [Amqp091, *NEW]]
+        for client in idle:
+            client.subscribe("unacked")
+        stack.enter_context(Stomp(node)).publish("unacked", b"")
+        until(lambda: node.server.log().count("timed out. Timeout value used: 1000 ms") >= len(idle), "each delivery has timed out")
+        node.api.eventually("/consumers", lambda all: all == [])
+
+
+@every
 def test_drain_disconnects_and_revive_listens_again(node, client, name):
     with client(node) as idle:
         idle.subscribe(name)
