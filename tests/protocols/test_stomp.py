@@ -266,6 +266,11 @@ def test_random_frames_harm_only_their_connection(port, wire):
     wire.call("SEND", destination="/topic/f")
 
 
+def test_missing_virtual_host_is_denied_whatever_its_name(port):
+    with StompWire(port) as wire, pytest.raises(StompError, match="Virtual host 'unlimited' access denied"):
+        wire.connect(host="unlimited")
+
+
 def test_settings(launch):
     settings = {"implicit_connect": "true", "hide_server_info": "true", "default_topic_exchange": "amq.direct", "default_vhost": "own"}
     node = launch("stomp", default_vhost="own", **{f"stomp.{key}": value for key, value in settings.items()})

@@ -204,6 +204,7 @@ impl ClientSession {
 
     /// Continues a large message, and sends the confirms that are ready. Call this in each poll.
     #[inline]
+    #[doc(hidden)]
     pub fn advance<C: BorrowMut<SessionChannel>>(
         &mut self,
         channels: &mut Channels<C>,
@@ -340,6 +341,7 @@ impl ClientSession {
     /// `reply` waits for. Returns `true` if that record is durable already: the caller then sends
     /// what is ready and calls this again.
     #[inline]
+    #[doc(hidden)]
     pub fn await_journal(&mut self, reply: Option<Location>) -> bool {
         let at = match (self.confirms.waits_for(), reply) {
             (Some(a), Some(b)) => a.min(b),

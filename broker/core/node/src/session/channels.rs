@@ -106,6 +106,7 @@ impl ClientSession {
     }
 
     /// Answers an operator's query for the session's channels.
+    #[doc(hidden)]
     pub fn report<C: BorrowMut<SessionChannel>>(
         &self,
         channels: &Channels<C>,
@@ -128,6 +129,7 @@ impl ClientSession {
 
     /// Returns the channels that the protocol must close, because they have exceeded the consumer
     /// timeout. Checks at most once a second.
+    #[doc(hidden)]
     pub fn timed_out_channels<C: BorrowMut<SessionChannel>>(
         &mut self,
         channels: &Channels<C>,

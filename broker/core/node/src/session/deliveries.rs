@@ -16,6 +16,7 @@ impl ClientSession {
     /// Encodes deliveries until `out` is full; the rest follow after its write. The output therefore
     /// stays in the CPU cache and in its allocation, however long the backlog is. Returns `false` if
     /// deliveries must wait, and only urgent events were taken.
+    #[doc(hidden)]
     pub fn deliver<C: BorrowMut<SessionChannel>>(
         &mut self,
         channels: &mut Channels<C>,
@@ -116,18 +117,21 @@ impl ClientSession {
 
     /// Whether any delivery taken from the outbox is not encoded yet.
     #[inline]
+    #[doc(hidden)]
     pub fn has_deliveries(&self) -> bool {
         !self.deliveries.is_empty()
     }
 
     /// Whether any event taken from the outbox is still unhandled.
     #[inline]
+    #[doc(hidden)]
     pub fn has_events(&self) -> bool {
         !self.events.is_empty()
     }
 
     /// Moves the unhandled events to `events`. With `urgent`, moves only those that may overtake
     /// earlier deliveries and replies.
+    #[doc(hidden)]
     pub fn take_events(&mut self, events: &mut Vec<Event>, urgent: bool) {
         if urgent {
             events.extend(self.events.extract_if(.., |event| event.is_urgent()));
@@ -186,11 +190,13 @@ impl ClientSession {
 
     /// The memory that the buffer of deliveries takes.
     #[inline]
+    #[doc(hidden)]
     pub fn buffer_bytes(&self) -> usize {
         self.deliveries.capacity() * size_of::<Delivery>()
     }
 
     /// Frees the buffers that are empty and, during a memory alarm, the route cache.
+    #[doc(hidden)]
     pub fn free_buffers(&mut self) {
         if self.alarms().memory() {
             self.routes = Default::default();

@@ -219,6 +219,7 @@ impl ClientSession {
 
     /// Whether each poll must call [`ClientSession::poll_rechecks`].
     #[inline]
+    #[doc(hidden)]
     pub fn has_rechecks(&self) -> bool {
         self.external.is_some() && self.is_open()
     }
@@ -228,6 +229,7 @@ impl ClientSession {
     ///
     /// # Errors
     /// The user has lost the virtual host, and the protocol must close the connection.
+    #[doc(hidden)]
     pub fn poll_rechecks<C: BorrowMut<SessionChannel>>(
         &mut self,
         channels: &Channels<C>,

@@ -86,6 +86,28 @@ impl Negotiated<'_> {
     }
 }
 
+/// Why [`ClientSession::open_vhost`] has not succeeded.
+#[derive(Debug)]
+pub enum OpenError {
+    /// The virtual host does not exist, or the user has no access to it.
+    Denied(Fault),
+    /// A limit or the node's state refuses the connection, or the request waits.
+    Unavailable(Fault),
+}
+
+impl OpenError {
+    fn fault(&self) -> &Fault {
+        let (OpenError::Denied(fault) | OpenError::Unavailable(fault)) = self;
+        fault
+    }
+}
+
+impl<F: Into<Fault>> From<F> for OpenError {
+    fn from(fault: F) -> OpenError {
+        OpenError::Unavailable(fault.into())
+    }
+}
+
 /// The state of a session that is not open yet.
 #[derive(Debug)]
 pub(super) struct Opening {
@@ -282,6 +304,16 @@ impl ClientSession {
     /// # Errors
     /// 530 without access or beyond a connection limit; 320 if the node is stopping.
     pub fn open(&mut self, vhost: Name, negotiated: &Negotiated<'_>) -> Result<(), Fault> {
+        self.open_vhost(vhost, negotiated)
+            .map_err(|error| error.fault().clone())
+    }
+
+    /// Like [`ClientSession::open`], for a protocol that answers a denial in its own words.
+    pub fn open_vhost(
+        &mut self,
+        vhost: Name,
+        negotiated: &Negotiated<'_>,
+    ) -> Result<(), OpenError> {
         let Some(Opening {
             peer,
             protocol,
@@ -289,7 +321,7 @@ impl ClientSession {
             ..
         }) = self.opening.as_deref()
         else {
-            return Err(Fault::hard(ReplyCode::NotAllowed, "expected a login"));
+            return Err(Fault::hard(ReplyCode::NotAllowed, "expected a login").into());
         };
         let (protocol, (user, auth_mechanism)) = (*protocol, login.clone());
         let info = Arc::new(ConnectionInfo {
@@ -315,7 +347,7 @@ impl ClientSession {
             outbox: Arc::clone(&self.outbox),
         });
         let admitted = self.admit(&info);
-        let fault = admitted.as_ref().err();
+        let fault = admitted.as_ref().err().map(OpenError::fault);
         if !info.for_http && !fault.is_some_and(|it| it.waits) {
             let refusal = fault.map(|it| it.text.as_str());
             self.note_outcome(RefusedStep::Open, (info.peer.ip(), &user, &vhost), refusal);
@@ -352,21 +384,31 @@ impl ClientSession {
     }
 
     /// Registers a connection if its user has access and no limit is reached.
-    fn admit(&mut self, info: &Arc<ConnectionInfo>) -> Result<(), Fault> {
+    fn admit(&mut self, info: &Arc<ConnectionInfo>) -> Result<(), OpenError> {
         let (user, vhost) = (&info.user, &info.vhost);
         let limited = self.base.topology().limits_connections(user, vhost);
-        let elsewhere = match limited {
-            true => self.in_use_elsewhere(user, vhost)?,
-            false => InUse::default(),
+        let elsewhere = if limited {
+            self.in_use_elsewhere(user, vhost)?
+        } else {
+            InUse::default()
+        };
+        let denied = |fault: Fault| {
+            if fault.code == ReplyCode::NotAllowed {
+                OpenError::Denied(fault)
+            } else {
+                OpenError::Unavailable(fault)
+            }
         };
         if self.external.is_some() {
-            self.authorized(|client| client.base.topology().check_vhost_access(user, vhost))?;
+            self.authorized(|client| client.base.topology().check_vhost_access(user, vhost))
+                .map_err(denied)?;
         }
         // Use one read guard for both checks. A second guard could deadlock behind a writer that
         // waits for the first.
         let (topology, connections) = (self.base.topology(), self.base.connections());
         // The virtual host or a stored user may have been deleted since a backend's decision.
-        self.with_known_decisions(|| topology.check_vhost_access(user, vhost))?;
+        self.with_known_decisions(|| topology.check_vhost_access(user, vhost))
+            .map_err(|refusal| denied(refusal.into()))?;
         crate::metadata::restore_hold::check_not_held(&topology, vhost)?;
         let tenant = self.tenant(&topology, info);
         connections.insert_if(Arc::clone(info), |tally| {
@@ -377,7 +419,7 @@ impl ClientSession {
         drop(topology);
         if connections.is_closing() {
             connections.remove(info.id);
-            return Err(Fault::hard(ReplyCode::ConnectionForced, crate::STOPPED));
+            return Err(Fault::hard(ReplyCode::ConnectionForced, crate::STOPPED).into());
         }
         Ok(())
     }

@@ -78,7 +78,7 @@ pub use holds::Holds;
 pub use leveret_queue::memory::{Area, Charge};
 pub use leveret_queue::{Delivery, Message, NewMessage, Settle};
 pub use leveret_storage::Location;
-pub use login::{Credentials, Negotiated, Peer};
+pub use login::{Credentials, Negotiated, OpenError, Peer};
 pub use output::Output;
 pub use parts::Sessions;
 pub use refusals::{RefusalRun, RefusedClient, RefusedStep};
@@ -272,6 +272,7 @@ impl ClientSession {
     }
 
     /// Starts a poll: reads the node's clock and picks up changes to tracing.
+    #[doc(hidden)]
     pub fn begin_poll(&mut self) {
         self.now_ms = self.base.now_ms();
         self.uptime_s = self.base.uptime_s_at(self.now_ms);
@@ -294,6 +295,7 @@ impl ClientSession {
 
     /// Ends a poll: publishes the statistics of the channels and the connection.
     #[inline]
+    #[doc(hidden)]
     pub fn end_poll<C: BorrowMut<SessionChannel>>(&mut self, channels: &mut Channels<C>) {
         for number in self.counted.drain(..) {
             if let Some(channel) = channels::find_mut(channels, number) {
@@ -308,6 +310,7 @@ impl ClientSession {
 
     /// Starts a poll that handles input.
     #[inline]
+    #[doc(hidden)]
     pub fn begin_read(&mut self) {
         self.begin_poll();
         if self.confirms.is_empty() && self.spread.is_none() {
@@ -328,18 +331,21 @@ impl ClientSession {
 
     /// Whether this read has published a request or a reply, and sent a confirm.
     #[inline]
+    #[doc(hidden)]
     pub fn has_confirmed_rpc(&self) -> bool {
         self.has_rpc && self.counts.messages_confirmed > 0
     }
 
     /// Whether any publish is not durable or committed yet.
     #[inline]
+    #[doc(hidden)]
     pub fn has_in_flight(&self) -> bool {
         !self.confirms.is_empty()
     }
 
     /// Whether the session has used its share of the node's bytes in flight, or its window.
     #[inline]
+    #[doc(hidden)]
     pub fn is_in_flight_full(&self) -> bool {
         self.confirms.is_full() || self.pacing.is_full(&self.confirms)
     }
@@ -412,6 +418,7 @@ impl ClientSession {
 
     /// Reserves memory for a large body that is arriving. Returns `None`, only if `may_wait`, while
     /// the reservations are used up; the outbox then wakes the protocol to try again.
+    #[doc(hidden)]
     pub fn reserve_body(&self, bytes: u64, may_wait: bool) -> Option<Reservation> {
         let waiter = may_wait.then_some(&self.outbox);
         let (incoming, base) = (&self.parts.incoming, &self.base);

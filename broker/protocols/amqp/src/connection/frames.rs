@@ -10,6 +10,7 @@ use leveret_protocol::frame::FRAME_OVERHEAD;
 const GET_OK_FLAG: usize = 7 + 4 + 8;
 
 /// The same in a basic.deliver frame, where the consumer tag precedes the delivery tag.
+#[inline]
 fn deliver_flag(consumer_tag: &[u8]) -> usize {
     GET_OK_FLAG + 1 + consumer_tag.len()
 }

@@ -12,7 +12,9 @@ mod handshake;
 use std::sync::Arc;
 
 use leveret_node::Node;
-use leveret_node::session::{ClientSession, SessionChannel, WriteProgress, generations};
+use leveret_node::session::{
+    ClientSession, ProtocolConnection, SessionChannel, WriteProgress, generations,
+};
 use leveret_protocol::method::{
     ConnectionBlocked, ConnectionClose, ConnectionCloseOk, ConnectionUnblocked,
 };
@@ -159,19 +161,10 @@ impl Connection {
             return;
         }
         let text = fault.code.text(&fault.text);
-        if self.phase == Phase::Running && fault.code == ReplyCode::ConnectionForced {
-            // An operator or the node's state is the cause, and that has its own line.
-            tracing::info!(connection = self.log_name(), %text, "closing a client connection");
-        } else if self.phase == Phase::Running {
-            tracing::warn!(
-                connection = self.log_name(),
-                %text,
-                "closing a client connection because of an error; its unacknowledged messages \
-                 are requeued"
-            );
-        } else {
-            tracing::info!(connection = self.log_name(), %text, "handshake failed");
-        }
+        let is_forced = fault.code == ReplyCode::ConnectionForced;
+        self.core
+            .client
+            .log_close(self.lifecycle(), is_forced, None, &text.to_string_lossy());
         self.release();
         let close = ConnectionClose {
             reply_code: fault.code.code(),

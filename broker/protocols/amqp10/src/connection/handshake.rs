@@ -8,7 +8,9 @@ use leveret_amqp10_codec::encode::{self, SYMBOL};
 use leveret_amqp10_codec::{AMQP_HEADER, SASL_HEADER};
 use leveret_config::Mechanism;
 use leveret_node::session::driver::Parsed;
-use leveret_node::session::{ClientSession, Credentials, Heartbeats, Negotiated};
+use leveret_node::session::{
+    ClientSession, Credentials, Heartbeats, Negotiated, ProtocolConnection,
+};
 use leveret_topology::{Name, RABBITMQ_4_VERSION, arguments_to_json};
 
 use super::{Connection, Phase};
@@ -57,11 +59,7 @@ impl Connection {
         self.wire.output.buffer().extend_from_slice(&expected);
         if *header != expected {
             let text = "unexpected protocol header; an AMQP 1.0 client must use SASL";
-            tracing::info!(
-                connection = self.client.log_name(),
-                text,
-                "handshake failed"
-            );
+            self.client.log_close(self.lifecycle(), false, None, text);
             self.phase = Phase::Closed;
         } else if self.phase == Phase::SaslHeader {
             let mechanisms = encode::array(SYMBOL, &self.mechanisms());
@@ -200,20 +198,15 @@ impl Connection {
 
     /// Closes the connection with an error, in the form that its phase has for that.
     pub(super) fn close(&mut self, error: &Error) {
-        let (connection, text) = (self.client.log_name(), &error.text);
         match self.phase {
             Phase::Closing | Phase::Closed => return,
             Phase::Finishing => return self.finish_close(),
-            Phase::Running if error.condition == FORCED => {
-                tracing::info!(connection, ?text, "closing a client connection");
-            }
-            Phase::Running => tracing::warn!(
-                connection,
-                ?text,
-                "closing a client connection because of an error; its unacknowledged messages \
-                 are requeued"
+            _ => self.client.log_close(
+                self.lifecycle(),
+                error.condition == FORCED,
+                None,
+                &error.text,
             ),
-            _ => tracing::info!(connection, ?text, "handshake failed"),
         }
         self.release();
         match self.phase {

@@ -268,26 +268,14 @@ impl Connection {
     fn fail(&mut self, failure: &Failure) {
         failure.note(&self.client);
         self.accept_early();
-        let (connection, client_id) = (
-            self.client.log_name(),
-            self.sender.subscriptions.client_id.as_str(),
-        );
         let text = &failure.text;
-        match (self.lifecycle, failure.reason) {
-            (Lifecycle::Handshake, _) => {
-                tracing::info!(connection, client_id, ?text, "handshake failed")
-            }
-            (_, Reason::TakenOver | Reason::ShuttingDown | Reason::AdministrativeAction) => {
-                tracing::info!(connection, client_id, ?text, "closing a client connection");
-            }
-            _ => tracing::warn!(
-                connection,
-                client_id,
-                ?text,
-                "closing a client connection because of an error; its unacknowledged messages \
-                 are requeued"
-            ),
-        }
+        let is_forced = matches!(
+            failure.reason,
+            Reason::TakenOver | Reason::ShuttingDown | Reason::AdministrativeAction
+        );
+        let client_id = &self.sender.subscriptions.client_id;
+        self.client
+            .log_close(self.lifecycle, is_forced, Some(client_id), text);
         let mut list = Vec::new();
         let fits = text.len() + 16 <= self.sender.deliveries.packet_bytes_max;
         if let Some(text) = wire::as_text(text.as_bytes()).filter(|_| fits) {

@@ -71,24 +71,21 @@ impl Sender {
     #[inline]
     pub fn put_ack(&mut self, kind: u8, id: u16, reason: Reason) {
         let [high, low] = id.to_be_bytes();
-        match reason != Reason::Success && self.is_v5() {
-            true => self
-                .output
-                .buffer()
-                .extend_from_slice(&[kind, 3, high, low, reason as u8]),
-            false => self
-                .output
-                .buffer()
-                .extend_from_slice(&[kind, 2, high, low]),
+        let out = self.output.buffer();
+        if reason != Reason::Success && self.version == Version::V5 {
+            out.extend_from_slice(&[kind, 3, high, low, reason as u8]);
+        } else {
+            out.extend_from_slice(&[kind, 2, high, low]);
         }
     }
 
     /// Acknowledges the channel's latest publish once it is confirmed.
     #[inline]
     pub fn await_confirm(&mut self, receipt: Receipt) {
-        let reason = match std::mem::take(&mut self.is_unroutable) {
-            true => Reason::NoMatchingSubscribers,
-            false => Reason::Success,
+        let reason = if std::mem::take(&mut self.is_unroutable) {
+            Reason::NoMatchingSubscribers
+        } else {
+            Reason::Success
         };
         self.owed.push_back(Owed {
             receipt,

@@ -1,7 +1,6 @@
 //! CONNECT: the version, the heartbeats, the login and the virtual host.
 
-use leveret_node::session::{Credentials, Fault, Heartbeats, Lifecycle, Negotiated};
-use leveret_protocol::ReplyCode;
+use leveret_node::session::{Credentials, Fault, Heartbeats, Lifecycle, Negotiated, OpenError};
 use leveret_topology::Name;
 
 use super::{CHANNEL, Connection, Step};
@@ -137,10 +136,12 @@ impl Connection {
             ..Negotiated::default()
         };
         let denied = format!("Virtual host '{}' access denied", shown(vhost.as_bytes()));
-        self.client.open(vhost, &negotiated).map_err(|fault| {
-            let is_denied = fault.code == ReplyCode::NotAllowed && !fault.text.contains("limit");
-            bad_connect(&fault, if is_denied { &denied } else { &fault.text })
-        })
+        self.client
+            .open_vhost(vhost, &negotiated)
+            .map_err(|error| match error {
+                OpenError::Denied(fault) => bad_connect(&fault, &denied),
+                OpenError::Unavailable(fault) => bad_connect(&fault, &fault.text),
+            })
     }
 
     /// Opens the channel, and sends CONNECTED.

@@ -16,6 +16,7 @@ use leveret_node::session::{
     Channels, ClientSession, Encoder, Heartbeats, Lifecycle, Peer, SessionChannel, Sessions,
     WriteProgress, generations,
 };
+use leveret_protocol::ReplyCode;
 
 use crate::error::{Error, Result, fatal, shown};
 use crate::frame::{Frame, padding};
@@ -157,7 +158,9 @@ impl Connection {
             return;
         }
         self.flush();
+        let mut is_forced = false;
         if let Some(Error::Refused(fault)) = &error {
+            is_forced = fault.code == ReplyCode::ConnectionForced;
             self.client.note_refusal(fault);
             error = Some(fatal(&fault.code.name().to_lowercase(), &fault.text));
         }
@@ -167,13 +170,9 @@ impl Connection {
             error = Some(fatal("Message refused", detail));
         }
         if let Some(Error::Fatal(message, detail)) = error {
-            let (connection, text) = (self.client.log_name(), detail.trim_end());
-            tracing::info!(
-                connection,
-                error = message,
-                text,
-                "closing a STOMP connection"
-            );
+            let text = format!("{message}: {}", detail.trim_end());
+            self.client
+                .log_close(self.lifecycle, is_forced, None, &text);
             self.writer.error(
                 &message,
                 &detail,

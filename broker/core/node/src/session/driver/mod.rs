@@ -67,6 +67,33 @@ impl DriverState {
     }
 }
 
+impl ClientSession {
+    /// Logs why the broker ends a connection. `is_forced` says that the cause is an operator or the
+    /// node's state, which has a line of its own.
+    pub fn log_close(
+        &self,
+        lifecycle: Lifecycle,
+        is_forced: bool,
+        client_id: Option<&str>,
+        text: &str,
+    ) {
+        let connection = self.log_name();
+        if lifecycle == Lifecycle::Handshake {
+            tracing::info!(connection, client_id, text, "handshake failed");
+        } else if is_forced {
+            tracing::info!(connection, client_id, text, "closing a client connection");
+        } else {
+            tracing::warn!(
+                connection,
+                client_id,
+                text,
+                "closing a client connection because of an error; its unacknowledged messages \
+                 are requeued"
+            );
+        }
+    }
+}
+
 impl<P: ClientProtocol> ProtocolConnection for P {
     fn client(&self) -> &ClientSession {
         self.parts().0
