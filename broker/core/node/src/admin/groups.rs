@@ -13,8 +13,9 @@ use leveret_stats::{GroupCondition, GroupReport, Place};
 use leveret_storage::Histogram;
 use leveret_topology::{PlacedGroup, ReplicaState};
 
-use super::{Observed, Overview};
+use super::Overview;
 use crate::replicas::groups::member_ids::{generation, member};
+use crate::replicas::mode::ClusterParts;
 
 /// This node's view of a Raft group.
 #[derive(Clone, Debug)]
@@ -66,7 +67,7 @@ pub enum ReplicaRole {
 impl Overview {
     /// The leader and the members of every group, by id.
     pub fn groups(&self) -> Vec<GroupStatus> {
-        let Some(cluster) = self.cluster.get() else {
+        let Some(cluster) = self.mode.member() else {
             return Vec::new();
         };
         let mut groups = Vec::from_iter(cluster.groups.rafts().map(|raft| cluster.status(&raft)));
@@ -114,15 +115,15 @@ impl Overview {
 
     /// The majority and the placement of every group, by id.
     pub fn group_conditions(&self) -> Vec<GroupCondition> {
-        self.cluster
-            .get()
+        self.mode
+            .member()
             .map_or_else(Vec::new, |it| it.majorities.group_conditions())
     }
 
     /// A report for each replica on this node, and their commit latencies in microseconds.
     pub fn group_reports(&self) -> (Vec<GroupReport>, Histogram) {
         let (mut reports, mut commit_us) = (Vec::new(), Histogram::default());
-        if let Some(cluster) = self.cluster.get() {
+        if let Some(cluster) = self.mode.member() {
             let up = cluster.detector.up_nodes();
             for (number, figures) in cluster.groups.raft_stats() {
                 commit_us.add(&figures.commit_us);
@@ -134,14 +135,14 @@ impl Overview {
 
     /// The number of failovers, and their pauses in milliseconds.
     pub fn leader_changes(&self) -> (u64, Histogram) {
-        let changes = self.cluster.get().map(|it| it.groups.leader_changes());
+        let changes = self.mode.member().map(|it| it.groups.leader_changes());
         changes.unwrap_or_default()
     }
 
     /// A group's leader and voters. An unreachable leader is reported as no leader.
     pub fn place(&self, group: GroupId) -> Place {
         let own = || self.base.name().to_owned();
-        let (Some(cluster), Some(_)) = (self.cluster.get(), self.queues.session(group)) else {
+        let (Some(cluster), Some(_)) = (self.mode.member(), self.queues.session(group)) else {
             return Place {
                 leader: Some(own()),
                 members: vec![own()],
@@ -160,7 +161,7 @@ impl Overview {
 
     /// This node's replica of a group, if it has one. A standalone node has no Raft indexes.
     pub fn own_replica(&self, group: GroupId) -> Option<(ReplicaRole, Option<Figures>)> {
-        let Some(cluster) = self.cluster.get() else {
+        let Some(cluster) = self.mode.member() else {
             return Some((ReplicaRole::Leader, None));
         };
         let raft = cluster.groups.mirrored(group)?.raft.get()?;
@@ -175,7 +176,7 @@ impl Overview {
     }
 }
 
-impl Observed {
+impl ClusterParts {
     fn status(&self, raft: &NodeGroup) -> GroupStatus {
         let (leader, term) = match raft.role() {
             Role::Leading { term, .. } | Role::Elected { term } => (Some(self.groups.id()), term),

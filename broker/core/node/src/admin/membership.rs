@@ -39,7 +39,11 @@ impl Admin {
     /// # Errors
     /// The node is unknown, or the cluster cannot remove it in time.
     pub fn forget(&self, name: &str, losses: &mut Vec<String>) -> Result<(), AdminError> {
-        let membership = &self.cluster.get().ok_or(AdminError::Standalone)?.membership;
+        let Some(membership) = (self.membership)() else {
+            let waiting = self.base.readiness().not_ready_reason();
+            let waiting = waiting.filter(|_| !self.mode.is_standalone());
+            return Err(waiting.map_or(AdminError::Standalone, AdminError::Starting));
+        };
         Ok(membership.forget_reporting(name, FORGET_TIMEOUT, losses)?)
     }
 
@@ -65,8 +69,8 @@ impl Admin {
         }
         let dir = &self.base.config().node.data_dir;
         reset::check(dir)?;
-        let membership = self.cluster.get().map(|it| &it.membership);
-        match (leave_cluster, starting, membership) {
+        let membership = (self.membership)();
+        match (leave_cluster, starting, &membership) {
             (true, None, Some(membership)) => membership.leave(LEAVE_TIMEOUT)?,
             (true, Some(why), _) if is_member_dir(dir)? => {
                 return Err(AdminError::CannotLeave(why));

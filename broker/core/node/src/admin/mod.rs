@@ -18,8 +18,8 @@ mod peers;
 mod queues;
 mod serving;
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use leveret_storage::Location;
@@ -27,8 +27,7 @@ use leveret_storage::Location;
 use crate::membership::drain::Drainer;
 use crate::membership::formation::Formation;
 use crate::membership::members::Membership;
-use crate::replicas::leadership::Leadership;
-use crate::replicas::mirror_check::MirrorCheck;
+use crate::replicas::mode::{MemberPart, Mode};
 use crate::{AdminGuard, AdminLock, Base, MetadataLog, Queues};
 
 #[doc(hidden)]
@@ -40,20 +39,11 @@ pub use audit::ClusterAudit;
 pub use error::AdminError;
 pub use groups::{GroupStatus, ReplicaRole, ReplicaStatus};
 pub use listeners::ListenerAddresses;
-pub(crate) use overview::Observed;
 pub use overview::{NodeStatus, Overview, StopRisk};
 pub use peers::Peers;
 
 /// How long a change may take to become durable.
 const DURABLE_TIMEOUT: Duration = Duration::from_secs(120);
-
-/// The parts of a cluster member that [`Admin`] gives orders to.
-pub(crate) struct Controlled {
-    pub drainer: Arc<Drainer>,
-    pub leadership: Arc<Leadership>,
-    pub membership: Arc<Membership>,
-    pub mirror_check: Arc<MirrorCheck>,
-}
 
 /// Runs an operator's procedures on a node.
 pub struct Admin {
@@ -62,8 +52,9 @@ pub struct Admin {
     metadata: Arc<MetadataLog>,
     formation: Arc<Formation>,
     lock: Arc<AdminLock>,
-    /// Unset on a standalone node.
-    cluster: OnceLock<Controlled>,
+    mode: Arc<Mode>,
+    drainer: MemberPart<Drainer>,
+    membership: MemberPart<Membership>,
     overview: Overview,
     peers: Arc<Peers>,
     accounts: Accounts,
@@ -75,17 +66,18 @@ pub struct Admin {
 impl Admin {
     pub(crate) fn new(
         base: Arc<Base>,
+        mode: Arc<Mode>,
         queues: Arc<Queues>,
         metadata: Arc<MetadataLog>,
         formation: Arc<Formation>,
         lock: Arc<AdminLock>,
+        (drainer, membership): (MemberPart<Drainer>, MemberPart<Membership>),
     ) -> Admin {
-        let peers = Arc::new(Peers::new(base.clone()));
+        let peers = Arc::new(Peers::new(base.clone(), mode.clone()));
         Admin {
-            overview: Overview::new(base.clone(), queues.clone()),
+            overview: Overview::new(base.clone(), mode.clone(), queues.clone()),
             accounts: Accounts::new(base.clone(), queues.clone(), peers.clone()),
             audit: Arc::new(ClusterAudit::new(base.clone(), peers.clone())),
-            cluster: OnceLock::new(),
             addresses: ListenerAddresses::default(),
             sample_resets: AtomicU64::new(0),
             base,
@@ -94,14 +86,10 @@ impl Admin {
             formation,
             lock,
             peers,
+            mode,
+            drainer,
+            membership,
         }
-    }
-
-    /// Adds the parts of a cluster member.
-    pub(crate) fn set_cluster(&self, observed: Observed, controlled: Controlled) {
-        self.peers.connect(&observed.rpc);
-        self.overview.cluster.get_or_init(|| observed);
-        self.cluster.get_or_init(|| controlled);
     }
 
     /// This node's view of the cluster.

@@ -1,8 +1,8 @@
 //! This node's view of the cluster. A standalone node is a cluster of one that always has a
-//! majority. No method sends a request.
+//! majority. A node that waits for its cluster reports only itself. No method sends a request.
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -13,26 +13,9 @@ use leveret_topology::{NodeInfo, NodeState};
 use sha2::{Digest, Sha256};
 
 use crate::clients::outbox::ConsumerReport;
-use crate::replicas::degraded_nodes::{self, DegradedNodes};
-use crate::replicas::failure_detector::FailureDetector;
-use crate::replicas::group_majorities::Majorities;
-use crate::replicas::groups::directory::Directory;
-use crate::replicas::groups::{Groups, Holders};
-use crate::replicas::leadership::Leadership;
-use crate::replicas::rpc::PeerRpc;
+use crate::replicas::degraded_nodes;
+use crate::replicas::mode::Mode;
 use crate::{Base, Presence, Queues};
-
-/// The parts of a cluster member that [`Overview`] reads.
-pub(crate) struct Observed {
-    pub groups: Arc<Groups>,
-    pub holders: Arc<Holders>,
-    pub directory: Arc<Directory>,
-    pub rpc: Arc<PeerRpc>,
-    pub detector: Arc<FailureDetector>,
-    pub majorities: Arc<Majorities>,
-    pub leadership: Arc<Leadership>,
-    pub degraded: Arc<DegradedNodes>,
-}
 
 /// A node, as this one sees it.
 #[derive(Clone, Debug)]
@@ -72,23 +55,18 @@ pub enum StopRisk {
 pub struct Overview {
     pub(super) base: Arc<Base>,
     pub(super) queues: Arc<Queues>,
-    /// Unset on a standalone node.
-    pub(super) cluster: OnceLock<Observed>,
+    pub(super) mode: Arc<Mode>,
 }
 
 impl Overview {
-    pub(super) fn new(base: Arc<Base>, queues: Arc<Queues>) -> Overview {
-        Overview {
-            base,
-            queues,
-            cluster: OnceLock::new(),
-        }
+    pub(super) fn new(base: Arc<Base>, mode: Arc<Mode>, queues: Arc<Queues>) -> Overview {
+        Overview { base, queues, mode }
     }
 
     /// The cluster's id in RabbitMQ's format. It derives from the cluster's uuid, or from the
     /// journal's on a standalone node, so all members agree without storing it.
     pub fn cluster_id(&self) -> String {
-        let of_cluster = self.cluster.get().and_then(|c| c.directory.cluster_uuid());
+        let of_cluster = self.mode.member().and_then(|c| c.directory.cluster_uuid());
         let uuid = of_cluster.unwrap_or_else(|| self.base.store().journal().uuid());
         let digest = Sha256::digest(uuid);
         let id = URL_SAFE_NO_PAD.encode(digest.get(..uuid.len()).unwrap_or_default());
@@ -97,7 +75,7 @@ impl Overview {
 
     /// All nodes, including this one.
     pub fn nodes(&self) -> Vec<NodeStatus> {
-        let Some(cluster) = self.cluster.get() else {
+        let Some(cluster) = self.mode.member() else {
             return vec![NodeStatus {
                 id: 0,
                 name: self.base.name().to_owned(),
@@ -121,42 +99,42 @@ impl Overview {
 
     /// Whether this node is connected to `node`, or is that node.
     pub fn is_reachable(&self, node: u64) -> bool {
-        self.cluster
-            .get()
+        self.mode
+            .member()
             .is_none_or(|it| it.detector.up_nodes().contains(&node))
     }
 
     /// Whether the process of a peer that does not answer may still run.
     pub fn may_be_running(&self, node: u64) -> bool {
-        self.cluster
-            .get()
+        self.mode
+            .member()
             .is_some_and(|it| it.detector.may_be_running(node))
     }
 
     /// The alarms and latencies of all nodes.
     pub fn conditions(&self) -> Vec<NodeCondition> {
-        degraded_nodes::conditions(&self.base, self.cluster.get().map(|it| &*it.degraded))
+        degraded_nodes::conditions(&self.base, self.mode.member().map(|it| &*it.degraded))
     }
 
     /// Whether an operator has drained or stopped this node.
     pub fn is_under_maintenance(&self) -> bool {
         self.base.serving_state().presence() != Presence::Here
             || self
-                .cluster
-                .get()
+                .mode
+                .member()
                 .is_some_and(|it| it.leadership.is_drained())
     }
 
     /// The explanation for an operator if this node reaches no majority.
     pub fn missing_majority(&self) -> Option<String> {
-        self.cluster.get()?.detector.missing_majority()
+        self.mode.member()?.detector.missing_majority()
     }
 
     /// The reason why stopping this node would cost a quorum. Always `None` without other nodes.
     pub fn quorum_risk(&self) -> Option<String> {
         let has_peers = self.base.topology().nodes().count() > 1;
-        self.cluster
-            .get()
+        self.mode
+            .member()
             .filter(|_| has_peers)?
             .majorities
             .quorum_risk()
@@ -164,7 +142,7 @@ impl Overview {
 
     /// Like [`Self::quorum_risk`], but first waits for reports of lagging members. Blocks.
     pub fn stop_risk(&self) -> StopRisk {
-        let Some(cluster) = self.cluster.get().filter(|it| it.groups.voters().len() > 1) else {
+        let Some(cluster) = self.mode.member().filter(|it| it.groups.voters().len() > 1) else {
             return StopRisk::OnlyNode;
         };
         match cluster.majorities.settled_quorum_risk() {

@@ -1,7 +1,7 @@
 //! An operator's requests to the other nodes. A standalone node has no peers, so none answers.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,33 +9,32 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::Base;
+use crate::replicas::mode::Mode;
 use crate::replicas::rpc::{PeerRpc, REQUEST_TIMEOUT, RequestKind};
 
 /// Sends requests to the peers, and waits for their answers.
 pub struct Peers {
     base: Arc<Base>,
-    /// Unset on a standalone node.
-    rpc: OnceLock<Arc<PeerRpc>>,
+    mode: Arc<Mode>,
 }
 
 impl Peers {
-    pub(super) fn new(base: Arc<Base>) -> Peers {
-        let rpc = OnceLock::new();
-        Peers { base, rpc }
+    pub(super) fn new(base: Arc<Base>, mode: Arc<Mode>) -> Peers {
+        Peers { base, mode }
     }
 
-    pub(super) fn connect(&self, rpc: &Arc<PeerRpc>) {
-        self.rpc.get_or_init(|| Arc::clone(rpc));
+    fn rpc(&self) -> Option<&PeerRpc> {
+        Some(&self.mode.member()?.rpc)
     }
 
-    /// This node's id among its peers. `None` on a standalone node.
+    /// This node's id among its peers. `None` unless it is a member of a cluster.
     pub fn own_id(&self) -> Option<u64> {
-        self.rpc.get().map(|rpc| rpc.id())
+        self.rpc().map(|rpc| rpc.id())
     }
 
     /// The id of the first member whose name `matches` accepts.
     pub fn find(&self, matches: impl Fn(&str) -> bool) -> Option<u64> {
-        self.rpc.get()?;
+        self.rpc()?;
         Some(
             self.base
                 .topology()
@@ -47,14 +46,13 @@ impl Peers {
 
     /// A node's name, or `node <id>` if it is unknown.
     pub fn name_of(&self, id: u64) -> String {
-        self.rpc
-            .get()
+        self.rpc()
             .map_or_else(|| self.base.name().to_owned(), |rpc| rpc.name_of(id))
     }
 
     /// The peers that run but with which handshakes keep failing, by name, with the reason.
     pub fn rejections(&self) -> BTreeMap<String, String> {
-        let Some(peers) = self.rpc.get().and_then(|rpc| rpc.peers()) else {
+        let Some(peers) = self.rpc().and_then(|rpc| rpc.peers()) else {
             return BTreeMap::new();
         };
         let one = |id| Some((self.name_of(id), peers.rejection(id)?));
@@ -63,7 +61,7 @@ impl Peers {
 
     /// The names of the peers that run and have not finished starting.
     pub fn starting(&self) -> Vec<String> {
-        let Some(peers) = self.rpc.get().and_then(|rpc| rpc.peers()) else {
+        let Some(peers) = self.rpc().and_then(|rpc| rpc.peers()) else {
             return Vec::new();
         };
         let starting = peers
@@ -75,7 +73,7 @@ impl Peers {
 
     /// Sends a request and does not wait for its answer.
     pub fn send(&self, node: u64, kind: RequestKind, body: &[u8]) {
-        if let Some(rpc) = self.rpc.get() {
+        if let Some(rpc) = self.rpc() {
             rpc.request(node, kind, body, Box::new(drop));
         }
     }
@@ -88,12 +86,12 @@ impl Peers {
         body: &[u8],
         timeout: Duration,
     ) -> Option<Bytes> {
-        self.rpc.get()?.request_blocking(node, kind, body, timeout)
+        self.rpc()?.request_blocking(node, kind, body, timeout)
     }
 
     /// Sends a request in JSON to all reachable peers. Returns the answers that arrive in time.
     pub fn request_all(&self, kind: RequestKind, request: &impl Serialize) -> Vec<(u64, Bytes)> {
-        match (self.rpc.get(), serde_json::to_vec(request)) {
+        match (self.rpc(), serde_json::to_vec(request)) {
             (Some(rpc), Ok(body)) => rpc.request_all(kind, &body),
             _ => Vec::new(),
         }

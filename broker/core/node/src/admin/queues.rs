@@ -67,7 +67,7 @@ impl Admin {
     /// # Errors
     /// The node reaches no majority, so the balancing cannot continue.
     pub fn rebalance(&self) -> Result<Option<String>, AdminError> {
-        let cluster = self.cluster.get();
+        let cluster = self.mode.member();
         let unfinished =
             cluster.and_then(|it| it.leadership.rebalance_leaders(REBALANCE_TIMEOUT).err());
         match self.overview.missing_majority() {
@@ -79,6 +79,6 @@ impl Admin {
     /// Compares the replicas of every group, and waits up to `timeout` for those that lag. Returns
     /// `None` if nothing is replicated.
     pub fn compare_replicas(&self, timeout: Duration) -> Option<Vec<GroupCheck>> {
-        Some(self.cluster.get()?.mirror_check.compare(timeout))
+        Some(self.mode.member()?.mirror_check.compare(timeout))
     }
 }

@@ -29,9 +29,9 @@ impl Admin {
     /// # Errors
     /// A group would lose its majority, or the time has passed.
     pub fn drain(&self, timeout: Option<Duration>) -> Result<(), AdminError> {
-        if let Some(cluster) = self.cluster.get() {
+        if let Some(drainer) = (self.drainer)() {
             let timeout = timeout.unwrap_or(Duration::MAX).min(2 * TIMEOUT);
-            return Ok(cluster.drainer.drain(timeout)?);
+            return Ok(drainer.drain(timeout)?);
         }
         self.base.serving_state().set(Presence::Drained);
         self.await_disconnects()
@@ -43,8 +43,8 @@ impl Admin {
     /// Clients or leaderships remain after the timeout.
     pub fn stop_serving(&self) -> Result<(), AdminError> {
         self.base.serving_state().set(Presence::Stopped);
-        if let Some(cluster) = self.cluster.get() {
-            cluster.drainer.drain_keeping_votes(TIMEOUT)?;
+        if let Some(drainer) = (self.drainer)() {
+            drainer.drain_keeping_votes(TIMEOUT)?;
         }
         self.await_disconnects()
     }
@@ -54,8 +54,8 @@ impl Admin {
     /// # Errors
     /// The metadata cannot be changed, or the listeners stay closed.
     pub fn revive(&self) -> Result<(), AdminError> {
-        if let Some(cluster) = self.cluster.get().filter(|it| it.drainer.may_be_drained()) {
-            cluster.drainer.revive()?;
+        if let Some(drainer) = (self.drainer)().filter(|it| it.may_be_drained()) {
+            drainer.revive()?;
         }
         let state = self.base.serving_state();
         state.set(Presence::Here);

@@ -101,17 +101,6 @@ forward_attached! {
 
 #[doc(hidden)]
 impl ClusterNode {
-    pub fn begin(&self, node: &Arc<Node>, peers: leveret_cluster::peers::Peers) {
-        self.attach(
-            &node.base,
-            &node.queues,
-            &node.metadata,
-            &node.damage,
-            &node.upgrade,
-        );
-        self.connect(peers, crate::startup::member::responders(node));
-    }
-
     pub fn members(nodes: &[u64]) -> BTreeSet<u64> {
         Groups::members(nodes)
     }

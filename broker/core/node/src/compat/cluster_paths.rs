@@ -27,7 +27,6 @@ pub mod rpc {
 
 /// The start of a cluster member.
 pub mod start {
-    pub use crate::startup::member::{
-        Member, Members, Services, announce_and_catch_up, start_groups,
-    };
+    pub use crate::compat::assembly::start_groups;
+    pub use crate::startup::member::{Member, Members, Services, announce_and_catch_up};
 }

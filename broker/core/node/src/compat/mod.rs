@@ -19,6 +19,7 @@ macro_rules! forward {
 }
 
 pub(crate) mod admin;
+pub(crate) mod assembly;
 mod base;
 mod cluster;
 mod cluster_names;

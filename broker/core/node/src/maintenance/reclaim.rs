@@ -121,7 +121,8 @@ impl Reclaimer {
     pub(super) fn run_if_due(&mut self) {
         if self.idle.poll(&self.base) {
             // A cluster node checkpoints, then purges its logs, and then checkpoints the purge.
-            self.owed = if self.storage.is_replicated() { 3 } else { 1 };
+            let is_replicated = self.storage.queues.is_replicated();
+            self.owed = if is_replicated { 3 } else { 1 };
         }
         let mut interval = Duration::from_millis(self.base.config().journal.checkpoint_interval_ms);
         let elapsed = self.last_round.age();

@@ -1,67 +1,43 @@
 //! Checkpoints, compacts and closes the store, on a standalone node and in a cluster.
 
-use std::sync::{Arc, OnceLock};
+use std::io;
+use std::sync::Arc;
 
 use leveret_cluster::log::compactor::Compactable;
 use leveret_cluster::reclaim::{self, RELOCATE_BYTES_MAX, Reclaim};
+use leveret_storage::checkpoint::CheckpointError;
 
 use crate::queues::local::Pages;
-use crate::replicas::checkpoints::Checkpoints;
-use crate::replicas::failure_detector::FailureDetector;
-use crate::replicas::groups::Groups;
+use crate::replicas::mode::{ClusterParts, Mode};
 use crate::{Base, MetadataLog, Queues};
-
-struct Member {
-    groups: Arc<Groups>,
-    checkpoints: Arc<Checkpoints>,
-    detector: Arc<FailureDetector>,
-}
 
 /// The operations on the whole store, which span the metadata and all queue groups.
 pub struct Storage {
     pub(super) base: Arc<Base>,
     pub(super) queues: Arc<Queues>,
     metadata: Arc<MetadataLog>,
-    /// Unset on a standalone node.
-    member: OnceLock<Member>,
+    mode: Arc<Mode>,
 }
 
 impl Storage {
     pub(crate) fn new(
         base: Arc<Base>,
+        mode: Arc<Mode>,
         queues: Arc<Queues>,
         metadata: Arc<MetadataLog>,
     ) -> Arc<Storage> {
         Arc::new(Storage {
-            member: Default::default(),
+            mode,
             base,
             queues,
             metadata,
         })
     }
 
-    pub(crate) fn join(
-        &self,
-        groups: &Arc<Groups>,
-        checkpoints: &Arc<Checkpoints>,
-        detector: &Arc<FailureDetector>,
-    ) {
-        self.member.get_or_init(|| Member {
-            groups: Arc::clone(groups),
-            checkpoints: Arc::clone(checkpoints),
-            detector: Arc::clone(detector),
-        });
-    }
-
-    pub(super) fn is_replicated(&self) -> bool {
-        self.member.get().is_some()
-    }
-
     /// Whether no member of the cluster is unreachable.
     pub(super) fn are_all_connected(&self) -> bool {
-        self.member
-            .get()
-            .is_none_or(|m| m.detector.are_all_connected())
+        self.mode
+            .is_standalone_or(|m| m.detector.are_all_connected())
     }
 
     /// Runs one checkpoint round. A member keeps up to `log_keep_bytes` for followers that are
@@ -71,7 +47,7 @@ impl Storage {
         relocate_bytes_max: u64,
         log_keep_bytes: u64,
     ) -> Result<(), Box<dyn std::error::Error>> {
-        if let Some(Member { checkpoints, .. }) = self.member.get() {
+        if let Some(ClusterParts { checkpoints, .. }) = self.mode.member() {
             let removed = checkpoints.reclaim_keeping(relocate_bytes_max, log_keep_bytes)?;
             tracing::debug!(removed, "checkpoint");
         } else {
@@ -102,7 +78,8 @@ impl Storage {
     /// needed.
     ///
     /// # Errors
-    /// Returns the I/O error that ended the round.
+    /// Returns the I/O error that ended the round. Fails on a cluster member, whose checkpoints
+    /// are those of its Raft groups.
     pub fn checkpoint(&self) -> Result<reclaim::Round, reclaim::ReclaimError> {
         self.reclaim(RELOCATE_BYTES_MAX)
     }
@@ -110,6 +87,14 @@ impl Storage {
     /// Like [`Self::checkpoint`], but relocates at most about `relocate_bytes_max` bytes of
     /// messages.
     fn reclaim(&self, relocate_bytes_max: u64) -> Result<reclaim::Round, reclaim::ReclaimError> {
+        if !self.mode.is_standalone() {
+            let refused = CheckpointError::Io {
+                action: "write a standalone checkpoint to",
+                path: self.base.config.node.data_dir.clone(),
+                source: io::Error::other("it belongs to a cluster member"),
+            };
+            return Err(refused.into());
+        }
         let mut groups: Vec<&dyn Reclaim> = vec![&*self.metadata];
         groups.extend(self.queues.groups().iter().map(|g| &**g as &dyn Reclaim));
         let compactor = self.base.bodies.compactor();
@@ -122,7 +107,7 @@ impl Storage {
         self.base.audit.wait_written();
         self.base.store.close();
         let journal = self.base.store.journal();
-        if let Some(member) = self.member.get()
+        if let Some(member) = self.mode.member()
             && journal.durable() >= journal.end()
         {
             member.groups.generations().mark_clean_shutdown();
@@ -132,7 +117,7 @@ impl Storage {
     /// Closes the store cleanly. A standalone node first writes a checkpoint, so that the next
     /// start knows which messages were delivered. Blocks.
     pub fn checkpoint_and_close_store(&self) {
-        if !self.is_replicated()
+        if self.mode.is_standalone()
             && let Err(error) = self.checkpoint()
         {
             tracing::warn!(
@@ -149,8 +134,8 @@ impl Storage {
     /// An estimate of the bytes of all journaled messages, counted once for each queue.
     pub(super) fn backlog_bytes(&self) -> u64 {
         let replicated = self
-            .member
-            .get()
+            .mode
+            .member()
             .into_iter()
             .flat_map(|m| m.groups.all_groups());
         let replicated = replicated.map(|member| member.group.journaled_bytes());

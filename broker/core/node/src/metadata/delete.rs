@@ -18,8 +18,8 @@ impl MetadataLog {
         queue: &QueueInfo,
         check: impl FnOnce(u64, u32) -> Result<(), Refusal>,
     ) -> Option<Result<(u64, Option<Location>), Refusal>> {
-        self.cluster()
-            .is_none()
+        self.mode
+            .is_standalone()
             .then(|| self.delete_if(queue, check))
     }
 

@@ -24,7 +24,8 @@ impl MetadataLog {
     /// client is answered.
     ///
     /// # Errors
-    /// Returns the topology's refusal. Nothing has changed then.
+    /// Returns the topology's refusal, or an internal error if the node is not standalone. Nothing
+    /// has changed then.
     pub fn propose(&self, command: &Command) -> Result<(Outcome, Option<Location>), Refusal> {
         self.propose_if(command, || Ok(()))
     }
@@ -36,6 +37,12 @@ impl MetadataLog {
         command: &Command,
         check: impl FnOnce() -> Result<(), Refusal>,
     ) -> Result<(Outcome, Option<Location>), Refusal> {
+        if !self.mode.is_standalone() {
+            // A member's next start could not replay the record.
+            return Err(internal(
+                "this node changes its metadata only through its cluster",
+            ));
+        }
         let mut follow_up = FollowUp::default();
         let now_ms = self.base.now_ms();
         let mut metadata = self.base.topology.lock_metadata();

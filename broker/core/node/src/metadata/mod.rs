@@ -19,17 +19,17 @@ pub(crate) mod restore_hold;
 pub(crate) mod restrictions;
 mod retries;
 
-use std::sync::atomic::Ordering;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 
 use leveret_topology::{CloseConnection, Command, Outcome, OwnerId, Refusal, SetGlobalParameter};
 
-pub(crate) use self::proposer::ReplicatedLog;
 use crate::base::KEPT_CLUSTER_NAME;
 use crate::base::blocking_wait::{NoMajority, await_cluster};
 use crate::base::topology::log::internal;
 use crate::clients::pending_reply::{Answer, PendingReply, Proposed, Question};
 pub use crate::replicas::lease;
+use crate::replicas::mode::{ClusterParts, Mode, State};
 use crate::{Base, QueueGroup, Queues, Rules};
 
 /// The log that orders a node's metadata changes.
@@ -40,8 +40,10 @@ pub struct MetadataLog {
     base: Arc<Base>,
     rules: Arc<Rules>,
     queues: Arc<Queues>,
-    /// Unset on a standalone node, and until a member has found its cluster.
-    cluster: OnceLock<ReplicatedLog>,
+    mode: Arc<Mode>,
+    /// A member's start is complete. From then on a blocking change fails at once without a
+    /// majority, instead of waiting for one.
+    is_started: AtomicBool,
     /// Notified when stored sessions may have changed.
     pub(crate) sessions_changed: tokio::sync::Notify,
 }
@@ -50,14 +52,16 @@ impl MetadataLog {
     /// Creates the log together with the queues that follow it, which report unused ones back.
     pub(crate) fn new(
         base: &Arc<Base>,
+        mode: &Arc<Mode>,
         rules: &Arc<Rules>,
         groups: Vec<Arc<QueueGroup>>,
     ) -> (Arc<MetadataLog>, Arc<Queues>) {
         let log = Arc::new_cyclic(|log: &Weak<MetadataLog>| MetadataLog {
             base: Arc::clone(base),
             rules: Arc::clone(rules),
-            queues: Arc::new(Queues::new(base, groups, log.clone())),
-            cluster: OnceLock::new(),
+            queues: Arc::new(Queues::new(base, mode, groups, log.clone())),
+            mode: Arc::clone(mode),
+            is_started: AtomicBool::new(false),
             sessions_changed: Default::default(),
         });
         log.load_retries(&base.topology());
@@ -65,21 +69,14 @@ impl MetadataLog {
         (log, queues)
     }
 
-    /// Switches to the replicated log. Called once, before any client is served.
-    pub(crate) fn set_cluster(&self, cluster: ReplicatedLog) {
-        self.cluster.get_or_init(|| cluster);
-    }
-
     /// Makes blocking proposals fail at once without a majority, instead of waiting for one.
     pub(crate) fn set_started(&self) {
-        if let Some(cluster) = self.cluster() {
-            cluster.is_started.store(true, Ordering::Release);
-        }
+        self.is_started.store(true, Ordering::Release);
     }
 
     #[inline]
-    fn cluster(&self) -> Option<&ReplicatedLog> {
-        self.cluster.get()
+    fn cluster(&self) -> Option<&ClusterParts> {
+        self.mode.member()
     }
 
     /// Proposes a client's command. The answer is `Proposed`, at once or later through `reply`.
@@ -94,7 +91,7 @@ impl MetadataLog {
         let Some(cluster) = self.cluster() else {
             return Some(Answer::Proposed(self.propose_if_space(&command)));
         };
-        cluster.propose(&command, reply);
+        self.replicate(cluster, &command, reply);
         None
     }
 
@@ -155,7 +152,7 @@ impl MetadataLog {
         let completed: Vec<_> = commands.iter().map(|it| self.completed(it)).collect();
         let commands: Vec<&Command> = completed.iter().map(|it| &**it).collect();
         if let Some(cluster) = self.cluster() {
-            return cluster.propose_chain(&commands);
+            return self.replicate_chain(cluster, &commands);
         }
         let mut results: Vec<Proposed> = Vec::with_capacity(commands.len());
         for command in commands {
@@ -167,25 +164,22 @@ impl MetadataLog {
         results
     }
 
-    /// Blocks until every node that may serve clients has applied what this node has.
-    pub(crate) fn wait_for_propagation(&self) -> Result<(), Refusal> {
-        self.cluster()
-            .map_or(Ok(()), ReplicatedLog::wait_for_propagation)
-    }
-
     /// Whether this node may serve a client from its own copy of the metadata. That is false while
     /// a cluster member holds no metadata lease, since it may have missed a confirmed change.
     #[inline]
     pub fn metadata_is_current(&self, now_ms: u64) -> bool {
-        self.cluster()
-            .is_none_or(|cluster| cluster.leases.has_metadata_lease(now_ms))
+        self.mode
+            .is_standalone_or(|cluster| cluster.leases.has_metadata_lease(now_ms))
     }
 
-    /// Answers `Ended` once [`Self::metadata_is_current`] holds again.
+    /// Answers `Ended` once [`Self::metadata_is_current`] holds again. A node that waits for its
+    /// cluster has no clients, and never answers.
     pub fn await_metadata(&self, reply: &Arc<PendingReply>) -> Option<Answer> {
-        self.cluster().map_or(Some(Answer::Ended), |cluster| {
-            cluster.leases.await_metadata(reply)
-        })
+        match self.mode.state() {
+            State::Standalone => Some(Answer::Ended),
+            State::Waiting => None,
+            State::Member(cluster) => cluster.leases.await_metadata(reply),
+        }
     }
 
     /// Returns the index of a command if some node may still serve clients without it. An `index`

@@ -1,46 +1,32 @@
-//! The replicated side of [`MetadataLog`](super::MetadataLog): proposes commands to the cluster's
-//! metadata leader and waits for their outcome.
+//! The replicated side of [`MetadataLog`]: proposes commands to the cluster's metadata leader and
+//! waits for their outcome.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use leveret_protocol::ReplyCode;
 use leveret_topology::{Command, Outcome, Refusal};
 
 use super::internal;
-use crate::Base;
+use crate::MetadataLog;
 use crate::clients::pending_reply::{Answer, PendingReply, Proposed};
-use crate::replicas::failover::Failover;
-use crate::replicas::failure_detector::FailureDetector;
-use crate::replicas::groups::Groups;
-use crate::replicas::groups::Holders;
-use crate::replicas::lease::Leases;
-use crate::replicas::mirror_check::MirrorCheck;
+use crate::replicas::mode::ClusterParts;
 
 /// Timeout for the outcome of a blocking proposal.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often a blocking proposal checks that a majority is still reachable.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A cluster member's access to the replicated metadata log.
-pub(crate) struct ReplicatedLog {
-    pub(crate) base: Arc<Base>,
-    pub(crate) groups: Arc<Groups>,
-    pub(crate) holders: Arc<Holders>,
-    pub(crate) detector: Arc<FailureDetector>,
-    pub(crate) leases: Arc<Leases>,
-    pub(crate) failover: Arc<Failover>,
-    pub(crate) mirror_check: Arc<MirrorCheck>,
-    /// The node's start is complete. From then on a blocking change fails at once without a
-    /// majority, instead of waiting for one.
-    pub(crate) is_started: AtomicBool,
-}
-
-impl ReplicatedLog {
+impl MetadataLog {
     /// Proposes a client's command and answers `reply` with its outcome.
-    pub(super) fn propose(&self, command: &Command, reply: &Arc<PendingReply>) {
+    pub(super) fn replicate(
+        &self,
+        cluster: &ClusterParts,
+        command: &Command,
+        reply: &Arc<PendingReply>,
+    ) {
         // A disconnected client's command is not proposed again: the client may by now use, through
         // another node, what it wanted to delete. Only the close of its connection is proposed
         // however late.
@@ -55,18 +41,22 @@ impl ReplicatedLog {
         // `on_done` holds one reference; any other is the connection's.
         let wanted = move || is_close || client.strong_count() > 1;
         self.base.events.proposing(command);
-        let proposals = self.groups.proposals();
+        let proposals = cluster.groups.proposals();
         proposals.propose_while(command, Box::new(wanted), Box::new(on_done));
     }
 
     /// Proposes the first of `commands` as a chain, and blocks until their outcomes are known or
     /// the majority is lost. Only the last result can be an error.
-    pub(super) fn propose_chain(&self, commands: &[&Command]) -> Vec<Proposed> {
-        if self.is_in_minority() {
+    pub(super) fn replicate_chain(
+        &self,
+        cluster: &ClusterParts,
+        commands: &[&Command],
+    ) -> Vec<Proposed> {
+        if self.is_in_minority(cluster) {
             // The majority may be back without the failure detector having noticed yet.
             leveret_host::thread::sleep(POLL_INTERVAL);
         }
-        if self.is_in_minority() {
+        if self.is_in_minority(cluster) {
             return vec![Err(internal("the cluster has no majority"))];
         }
         let (sender, receiver) = crossbeam_channel::unbounded();
@@ -74,7 +64,7 @@ impl ReplicatedLog {
         // tries another node, as a client does.
         let caller = Arc::new(());
         let mut proposed = 0;
-        let count = self.groups.proposals().propose_chain(commands, || {
+        let count = cluster.groups.proposals().propose_chain(commands, || {
             let (sender, waiting) = (sender.clone(), Arc::downgrade(&caller));
             let position = proposed;
             proposed += 1;
@@ -88,29 +78,36 @@ impl ReplicatedLog {
             let wanted = move || waiting.strong_count() > 0;
             (Box::new(wanted), Box::new(on_done))
         });
-        collect_in_order(count, || self.receive(&receiver))
+        collect_in_order(count, || self.receive(cluster, &receiver))
     }
 
     /// Blocks until every node that may serve clients has applied what this node has.
-    pub(super) fn wait_for_propagation(&self) -> Result<(), Refusal> {
+    pub(crate) fn wait_for_propagation(&self) -> Result<(), Refusal> {
+        let Some(cluster) = self.cluster() else {
+            return Ok(());
+        };
         let (sender, receiver) = crossbeam_channel::bounded(1);
         let on_done = move || {
             // The caller may have timed out.
             let _ = sender.send(());
         };
         let index = self.base.topology.latest_command();
-        self.groups.proposals().await_propagation(index, on_done);
-        self.receive(&receiver)
+        cluster.groups.proposals().await_propagation(index, on_done);
+        self.receive(cluster, &receiver)
     }
 
     /// Blocks until a callback has sent its value, the majority is lost or the timeout expires.
-    fn receive<T>(&self, receiver: &crossbeam_channel::Receiver<T>) -> Result<T, Refusal> {
+    fn receive<T>(
+        &self,
+        cluster: &ClusterParts,
+        receiver: &crossbeam_channel::Receiver<T>,
+    ) -> Result<T, Refusal> {
         let deadline = leveret_host::now() + PROPOSAL_TIMEOUT;
         loop {
             if let Some(value) = leveret_host::sync::receive(receiver, POLL_INTERVAL) {
                 return Ok(value);
             }
-            if leveret_host::now() >= deadline || self.is_in_minority() {
+            if leveret_host::now() >= deadline || self.is_in_minority(cluster) {
                 let text =
                     "the cluster has no majority; the change may be made when it has one again";
                 return Err(internal(text));
@@ -118,8 +115,8 @@ impl ReplicatedLog {
         }
     }
 
-    fn is_in_minority(&self) -> bool {
-        self.is_started.load(Ordering::Acquire) && self.detector.is_cut_off()
+    fn is_in_minority(&self, cluster: &ClusterParts) -> bool {
+        self.is_started.load(Ordering::Acquire) && cluster.detector.is_cut_off()
     }
 }
 

@@ -108,8 +108,8 @@ impl DeadLetters {
     /// Without the metadata lease, a binding may be missing here.
     fn has_lease(&self, groups: &Queues) -> bool {
         groups
-            .cluster()
-            .is_none_or(|it| it.leases.has_metadata_lease(self.base.now_ms()))
+            .mode
+            .is_standalone_or(|it| it.leases.has_metadata_lease(self.base.now_ms()))
     }
 
     /// Moves the letters that the pacer has kept. It never returns.

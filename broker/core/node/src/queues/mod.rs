@@ -40,10 +40,10 @@ pub(crate) use self::handle::GroupHandle;
 pub(crate) use self::key_sweep::KeySweeper;
 use self::local::QueueGroup;
 use self::replicated::GroupMember;
-pub(crate) use self::replicated::Replication;
 pub(crate) use self::route_entries::route_own_checked;
 use crate::base::{Base, CLUSTER_MESSAGE_BYTES_MAX};
 use crate::clients::outbox::Outbox;
+use crate::replicas::mode::{ClusterParts, Mode};
 use crate::{CommitPoint, Receipt, Submission};
 
 /// Receives the local queues that lost their last consumer or expired.
@@ -62,10 +62,10 @@ pub(crate) trait ReadRepair: Send + Sync {
 pub struct Queues {
     base: Arc<Base>,
     groups: Vec<Arc<QueueGroup>>,
-    /// Unset on a standalone node, and until a member has found its cluster.
-    cluster: OnceLock<Replication>,
+    mode: Arc<Mode>,
     dead_letters: DeadLetters,
     unused: Weak<dyn UnusedQueues>,
+    /// The scrubber, which is built from these queues.
     read_repair: OnceLock<Weak<dyn ReadRepair>>,
 }
 
@@ -78,22 +78,18 @@ impl std::fmt::Debug for Queues {
 impl Queues {
     pub(crate) fn new(
         base: &Arc<Base>,
+        mode: &Arc<Mode>,
         groups: Vec<Arc<QueueGroup>>,
         unused: Weak<dyn UnusedQueues>,
     ) -> Queues {
         Queues {
             base: Arc::clone(base),
             groups,
-            cluster: OnceLock::new(),
+            mode: Arc::clone(mode),
             dead_letters: DeadLetters::new(base),
             unused,
             read_repair: OnceLock::new(),
         }
-    }
-
-    /// Switches to the replicated groups. Called once, before any client is served.
-    pub(crate) fn set_cluster(&self, cluster: Replication) {
-        self.cluster.get_or_init(|| cluster);
     }
 
     pub(crate) fn set_read_repair(&self, repair: Weak<dyn ReadRepair>) {
@@ -101,14 +97,14 @@ impl Queues {
     }
 
     #[inline]
-    pub(crate) fn cluster(&self) -> Option<&Replication> {
-        self.cluster.get()
+    pub(crate) fn cluster(&self) -> Option<&ClusterParts> {
+        self.mode.member()
     }
 
-    /// Whether the queues are those of a cluster.
+    /// Whether the queues are those of a cluster, even one that the node has yet to find.
     #[inline]
     pub fn is_replicated(&self) -> bool {
-        self.cluster().is_some()
+        !self.mode.is_standalone()
     }
 
     pub(crate) fn dead_letters(&self) -> &DeadLetters {
@@ -209,9 +205,10 @@ impl Queues {
     pub fn message_bytes_max(&self) -> u64 {
         const STANDALONE_MAX: u64 = 240 << 20;
         let configured = self.base.config.limits.max_message_size;
-        match self.cluster() {
-            Some(_) => configured.min(CLUSTER_MESSAGE_BYTES_MAX),
-            None => configured.min(STANDALONE_MAX),
+        if self.is_replicated() {
+            configured.min(CLUSTER_MESSAGE_BYTES_MAX)
+        } else {
+            configured.min(STANDALONE_MAX)
         }
     }
 }

@@ -16,34 +16,17 @@ use leveret_topology::{Outcome, QueueId, Refusal};
 use super::settle_slices;
 use crate::clients::outbox::Outbox;
 use crate::clients::pending_reply::PendingReply;
-use crate::replicas::failure_detector::FailureDetector;
-use crate::replicas::group_majorities::Majorities;
-use crate::replicas::groups::Groups;
-use crate::replicas::groups::Holders;
 use crate::replicas::groups::Mirrored;
-use crate::replicas::groups::directory::Directory;
-use crate::replicas::lease::Leases;
-use crate::replicas::rpc::PeerRpc;
+use crate::replicas::mode::ClusterParts;
 use crate::{CommitPoint, Queues, Receipt, Submission};
 
 /// Delay before the delete of a queue that still has to go is proposed again.
 const DELETE_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// The parts of a cluster member that its queues, their reports and their backups use.
-pub(crate) struct Replication {
-    pub(crate) groups: Arc<Groups>,
-    pub(crate) holders: Arc<Holders>,
-    pub(crate) directory: Arc<Directory>,
-    pub(crate) rpc: Arc<PeerRpc>,
-    pub(crate) detector: Arc<FailureDetector>,
-    pub(crate) majorities: Arc<Majorities>,
-    pub(crate) leases: Arc<Leases>,
-}
-
 /// A replicated queue group, as seen from this node.
 #[derive(Clone, Copy)]
 pub(crate) struct GroupMember<'a> {
-    pub(crate) cluster: &'a Replication,
+    pub(crate) cluster: &'a ClusterParts,
     pub(super) member: &'a Mirrored,
 }
 

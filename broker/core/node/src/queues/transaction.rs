@@ -118,9 +118,10 @@ impl Queues {
         const STANDALONE_MAX: usize = 192 << 20;
         /// Each group's part must fit into one frame between nodes.
         const CLUSTER_MAX: usize = 48 << 20;
-        match self.cluster() {
-            Some(_) => CLUSTER_MAX,
-            None => STANDALONE_MAX,
+        if self.is_replicated() {
+            CLUSTER_MAX
+        } else {
+            STANDALONE_MAX
         }
     }
 

@@ -35,8 +35,8 @@ const BATCHES: u64 = u64::MAX;
 const FLOW_CONTROL: u64 = u64::MAX - 1;
 const COMMITS: u64 = u64::MAX - 2;
 
-/// Implements the replication crate's transport and host traits. The groups own it, so it refers to
-/// them weakly.
+/// Implements the replication crate's transport and host traits. The groups own it, so it is built
+/// before them, and refers to them weakly.
 #[derive(Default)]
 pub(crate) struct ClusterTransport(OnceLock<Weak<Endpoints>>);
 

@@ -1,5 +1,5 @@
 //! This node's replicas of the Raft groups, and what it knows about its peers. A standalone node
-//! runs none of this.
+//! runs none of this; `mode` says which kind of node this is.
 //!
 //! Four neighbours deal with trouble in a cluster:
 //!
@@ -22,6 +22,7 @@ pub(crate) mod groups;
 pub(crate) mod leadership;
 pub mod lease;
 pub(crate) mod mirror_check;
+pub(crate) mod mode;
 pub(crate) mod peer_clocks;
 pub(crate) mod rpc;
 pub(crate) mod state_machines;

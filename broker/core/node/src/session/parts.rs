@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use super::peers::Peers;
 use crate::base::resources::incoming::IncomingBodies;
 use crate::queues::search::Finder;
+use crate::replicas::mode::Mode;
 use crate::session::bulk_limit::BulkLimit;
 use crate::{Base, InFlightBudget, MetadataLog, Queues, ReplyRoutes, Rules};
 
@@ -43,6 +44,7 @@ impl std::fmt::Debug for Sessions {
 impl Sessions {
     pub(crate) fn new(
         base: &Arc<Base>,
+        mode: &Arc<Mode>,
         rules: &Arc<Rules>,
         queues: &Arc<Queues>,
         metadata: &Arc<MetadataLog>,
@@ -55,7 +57,7 @@ impl Sessions {
             metadata: Arc::clone(metadata),
             incoming: Arc::clone(incoming),
             finder: Arc::new(Finder::new(base, queues)),
-            peers: Peers::new(base),
+            peers: Peers::new(base, mode),
             reply_routes: Arc::default(),
             bulk_limit: Mutex::default(),
             refusals: Default::default(),

@@ -1,16 +1,14 @@
 //! Questions that a connection asks about the other nodes. A standalone node answers them at once.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use leveret_cluster::version::V6;
 use leveret_queue::Message;
 use leveret_topology::OwnerId;
 
 use crate::clients::pending_reply::{Answer, PendingReply};
-use crate::replicas::failure_detector::FailureDetector;
-use crate::replicas::groups::Groups;
-use crate::replicas::lease::Leases;
-use crate::replicas::rpc::{PeerRpc, RequestKind, kind};
+use crate::replicas::mode::Mode;
+use crate::replicas::rpc::{RequestKind, kind};
 use crate::{Base, InUse, Taken};
 
 /// What this node knows about the connection that owns an exclusive queue.
@@ -24,36 +22,23 @@ pub enum OwnerStatus {
     Unknown(OwnerId),
 }
 
-/// The parts of a cluster member that sessions use.
-pub(crate) struct ClusterParts {
-    pub groups: Arc<Groups>,
-    pub rpc: Arc<PeerRpc>,
-    pub detector: Arc<FailureDetector>,
-    pub leases: Arc<Leases>,
-}
-
 /// The other nodes, as sessions see them.
 pub(crate) struct Peers {
     base: Arc<Base>,
-    cluster: OnceLock<ClusterParts>,
+    mode: Arc<Mode>,
 }
 
 impl Peers {
-    pub(super) fn new(base: &Arc<Base>) -> Peers {
+    pub(super) fn new(base: &Arc<Base>, mode: &Arc<Mode>) -> Peers {
         Peers {
             base: Arc::clone(base),
-            cluster: OnceLock::new(),
+            mode: Arc::clone(mode),
         }
-    }
-
-    /// Called once on a cluster member, before any client is served.
-    pub fn set_cluster(&self, cluster: ClusterParts) {
-        let _ = self.cluster.set(cluster);
     }
 
     /// Makes a connection's number on this node unique among all nodes and their restarts.
     pub(super) fn owner_id(&self, number: u64) -> OwnerId {
-        match self.cluster.get().map(|it| it.groups.session_id()) {
+        match self.mode.member().map(|it| it.groups.session_id()) {
             Some(process) => OwnerId::of_node(process.node, process.incarnation, number),
             None => OwnerId::of_node(0, self.base.now_ms(), number),
         }
@@ -61,36 +46,34 @@ impl Peers {
 
     /// Whether a connection can only be open on this node.
     pub(super) fn is_local(&self, owner: OwnerId) -> bool {
-        self.cluster
-            .get()
-            .is_none_or(|it| it.groups.id() == owner.node())
+        self.mode
+            .is_standalone_or(|it| it.groups.id() == owner.node())
     }
 
     /// Whether this node leads the metadata group, or is standalone.
     pub(super) fn leads_metadata(&self) -> bool {
-        self.cluster
-            .get()
-            .is_none_or(|it| it.groups.metadata_leader().is_some())
+        self.mode
+            .is_standalone_or(|it| it.groups.metadata_leader().is_some())
     }
 
     /// Whether the delivery lease has expired. Reads the clock only in a cluster.
     #[inline]
     pub(super) fn has_lost_deliveries(&self) -> bool {
-        self.cluster
-            .get()
+        self.mode
+            .member()
             .is_some_and(|it| it.leases.has_lost_deliveries())
     }
 
     /// Asks the other nodes to report the waits of their quiet clients.
     pub(super) fn subscribe_to_delays(&self) {
-        if let Some(cluster) = self.cluster.get() {
+        if let Some(cluster) = self.mode.member() {
             self.send_delay(&cluster.rpc.others(), 0);
         }
     }
 
     /// Reports the wait of a quiet client to `nodes`.
     pub(super) fn send_delay(&self, nodes: &[u64], delay_ms: u64) {
-        if let Some(cluster) = self.cluster.get()
+        if let Some(cluster) = self.mode.member()
             && self.base.store().data_version() >= V6
         {
             for node in nodes {
@@ -102,9 +85,8 @@ impl Peers {
 
     /// Whether this node is connected to a majority of its cluster, or is standalone.
     pub fn has_quorum(&self) -> bool {
-        self.cluster
-            .get()
-            .is_none_or(|cluster| !cluster.detector.is_cut_off())
+        self.mode
+            .is_standalone_or(|cluster| !cluster.detector.is_cut_off())
     }
 
     /// Asks the other nodes for their connection and channel counts. The answer is `InUse`.
@@ -114,7 +96,7 @@ impl Peers {
         vhost: &str,
         reply: &Arc<PendingReply>,
     ) -> Option<Answer> {
-        let Some(cluster) = self.cluster.get() else {
+        let Some(cluster) = self.mode.member() else {
             return Some(Answer::InUse(InUse::default()));
         };
         let reply = Arc::clone(reply);
@@ -128,7 +110,7 @@ impl Peers {
     /// In a cluster the delete of an exclusive queue lags behind the close of its connection, and
     /// the same client may already have reconnected.
     pub fn exclusive_owner_status(&self, vhost: &str, queue: &str) -> OwnerStatus {
-        if self.cluster.get().is_none() {
+        if self.mode.is_standalone() {
             return OwnerStatus::Connected;
         }
         match self.base.topology().queue(vhost, queue) {
@@ -141,7 +123,7 @@ impl Peers {
 
     /// Asks whether a connection, on any node, is still open. The answer is `Found`.
     pub fn find_owner_for(&self, owner: OwnerId, reply: &Arc<PendingReply>) -> Option<Answer> {
-        let Some(cluster) = self.cluster.get() else {
+        let Some(cluster) = self.mode.member() else {
             return Some(Answer::Found(true));
         };
         let reply = Arc::clone(reply);
@@ -153,7 +135,7 @@ impl Peers {
 
     /// Generates the token for a new reply consumer. In a cluster it contains the node's id.
     pub fn new_reply_token(&self) -> String {
-        match self.cluster.get() {
+        match self.mode.member() {
             Some(cluster) => crate::base::random::name(&format!("g{}.", cluster.rpc.id())),
             None => crate::base::random::name("g1"),
         }
@@ -161,7 +143,7 @@ impl Peers {
 
     /// The peer that hosts a token's consumer, or `None` if the token is local or names no node.
     pub fn reply_home(&self, token: &str) -> Option<u64> {
-        let cluster = self.cluster.get()?;
+        let cluster = self.mode.member()?;
         home_of(token).filter(|home| *home != cluster.rpc.id())
     }
 
@@ -172,7 +154,7 @@ impl Peers {
         token: &str,
         reply: &Arc<PendingReply>,
     ) -> Option<Answer> {
-        let Some(cluster) = self.cluster.get() else {
+        let Some(cluster) = self.mode.member() else {
             return Some(Answer::Found(false));
         };
         let reply = Arc::clone(reply);
@@ -198,8 +180,8 @@ impl Peers {
         reply: &Arc<PendingReply>,
     ) -> Option<Answer> {
         let Some(cluster) = self
-            .cluster
-            .get()
+            .mode
+            .member()
             .filter(|cluster| !cluster.detector.has_exited(home))
         else {
             return Some(Answer::Replied(Taken::Gone));
@@ -216,7 +198,7 @@ impl Peers {
 
     /// Sends a reply to its consumer on the peer `home` without asking for the outcome.
     pub fn send_reply(&self, home: u64, token: &str, message: &Message) {
-        if let Some(cluster) = self.cluster.get() {
+        if let Some(cluster) = self.mode.member() {
             cluster.rpc.send_reply(home, token, message);
         }
     }

@@ -22,6 +22,7 @@ pub(crate) struct Blocker {
     pub(super) connections: Arc<Connections>,
     events: Arc<Events>,
     readiness: Arc<Readiness>,
+    /// A member's `PeerRpc`, which is built from the `Base` that holds this blocker.
     peers: OnceLock<Weak<dyn AlarmPeers>>,
     /// Notified when an alarm of this node or of a peer changes.
     pub(crate) changed: tokio::sync::Notify,

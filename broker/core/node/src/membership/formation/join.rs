@@ -66,7 +66,7 @@ impl Formation {
 
     /// The result of [`Self::prepare_join`] if this node is a member of a cluster.
     fn prepare_as_member(&self, target: &NodeAddress) -> Option<Result<Prepared, JoinError>> {
-        self.membership.get()?;
+        (self.membership)()?;
         let topology = self.base.topology();
         let is_peer = topology.nodes().any(|n| n.name == target.name.as_str());
         Some(match is_peer {

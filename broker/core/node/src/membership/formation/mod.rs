@@ -10,10 +10,11 @@ mod join;
 mod join_target;
 mod listener;
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use crate::base::data_dir::replaced_file;
 use crate::membership::members::Membership;
+use crate::replicas::mode::MemberPart;
 use crate::{AdminLock, Base, Definitions, Queues, Storage};
 
 pub use error::{ConversionError, JoinError};
@@ -29,8 +30,7 @@ pub struct Formation {
     definitions: Arc<Definitions>,
     storage: Arc<Storage>,
     admin_lock: Arc<AdminLock>,
-    /// Unset on a standalone node.
-    membership: OnceLock<Arc<Membership>>,
+    membership: MemberPart<Membership>,
 }
 
 impl Formation {
@@ -40,9 +40,10 @@ impl Formation {
         definitions: Arc<Definitions>,
         storage: Arc<Storage>,
         admin_lock: Arc<AdminLock>,
+        membership: MemberPart<Membership>,
     ) -> Arc<Formation> {
         Arc::new(Formation {
-            membership: Default::default(),
+            membership,
             base,
             queues,
             definitions,
@@ -51,17 +52,13 @@ impl Formation {
         })
     }
 
-    pub(crate) fn set_membership(&self, membership: &Arc<Membership>) {
-        self.membership.get_or_init(|| Arc::clone(membership));
-    }
-
     /// `force_standalone_boot`: records that this node is to serve its data without the other
     /// members after a restart. Blocks: do not call on a runtime thread.
     ///
     /// # Errors
     /// Returns the reason why that is unsafe or could not be recorded.
     pub fn force_standalone(&self) -> Result<(), JoinError> {
-        match self.membership.get() {
+        match (self.membership)() {
             Some(membership) => Ok(membership.force_standalone()?),
             None if replaced_file::unmark(&self.base.config.node.data_dir)? => Ok(()),
             None => Err(JoinError::NotInCluster),

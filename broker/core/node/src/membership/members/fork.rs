@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use leveret_cluster::peers::Peers;
 use leveret_replication::proposals::no_op;
 
 use crate::membership::members::Membership;
@@ -16,8 +17,8 @@ const INTERVAL: Duration = Duration::from_secs(5);
 
 impl Membership {
     /// The task that ends the peer connections once only a refused leader commits metadata.
-    pub(super) async fn leave_forked_majority(self: Arc<Self>) {
-        let (Some(metadata), Some(peers)) = (self.groups.rafts().next(), self.rpc.peers()) else {
+    pub(super) async fn leave_forked_majority(self: Arc<Self>, peers: Peers) {
+        let Some(metadata) = self.groups.rafts().next() else {
             return;
         };
         let mut was_refusing = false;

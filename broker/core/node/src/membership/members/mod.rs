@@ -28,6 +28,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use leveret_cluster::GroupId;
+use leveret_cluster::peers::Peers;
 use parking_lot::Mutex;
 
 use self::driver::Proposed;
@@ -113,10 +114,10 @@ impl Membership {
     }
 
     /// Spawns the driver and the tasks that look for absent members.
-    pub(crate) fn spawn_tasks(self: &Arc<Self>) {
+    pub(crate) fn spawn_tasks(self: &Arc<Self>, peers: &Peers) {
         leveret_host::spawn(Arc::clone(self).drive());
-        leveret_host::spawn(Arc::clone(self).notify_replaced_nodes());
-        leveret_host::spawn(Arc::clone(self).exchange_with_absent());
-        leveret_host::spawn(Arc::clone(self).leave_forked_majority());
+        leveret_host::spawn(Arc::clone(self).notify_replaced_nodes(peers.clone()));
+        leveret_host::spawn(Arc::clone(self).exchange_with_absent(peers.clone()));
+        leveret_host::spawn(Arc::clone(self).leave_forked_majority(peers.clone()));
     }
 }

@@ -21,17 +21,14 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Membership {
     /// Periodically probes the unreachable members, and notifies those that run standalone.
-    pub(super) async fn notify_replaced_nodes(self: Arc<Self>) {
-        let Some(connections) = self.rpc.peers() else {
-            return;
-        };
+    pub(super) async fn notify_replaced_nodes(self: Arc<Self>, connections: Peers) {
         while !self.groups.is_stopping() {
             tokio::time::sleep_until(beat_within(PROBE_INTERVAL)).await;
             let members = self.directory.peers(&self.base.topology());
             let absent = members.iter().filter(|peer| {
                 peer.node != self.groups.id() && connections.state(peer.node).0 != PeerState::Up
             });
-            join_all(absent.map(|peer| self.notify_if_standalone(connections, peer, &members)))
+            join_all(absent.map(|peer| self.notify_if_standalone(&connections, peer, &members)))
                 .await;
         }
     }

@@ -5,7 +5,7 @@
 //! runtime thread.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_cluster::GroupId;
@@ -17,6 +17,7 @@ use leveret_topology::{
 use super::planner::next_move;
 use crate::Base;
 use crate::membership::placement::Placement;
+use crate::replicas::mode::MemberPart;
 
 /// Poll interval while a command waits for the mover.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -100,25 +101,17 @@ fn without_majority(
 /// The operator's commands on replicas, on a standalone node and in a cluster.
 pub struct ReplicaCommands {
     base: Arc<Base>,
-    /// Unset on a standalone node.
-    placement: OnceLock<Arc<Placement>>,
+    placement: MemberPart<Placement>,
 }
 
 impl ReplicaCommands {
-    pub(crate) fn new(base: Arc<Base>) -> Arc<ReplicaCommands> {
-        Arc::new(ReplicaCommands {
-            placement: Default::default(),
-            base,
-        })
-    }
-
-    pub(crate) fn join(&self, placement: &Arc<Placement>) {
-        self.placement.get_or_init(|| Arc::clone(placement));
+    pub(crate) fn new(base: Arc<Base>, placement: MemberPart<Placement>) -> Arc<ReplicaCommands> {
+        Arc::new(ReplicaCommands { base, placement })
     }
 
     /// The id of a member of the cluster; 0 for a standalone node's own name.
     fn member_id(&self, name: &str) -> Option<u64> {
-        match self.placement.get() {
+        match (self.placement)() {
             Some(placement) => placement.rpc.node_named(name).map(|info| info.id),
             None => (self.base.name() == name).then_some(0),
         }
@@ -135,7 +128,7 @@ impl ReplicaCommands {
     }
 
     fn change_placement(&self, change: PlacementChange) -> Result<(), ReplicaError> {
-        let placement = self.placement.get();
+        let placement = (self.placement)();
         let placement = placement.ok_or_else(|| refused("this node is not in a cluster"))?;
         let changed = placement.change_placement(change);
         changed.map_err(|refusal| ReplicaError::Refused(refusal.text))
@@ -320,7 +313,7 @@ impl ReplicaCommands {
 
     /// Whether replicas are moving, or are about to.
     pub fn are_replicas_moving(&self) -> bool {
-        self.placement.get().is_some_and(|placement| {
+        (self.placement)().is_some_and(|placement| {
             let conditions = placement.placement_conditions();
             let topology = self.base.topology();
             let is_settled = topology

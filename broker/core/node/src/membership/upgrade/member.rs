@@ -16,6 +16,7 @@ use leveret_topology::Command;
 
 use super::{POLL_INTERVAL, build, range};
 use crate::replicas::groups::Groups;
+use crate::replicas::mode::ClusterParts;
 use crate::{Upgrade, UpgradeError};
 
 /// Timeout for committing the cluster version.
@@ -55,7 +56,7 @@ impl Upgrade {
 
     /// The builds and versions of the nodes in the metadata, including those that join or leave.
     pub(super) fn node_versions(&self) -> Vec<NodeVersion> {
-        let Some((groups, rpc)) = self.member.get() else {
+        let Some(ClusterParts { groups, rpc, .. }) = self.mode.member() else {
             return Vec::new();
         };
         let members: Vec<_> = self.base.topology().nodes().cloned().collect();
@@ -86,11 +87,7 @@ impl Upgrade {
     }
 
     /// Carries a finalize through, whichever node began it. Ends at the newest version.
-    pub(crate) async fn follow_versions(self: Arc<Self>) {
-        let Some((groups, rpc)) = self.member.get() else {
-            return;
-        };
-        let Some(peers) = rpc.peers() else { return };
+    pub(crate) async fn follow_versions(self: Arc<Self>, groups: Arc<Groups>, peers: Peers) {
         while !groups.is_stopping() {
             // A cluster can run for weeks before its upgrade is finalized.
             let is_finalizing = !groups.is_ready() || self.base.store().data_version() == NEWEST;
@@ -101,7 +98,7 @@ impl Upgrade {
             })
             .await;
             let is_last_step = self.base.cluster_version() == NEWEST;
-            match self.advance_version(groups, peers).await {
+            match self.advance_version(&groups, &peers).await {
                 Ok(()) if is_last_step => return,
                 Ok(()) => {}
                 Err(error) => {

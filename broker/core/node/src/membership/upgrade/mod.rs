@@ -14,8 +14,7 @@ use leveret_stats::{NodeVersion, VersionReport};
 use leveret_storage::checkpoint::CheckpointError;
 use leveret_topology::{Command, Refusal, SetParameter};
 
-use crate::replicas::groups::Groups;
-use crate::replicas::rpc::PeerRpc;
+use crate::replicas::mode::Mode;
 use crate::{Base, MetadataLog, metadata::link_tls};
 
 pub use upstreams::NEEDS_REVIEW;
@@ -113,22 +112,20 @@ pub enum UpgradeError {
 pub struct Upgrade {
     base: Arc<Base>,
     metadata: Arc<MetadataLog>,
-    /// Unset on a standalone node.
-    member: OnceLock<(Arc<Groups>, Arc<PeerRpc>)>,
+    mode: Arc<Mode>,
 }
 
 impl Upgrade {
-    pub(crate) fn new(base: Arc<Base>, metadata: Arc<MetadataLog>) -> Arc<Upgrade> {
+    pub(crate) fn new(
+        base: Arc<Base>,
+        mode: Arc<Mode>,
+        metadata: Arc<MetadataLog>,
+    ) -> Arc<Upgrade> {
         Arc::new(Upgrade {
-            member: Default::default(),
+            mode,
             base,
             metadata,
         })
-    }
-
-    pub(crate) fn join(&self, groups: &Arc<Groups>, rpc: &Arc<PeerRpc>) {
-        self.member
-            .get_or_init(|| (Arc::clone(groups), Arc::clone(rpc)));
     }
 
     /// The cluster version and each node's build. Sends no request.

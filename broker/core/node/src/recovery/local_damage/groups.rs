@@ -17,8 +17,8 @@ const ENTRY_BYTES: usize = 256 << 10;
 impl Scrubber {
     fn replicas(&self) -> impl Iterator<Item = &ReplicatedGroup> {
         let members = self
-            .member
-            .get()
+            .mode
+            .member()
             .into_iter()
             .flat_map(|m| m.groups.all_groups());
         members.map(|member| &*member.group)

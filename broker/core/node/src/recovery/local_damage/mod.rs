@@ -20,8 +20,8 @@ mod reports;
 mod resolve;
 mod scrub;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
 
 use leveret_cluster::GroupId;
 use leveret_host::sync::WaitMutex;
@@ -32,8 +32,7 @@ use leveret_storage::disk::Disk;
 use parking_lot::Mutex;
 
 use self::ledger::Ledger;
-use crate::replicas::groups::Groups;
-use crate::replicas::rpc::PeerRpc;
+use crate::replicas::mode::{MemberPart, Mode};
 use crate::{Base, Queues};
 
 /// The number of findings and repairs that a report lists.
@@ -179,19 +178,13 @@ pub(crate) trait CopySource: Send + Sync {
     fn restore(self: Arc<Self>, group: GroupId, unreadable: &[Unreadable]) -> Outcome;
 }
 
-struct Member {
-    groups: Arc<Groups>,
-    rpc: Arc<PeerRpc>,
-    copies: Arc<dyn CopySource>,
-}
-
 /// Finds damage in the stored data, and repairs or sets aside the affected messages.
 pub struct Scrubber {
     base: Arc<Base>,
     queues: Arc<Queues>,
     damage: Arc<Damage>,
-    /// Unset on a standalone node.
-    member: OnceLock<Member>,
+    mode: Arc<Mode>,
+    copies: MemberPart<dyn CopySource>,
     /// Held while damage is resolved.
     resolver: WaitMutex<resolve::Resolver>,
     /// Held during a scrub.
@@ -199,29 +192,21 @@ pub struct Scrubber {
 }
 
 impl Scrubber {
-    pub(crate) fn new(base: Arc<Base>, queues: Arc<Queues>, damage: Arc<Damage>) -> Arc<Scrubber> {
+    pub(crate) fn new(
+        base: Arc<Base>,
+        mode: Arc<Mode>,
+        queues: Arc<Queues>,
+        damage: Arc<Damage>,
+        copies: MemberPart<dyn CopySource>,
+    ) -> Arc<Scrubber> {
         Arc::new(Scrubber {
-            member: Default::default(),
             resolver: Default::default(),
             scrubbing: Default::default(),
             base,
             queues,
             damage,
-        })
-    }
-
-    /// Extends the work to the replicated groups, once the node is in a cluster.
-    pub(crate) fn join(
-        &self,
-        groups: &Arc<Groups>,
-        rpc: &Arc<PeerRpc>,
-        copies: Arc<dyn CopySource>,
-    ) {
-        let (groups, rpc) = (Arc::clone(groups), Arc::clone(rpc));
-        self.member.get_or_init(|| Member {
-            groups,
-            rpc,
+            mode,
             copies,
-        });
+        })
     }
 }

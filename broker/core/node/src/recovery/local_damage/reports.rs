@@ -45,7 +45,7 @@ impl Scrubber {
     fn ask_about_damage(&self, acknowledge: bool) -> Vec<DamageReport> {
         let mut reports = vec![self.damage.report_damage(acknowledge)];
         let request = serde_json::to_vec(&Request::Damage { acknowledge });
-        if let (Some(peers), Ok(request)) = (self.member.get().map(|p| &p.rpc), request) {
+        if let (Some(peers), Ok(request)) = (self.mode.member().map(|p| &p.rpc), request) {
             let answers = peers.request_all(RequestKind::Report, &request);
             let decoded = answers.iter().map(|(_, json)| serde_json::from_slice(json));
             reports.extend(decoded.filter_map(Result::<DamageReport, _>::ok));

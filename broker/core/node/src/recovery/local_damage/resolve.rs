@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use leveret_cluster::GroupId;
@@ -211,16 +210,12 @@ impl Scrubber {
                 let what = format!("{repaired} messages of group {group} from memory");
                 self.damage.note_repaired(&what, repaired);
             }
-            let lost = match self
-                .member
-                .get()
-                .filter(|_| self.queues.group(group).is_none())
-            {
+            let lost = match (self.copies)().filter(|_| self.queues.group(group).is_none()) {
                 None => unreadable,
                 // The next attempt fetches the rest.
                 Some(_) if repaired > 0 => Vec::new(),
-                Some(member) => {
-                    let outcome = Arc::clone(&member.copies).restore(group, &unreadable);
+                Some(copies) => {
+                    let outcome = copies.restore(group, &unreadable);
                     repaired = outcome.repaired;
                     if repaired > 0 {
                         let what = format!("{repaired} messages of group {group} from a replica");

@@ -101,7 +101,7 @@ impl Repair {
         match Fetch::decode(request)? {
             Fetch::Entries(wanted) if self.lacks_replica(wanted.group) => Ok(answer_as_outsider()),
             Fetch::Entries(wanted) => {
-                let repaired = self.state.get().and_then(|r| r.repaired.as_ref());
+                let repaired = self.state.as_ref().and_then(|r| r.repaired.as_ref());
                 let salvage = repaired.map(|(salvage, _)| &**salvage);
                 Ok(answer_entries(&*running(wanted.group)?, salvage, &wanted))
             }
@@ -235,7 +235,7 @@ impl Repair {
 
     /// The task that fetches the log entries that readers wait for.
     pub(crate) async fn fetch_entries(self: Arc<Self>) {
-        let Some(state) = self.state.get() else {
+        let Some(state) = &self.state else {
             return;
         };
         if let Some((_, salvaged)) = &state.repaired {

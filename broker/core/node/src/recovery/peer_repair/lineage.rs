@@ -51,7 +51,7 @@ impl Repair {
 
     /// Updates and returns the latest members that this node has applied, in any of its processes.
     pub(crate) async fn applied_members(&self) -> AppliedMembers {
-        let Some(State { standing, .. }) = self.state.get() else {
+        let Some(State { standing, .. }) = &self.state else {
             return AppliedMembers::default();
         };
         if self.base.store().data_version() >= V6
@@ -65,7 +65,7 @@ impl Repair {
     /// Waits until the disk records that the metadata have this boot, or for [`SAVE_TIMEOUT`]. If
     /// the node then confirms messages in a fork, it can recognise that fork after a restart.
     pub(crate) async fn save_applied_boot(&self) {
-        let Some(state) = self.state.get() else {
+        let Some(state) = &self.state else {
             return;
         };
         self.applied_members().await;
@@ -84,7 +84,7 @@ impl Repair {
 
     /// Keeps this node from forming a majority with peers that lack the membership at `index`.
     pub(crate) fn learn_membership(&self, index: u64) {
-        if let Some(state) = self.state.get() {
+        if let Some(state) = &self.state {
             state.standing.learn_membership(index);
             state.review_due.notify_one();
         }
@@ -92,20 +92,20 @@ impl Repair {
 
     /// Whether this node is recovering because a peer remembers more than its disk has.
     pub(crate) fn is_older_copy(&self) -> bool {
-        let state = self.state.get();
+        let state = self.state.as_ref();
         state.is_some_and(|state| state.standing.is_older_copy())
     }
 
     /// Whether `peer` has shown that this node has committed metadata without the cluster.
     pub(crate) fn has_forked_from(&self, peer: u64) -> bool {
-        let state = self.state.get();
+        let state = self.state.as_ref();
         state.is_some_and(|state| state.standing.has_forked_from(peer))
     }
 
     /// Whether the sessions follow a leadership that `peer` announces. If not, the peer is asked
     /// again once they do.
     pub(crate) fn takes_announcement(&self, peer: u64) -> bool {
-        let Some(state) = self.state.get().filter(|s| !s.standing.trusts(peer)) else {
+        let Some(state) = self.state.as_ref().filter(|s| !s.standing.trusts(peer)) else {
             return true;
         };
         if state.ignored.lock().insert(peer) {

@@ -15,7 +15,7 @@ mod status;
 mod voters;
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use leveret_cluster::raft::codec::Malformed;
 use leveret_cluster::raft::node::NodeGroup;
@@ -36,8 +36,8 @@ pub(crate) use start::{RepairError, repair_store};
 /// The repair of this node's store at its start, and what it did.
 pub(crate) type Repaired = (Arc<Salvage>, Salvaged);
 
-/// The state that startup supplies.
-struct State {
+/// What the start has found out about this node's disk, and the state of the tasks that act on it.
+pub(crate) struct State {
     standing: Arc<Standing>,
     repaired: Option<Repaired>,
     /// `force_standalone_boot` has made this node the only voter, whatever the metadata say.
@@ -52,6 +52,24 @@ struct State {
     wanted: Arc<Notify>,
 }
 
+impl State {
+    pub(crate) fn new(
+        standing: Arc<Standing>,
+        repaired: Option<Repaired>,
+        is_forced: bool,
+    ) -> State {
+        State {
+            standing,
+            repaired,
+            is_forced,
+            review_due: Notify::new(),
+            ignored: Mutex::default(),
+            resumed: Mutex::default(),
+            wanted: Arc::default(),
+        }
+    }
+}
+
 /// Repairs this member's logs and messages from its peers, and keeps it from voting meanwhile.
 pub(crate) struct Repair {
     base: Arc<Base>,
@@ -60,8 +78,9 @@ pub(crate) struct Repair {
     directory: Arc<Directory>,
     rpc: Arc<PeerRpc>,
     damage: Arc<Damage>,
-    /// While this is unset, no group is restricted.
-    state: OnceLock<State>,
+    /// `None` in a runtime that a program assembles with `Node::set_cluster`. No group is
+    /// restricted then.
+    state: Option<State>,
 }
 
 impl Repair {
@@ -72,9 +91,10 @@ impl Repair {
         directory: Arc<Directory>,
         rpc: Arc<PeerRpc>,
         damage: Arc<Damage>,
+        state: Option<State>,
     ) -> Arc<Repair> {
         Arc::new(Repair {
-            state: Default::default(),
+            state,
             base,
             groups,
             holders,
@@ -84,27 +104,9 @@ impl Repair {
         })
     }
 
-    /// Sets the state for repairs. Called once, before the groups start.
-    pub(crate) fn begin(
-        &self,
-        standing: Arc<Standing>,
-        repaired: Option<Repaired>,
-        is_forced: bool,
-    ) {
-        let _ = self.state.set(State {
-            standing,
-            repaired,
-            is_forced,
-            review_due: Notify::new(),
-            ignored: Mutex::default(),
-            resumed: Mutex::default(),
-            wanted: Arc::default(),
-        });
-    }
-
     /// Makes this node recovering. Returns whether that is on disk.
     pub(crate) fn require_recovery(&self) -> bool {
-        self.state.get().is_none_or(|state| {
+        self.state.as_ref().is_none_or(|state| {
             state.review_due.notify_one();
             state.standing.require_recovery()
         })
@@ -112,12 +114,12 @@ impl Repair {
 
     /// Whether [`Self::guard`] decides when a group may start elections.
     pub(crate) fn guards_elections(&self) -> bool {
-        self.state.get().is_some()
+        self.state.is_some()
     }
 
     /// Subjects a group that has just started to this node's standing.
     pub(crate) fn guard(&self, raft: &NodeGroup) {
-        if let Some(state) = self.state.get() {
+        if let Some(state) = &self.state {
             if raft.group() == METADATA_GROUP {
                 self.begin_lineage(state, raft);
             }
@@ -156,7 +158,7 @@ impl Repair {
 
     /// Has the groups' restrictions reviewed at once.
     pub(crate) fn review(&self) {
-        if let Some(state) = self.state.get() {
+        if let Some(state) = &self.state {
             state.review_due.notify_one();
         }
     }

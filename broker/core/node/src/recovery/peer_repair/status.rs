@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use leveret_cluster::peers::Link;
+use leveret_cluster::peers::{Link, Peers};
 use leveret_cluster::raft::rpc::kind;
 use leveret_cluster::repair::message::Report;
 use leveret_cluster::ticks::beat_within;
@@ -51,7 +51,7 @@ impl Paced {
 impl Repair {
     /// Answers a peer's status request.
     pub(crate) fn answer_status(&self, peer: u64, request: &[u8]) -> Result<Vec<u8>, AnswerError> {
-        let state = self.state.get().ok_or(AnswerError::NotRunning)?;
+        let state = self.state.as_ref().ok_or(AnswerError::NotRunning)?;
         let (standing, journal) = (&state.standing, self.base.store().journal());
         let reports = || self.groups.rafts().map(|raft| Report::of(&raft)).collect();
         self.note_logged_membership(standing);
@@ -63,7 +63,7 @@ impl Repair {
 
     async fn ask_status(self: Arc<Self>, link: Link, request: Vec<u8>) {
         let asked = link.request(Lane::Urgent, kind::STATUS, 0, request, REQUEST_TIMEOUT);
-        let (Ok(answer), Some(state)) = (asked.await, self.state.get()) else {
+        let (Ok(answer), Some(state)) = (asked.await, self.state.as_ref()) else {
             return;
         };
         let (standing, peer) = (&state.standing, link.peer().node);
@@ -75,8 +75,8 @@ impl Repair {
     }
 
     /// The task that keeps this node's standing up to date.
-    pub(crate) async fn exchange_statuses(self: Arc<Self>) {
-        let (Some(state), Some(peers)) = (self.state.get(), self.rpc.peers()) else {
+    pub(crate) async fn exchange_statuses(self: Arc<Self>, peers: Peers) {
+        let Some(state) = &self.state else {
             return;
         };
         let standing = &state.standing;

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use leveret_cluster::peers::{PeerEvent, PeerState};
+use leveret_cluster::peers::{PeerEvent, PeerState, Peers};
 use leveret_cluster::timeouts::METADATA_LEASE;
 use leveret_host::Age;
 use leveret_topology::{Command, NodeDown, NodeUp};
@@ -81,10 +81,7 @@ impl Failover {
     }
 
     /// Reacts to peers that come up, time out or exit.
-    pub(crate) async fn follow_peers(self: Arc<Self>) {
-        let Some(peers) = self.rpc.peers().cloned() else {
-            return;
-        };
+    pub(crate) async fn follow_peers(self: Arc<Self>, peers: Peers) {
         let mut events = peers.subscribe();
         loop {
             match events.next().await {
@@ -99,7 +96,7 @@ impl Failover {
                         self.groups.proposals().peer_applied(other, 0);
                     }
                     // This peer may complete the majority that an election needs.
-                    self.leadership.elect_after_timeout();
+                    self.leadership.elect_after_timeout(&peers);
                 }
                 PeerEvent::Silent { node, .. } => {
                     tracing::warn!(
@@ -109,7 +106,7 @@ impl Failover {
                          keeps all confirmed messages and redelivers those that its consumers \
                          held. Check its host and the network"
                     );
-                    self.leadership.elect_after_timeout();
+                    self.leadership.elect_after_timeout(&peers);
                     self.handle_peer_lost(node);
                     self.log_failover_start(node, PeerState::Silent);
                 }
@@ -156,10 +153,7 @@ impl Failover {
 
     /// Releases the consumers and unacked messages of unreachable nodes. Call only with a majority:
     /// otherwise a new leader may deliver the same messages to other consumers.
-    pub(crate) fn release_unreachable(&self, lost: &mut LostNodes) {
-        let Some(peers) = self.rpc.peers() else {
-            return;
-        };
+    pub(crate) fn release_unreachable(&self, peers: &Peers, lost: &mut LostNodes) {
         for node in std::mem::take(&mut *self.late_peers.lock()) {
             lost.released.remove(&node);
         }
@@ -183,10 +177,7 @@ impl Failover {
     /// On the metadata leader, proposes `NodeDown`: at once for an exited node, after a timeout for
     /// an unreachable one. A leader without a majority proposes nothing, because the command would
     /// reach the next leader after the partition heals.
-    pub(crate) fn propose_nodes_down(&self, lost: &mut LostNodes) {
-        let Some(peers) = self.rpc.peers() else {
-            return;
-        };
+    pub(crate) fn propose_nodes_down(&self, peers: &Peers, lost: &mut LostNodes) {
         if self.detector.without_majority() >= METADATA_LEASE {
             // The fault lies with this node or with the whole network. Restart the timeouts,
             // because peers do not all return at the same moment.

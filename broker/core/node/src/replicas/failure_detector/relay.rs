@@ -6,6 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use leveret_cluster::peers::Peers;
+
 use crate::replicas::failure_detector::FailureDetector;
 
 /// How long a node must be unreachable from here, yet reachable from a peer, before a relay is
@@ -73,10 +75,7 @@ impl RelaySelector {
 
 impl FailureDetector {
     /// Routes each unreachable node through a peer that reaches it directly.
-    pub(crate) fn select_relays(&self, relays: &mut RelaySelector) {
-        let Some(peers) = self.rpc.peers() else {
-            return;
-        };
+    pub(crate) fn select_relays(&self, peers: &Peers, relays: &mut RelaySelector) {
         let up = self.up_nodes();
         if up.len() <= peers.nodes().len() {
             let timings = peers.timings();

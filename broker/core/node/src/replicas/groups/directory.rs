@@ -31,23 +31,24 @@ pub struct AddressSources {
 /// This node's identity and the addresses of the members.
 #[derive(Default)]
 pub struct Directory {
-    sources: OnceLock<AddressSources>,
-    identity: OnceLock<Identity>,
+    /// Set from the start, unless a program assembles the runtime with `Node::set_cluster`.
+    pub(crate) stored: OnceLock<(AddressSources, Identity)>,
     /// The members that rosters have introduced.
     learned: Mutex<Vec<Peer>>,
     changed: Notify,
 }
 
 impl Directory {
-    /// Sets the address sources and this node's identity. Called once at startup.
-    pub fn begin(&self, sources: AddressSources, identity: Identity) {
-        let _ = self.sources.set(sources);
-        let _ = self.identity.set(identity);
+    pub(crate) fn new(sources: AddressSources, identity: Identity) -> Directory {
+        Directory {
+            stored: (sources, identity).into(),
+            ..Directory::default()
+        }
     }
 
     /// The cluster's uuid, once this node's identity is known.
     pub(crate) fn cluster_uuid(&self) -> Option<[u8; 16]> {
-        self.identity.get().map(|identity| identity.cluster)
+        self.identity().map(|identity| identity.cluster)
     }
 
     /// Wakes the membership driver because the nodes in the metadata may have changed.
@@ -61,11 +62,11 @@ impl Directory {
     }
 
     pub(crate) fn sources(&self) -> Option<&AddressSources> {
-        self.sources.get()
+        self.stored.get().map(|(sources, _)| sources)
     }
 
     pub(crate) fn identity(&self) -> Option<&Identity> {
-        self.identity.get()
+        self.stored.get().map(|(_, identity)| identity)
     }
 
     /// Adds the members of a roster that is later than this node's log.
@@ -95,7 +96,7 @@ impl Directory {
     }
 
     fn look_up(&self, peers: &mut [Peer]) {
-        let configured = self.sources.get().map_or(&[][..], |p| &p.configured);
+        let configured = self.sources().map_or(&[][..], |p| &p.configured);
         for peer in peers {
             let name = &peer.address.name;
             if let Some(listed) = configured.iter().find(|a| a.name == *name) {
@@ -114,7 +115,7 @@ impl Directory {
 
     /// The members from the metadata, the address book and rosters, with their advertised addresses.
     pub(crate) fn known(&self, topology: &Topology) -> Vec<Peer> {
-        let Some(sources) = self.sources.get() else {
+        let Some(sources) = self.sources() else {
             return Vec::new();
         };
         let learned = self.learned.lock().clone();

@@ -29,12 +29,14 @@ use crate::replicas::groups::log_reports::{LogReport, LossReports};
 
 /// This node's log epoch, and the reports about lost logs. Clones share their state.
 #[derive(Clone, Default)]
-pub struct Generations(Arc<Shared>);
+pub struct Generations(pub(crate) Arc<Shared>);
 
+/// Both cells are set from the start, unless a program assembles the runtime with
+/// `Node::set_cluster`.
 #[derive(Default)]
-struct Shared {
-    power: OnceLock<Power>,
-    network: OnceLock<(Network, Arc<RaftService>)>,
+pub(crate) struct Shared {
+    pub power: OnceLock<Power>,
+    pub network: OnceLock<(Network, Arc<RaftService>)>,
     losses: Mutex<LossReports>,
     /// Number of groups that are being recreated. No journal segment is removed while it is
     /// nonzero.
@@ -51,14 +53,12 @@ impl Drop for ReclaimHold<'_> {
 }
 
 impl Generations {
-    /// Sets the power-loss record. Called once at startup.
-    pub fn begin(&self, power: Power) {
-        let _ = self.0.power.set(power);
-    }
-
-    /// Sets the network that recreated groups use. Called once at startup.
-    pub fn connect(&self, network: Network, service: Arc<RaftService>) {
-        let _ = self.0.network.set((network, service));
+    pub(crate) fn new(power: Power, network: Network, service: Arc<RaftService>) -> Generations {
+        Generations(Arc::new(Shared {
+            power: power.into(),
+            network: (network, service).into(),
+            ..Shared::default()
+        }))
     }
 
     /// The log epoch of this node's transient groups.

@@ -64,6 +64,7 @@ pub struct Groups {
     pub(crate) lease_expired: tokio::sync::Notify,
     /// Notifies all waiters when a queue group discards its leader state.
     pub(crate) stepped_down: tokio::sync::Notify,
+    /// Starts after the parts are built, because its state machine calls them.
     metadata: OnceLock<Arc<NodeGroup>>,
     proposals: Arc<Proposals>,
     generations: Generations,
@@ -86,9 +87,9 @@ impl Groups {
         groups_per_class: u32,
         bodies: &Arc<BodyStore>,
         transport: Arc<dyn GroupTransport>,
+        generations: Generations,
     ) -> Arc<Groups> {
-        let class = |first| first..first + groups_per_class;
-        let ids = class(MIRRORED_DURABLE).chain(class(MIRRORED_TRANSIENT));
+        let ids = Groups::base_ids(groups_per_class);
         let groups = ids.map(|id| Mirrored::new(id, session, bodies, &transport));
         Arc::new(Groups {
             session,
@@ -100,7 +101,7 @@ impl Groups {
             stepped_down: Default::default(),
             metadata: OnceLock::new(),
             proposals: Arc::new(Proposals::new(session, transport)),
-            generations: Generations::default(),
+            generations,
             leads_metadata: AtomicU64::new(0),
             refused: Arc::default(),
             applied: AtomicU64::new(0),
@@ -110,6 +111,12 @@ impl Groups {
             stopping: AtomicBool::new(false),
             started: leveret_host::now(),
         })
+    }
+
+    /// The ids of the base groups, the durable ones first.
+    pub(crate) fn base_ids(groups_per_class: u32) -> impl Iterator<Item = GroupId> {
+        let class = |first| first..first + groups_per_class;
+        class(MIRRORED_DURABLE).chain(class(MIRRORED_TRANSIENT))
     }
 
     /// This node's id.

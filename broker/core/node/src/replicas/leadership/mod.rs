@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use leveret_cluster::peers::PeerState;
+use leveret_cluster::peers::{PeerState, Peers};
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{MemberId, node_of};
@@ -159,10 +159,7 @@ impl Leadership {
 
     /// Starts elections in the groups that unreachable nodes lead, if this node reaches a majority.
     /// Their leases have expired by now.
-    pub(crate) fn elect_after_timeout(&self) {
-        let Some(peers) = self.rpc.peers() else {
-            return;
-        };
+    pub(crate) fn elect_after_timeout(&self, peers: &Peers) {
         let alive = self.detector.reachable_nodes();
         if !self.groups.are_majority(&alive) {
             return;

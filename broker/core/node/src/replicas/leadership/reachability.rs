@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use leveret_cluster::peers::Peers;
 use leveret_cluster::version::V6;
 use leveret_host::Age;
 use leveret_replication::leader::ReplicatedGroup;
@@ -25,10 +26,7 @@ impl Leadership {
     /// Advertises the nodes that this node reaches, and transfers its leaderships to a peer that
     /// reaches more. If two nodes are partitioned but both reach a third, the clients of one could
     /// not use the groups that the other leads.
-    pub(crate) fn review_reachability(self: &Arc<Self>) {
-        let Some(peers) = self.rpc.peers() else {
-            return;
-        };
+    pub(crate) fn review_reachability(self: &Arc<Self>, peers: &Peers) {
         let up = self.detector.up_nodes();
         self.advertise_reachability(&up);
         let better = if up.len() <= peers.nodes().len() {

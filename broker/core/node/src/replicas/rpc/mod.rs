@@ -29,12 +29,22 @@ pub(crate) use frames::encode_epoch;
 pub use request_kind::RequestKind;
 pub use requests::{OnResponse, PendingRequests, REQUEST_TIMEOUT};
 
+/// Executes a peer's request of the kind `Verb`, `Report` or `Command`. It may block.
+pub(crate) type AdminCallback = Arc<dyn Fn(RequestKind, &[u8]) -> Option<Vec<u8>> + Send + Sync>;
+
+/// The connections to the peers, and the means to serve them.
+pub(crate) struct PeerNetwork {
+    pub peers: Peers,
+    pub runtime: Handle,
+    pub admin: AdminCallback,
+}
+
 /// Sends frames and requests to the other nodes, and knows their names.
 pub struct PeerRpc {
     base: Arc<Base>,
     id: u64,
-    /// Unset until the groups start. No peer is reachable before that.
-    network: OnceLock<(Peers, Handle)>,
+    /// Set from the start, unless a program assembles the runtime with `Node::set_cluster`.
+    pub(crate) network: OnceLock<PeerNetwork>,
     requests: PendingRequests,
     /// Counter that numbers the `session` connections.
     connections: AtomicU64,
@@ -43,20 +53,15 @@ pub struct PeerRpc {
 }
 
 impl PeerRpc {
-    pub(crate) fn new(base: Arc<Base>, id: u64) -> Arc<Self> {
+    pub(crate) fn new(base: Arc<Base>, id: u64, network: Option<PeerNetwork>) -> Arc<Self> {
         Arc::new(Self {
             base,
             id,
-            network: OnceLock::new(),
+            network: network.map(OnceLock::from).unwrap_or_default(),
             requests: PendingRequests::default(),
             connections: AtomicU64::new(0),
             outbound: Mutex::default(),
         })
-    }
-
-    /// Starts to use the peer connections, and the caller's runtime.
-    pub(crate) fn connect(&self, peers: Peers) {
-        self.network.get_or_init(|| (peers, Handle::current()));
     }
 
     /// This node's id.
@@ -65,11 +70,11 @@ impl PeerRpc {
     }
 
     pub(crate) fn peers(&self) -> Option<&Peers> {
-        self.network.get().map(|(peers, _)| peers)
+        self.network.get().map(|network| &network.peers)
     }
 
     pub(crate) fn runtime(&self) -> Option<&Handle> {
-        self.network.get().map(|(_, runtime)| runtime)
+        self.network.get().map(|network| &network.runtime)
     }
 
     pub(crate) fn requests(&self) -> &PendingRequests {

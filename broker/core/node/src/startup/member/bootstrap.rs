@@ -11,15 +11,20 @@ use leveret_cluster::peers::{Handlers, Me, Peers, PeersConfig};
 use leveret_cluster::wire::hello::Cookie;
 use leveret_cluster::{METADATA_GROUP, Recovered};
 use leveret_config::Config;
+use leveret_queue::SessionId;
 
 use super::first_pod::request_conversion;
 use super::host::ClusterHost;
 use crate::Node;
 use crate::base::cluster_config::listener::{inter_node_tls, listen_for_nodes};
 use crate::base::cluster_config::silence;
+use crate::recovery::peer_repair;
+use crate::replicas::groups::directory::{AddressSources, Directory};
+use crate::replicas::groups::generations::Generations;
 use crate::startup::member::Services;
 use crate::startup::member::files::ClusterFiles;
 use crate::wiring::cluster_node::ClusterNode;
+use crate::wiring::node::admin_handler::peer_network;
 
 /// The bootstrap protocol of one process, and the handlers of its peer connections.
 pub(super) struct Joining {
@@ -125,23 +130,47 @@ impl Joining {
         Ok(identity)
     }
 
-    /// Creates the cluster runtime, and hands it to the node and to the connection handlers.
-    pub(super) fn create_runtime(&self, node: &Node, identity: &Identity) -> Arc<ClusterNode> {
+    /// Builds the cluster runtime, and hands it to the node and to the connection handlers.
+    pub(super) fn create_runtime(
+        &self,
+        node: &Arc<Node>,
+        identity: &Identity,
+        peers: &Peers,
+        sources: AddressSources,
+        generations: Generations,
+        recovery: peer_repair::State,
+    ) -> Arc<ClusterNode> {
         if identity.queue_groups != node.config().cluster.queue_groups {
             tracing::warn!(
                 "ignoring the configured cluster.queue_groups; the cluster was created with {}, which cannot change. Set the key to that value",
                 identity.queue_groups
             );
         }
+        let session = SessionId {
+            node: identity.node,
+            incarnation: self.boot,
+        };
         let groups_per_class = identity.queue_groups.into();
-        let cluster = ClusterNode::new(identity.node, self.boot, groups_per_class, node.bodies());
-        node.set_cluster(Arc::clone(&cluster));
+        let directory = Directory::new(sources, identity.clone());
+        let cluster = ClusterNode::with_groups(
+            session,
+            groups_per_class,
+            node.bodies(),
+            generations,
+            directory,
+        );
+        cluster.attach(
+            node,
+            Some(peer_network(node, peers.clone())),
+            Some(recovery),
+        );
+        // Cannot fail: this is the only place that sets them.
+        let _ = node.cluster.set(Arc::clone(&cluster));
+        let _ = self.services.session.0.set(Arc::clone(&cluster));
+        let _ = self.host.mirror.set(Arc::clone(&cluster));
         node.base
             .readiness
             .set_not_ready_reason(Some("it waits for a majority of the cluster".to_owned()));
-        // Cannot fail: this is the only place that sets them.
-        let _ = self.services.session.0.set(Arc::clone(&cluster));
-        let _ = self.host.mirror.set(Arc::clone(&cluster));
         cluster
     }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use leveret_cluster::bootstrap::InitialMembers;
 use leveret_cluster::identity::{Identity, Phase};
 use leveret_cluster::name::{NodeAddress, NodeName};
-use leveret_cluster::peers::Peer;
+use leveret_cluster::peers::{Peer, Peers};
 use leveret_cluster::power::Power;
 use leveret_cluster::raft::types::epoch_of;
 use leveret_cluster::repair::Standing;
@@ -17,8 +17,8 @@ use leveret_storage::disk::{Disk, RealDisk};
 
 use crate::Node;
 use crate::membership::members::force_standalone;
+use crate::replicas::groups::Groups;
 use crate::startup::member::standalone_data_error;
-use crate::wiring::cluster_node::ClusterNode;
 
 /// The `cluster` folder of the data directory.
 pub(super) struct ClusterFiles {
@@ -99,22 +99,19 @@ impl ClusterFiles {
     /// Opens the record of how far this node's journal and its peers' have come.
     pub(super) fn open_standing(
         &self,
-        cluster: &ClusterNode,
+        peers: &Peers,
         identity: &Identity,
         recovered: &Recovered,
     ) -> Arc<Standing> {
-        let queues = cluster.raft_groups().base_groups().iter();
-        let queues = queues.map(|mirrored| mirrored.group.id());
-        let mut groups = queues.chain([METADATA_GROUP]);
+        let mut groups = Groups::base_ids(identity.queue_groups.into()).chain([METADATA_GROUP]);
         let has_all_groups = groups.all(|group| recovered.has_raft(group));
-        let boot = cluster.raft_groups().session_id().incarnation;
-        let process = (identity.node, identity.incarnation, boot);
+        let process = (identity.node, identity.incarnation, peers.me().boot);
         let (disk, end) = (Arc::clone(&self.disk), recovered.report.end);
         let standing = Standing::open(disk, &self.dir, process, end, has_all_groups);
         if recovered.has_raft(METADATA_GROUP) {
-            let rpc = Arc::downgrade(cluster.rpc());
+            let peers = peers.clone();
             standing.await_finalized(move |peer| {
-                let release = rpc.upgrade().and_then(|rpc| rpc.peers()?.release(peer));
+                let release = peers.release(peer);
                 release.is_some_and(|release| release.versions.min >= V3)
             });
         }

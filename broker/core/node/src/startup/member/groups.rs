@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use futures_util::future::BoxFuture;
 use futures_util::future::{join_all, try_join_all};
 use leveret_cluster::peers::Peers;
 use leveret_cluster::raft::network::{Network, NetworkConfig, RaftService};
@@ -14,7 +13,7 @@ use crate::Node;
 use crate::base::cluster_config::group_config;
 use crate::replicas::groups::Groups;
 use crate::replicas::state_machines::MetadataMachine;
-use crate::wiring::cluster_node::{Responders, SessionService};
+use crate::wiring::cluster_node::{ClusterNode, SessionService};
 
 /// The cluster's members at startup.
 #[derive(Debug, Clone)]
@@ -34,62 +33,26 @@ pub struct Services {
     pub session: Arc<SessionService>,
 }
 
-/// The parts of `node` that answer the requests of peers.
-pub(crate) fn responders(node: &Arc<Node>) -> Responders {
-    let weak = Arc::downgrade(node);
-    Responders {
-        sessions: Arc::clone(node.sessions()),
-        reports: Arc::clone(node.queue_reports()),
-        admin: Box::new(move |kind, request| {
-            let node = weak.upgrade()?;
-            node.admin_handler.get()?.handle(&node, kind, request)
-        }),
-    }
-}
-
-/// Starts the metadata group and the queue groups, and initialises them in a new cluster.
-///
-/// # Errors
-/// Returns an error if a group cannot be started.
-pub async fn start_groups(
-    node: &Arc<Node>,
-    peers: Peers,
-    services: &Services,
-    recovered: Recovered,
-    members: &Members,
-) -> Result<(), String> {
-    start_boxed(node, peers, services, recovered, members).await
-}
-
-/// An `async fn` is compiled in each crate that awaits it. Without this box, the caller's crate
-/// would get a second copy of openraft.
-#[inline(never)]
-fn start_boxed<'a>(
-    node: &'a Arc<Node>,
-    peers: Peers,
-    services: &'a Services,
-    recovered: Recovered,
-    members: &'a Members,
-) -> BoxFuture<'a, Result<(), String>> {
-    Box::pin(start(node, peers, services, recovered, members))
-}
-
-async fn start(
-    node: &Arc<Node>,
-    peers: Peers,
-    services: &Services,
-    mut recovered: Recovered,
-    members: &Members,
-) -> Result<(), String> {
-    let cluster = Arc::clone(node.cluster().ok_or("this node is standalone")?);
-    cluster.connect(peers.clone(), responders(node));
-    let groups = cluster.raft_groups();
-    let me = groups.own_member(METADATA_GROUP, 0);
+/// The Raft transport over the peer connections.
+pub(crate) fn network(node: &Node, peers: &Peers) -> Network {
     let rate = NetworkConfig {
         snapshot_bytes_per_second: node.config().cluster.catch_up_bytes_per_second,
         ..NetworkConfig::default()
     };
-    let network = Network::new(peers, rate);
+    Network::new(peers.clone(), rate)
+}
+
+/// Starts the metadata group and the queue groups, and initialises them in a new cluster.
+pub(crate) async fn start(
+    node: &Node,
+    cluster: &ClusterNode,
+    network: &Network,
+    service: &RaftService,
+    mut recovered: Recovered,
+    members: &Members,
+) -> Result<(), String> {
+    let groups = cluster.raft_groups();
+    let me = groups.own_member(METADATA_GROUP, 0);
     let metadata = start_group(
         group_config(node.base(), METADATA_GROUP, me),
         Arc::clone(node.store()),
@@ -100,12 +63,9 @@ async fn start(
     .await
     .map_err(|e| e.to_string())?;
     cluster.repair().guard(&metadata);
-    services.raft.add(metadata.clone());
+    service.add(metadata.clone());
     groups.set_metadata(Arc::clone(&metadata));
     let first = Groups::members(&members.nodes);
-    cluster
-        .generations
-        .connect(network.clone(), Arc::clone(&services.raft));
     let mut starts = Vec::new();
     for mirrored in groups.base_groups() {
         let id = mirrored.group.id();
@@ -123,7 +83,7 @@ async fn start(
         .resume_placed_groups(&mut recovered)
         .await?;
     let answering = Arc::downgrade(cluster.repair());
-    services.raft.on_status(Box::new(move |peer, request| {
+    service.on_status(Box::new(move |peer, request| {
         let repair = answering.upgrade().ok_or("this node has stopped")?;
         Ok(repair.answer_status(peer, request)?)
     }));

@@ -26,7 +26,8 @@ pub struct ClusterHost {
     pub disk: Arc<dyn Disk>,
     /// The `cluster` folder of the data directory.
     pub dir: PathBuf,
-    /// The cluster runtime, set once this node has its id.
+    /// The cluster runtime, set once this node has its id. It is built from the connections, which
+    /// hold this host.
     pub mirror: OnceLock<Arc<ClusterNode>>,
     /// This node.
     pub node: Weak<Node>,

@@ -4,7 +4,7 @@ mod bootstrap;
 mod catch_up;
 mod files;
 mod first_pod;
-mod groups;
+pub(crate) mod groups;
 pub(crate) mod host;
 
 use std::path::Path;
@@ -25,13 +25,13 @@ use leveret_storage::disk::RealDisk;
 use crate::base::cluster_config::{founders, own_address};
 use crate::membership::members::rejoin;
 use crate::recovery::local_damage::offline::member::withdraw_permit;
-use crate::recovery::peer_repair::{Repaired, repair_store};
+use crate::recovery::peer_repair::{self, Repaired, repair_store};
 use crate::replicas::groups::directory::AddressSources;
+use crate::replicas::groups::generations::Generations;
 use crate::{Node, Presence, StartError, StartReport};
 
 pub use catch_up::announce_and_catch_up;
-pub(crate) use groups::responders;
-pub use groups::{Members, Services, start_groups};
+pub use groups::{Members, Services};
 
 fn standalone_data_error(data_dir: &Path) -> String {
     format!(
@@ -223,28 +223,22 @@ impl Member {
         // earlier steps that can fail.
         let power = files.open_power(&recovered)?;
 
-        let cluster = bootstrap.create_runtime(&node, &identity);
         let sources = AddressSources {
             disk: Arc::clone(&files.disk),
             dir: files.dir.clone(),
             configured,
             known: known.clone(),
         };
-        cluster.directory().begin(sources, identity.clone());
-        cluster.generations.begin(power);
-        let standing = files.open_standing(&cluster, &identity, &recovered);
+        let (network, service) = (groups::network(&node, &peers), &bootstrap.services.raft);
+        let generations = Generations::new(power, network.clone(), Arc::clone(service));
+        let standing = files.open_standing(&peers, &identity, &recovered);
+        let recovery = peer_repair::State::new(Arc::clone(&standing), repaired, is_forced);
+        let cluster =
+            bootstrap.create_runtime(&node, &identity, &peers, sources, generations, recovery);
         rejoin.map_or(Ok(()), |order| {
             order.finish(node.base(), node.damage(), &standing)
         })?;
-        cluster.repair().begin(standing, repaired, is_forced);
-        start_groups(
-            &node,
-            peers.clone(),
-            &bootstrap.services,
-            recovered,
-            &members,
-        )
-        .await?;
+        groups::start(&node, &cluster, &network, service, recovered, &members).await?;
         if has_run && !is_forced && cluster.membership().is_only_voter() {
             cluster.membership().listen_at_start().await;
         }

@@ -22,8 +22,8 @@ use parking_lot::Mutex;
 use super::BackupError;
 use super::{Capture, await_cluster};
 use crate::Backup;
-use crate::queues::Replication;
 use crate::replicas::groups::Mirrored;
+use crate::replicas::mode::ClusterParts;
 
 /// The groups that are being captured on this node. A replica has one capture at a time.
 #[derive(Clone, Default)]
@@ -84,7 +84,7 @@ impl Backup {
     /// that the backup depends on few nodes.
     fn choose_holder(
         &self,
-        cluster: &Replication,
+        cluster: &ClusterParts,
         group: GroupId,
         plan: &BTreeMap<u64, Vec<GroupId>>,
     ) -> Result<u64, BackupError> {
@@ -169,7 +169,7 @@ impl Backup {
     /// Waits until the claimed replicas have applied everything that is committed now.
     ///
     /// It sends a message for no queue through each group, which leaders of every release accept.
-    fn catch_up(&self, cluster: &Replication, claim: &Claim) -> Result<(), BackupError> {
+    fn catch_up(&self, cluster: &ClusterParts, claim: &Claim) -> Result<(), BackupError> {
         let message = NewMessage {
             exchange: &[],
             routing_key: &[],
@@ -203,7 +203,7 @@ impl Backup {
     /// A group of which this node has a replica, or is about to start one.
     fn held<'a>(
         &self,
-        cluster: &'a Replication,
+        cluster: &'a ClusterParts,
         group: GroupId,
     ) -> Result<&'a Mirrored, BackupError> {
         let mirrored = cluster.groups.mirrored(group);

@@ -68,10 +68,8 @@ pub(super) fn dispatch(
         }
         kind::QUIET_DELAY => {
             let delay_ms = input.u64().or(Err(SHORT))?;
-            if let Some(upper) = parts.responders.get() {
-                let mut limit = upper.sessions.bulk_limit.lock();
-                limit.receive(from, delay_ms, base.now_ms());
-            }
+            let mut limit = parts.sessions.bulk_limit.lock();
+            limit.receive(from, delay_ms, base.now_ms());
         }
         kind::PROPOSE => groups.propose_metadata(input.u64().or(Err(SHORT))?, body.slice(8..)),
         kind::APPLIED => groups
@@ -146,9 +144,7 @@ pub(super) fn dispatch(
         }
         kind::REPLY => {
             let (token, message) = decode_reply(body)?;
-            if let Some(upper) = parts.responders.get()
-                && upper.sessions.reply_routes.take_reply(token, message) != Taken::Yes
-            {
+            if parts.sessions.reply_routes.take_reply(token, message) != Taken::Yes {
                 let mut counts = Counts::default();
                 counts.unroutable(false);
                 base.counters().add(&mut counts);
@@ -159,7 +155,8 @@ pub(super) fn dispatch(
     Ok(())
 }
 
-/// Serves this node's `session` connections once the cluster runtime is set.
+/// Serves this node's `session` connections once the cluster runtime is set. The runtime is built
+/// from the connections, which hold this service.
 #[derive(Default)]
 pub struct SessionService(pub OnceLock<Arc<ClusterNode>>);
 

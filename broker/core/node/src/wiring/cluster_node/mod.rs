@@ -10,7 +10,6 @@ mod tick;
 
 use std::sync::{Arc, OnceLock};
 
-use leveret_cluster::peers::Peers;
 use leveret_queue::SessionId;
 use leveret_replication::BodyStore;
 
@@ -31,18 +30,18 @@ pub use crate::replicas::lease::Leases;
 pub use crate::replicas::mirror_check::MirrorCheck;
 pub use crate::replicas::rpc::PeerRpc;
 pub use frames::SessionService;
-pub(crate) use requests::Responders;
 
 /// The cluster runtime: the parts that a cluster member has and a standalone node lacks.
 ///
-/// A new runtime has only its groups and its directory. `Node::set_cluster` builds the other parts,
-/// and their accessors panic before that.
+/// A runtime that `ClusterNode::new` returns has only its groups and its directory.
+/// `Node::set_cluster` builds the other parts, and their accessors panic before that.
 pub struct ClusterNode {
     /// Log epochs and group generations of the transient groups.
     pub generations: Generations,
     groups: Arc<Groups>,
     directory: Arc<Directory>,
     transport: Arc<ClusterTransport>,
+    /// Built after the groups, because `ClusterNode::new` is given no node.
     parts: OnceLock<Parts>,
 }
 
@@ -53,24 +52,27 @@ impl std::fmt::Debug for ClusterNode {
 }
 
 impl ClusterNode {
-    /// Creates the runtime without peers or running groups. `incarnation` is the boot number and
-    /// `groups_per_class` the number of queue groups per durability class.
-    pub fn new(
-        id: u64,
-        incarnation: u64,
+    /// Creates the groups of the process `session`, with `groups_per_class` queue groups in each
+    /// durability class. [`Self::attach`] builds the other parts.
+    pub(crate) fn with_groups(
+        session: SessionId,
         groups_per_class: u32,
         bodies: &Arc<BodyStore>,
+        generations: Generations,
+        directory: Directory,
     ) -> Arc<ClusterNode> {
         let transport = Arc::new(ClusterTransport::default());
-        let session = SessionId {
-            node: id,
-            incarnation,
-        };
-        let groups = Groups::new(session, groups_per_class, bodies, transport.clone());
+        let carrier = transport.clone();
         Arc::new(ClusterNode {
-            generations: groups.generations().clone(),
-            groups,
-            directory: Arc::default(),
+            groups: Groups::new(
+                session,
+                groups_per_class,
+                bodies,
+                carrier,
+                generations.clone(),
+            ),
+            generations,
+            directory: Arc::new(directory),
             transport,
             parts: OnceLock::new(),
         })
@@ -79,13 +81,6 @@ impl ClusterNode {
     /// This node's id.
     pub fn id(&self) -> u64 {
         self.groups.id()
-    }
-
-    /// Starts to use the peer connections, and to answer the requests that arrive on them.
-    pub(crate) fn connect(&self, peers: Peers, responders: Responders) {
-        let parts = self.parts();
-        parts.responders.get_or_init(|| Arc::new(responders));
-        parts.rpc.connect(peers);
     }
 
     /// Spawns the background tasks that track leaders, peers and membership. Call once all groups
@@ -97,13 +92,17 @@ impl ClusterNode {
         }
         self.groups.spawn_rounds(&parts.base);
         leveret_host::spawn(Arc::clone(&parts.roles).follow_metadata_role());
-        leveret_host::spawn(Arc::clone(&parts.failover).follow_peers());
+        let Some(peers) = parts.rpc.peers() else {
+            return;
+        };
+        leveret_host::spawn(Arc::clone(&parts.failover).follow_peers(peers.clone()));
         leveret_host::spawn(tick::send_beats(Arc::clone(self)));
-        leveret_host::spawn(tick::run(Arc::clone(self)));
-        leveret_host::spawn(Arc::clone(&parts.upgrade).follow_versions());
+        leveret_host::spawn(tick::run(Arc::clone(self), peers.clone()));
+        let (upgrade, groups) = (Arc::clone(&parts.upgrade), Arc::clone(&self.groups));
+        leveret_host::spawn(upgrade.follow_versions(groups, peers.clone()));
         leveret_host::spawn(Arc::clone(&parts.degraded).watch_health());
-        parts.membership.spawn_tasks();
-        leveret_host::spawn(Arc::clone(&parts.repair).exchange_statuses());
+        parts.membership.spawn_tasks(peers);
+        leveret_host::spawn(Arc::clone(&parts.repair).exchange_statuses(peers.clone()));
         leveret_host::spawn(Arc::clone(&parts.repair).fetch_entries());
     }
 

@@ -1,17 +1,14 @@
-//! Builds the parts of a cluster member, each from the parts below it, and hands them out.
+//! The second phase of construction: the parts of a cluster member, each built from those below it.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use leveret_replication::message::ReceivedBodies;
 
 use crate::membership::drain::Drainer;
 use crate::membership::members::Membership;
 use crate::membership::placement::{Placement, Replicas};
-use crate::metadata::ReplicatedLog;
-use crate::queues::Replication;
 use crate::queues::transport::Endpoints;
-use crate::recovery::local_damage::Damage;
-use crate::recovery::peer_repair::Repair;
+use crate::recovery::peer_repair::{self, Repair};
 use crate::replicas::beat::Beats;
 use crate::replicas::checkpoints::Checkpoints;
 use crate::replicas::degraded_nodes::DegradedNodes;
@@ -23,28 +20,16 @@ use crate::replicas::groups::{Groups, Holders};
 use crate::replicas::leadership::{Leadership, Roles};
 use crate::replicas::lease::Leases;
 use crate::replicas::mirror_check::MirrorCheck;
+use crate::replicas::mode::ClusterParts;
 use crate::replicas::peer_clocks::PeerClocks;
-use crate::replicas::rpc::PeerRpc;
-use crate::wiring::cluster_node::{ClusterNode, Responders};
-use crate::{Base, MetadataLog, Queues, Upgrade};
+use crate::replicas::rpc::{PeerNetwork, PeerRpc};
+use crate::session::Sessions;
+use crate::wiring::cluster_node::ClusterNode;
+use crate::{Node, QueueReports, Upgrade};
 
-/// The parts that need the node's own.
+/// All parts of a cluster member. It dereferences to those that the node's mode has too.
 pub(crate) struct Parts {
-    pub(crate) base: Arc<Base>,
-    pub(crate) groups: Arc<Groups>,
-    pub(crate) holders: Arc<Holders>,
-    pub(crate) rpc: Arc<PeerRpc>,
-    pub(crate) detector: Arc<FailureDetector>,
-    pub(crate) majorities: Arc<Majorities>,
-    pub(crate) clocks: Arc<PeerClocks>,
-    pub(super) beats: Arc<Beats>,
-    pub(crate) leases: Arc<Leases>,
-    pub(crate) roles: Arc<Roles>,
-    pub(crate) leadership: Arc<Leadership>,
-    pub(crate) degraded: Arc<DegradedNodes>,
-    pub(crate) failover: Arc<Failover>,
-    pub(crate) checkpoints: Arc<Checkpoints>,
-    pub(crate) mirror_check: Arc<MirrorCheck>,
+    cluster: ClusterParts,
     pub(crate) drainer: Arc<Drainer>,
     pub(crate) repair: Arc<Repair>,
     pub(crate) replicas: Arc<Replicas>,
@@ -54,30 +39,52 @@ pub(crate) struct Parts {
     pub(super) endpoints: Arc<Endpoints>,
     /// Large messages that leaders on other nodes have delivered to this one.
     pub(super) received_bodies: ReceivedBodies,
-    pub(super) responders: OnceLock<Arc<Responders>>,
+    pub(super) sessions: Arc<Sessions>,
+    pub(super) reports: Arc<QueueReports>,
 }
 
-/// Calls the constructor of a part with a clone of each argument.
+impl std::ops::Deref for Parts {
+    type Target = ClusterParts;
+
+    fn deref(&self) -> &ClusterParts {
+        &self.cluster
+    }
+}
+
+/// Calls the constructor of a part with a clone of each argument, and with the value after `;`.
 macro_rules! build {
-    ($part:ident: $($lower:expr),*) => { $part::new($($lower.clone()),*) };
+    ($part:ident: $($lower:expr),* $(; $own:expr)?) => { $part::new($($lower.clone()),* $(, $own)?) };
 }
 
 impl ClusterNode {
-    /// Builds the parts on top of those of a node. Only the first call has an effect.
+    /// Builds the parts on top of those of `node`, and changes its mode. Only the first call has an
+    /// effect.
     pub(crate) fn attach(
         &self,
-        base: &Arc<Base>,
-        queues: &Arc<Queues>,
-        metadata: &Arc<MetadataLog>,
-        damage: &Arc<Damage>,
-        upgrade: &Arc<Upgrade>,
+        node: &Node,
+        network: Option<PeerNetwork>,
+        recovery: Option<peer_repair::State>,
     ) {
-        if self.attached().is_some() {
-            return;
-        }
+        let parts = self
+            .parts
+            .get_or_init(|| self.build(node, network, recovery));
+        self.transport.connect(&parts.endpoints);
+        node.base
+            .blocker
+            .set_peers(Arc::<PeerRpc>::downgrade(&parts.rpc));
+        node.mode.join(parts.cluster.clone());
+    }
+
+    fn build(
+        &self,
+        node: &Node,
+        network: Option<PeerNetwork>,
+        recovery: Option<peer_repair::State>,
+    ) -> Parts {
+        let (base, metadata, damage) = (&node.base, &node.metadata, &node.damage);
         let (groups, directory) = (&self.groups, &self.directory);
         let holders = build!(Holders: base, groups, directory);
-        let rpc = build!(PeerRpc: base, groups.id());
+        let rpc = build!(PeerRpc: base, groups.id(); network);
         let detector = build!(FailureDetector: base, groups, rpc);
         let majorities = build!(Majorities: base, groups, holders, rpc, detector);
         let clocks = build!(PeerClocks: base, groups, rpc);
@@ -93,7 +100,7 @@ impl ClusterNode {
         let mirror_check = build!(MirrorCheck: base, groups, rpc, detector, majorities);
         let drainer =
             build!(Drainer: base, groups, holders, detector, majorities, leadership, metadata);
-        let repair = build!(Repair: base, groups, holders, directory, rpc, damage);
+        let repair = build!(Repair: base, groups, holders, directory, rpc, damage; recovery);
         let replicas =
             build!(Replicas: base, groups, holders, directory, rpc, roles, repair, damage);
         let placement = build!(Placement: base, groups, holders, rpc, detector, leases, repair);
@@ -104,32 +111,12 @@ impl ClusterNode {
             groups: Arc::clone(groups),
             rpc: Arc::clone(&rpc),
             clocks: Arc::clone(&clocks),
-            queues: Arc::clone(queues),
+            queues: Arc::clone(&node.queues),
         });
-        queues.set_cluster(Replication {
+        let cluster = ClusterParts {
+            base: Arc::clone(base),
             groups: Arc::clone(groups),
-            holders: Arc::clone(&holders),
             directory: Arc::clone(directory),
-            rpc: Arc::clone(&rpc),
-            detector: Arc::clone(&detector),
-            majorities: Arc::clone(&majorities),
-            leases: Arc::clone(&leases),
-        });
-        metadata.set_cluster(ReplicatedLog {
-            base: Arc::clone(base),
-            groups: Arc::clone(groups),
-            holders: Arc::clone(&holders),
-            detector: Arc::clone(&detector),
-            leases: Arc::clone(&leases),
-            failover: Arc::clone(&failover),
-            mirror_check: Arc::clone(&mirror_check),
-            is_started: false.into(),
-        });
-        self.transport.connect(&endpoints);
-        base.blocker.set_peers(Arc::<PeerRpc>::downgrade(&rpc));
-        self.parts.get_or_init(|| Parts {
-            base: Arc::clone(base),
-            groups: Arc::clone(groups),
             holders,
             rpc,
             detector,
@@ -143,16 +130,20 @@ impl ClusterNode {
             failover,
             checkpoints,
             mirror_check,
+        };
+        Parts {
+            cluster,
             drainer,
             repair,
             replicas,
             placement,
             membership,
-            upgrade: Arc::clone(upgrade),
+            upgrade: Arc::clone(&node.upgrade),
             endpoints,
             received_bodies: ReceivedBodies::default(),
-            responders: OnceLock::new(),
-        });
+            sessions: Arc::clone(&node.sessions),
+            reports: Arc::clone(&node.queue_reports),
+        }
     }
 
     /// The parts; `None` until a node has adopted this runtime.

@@ -5,29 +5,17 @@ use std::sync::Arc;
 use bytes::Bytes;
 use leveret_topology::OwnerId;
 
-use crate::QueueReports;
 use crate::base::panic_scope::read_only;
-use crate::replicas::rpc::{RequestKind, decode_reply};
-use crate::session::Sessions;
+use crate::replicas::rpc::{PeerNetwork, RequestKind, decode_reply};
 use crate::wiring::cluster_node::parts::Parts;
-
-/// Executes a request of the kind `Verb`, `Report` or `Command`. It may block.
-type AdminCallback = Box<dyn Fn(RequestKind, &[u8]) -> Option<Vec<u8>> + Send + Sync>;
-
-/// The parts of the node that answer peers and that a standalone node has too.
-pub(crate) struct Responders {
-    pub(crate) sessions: Arc<Sessions>,
-    pub(crate) reports: Arc<QueueReports>,
-    pub(crate) admin: AdminCallback,
-}
 
 /// Answers the request `id` of the peer `from`. Slow ones run on the blocking thread pool.
 pub(super) fn handle(parts: &Parts, from: u64, id: u64, kind: Option<RequestKind>, body: Bytes) {
     let (rpc, connections) = (&parts.rpc, parts.base.connections());
-    let (Some(upper), Some(runtime)) = (parts.responders.get().cloned(), rpc.runtime()) else {
+    let Some(PeerNetwork { runtime, admin, .. }) = rpc.network.get() else {
         return;
     };
-    let replies = &upper.sessions.reply_routes;
+    let replies = &parts.sessions.reply_routes;
     let respond = |answer| rpc.respond(from, id, answer);
     let urgently = |answer: Vec<u8>| rpc.respond_urgently(from, id, &answer);
     let blocking = |answer: Box<dyn FnOnce() -> Option<Vec<u8>> + Send>| {
@@ -77,14 +65,22 @@ pub(super) fn handle(parts: &Parts, from: u64, id: u64, kind: Option<RequestKind
             blocking(Box::new(move || leadership.handle_balance_request()));
         }
         RequestKind::Verb | RequestKind::Report => {
-            blocking(Box::new(move || read_only(|| (upper.admin)(kind, &body))));
+            let admin = Arc::clone(admin);
+            blocking(Box::new(move || read_only(|| admin(kind, &body))));
         }
-        RequestKind::Command => blocking(Box::new(move || (upper.admin)(kind, &body))),
-        RequestKind::Views => blocking(Box::new(move || {
-            Some(read_only(|| upper.reports.answer_views(&body)))
-        })),
-        RequestKind::View => blocking(Box::new(move || {
-            read_only(|| upper.reports.encode_view(&body))
-        })),
+        RequestKind::Command => {
+            let admin = Arc::clone(admin);
+            blocking(Box::new(move || admin(kind, &body)));
+        }
+        RequestKind::Views => {
+            let reports = Arc::clone(&parts.reports);
+            blocking(Box::new(move || {
+                Some(read_only(|| reports.answer_views(&body)))
+            }));
+        }
+        RequestKind::View => {
+            let reports = Arc::clone(&parts.reports);
+            blocking(Box::new(move || read_only(|| reports.encode_view(&body))));
+        }
     }
 }

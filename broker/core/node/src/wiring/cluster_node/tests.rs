@@ -35,7 +35,7 @@ use crate::wiring::cluster_node::{ClusterNode, SessionService};
 /// The runtime of node 1, without peers.
 struct Fixture {
     cluster: Arc<ClusterNode>,
-    node: Node,
+    node: Arc<Node>,
     _dir: tempfile::TempDir,
 }
 
@@ -60,7 +60,7 @@ fn cluster_of(groups_per_class: u32) -> Fixture {
     node.set_cluster(Arc::clone(&cluster));
     Fixture {
         cluster,
-        node,
+        node: Arc::new(node),
         _dir: dir,
     }
 }
@@ -181,8 +181,8 @@ async fn reconnecting_peer_counts_for_the_lease_but_not_as_connected() {
         listens.listen(listener);
         dials.set_peers([peer(node, port)]);
     }
-    reporter.rpc().connect(here.clone());
-    reader.rpc().connect(there.clone());
+    reporter.begin(&reporter.node, here.clone());
+    reader.begin(&reader.node, there.clone());
     let connected = BTreeSet::from([1]);
     let reported = async {
         while !crate::replicas::lease::ClusterView::reach(&**reader.leases(), 1).contains(&2) {
@@ -367,7 +367,7 @@ fn late_frame_of_lost_node_does_not_block_metadata_changes() {
 async fn metadata_changes_wait_for_removed_node_whose_polls_were_missed() {
     let cluster = cluster();
     let here = Peers::new(config(1), Handlers::default());
-    cluster.rpc().connect(here.clone());
+    cluster.begin(&cluster.node, here.clone());
     cluster.proposals().peer_applied(2, 9);
     let (forgotten, before) = (BTreeSet::from([2, 3]), [peer(2, 1), peer(3, 1)]);
     cluster.directory().connect(&here, &before);

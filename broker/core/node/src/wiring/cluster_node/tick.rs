@@ -68,7 +68,7 @@ pub(super) async fn send_beats(cluster: Arc<ClusterNode>) {
 }
 
 /// Runs the periodic checks: lease, majority, group retries, relays, disk and leader balance.
-pub(super) async fn run(cluster: Arc<ClusterNode>) {
+pub(super) async fn run(cluster: Arc<ClusterNode>, peers: Peers) {
     let parts = cluster.parts();
     let mut watchdog = DiskWatchdog::default();
     let mut balanced_at = leveret_host::now();
@@ -76,12 +76,12 @@ pub(super) async fn run(cluster: Arc<ClusterNode>) {
     let mut relays = RelaySelector::default();
     let mut was_stalled = false;
     let mut beat = next_beat();
-    let mut events = parts.rpc.peers().map(Peers::subscribe);
+    let mut events = peers.subscribe();
     let mut history = AppliedHistory::default();
     let mut lagging = BTreeSet::new();
     let mut seen = (BTreeSet::new(), leveret_host::now());
     loop {
-        let awaited = events.as_mut().filter(|_| is_calm(parts, &mut seen));
+        let awaited = is_calm(parts, &mut seen).then_some(&mut events);
         wait(parts, awaited, beat).await;
         let is_beat = tokio::time::Instant::now() >= beat;
         if is_beat {
@@ -93,13 +93,13 @@ pub(super) async fn run(cluster: Arc<ClusterNode>) {
         history.advance(&*parts.leases);
         parts.groups.proposals().flush();
         if parts.detector.review_majority() {
-            parts.failover.release_unreachable(&mut lost);
+            parts.failover.release_unreachable(&peers, &mut lost);
         } else if parts.base.serving_state.is_listening() {
             parts.base.serving_state.review();
         }
         parts.groups.tick();
-        parts.leadership.review_reachability();
-        parts.detector.select_relays(&mut relays);
+        parts.leadership.review_reachability(&peers);
+        parts.detector.select_relays(&peers, &mut relays);
         if is_beat {
             parts.roles.ask_for_leaders();
             parts.majorities.report_lagging(&mut lagging);
@@ -113,7 +113,7 @@ pub(super) async fn run(cluster: Arc<ClusterNode>) {
         if std::mem::replace(&mut was_stalled, stalled) != stalled {
             parts.base.blocker.set_minority(stalled);
         }
-        parts.failover.propose_nodes_down(&mut lost);
+        parts.failover.propose_nodes_down(&peers, &mut lost);
         parts.roles.recover_refused_commands();
         if balanced_at.age() >= BALANCE_INTERVAL {
             balanced_at = leveret_host::now();

@@ -8,9 +8,10 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use leveret_audit::{Origin, Via};
+use leveret_cluster::peers::Peers;
 
 use crate::Node;
-use crate::replicas::rpc::RequestKind;
+use crate::replicas::rpc::{PeerNetwork, RequestKind};
 
 /// Executes admin requests. Both methods may block, and run on a blocking thread.
 pub trait AdminHandler: Send + Sync {
@@ -47,4 +48,17 @@ pub async fn handle_external(node: Weak<Node>, request: Bytes) -> Result<Vec<u8>
 pub fn external_commands(node: &Arc<Node>) -> leveret_cluster::bootstrap::standalone::Commands {
     let node = Arc::downgrade(node);
     Box::new(move |command| Box::pin(handle_external(node.clone(), command)))
+}
+
+/// Serves `peers` on the caller's runtime, and their admin requests with the node's handler.
+pub(crate) fn peer_network(node: &Arc<Node>, peers: Peers) -> PeerNetwork {
+    let node = Arc::downgrade(node);
+    PeerNetwork {
+        peers,
+        runtime: tokio::runtime::Handle::current(),
+        admin: Arc::new(move |kind, request| {
+            let node = node.upgrade()?;
+            node.admin_handler.get()?.handle(&node, kind, request)
+        }),
+    }
 }

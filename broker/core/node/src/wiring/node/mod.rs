@@ -22,6 +22,7 @@ use crate::membership::formation::Formation;
 use crate::membership::placement::ReplicaCommands;
 use crate::recovery::local_damage::{Damage, Scrubber};
 use crate::replicas::leadership::assignment::{Assignment, serves_jobs};
+use crate::replicas::mode::{ClusterParts, Mode};
 use crate::session::Sessions;
 use crate::wiring::cluster_node::ClusterNode;
 use crate::wiring::extensions::Extensions;
@@ -51,12 +52,13 @@ pub struct Node {
     pub(crate) upgrade: Arc<Upgrade>,
     pub(crate) replica_commands: Arc<ReplicaCommands>,
     pub(crate) formation: Arc<Formation>,
-    /// The cluster runtime. Unset on a standalone node.
-    pub(crate) cluster: OnceLock<Arc<ClusterNode>>,
+    pub(crate) mode: Arc<Mode>,
+    /// Owns the parts of the second phase, once `mode` says that the node is a member.
+    pub(crate) cluster: Arc<OnceLock<Arc<ClusterNode>>>,
     pub(crate) admin: Admin,
     /// State that higher layers keep for this node.
     pub(crate) extensions: Extensions,
-    /// Answers the admin requests that arrive from other nodes.
+    /// Answers the admin requests that arrive from other nodes. The binary registers it.
     pub(crate) admin_handler: OnceLock<Arc<dyn AdminHandler>>,
 }
 
@@ -292,20 +294,20 @@ impl Node {
         crate::base::random::name(prefix)
     }
 
-    /// The cluster runtime, or `None` on a standalone node.
+    /// The cluster runtime. `None` on a standalone node, and while a member looks for its cluster.
     pub fn cluster(&self) -> Option<&Arc<ClusterNode>> {
         self.cluster.get()
     }
 
     /// The current assignment of background jobs to nodes.
     pub fn assignment(&self) -> Assignment {
-        Assignment::current(&self.base, self.cluster().map(|it| &**it.leadership()))
+        Assignment::current(&self.base, self.mode.member().map(|it| &*it.leadership))
     }
 
     /// Whether this node serves the queues of a group, and runs the jobs that follow a queue.
     pub fn runs_jobs_of_group(&self, group: leveret_cluster::GroupId) -> bool {
-        let cluster = self.cluster();
-        serves_jobs(&self.base, cluster.map(|it| &**it.leadership()))
-            && cluster.is_none_or(|it| it.majorities().leader_id(group) == Some(it.id()))
+        let leads = |it: &ClusterParts| it.majorities.leader_id(group) == Some(it.groups.id());
+        serves_jobs(&self.base, self.mode.member().map(|it| &*it.leadership))
+            && self.mode.is_standalone_or(leads)
     }
 }

@@ -131,7 +131,13 @@ fn queue_states(
         incarnation: 0,
     };
     let transport = Arc::new(ClusterTransport::default());
-    let cluster = Groups::new(session, groups_per_class, base.bodies(), transport);
+    let cluster = Groups::new(
+        session,
+        groups_per_class,
+        base.bodies(),
+        transport,
+        Default::default(),
+    );
     let default_replicas = base.config().placement().default_replicas;
     let placed = topology.place_standalone_queues(index, files::NODE, default_replicas);
     let placed = BTreeMap::from_iter(placed);

@@ -14,7 +14,7 @@ use futures_util::future::join_all;
 use leveret_cluster::bootstrap::message::kind;
 use leveret_cluster::is_durable;
 use leveret_cluster::name::{NodeAddress, NodeName};
-use leveret_cluster::peers::PeerState;
+use leveret_cluster::peers::{PeerState, Peers};
 use leveret_cluster::raft::types::{Membership as Members, node_of};
 use leveret_cluster::repair::table::Action;
 use leveret_cluster::ticks::beat_within;
@@ -214,10 +214,8 @@ impl Membership {
     }
 
     /// The task that sends rosters to absent nodes. A node that hangs delays no other.
-    pub(super) async fn exchange_with_absent(self: Arc<Self>) {
-        let Some(mut changes) = self.rpc.peers().map(|peers| peers.subscribe()) else {
-            return;
-        };
+    pub(super) async fn exchange_with_absent(self: Arc<Self>, peers: Peers) {
+        let mut changes = peers.subscribe();
         let mut asking: BTreeMap<NodeName, tokio::task::JoinHandle<()>> = BTreeMap::new();
         while !self.groups.is_stopping() {
             asking.retain(|_, task| !task.is_finished());
