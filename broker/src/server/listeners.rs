@@ -9,12 +9,33 @@ use leveret_node::{ConnectionInfo, Node, Presence, STOPPED};
 
 use crate::listeners::{admission, optional};
 
-/// The connection.close text when a node pauses in a minority.
-const MINORITY_REASON: &str = "broker forced connection closure with reason 'partition: this node hears no majority of the cluster'";
+/// Why a node disconnects its clients.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Closure {
+    Minority,
+    Drained,
+    Stopped,
+}
 
-/// The connection.close text when a node is drained.
-const DRAINED_REASON: &str =
-    "broker forced connection closure with reason 'maintenance: this node is drained'";
+impl Closure {
+    /// The connection.close text, and the advice for the operator.
+    fn texts(self) -> (&'static str, &'static str) {
+        match self {
+            Closure::Minority => (
+                "broker forced connection closure with reason 'partition: this node hears no majority of the cluster'",
+                "Start the missing nodes, or repair the network",
+            ),
+            Closure::Drained => (
+                "broker forced connection closure with reason 'maintenance: this node is drained'",
+                "Run `leveret ctl revive` to accept clients again",
+            ),
+            Closure::Stopped => (
+                STOPPED,
+                "Run `leveret ctl start_app` to accept clients again",
+            ),
+        }
+    }
+}
 
 /// Interval between checks for a majority.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -50,17 +71,17 @@ pub(super) async fn follow_serving_state(node: &Arc<Node>, serving: &mut Option<
         let cut_off = cluster.is_some_and(|cluster| {
             !ignores_partitions && cluster.detector().without_majority() >= grace
         });
-        let reason = match node.serving_state().presence() {
-            _ if cut_off => Some(MINORITY_REASON),
-            Presence::Stopped => Some(STOPPED),
-            Presence::Drained => Some(DRAINED_REASON),
+        let closure = match node.serving_state().presence() {
+            _ if cut_off => Some(Closure::Minority),
+            Presence::Stopped => Some(Closure::Stopped),
+            Presence::Drained => Some(Closure::Drained),
             Presence::Here if cluster.is_some_and(|cluster| cluster.leadership().is_drained()) => {
-                Some(DRAINED_REASON)
+                Some(Closure::Drained)
             }
             Presence::Here => None,
         };
         let suspended = node.serving_state().is_suspended();
-        match (serving.take(), reason) {
+        match (serving.take(), closure) {
             (Some(open), None) if suspended => {
                 tracing::warn!(
                     "listeners are suspended; open connections stay, and new ones are refused. \
@@ -69,17 +90,13 @@ pub(super) async fn follow_serving_state(node: &Arc<Node>, serving: &mut Option<
                 optional::close(node).await;
                 stopped = Some(open.stop().await);
             }
-            (open, Some(reason)) => {
+            (open, Some(closure)) => {
+                let (reason, advice) = closure.texts();
                 // The first pass closes all connections. Later passes close those that were in the
                 // handshake when the listeners closed.
                 let last_ms = std::mem::replace(&mut disconnected_ms, node.now_ms());
                 let mut since_ms = last_ms.saturating_sub(OPENING_MAX_MS);
                 if let Some(open) = open {
-                    let advice = match reason {
-                        MINORITY_REASON => "Start the missing nodes, or repair the network",
-                        DRAINED_REASON => "Run `leveret ctl revive` to accept clients again",
-                        _ => "Run `leveret ctl start_app` to accept clients again",
-                    };
                     // Scripts written for 0.1.0 count the words in parentheses.
                     tracing::warn!(
                         "closing all client connections (clients are sent away): {reason}; their \
@@ -90,7 +107,7 @@ pub(super) async fn follow_serving_state(node: &Arc<Node>, serving: &mut Option<
                     since_ms = 0;
                 }
                 // Connections made for HTTP API requests stay open on a drained node.
-                let may_stay = |c: &ConnectionInfo| c.for_http && reason == DRAINED_REASON;
+                let may_stay = |c: &ConnectionInfo| c.for_http && closure == Closure::Drained;
                 let must_close = |c: &ConnectionInfo| c.opened_ms >= since_ms && !may_stay(c);
                 node.connections().close_where(must_close, reason);
                 if let Some(cluster) = cluster.filter(|_| cut_off) {

@@ -14,7 +14,7 @@ use leveret_queue::SessionId;
 use leveret_replication::blocking::{LONG_BYTES, run_blocking};
 use leveret_replication::digests::{CheckId, ReplicaDigest};
 use leveret_replication::proposals::{Applied, EncodedCommand, NumberedCommand, split_entry};
-use leveret_topology::{Command, FrozenTopology, Topology};
+use leveret_topology::{Command, DecodeError, FrozenTopology, Topology};
 
 /// Size from which a batch is applied off the runtime's worker, in commands. A chain always is.
 const LONG_BATCH_COMMANDS: usize = 128;
@@ -121,14 +121,18 @@ impl SnapshotSource for LazySource {
 
 /// Whether a decoding error says that a client's value is too deeply nested or too large. Such a
 /// command can be committed, and every release refuses it in the same way.
-fn exceeds_decoder_limit(error: &str) -> bool {
-    let cause = error.strip_prefix("not a metadata command: ");
+fn exceeds_decoder_limit(error: &DecodeError) -> bool {
+    let DecodeError::Json(cause) = error else {
+        return false;
+    };
+    // serde_json keeps a cause only as text.
+    let cause = cause.to_string();
     let limits = [
         "recursion limit exceeded",
         "field table is nested deeper",
         "field table of ",
     ];
-    cause.is_some_and(|cause| limits.iter().any(|limit| cause.starts_with(limit)))
+    limits.iter().any(|limit| cause.starts_with(limit))
 }
 
 fn check_supported(cluster_version: Version) -> Result<(), String> {
@@ -219,7 +223,7 @@ impl MetadataMachine {
                 index = log_index,
                 "applied a command"
             );
-            let refusal = match Command::decode(encoded.json).map_err(|e| e.to_string()) {
+            let refusal = match Command::decode(encoded.json) {
                 _ if encoded.is_chained && !was_accepted => {
                     "the command before this one was refused".to_owned()
                 }
@@ -233,8 +237,8 @@ impl MetadataMachine {
                     was_accepted = self.take_command(host, &numbered);
                     continue;
                 }
-                Err(error) if exceeds_decoder_limit(&error) => error,
-                Err(error) => return Err(error),
+                Err(error) if exceeds_decoder_limit(&error) => error.to_string(),
+                Err(error) => return Err(error.to_string()),
             };
             // The number is consumed, so the session's later commands still apply.
             host.refuse_command(self.index, session, number, refusal);
