@@ -19,6 +19,7 @@ pub(crate) mod failover;
 pub(crate) mod failure_detector;
 pub(crate) mod group_majorities;
 pub(crate) mod groups;
+pub(crate) mod ids;
 pub(crate) mod leadership;
 pub mod lease;
 pub(crate) mod mirror_check;

@@ -9,6 +9,7 @@ use leveret_cluster::peers::Peer;
 use leveret_topology::{AdmitNode, Command, NodeState, Topology};
 
 use crate::membership::members::{Membership, MembershipError};
+use crate::replicas::ids::HasDisk;
 
 /// Timeout for committing a joining node's admission.
 const ADMIT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -35,7 +36,7 @@ impl Membership {
                 let topology = self.base.topology();
                 let known = topology.nodes().find(|n| n.name == name);
                 if let Some(known) = known
-                    && known.disk == joiner.incarnation
+                    && known.disk_id() == joiner.disk_id()
                     && known.state != NodeState::Leaving
                 {
                     return self.join_response(&topology, known.id);
@@ -96,7 +97,7 @@ pub(crate) fn peers_of(joined: &Joined) -> Vec<Peer> {
         .addresses()
         .map(|(member, address)| Peer {
             node: member.node,
-            incarnation: Some(member.incarnation).filter(|i| *i > 0),
+            incarnation: member.disk_id().known(),
             address,
         })
         .collect()

@@ -18,6 +18,7 @@ use crate::replicas::failover::log::FailoverLog;
 use crate::replicas::failure_detector::FailureDetector;
 use crate::replicas::group_majorities::Majorities;
 use crate::replicas::groups::Groups;
+use crate::replicas::ids::HasBoot;
 use crate::replicas::leadership::Leadership;
 use crate::replicas::lease::{
     Leases, is_given_up, is_reachable_only_by_peers, reachable_only_by_peers,
@@ -266,9 +267,7 @@ impl Failover {
         let is_down = {
             let topology = self.base.topology();
             let own = topology.node(self.groups.id());
-            own.is_some_and(|own| {
-                !own.up && own.incarnation == self.groups.session_id().incarnation
-            })
+            own.is_some_and(|own| !own.up && own.boot() == self.groups.session_id().boot())
         };
         if is_down {
             self.handle_marked_down();

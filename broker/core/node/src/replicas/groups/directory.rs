@@ -16,6 +16,8 @@ use leveret_topology::Topology;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use crate::replicas::ids::HasDisk;
+
 /// The sources of peer addresses, and where the address book is stored.
 pub struct AddressSources {
     /// The disk that holds the address book.
@@ -133,7 +135,7 @@ impl Directory {
             let Some(address) = address.or_else(|| before.map(|p| p.address.clone())) else {
                 continue;
             };
-            let disk = Some(node.disk).filter(|disk| *disk > 0);
+            let disk = node.disk_id().known();
             let incarnation = disk.or_else(|| before.and_then(|p| p.incarnation));
             let peer = Peer {
                 node: node.id,

@@ -14,6 +14,7 @@ use leveret_topology::{Command, NodeUp};
 use super::files::ClusterFiles;
 use crate::Node;
 use crate::replicas::groups::{Groups, Mirrored};
+use crate::replicas::ids::{Boot, HasBoot};
 
 /// Poll interval during startup.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -63,7 +64,7 @@ pub async fn announce_and_catch_up(
         let is_applied = {
             let topology = node.topology();
             let known = topology.node(groups.id());
-            known.is_some_and(|n| n.up && n.incarnation == groups.session_id().incarnation)
+            known.is_some_and(|n| n.up && n.boot() == groups.session_id().boot())
         };
         if is_applied {
             break;
@@ -95,8 +96,8 @@ pub async fn announce_and_catch_up(
 /// Fails, and asks for a restart, if the cluster knows a later boot of this node, and so ignores
 /// this one. The data directory is then an older copy, and the clock is behind.
 fn restart_if_boot_is_stale(node: &Node, groups: &Groups) -> Result<(), String> {
-    let known = node.topology().node(groups.id()).map(|n| n.incarnation);
-    let Some(known) = known.filter(|known| *known > groups.session_id().incarnation) else {
+    let known = node.topology().node(groups.id()).map(HasBoot::boot);
+    let Some(Boot(known)) = known.filter(|known| *known > groups.session_id().boot()) else {
         return Ok(());
     };
     ClusterFiles::create(&node.config().node.data_dir)?.next_boot(known)?;

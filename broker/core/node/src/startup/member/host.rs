@@ -13,6 +13,7 @@ use leveret_cluster::name::NodeName;
 use leveret_storage::disk::Disk;
 
 use crate::membership::members::peers_of;
+use crate::replicas::ids::{DiskId, HasDisk};
 use crate::wiring::cluster_node::ClusterNode;
 use crate::wiring::node::admin_handler::handle_external;
 use crate::{Node, Presence};
@@ -112,12 +113,12 @@ impl Host for ClusterHost {
         })
     }
 
-    fn forgotten(&self, node: u64, incarnation: u64) -> bool {
+    fn forgotten(&self, node: u64, disk_id: u64) -> bool {
         let Some(node_here) = self.mirror.get().and(self.node.upgrade()) else {
             return false;
         };
         let topology = node_here.topology();
         let known = topology.forgotten_node(node);
-        known.is_some_and(|n| n.disk == 0 || n.disk == incarnation)
+        known.is_some_and(|n| n.disk_id().may_be(DiskId(disk_id)))
     }
 }

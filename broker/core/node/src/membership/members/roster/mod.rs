@@ -26,6 +26,7 @@ use super::rejoin;
 use crate::Base;
 use crate::membership::members::{Membership, MembershipError};
 use crate::replicas::groups::member_ids::lacks_log;
+use crate::replicas::ids::{DiskId, HasDisk};
 
 pub(super) use self::message::Roster;
 
@@ -114,7 +115,7 @@ impl Membership {
             None => Action::CatchUp,
         };
         let is_listed = roster.member(self.base.name()).is_some_and(|listed| {
-            listed.node == own && [0, identity.incarnation].contains(&listed.incarnation)
+            listed.node == own && listed.disk_id().may_be(identity.disk_id())
         });
         match action {
             // The node may have stopped before it saved the addresses of the members in its log.
@@ -251,8 +252,8 @@ pub(crate) async fn answer_standalone(
     request: &[u8],
 ) -> Result<Vec<u8>, MembershipError> {
     let roster = Roster::decode(request)?;
-    let disk = roster.member(base.name()).map(|listed| listed.incarnation);
-    if disk != Some(own_disk) {
+    let disk = roster.member(base.name()).map(HasDisk::disk_id);
+    if disk != Some(DiskId(own_disk)) {
         return Err(MembershipError::OtherDisk);
     }
     if roster.can_restore {
