@@ -97,11 +97,11 @@ pub(super) fn is_blocked(protocol: &impl ClientProtocol) -> bool {
 
 #[inline]
 pub(super) fn reading(protocol: &impl ClientProtocol) -> Reading {
-    let (client, _, (buffer, _)) = protocol.parts();
-    // Events wait for the deliveries before them. If the output is empty or a frame is unfinished,
-    // those deliveries wait for input, which therefore continues.
+    let client = protocol.parts().0;
+    // Events wait for the deliveries before them. If those wait for acks or for the end of a frame,
+    // only further input ends the congestion.
     let is_congested =
-        || client.outbox().is_congested() && !buffer.is_empty() && !is_suspended(protocol);
+        || client.outbox().is_congested() && !client.driver.awaits_acks && !is_suspended(protocol);
     if protocol.status().lifecycle == Lifecycle::Closed {
         Reading::Over
     } else if stops_frames(protocol)

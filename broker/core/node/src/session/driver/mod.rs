@@ -41,6 +41,8 @@ pub(super) struct DriverState {
     has_confirmed_rpc: bool,
     /// The last poll left the deliveries in the outbox, if there were any.
     has_skipped_outbox: bool,
+    /// It did so although the output was empty, so the deliveries may wait for acks.
+    awaits_acks: bool,
     /// A tick could not check the consumer timeout, because a frame was unfinished.
     is_timeout_check_due: bool,
     /// Counts the connection's buffers in the memory breakdown.
@@ -56,6 +58,7 @@ impl DriverState {
             is_input_deferred: false,
             has_confirmed_rpc: false,
             has_skipped_outbox: false,
+            awaits_acks: false,
             is_timeout_check_due: false,
             charge: Charge::new(Area::Connections, 0),
         }
@@ -290,11 +293,13 @@ fn advance(protocol: &mut impl ClientProtocol) {
 
 #[inline]
 fn deliver(protocol: &mut impl ClientProtocol, may_deliver: bool) {
+    let is_written = protocol.output().0.is_empty();
     let (client, channels, mut encoder) = protocol.split();
     if !may_deliver {
         client.take_urgent();
     }
     client.driver.has_skipped_outbox = !(may_deliver && client.deliver(channels, &mut encoder));
+    client.driver.awaits_acks = client.driver.has_skipped_outbox && is_written;
 }
 
 fn handle_events(protocol: &mut impl ClientProtocol) {
