@@ -39,7 +39,7 @@ impl ClusterNode {
 
     #[doc(hidden)]
     pub fn begin(&self, node: &Arc<Node>, peers: Peers) {
-        self.attach(node, None, None);
+        node.adopt(self, None, None);
         self.rpc().network.get_or_init(|| peer_network(node, peers));
     }
 }
@@ -47,7 +47,7 @@ impl ClusterNode {
 impl Node {
     /// Makes this node a cluster member. Call it once, before any client is served.
     pub fn set_cluster(&self, cluster: Arc<ClusterNode>) {
-        cluster.attach(self, None, None);
+        self.adopt(&cluster, None, None);
         self.cluster.get_or_init(|| cluster);
     }
 }

@@ -159,8 +159,8 @@ impl Joining {
             generations,
             directory,
         );
-        cluster.attach(
-            node,
+        node.adopt(
+            &cluster,
             Some(peer_network(node, peers.clone())),
             Some(recovery),
         );

@@ -1,4 +1,4 @@
-//! The wiring of a cluster member. [`ClusterNode`] builds the parts, starts and stops their tasks,
+//! The wiring of a cluster member. [`ClusterNode`] owns the parts, starts and stops their tasks,
 //! and passes the frames of peers to them. The parts hold all state and logic.
 
 mod frames;
@@ -16,7 +16,6 @@ use leveret_replication::BodyStore;
 use crate::queues::transport::ClusterTransport;
 use crate::replicas::groups::directory::Directory;
 use crate::replicas::groups::generations::Generations;
-use crate::wiring::cluster_node::parts::Parts;
 
 pub use crate::compat::cluster_paths::{compare, config, delivery_lease, health, rpc, start};
 pub use crate::membership::drain::{DrainError, Drainer};
@@ -30,6 +29,7 @@ pub use crate::replicas::lease::Leases;
 pub use crate::replicas::mirror_check::MirrorCheck;
 pub use crate::replicas::rpc::PeerRpc;
 pub use frames::SessionService;
+pub(super) use parts::Parts;
 
 /// The cluster runtime: the parts that a cluster member has and a standalone node lacks.
 ///
@@ -40,9 +40,9 @@ pub struct ClusterNode {
     pub generations: Generations,
     groups: Arc<Groups>,
     directory: Arc<Directory>,
-    transport: Arc<ClusterTransport>,
+    pub(super) transport: Arc<ClusterTransport>,
     /// Built after the groups, because `ClusterNode::new` is given no node.
-    parts: OnceLock<Parts>,
+    pub(super) parts: OnceLock<Parts>,
 }
 
 impl std::fmt::Debug for ClusterNode {
@@ -53,7 +53,7 @@ impl std::fmt::Debug for ClusterNode {
 
 impl ClusterNode {
     /// Creates the groups of the process `session`, with `groups_per_class` queue groups in each
-    /// durability class. [`Self::attach`] builds the other parts.
+    /// durability class. `Node::adopt` builds the other parts.
     pub(crate) fn with_groups(
         session: SessionId,
         groups_per_class: u32,

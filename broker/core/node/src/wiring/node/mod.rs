@@ -2,6 +2,7 @@
 //! `ARCHITECTURE.md` lists the parts and the order of their locks.
 
 pub(crate) mod admin_handler;
+mod member;
 mod wiring;
 
 use std::any::Any;
