@@ -48,6 +48,20 @@ PROBES = {
 # after it has resolved the path and checked its visibility.
 TYPE_ANNOTATIONS_NEEDED = {"E0282", "E0283", "E0284", "E0790"}
 
+# The releases' tests also implement traits of openraft, whose own API changed after its alpha. These
+# replacements follow openraft's upgrade guide. None of them changes a use of Leveret's items.
+OPENRAFT_PORT = {
+    "AppendEntriesResponse, SnapshotResponse, StreamAppendResult,": "SnapshotResponse,",
+    "AppendEntriesResponse<": "openraft::raft::AppendResult<",
+    "StreamAppendResult<": "openraft::raft::AppendResult<",
+    "Snapshot<CommittedLeaderId, MemberId, (),": "Snapshot<CommittedLeaderId, openraft::Membership<MemberId, ()>,",
+    ".leadership_transfer = true": ".leadership_transfer_from = None",
+    "answer.map_err(broken)\n": "answer.map(|result| result.map_err(Into::into)).map_err(broken)\n",
+    "rpc::decode_appended(&answer)": "rpc::decode_appended::<NodeRuntime>(&answer).map(|result| result.map_err(Into::into))",
+    "rpc::response_of(last, self.append_one(request).await?)": "rpc::response_of::<NodeRuntime>(last, self.append_one(request).await?.map_err(Into::into))",
+}
+PORTED_FILES = ("cluster/tests/common/network.rs", "cluster/tests/group/guards.rs", "cluster/tests/network/quiet.rs", "tests/simulation/src/network.rs")
+
 Json = dict[str, Any]
 
 
@@ -89,7 +103,7 @@ class Workspace:
         self.target_dir = target_dir
         self.folder = target_dir / "compat" / "workspace"
         self.current = packages_of(checkout)
-        self.released = packages_of(extract_release(commit, target_dir / "compat" / commit))
+        self.released = packages_of(port_to_openraft(extract_release(commit, target_dir / "compat" / commit)))
         self.paths = (HERE / "api" / f"{commit}.txt").read_text().splitlines()
 
         shutil.rmtree(self.folder, ignore_errors=True)
@@ -108,7 +122,7 @@ class Workspace:
             return self.current_crate(name)
         if name.startswith("openraft"):
             # The crates expose openraft's types, so a program has to use the same version of it.
-            pins = (d["req"] for p in self.current.values() for d in p["dependencies"] if d["name"] == name)
+            pins = (d["req"] for p in self.current.values() for d in p["dependencies"] if d["name"] == "openraft")
             version = next(pins, version)
         return {
             "version": version,
@@ -192,6 +206,16 @@ def extract_release(commit: str, folder: Path) -> Path:
         raise RuntimeError(f"cannot read commit {commit}; in a shallow clone, run `git fetch --unshallow`")
     folder.mkdir(parents=True, exist_ok=True)
     subprocess.run(["tar", "-x", "-C", str(folder)], input=archive.stdout, check=True)
+    return folder
+
+
+def port_to_openraft(folder: Path) -> Path:
+    """Applies OPENRAFT_PORT to the files of an extracted release."""
+    for file in filter(Path.exists, (folder / name for name in PORTED_FILES)):
+        text = file.read_text()
+        for old, new in OPENRAFT_PORT.items():
+            text = text.replace(old, new)
+        file.write_text(text)
     return folder
 
 
