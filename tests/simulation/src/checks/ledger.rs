@@ -104,7 +104,8 @@ pub(super) struct Removal {
     pub(super) length: Length,
     /// An older copy that was never delivered still waits.
     pub(super) passes_older: bool,
-    /// A rule has removed the copy before, for the same reason.
+    /// A rule has removed the copy before, for the same reason; or a deposed leader repeats a purge
+    /// that its successor has answered.
     pub(super) is_repeat: bool,
     /// The node may have run on a copy of its disk from when it was the only member.
     pub(super) is_on_lone_copy: bool,
@@ -433,7 +434,9 @@ impl Change<'_> {
                     let older = &copies[it.0];
                     it.1 == State::Waiting && older.deliveries.is_empty() && older.discard.is_none()
                 }),
-            is_repeat: copy.discard.is_some_and(|(_, before)| before == reason),
+            is_repeat: copy.discard.is_some_and(|(_, before)| before == reason)
+                || reason == Reason::Purged
+                    && self.ledger.newest_machines.get(&self.stage) > Some(&self.machine.number),
             ..self.removal(copy.message, copy.body_bytes, reason, step(id))
         };
         self.add(removal);

@@ -62,6 +62,7 @@ impl Checker<'_> {
                 let copy = &self.ledger.copies[copy];
                 match reason {
                     Reason::Acknowledged | Reason::Moved => self.judge_ack(id, copy, removal),
+                    Reason::Purged if removal.is_repeat => Ok(()),
                     Reason::Purged => self.judge_purge(removal),
                     // `loss` accepts that only where a fault has destroyed data.
                     Reason::Damaged => Ok(()),

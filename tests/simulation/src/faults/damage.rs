@@ -270,8 +270,6 @@ impl Fault {
         let has_only_copy = world.members().len() == 1
             || world.has_had_one_member()
             || world.plan().has_single_replicas;
-        // One peer cannot elect the leader that permits a cut of uncommitted entries.
-        let may_need_operator = has_only_copy || world.members().len() == 2;
         let mut may_report_loss = has_only_copy;
         let mut down_since_ms = world.now_ms();
         self.insist("a damaged node is not repaired", async || {
@@ -280,7 +278,7 @@ impl Fault {
             if down.is_empty() || self.shared.active.get() > 1 {
                 down_since_ms = world.now_ms();
             }
-            if may_need_operator && world.now_ms() - down_since_ms > OPERATOR_DELAY_MS {
+            if has_only_copy && world.now_ms() - down_since_ms > OPERATOR_DELAY_MS {
                 for &node in &down {
                     self.repair_offline(node).await;
                     may_report_loss = true;
