@@ -457,6 +457,25 @@ fn claimed() -> (Group, SessionId) {
     (group, session)
 }
 
+/// The log has removed the queue, and the metadata of the next leader still have it.
+#[test]
+fn leader_with_lagging_metadata_does_not_serve_a_removed_queue() {
+    let (mut group, session) = claimed();
+    group.group.remove(EXPIRING);
+    group.commit();
+    group.leads(&[2]);
+    group.claims(session, 0, Vec::new());
+    let (request, queue, touch) = (1, EXPIRING, true);
+    let declare = ToLeader::Counts {
+        request,
+        queue,
+        touch,
+    };
+    group.hears(session, declare);
+    assert_eq!(told_of_delete(&group), []);
+    assert!(group.group.prepare_delete(EXPIRING, NOW_MS));
+}
+
 #[test]
 fn publish_is_proposed_at_once_with_pending_settles() {
     let (group, session) = claimed();

@@ -181,6 +181,7 @@ struct State {
     digests: RecentDigests,
     leading: Option<Box<LeaderState>>,
     accounts: PastAccounts,
+    removed: pending_delete::RemovedQueues,
     /// Copies of the replica that snapshot transfers still use.
     pinned: Vec<Weak<Replica>>,
 }
@@ -245,6 +246,7 @@ impl ReplicatedGroup {
                     digests: RecentDigests::default(),
                     leading: None,
                     accounts: PastAccounts::default(),
+                    removed: Default::default(),
                     pinned: Vec::new(),
                 },
             ),

@@ -12,6 +12,9 @@ impl ReplicatedGroup {
     /// Adds a queue that was created in the metadata.
     pub fn create(&self, id: QueueId, settings: Settings, now_ms: u64) {
         let mut guard = self.state.lock();
+        if guard.removed.contains(id) {
+            return;
+        }
         if guard.replica.queue(id).is_some() && guard.leading.is_some() {
             // A previous leader has already served this queue. Start a new era, which loads the
             // queue from the replica.

@@ -6,6 +6,8 @@
 //! nothing can come between the two. It first commits its decision to the group's log, so that a
 //! leader elected in the meantime blocks the queue too.
 
+use std::collections::{BTreeSet, VecDeque};
+
 use leveret_queue::entry::EntryReader;
 use leveret_queue::{EntryBuf, QueueId, QueueRef};
 
@@ -50,6 +52,34 @@ impl PendingDelete {
             is_empty,
             ..PendingDelete::default()
         }
+    }
+}
+
+/// The queues that the group's log has recently removed. A lagging node's metadata may still have
+/// them, and as the next leader it would serve them again.
+#[derive(Default)]
+pub(super) struct RemovedQueues {
+    order: VecDeque<QueueId>,
+    ids: BTreeSet<QueueId>,
+}
+
+impl RemovedQueues {
+    /// The metadata of a serving node lag by less than a second, and an id is never used again.
+    const COUNT_MAX: usize = 256;
+
+    pub(super) fn add(&mut self, id: QueueId) {
+        if self.ids.insert(id) {
+            self.order.push_back(id);
+        }
+        if self.order.len() > Self::COUNT_MAX
+            && let Some(oldest) = self.order.pop_front()
+        {
+            self.ids.remove(&oldest);
+        }
+    }
+
+    pub(super) fn contains(&self, id: QueueId) -> bool {
+        self.ids.contains(&id)
     }
 }
 
@@ -166,13 +196,16 @@ impl ReplicatedGroup {
     /// letters. It then makes no further ones until [`ReplicatedGroup::delete_finished`].
     pub fn prepare_delete(&self, id: QueueId, now_ms: u64) -> bool {
         let mut guard = self.state.lock();
+        // The delete is committed already. Its repetition returns when this node has applied it.
+        let is_removed = guard.removed.contains(id);
         let may_go = guard.leading.as_mut().is_some_and(|leading| {
             let pending = leading.pending_deletes.get(&id);
             let is_unused = !leading.machine.is_armed()
                 && leading.machine.is_still_unused(id)
                 && !leading.may_be_consumed(id);
             let (machine, effects) = (&mut leading.machine, &mut leading.effects);
-            pending.is_some_and(|pending| pending.cause == Cause::Committed)
+            is_removed
+                || pending.is_some_and(|pending| pending.cause == Cause::Committed)
                 || is_unused && machine.close(id, now_ms, &*self.store, effects)
         });
         self.unlock_and_flush(guard, now_ms);

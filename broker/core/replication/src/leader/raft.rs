@@ -49,7 +49,9 @@ impl ReplicatedGroup {
         let applied = state.replica.apply(payload, location, barrier)?;
         let refused = self.refusals.lock().note(&applied);
         for (part, _) in &applied.parts {
-            if let Part::Check { session, number } = part {
+            if let Part::Remove(queue) = part {
+                state.removed.add(*queue);
+            } else if let Part::Check { session, number } = part {
                 let id = CheckId::of(*session, *number);
                 if let Some(digest) = state.digests.reserve(id) {
                     let replica = state.replica.clone();
@@ -147,7 +149,7 @@ impl ReplicatedGroup {
     ) -> Leader {
         let LeaderInit {
             term,
-            queues,
+            mut queues,
             metadata,
             formed,
             lives,
@@ -158,6 +160,7 @@ impl ReplicatedGroup {
         let mut guard = self.state.lock_for("become_leader");
         let state = &mut *guard;
         self.metadata.fetch_max(metadata, Ordering::AcqRel);
+        queues.retain(|(id, _)| !state.removed.contains(*id));
         let known: FxHashSet<QueueId> = queues.iter().map(|(id, _)| *id).collect();
         let mut machine = Machine::lead(self.id, &state.replica, queues, end, now_ms);
         machine.number_from(self.first_seq.load(Ordering::Acquire));
