@@ -194,7 +194,7 @@ class WebMqtt(Mqtt):
 
 
 class Stomp(Client):
-    listener, listed, label = "stomp", "STOMP 1-2", "stomp"
+    listener, listed, label = "stomp", "STOMP 1.2", "stomp"
 
     def connect(self) -> None:
         self.wire = StompWire(self.port, self.listener == "web_stomp", self.tls)
@@ -216,4 +216,4 @@ class Stomp(Client):
 
 
 class WebStomp(Stomp):
-    listener, listed = "web_stomp", "Web STOMP 1-2"
+    listener, listed = "web_stomp", "Web STOMP 1.2"

@@ -77,9 +77,9 @@ def test_new_user_gets_its_permissions_and_limits_or_is_not_created(api, vhost, 
     assert api.put(path, user | {"limits": {"max-queues": 1}}).status == 400
     assert api.get(path).status == 404
     assert api.put(path, user | {"permissions": {name: EVERYTHING}, "limits": {"max-channels": 3}}).status == 201
-    # As in RabbitMQ, an update grants nothing.
+    # An update keeps the permissions that it does not name.
     assert api.put(path, user | {"permissions": {"/": EVERYTHING}}).status == 204
-    assert api.get(f"{path}/permissions").json == [{"user": name, "vhost": name, **EVERYTHING}]
+    assert api.get(f"{path}/permissions").json == [{"user": name, "vhost": it, **EVERYTHING} for it in ("/", name)]
     assert api.get(path).json["limits"] == {"max-channels": 3}
     # An update keeps the limits that it does not name.
     for limits in {"max-connections": 2}, {}:

@@ -81,6 +81,8 @@ pub fn answer_command(node: &Node, request: &[u8]) -> Option<Vec<u8>> {
 /// must not run on a thread that serves connections.
 pub fn answer_report(node: &Node, body: &[u8]) -> Option<Vec<u8>> {
     crate::status::queries::answer(node, body)
+        .or_else(|| crate::status::details::answer(node, body))
+        .or_else(|| handlers::node_details::answer(node, body))
         .or_else(|| node.scrubber().answer_damage_request(body))
         .or_else(|| node.queue_reports().answer_dedup_request(body))
         .or_else(|| node.admin().accounts().answer_request(body))

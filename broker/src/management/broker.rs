@@ -1,5 +1,6 @@
 //! The node's implementation of the HTTP API's `Broker` trait.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -15,6 +16,9 @@ use leveret_management::{
 use leveret_node::Node;
 use leveret_node::messages::Caller;
 use leveret_protocol::ReplyCode;
+use leveret_stats::{
+    ChannelTotals, Counted, DetailedChannel, MessageStats, NodeDetails, QueueDetails, SoleConsumer,
+};
 use leveret_storage::Location;
 use leveret_topology::{Command, HashingAlgorithm, OwnerId, QueueInfo, Refusal, Topology};
 use parking_lot::{Mutex, RwLockReadGuard};
@@ -22,9 +26,9 @@ use rustc_hash::FxHashMap;
 use tokio::io::DuplexStream;
 use tokio::runtime::Handle;
 
-use crate::admin::FEATURE_FLAGS;
+use crate::admin::node_details;
 use crate::status::queries::{self, Ask};
-use crate::status::{certificates, report};
+use crate::status::{certificates, details, report};
 
 /// Gives the HTTP API access to a node.
 pub struct NodeBroker {
@@ -236,6 +240,53 @@ impl Broker for NodeBroker {
         Some(report::queue(&view))
     }
 
+    fn queue_details(&self, reach: Reach, only: Option<u64>) -> FxHashMap<u64, QueueDetails> {
+        match reach {
+            Reach::Here => self.node.queue_reports().details(only),
+            Reach::Everywhere => details::queues(&self.node, only),
+        }
+    }
+
+    fn sole_consumers(&self, of: &FxHashMap<u64, QueueDetails>) -> FxHashMap<u64, SoleConsumer> {
+        details::sole_consumers(&self.node, of)
+    }
+
+    fn node_details(&self, reach: Reach, is_full: bool) -> BTreeMap<String, NodeDetails> {
+        match reach {
+            Reach::Here => [(
+                self.node.name().to_owned(),
+                node_details::own(&self.node, is_full),
+            )]
+            .into(),
+            Reach::Everywhere => node_details::nodes(&self.node, is_full),
+        }
+    }
+
+    fn detailed_channels(&self, which: Channels, window: Option<Window>) -> Vec<DetailedChannel> {
+        let own = report::detailed_channels(&self.node, &which, window);
+        queries::gather(&self.node, &Ask::Channels(which, window), own)
+    }
+
+    fn channel_totals(&self) -> ChannelTotals {
+        details::channel_totals(&self.node)
+    }
+
+    fn vhost_messages(&self, window: Option<Window>) -> Vec<(String, Vec<Counted>)> {
+        details::vhost_messages(&self.node, window)
+    }
+
+    fn deliveries_by_queue_type(&self) -> Vec<(&'static str, &'static str, MessageStats)> {
+        self.node.counters().by_queue_type()
+    }
+
+    fn discards(&self) -> Vec<([&'static str; 3], u64)> {
+        self.node.bodies().discards().list()
+    }
+
+    fn own_shovels(&self) -> Vec<ShovelReport> {
+        crate::shovels::reports(&self.node)
+    }
+
     fn retry_reports(&self, reach: Reach) -> FxHashMap<u64, leveret_stats::RetryReport> {
         match reach {
             Reach::Here => self.node.queue_reports().retry_reports(),
@@ -298,7 +349,7 @@ impl Broker for NodeBroker {
         queries::gather(&self.node, &Ask::Exchanges(which, window), own)
     }
 
-    fn own_exchanges(&self) -> Vec<(ExchangeReport, leveret_stats::MessageStats)> {
+    fn own_exchanges(&self) -> Vec<(ExchangeReport, MessageStats)> {
         self.node.exchange_flows().details()
     }
 
@@ -390,7 +441,7 @@ impl Broker for NodeBroker {
         }
     }
 
-    fn federation_drops(&self) -> std::collections::BTreeMap<String, u64> {
+    fn federation_drops(&self) -> BTreeMap<String, u64> {
         leveret_federation::all_drops(&self.node)
     }
 
@@ -399,7 +450,7 @@ impl Broker for NodeBroker {
     }
 
     fn feature_flags(&self) -> &'static [(&'static str, &'static str)] {
-        FEATURE_FLAGS
+        crate::admin::fixed_flags(&self.node)
     }
 
     fn journal_space(&self) -> leveret_stats::JournalSpace {

@@ -35,7 +35,7 @@ pub enum Ask {
     Node,
     /// Returns a list of `ConnectionReport`, with time series for the selected connections.
     Connections(Option<Samples>),
-    /// Returns a list of `ChannelReport`, with time series for the window.
+    /// Returns a list of `DetailedChannel`, with time series for the window.
     Channels(Channels, Option<Window>),
     /// Returns a list of `ExchangeReport`, with time series for the window.
     Exchanges(Exchanges, Option<Window>),
@@ -78,7 +78,9 @@ pub(crate) fn answer(node: &Node, body: &[u8]) -> Option<Vec<u8>> {
         Ask::Connections(samples) => {
             serde_json::to_vec(&report::connections(node, samples.as_ref()))
         }
-        Ask::Channels(which, window) => serde_json::to_vec(&report::channels(node, &which, window)),
+        Ask::Channels(which, window) => {
+            serde_json::to_vec(&report::detailed_channels(node, &which, window))
+        }
         Ask::Exchanges(which, window) => {
             serde_json::to_vec(&node.exchange_flows().reports(&which, window))
         }

@@ -10,6 +10,8 @@ use leveret_management::{
 use leveret_node::outbox::ChannelReport as ChannelState;
 use leveret_node::{ConnectionInfo, Node, process_memory};
 use leveret_queue::QueueView;
+use leveret_stats::{ChannelDetails, DetailedChannel, idle_since};
+use leveret_topology::arguments_to_json;
 use rustc_hash::FxHashMap;
 
 /// Converts a queue's stats snapshot to a report.
@@ -73,19 +75,43 @@ pub fn connections(node: &Node, samples: Option<&Samples>) -> Vec<ConnectionRepo
             reads: traffic.reads,
             sent_bytes: traffic.sent_bytes,
             writes: traffic.writes,
-            channel_max: c.channel_max,
+            channel_max: c.announced_channel_max(),
             frame_max: c.frame_max,
             heartbeat_s: c.heartbeat_s,
             channels: c.channels.load(Ordering::Relaxed),
             connected_at_ms: node.queue_time().steady_to_wall(c.opened_ms),
         }
         .with_protocol(c.protocol())
+        .with_details(&c.details())
     };
     node.connections().sorted().iter().map(of).collect()
 }
 
 /// This node's channels that match `which`, with their consumers.
 pub fn channels(node: &Node, which: &Channels, window: Option<Window>) -> Vec<ChannelReport> {
+    let all = detailed_channels(node, which, window).into_iter();
+    all.map(|channel| channel.report).collect()
+}
+
+/// A channel's idle time, the arguments of its consumers, and its AMQP 1.0 session.
+fn channel_details(node: &Node, channel: &ChannelState) -> ChannelDetails {
+    let (mut details, notes) = (ChannelDetails::default(), channel.flow.notes());
+    let idle_ms = idle_since(channel.flow.active_ms(), node.now_ms());
+    details.idle_since_ms = idle_ms.map(|ms| node.queue_time().steady_to_wall(ms));
+    for (tag, table) in notes.arguments {
+        let tag = String::from_utf8_lossy(&tag).into_owned();
+        details.arguments.insert(tag, arguments_to_json(&table));
+    }
+    details.session = notes.session;
+    details
+}
+
+/// Like [`channels`], with the details of each.
+pub(crate) fn detailed_channels(
+    node: &Node,
+    which: &Channels,
+    window: Option<Window>,
+) -> Vec<DetailedChannel> {
     let states = node.connections().channels_where(|c| match which {
         Channels::OfConnections(names) => names.contains(&c.name),
         Channels::ToExchange(vhost, _) => *c.vhost == **vhost,
@@ -151,7 +177,7 @@ pub fn channels(node: &Node, which: &Channels, window: Option<Window>) -> Vec<Ch
                 let name = of.queue.name.to_string();
                 (of.queue.id.0, name, of.tally.numbers(window))
             });
-            ChannelReport {
+            let report = ChannelReport {
                 number: channel.number,
                 // Backpressure applies to the whole connection. As in RabbitMQ, a channel's state
                 // does not show alarms.
@@ -176,7 +202,9 @@ pub fn channels(node: &Node, which: &Channels, window: Option<Window>) -> Vec<Ch
                 numbers: totals.all.numbers(window),
                 publishes: publishes.collect(),
                 deliveries: deliveries.collect(),
-            }
+            };
+            let details = channel_details(node, channel);
+            DetailedChannel { report, details }
         }));
     }
     all
@@ -257,6 +285,13 @@ fn message_stats(counts: &leveret_node::Counts) -> MessageStats {
     }
 }
 
+fn message_bytes(counts: &leveret_node::Counts) -> Histogram {
+    Histogram {
+        buckets: counts.sizes().to_vec(),
+        sum: counts.published_bytes as f64,
+    }
+}
+
 /// The message counters and the publishers of each protocol, by its label.
 pub(crate) fn by_protocol(node: &Node) -> Vec<(&'static str, NodeReport)> {
     let connections = node.connections().list();
@@ -268,6 +303,7 @@ pub(crate) fn by_protocol(node: &Node) -> Vec<(&'static str, NodeReport)> {
             stats: message_stats(&counts),
             routed: counts.messages_routed,
             received_confirm: counts.messages_received_confirm,
+            message_bytes: message_bytes(&counts),
             publishers: own.map(|it| publishers(it)).sum(),
             ..NodeReport::default()
         };
@@ -330,10 +366,7 @@ pub fn own(node: &Node) -> NodeReport {
         stats: message_stats(&counts),
         routed: counts.messages_routed,
         received_confirm: counts.messages_received_confirm,
-        message_bytes: Histogram {
-            buckets: counts.sizes().to_vec(),
-            sum: counts.published_bytes as f64,
-        },
+        message_bytes: message_bytes(&counts),
         dead_lettered: [
             counts.dead_lettered_rejected,
             counts.dead_lettered_expired,

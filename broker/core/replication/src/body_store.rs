@@ -59,6 +59,7 @@ pub struct BodyStore {
     /// Caches that [`Store::counts_deliveries_ahead`] holds, which never ends.
     counts_ahead: AtomicBool,
     retries: Retries,
+    discards: Mutex<leveret_queue::Discards>,
 }
 
 /// What was written to one pager segment. A message counts once for each queue that holds it.
@@ -120,6 +121,7 @@ impl BodyStore {
             failed: AtomicBool::new(false),
             counts_ahead: AtomicBool::new(false),
             retries: Retries::default(),
+            discards: Mutex::default(),
             fatal,
             read_failures: ReadFailures::default(),
             paged: Mutex::default(),
@@ -154,6 +156,19 @@ impl BodyStore {
     /// The queues' settings of delayed retry.
     pub fn retries(&self) -> &Retries {
         &self.retries
+    }
+
+    /// Adds the messages that a group's queues have discarded to the node's counts.
+    #[inline]
+    pub fn count_discards(&self, effects: &mut leveret_queue::Effects) {
+        if let Some(more) = effects.take_discards() {
+            self.discards.lock().add(&more);
+        }
+    }
+
+    /// The messages that this node's queues have discarded since it started.
+    pub fn discards(&self) -> leveret_queue::Discards {
+        self.discards.lock().clone()
     }
 
     /// Adds a queue's live messages and their estimated bytes to `live`, by segment.

@@ -20,6 +20,7 @@ mod clock;
 mod consumer;
 pub mod dedup;
 mod delay;
+mod discards;
 pub mod entry;
 #[doc(hidden)]
 pub mod fuzzing;
@@ -42,6 +43,7 @@ pub mod varint;
 pub use clock::{QueueClock, Rewind};
 pub use consumer::{ConsumerSlot, ConsumerSpec, ConsumerView, Standing, Start, UnackedRange};
 pub use delay::{FAILED, Retry};
+pub use discards::Discards;
 pub use entry::{
     BatchBuilder, EntryBuf, EntryBuilder, EntryError, HandOn, Message, NewMessage, Part, SessionId,
 };
@@ -53,7 +55,9 @@ pub use machine::{
     DeadLetter, Effects, FrozenQueues, GetResult, Gone, Machine, Outcome, QueueRef, Removed,
     SeqRange, Settle, Shed,
 };
-pub use queue::{Counters, Depth, Obstacle, QueueView, Share, TargetFilter, UnderWay};
+pub use queue::{
+    Counters, Depth, Measurements, Obstacle, QueueView, Share, TargetFilter, UnderWay,
+};
 pub use replica::{Applied, PartOutcome, Replica};
 pub use runs::{Block, BlockFile, Run, RunSet};
 pub use settings::{DeadReason, Overflow, Settings};

@@ -90,8 +90,9 @@ impl Ready {
         &mut self.levels[at]
     }
 
+    /// Adds a message, and returns the number of messages that this paged out.
     #[inline]
-    pub fn push(&mut self, queue: QueueId, hot: Hot, store: &dyn Store) {
+    pub fn push(&mut self, queue: QueueId, hot: Hot, store: &dyn Store) -> u64 {
         self.messages += 1;
         self.bytes += u64::from(hot.size);
         let barrier = self.barrier;
@@ -99,7 +100,7 @@ impl Ready {
         if level.takes(hot.location.is_some(), store) {
             level.head_bytes += u64::from(hot.size);
             level.head.push_back(hot);
-            return;
+            return 0;
         }
         // Copy the fields so that the value's address is never taken, and the fast path can build
         // it in place.
@@ -123,7 +124,7 @@ impl Ready {
             claimable,
             level: priority,
         };
-        level.push_behind(queue, hot, store, barrier);
+        level.push_behind(queue, hot, store, barrier)
     }
 
     /// Whether the next transient message of this level goes straight to the pager.

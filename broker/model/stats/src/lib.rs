@@ -11,6 +11,7 @@ mod condition;
 mod counters;
 mod damage;
 mod dedup;
+mod details;
 mod federation;
 mod groups;
 mod login_throttle;
@@ -28,6 +29,10 @@ pub use condition::NodeCondition;
 pub use counters::{Churn, Departures, MessageStats};
 pub use damage::{DamageReport, Loss, ScrubReport};
 pub use dedup::{DedupReport, DedupTotals};
+pub use details::{
+    ChannelDetails, ChannelTotals, ConnectionDetails, DetailedChannel, NodeDetails, QueueDetails,
+    SoleConsumer, activity_status, idle_since,
+};
 pub use federation::{LinkReport, LinkState};
 pub use groups::GroupCondition;
 pub use login_throttle::Guesses;

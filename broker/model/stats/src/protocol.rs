@@ -2,11 +2,13 @@
 
 use serde_json::{Value, json};
 
-use crate::ConnectionReport;
+use crate::{ConnectionDetails, ConnectionReport};
 
 /// The client property in which a [`ConnectionReport`] carries its protocol. The report's fields
 /// are fixed, and an older peer shows this one as any other property.
 const PROPERTY: &str = "x-leveret-protocol";
+/// The same for the connection's details.
+const DETAILS: &str = "x-leveret-details";
 
 /// A protocol with its version as the HTTP API shows it, such as `Web MQTT 3-1-1`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,10 +66,32 @@ impl ConnectionReport {
         if let Some(properties) = self.client_properties.as_object_mut() {
             match protocol {
                 ProtocolName::AMQP_0_9_1 => properties.remove(PROPERTY),
+                // RabbitMQ writes only STOMP's version with a dot.
+                other if other.label() == "stomp" => {
+                    properties.insert(PROPERTY.to_owned(), other.0.replace('-', ".").into())
+                }
                 other => properties.insert(PROPERTY.to_owned(), other.0.into()),
             };
         }
         self
+    }
+
+    /// Adds the connection's details to the report.
+    pub fn with_details(mut self, details: &ConnectionDetails) -> Self {
+        if let Some(properties) = self.client_properties.as_object_mut() {
+            match *details == ConnectionDetails::default() {
+                true => properties.remove(DETAILS),
+                false => properties.insert(DETAILS.to_owned(), json!(details)),
+            };
+        }
+        self
+    }
+
+    /// The connection's details.
+    pub fn details(&self) -> ConnectionDetails {
+        let carried = self.client_properties.get(DETAILS).cloned();
+        let details = carried.and_then(|it| serde_json::from_value(it).ok());
+        details.unwrap_or_default()
     }
 
     /// The connection's protocol.
@@ -81,6 +105,7 @@ impl ConnectionReport {
         let mut properties = self.client_properties.clone();
         if let Some(fields) = properties.as_object_mut() {
             fields.remove(PROPERTY);
+            fields.remove(DETAILS);
         }
         properties
     }

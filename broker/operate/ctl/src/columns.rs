@@ -61,6 +61,7 @@ const CONNECTION_COLUMNS: &[&str] = &[
     "client_id",
     "client_properties",
     "connected_at",
+    "container_id",
     "frame_max",
     "host",
     "name",

@@ -37,6 +37,8 @@ pub struct Api {
     pub(crate) searches: Permits,
     pub(crate) listings: Permits,
     pub(crate) seats: Seats,
+    /// The node's start time in seconds since 1970, from its first scrape on.
+    pub(crate) started_s: std::sync::OnceLock<u64>,
 }
 
 impl std::fmt::Debug for Api {
@@ -57,6 +59,7 @@ impl Api {
             searches: Permits::new(SEARCHES_MAX),
             listings: Permits::new(LISTINGS_MAX),
             seats: Seats::default(),
+            started_s: Default::default(),
         })
     }
 

@@ -1,5 +1,6 @@
 //! The interface through which the API reaches the broker.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::LazyLock;
@@ -8,6 +9,9 @@ use leveret_config::Restrictions;
 use leveret_stats::{
     ChannelReport, Channels, ConnectionReport, ExchangeReport, Exchanges, NodeReport, Place,
     QueueReport, Samples, ShovelReport, VhostReport,
+};
+use leveret_stats::{
+    ChannelTotals, Counted, DetailedChannel, MessageStats, NodeDetails, QueueDetails, SoleConsumer,
 };
 use leveret_stats::{LoginReport, Logins, VersionReport, Window};
 use leveret_topology::{Command, HashingAlgorithm, OwnerId, QueueInfo, Refusal, Topology};
@@ -175,6 +179,49 @@ pub trait Broker: Send + Sync + 'static {
     fn queues(&self, reach: Reach) -> FxHashMap<u64, QueueReport>;
     /// One queue's statistics, from its leader; `None` if it has no leader that responds.
     fn queue(&self, queue: &QueueInfo) -> Option<QueueReport>;
+    /// The details of each queue, or of `only` one, by id. The default knows of none.
+    fn queue_details(&self, _reach: Reach, _only: Option<u64>) -> FxHashMap<u64, QueueDetails> {
+        FxHashMap::default()
+    }
+    /// The exclusive or single active consumer of each of these queues that has one.
+    fn sole_consumers(&self, _of: &FxHashMap<u64, QueueDetails>) -> FxHashMap<u64, SoleConsumer> {
+        FxHashMap::default()
+    }
+    /// The details of the nodes that answer, by name. Without `is_full` they have only counters.
+    fn node_details(&self, _reach: Reach, _is_full: bool) -> BTreeMap<String, NodeDetails> {
+        BTreeMap::new()
+    }
+    /// Like [`Broker::channels`] for all nodes, with the details of each channel.
+    fn detailed_channels(&self, which: Channels, window: Option<Window>) -> Vec<DetailedChannel> {
+        let plain = |report| DetailedChannel {
+            report,
+            details: Default::default(),
+        };
+        let all = self.channels(Reach::Everywhere, which, window);
+        all.into_iter().map(plain).collect()
+    }
+    /// Sums over this node's channels.
+    fn channel_totals(&self) -> ChannelTotals {
+        ChannelTotals::default()
+    }
+    /// The message counters of each virtual host in the order of [`MessageStats::NAMES`], once for
+    /// each node on which it has had a connection.
+    fn vhost_messages(&self, _window: Option<Window>) -> Vec<(String, Vec<Counted>)> {
+        Vec::new()
+    }
+    /// This node's deliveries and acknowledgements, with their protocol's label and queue type.
+    fn deliveries_by_queue_type(&self) -> Vec<(&'static str, &'static str, MessageStats)> {
+        vec![("amqp091", "classic", self.node().stats)]
+    }
+    /// The messages that this node's queues have dead-lettered or dropped, with the reason, the
+    /// queue type and the dead-letter strategy. The counts of one reason follow each other.
+    fn discards(&self) -> Vec<([&'static str; 3], u64)> {
+        Vec::new()
+    }
+    /// The shovels that run on this node.
+    fn own_shovels(&self) -> Vec<ShovelReport> {
+        Vec::new()
+    }
     /// The messages that wait for a delayed retry, in each queue that has any. The default knows of
     /// none.
     fn retry_reports(&self, _reach: Reach) -> FxHashMap<u64, leveret_stats::RetryReport> {
@@ -197,7 +244,7 @@ pub trait Broker: Send + Sync + 'static {
     fn exchanges(&self, which: Exchanges, window: Option<Window>) -> Vec<ExchangeReport>;
     /// This node's counters of each exchange: those of its queues, and the outcomes of its
     /// publishes. The default knows of none.
-    fn own_exchanges(&self) -> Vec<(ExchangeReport, leveret_stats::MessageStats)> {
+    fn own_exchanges(&self) -> Vec<(ExchangeReport, MessageStats)> {
         Vec::new()
     }
     /// Traffic of the virtual hosts that have had a connection, per responding node. Bytes and
@@ -269,8 +316,8 @@ pub trait Broker: Send + Sync + 'static {
         Vec::new()
     }
     /// The number of unroutable messages that each federation link has dropped, by its id.
-    fn federation_drops(&self) -> std::collections::BTreeMap<String, u64> {
-        std::collections::BTreeMap::new()
+    fn federation_drops(&self) -> BTreeMap<String, u64> {
+        BTreeMap::new()
     }
     /// Makes a federation link reconnect. Returns false if no node that answers runs it.
     fn restart_federation_link(&self, _vhost: &str, _id: &str) -> bool {

@@ -77,6 +77,15 @@ pub fn text<'a>(value: &'a Value, name: &str) -> Result<&'a str> {
         .ok_or_else(|| Failure::bad_request(json!(["not_string", name])))
 }
 
+/// A string that may be missing.
+///
+/// # Errors
+/// 400 if the value is not a string.
+pub fn optional_text<'a>(body: &'a Map<String, Value>, name: &str) -> Result<Option<&'a str>> {
+    let given = body.get(name).filter(|it| !it.is_null());
+    given.map(|value| text(value, name)).transpose()
+}
+
 /// Reads a boolean, which may be given as a string. Defaults to false.
 ///
 /// # Errors

@@ -54,6 +54,9 @@ pub use broker::{Broker, MessageRequest, Reach};
 #[doc(hidden)]
 pub use compat::*;
 pub use handlers::absent::removed_features;
+pub use handlers::memory::memory_categories;
+pub use handlers::queues::implied_arguments;
+pub use handlers::vhosts::shown_queue_type;
 pub use rates::{Past, QueueSample, entries_behind};
 pub use server::Http;
 pub use shares::CONNECTIONS_MAX;

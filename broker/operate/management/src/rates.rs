@@ -5,9 +5,11 @@
 //! share [`QUEUE_SAMPLES_MAX`] samples, so ten thousand idle queues cost next to nothing. The
 //! traffic of channels and exchanges is kept by the nodes that have them.
 
+use std::collections::BTreeMap;
+
 use leveret_stats::{
-    Churn, Counted, DAY_SAMPLES_MAX, GroupReport, INTERVAL_MS, MessageStats, NodeReport, Numbers,
-    QueueReport, Range, Ranges, Series, Window,
+    Churn, Counted, DAY_SAMPLES_MAX, GroupReport, INTERVAL_MS, MessageStats, NodeDetails,
+    NodeReport, Numbers, QueueReport, Range, Ranges, Series, Window,
 };
 use leveret_topology::{PLACED_DURABLE, PLACED_TRANSIENT};
 use rustc_hash::{FxHashMap, FxHashSet};
@@ -25,6 +27,47 @@ pub const DEPTHS: &[&str] = &["messages", "messages_ready", "messages_unacknowle
 const STATS: usize = MessageStats::NAMES.len();
 const WITH_DEPTHS: usize = STATS + 3;
 const CHURN: usize = Churn::NAMES.len();
+
+/// The counters of messages that were read from disk, and written to it.
+const DISK: [&str; 2] = ["disk_reads", "disk_writes"];
+
+fn disk_sums(nodes: &BTreeMap<String, NodeDetails>) -> [u64; 2] {
+    let add = |[reads, writes]: [u64; 2], it: &NodeDetails| {
+        [reads + it.disk_reads, writes + it.disk_writes]
+    };
+    nodes.values().fold([0; 2], add)
+}
+
+/// Each connection and listener has a socket and a task, which stands in for an Erlang process.
+/// Nagios' check_rabbitmq_server takes 0 for a missing value.
+fn sockets(node: &NodeReport, _: &NodeDetails) -> u64 {
+    node.connections + node.listeners.len() as u64
+}
+
+/// A figure of a node: its name in the API, and its value.
+type NodeFigure = (&'static str, fn(&NodeReport, &NodeDetails) -> u64);
+
+/// The number of gauges at the start of [`NODE_FIGURES`]. Counters follow them.
+const NODE_GAUGES: usize = 5;
+
+/// The figures of a node that have a history.
+pub(crate) const NODE_FIGURES: [NodeFigure; 15] = [
+    ("mem_used", |it, _| it.mem_used),
+    ("disk_free", |it, _| it.disk_free),
+    ("fd_used", |it, _| it.fd_used),
+    ("sockets_used", sockets),
+    ("proc_used", sockets),
+    ("channel_closed", |it, _| it.churn.channel_closed),
+    ("channel_created", |it, _| it.churn.channel_created),
+    ("connection_closed", |it, _| it.churn.connection_closed),
+    ("connection_created", |it, _| it.churn.connection_created),
+    ("queue_created", |it, _| it.churn.queue_created),
+    ("queue_declared", |it, _| it.churn.queue_declared),
+    ("queue_deleted", |it, _| it.churn.queue_deleted),
+    ("io_write_count", |it, _| it.journal_writes),
+    ("io_write_bytes", |it, _| it.journal_written_bytes),
+    ("io_sync_count", |_, it| it.syncs),
+];
 
 fn with_depths(stats: [u64; STATS], ready: u64, unacked: u64) -> [u64; WITH_DEPTHS] {
     let mut all = [0; WITH_DEPTHS];
@@ -59,12 +102,24 @@ pub fn put_stats(
     }
 }
 
-/// The counters and rates of a channel, in total or for one queue. As in RabbitMQ, zero counters
-/// are omitted.
+/// The counters of publishers. The others of [`MessageStats`] are those of consumers.
+const OF_PUBLISHERS: [&str; 4] = ["publish", "confirm", "drop_unroutable", "return_unroutable"];
+
+/// The counters and rates of a channel or a virtual host, from those that are not zero. As in
+/// RabbitMQ, the counters of publishers appear together, and so do those of consumers.
 pub fn flow(numbers: &Numbers, window: Option<Window>) -> Value {
     let mut out = Map::new();
-    for (name, counted) in numbers {
-        put_counted(&mut out, name, counted, window);
+    let samples = numbers.first().map_or(0, |(_, it)| it.samples.len());
+    let zero = Counted {
+        samples: vec![0; samples],
+        ..Counted::default()
+    };
+    let publishes = |name: &str| OF_PUBLISHERS.contains(&name);
+    for name in MessageStats::NAMES {
+        if numbers.iter().any(|it| publishes(&it.0) == publishes(name)) {
+            let counted = numbers.iter().find(|it| it.0 == *name);
+            put_counted(&mut out, name, counted.map_or(&zero, |it| &it.1), window);
+        }
     }
     Value::Object(out)
 }
@@ -124,6 +179,7 @@ pub struct Seen {
     declared: FxHashSet<u64>,
     queues: FxHashMap<u64, QueueReport>,
     nodes: Vec<NodeReport>,
+    details: BTreeMap<String, NodeDetails>,
 }
 
 /// A queue's length and counters at one sampling.
@@ -207,8 +263,10 @@ pub struct Samples {
     queues: FxHashMap<u64, QueueSamples>,
     /// The time of the latest sampling; 0 before the first.
     sampled_ms: u64,
-    /// Bytes of memory, bytes of free disk, file descriptors, by node.
-    nodes: FxHashMap<String, Series<3>>,
+    /// The sums of [`DISK`] over all nodes.
+    disk: Series<2>,
+    /// The values of [`NODE_FIGURES`], by node.
+    nodes: FxHashMap<String, Series<{ NODE_FIGURES.len() }>>,
     /// The `absence` and the lag in entries of each node, running or not.
     standings: FxHashMap<String, Series<2>>,
     /// The number of resets applied.
@@ -235,6 +293,7 @@ impl Samples {
             declared,
             queues: broker.queues(Reach::Everywhere),
             nodes: broker.nodes(),
+            details: broker.node_details(Reach::Everywhere, false),
         }
     }
 
@@ -245,6 +304,7 @@ impl Samples {
             declared,
             queues,
             nodes,
+            details,
         } = seen;
         for node in &nodes {
             let series = self.standings.entry(node.name.clone()).or_default();
@@ -256,9 +316,11 @@ impl Samples {
             self.message_sums.add(&node.name, node.stats.values());
             self.churn_sums.add(&node.name, node.churn.values());
             let series = self.nodes.entry(node.name.clone()).or_default();
-            let values = [node.mem_used, node.disk_free, node.fd_used];
+            let details = details.get(&node.name).cloned().unwrap_or_default();
+            let values = NODE_FIGURES.map(|(_, of)| of(node, &details));
             series.push(now_ms, values, DAY_SAMPLES_MAX);
         }
+        self.disk.push(now_ms, disk_sums(&details), DAY_SAMPLES_MAX);
         let (ready, unacked) = self.take_queues(now_ms, &declared, &queues);
         let values = with_depths(self.message_sums.sums, ready, unacked);
         self.messages.push(now_ms, values, DAY_SAMPLES_MAX);
@@ -355,11 +417,30 @@ impl Samples {
         }
     }
 
-    /// Adds the rates of a node's resource use.
+    /// Adds the messages that the queues of these nodes have read from disk and written to it.
+    pub(crate) fn put_disk(
+        &self,
+        out: &mut Map<String, Value>,
+        nodes: &BTreeMap<String, NodeDetails>,
+        range: Option<Range>,
+    ) {
+        for ((at, name), value) in DISK.iter().enumerate().zip(disk_sums(nodes)) {
+            out.insert((*name).to_owned(), json!(value));
+            let details = self.disk.growing_details(at, range);
+            out.insert(format!("{name}_details"), with_a_sample(details, value));
+        }
+    }
+
+    /// Adds the rates of a node's resource use and counters.
     pub fn put_node(&self, out: &mut Map<String, Value>, name: &str, range: Option<Range>) {
-        let series = self.nodes.get(name);
-        for (at, name) in ["mem_used", "disk_free", "fd_used"].iter().enumerate() {
-            out.insert(format!("{name}_details"), details(series, at, range));
+        let empty = Series::default();
+        let series = self.nodes.get(name).unwrap_or(&empty);
+        for (at, (name, _)) in NODE_FIGURES.iter().enumerate() {
+            let details = match at < NODE_GAUGES {
+                true => series.details(at, range),
+                false => series.growing_details(at, range),
+            };
+            out.insert(format!("{name}_details"), details);
         }
     }
 
@@ -440,6 +521,7 @@ mod tests {
             declared: (0..declared).collect(),
             queues: (0..declared).filter_map(report).collect(),
             nodes: Vec::new(),
+            details: BTreeMap::new(),
         }
     }
 
@@ -548,6 +630,7 @@ mod tests {
                 declared: FxHashSet::default(),
                 queues: FxHashMap::default(),
                 nodes,
+                details: BTreeMap::new(),
             });
         }
         let range = Range::of(

@@ -6,7 +6,7 @@ use crate::handlers::{
     absent, access, bindings, cluster, connections, ctl, definitions, doctor, exchanges, health,
     limits, messages, parameters, policies, queues, replicas, shovels, traces, users, vhosts,
 };
-use crate::handlers::{federation, message_tools};
+use crate::handlers::{federation, memory, message_tools};
 use crate::login::Access::{
     self, Admin, Any, Form, GlobalParameters, Monitor, Policies, Vhost, VhostVisible,
 };
@@ -82,8 +82,8 @@ routes! {
     ],
     "/nodes" => [get(Monitor, cluster::nodes, "The nodes")],
     "/nodes/{node}" => [get(Monitor, cluster::node, "A node")],
-    "/nodes/{node}/memory" => [get(Monitor, cluster::memory, "What a node uses memory for")],
-    "/nodes/{node}/memory/relative" => [get(Monitor, cluster::relative_memory, "The same in percent")],
+    "/nodes/{node}/memory" => [get(Monitor, memory::memory, "What a node uses memory for")],
+    "/nodes/{node}/memory/relative" => [get(Monitor, memory::relative_memory, "The same in percent")],
     "/nodes/{node}/memory/ets" => [get(Monitor, absent::memory_of_tables, "What Erlang's tables need: there are none")],
     "/nodes/{node}/memory/ets/relative" => [get(Monitor, absent::memory_of_tables, "The same in percent: there are none")],
     "/nodes/{node}/memory/ets/{filter}" => [get(Monitor, absent::memory_of_tables, "What some of Erlang's tables need: there are none")],

@@ -21,6 +21,7 @@ mod filter;
 mod link;
 mod management;
 mod message;
+mod report;
 mod session;
 #[cfg(test)]
 mod tests;

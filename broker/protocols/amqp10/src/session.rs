@@ -32,6 +32,8 @@ pub struct Session {
     /// The broker has sent its end, and ignores the session's frames until the client's.
     pub is_ended: bool,
     pub links: BTreeMap<u32, Link>,
+    /// The names and addresses of the links, by handle.
+    pub labels: BTreeMap<u32, crate::report::LinkLabel>,
     /// The queues that end with their links, by handle.
     pub temporary: BTreeMap<u32, Name>,
 

@@ -54,6 +54,7 @@ async fn serve(node: Arc<Node>, accepted: Accepted<TcpStream>, protocol: Protoco
         within: false,
         for_http: false,
     };
+    let facts = accepted.tls.as_ref().map_or_else(Vec::new, |it| it.facts());
     let (slot, mut stream) = (Arc::new(accepted.slot), accepted.stream);
     let mut start = Start::now(&node, protocol);
     let limit = Duration::from_millis(start.login_by_ms.saturating_sub(node.now_ms()));
@@ -69,6 +70,7 @@ async fn serve(node: Arc<Node>, accepted: Accepted<TcpStream>, protocol: Protoco
                 peer,
             ));
             connection.client_mut().set_slot(&slot);
+            connection.client_mut().add_facts(facts);
             return drive(node, stream, connection, start).await;
         }
     }
@@ -98,6 +100,7 @@ async fn serve(node: Arc<Node>, accepted: Accepted<TcpStream>, protocol: Protoco
     let client = connection.client_mut();
     client.set_certificate_client_id(client_id.flatten());
     client.set_slot(&slot);
+    client.add_facts(facts);
     drive(node, stream, connection, start).await;
 }
 

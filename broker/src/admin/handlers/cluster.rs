@@ -213,7 +213,7 @@ pub fn status(node: &Node) -> Result {
         .iter()
         .flat_map(|report| this_node::listeners_text(&report.name, &report.listeners));
     section(&mut text, "Listeners", listeners);
-    let flags = upgrade::flags(&versions);
+    let flags = upgrade::flags(node, &versions);
     let flag_lines = flags.iter().map(|flag| {
         let field = |name: &str| flag[name].as_str().unwrap_or_default();
         format!("Flag: {}, state: {}", field("name"), field("state"))
@@ -252,8 +252,13 @@ pub fn status(node: &Node) -> Result {
         let value = this_node::listeners_value(&report.name, &report.listeners);
         (report.name.clone(), value)
     });
+    let cores = reports.iter().filter(|report| report.running);
+    let cores = cores.map(|report| (report.name.clone(), json!(report.processors)));
+    let tags = node.topology().global_parameter("cluster_tags").cloned();
     let value = json!({
         "cluster_name": cluster,
+        "cluster_tags": tags.unwrap_or_else(|| json!(node.config().section("cluster_tags").pairs(""))),
+        "cpu_cores": map(cores.collect()),
         "disk_nodes": nodes.iter().map(|n| n.name.as_str()).collect::<Vec<_>>(),
         "ram_nodes": [],
         "running_nodes": running().map(|n| n.name.as_str()).collect::<Vec<_>>(),

@@ -1,11 +1,13 @@
 //! Connections, channels and consumers.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use leveret_ctl::protocol::{Failure, Output, Request, cell, exit};
 use leveret_node::outbox::{ConsumerReport, Event};
 use leveret_node::{ConnectionInfo, Node};
+use leveret_protocol::FieldTable;
 use leveret_queue::ConsumerView;
 use leveret_topology::OwnerId;
 use serde_json::{Value, json};
@@ -40,13 +42,13 @@ pub fn list(node: &Node, request: &Request) -> Result {
             "recv_cnt" => json!(connection.traffic.snapshot(0, None).reads),
             "send_oct" => json!(connection.traffic.snapshot(0, None).sent_bytes.count),
             "send_cnt" => json!(connection.traffic.snapshot(0, None).writes),
-            "send_pend" => json!(0),
+            "send_pend" => json!(connection.outbox.queued_bytes()),
             "protocol" => {
                 let (text, value) = connection.protocol().term();
                 cell(&text, value)
             }
             "channels" => json!(connection.channels.load(Ordering::Relaxed)),
-            "channel_max" => json!(connection.channel_max),
+            "channel_max" => json!(connection.announced_channel_max()),
             "frame_max" => json!(connection.frame_max),
             "timeout" => json!(connection.heartbeat_s),
             "connected_at" => json!(node.queue_time().steady_to_wall(connection.opened_ms)),
@@ -57,7 +59,7 @@ pub fn list(node: &Node, request: &Request) -> Result {
                 json!(all["client_id"].as_str().unwrap_or_default())
             }
             "client_properties" => client_properties(&connection.client_properties),
-            _ => json!(""),
+            fact => json!(connection.details().facts.remove(fact).unwrap_or_default()),
         },
     )
 }
@@ -101,6 +103,7 @@ struct Row {
     channel: u16,
     consumer: ConsumerReport,
     view: ConsumerView,
+    arguments: Option<FieldTable>,
 }
 
 pub fn list_consumers(node: &Node, request: &Request) -> Result {
@@ -112,12 +115,14 @@ pub fn list_consumers(node: &Node, request: &Request) -> Result {
             continue;
         }
         for channel in channels {
+            let mut arguments: HashMap<_, _> = channel.flow.notes().arguments.into_iter().collect();
             // Skip a consumer that is missing from its queue: it has just been cancelled.
             rows.extend(channel.consumers.into_iter().filter_map(|consumer| {
                 let view = view_of(&consumer)?;
                 Some(Row {
                     connection: connection.id,
                     channel: channel.number,
+                    arguments: arguments.remove(&consumer.tag),
                     consumer,
                     view,
                 })
@@ -131,13 +136,15 @@ pub fn list_consumers(node: &Node, request: &Request) -> Result {
         "ack_required" => json!(!row.consumer.no_ack),
         "prefetch_count" => json!(row.view.prefetch),
         "active" => json!(row.view.active),
-        "activity_status" => json!(match row.view.active {
-            true => "up",
-            false => "waiting",
-        }),
-        "arguments" => match row.view.priority {
-            0 => cell("[]", json!([])),
-            priority => cell(
+        "activity_status" => {
+            let queue = node.topology().queue_by_id(row.consumer.queue.id).cloned();
+            let is_single = queue.is_some_and(|it| it.settings.single_active_consumer);
+            json!(leveret_stats::activity_status(row.view.active, is_single))
+        }
+        "arguments" => match (&row.arguments, row.view.priority) {
+            (Some(table), _) => super::listing::arguments(table),
+            (None, 0) => cell("[]", json!([])),
+            (None, priority) => cell(
                 format!("[{{\"x-priority\",{priority}}}]"),
                 json!([["x-priority", "signedint", priority]]),
             ),

@@ -9,10 +9,12 @@ pub(super) use leveret_ctl::table_cell::arguments;
 use leveret_node::Node;
 use leveret_protocol::FieldTable;
 use leveret_queue::{QueueId, QueueView};
+use leveret_stats::QueueDetails;
 use leveret_topology::{Destination, OwnerId, QueueInfo, VHost};
 use serde_json::{Value, json};
 
 use super::{Handled, Result};
+use crate::status::{details, report};
 
 /// Builds a table of `items` with the requested columns. `value` computes one cell.
 pub(super) fn pick<T>(
@@ -91,59 +93,96 @@ pub fn queues(node: &Node, request: &Request) -> Result {
         true => node.queue_reports().oldest_ages_everywhere(None),
         false => Default::default(),
     };
+    let shows = |names: &[&str]| {
+        columns(request).is_ok_and(|all| all.iter().any(|it| names.contains(&it.as_str())))
+    };
+    let details = match shows(DETAIL_COLUMNS) {
+        true => details::queues(node, None),
+        false => Default::default(),
+    };
+    let consumers = match shows(&["exclusive_consumer_pid", "exclusive_consumer_tag"]) {
+        true => details::sole_consumers(node, &details),
+        false => Default::default(),
+    };
     stream(request, queues, move |node, queue, column| {
-        let view = views.get(&queue.id.0);
-        let delayed = retrying.get(&queue.id.0).map_or(0, |it| it.messages);
-        let stuck = stuck.get(&queue.id.0).map_or(0, |it| it.messages);
+        let id = queue.id.0;
+        if let Some(cell) = metadata_cell(node, queue, column) {
+            return cell;
+        }
+        // No leader answered. RabbitMQ also prints an empty cell for a queue that is down.
+        let Some(report) = views.get(&id).map(report::queue) else {
+            return json!("");
+        };
+        let delayed = retrying.get(&id).map_or(0, |it| it.messages);
+        let stuck = stuck.get(&id).map_or(0, |it| it.messages);
         // The stuck messages of a delay queue count as ready.
         let aside = delayed + queue.delayed_exchange().map_or(stuck, |_| 0);
-        match (column, view.map(|view| view.depth)) {
-            ("messages_delayed", Some(_)) => json!(delayed),
-            ("paused", _) => json!(queue.is_paused()),
-            ("oldest_message_age_ms", _) => ages.get(&queue.id.0).map_or(json!(""), |ms| json!(ms)),
-            ("messages_dlx", Some(_)) => json!(stuck),
-            ("messages", Some(depth)) => json!(depth.ready + depth.unacked + aside),
-            _ => queue_cell(node, queue, view, column),
-        }
+        let exclusive = consumers.get(&id).filter(|it| it.is_exclusive);
+        let cell = match column {
+            "messages" => json!(report.ready + report.unacked + aside),
+            "messages_ready" => json!(report.ready),
+            "messages_unacknowledged" => json!(report.unacked),
+            "messages_delayed" => json!(delayed),
+            "messages_dlx" => json!(stuck),
+            "oldest_message_age_ms" => json!(ages.get(&id)),
+            "exclusive_consumer_pid" => json!(exclusive.map(|it| &it.channel_pid)),
+            "exclusive_consumer_tag" => json!(exclusive.map(|it| &it.tag)),
+            _ => {
+                let details = details.get(&id).cloned();
+                let details = details.unwrap_or_else(|| QueueDetails::estimated(&report));
+                let mut figures = details.figures(&report, queue.durable).into_iter();
+                figures.find(|it| it.0 == column).unwrap_or_default().1
+            }
+        };
+        if cell.is_null() { json!("") } else { cell }
     })
 }
 
-/// Columns of a queue that only its leader knows.
-const LEADER_COLUMNS: &[&str] = &[
-    "messages",
-    "messages_ready",
-    "messages_unacknowledged",
-    "messages_persistent",
-    "messages_ready_ram",
-    "messages_ram",
-    "message_bytes",
-    "message_bytes_ready",
-    "message_bytes_unacknowledged",
-    "message_bytes_ram",
+/// Columns of a queue for which its leader has to look at its messages or consumers.
+const DETAIL_COLUMNS: &[&str] = &[
+    "consumer_capacity",
+    "consumer_utilisation",
+    "disk_reads",
+    "disk_writes",
+    "exclusive_consumer_pid",
+    "exclusive_consumer_tag",
+    "head_message_timestamp",
     "memory",
-    "consumers",
+    "message_bytes_persistent",
+    "message_bytes_ram",
+    "messages_ram",
+    "messages_ready_ram",
+    "messages_unacknowledged_ram",
 ];
 
-fn queue_cell(node: &Node, queue: &QueueInfo, view: Option<&QueueView>, column: &str) -> Value {
-    if view.is_none() && LEADER_COLUMNS.contains(&column) {
-        // No leader answered. RabbitMQ also prints an empty cell for a queue that is down.
-        return json!("");
-    }
-    let depth = view.map(|view| view.depth).unwrap_or_default();
-    // Ready messages whose body is in memory. Their bytes are estimated from the mean body size.
-    let hot = view.map_or(0, |view| view.hot_messages).min(depth.ready);
-    let hot_bytes = (u128::from(depth.ready_bytes) * u128::from(hot))
-        .checked_div(u128::from(depth.ready))
-        .unwrap_or(0) as u64;
+/// The cell of a column that needs no answer of the queue's leader.
+fn metadata_cell(node: &Node, queue: &QueueInfo, column: &str) -> Option<Value> {
     let name = |name: &Option<leveret_topology::Name>| json!(name.as_deref().unwrap_or(""));
-    match column {
+    let pid_on = |member: &str| format!("<{member}.0.{}.0>", queue.id.0);
+    let followers = |members: Vec<String>| {
+        let leader = node.queue_reports().leader_of(queue);
+        let others = members.iter().filter(|it| Some(*it) != leader.as_ref());
+        let pids: Vec<String> = others.map(|it| pid_on(it)).collect();
+        match node.queues().is_replicated() {
+            true => json!(pids),
+            false => json!(""),
+        }
+    };
+    Some(match column {
         "name" => json!(queue.name),
         "vhost" => json!(queue.vhost),
         "type" => json!(queue.kind.as_str()),
         "durable" => json!(queue.durable),
         "auto_delete" => json!(queue.auto_delete),
         "exclusive" => json!(queue.is_exclusive()),
-        "arguments" => arguments(&queue.arguments),
+        "arguments" => {
+            let mut all = queue.arguments.as_table().clone();
+            let version = node.base().rabbitmq_version();
+            for (name, value) in leveret_management::implied_arguments(queue, version).iter() {
+                all.insert(name.as_bytes(), value.clone());
+            }
+            arguments(&all)
+        }
         "policy" => name(&queue.policy),
         "operator_policy" => name(&queue.operator_policy),
         "effective_policy_definition" => {
@@ -152,26 +191,16 @@ fn queue_cell(node: &Node, queue: &QueueInfo, view: Option<&QueueView>, column: 
             let definition = Value::Object(definition.unwrap_or_default());
             cell(definition.to_string(), definition)
         }
-        "pid" => {
-            let leader = node.queue_reports().leader_of(queue).unwrap_or_default();
-            json!(format!("<{leader}.0.{}.0>", queue.id.0))
-        }
+        "pid" => json!(pid_on(
+            &node.queue_reports().leader_of(queue).unwrap_or_default()
+        )),
         "owner_pid" => match queue.exclusive_owner {
             Some(owner) => json!(pid(node, owner, 0)),
             None => json!(""),
         },
-        "messages_ready" => json!(depth.ready),
-        "messages_unacknowledged" => json!(depth.unacked),
-        "messages_persistent" => {
-            let journaled = view.map_or(0, |view| view.journaled_messages);
-            json!(if queue.durable { journaled } else { 0 })
-        }
-        "messages_ready_ram" | "messages_ram" => json!(hot),
-        "message_bytes" => json!(depth.ready_bytes + depth.unacked_bytes),
-        "message_bytes_ready" => json!(depth.ready_bytes),
-        "message_bytes_unacknowledged" => json!(depth.unacked_bytes),
-        "message_bytes_ram" | "memory" => json!(hot_bytes),
-        "consumers" => json!(depth.consumers),
+        "paused" => json!(queue.is_paused()),
+        "slave_pids" => followers(node.queue_reports().members_of(queue).0),
+        "synchronised_slave_pids" => followers(node.queue_reports().members_of(queue).1),
         "leader" => json!(node.queue_reports().leader_of(queue).unwrap_or_default()),
         "members" => json!(node.queue_reports().members_of(queue).0),
         "online" => json!(node.queue_reports().members_of(queue).1),
@@ -183,8 +212,8 @@ fn queue_cell(node: &Node, queue: &QueueInfo, view: Option<&QueueView>, column: 
             Some(_) => "running",
             None => "down",
         }),
-        _ => json!(""),
-    }
+        _ => return None,
+    })
 }
 
 /// `list_unresponsive_queues`: the queues without a leader.
@@ -196,7 +225,7 @@ pub fn unresponsive(node: &Node, request: &Request) -> Result {
         .unwrap_or_default();
     queues.retain(|queue| node.queue_reports().leader_of(queue).is_none());
     stream(request, queues, |node, queue, column| {
-        queue_cell(node, queue, None, column)
+        metadata_cell(node, queue, column).unwrap_or_else(|| json!(""))
     })
 }
 

@@ -23,6 +23,7 @@ mod federation;
 mod listing;
 mod messages;
 pub(crate) mod node;
+pub(crate) mod node_details;
 mod parameters;
 mod peek;
 mod permissions;
@@ -34,7 +35,7 @@ mod serving;
 mod shovels;
 mod tls;
 mod tracing;
-mod upgrade;
+pub(super) mod upgrade;
 mod users;
 mod vhosts;
 

@@ -282,8 +282,15 @@ pub fn status(node: &Node) -> Result {
     let listeners = listeners(node);
     section(&mut text, "Listeners", &listener_lines(&listeners));
 
-    let value = json!({
+    let details = super::node_details::own(node, true);
+    let sockets = connections + listeners.len();
+    let mut value = json!({
         "pid": pid,
+        "run_queue": details.run_queue,
+        "net_ticktime": details.silence_ms.div_ceil(1000),
+        "processes": {"used": sockets, "limit": fd_total},
+        "tags": Vec::from_iter(details.tags),
+        "raft_data_directory": data_dir,
         "os": "Linux",
         "uptime": node.base().uptime_s(),
         "is_under_maintenance": maintenance,
@@ -295,7 +302,10 @@ pub fn status(node: &Node) -> Result {
         "active_plugins": active,
         "config_files": node.config().files,
         "log_files": logs,
-        "file_descriptors": {"total_used": fd_used, "total_limit": fd_total},
+        "file_descriptors": {
+            "total_used": fd_used, "total_limit": fd_total,
+            "sockets_used": sockets, "sockets_limit": fd_total,
+        },
         "alarms": resources(node),
         "memory": {
             "strategy": "anonymous",
@@ -313,6 +323,11 @@ pub fn status(node: &Node) -> Result {
         },
         "listeners": listeners_value(node.name(), &listeners),
     });
+    let categories = leveret_management::memory_categories(node.storage().memory_breakdown());
+    for (category, bytes) in categories {
+        value["memory"][category] = json!(bytes);
+    }
+    value["memory"]["total"]["allocated"] = json!(memory.anonymous_bytes);
     Ok(Output::Report { text, value }.into())
 }
 

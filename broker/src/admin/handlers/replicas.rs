@@ -70,9 +70,17 @@ pub fn status(node: &Node, request: &Request) -> Result {
     rows(&COLUMNS, vec![row])
 }
 
-/// Adds a `noproc` row for each member that did not answer `quorum_status`.
+/// Adds a `noproc` row for each member that did not answer `quorum_status`, and two columns of
+/// RabbitMQ 4. The nodes do not exchange those, because earlier releases drop longer rows.
 pub fn complete(node: &Node, request: &Request, output: Output) -> Output {
-    let (Output::Rows { columns, mut rows }, Ok(queue)) = (output, queue_of(node, request)) else {
+    let (
+        Output::Rows {
+            mut columns,
+            mut rows,
+        },
+        Ok(queue),
+    ) = (output, queue_of(node, request))
+    else {
         return Output::Done;
     };
     let holders = node.topology().holders_of(queue.group);
@@ -85,6 +93,15 @@ pub fn complete(node: &Node, request: &Request, output: Output) -> Output {
         }
     }
     rows.sort_by_key(|row| row.first().and_then(Value::as_str).unwrap_or("").to_owned());
+    columns.extend(["Last Log Index", "Membership"].map(str::to_owned));
+    for row in &mut rows {
+        let membership = match row.get(1).and_then(Value::as_str) {
+            Some("noproc") => Value::Null,
+            Some("non_voter") => json!("promotable"),
+            _ => json!("voter"),
+        };
+        row.extend([row.get(2).cloned().unwrap_or_default(), membership]);
+    }
     Output::Rows { columns, rows }
 }
 
@@ -188,6 +205,7 @@ fn moved(reply: std::result::Result<String, ReplicaError>) -> Result {
 
 /// `grow NODE all|even`.
 pub fn grow(node: &Node, request: &Request) -> Result {
+    expect_promotable(request)?;
     let invalid = |text: String| Failure::new(exit::DATA_ERROR, text);
     let pattern = |option: &str| {
         let pattern = request.option(option).map(Pattern::new).transpose();
@@ -211,6 +229,7 @@ pub fn grow(node: &Node, request: &Request) -> Result {
 
 /// `add_member QUEUE NODE`.
 pub fn add_member(node: &Node, request: &Request) -> Result {
+    expect_promotable(request)?;
     let queue = queue_of(node, request)?;
     moved(
         node.replica_commands()
@@ -233,4 +252,15 @@ pub fn delete_member(node: &Node, request: &Request) -> Result {
         node.replica_commands()
             .delete_replica(&queue, arg(request, 1)?, move_timeout(request)),
     )
+}
+
+/// A new replica catches up without a vote, and then gets one.
+fn expect_promotable(request: &Request) -> Result<()> {
+    match request.option("membership") {
+        None | Some("promotable" | "voter") => Ok(()),
+        Some(other) => Err(Failure::new(
+            exit::USAGE,
+            format!("Error:\nmembership '{other}' is not supported: every replica becomes a voter"),
+        )),
+    }
 }

@@ -18,13 +18,62 @@ pub fn finalize(node: &Node) -> Result {
     Ok(Output::Message(format!("The cluster is at version {version}")).into())
 }
 
-/// RabbitMQ's feature flags, which are always enabled, and those of the cluster versions.
-pub fn flags(versions: &VersionReport) -> Vec<Value> {
+/// The further flags of RabbitMQ 4.2 that tools check or enable.
+const FLAGS_OF_4: &[(&str, &str)] = &[
+    (
+        "delete_ra_cluster_mqtt_node",
+        "MQTT client ids need no Raft group of their own",
+    ),
+    ("detailed_queues_endpoint", "The route /api/queues/detailed"),
+    ("khepri_db", "Metadata is replicated with Raft"),
+    (
+        "message_containers",
+        "A message keeps the format of its protocol",
+    ),
+    (
+        "message_containers_deaths_v2",
+        "Dead-letter cycles are found in the order of the deaths",
+    ),
+    ("mqtt_v5", "MQTT 5"),
+    (
+        "quorum_queue_non_voters",
+        "A new replica catches up before it votes",
+    ),
+    (
+        "rabbit_exchange_type_local_random",
+        "The exchange type x-local-random",
+    ),
+    (
+        "rabbit_mqtt_qos0_queue",
+        "MQTT subscriptions with QoS 0 need no durable queue",
+    ),
+    ("rabbitmq_4.0.0", "Behaviour of RabbitMQ 4.0"),
+    ("rabbitmq_4.1.0", "Behaviour of RabbitMQ 4.1"),
+    ("rabbitmq_4.2.0", "Behaviour of RabbitMQ 4.2"),
+    ("stream_filtering", "Stream consumers can filter"),
+    (
+        "stream_update_config_command",
+        "Policies change the settings of streams",
+    ),
+];
+
+/// The feature flags of the RabbitMQ version that tools see. They are always enabled.
+pub fn fixed_flags(node: &Node) -> &'static [(&'static str, &'static str)] {
+    static ALL: std::sync::LazyLock<Vec<(&str, &str)>> =
+        std::sync::LazyLock::new(|| [FEATURE_FLAGS, FLAGS_OF_4].concat());
+    match node.base().rabbitmq_version() {
+        leveret_topology::RABBITMQ_4_VERSION => &ALL,
+        _ => FEATURE_FLAGS,
+    }
+}
+
+/// RabbitMQ's feature flags, and those of the cluster versions.
+pub fn flags(node: &Node, versions: &VersionReport) -> Vec<Value> {
     let flag = |name: &str, state: &str, description: &str| {
         json!({"name": name, "desc": description, "doc_url": "", "provided_by": "leveret",
                "stability": "stable", "state": state})
     };
-    let fixed = FEATURE_FLAGS
+    let fixed = fixed_flags(node)
         .iter()
         .map(|(name, description)| flag(name, "enabled", description));
     let versioned = versions
@@ -39,7 +88,7 @@ pub fn flags(versions: &VersionReport) -> Vec<Value> {
 pub fn list_feature_flags(node: &Node, request: &Request) -> Result {
     pick(
         request,
-        flags(&node.upgrade().version_report()),
+        flags(node, &node.upgrade().version_report()),
         |flag, column| flag.get(column).cloned().unwrap_or_else(|| json!("")),
     )
 }
@@ -55,7 +104,7 @@ pub fn enable_feature_flag(node: &Node, request: &Request) -> Result {
     }
     if is_all || versions.flags().any(|(flag, _)| flag == name) {
         finalize(node)?;
-    } else if !FEATURE_FLAGS.iter().any(|(flag, _)| *flag == name) {
+    } else if !fixed_flags(node).iter().any(|(flag, _)| *flag == name) {
         let text = format!("This feature flag is not supported by node {}", node.name());
         return Err(Failure::new(exit::USAGE, text));
     }

@@ -87,8 +87,12 @@ pub fn list(node: &Node, request: &Request) -> Result {
         "description" => json!(vhost.description()),
         "tags" => json!(vhost.tags()),
         "default_queue_type" => {
-            let kind = vhost.default_queue_type();
-            json!(kind.map_or("undefined", |kind| kind.as_str()))
+            let (version, behaviour) = (node.base().rabbitmq_version(), node.base().behaviour());
+            json!(leveret_management::shown_queue_type(
+                vhost,
+                version,
+                behaviour.defaults_to_quorum
+            ))
         }
         "protected_from_deletion" => json!(vhost.protected_from_deletion()),
         "tracing" => json!(vhost.tracing()),

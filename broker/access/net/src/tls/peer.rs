@@ -27,6 +27,31 @@ pub struct TlsInfo {
     pub peer: Option<PeerCertificate>,
 }
 
+impl TlsInfo {
+    /// The session and the client's certificate, under the names and in the words of RabbitMQ's
+    /// connection fields.
+    pub fn facts(&self) -> Vec<(&'static str, String)> {
+        // Such as `tls13_aes_256_gcm_sha384` or `tls_ecdhe_rsa_with_aes_256_gcm_sha384`.
+        let suite = self.cipher.to_lowercase();
+        let suite = suite.split_once('_').map_or("", |(_, rest)| rest);
+        let (exchange, rest) = suite.split_once("_with_").unwrap_or(("any", suite));
+        let cipher = rest.rsplit_once('_').map_or(rest, |(cipher, _)| cipher);
+        let mut facts = vec![
+            ("ssl_protocol", self.version.to_owned()),
+            ("ssl_key_exchange", exchange.to_owned()),
+            ("ssl_cipher", cipher.to_owned()),
+            // Every suite of rustls authenticates with its cipher.
+            ("ssl_hash", "aead".to_owned()),
+        ];
+        if let Some(peer) = &self.peer {
+            facts.push(("peer_cert_subject", peer.subject.clone()));
+            facts.push(("peer_cert_issuer", peer.issuer.clone()));
+            facts.push(("peer_cert_validity", peer.validity.clone()));
+        }
+        facts
+    }
+}
+
 /// A verified client certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerCertificate {

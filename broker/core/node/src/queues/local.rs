@@ -127,6 +127,7 @@ impl QueueGroup {
         let next = state.machine.next_timer_ms().unwrap_or(u64::MAX);
         let before = self.next_timer_ms.swap(next, Ordering::Relaxed);
         let effects = &mut state.effects;
+        self.store.count_discards(effects);
         let mut follow_up = FollowUp {
             dead: std::mem::take(&mut effects.dead),
             unused: std::mem::take(&mut effects.unused),

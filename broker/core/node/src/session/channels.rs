@@ -80,6 +80,7 @@ impl ClientSession {
         }
         let channel = SessionChannel::new(number, self.next_generation());
         let totals = Arc::clone(channel.stats().totals());
+        totals.set_active(self.now_ms);
         info.flows.lock().insert(number, totals);
         events::channel_created(&self.base, &info, number);
         self.base.connections().set_channels(&info, open + 1);

@@ -9,7 +9,7 @@ use leveret_stats::ProtocolName;
 use leveret_topology::{INTERNAL_USER, Name, Topology};
 
 use super::{ClientSession, Fault, RefusedStep, events};
-use crate::clients::connections::{Traffic, listener_of};
+use crate::clients::connections::{Fact, Traffic, listener_of};
 use crate::{ConnectionInfo, InUse};
 
 /// What the transport knows about the client.
@@ -118,6 +118,7 @@ pub(super) struct Opening {
     pub slot: Option<Arc<ConnectionSlot>>,
     /// The user that has logged in, and the mechanism.
     pub login: Option<(Name, &'static str)>,
+    pub facts: Vec<Fact>,
 }
 
 impl ClientSession {
@@ -149,6 +150,17 @@ impl ClientSession {
     pub fn set_slot(&mut self, slot: &Arc<ConnectionSlot>) {
         if let Some(opening) = &mut self.opening {
             opening.slot = Some(Arc::clone(slot));
+        }
+    }
+
+    /// Records facts of the handshakes for listings, under the names of RabbitMQ's fields.
+    pub fn add_facts(&mut self, facts: impl IntoIterator<Item = (&'static str, String)>) {
+        if let Some(opening) = &mut self.opening {
+            for (name, value) in facts {
+                // A frame that waits for the node is handled again.
+                opening.facts.retain(|it| it.0 != name);
+                opening.facts.push((name, value.into()));
+            }
         }
     }
 
@@ -318,6 +330,7 @@ impl ClientSession {
             peer,
             protocol,
             login: Some(login),
+            facts,
             ..
         }) = self.opening.as_deref()
         else {
@@ -342,7 +355,7 @@ impl ClientSession {
             heartbeat_s: negotiated.heartbeat_s,
             channels: Default::default(),
             hung_up: Default::default(),
-            traffic: Traffic::of(protocol, peer.within),
+            traffic: Traffic::of(protocol, peer.within, facts),
             flows: Default::default(),
             outbox: Arc::clone(&self.outbox),
         });

@@ -207,6 +207,7 @@ impl ClientSession {
                 login: None,
                 certificate_client_id: None,
                 slot: None,
+                facts: Vec::new(),
             })),
             ..Self::with_principal(parts, outbox, parts.new_owner(), Principal::default())
         }
@@ -297,13 +298,13 @@ impl ClientSession {
     #[inline]
     #[doc(hidden)]
     pub fn end_poll<C: BorrowMut<SessionChannel>>(&mut self, channels: &mut Channels<C>) {
+        let counters = self.counters.as_deref().unwrap_or(self.base.counters());
         for number in self.counted.drain(..) {
             if let Some(channel) = channels::find_mut(channels, number) {
-                channel.stats_mut().flush();
+                channel.stats_mut().flush_to(counters, self.now_ms);
             }
         }
         if self.counts != Counts::default() {
-            let counters = self.counters.as_deref().unwrap_or(self.base.counters());
             counters.add(&mut self.counts);
         }
     }

@@ -383,6 +383,7 @@ impl ReplicatedGroup {
             }
         }
         drop(actions);
+        self.store.count_discards(effects);
         if let Some(failure) = effects.failure.take() {
             self.store.read_failures().report(self.id, failure);
         }

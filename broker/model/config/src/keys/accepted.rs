@@ -162,7 +162,10 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
         ]
     }
     "Not shown to clients." => {
-        "" ["cluster_tags.$tag" "motd_file" "node_tags.$tag" "product.name" "product.version"]
+        "" ["motd_file" "product.name" "product.version"]
+    }
+    "Only shown, in the overview and the status." => {
+        "" ["cluster_tags.$tag" "node_tags.$tag"]
     }
     "Rotate the log with the system's tools; a moved or removed file is reopened." => {
         "log.$category.rotation." ["compress" "count" "date" "size"]

@@ -98,6 +98,7 @@ pub struct Effects {
     pub gone: Vec<Gone>,
     pub(crate) timers: Vec<(u64, QueueId)>,
     pub(crate) reads: ReadBudget,
+    pub(crate) discards: Option<Box<crate::Discards>>,
     /// See [`Effects::pause_dead_letters`].
     pub(crate) dead_letter_pause: std::sync::Weak<()>,
     /// See [`Effects::pause_counted_deliveries`].
@@ -130,6 +131,12 @@ impl Effects {
     pub fn take_journal(&mut self) -> impl Iterator<Item = EntryBuilder> {
         let last = (!self.journal.is_empty()).then(|| std::mem::take(&mut self.journal));
         std::mem::take(&mut self.full).into_iter().chain(last)
+    }
+
+    /// Takes the counts of the messages that were discarded since the last call.
+    #[inline]
+    pub fn take_discards(&mut self) -> Option<Box<crate::Discards>> {
+        self.discards.take()
     }
 
     /// Ensures that `journal` can refer to one more queue.
@@ -226,6 +233,16 @@ impl QueueRef<'_> {
     /// A statistics snapshot for listings.
     pub fn view(&self) -> QueueView {
         self.0.view()
+    }
+
+    /// The measurements that a snapshot lacks. This looks at every message in memory.
+    pub fn measure(&self, now_ms: u64) -> crate::Measurements {
+        self.0.measure(now_ms)
+    }
+
+    /// The messages that the queue has read from disk, and those that it has written.
+    pub fn disk_messages(&self) -> (u64, u64) {
+        self.0.disk_messages()
     }
 
     /// Whether the queue is empty and a consumer of priority 0 or higher could take a message.

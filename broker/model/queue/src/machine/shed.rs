@@ -31,6 +31,7 @@ pub enum Shed {
 #[derive(Default)]
 struct Slice {
     seen: usize,
+    paged: u64,
     paged_bytes: usize,
     evicted: usize,
 }
@@ -49,6 +50,7 @@ impl Slice {
                 self.evicted += usize::from(hot.unpin());
                 return;
             };
+            self.paged += 1;
             self.paged_bytes += RECORD_BYTES + message.encoded_len();
             hot.location = location;
         }
@@ -66,6 +68,9 @@ impl Slice {
         let parked = queue.parked.iter_mut().flat_map(|it| it.hot_mut());
         for hot in held.chain(parked).chain(queue.ready.hot_mut()) {
             self.evict(queue.id, hot, store);
+        }
+        if let paged @ 1.. = std::mem::take(&mut self.paged) {
+            queue.usage.get_or_insert_default().paged += paged;
         }
         let packed = queue.ready.pack_heads(queue.redelivered_below);
         self.seen += packed;
@@ -120,10 +125,6 @@ impl Machine {
     /// The memory of the queues, their consumers and their lists of single messages. Bodies and the
     /// index of messages on disk are not included.
     pub fn memory_bytes(&self) -> usize {
-        let of_queue = |queue: &Queue| {
-            let consumers = queue.consumers.iter().map(|(_, c)| c.memory_bytes());
-            size_of::<Queue>() + queue.ready.list_bytes() + consumers.sum::<usize>()
-        };
-        self.queues.values().map(|queue| of_queue(queue)).sum()
+        self.queues.values().map(|queue| queue.memory_bytes()).sum()
     }
 }

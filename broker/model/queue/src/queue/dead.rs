@@ -201,6 +201,11 @@ impl Dead {
         self.sent
     }
 
+    /// The bytes of the bodies of all letters.
+    pub fn body_bytes(&self) -> u64 {
+        self.bodies
+    }
+
     /// The number of stuck letters, and the bytes of their bodies.
     pub fn stuck(&self) -> (u64, u64) {
         (self.stuck, self.stuck_bodies)
@@ -343,7 +348,16 @@ fn is_paused(ctx: &Ctx<'_>) -> bool {
 impl Queue {
     /// Removes a message without an ack, dead-lettering it if the queue has a dead-letter exchange.
     pub fn discard(&mut self, hot: Hot, reason: DeadReason, ctx: &mut Ctx<'_>) {
+        self.count_discard(Some(reason), ctx);
         self.discard_at(None, hot, reason, ctx);
+    }
+
+    /// A delay queue passes its messages on, and a stream only forgets them.
+    fn count_discard(&self, reason: Option<DeadReason>, ctx: &mut Ctx<'_>) {
+        if self.stream.is_none() && !self.settings.is_delay_queue() {
+            let discards = ctx.effects.discards.get_or_insert_default();
+            discards.count(&self.settings, reason);
+        }
     }
 
     /// `place` is that of a restored letter, which waits for [`Queue::send_waiting`].
@@ -590,6 +604,9 @@ impl Queue {
         dead.forget(&letter);
         let goes_on = dead.holds && dead.has_room(ctx) || letter.stuck.is_some() && dead.stuck > 0;
         let was_last = dead.letters.is_empty();
+        if self.settings.sure_dead_letters {
+            self.count_discard(None, ctx);
+        }
         self.leave(&letter.hot, reason.into(), ctx);
         if was_last && self.is_ending() {
             self.try_end(ctx);

@@ -5,7 +5,8 @@
 //! non-destructive reads; `reading`: reads that do not wait for the disk; `requeue`: large requeues
 //! in slices; `purge`: dropping all ready messages; `parked`: messages that wait for a time, in a
 //! `delay_queue` or for a `retry`; `reserved`: messages that an operator moves; `length`: what
-//! counts towards a length limit; `waiting`: messages that wait for the broker.
+//! counts towards a length limit; `waiting`: messages that wait for the broker; `usage`:
+//! measurements for operators.
 
 mod ahead;
 mod consumers;
@@ -23,6 +24,7 @@ mod requeue;
 mod reserved;
 mod retry;
 mod stream;
+mod usage;
 mod waiting;
 
 use rustc_hash::FxHashMap;
@@ -38,6 +40,8 @@ use self::reading::Reading;
 pub(crate) use self::requeue::REQUEUE_MAX;
 use self::requeue::Returning;
 pub(crate) use self::stream::Stream;
+pub use self::usage::Measurements;
+use self::usage::Usage;
 use self::waiting::Waiting;
 use crate::account::{Reason, Tally};
 use crate::consumer::Consumers;
@@ -137,6 +141,8 @@ pub(crate) struct Queue {
     pub use_recorded: bool,
     /// An operator has paused the deliveries.
     pub is_paused: bool,
+    /// After the last run, messages waited while no consumer could take one.
+    is_blocked: bool,
     /// The additional state of a stream.
     pub stream: Option<Box<Stream>>,
     /// Its deduplication keys, once it has had one.
@@ -150,6 +156,8 @@ pub(crate) struct Queue {
     returning: Vec<Returning>,
     ttls: Ttls,
     waiting: Waiting,
+    /// The time of the last run.
+    active_ms: u64,
     pub last_used_ms: u64,
     /// `x-expires` has elapsed, and the queue has not been used since.
     pub expired: bool,
@@ -162,6 +170,8 @@ pub(crate) struct Queue {
     pub journaled_messages: u64,
     /// Bytes of their bodies.
     pub journaled_bytes: u64,
+    /// Messages that have arrived through the journal.
+    pub journal_writes: u64,
     /// The count and body bytes of messages admitted but not yet applied. Replicated queues only.
     pub admitted: (u64, u64),
     /// Pending dead letters, which stay live until they arrive. Allocated on first use.
@@ -174,6 +184,8 @@ pub(crate) struct Queue {
     /// dead-lettered them.
     pub restored_below: Seq,
     pub began_ms: u64,
+    /// Allocated on first use.
+    pub usage: Option<Box<Usage>>,
 }
 
 /// The context that a queue's methods run in.
@@ -206,6 +218,10 @@ impl Queue {
             parked: None,
             reserved: None,
             is_paused,
+            is_blocked: false,
+            active_ms: now_ms,
+            journal_writes: 0,
+            usage: None,
             returning: Vec::new(),
             next_seq: 1,
             admitted: (0, 0),
@@ -267,9 +283,12 @@ impl Queue {
         self.counters.published += 1;
         if hot.location.is_journaled() {
             self.journaled_messages += 1;
+            self.journal_writes += 1;
             self.journaled_bytes += u64::from(hot.size);
         }
-        self.ready.push(self.id, hot, store);
+        if let paged @ 1.. = self.ready.push(self.id, hot, store) {
+            self.usage.get_or_insert_default().paged += paged;
+        }
     }
 
     /// Whether the queue is congested: it has a large backlog, and has delivered since this last
@@ -341,6 +360,7 @@ impl Queue {
         }
         let (result, is_deferred) = self.bounded(ctx, Queue::try_run);
         self.observe_length(ctx.now_ms);
+        self.observe_usage(ctx.now_ms);
         if let Err(error) = result
             && !error.is_deferred()
         {

@@ -60,6 +60,8 @@ struct Bounded<'a> {
     store: &'a dyn Store,
     group: u32,
     bytes: AtomicU64,
+    /// The number of messages that were read.
+    messages: AtomicU64,
     /// A read was deferred because the budget is spent.
     is_spent: AtomicBool,
     /// A read was deferred because it needs the disk.
@@ -96,7 +98,10 @@ impl Store for Bounded<'_> {
             self.is_spent.store(true, Relaxed);
             return Err(StoreError::deferred());
         }
+        let before = out.len();
         let read = self.store.try_read(group, queue, run, out);
+        let count = out.len().saturating_sub(before);
+        self.messages.fetch_add(count as u64, Relaxed);
         match &read {
             Ok(bytes) => drop(self.bytes.fetch_add(*bytes, Relaxed)),
             Err(error) if error.is_deferred() => self.is_cold.store(true, Relaxed),
@@ -162,6 +167,7 @@ impl Queue {
             store: ctx.store,
             group: ctx.group,
             bytes: AtomicU64::new(ctx.effects.reads.used(now_ms)),
+            messages: AtomicU64::new(0),
             is_spent: AtomicBool::new(false),
             is_cold: AtomicBool::new(false),
         };
@@ -176,6 +182,9 @@ impl Queue {
             at_ms: now_ms,
             bytes: *store.bytes.get_mut(),
         };
+        if let reads @ 1.. = *store.messages.get_mut() {
+            self.usage.get_or_insert_default().reads += reads;
+        }
         let (is_spent, is_cold) = (*store.is_spent.get_mut(), *store.is_cold.get_mut());
         if is_spent {
             self.ring(now_ms.saturating_add(1), ctx);

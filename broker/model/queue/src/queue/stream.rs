@@ -276,6 +276,7 @@ impl Queue {
         self.counters.published += 1;
         if location.is_journaled() {
             self.journaled_messages += 1;
+            self.journal_writes += 1;
             self.journaled_bytes += u64::from(size);
         }
         let hot = Hot {

@@ -64,18 +64,22 @@ impl Level {
             && !self.spills(journaled, store)
     }
 
-    /// Adds a message that the head does not take. `barrier`: no run that begins before it is extended.
+    /// Adds a message that the head does not take. `barrier`: no run that begins before it is
+    /// extended. Returns the number of messages that were paged out.
     pub fn push_behind(
         &mut self,
         queue: QueueId,
         mut hot: Hot,
         store: &dyn Store,
         barrier: Location,
-    ) {
-        self.page_late(queue, store, barrier);
+    ) -> u64 {
+        let (paged, is_stored) = (
+            self.page_late(queue, store, barrier),
+            hot.location.is_some(),
+        );
         if self.late.is_empty() && is_on_disk(queue, &mut hot, store) {
             self.tail.insert_behind(hot.seq, hot.location, barrier);
-            return;
+            return paged + u64::from(!is_stored);
         }
         if self.tail.is_empty() && self.beside.is_empty() && self.late.is_empty() {
             self.head_bytes += u64::from(hot.size);
@@ -83,21 +87,26 @@ impl Level {
         } else {
             self.late.push_back(hot);
         }
+        paged
     }
 
     /// Retries paging out the `late` messages. Until they are gone, all newer messages stay in
-    /// memory too.
-    fn page_late(&mut self, queue: QueueId, store: &dyn Store, barrier: Location) {
+    /// memory too. Returns the number that it paged out.
+    fn page_late(&mut self, queue: QueueId, store: &dyn Store, barrier: Location) -> u64 {
+        let mut paged = 0;
         for _ in 0..LATE_AT_ONCE {
             let Some(hot) = self.late.front_mut() else {
-                return;
+                break;
             };
+            let is_stored = hot.location.is_some();
             if !is_on_disk(queue, hot, store) {
-                return;
+                break;
             }
+            paged += u64::from(!is_stored);
             self.tail.insert_behind(hot.seq, hot.location, barrier);
             self.late.pop_front();
         }
+        paged
     }
 
     #[inline(always)]

@@ -36,7 +36,7 @@ pub(super) fn refused_in_full(closed: Closed) -> Failure {
 /// Checks that the `node` in a declaration's body, if there is one, is a cluster member. Any node
 /// may then carry out the declaration.
 pub(super) fn expect_node(call: &Call, body: &Map<String, Value>) -> Result<()> {
-    let Some(wanted) = body.get("node").and_then(Value::as_str) else {
+    let Some(wanted) = crate::json::optional_text(body, "node")? else {
         return Ok(());
     };
     // As in RabbitMQ, a name without a host refers to this host.

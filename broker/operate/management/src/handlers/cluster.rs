@@ -1,10 +1,12 @@
 //! The cluster and its nodes: overview, names, flags.
 
-use leveret_stats::{Churn, LoginReport, MessageStats, NodeReport, RETENTION_S};
+use std::collections::BTreeMap;
+
+use leveret_stats::{Churn, LoginReport, MessageStats, NodeDetails, NodeReport, RETENTION_S};
 use leveret_topology::{ExchangePlugin, ExchangeType};
 use serde_json::{Map, Value, json};
 
-use super::vhosts::with_samples;
+use super::vhosts::{MessageSums, with_samples};
 use crate::broker::Reach;
 use crate::call::Call;
 use crate::reply::{Failure, Reply, Result};
@@ -37,13 +39,17 @@ fn listeners(nodes: &[NodeReport]) -> Value {
             json!({
                 "node": node.name, "protocol": l.protocol, "port": l.address.port(),
                 "ip_address": l.address.ip().to_canonical(), "socket_opts": [],
+                "tls": l.protocol.ends_with("/ssl") || l.protocol.starts_with("https"),
             })
         }));
     }
     Value::Array(all)
 }
 
-fn contexts(nodes: &[NodeReport]) -> Value {
+/// The details of nodes, by name.
+type Details = BTreeMap<String, NodeDetails>;
+
+fn contexts(nodes: &[NodeReport], details: &Details) -> Value {
     let mut all = Vec::new();
     for node in nodes {
         let http = node
@@ -51,12 +57,13 @@ fn contexts(nodes: &[NodeReport]) -> Value {
             .iter()
             .filter(|l| l.protocol.starts_with("http") && !l.protocol.contains("/web-"));
         all.extend(http.map(|l| {
-            let about = match l.protocol.ends_with("prometheus") {
-                true => "RabbitMQ Prometheus",
-                false => "RabbitMQ Management",
+            let prefix = details.get(&node.name).map_or("", |it| &it.path_prefix);
+            let (about, prefix) = match l.protocol.ends_with("prometheus") {
+                true => ("RabbitMQ Prometheus", ""),
+                false => ("RabbitMQ Management", prefix.trim_matches('/')),
             };
             json!({
-                "node": node.name, "description": about, "path": "/", "ssl_opts": [],
+                "node": node.name, "description": about, "path": format!("/{prefix}"), "ssl_opts": [],
                 "ip": l.address.ip().to_canonical(), "port": l.address.port().to_string(),
             })
         }));
@@ -67,7 +74,8 @@ fn contexts(nodes: &[NodeReport]) -> Value {
 pub fn overview(call: &Call) -> Result {
     let ranges = call.ranges()?;
     let broker = call.broker();
-    let nodes = broker.nodes();
+    let (nodes, details) = (broker.nodes(), broker.node_details(Reach::Everywhere, true));
+    let has_stats = !call.is_set("disable_stats");
     let mut out = Map::new();
     let mut set = |name: &str, value: Value| out.insert(name.to_owned(), value);
     set(
@@ -86,24 +94,30 @@ pub fn overview(call: &Call) -> Result {
     set("erlang_version", json!(""));
     set("erlang_full_version", json!(""));
     set("release_series_support_status", json!("supported"));
-    set("disable_stats", json!(false));
+    set("disable_stats", json!(!has_stats));
     let is_locked = call.broker().restrictions().api.operator_policies_locked;
     set("is_op_policy_updating_enabled", json!(!is_locked));
-    set("enable_queue_totals", json!(false));
+    set(
+        "enable_queue_totals",
+        json!(call.is_set("enable_queue_totals")),
+    );
     let tags = call.topology().global_parameter("cluster_tags").cloned();
     let tags = tags.filter(Value::is_object);
-    set("cluster_tags", tags.unwrap_or_else(|| json!({})));
-    set("node_tags", json!({}));
+    let configured = details.get(broker.node_name()).cloned().unwrap_or_default();
+    set(
+        "cluster_tags",
+        tags.unwrap_or_else(|| json!(configured.cluster_tags)),
+    );
+    set("node_tags", json!(configured.tags));
     let kind = match call.broker().defaults_to_quorum() {
         true => "quorum",
         false => "classic",
     };
     set("default_queue_type", json!(kind));
-    set("statistics_db_event_queue", json!(0));
     set("node", json!(broker.node_name()));
-    if call.caller.is_monitor() {
+    if call.caller.is_monitor() && has_stats {
         set("listeners", listeners(&nodes));
-        set("contexts", contexts(&nodes));
+        set("contexts", contexts(&nodes, &details));
         if let Some(account) = broker.account(None) {
             set("message_account", json!(account));
         }
@@ -146,17 +160,23 @@ pub fn overview(call: &Call) -> Result {
             "exchanges": exchanges, "queues": queue_count,
         }),
     );
+    if !has_stats {
+        return call.one(Value::Object(out));
+    }
+    // Statistics are read when they are asked for, so no event ever waits.
+    set("statistics_db_event_queue", json!(0));
     let depths = Totals::of(call, &own, &queues);
     let mut stats = MessageStats::default();
     let mut churn = Churn::default();
     for node in &nodes {
         churn.add(&node.churn);
-        if all {
-            stats.add(&node.stats);
-        }
+        stats.add(&node.stats);
     }
+    let (window, mut of_vhosts) = (call.window()?, MessageSums::default());
     if !all {
-        reports.iter().for_each(|queue| stats.add(&queue.stats));
+        let counters = broker.vhost_messages(window).into_iter();
+        let counters = counters.filter(|(vhost, _)| seen.contains(vhost));
+        counters.for_each(|(_, counters)| of_vhosts.add(counters));
     }
     with_samples(call, |samples| {
         let of_own;
@@ -171,17 +191,18 @@ pub fn overview(call: &Call) -> Result {
         depths.put(&mut totals, series, ranges.lengths);
         set("queue_totals", Value::Object(totals));
         let mut of_messages = Map::new();
-        if stats != MessageStats::default() {
-            let names = MessageStats::NAMES;
-            rates::put_stats(
-                &mut of_messages,
-                &stats,
-                Some(series),
-                ranges.messages,
-                names,
-            );
+        if all && stats != MessageStats::default() {
+            let (names, range) = (MessageStats::NAMES, ranges.messages);
+            rates::put_stats(&mut of_messages, &stats, Some(series), range, names);
+            samples.put_disk(&mut of_messages, &details, range);
         }
-        set("message_stats", Value::Object(of_messages));
+        set(
+            "message_stats",
+            match all {
+                true => Value::Object(of_messages),
+                false => rates::flow(&of_vhosts.numbers(), window),
+            },
+        );
         let mut of_churn = Map::new();
         samples.put_churn(&mut of_churn, &churn, ranges.lengths);
         set("churn_rates", Value::Object(of_churn));
@@ -200,7 +221,17 @@ fn why_not_stopped(call: &Call, node: &NodeReport) -> Option<String> {
 }
 
 /// Renders `node`, which is one of `nodes`.
-fn node_value(call: &Call, nodes: &[NodeReport], node: &NodeReport) -> Result<Value> {
+fn node_value(
+    call: &Call,
+    (nodes, details): &(Vec<NodeReport>, Details),
+    node: &NodeReport,
+) -> Result<Value> {
+    if call.is_set("disable_stats") {
+        return Ok(json!({
+            "name": node.name, "type": "disc", "running": node.running,
+            "being_drained": node.maintenance,
+        }));
+    }
     let range = call.ranges()?.nodes;
     let mut out = Map::new();
     let behind = rates::entries_behind(nodes, node);
@@ -226,11 +257,9 @@ fn node_value(call: &Call, nodes: &[NodeReport], node: &NodeReport) -> Result<Va
     set("partitions", json!([]));
     set("os_pid", json!(node.os_pid.to_string()));
     set("uptime", json!(node.uptime_ms));
-    set("mem_used", json!(node.mem_used));
     set("mem_limit", json!(node.mem_limit));
     set("mem_alarm", json!(node.alarms.memory));
     set("mem_calculation_strategy", json!("anonymous"));
-    set("disk_free", json!(node.disk_free));
     set("disk_free_limit", json!(node.disk_free_limit));
     set("disk_free_alarm", json!(node.alarms.disk));
     let condition = checks::condition(call.broker().conditions(), node);
@@ -238,38 +267,21 @@ fn node_value(call: &Call, nodes: &[NodeReport], node: &NodeReport) -> Result<Va
     set("replicas_paused", json!(condition.replicas_paused));
     set("slow_disk", json!(condition.slow_disk));
     set("slow_link", json!(condition.slow_link));
-    set("fd_used", json!(node.fd_used));
     set("fd_total", json!(node.fd_total));
-    // Each connection and listener has a socket and a task, which stands in for an Erlang process.
-    // Nagios' check_rabbitmq_server takes 0 for a missing value.
-    let sockets = node.connections + node.listeners.len() as u64;
-    set("sockets_used", json!(sockets));
     set("sockets_total", json!(node.fd_total));
-    set("proc_used", json!(sockets));
     set("proc_total", json!(node.fd_total));
-    set("run_queue", json!(0));
     set("processors", json!(node.processors));
     set("rates_mode", json!("detailed"));
-    set("net_ticktime", json!(1));
     set("db_dir", json!(node.db_dir));
     set("config_files", json!(node.config_files));
-    set("log_files", json!([]));
-    // Peers do not report their plugins; the nodes of a cluster are configured alike.
-    set("enabled_plugins", json!(call.broker().enabled_plugins()));
     let application = json!({
         "name": "leveret", "description": "Leveret", "version": env!("CARGO_PKG_VERSION"),
     });
     set("applications", json!([application]));
     set("rabbitmq_version", json!(call.broker().rabbitmq_version()));
     set("exchange_types", exchange_types());
-    let mechanism = |name: &str| json!({"name": name, "description": "", "enabled": true});
-    set(
-        "auth_mechanisms",
-        json!([mechanism("PLAIN"), mechanism("AMQPLAIN")]),
-    );
-    set("contexts", contexts(std::slice::from_ref(node)));
+    set("contexts", contexts(std::slice::from_ref(node), details));
     set("listeners", listeners(std::slice::from_ref(node)));
-    set("cluster_links", json!([]));
     set("being_in_minority", json!(node.alarms.minority));
     let groups: Value = node
         .groups
@@ -286,18 +298,53 @@ fn node_value(call: &Call, nodes: &[NodeReport], node: &NodeReport) -> Result<Va
         })
         .collect();
     set("raft_groups", groups);
-    for ((name, value), _) in Churn::NAMES.iter().zip(node.churn.values()).zip(0..) {
-        set(name, json!(value));
+    // A node of an earlier release gives no details. Typed clients require the fields, and the
+    // nodes of a cluster are configured alike.
+    let own = details.get(call.broker().node_name());
+    let known = details.get(&node.name).cloned().unwrap_or_else(|| {
+        let mut alike = own.cloned().unwrap_or_default();
+        (alike.run_queue, alike.syncs, alike.sync_us, alike.links) = Default::default();
+        alike
+    });
+    for (name, of) in rates::NODE_FIGURES {
+        set(name, json!(of(node, &known)));
     }
+    put_details(&mut out, &known);
     with_samples(call, |samples| {
         samples.put_node(&mut out, &node.name, range)
     });
     Ok(Value::Object(out))
 }
 
+fn put_details(out: &mut Map<String, Value>, details: &NodeDetails) {
+    let mut set = |name: &str, value: Value| out.insert(name.to_owned(), value);
+    set("run_queue", json!(details.run_queue));
+    set("net_ticktime", json!(details.silence_ms.div_ceil(1000)));
+    let sync_ms = details.sync_us as f64 / 1000.0 / details.syncs.max(1) as f64;
+    set("io_sync_avg_time", json!(sync_ms));
+    set("log_files", json!(details.log_files));
+    set("enabled_plugins", json!(details.plugins));
+    let mechanisms = details.mechanisms.iter().map(|name| {
+        let description = format!("SASL {name} authentication mechanism");
+        json!({"name": name, "description": description, "enabled": true})
+    });
+    set("auth_mechanisms", mechanisms.collect());
+    let links = details.links.iter().map(|(name, address)| match address {
+        Some(at) => json!({"name": name, "peer_addr": at.ip(), "peer_port": at.port()}),
+        None => json!({"name": name}),
+    });
+    set("cluster_links", links.collect());
+}
+
+/// The reports of all nodes, and the details of those that answer.
+fn all_nodes(call: &Call) -> (Vec<NodeReport>, Details) {
+    let broker = call.broker();
+    (broker.nodes(), broker.node_details(Reach::Everywhere, true))
+}
+
 pub fn nodes(call: &Call) -> Result {
-    let nodes = call.broker().nodes();
-    let items = nodes.iter().map(|node| node_value(call, &nodes, node));
+    let all = all_nodes(call);
+    let items = all.0.iter().map(|node| node_value(call, &all, node));
     let items: Result<Vec<Value>> = items.collect();
     call.list(items?, &["name"])
 }
@@ -309,112 +356,11 @@ pub(super) fn find(call: &Call) -> Result<NodeReport> {
 }
 
 pub fn node(call: &Call) -> Result {
-    let nodes = call.broker().nodes();
-    let node = nodes.iter().find(|node| node.name == call.param("node"));
-    let node = node.ok_or_else(Failure::missing)?;
-    call.one(node_value(call, &nodes, node)?)
-}
-
-/// RabbitMQ's memory categories that are always 0 here. Programs expect all of them.
-const PARTS_OF_MEMORY: &[&str] = &[
-    "connection_readers",
-    "connection_writers",
-    "connection_channels",
-    "quorum_queue_procs",
-    "quorum_queue_dlx_procs",
-    "stream_queue_procs",
-    "stream_queue_replica_reader_procs",
-    "stream_queue_coordinator_procs",
-    "plugins",
-    "metadata_store",
-    "other_proc",
-    "metrics",
-    "mgmt_db",
-    "mnesia",
-    "quorum_ets",
-    "metadata_store_ets",
-    "other_ets",
-    "code",
-    "atom",
-    "allocated_unused",
-    "reserved_unallocated",
-];
-
-/// A node's resident memory in bytes, split as `memory_breakdown` splits it.
-struct Memory {
-    bodies: u64,
-    queues: u64,
-    index: u64,
-    connections: u64,
-    other: u64,
-    mapped: u64,
-}
-
-impl Memory {
-    /// Asks the node in the path. Returns `None` if it does not answer.
-    fn of(call: &Call) -> Result<Option<Memory>> {
-        let options = json!({"node": member(call)?, "timeout": "5"});
-        let request = json!({"v": 1, "verb": "memory_breakdown", "options": options});
-        let reply = call.broker().command(request.to_string().as_bytes());
-        let reply = reply.unwrap_or_default();
-        let parts = reply.pointer("/ok/report/value");
-        Ok(parts.map(|parts| {
-            let bytes = |part: &str| parts[part]["bytes"].as_u64().unwrap_or(0);
-            Memory {
-                bodies: bytes("message_bodies")
-                    + bytes("read_ahead")
-                    + bytes("remote_deliveries")
-                    + bytes("transactions"),
-                queues: bytes("queues") + bytes("deduplication"),
-                index: bytes("queue_index"),
-                connections: bytes("connections"),
-                other: bytes("other"),
-                mapped: bytes("mapped_files"),
-            }
-        }))
-    }
-
-    fn total(&self) -> u64 {
-        self.bodies + self.queues + self.index + self.connections + self.other + self.mapped
-    }
-
-    /// All of RabbitMQ's categories and `mapped_files`, converted by `scale`. RabbitMQ counts
-    /// message bodies as `binary`.
-    fn parts(&self, scale: impl Fn(u64) -> u64) -> Map<String, Value> {
-        let known = [
-            ("binary", self.bodies),
-            ("queue_procs", self.queues),
-            ("msg_index", self.index),
-            ("connection_other", self.connections),
-            ("other_system", self.other),
-            ("mapped_files", self.mapped),
-        ];
-        let all = PARTS_OF_MEMORY.iter().map(|part| (*part, 0)).chain(known);
-        all.map(|(part, bytes)| (part.to_owned(), json!(scale(bytes))))
-            .collect()
-    }
-}
-
-pub fn memory(call: &Call) -> Result {
-    let Some(used) = Memory::of(call)? else {
-        return call.one(json!({"memory": "not_available"}));
-    };
-    let mut memory = used.parts(|bytes| bytes);
-    memory.insert("strategy".to_owned(), json!("anonymous"));
-    let total = json!({"rss": used.total(), "allocated": used.total() - used.mapped, "erlang": 0});
-    memory.insert("total".to_owned(), total);
-    call.one(json!({"memory": memory}))
-}
-
-/// A node's memory breakdown in percent.
-pub fn relative_memory(call: &Call) -> Result {
-    let Some(used) = Memory::of(call)? else {
-        return call.one(json!({"memory": "not_available"}));
-    };
-    let total = used.total().max(1);
-    let mut memory = used.parts(|bytes| (bytes * 100 + total / 2) / total);
-    memory.insert("total".to_owned(), json!(100));
-    call.one(json!({"memory": memory}))
+    let all = all_nodes(call);
+    let node = all.0.iter().find(|node| node.name == call.param("node"));
+    let mut item = node_value(call, &all, node.ok_or_else(Failure::missing)?)?;
+    super::memory::put_asked(call, &mut item)?;
+    call.one(item)
 }
 
 /// The configuration, as `rabbitmqctl environment` shows it.
@@ -493,7 +439,7 @@ pub fn auth(call: &Call) -> Result {
 }
 
 /// The node in the path, down or not.
-fn member(call: &Call) -> Result<&str> {
+pub(super) fn member(call: &Call) -> Result<&str> {
     let node = call.param("node");
     match call.broker().member_names().iter().any(|n| n == node) {
         true => Ok(node),

@@ -2,7 +2,11 @@
 
 use std::sync::Arc;
 
-use leveret_stats::{ChannelReport, Channels, ConnectionReport, ConsumerReport, Samples, Window};
+use leveret_stats::{
+    ChannelReport, Channels, ConnectionDetails, ConnectionReport, ConsumerReport, DetailedChannel,
+    Samples, Window,
+};
+use leveret_topology::QueueId;
 use rustc_hash::FxHashMap;
 use serde_json::{Map, Value, json};
 
@@ -10,8 +14,10 @@ use crate::broker::{Broker, Reach};
 use crate::call::Call;
 use crate::rates;
 use crate::reply::{Failure, Reply, Result};
+use crate::text::timestamp;
 
 fn connection_value(c: &ConnectionReport, window: Option<Window>) -> Value {
+    let details = c.details();
     let mut out = json!({
         "name": c.name, "node": c.node, "user": c.user, "vhost": c.vhost,
         "user_who_performed_action": c.user,
@@ -21,7 +27,7 @@ fn connection_value(c: &ConnectionReport, window: Option<Window>) -> Value {
         "state": c.flow.as_str(),
         "auth_mechanism": c.auth_mechanism,
         "recv_oct": c.received_bytes.count, "recv_oct_details": c.received_bytes.details(window), "recv_cnt": c.reads,
-        "send_oct": c.sent_bytes.count, "send_oct_details": c.sent_bytes.details(window), "send_cnt": c.writes, "send_pend": 0,
+        "send_oct": c.sent_bytes.count, "send_oct_details": c.sent_bytes.details(window), "send_cnt": c.writes, "send_pend": details.pending_bytes,
         "channels": c.channels, "channel_max": c.channel_max, "frame_max": c.frame_max,
         "timeout": c.heartbeat_s, "connected_at": c.connected_at_ms, "client_properties": c.own_properties(),
     });
@@ -35,7 +41,18 @@ fn connection_value(c: &ConnectionReport, window: Option<Window>) -> Value {
     {
         out["client_id"] = id.clone();
     }
+    for name in ConnectionDetails::TLS_FACTS {
+        out[name] = Value::Null;
+    }
+    for (name, fact) in details.facts {
+        out[name] = fact.into();
+    }
     out
+}
+
+/// A connection without its statistics.
+fn brief(c: &ConnectionReport) -> Value {
+    json!({"name": c.name, "vhost": c.vhost, "user": c.user, "node": c.node})
 }
 
 /// Users without monitoring rights see only their own objects.
@@ -56,6 +73,9 @@ pub fn list(call: &Call) -> Result {
     let window = call.data_window()?;
     let mut all = call.broker().connections(Reach::Everywhere, None);
     all.retain(|c| is_visible(call, &c.user, &c.vhost));
+    if call.is_set("disable_stats") {
+        return call.list_rows(all, &["vhost", "name"], brief);
+    }
     let view = call.view()?;
     let selection = view.select(all, &["vhost", "name"], |c| connection_value(c, None))?;
     let window = window.and_then(|window| window.for_each(selection.rows.len()));
@@ -107,6 +127,9 @@ fn own(call: &Call, user: &str) -> Result<()> {
 
 pub fn get(call: &Call) -> Result {
     let window = call.data_window()?;
+    if call.is_set("disable_stats") {
+        return call.one(brief(&find(call)?));
+    }
     call.one(connection_value(&find_over(call, window)?, window))
 }
 
@@ -130,8 +153,7 @@ fn of_user(call: &Call) -> Result<Vec<ConnectionReport>> {
 }
 
 pub fn list_of_user(call: &Call) -> Result {
-    let one = |c: &ConnectionReport| json!({"name": c.name, "vhost": c.vhost, "user": c.user, "node": c.node});
-    call.list(of_user(call)?.iter().map(one).collect(), &["vhost", "name"])
+    call.list_rows(of_user(call)?, &["vhost", "name"], brief)
 }
 
 pub fn close_of_user(call: &Call) -> Result {
@@ -151,7 +173,7 @@ struct ClientNames(FxHashMap<(String, String), String>);
 
 impl ClientNames {
     /// Asks all nodes, unless there are no `channels` to name.
-    fn of(call: &Call, channels: &[ChannelReport]) -> ClientNames {
+    fn of(call: &Call, channels: &[DetailedChannel]) -> ClientNames {
         let all = match channels.is_empty() {
             true => Vec::new(),
             false => call.broker().connections(Reach::Everywhere, None),
@@ -172,7 +194,7 @@ impl ClientNames {
 }
 
 fn channel_value(
-    c: &ChannelReport,
+    c: &DetailedChannel,
     names: &ClientNames,
     window: Option<Window>,
 ) -> Map<String, Value> {
@@ -194,6 +216,12 @@ fn channel_value(
         Value::Object(fields) => fields,
         _ => Map::new(),
     };
+    if let Some(ms) = c.details.idle_since_ms {
+        fields.insert("idle_since".to_owned(), json!(timestamp(ms)));
+    }
+    if let Some(Value::Object(session)) = &c.details.session {
+        fields.extend(session.clone());
+    }
     put_stats(&mut fields, c, window);
     fields
 }
@@ -220,16 +248,16 @@ pub fn channels(call: &Call) -> Result {
     let window = call.window()?;
     let all = visible_channels(call);
     let names = ClientNames::of(call, &all);
-    let item = move |c: &ChannelReport, window| Value::Object(channel_value(c, &names, window));
+    let item = move |c: &DetailedChannel, window| Value::Object(channel_value(c, &names, window));
     let view = call.view()?;
     let selection = view.select(all, &["vhost", "name"], |c| item(c, None))?;
     let window = window.and_then(|window| window.for_each(selection.rows.len()));
-    let key = |c: &ChannelReport| (c.node.clone(), channel_name(c));
+    let key = |c: &DetailedChannel| (c.node.clone(), channel_name(c));
     let mut sampled = FxHashMap::default();
     if window.is_some() {
         let connections = selection.rows.iter().map(|c| c.connection.clone());
         let which = Channels::OfConnections(connections.collect());
-        let all = call.broker().channels(Reach::Everywhere, which, window);
+        let all = detailed(call, which, window);
         sampled.extend(all.into_iter().map(|c| (key(&c), c)));
     }
     Ok(selection.reply(move |c| match sampled.get(&key(&c)) {
@@ -238,10 +266,20 @@ pub fn channels(call: &Call) -> Result {
     }))
 }
 
+/// Channels of all nodes, without their counters if the query says `disable_stats`.
+fn detailed(call: &Call, which: Channels, window: Option<Window>) -> Vec<DetailedChannel> {
+    let mut all = call.broker().detailed_channels(which, window);
+    if call.is_set("disable_stats") {
+        for DetailedChannel { report, .. } in &mut all {
+            (report.numbers, report.publishes, report.deliveries) = Default::default();
+        }
+    }
+    all
+}
+
 /// The channels of all nodes that the caller may see.
-fn visible_channels(call: &Call) -> Vec<ChannelReport> {
-    let broker = call.broker();
-    let mut all = broker.channels(Reach::Everywhere, Channels::All, None);
+fn visible_channels(call: &Call) -> Vec<DetailedChannel> {
+    let mut all = detailed(call, Channels::All, None);
     all.retain(|c| is_visible(call, &c.user, &c.vhost));
     all
 }
@@ -253,7 +291,7 @@ pub fn channels_of(call: &Call) -> Result {
     let named = connection.client_name.map(|name| (key, name));
     let names = ClientNames(named.into_iter().collect());
     let which = Channels::OfConnections([connection.name].into());
-    let mut all = call.broker().channels(Reach::Everywhere, which, window);
+    let mut all = detailed(call, which, window);
     all.retain(|c| c.node == connection.node);
     let window = window.and_then(|window| window.for_each(all.len()));
     let items = all
@@ -275,7 +313,7 @@ pub fn channel(call: &Call) -> Result {
     // `CONNECTION (NUMBER)`
     let (connection, _) = name.rsplit_once(" (").ok_or_else(Failure::missing)?;
     let which = Channels::OfConnections([connection.to_owned()].into());
-    let all = call.broker().channels(Reach::Everywhere, which, window);
+    let all = detailed(call, which, window);
     let found = all.into_iter().find(|c| channel_name(c) == name);
     let found = found.ok_or_else(Failure::missing)?;
     own(call, &found.user)?;
@@ -304,20 +342,25 @@ pub fn channel(call: &Call) -> Result {
 fn consumer_value(
     broker: &dyn Broker,
     names: &ClientNames,
-    channel: &ChannelReport,
+    channel: &DetailedChannel,
     c: &ConsumerReport,
 ) -> Value {
-    let arguments = match c.priority {
-        0 => json!({}),
-        priority => json!({"x-priority": priority}),
+    let arguments = match (channel.details.arguments.get(&c.tag), c.priority) {
+        (Some(arguments), _) => arguments.clone(),
+        (None, 0) => json!({}),
+        (None, priority) => json!({"x-priority": priority}),
     };
+    let queue = broker.topology().queue_by_id(QueueId(c.queue_id)).cloned();
+    let settings = queue.as_ref().map(|queue| &queue.settings);
+    let timeout_ms = settings.and_then(|it| it.consumer_timeout_ms);
+    let is_single = settings.is_some_and(|it| it.single_active_consumer);
     let mut details = channel_details(channel);
     names.put(&mut details, channel);
     json!({
         "consumer_tag": c.tag, "ack_required": c.ack_required, "prefetch_count": c.prefetch_count,
         "exclusive": c.exclusive, "active": c.active,
-        "activity_status": if c.active { "up" } else { "waiting" },
-        "arguments": arguments, "consumer_timeout": broker.consumer_timeout_ms(),
+        "activity_status": leveret_stats::activity_status(c.active, is_single),
+        "arguments": arguments, "consumer_timeout": timeout_ms.unwrap_or_else(|| broker.consumer_timeout_ms()),
         "queue": {"name": c.queue, "vhost": channel.vhost},
         "channel_details": details,
     })
@@ -329,7 +372,7 @@ pub fn consumers(call: &Call) -> Result {
     let names = ClientNames::of(call, &all);
     let mut rows = Vec::new();
     for mut channel in all {
-        let consumers = std::mem::take(&mut channel.consumers);
+        let consumers = std::mem::take(&mut channel.report.consumers);
         let channel = Arc::new(channel);
         rows.extend(consumers.into_iter().map(|c| (Arc::clone(&channel), c)));
     }
@@ -343,7 +386,7 @@ pub fn consumers(call: &Call) -> Result {
 /// A queue's consumers, and its delivery statistics by channel.
 pub(super) fn of_queue(call: &Call, queue: u64, window: Option<Window>) -> (Value, Value) {
     let which = Channels::FromQueue(queue);
-    let all = call.broker().channels(Reach::Everywhere, which, window);
+    let all = detailed(call, which, window);
     let window = window.and_then(|window| window.for_each(all.len()));
     // The names cost a listing of all connections, and monitoring tools request every queue.
     let wants_names = call.is_set("client_names");

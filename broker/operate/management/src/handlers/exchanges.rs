@@ -134,6 +134,9 @@ pub fn get(call: &Call) -> Result {
     let found = call.topology().exchange(call.vhost(), name).cloned();
     let found = found.ok_or_else(Failure::missing)?;
     let mut item = value(&found);
+    if call.is_set("disable_stats") {
+        return call.one(Value::Object(item));
+    }
     let queue = found
         .plugin_id()
         .and_then(|id| call.topology().queue_by_id(QueueId(id)).cloned());
@@ -194,6 +197,7 @@ pub fn put(call: &Call) -> Result {
     let declare = ExchangeDeclare {
         exchange: short(call.exchange("exchange"))?,
         kind: short(kind)?,
+        passive: json::flag(&body, "passive")?,
         durable: json::flag(&body, "durable")?,
         auto_delete: json::flag(&body, "auto_delete")?,
         internal: json::flag(&body, "internal")?,

@@ -98,7 +98,9 @@ pub fn protocol(call: &Call) -> Result {
     let listeners = this(call).listeners;
     let protocols = checks::protocols(&listeners);
     match protocols.contains(&wanted.as_str()) {
-        true => Ok(Reply::Json(json!({"status": "ok", "protocol": wanted}))),
+        true => Ok(Reply::Json(
+            json!({"status": "ok", "protocol": wanted, "protocols": protocols}),
+        )),
         false => failed(
             "No active listener",
             json!({"missing": wanted, "protocols": protocols}),

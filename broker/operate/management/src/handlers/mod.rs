@@ -16,6 +16,7 @@ pub mod groups;
 pub mod health;
 pub mod limits;
 mod link_users;
+pub mod memory;
 pub mod message_tools;
 pub mod messages;
 pub mod parameters;

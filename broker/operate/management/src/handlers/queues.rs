@@ -2,8 +2,11 @@
 
 use std::sync::Arc;
 
+use leveret_protocol::FieldTable;
 use leveret_protocol::method::{QueueDeclare, QueueDelete, QueuePurge};
-use leveret_stats::{MessageStats, Place, QueueReport, Ranges, RetryReport, StuckReport};
+use leveret_stats::{
+    MessageStats, Place, QueueDetails, QueueReport, Ranges, RetryReport, SoleConsumer, StuckReport,
+};
 use leveret_topology::{QueueInfo, QueueType, Topology, arguments_to_json};
 use rustc_hash::FxHashMap;
 use serde_json::{Map, Value, json};
@@ -36,29 +39,54 @@ fn set(out: &mut Map<String, Value>, name: &str, value: impl Into<Value>) {
     out.insert(name.to_owned(), value.into());
 }
 
-fn basic(queue: &QueueInfo, place: &Place) -> Map<String, Value> {
+/// The argument that listings add to those of a queue: RabbitMQ 4 shows the type of every queue.
+pub fn implied_arguments(queue: &QueueInfo, version: &str) -> FieldTable {
+    let mut implied = FieldTable::new();
+    if version == leveret_topology::RABBITMQ_4_VERSION && !queue.arguments.contains("x-queue-type")
+    {
+        implied.insert("x-queue-type", queue.kind.as_str());
+    }
+    implied
+}
+
+fn basic(queue: &QueueInfo, place: &Place, version: &str) -> Map<String, Value> {
     let mut out = Map::new();
     set(&mut out, "name", queue.name.as_str());
     set(&mut out, "vhost", queue.vhost.as_str());
     set(&mut out, "durable", queue.durable);
     set(&mut out, "auto_delete", queue.auto_delete);
     set(&mut out, "exclusive", queue.is_exclusive());
-    set(&mut out, "arguments", arguments_to_json(&queue.arguments));
+    let mut arguments = arguments_to_json(&queue.arguments);
+    if !implied_arguments(queue, version).is_empty() {
+        arguments["x-queue-type"] = json!(queue.kind.as_str());
+    }
+    set(&mut out, "arguments", arguments);
     set(&mut out, "type", queue.kind.as_str());
     set(&mut out, "node", place.leader.clone());
     set(&mut out, "policy", queue.policy.as_deref());
     out
 }
 
-/// Adds the remaining fields of a full queue listing.
-fn put_more(
+/// Adds the remaining fields that need no answer of the queue's leader.
+fn put_settings(
     out: &mut Map<String, Value>,
+    broker: &dyn Broker,
     queue: &QueueInfo,
     place: &Place,
-    report: Option<&QueueReport>,
-    samples: &Samples,
-    ranges: Ranges,
 ) {
+    let definition = definition(&broker.topology(), queue);
+    set(out, "effective_policy_definition", definition);
+    put_delivery_limit(out, queue, broker.rabbitmq_version());
+    set(out, "internal", queue.delayed_exchange().is_some());
+    set(
+        out,
+        "state",
+        if place.leader.is_some() {
+            "running"
+        } else {
+            "down"
+        },
+    );
     set(out, "operator_policy", queue.operator_policy.as_deref());
     set(out, "leader", place.leader.clone());
     set(out, "paused", queue.is_paused());
@@ -80,6 +108,63 @@ fn put_more(
     } else {
         set(out, "recoverable_slaves", Value::Null);
     }
+}
+
+/// The details of queues, and their exclusive or single active consumers.
+#[derive(Default)]
+struct Details {
+    queues: FxHashMap<u64, QueueDetails>,
+    consumers: FxHashMap<u64, SoleConsumer>,
+}
+
+impl Details {
+    fn of(broker: &dyn Broker, only: Option<u64>) -> Details {
+        let queues = broker.queue_details(Reach::Everywhere, only);
+        let consumers = broker.sole_consumers(&queues);
+        Details { queues, consumers }
+    }
+
+    fn put(&self, out: &mut Map<String, Value>, queue: &QueueInfo, report: &QueueReport) {
+        let details = self.queues.get(&report.id).cloned();
+        let details = details.unwrap_or_else(|| QueueDetails::estimated(report));
+        for (name, value) in details.figures(report, queue.durable) {
+            set(out, name, value);
+        }
+        let tag = |is_exclusive| {
+            let consumer = self.consumers.get(&report.id)?;
+            (consumer.is_exclusive == is_exclusive).then_some(consumer.tag.as_str())
+        };
+        set(out, "exclusive_consumer_tag", tag(true));
+        set(out, "single_active_consumer_tag", tag(false));
+        if let Some(ms) = details.idle_since_ms {
+            set(out, "idle_since", timestamp(ms));
+        }
+        if has_dead_letters(queue) && !details.is_estimated {
+            set(out, "message_bytes_dlx", details.dead_letter_bytes);
+        }
+        if let Some((high, returned)) = details.high_and_returned {
+            let normal = report.ready.saturating_sub(high + returned);
+            set(out, "messages_ready_high", high);
+            set(out, "messages_ready_normal", normal);
+            set(out, "messages_ready_returned", returned);
+        }
+    }
+}
+
+/// Whether the queue shows its dead letters, as every quorum queue of RabbitMQ does.
+fn has_dead_letters(queue: &QueueInfo) -> bool {
+    queue.passes_messages_on() || queue.kind == QueueType::Quorum
+}
+
+/// Adds the figures of the queue's leader.
+fn put_figures(
+    out: &mut Map<String, Value>,
+    queue: &QueueInfo,
+    report: Option<&QueueReport>,
+    details: &Details,
+    samples: &Samples,
+    ranges: Ranges,
+) {
     let Some(report) = report else {
         // The queue has no leader, or its leader does not respond.
         set(out, "state", "down");
@@ -88,40 +173,12 @@ fn put_more(
     let series = samples.queue(report.id);
     set(out, "state", "running");
     rates::put_depths(out, (report.ready, report.unacked), series, ranges.lengths);
-    // A cluster journals the messages of a non-durable queue, but they are not persistent.
-    let persistent = if queue.durable { report.journaled } else { 0 };
-    set(out, "messages_persistent", persistent);
-    let hot = report.hot.min(report.ready);
-    // This estimate assumes that ready messages have equal sizes.
-    let hot_bytes = (u128::from(report.ready_bytes) * u128::from(hot))
-        .checked_div(u128::from(report.ready))
-        .unwrap_or(0) as u64;
-    set(
-        out,
-        "message_bytes",
-        report.ready_bytes + report.unacked_bytes,
-    );
-    set(out, "message_bytes_ready", report.ready_bytes);
-    set(out, "message_bytes_unacknowledged", report.unacked_bytes);
-    set(out, "message_bytes_ram", hot_bytes);
-    set(
-        out,
-        "message_bytes_paged_out",
-        report.ready_bytes - hot_bytes.min(report.ready_bytes),
-    );
-    set(out, "messages_ready_ram", hot);
-    set(out, "messages_ram", hot + report.unacked);
-    set(out, "messages_unacknowledged_ram", report.unacked);
-    set(out, "messages_paged_out", report.ready - hot);
-    set(out, "memory", hot_bytes);
-    set(out, "consumers", report.consumers);
-    set(out, "consumer_capacity", u8::from(report.consumers > 0));
-    set(out, "consumer_utilisation", u8::from(report.consumers > 0));
-    set(out, "head_message_timestamp", Value::Null);
-    set(out, "exclusive_consumer_tag", Value::Null);
-    set(out, "single_active_consumer_tag", Value::Null);
-    if let Some(ms) = report.idle_since_ms {
-        set(out, "idle_since", timestamp(ms));
+    details.put(out, queue, report);
+    if queue.kind == QueueType::Stream
+        && let Some(leader) = out.get("node").and_then(Value::as_str).map(str::to_owned)
+    {
+        // The leader reads for the consumers of all nodes.
+        set(out, "readers", json!({ leader: report.consumers }));
     }
     let stats = &report.stats;
     if *stats != MessageStats::default() {
@@ -183,7 +240,7 @@ fn put_stuck(
     reports: &FxHashMap<u64, StuckReport>,
 ) {
     let messages = out.get("messages").and_then(Value::as_u64);
-    let Some(messages) = messages.filter(|_| queue.passes_messages_on()) else {
+    let Some(messages) = messages.filter(|_| has_dead_letters(queue)) else {
         return;
     };
     let report = reports.get(&queue.id.0);
@@ -239,6 +296,11 @@ pub fn list(call: &Call) -> Result {
     let sorts_by_stats = has_stats && !view.sorts_within(BASIC);
     let shows_stats = has_stats && !view.shows_within(BASIC);
     let mut items = Items {
+        shows_settings: !view.shows_within(BASIC) || !view.sorts_within(BASIC),
+        details: match sorts_by_stats || shows_stats {
+            true => Details::of(call.broker(), None),
+            false => Details::default(),
+        },
         api: Arc::clone(&call.api),
         places: Places::default(),
         reports: match sorts_by_stats || shows_stats {
@@ -267,6 +329,8 @@ pub fn list(call: &Call) -> Result {
 /// Renders the items of a list.
 struct Items {
     api: Arc<Api>,
+    shows_settings: bool,
+    details: Details,
     places: Places,
     reports: FxHashMap<u64, QueueReport>,
     stuck: FxHashMap<u64, StuckReport>,
@@ -279,13 +343,20 @@ impl Items {
     fn of(&mut self, queue: &QueueInfo, ranges: Option<Ranges>) -> Value {
         let broker = self.api.broker();
         let place = self.places.of(broker, queue);
-        let mut item = basic(queue, place);
+        let mut item = basic(queue, place, broker.rabbitmq_version());
+        if self.shows_settings {
+            put_settings(&mut item, broker, queue, place);
+        }
         if let Some(ranges) = ranges {
-            let definition = definition(&broker.topology(), queue);
-            set(&mut item, "effective_policy_definition", definition);
             let report = self.reports.get(&queue.id.0);
-            put_more(&mut item, queue, place, report, &self.api.samples(), ranges);
-            put_delivery_limit(&mut item, queue, broker.rabbitmq_version());
+            put_figures(
+                &mut item,
+                queue,
+                report,
+                &self.details,
+                &self.api.samples(),
+                ranges,
+            );
             put_retry(&mut item, &broker.topology(), queue, &self.retrying);
             put_stuck(&mut item, queue, &self.stuck);
             put_age(&mut item, queue, &self.ages);
@@ -303,28 +374,28 @@ pub fn get(call: &Call) -> Result {
     let ranges = call.ranges()?;
     let queue = find(call).ok_or_else(Failure::missing)?;
     let place = call.broker().place(&queue);
-    let mut item = basic(&queue, &place);
-    let definition = definition(&call.topology(), &queue);
-    set(&mut item, "effective_policy_definition", definition);
-    if !call.is_set("disable_stats") {
+    let mut item = basic(&queue, &place, call.broker().rabbitmq_version());
+    put_settings(&mut item, call.broker(), &queue, &place);
+    if !call.is_set("disable_stats") || call.is_set("enable_queue_totals") {
         let report = call.broker().queue(&queue);
-        put_more(
+        let details = match report {
+            Some(_) => Details::of(call.broker(), Some(queue.id.0)),
+            None => Details::default(),
+        };
+        put_figures(
             &mut item,
             &queue,
-            &place,
             report.as_ref(),
+            &details,
             &call.api.samples(),
             ranges,
         );
-        if queue.passes_messages_on() {
-            put_stuck(
-                &mut item,
-                &queue,
-                &call.broker().stuck_reports(Reach::Everywhere),
-            );
-        }
+        let stuck = match queue.passes_messages_on() {
+            true => call.broker().stuck_reports(Reach::Everywhere),
+            false => FxHashMap::default(),
+        };
+        put_stuck(&mut item, &queue, &stuck);
         let retrying = call.broker().retry_reports(Reach::Everywhere);
-        put_delivery_limit(&mut item, &queue, call.broker().rabbitmq_version());
         put_retry(&mut item, &call.topology(), &queue, &retrying);
         if item.get("messages").is_some_and(|count| count != 0) {
             let ages = call
@@ -365,14 +436,18 @@ pub fn put(call: &Call) -> Result {
     let body = call.json()?;
     let mut arguments = json::arguments(&body)?;
     // Newer API versions also accept the type outside the arguments.
-    if let Some(kind) = body.get("type").and_then(Value::as_str)
-        && QueueType::from_name(kind).is_some()
+    if let Some(kind) = json::optional_text(&body, "type")?.filter(|it| !it.is_empty())
         && !arguments.contains("x-queue-type")
     {
         arguments.insert("x-queue-type", kind);
     }
+    if json::flag(&body, "exclusive")? {
+        let reason = "an exclusive queue needs a connection, so the HTTP API cannot declare one";
+        return Err(Failure::bad_request(reason));
+    }
     let declare = QueueDeclare {
         queue: short(call.param("queue"))?,
+        passive: json::flag(&body, "passive")?,
         durable: json::flag(&body, "durable")?,
         auto_delete: json::flag(&body, "auto_delete")?,
         arguments,

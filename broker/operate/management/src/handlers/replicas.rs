@@ -56,8 +56,19 @@ fn node(call: &Call) -> Result<String> {
     Ok(json::text(node, "node")?.to_owned())
 }
 
+/// A new replica catches up without a vote, and then gets one.
+fn expect_promotable(call: &Call) -> Result<()> {
+    match json::optional_text(&call.json()?, "membership")? {
+        None | Some("promotable" | "voter") => Ok(()),
+        Some(other) => Err(Failure::bad_request(format!(
+            "membership '{other}' is not supported: every replica becomes a voter"
+        ))),
+    }
+}
+
 pub fn add(call: &Call) -> Result {
     expect_queue(call)?;
+    expect_promotable(call)?;
     let node = node(call)?;
     move_replicas(call, "add_member", &[call.param("queue"), &node], json!({}))
 }
@@ -86,6 +97,7 @@ pub fn grow(call: &Call) -> Result {
     if !nodes.iter().any(|node| node.running && node.name == name) {
         return Err(Failure::missing());
     }
+    expect_promotable(call)?;
     let body = call.json()?;
     let names = ["vhost_pattern", "queue_pattern", "strategy"];
     let [vhosts, queues, strategy] = json::fields(&body, names)?;
@@ -154,6 +166,10 @@ pub fn status(call: &Call) -> Result {
         if let (Some(fields), Some(group)) = (out.as_object_mut(), group) {
             let numbers = [
                 ("Last Log Index", group.last_log_index),
+                (
+                    "Last Written",
+                    group.last_log_index.saturating_sub(group.own_lag),
+                ),
                 ("Last Applied", group.applied_index),
                 ("Commit Index", group.commit_index),
                 ("Snapshot Index", group.snapshot_index),

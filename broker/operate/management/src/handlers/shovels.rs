@@ -52,6 +52,7 @@ fn item(report: &ShovelReport) -> Value {
     let dropped: u64 = dropped
         .and_then(|(_, count)| count.parse().ok())
         .unwrap_or(0);
+    item["forwarded"] = json!(report.moved);
     item["messages_dropped"] = json!(dropped);
     item["messages_moved"] = json!(report.moved.saturating_sub(dropped));
     item

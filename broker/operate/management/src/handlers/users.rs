@@ -73,7 +73,7 @@ pub(super) fn is_protected(call: &Call, name: &str) -> bool {
 }
 
 fn password(call: &Call, body: &Map<String, Value>) -> Result<PasswordHash> {
-    let named = match body.get("hashing_algorithm").and_then(Value::as_str) {
+    let named = match json::optional_text(body, "hashing_algorithm")? {
         None => None,
         Some(name) => Some(
             HashingAlgorithm::from_name(name)
@@ -104,16 +104,20 @@ fn password(call: &Call, body: &Map<String, Value>) -> Result<PasswordHash> {
 
 /// The command for the body's `limits`, if it has any. As in RabbitMQ, the user keeps the others.
 fn limits(call: &Call, user: &str, body: &Map<String, Value>) -> Result<Option<Command>> {
-    let given = body.get("limits").and_then(Value::as_object);
-    let Some(given) = given.filter(|it| !it.is_empty()) else {
-        return Ok(None);
+    let malformed =
+        || Failure::bad_request("limits are whole numbers named max-connections and max-channels");
+    let given = match body.get("limits") {
+        Some(Value::Object(given)) if !given.is_empty() => given,
+        None | Some(Value::Null | Value::Object(_)) => return Ok(None),
+        // Erlang writes an empty map as an empty list.
+        Some(Value::Array(none)) if none.is_empty() => return Ok(None),
+        Some(_) => return Err(malformed()),
     };
     let is_valid = |(name, value): (&String, &Value)| {
         matches!(name.as_str(), "max-connections" | "max-channels") && value.is_i64()
     };
     if !given.iter().all(is_valid) {
-        let reason = "limits are whole numbers named max-connections and max-channels";
-        return Err(Failure::bad_request(reason));
+        return Err(malformed());
     }
     let mut limits = super::limits::of_user(call).unwrap_or_default();
     limits.extend(given.clone());
@@ -124,7 +128,8 @@ fn limits(call: &Call, user: &str, body: &Map<String, Value>) -> Result<Option<C
 /// The commands for the body's `permissions`, which are given by virtual host.
 fn permissions(call: &Call, user: &str, body: &Map<String, Value>) -> Result<Vec<Command>> {
     let malformed = || Failure::bad_request("permissions are not an object for each virtual host");
-    let Some(all) = body.get("permissions").filter(|it| !it.is_null()) else {
+    let given = body.get("permissions");
+    let Some(all) = given.filter(|it| !it.is_null() && **it != json!([])) else {
         return Ok(Vec::new());
     };
     let grant = |(vhost, grant): (&String, &Value)| {
@@ -153,7 +158,8 @@ fn permissions(call: &Call, user: &str, body: &Map<String, Value>) -> Result<Vec
         .collect()
 }
 
-/// Creates or changes a user. As in RabbitMQ, only a new user gets the body's `permissions`.
+/// Creates or changes a user. An existing user gets the body's `permissions` too, so that a retry
+/// completes a request that failed after its first command.
 pub fn put(call: &Call) -> Result {
     let name = call.param("user");
     if is_protected(call, name) {
@@ -176,9 +182,7 @@ pub fn put(call: &Call) -> Result {
     // Check everything first, so that a bad request changes nothing.
     let mut commands = vec![Command::PutUser(put)];
     commands.extend(limits(call, name, &body)?);
-    if !exists {
-        commands.extend(permissions(call, name, &body)?);
-    }
+    commands.extend(permissions(call, name, &body)?);
     commands.into_iter().try_for_each(|it| call.propose(it))?;
     Ok(Reply::Put { made: !exists })
 }

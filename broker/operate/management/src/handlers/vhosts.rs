@@ -1,7 +1,7 @@
 //! Virtual hosts.
 
 use leveret_protocol::ReplyCode;
-use leveret_stats::{MessageStats, QueueReport, Ranges, VhostReport, Window};
+use leveret_stats::{Counted, MessageStats, Numbers, QueueReport, Ranges, VhostReport, Window};
 use leveret_topology::{Command, DeleteVhost, Name, NodeInfo, PutVhost, Topology, VHost};
 use rustc_hash::FxHashMap;
 use serde_json::{Map, Value, json};
@@ -30,13 +30,27 @@ fn states(call: &Call, topology: &Topology) -> Map<String, Value> {
     names.into_iter().map(state).collect()
 }
 
-fn basic(vhost: &VHost, states: &Map<String, Value>) -> Map<String, Value> {
-    let kind = vhost.default_queue_type();
-    let kind = json!(kind.map_or("undefined", |kind| kind.as_str()));
+/// A virtual host's default queue type. RabbitMQ 4 shows that of the node for one that has none.
+pub fn shown_queue_type(vhost: &VHost, version: &str, defaults_to_quorum: bool) -> &'static str {
+    match vhost.default_queue_type() {
+        Some(kind) => kind.as_str(),
+        None if version != leveret_topology::RABBITMQ_4_VERSION => "undefined",
+        None if defaults_to_quorum => "quorum",
+        None => "classic",
+    }
+}
+
+fn basic(call: &Call, vhost: &VHost, states: &Map<String, Value>) -> Map<String, Value> {
+    let broker = call.broker();
+    let kind = json!(shown_queue_type(
+        vhost,
+        broker.rabbitmq_version(),
+        broker.defaults_to_quorum()
+    ));
     let mut metadata = Map::new();
     metadata.insert("description".to_owned(), json!(vhost.description()));
     metadata.insert("tags".to_owned(), json!(vhost.tags()));
-    if vhost.default_queue_type().is_some() {
+    if kind != "undefined" {
         metadata.insert("default_queue_type".to_owned(), kind.clone());
     }
     let mut out = Map::new();
@@ -68,16 +82,29 @@ fn put_totals(
     if queues.is_empty() {
         return;
     }
-    let mut stats = MessageStats::default();
-    for report in queues.iter().filter_map(|queue| reports.get(queue)) {
-        stats.add(&report.stats);
-    }
     let series = call.api.samples().queues(queues, ranges);
     Totals::of(call, queues, reports).put(out, &series, ranges.lengths);
-    let mut all = Map::new();
-    let names = MessageStats::OF_QUEUE;
-    rates::put_stats(&mut all, &stats, Some(&series), ranges.messages, names);
-    out.insert("message_stats".to_owned(), Value::Object(all));
+}
+
+/// The message counters of the channels of some virtual hosts, in the order of
+/// [`MessageStats::NAMES`].
+#[derive(Default)]
+pub(super) struct MessageSums([Counted; MessageStats::NAMES.len()]);
+
+impl MessageSums {
+    pub(super) fn add(&mut self, counters: Vec<Counted>) {
+        for (sum, more) in self.0.iter_mut().zip(counters) {
+            *sum += more;
+        }
+    }
+
+    /// The counters that are not zero.
+    pub(super) fn numbers(&self) -> Numbers {
+        let all = MessageStats::NAMES.iter().zip(&self.0);
+        let used = all.filter(|(_, it)| it.count > 0);
+        used.map(|(name, it)| ((*name).into(), it.clone()))
+            .collect()
+    }
 }
 
 /// Connection and channel traffic by virtual host name, summed over all nodes.
@@ -85,15 +112,15 @@ fn flows(
     call: &Call,
     bytes: Option<Window>,
     messages: Option<Window>,
-) -> FxHashMap<String, VhostReport> {
-    let mut all: FxHashMap<String, VhostReport> = FxHashMap::default();
-    for report in call.broker().vhosts(bytes, messages) {
-        let sum = all.entry(report.name).or_default();
+) -> FxHashMap<String, (VhostReport, MessageSums)> {
+    let mut all: FxHashMap<String, (VhostReport, MessageSums)> = FxHashMap::default();
+    for report in call.broker().vhosts(bytes, None) {
+        let (sum, _) = all.entry(report.name).or_default();
         sum.received_bytes += report.received_bytes;
         sum.sent_bytes += report.sent_bytes;
-        sum.confirmed += report.confirmed;
-        sum.dropped += report.dropped;
-        sum.returned += report.returned;
+    }
+    for (name, counters) in call.broker().vhost_messages(messages) {
+        all.entry(name).or_default().1.add(counters);
     }
     all
 }
@@ -101,26 +128,19 @@ fn flows(
 /// Adds traffic statistics. As in RabbitMQ, a virtual host that never had a connection has none.
 fn put_flow(
     out: &mut Map<String, Value>,
-    flow: &VhostReport,
+    (flow, sums): &(VhostReport, MessageSums),
     bytes: Option<Window>,
     messages: Option<Window>,
 ) {
     rates::put_counted(out, "recv_oct", &flow.received_bytes, bytes);
     rates::put_counted(out, "send_oct", &flow.sent_bytes, bytes);
-    let numbers = [
-        ("confirm", &flow.confirmed),
-        ("drop_unroutable", &flow.dropped),
-        ("return_unroutable", &flow.returned),
-    ];
-    // Omit `message_stats` if there are no queues and no publishes.
-    if !out.contains_key("message_stats") && numbers.iter().all(|(_, n)| n.count == 0) {
-        return;
-    }
-    let stats = out.entry("message_stats").or_insert_with(|| json!({}));
-    for (name, counted) in numbers {
-        if let Some(stats) = stats.as_object_mut() {
-            rates::put_counted(stats, name, counted, messages);
+    // Omit `message_stats` if there are no queues and no messages.
+    if out.contains_key("messages") || sums.0.iter().any(|it| it.count > 0) {
+        let mut stats = Map::new();
+        for (name, counted) in MessageStats::NAMES.iter().zip(&sums.0) {
+            rates::put_counted(&mut stats, name, counted, messages);
         }
+        out.insert("message_stats".to_owned(), Value::Object(stats));
     }
 }
 
@@ -132,7 +152,7 @@ pub fn list(call: &Call) -> Result {
         let seen = topology
             .vhosts()
             .filter(|vhost| call.caller.sees(&topology, vhost.name()));
-        seen.map(|vhost| (basic(vhost, &states), queues_of(vhost)))
+        seen.map(|vhost| (basic(call, vhost, &states), queues_of(vhost)))
             .unzip()
     };
     if !call.is_set("disable_stats") {
@@ -159,8 +179,14 @@ pub fn get(call: &Call) -> Result {
     let (mut item, queues) = {
         let topology = call.topology();
         let vhost = topology.vhost(call.vhost()).ok_or_else(Failure::missing)?;
-        (basic(vhost, &states(call, &topology)), queues_of(vhost))
+        (
+            basic(call, vhost, &states(call, &topology)),
+            queues_of(vhost),
+        )
     };
+    if call.is_set("disable_stats") {
+        return call.one(Value::Object(item));
+    }
     let reports = call.broker().queues(Reach::Everywhere);
     put_totals(&mut item, call, &queues, &reports, ranges);
     let (bytes, messages) = (call.data_window()?, call.window()?);

@@ -2,7 +2,7 @@
 
 use leveret_topology::QueueId;
 
-use super::objects::Named;
+use super::queues::Named;
 use super::text::{Text, labels};
 use crate::broker::{Broker, Reach};
 

@@ -1,7 +1,7 @@
 //! The metrics of messages that wait in a delayed exchange, for a retry or for a dead-letter
 //! target, on the queues that this node leads.
 
-use super::objects::Named;
+use super::queues::Named;
 use super::text::{Text, labels};
 use crate::broker::{Broker, Reach};
 

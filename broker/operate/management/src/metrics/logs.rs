@@ -57,6 +57,7 @@ pub(super) fn raft(text: &mut Text, node: &NodeReport) {
         "Time taken for a log entry to be committed, of the slowest group that this node leads";
     text.gauge("raft_entry_commit_latency_seconds", help, slowest_s);
     text.gauge("raft_commit_latency_seconds", help, slowest_s);
+    text.gauge("raft_max_commit_latency_seconds", help, slowest_s);
     let name = "leveret_commit_seconds";
     let help = "Seconds from proposing an entry to having applied it, at its group's leader";
     text.histogram(name, help, &node.commit_seconds);

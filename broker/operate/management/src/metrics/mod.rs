@@ -11,28 +11,32 @@ mod damage;
 mod dedup;
 mod delays;
 mod federation;
+mod global;
 mod groups;
 mod logs;
 mod node;
 mod objects;
+mod queues;
 mod rates;
 mod slices;
 mod space;
 mod text;
+mod totals;
 mod versions;
 
 use std::collections::BTreeSet;
 
-use leveret_stats::NodeReport;
+use leveret_stats::{ChannelTotals, NodeReport};
 use leveret_topology::VHost;
 use serde_json::Value;
 
 use crate::api::Api;
 use crate::stream::Pieces;
 use objects::{
-    BYTES, COARSE, CONSUMERS, FINE, Named, PACKETS, aggregated, channels, connections, deliveries,
-    each, own_channels, own_connections, own_queues, publishes,
+    BYTES, PACKETS, channels, connections, deliveries, own_channels, own_connections, publishes,
+    summed,
 };
+use queues::{COARSE, CONSUMERS, FINE, Named, PUBLISHED, each, own_queues};
 use text::{Text, labels};
 
 /// The level of detail of a scrape.
@@ -72,28 +76,32 @@ pub(crate) fn pieces(api: &Api, scope: Scope, query: &[(String, String)]) -> Pie
             let (name, help) = ("memory_total_bytes", "Memory of the process");
             text.gauge(name, help, node.mem_used);
             memory(&mut text, api);
+            memory_categories(&mut text, api);
         }
         Scope::Aggregated => {
             identity(&mut text, api, "aggregated");
-            let queues = own_queues(api, &[]);
-            of_node(&mut text, api, &node, &queues);
+            let (queues, totals) = (own_queues(api, &[], true), broker.channel_totals());
+            of_node(&mut text, api, &node, &queues, &totals);
             // Without a majority the totals are unknown, and 0 would look like data loss.
             if !node.alarms.minority {
-                for families in [COARSE, CONSUMERS, FINE] {
-                    aggregated(&mut text, families, &queues);
+                for families in [COARSE, CONSUMERS, FINE, PUBLISHED] {
+                    summed(&mut text, families, &queues);
                 }
+                queues::summed_capacity(&mut text, &queues);
             }
             ages::write(&mut text, broker, &queues, false);
-            node::channels(&mut text, &node, &queues);
+            totals::write(&mut text, api, &node, &totals);
         }
         Scope::PerObject => {
             identity(&mut text, api, "per-object");
-            let queues = own_queues(api, &[]);
-            of_node(&mut text, api, &node, &queues);
-            for families in [COARSE, CONSUMERS, FINE, rates::DELIVERIES] {
+            let (queues, totals) = (own_queues(api, &[], true), broker.channel_totals());
+            of_node(&mut text, api, &node, &queues, &totals);
+            for families in [COARSE, CONSUMERS, FINE, PUBLISHED] {
                 each(&mut text, families, &queues);
             }
-            objects::queue_info(&mut text, api, &[]);
+            queues::each_measure(&mut text, &queues);
+            queues::each_deliveries(&mut text, &queues);
+            queues::queue_info(&mut text, api, &[]);
             let all = rates::own_exchanges(api, &[]);
             rates::publishes(&mut text, &all);
             rates::routed(&mut text, api, &all);
@@ -117,9 +125,16 @@ pub(crate) fn pieces(api: &Api, scope: Scope, query: &[(String, String)]) -> Pie
 }
 
 /// Writes the node metrics that the aggregated and per-object scopes share.
-fn of_node(text: &mut Text, api: &Api, node: &NodeReport, queues: &[Named]) {
+fn of_node(
+    text: &mut Text,
+    api: &Api,
+    node: &NodeReport,
+    queues: &[Named],
+    totals: &ChannelTotals,
+) {
     node::whole(text, api, node, queues);
-    node::global(text, api, node, queues);
+    global::write(text, api, node, totals);
+    node::shovels(text, api);
     logs::raft(text, node);
     logs::journal(text, node);
     memory(text, api);
@@ -139,6 +154,21 @@ fn memory(text: &mut Text, api: &Api) {
     text.head(name, "gauge", "Resident memory of the process by use");
     for (part, bytes) in api.broker().memory_breakdown() {
         text.line(name, &labels(&[("use", part)]), bytes);
+    }
+}
+
+/// Writes those of RabbitMQ's memory metrics that have a meaning here.
+fn memory_categories(text: &mut Text, api: &Api) {
+    for (category, bytes) in crate::memory_categories(api.broker().memory_breakdown()) {
+        let name = match category {
+            "binary" => "binary_heap",
+            "queue_procs" => "classic_queue_erlang_process",
+            "msg_index" => "message_index",
+            "connection_other" => "client_connection_other",
+            other => other,
+        };
+        let help = format!("Resident memory in the category {category}");
+        text.gauge(&format!("memory_{name}_bytes"), &help, bytes);
     }
 }
 
@@ -193,7 +223,7 @@ fn detailed(text: &mut Text, api: &Api, query: &[(String, String)]) {
     let wants = |of: &str| families.iter().any(|family| family.starts_with(of));
     text.prefix = "rabbitmq_detailed_";
     let queues = match wants("queue_") {
-        true => own_queues(api, &vhosts),
+        true => own_queues(api, &vhosts, wants("queue_metrics")),
         false => Vec::new(),
     };
     let of_connections = match wants("connection_") {
@@ -204,12 +234,14 @@ fn detailed(text: &mut Text, api: &Api, query: &[(String, String)]) {
         true => own_channels(api, &vhosts),
         false => Vec::new(),
     };
-    let of_exchanges = match wants("exchange_metrics") || wants("queue_exchange_metrics") {
-        true => rates::own_exchanges(api, &vhosts),
-        false => Vec::new(),
-    };
+    let wants_triples = wants("channel_queue_exchange_metrics");
+    let of_exchanges =
+        match wants("exchange_metrics") || wants("queue_exchange_metrics") || wants_triples {
+            true => rates::own_exchanges(api, &vhosts),
+            false => Vec::new(),
+        };
     if wants("queue_coarse_metrics") || wants("queue_consumer_count") {
-        objects::queue_info(text, api, &vhosts);
+        queues::queue_info(text, api, &vhosts);
     }
     for family in &families {
         match *family {
@@ -217,8 +249,17 @@ fn detailed(text: &mut Text, api: &Api, query: &[(String, String)]) {
             "queue_consumer_count" => each(text, CONSUMERS, &queues),
             "queue_message_account" => accounts::queues(text, api.broker(), &vhosts),
             "queue_message_age" => ages::write(text, api.broker(), &queues, true),
-            "queue_metrics" => each(text, FINE, &queues),
-            "queue_delivery_metrics" => each(text, rates::DELIVERIES, &queues),
+            "queue_metrics" => {
+                each(text, FINE, &queues);
+                queues::each_measure(text, &queues);
+                // The other family has a series of the same name.
+                if !wants_triples {
+                    each(text, PUBLISHED, &queues);
+                }
+            }
+            "queue_delivery_metrics" => queues::each_deliveries(text, &queues),
+            "channel_queue_exchange_metrics" => rates::routed_of_channels(text, api, &of_exchanges),
+            "auth_attempt_detailed_metrics" => node::logins_by_source(text, api),
             "queue_exchange_metrics" => rates::routed(text, api, &of_exchanges),
             "exchange_metrics" => rates::publishes(text, &of_exchanges),
             "connection_coarse_metrics" => connections(text, BYTES, &of_connections),
@@ -228,7 +269,7 @@ fn detailed(text: &mut Text, api: &Api, query: &[(String, String)]) {
             "channel_queue_metrics" => deliveries(text, &of_channels),
             "connection_churn_metrics" => node::churn(text, &api.broker().node()),
             "node_coarse_metrics" => node::resources(text, &api.broker().node()),
-            "node_metrics" => node::limits(text, &api.broker().node()),
+            "node_metrics" => node::limits(text, api, &api.broker().node()),
             "node_persister_metrics" => logs::persister(text, &api.broker().node()),
             "ra_metrics" => logs::raft(text, &api.broker().node()),
             "auth_attempt_metrics" => node::logins(text, api),

@@ -1,10 +1,13 @@
-//! Node metrics: resources, churn and message counters.
+//! Node metrics: alarms, resources, churn and logins.
 
-use leveret_stats::{LoginReport, MessageStats, NodeReport, QueueReport};
+use std::collections::BTreeMap;
 
-use super::objects::{Named, sum};
+use leveret_stats::{LoginReport, NodeReport};
+
+use super::queues::Named;
 use super::text::{Text, labels};
 use crate::api::Api;
+use crate::broker::Reach;
 
 /// Writes the node-wide metrics.
 pub(super) fn whole(text: &mut Text, api: &Api, node: &NodeReport, queues: &[Named]) {
@@ -56,7 +59,15 @@ pub(super) fn whole(text: &mut Text, api: &Api, node: &NodeReport, queues: &[Nam
     }
     churn(text, node);
     resources(text, node);
-    limits(text, node);
+    limits(text, api, node);
+    // Computed once, because alerts take any change for a restart.
+    let started_s = || api.broker().wall_ms().saturating_sub(node.uptime_ms) / 1000;
+    let help = "Start time of the node in seconds since 1970";
+    text.gauge(
+        "process_start_time_seconds",
+        help,
+        api.started_s.get_or_init(started_s),
+    );
     text.gauge("uptime_seconds", "Node uptime", uptime_s(node));
     for (name, help, value) in [
         (
@@ -68,7 +79,7 @@ pub(super) fn whole(text: &mut Text, api: &Api, node: &NodeReport, queues: &[Nam
         (
             "consumers",
             "Consumers currently connected",
-            sum(queues, consumers),
+            queues.iter().map(|it| u64::from(it.report.consumers)).sum(),
         ),
     ] {
         text.gauge(name, help, value);
@@ -95,6 +106,9 @@ fn links(text: &mut Text, api: &Api) {
     let peers = topology.nodes().filter(|it| it.name != broker.node_name());
     let peers: Vec<_> = peers.map(|it| (it.id, it.name.clone())).collect();
     drop(topology);
+    let unreachable = peers.iter().filter(|it| !broker.is_heard(it.0)).count();
+    let help = "Members that this node does not reach";
+    text.gauge("unreachable_cluster_peers_count", help, unreachable);
     let name = "erlang_vm_dist_node_state";
     let prefix = std::mem::take(&mut text.prefix);
     text.head(
@@ -182,7 +196,16 @@ fn uptime_s(node: &NodeReport) -> f64 {
 }
 
 /// Writes resource limits: RabbitMQ's family `node_metrics`.
-pub(super) fn limits(text: &mut Text, node: &NodeReport) {
+pub(super) fn limits(text: &mut Text, api: &Api, node: &NodeReport) {
+    for details in api.broker().node_details(Reach::Here, true).values() {
+        let help = "Threads that run or wait for a processor";
+        text.gauge("erlang_scheduler_run_queue", help, details.run_queue);
+        let (help, seconds) = (
+            "Failure-detection timeout",
+            details.silence_ms as f64 / 1000.0,
+        );
+        text.gauge("erlang_net_ticktime_seconds", help, seconds);
+    }
     for (name, help, value) in [
         (
             "process_max_fds",
@@ -237,237 +260,48 @@ pub(super) fn logins(text: &mut Text, api: &Api) {
     }
 }
 
-const UNTYPED: &str = "";
-/// These counters are not split by queue type, so all queues count as classic.
-const TYPED: &str = ",queue_type=\"rabbit_classic_queue\"";
-
-fn consumers(queue: &QueueReport) -> u64 {
-    u64::from(queue.consumers)
+/// Writes RabbitMQ's family `auth_attempt_detailed_metrics`.
+pub(super) fn logins_by_source(text: &mut Text, api: &Api) {
+    let logins = api.broker().logins().report(true);
+    let heads = [
+        ("auth_attempts_detailed_total", "Login attempts by source"),
+        ("auth_attempts_detailed_succeeded_total", "Logins by source"),
+        (
+            "auth_attempts_detailed_failed_total",
+            "Failed logins by source",
+        ),
+    ];
+    let rows = logins.iter().filter_map(|it| {
+        let (address, user) = it.from.as_ref()?;
+        let labels = labels(&[
+            ("remote_address", &address.to_string()),
+            ("username", user),
+            ("protocol", &it.protocol),
+        ]);
+        Some((
+            labels,
+            vec![it.succeeded + it.failed, it.succeeded, it.failed],
+        ))
+    });
+    text.table(
+        heads
+            .into_iter()
+            .map(|(name, help)| (name, "counter", help)),
+        rows,
+    );
 }
 
-/// The name, the help, the further labels and the value of each counter of a protocol.
-fn protocol_counters(node: &NodeReport) -> Vec<(&'static str, &'static str, &'static str, u64)> {
-    let s: &MessageStats = &node.stats;
-    vec![
-        (
-            "messages_received_total",
-            "Total number of messages received from publishers",
-            UNTYPED,
-            s.publish,
-        ),
-        (
-            "messages_received_confirm_total",
-            "Total number of messages received from publishers using publisher confirms",
-            UNTYPED,
-            node.received_confirm,
-        ),
-        (
-            "messages_confirmed_total",
-            "Total number of messages confirmed to publishers",
-            UNTYPED,
-            s.confirm,
-        ),
-        (
-            "messages_routed_total",
-            "Total number of messages routed to queues or streams",
-            UNTYPED,
-            node.routed,
-        ),
-        (
-            "messages_unroutable_dropped_total",
-            "Total number of messages published as non-mandatory into an exchange and dropped as unroutable",
-            UNTYPED,
-            s.drop_unroutable,
-        ),
-        (
-            "messages_unroutable_returned_total",
-            "Total number of messages published as mandatory into an exchange and returned to the publisher as unroutable",
-            UNTYPED,
-            s.return_unroutable,
-        ),
-        (
-            "messages_delivered_total",
-            "Total number of messages delivered to consumers",
-            TYPED,
-            s.deliver_get,
-        ),
-        (
-            "messages_delivered_consume_auto_ack_total",
-            "Total number of messages delivered to consumers using basic.consume with automatic acknowledgment",
-            TYPED,
-            s.deliver_no_ack,
-        ),
-        (
-            "messages_delivered_consume_manual_ack_total",
-            "Total number of messages delivered to consumers using basic.consume with manual acknowledgment",
-            TYPED,
-            s.deliver,
-        ),
-        (
-            "messages_delivered_get_auto_ack_total",
-            "Total number of messages delivered to consumers using basic.get with automatic acknowledgment",
-            TYPED,
-            s.get_no_ack,
-        ),
-        (
-            "messages_delivered_get_manual_ack_total",
-            "Total number of messages delivered to consumers using basic.get with manual acknowledgment",
-            TYPED,
-            s.get,
-        ),
-        (
-            "messages_get_empty_total",
-            "Total number of times basic.get operations fetched no message",
-            TYPED,
-            s.get_empty,
-        ),
-        (
-            "messages_redelivered_total",
-            "Total number of messages redelivered to consumers",
-            TYPED,
-            s.redeliver,
-        ),
-        (
-            "messages_acknowledged_total",
-            "Total number of message acknowledgements received from consumers",
-            TYPED,
-            s.ack,
-        ),
-    ]
-}
-
-/// Counters since the start.
-pub(super) fn global(text: &mut Text, api: &Api, node: &NodeReport, queues: &[Named]) {
-    let mut protocols = api.broker().protocol_reports();
-    if protocols.is_empty() {
-        protocols.push(("amqp091", node.clone()));
-    }
-    let label = |protocol: &str| format!("protocol=\"{protocol}\"");
-    for (at, (name, help, more, _)) in protocol_counters(node).into_iter().enumerate() {
-        let name = format!("global_{name}");
-        text.head(&name, "counter", help);
-        for (protocol, report) in &protocols {
-            text.line(
-                &name,
-                &(label(protocol) + more),
-                protocol_counters(report)[at].3,
-            );
+/// Writes the number of this node's shovels in each state.
+pub(super) fn shovels(text: &mut Text, api: &Api) {
+    let all = api.broker().own_shovels();
+    for (name, is_static) in [("shovel_dynamic", false), ("shovel_static", true)] {
+        text.head(name, "gauge", "Number of shovels by status");
+        // A static shovel has no virtual host.
+        let own = all.iter().filter(|it| it.vhost.is_empty() == is_static);
+        let mut states = BTreeMap::new();
+        own.for_each(|it| *states.entry(&it.state).or_insert(0) += 1);
+        for (state, count) in states {
+            text.line(name, &labels(&[("status", state)]), count);
         }
-    }
-    for ((name, help), count) in [
-        (
-            "rejected",
-            "Total number of messages dead-lettered due to basic.reject or basic.nack",
-        ),
-        (
-            "expired",
-            "Total number of messages dead-lettered due to message TTL exceeded",
-        ),
-        (
-            "maxlen",
-            "Total number of messages dead-lettered due to overflow drop-head or reject-publish-dlx",
-        ),
-        (
-            "delivery_limit",
-            "Total number of messages dead-lettered due to delivery-limit exceeded",
-        ),
-    ]
-    .into_iter()
-    .zip(node.dead_lettered)
-    {
-        let name = format!("global_messages_dead_lettered_{name}_total");
-        text.head(&name, "counter", help);
-        let labels = "queue_type=\"rabbit_classic_queue\"";
-        text.line(&name, labels, count);
-    }
-    let (name, help) = (
-        "message_size_bytes",
-        "Size of messages received from publishers",
-    );
-    text.histogram(name, help, &node.message_bytes);
-    text.head("global_consumers", "gauge", "Current number of consumers");
-    text.line(
-        "global_consumers",
-        &label("amqp091"),
-        sum(queues, consumers),
-    );
-    text.head("global_publishers", "gauge", "Current number of publishers");
-    for (protocol, report) in &protocols {
-        text.line("global_publishers", &label(protocol), report.publishers);
-    }
-}
-
-/// Writes channel totals under the names that older dashboards use. Unlike RabbitMQ's, the counters
-/// do not drop when a channel closes.
-pub(super) fn channels(text: &mut Text, node: &NodeReport, queues: &[Named]) {
-    let s = &node.stats;
-    text.gauge(
-        "channel_consumers",
-        "Consumers on channels",
-        sum(queues, consumers),
-    );
-    text.gauge(
-        "channel_messages_unacked",
-        "Delivered but not yet acknowledged messages",
-        sum(queues, |queue| queue.unacked),
-    );
-    for (name, help, value) in [
-        (
-            "messages_published_total",
-            "Total number of messages published into an exchange on a channel",
-            s.publish,
-        ),
-        (
-            "messages_confirmed_total",
-            "Total number of messages published into an exchange and confirmed on the channel",
-            s.confirm,
-        ),
-        (
-            "messages_unroutable_dropped_total",
-            "Total number of messages published as non-mandatory into an exchange and dropped as unroutable",
-            s.drop_unroutable,
-        ),
-        (
-            "messages_unroutable_returned_total",
-            "Total number of messages published as mandatory into an exchange and returned to the publisher as unroutable",
-            s.return_unroutable,
-        ),
-        (
-            "messages_delivered_total",
-            "Total number of messages delivered to consumers in automatic acknowledgement mode",
-            s.deliver_no_ack,
-        ),
-        (
-            "messages_delivered_ack_total",
-            "Total number of messages delivered to consumers in manual acknowledgement mode",
-            s.deliver,
-        ),
-        (
-            "messages_redelivered_total",
-            "Total number of messages redelivered to consumers",
-            s.redeliver,
-        ),
-        (
-            "messages_acked_total",
-            "Total number of messages acknowledged by consumers",
-            s.ack,
-        ),
-        (
-            "get_total",
-            "Total number of messages fetched with basic.get in automatic acknowledgement mode",
-            s.get_no_ack,
-        ),
-        (
-            "get_ack_total",
-            "Total number of messages fetched with basic.get in manual acknowledgement mode",
-            s.get,
-        ),
-        (
-            "get_empty_total",
-            "Total number of times basic.get operations fetched no message",
-            s.get_empty,
-        ),
-    ] {
-        text.counter(&format!("channel_{name}"), help, value);
     }
 }

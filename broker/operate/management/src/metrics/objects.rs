@@ -1,211 +1,28 @@
-//! Metrics of this node's queues, connections and channels, aggregated or per object.
+//! Metrics of this node's connections and channels.
 
 use std::collections::BTreeMap;
 
-use leveret_stats::{ChannelReport, Channels, ConnectionReport, Numbers, QueueReport};
+use leveret_stats::{ChannelReport, Channels, ConnectionReport, Numbers};
 
 use super::text::{Text, labels};
 use crate::api::Api;
 use crate::broker::Reach;
 
-/// A queue with the names that its series have.
-pub(super) struct Named {
-    pub vhost: String,
-    pub name: String,
-    pub report: QueueReport,
-}
-
-/// A family of a queue's series: name, kind, help, value.
+/// A family of series: name, kind, help, value.
 pub(super) type Family<T> = (&'static str, &'static str, &'static str, fn(&T) -> u64);
 
-pub(super) const COARSE: &[Family<QueueReport>] = &[
-    (
-        "queue_messages_ready",
-        "gauge",
-        "Messages ready to be delivered to consumers",
-        |q| q.ready,
-    ),
-    (
-        "queue_messages_unacked",
-        "gauge",
-        "Messages delivered to consumers but not yet acknowledged",
-        |q| q.unacked,
-    ),
-    (
-        "queue_messages",
-        "gauge",
-        "Sum of ready and unacknowledged messages - total queue depth",
-        |q| q.ready + q.unacked,
-    ),
-];
-
-pub(super) const CONSUMERS: &[Family<QueueReport>] =
-    &[("queue_consumers", "gauge", "Consumers on a queue", |q| {
-        u64::from(q.consumers)
-    })];
-
-pub(super) const FINE: &[Family<QueueReport>] = &[
-    (
-        "queue_messages_bytes",
-        "gauge",
-        "Size in bytes of ready and unacknowledged messages",
-        |q| q.ready_bytes + q.unacked_bytes,
-    ),
-    (
-        "queue_messages_ready_bytes",
-        "gauge",
-        "Size in bytes of ready messages",
-        |q| q.ready_bytes,
-    ),
-    (
-        "queue_messages_unacked_bytes",
-        "gauge",
-        "Size in bytes of all unacknowledged messages",
-        |q| q.unacked_bytes,
-    ),
-    (
-        "queue_messages_ram",
-        "gauge",
-        "Ready and unacknowledged messages stored in memory",
-        |q| q.hot.min(q.ready) + q.unacked,
-    ),
-    (
-        "queue_messages_ready_ram",
-        "gauge",
-        "Ready messages stored in memory",
-        |q| q.hot.min(q.ready),
-    ),
-    (
-        "queue_messages_unacked_ram",
-        "gauge",
-        "Unacknowledged messages stored in memory",
-        |q| q.unacked,
-    ),
-    (
-        "queue_messages_paged_out",
-        "gauge",
-        "Messages paged out to disk",
-        |q| q.ready - q.hot.min(q.ready),
-    ),
-    (
-        "queue_messages_persistent",
-        "gauge",
-        "Persistent messages",
-        |q| q.journaled,
-    ),
-    (
-        "queue_consumer_capacity",
-        "gauge",
-        "Consumer capacity",
-        |q| u64::from(q.consumers > 0),
-    ),
-    (
-        "queue_messages_published_total",
-        "counter",
-        "Total number of messages published to queues",
-        |q| q.stats.publish,
-    ),
-    (
-        "queue_messages_expired_total",
-        "counter",
-        "Messages that expired",
-        |q| q.expired,
-    ),
-    (
-        "queue_messages_dropped_total",
-        "counter",
-        "Messages dropped for a length limit",
-        |q| q.dropped,
-    ),
-];
-
-pub(super) fn sum(queues: &[Named], of: fn(&QueueReport) -> u64) -> u64 {
-    queues.iter().map(|queue| of(&queue.report)).sum()
-}
-
-pub(super) fn aggregated(text: &mut Text, families: &[Family<QueueReport>], queues: &[Named]) {
-    for (name, kind, help, of) in families {
-        text.head(name, kind, help);
-        text.line(name, "", sum(queues, *of));
-    }
-}
-
-pub(super) fn each(text: &mut Text, families: &[Family<QueueReport>], queues: &[Named]) {
-    let row = |queue: &Named| {
-        let labels = labels(&[("vhost", &queue.vhost), ("queue", &queue.name)]);
-        let values = families.iter().map(|(.., of)| of(&queue.report));
-        (labels, values.collect())
-    };
-    text.table(heads(families), queues.iter().map(row));
-}
-
-fn heads<T>(
+pub(super) fn heads<T>(
     families: &[Family<T>],
 ) -> impl Iterator<Item = (&'static str, &'static str, &'static str)> {
     families.iter().map(|family| (family.0, family.1, family.2))
 }
 
-/// The queues that this node leads, so that a cluster reports each queue once.
-pub(super) fn own_queues(api: &Api, wanted: &[&str]) -> Vec<Named> {
-    let broker = api.broker();
-    let mut reports = broker.queues(Reach::Here);
-    let topology = broker.topology();
-    let queues: Vec<_> = topology.queues().cloned().collect();
-    drop(topology);
-    let mut named = Vec::new();
-    for queue in queues {
-        if !wanted.is_empty() && !wanted.contains(&queue.vhost.as_str()) {
-            continue;
-        }
-        if let Some(mut report) = reports.remove(&queue.id.0) {
-            // A non-durable queue is journaled for replication, not for persistence.
-            report.journaled *= u64::from(queue.durable);
-            named.push(Named {
-                vhost: queue.vhost.to_string(),
-                name: queue.name.to_string(),
-                report,
-            });
-        }
+/// Writes one series for each family, with the sum over `all`.
+pub(super) fn summed<T>(text: &mut Text, families: &[Family<T>], all: &[T]) {
+    for (name, kind, help, of) in families {
+        text.head(name, kind, help);
+        text.line(name, "", all.iter().map(of).sum::<u64>());
     }
-    named.sort_unstable_by(|a, b| (&a.vhost, &a.name).cmp(&(&b.vhost, &b.name)));
-    named
-}
-
-/// Writes `queue_info` for each queue of which this node has a replica.
-pub(super) fn queue_info(text: &mut Text, api: &Api, vhosts: &[&str]) {
-    let broker = api.broker();
-    let mut queues: Vec<_> = broker.topology().queues().cloned().collect();
-    queues.retain(|queue| vhosts.is_empty() || vhosts.contains(&queue.vhost.as_str()));
-    let mut roles = BTreeMap::new();
-    let rows = queues.iter().filter_map(|queue| {
-        let role = roles.entry(queue.group).or_insert_with(|| {
-            let (place, own) = (broker.place(queue), broker.node_name());
-            match place.leader.as_deref() == Some(own) {
-                true => Some("leader"),
-                false => place
-                    .members
-                    .iter()
-                    .any(|it| it == own)
-                    .then_some("follower"),
-            }
-        });
-        let labels = labels(&[
-            ("vhost", &queue.vhost),
-            ("queue", &queue.name),
-            (
-                "queue_type",
-                &format!("rabbit_{}_queue", queue.kind.as_str()),
-            ),
-            ("membership", (*role)?),
-        ]);
-        Some((labels, vec![1]))
-    });
-    let head = (
-        "queue_info",
-        "gauge",
-        "The type of a queue and this node's role in it",
-    );
-    text.table(std::iter::once(head), rows);
 }
 
 /// Writes one series per object. Objects with equal labels are summed, because a new connection may
@@ -257,6 +74,12 @@ pub(super) const PACKETS: &[Family<ConnectionReport>] = &[
         |c| c.writes,
     ),
     (
+        "connection_pending_packets",
+        "gauge",
+        "Bytes of deliveries that wait for a connection's socket",
+        |c| c.details().pending_bytes,
+    ),
+    (
         "connection_channels",
         "gauge",
         "Channels on a connection",
@@ -288,7 +111,7 @@ fn channel_name(channel: &ChannelReport) -> String {
 type OfChannel = (&'static str, &'static str, &'static str);
 
 /// By exchange, as RabbitMQ's family `channel_exchange_metrics`.
-const TO_EXCHANGES: &[OfChannel] = &[
+pub(super) const TO_EXCHANGES: &[OfChannel] = &[
     (
         "channel_messages_published_total",
         "Total number of messages published into an exchange on a channel",
@@ -312,7 +135,7 @@ const TO_EXCHANGES: &[OfChannel] = &[
 ];
 
 /// By queue, as RabbitMQ's family `channel_queue_metrics`.
-const FROM_QUEUES: &[OfChannel] = &[
+pub(super) const FROM_QUEUES: &[OfChannel] = &[
     (
         "channel_messages_delivered_total",
         "Total number of messages delivered to consumers in automatic acknowledgement mode",
@@ -385,54 +208,56 @@ pub(super) fn own_channels(api: &Api, vhosts: &[&str]) -> Vec<ChannelReport> {
     all
 }
 
-/// Writes per-channel gauges: RabbitMQ's family `channel_metrics`.
+/// RabbitMQ's family `channel_metrics`.
+pub(super) const CHANNELS: &[Family<ChannelReport>] = &[
+    (
+        "channel_consumers",
+        "gauge",
+        "Consumers on a channel",
+        |c| c.consumers.len() as u64,
+    ),
+    (
+        "channel_messages_unacked",
+        "gauge",
+        "Delivered but not yet acknowledged messages",
+        |c| c.unacknowledged,
+    ),
+    (
+        "channel_messages_unconfirmed",
+        "gauge",
+        "Published but not yet confirmed messages",
+        |c| c.unconfirmed,
+    ),
+    (
+        "channel_messages_uncommitted",
+        "gauge",
+        "Messages received in a transaction but not yet committed",
+        |c| c.uncommitted.0,
+    ),
+    (
+        "channel_acks_uncommitted",
+        "gauge",
+        "Message acknowledgements in a transaction not yet committed",
+        |c| c.uncommitted.1,
+    ),
+    (
+        "consumer_prefetch",
+        "gauge",
+        "Limit of unacknowledged messages for each consumer",
+        |c| u64::from(c.prefetch_count),
+    ),
+    (
+        "channel_prefetch",
+        "gauge",
+        "Total limit of unacknowledged messages for all consumers on a channel",
+        |c| u64::from(c.global_prefetch_count),
+    ),
+];
+
+/// Writes per-channel gauges.
 pub(super) fn channels(text: &mut Text, all: &[ChannelReport]) {
-    let families: &[Family<ChannelReport>] = &[
-        (
-            "channel_consumers",
-            "gauge",
-            "Consumers on a channel",
-            |c| c.consumers.len() as u64,
-        ),
-        (
-            "channel_messages_unacked",
-            "gauge",
-            "Delivered but not yet acknowledged messages",
-            |c| c.unacknowledged,
-        ),
-        (
-            "channel_messages_unconfirmed",
-            "gauge",
-            "Published but not yet confirmed messages",
-            |c| c.unconfirmed,
-        ),
-        (
-            "channel_messages_uncommitted",
-            "gauge",
-            "Messages received in a transaction but not yet committed",
-            |c| c.uncommitted.0,
-        ),
-        (
-            "channel_acks_uncommitted",
-            "gauge",
-            "Message acknowledgements in a transaction not yet committed",
-            |c| c.uncommitted.1,
-        ),
-        (
-            "consumer_prefetch",
-            "gauge",
-            "Limit of unacknowledged messages for each consumer",
-            |c| u64::from(c.prefetch_count),
-        ),
-        (
-            "channel_prefetch",
-            "gauge",
-            "Total limit of unacknowledged messages for all consumers on a channel",
-            |c| u64::from(c.global_prefetch_count),
-        ),
-    ];
     let named = |c: &ChannelReport| labels(&[("channel", &channel_name(c))]);
-    write_series(text, families, all.iter().map(|c| (named(c), c)));
+    write_series(text, CHANNELS, all.iter().map(|c| (named(c), c)));
 }
 
 /// Writes each channel's publishes by exchange.

@@ -1,60 +1,14 @@
-//! The message counters of each queue and exchange. Unlike those of channels, they outlast the
+//! The message counters of each exchange. Unlike those of channels, they outlast the
 //! clients.
 
-use leveret_stats::{ExchangeReport, MessageStats, QueueReport};
+use leveret_stats::{ExchangeReport, MessageStats};
 use leveret_topology::QueueId;
 
 use super::objects::{Family, write_series};
 use super::text::{Text, labels};
 use crate::api::Api;
 
-/// RabbitMQ's family `queue_delivery_metrics`.
-pub(super) const DELIVERIES: &[Family<QueueReport>] = &[
-    (
-        "queue_get_ack_total",
-        "counter",
-        "Messages fetched with basic.get in manual acknowledgement mode",
-        |q| q.stats.get,
-    ),
-    (
-        "queue_get_total",
-        "counter",
-        "Messages fetched with basic.get in automatic acknowledgement mode",
-        |q| q.stats.get_no_ack,
-    ),
-    (
-        "queue_messages_delivered_ack_total",
-        "counter",
-        "Messages delivered to consumers in manual acknowledgement mode",
-        |q| q.stats.deliver,
-    ),
-    (
-        "queue_messages_delivered_total",
-        "counter",
-        "Messages delivered to consumers in automatic acknowledgement mode",
-        |q| q.stats.deliver_no_ack,
-    ),
-    (
-        "queue_messages_redelivered_total",
-        "counter",
-        "Messages delivered again",
-        |q| q.stats.redeliver,
-    ),
-    (
-        "queue_messages_acked_total",
-        "counter",
-        "Messages that consumers acknowledged",
-        |q| q.stats.ack,
-    ),
-    (
-        "queue_get_empty_total",
-        "counter",
-        "basic.get requests that found no message",
-        |q| q.stats.get_empty,
-    ),
-];
-
-const PUBLISHES: &[Family<MessageStats>] = &[
+pub(super) const PUBLISHES: &[Family<MessageStats>] = &[
     (
         "exchange_messages_published_total",
         "counter",
@@ -81,7 +35,7 @@ const PUBLISHES: &[Family<MessageStats>] = &[
     ),
 ];
 
-const ROUTED: &[Family<u64>] = &[(
+pub(super) const ROUTED: &[Family<u64>] = &[(
     "queue_exchange_messages_published_total",
     "counter",
     "Messages that an exchange routed to a queue",
@@ -107,17 +61,47 @@ pub(super) fn publishes(text: &mut Text, all: &[(ExchangeReport, MessageStats)])
 
 /// Writes RabbitMQ's family `queue_exchange_metrics`.
 pub(super) fn routed(text: &mut Text, api: &Api, all: &[(ExchangeReport, MessageStats)]) {
+    let named = |vhost: &str, queue: &str, exchange: &str| {
+        labels(&[("vhost", vhost), ("queue", queue), ("exchange", exchange)])
+    };
+    write_series(text, ROUTED, pairs(api, all, named).into_iter());
+}
+
+/// Writes RabbitMQ's family `channel_queue_exchange_metrics`, summed over the channels.
+pub(super) fn routed_of_channels(
+    text: &mut Text,
+    api: &Api,
+    all: &[(ExchangeReport, MessageStats)],
+) {
+    let named = |vhost: &str, queue: &str, exchange: &str| {
+        labels(&[
+            ("queue_vhost", vhost),
+            ("queue", queue),
+            ("exchange_vhost", vhost),
+            ("exchange", exchange),
+        ])
+    };
+    let (name, kind, help, _) = super::queues::PUBLISHED[0];
+    let family: Family<u64> = (name, kind, help, |count| *count);
+    write_series(text, &[family], pairs(api, all, named).into_iter());
+}
+
+/// The number of messages that each exchange routed to each queue, with the labels of `named`.
+fn pairs<'a>(
+    api: &Api,
+    all: &'a [(ExchangeReport, MessageStats)],
+    named: impl Fn(&str, &str, &str) -> String,
+) -> Vec<(String, &'a u64)> {
     let mut series = Vec::new();
     for (exchange, _) in all {
         let topology = api.broker().topology();
         series.extend(exchange.queues.iter().filter_map(|(id, counted)| {
-            let labels = labels(&[
-                ("vhost", &exchange.vhost),
-                ("queue", &topology.queue_by_id(QueueId(*id))?.name),
-                ("exchange", &exchange.name),
-            ]);
-            Some((labels, &counted.count))
+            let queue = topology.queue_by_id(QueueId(*id))?;
+            Some((
+                named(&exchange.vhost, &queue.name, &exchange.name),
+                &counted.count,
+            ))
         }));
     }
-    write_series(text, ROUTED, series.into_iter());
+    series
 }

@@ -17,7 +17,7 @@ pub(super) struct Text {
 }
 
 /// The labels of an object, and its value in each family of a table.
-pub(super) type Row = (String, Vec<u64>);
+pub(super) type Row<T> = (String, Vec<T>);
 
 /// Formats labels as `name="value",...`, escaping the values.
 pub(super) fn labels(pairs: &[(&str, &str)]) -> String {
@@ -64,12 +64,12 @@ impl Text {
     }
 
     /// Adds families, given as (name, kind, help), that each have a series for every row.
-    pub fn table<'a>(
+    pub fn table<'a, T: Display + Send + Sync + 'static>(
         &mut self,
         families: impl Iterator<Item = (&'a str, &'a str, &'a str)>,
-        rows: impl Iterator<Item = Row>,
+        rows: impl Iterator<Item = Row<T>>,
     ) {
-        let rows: Arc<Vec<Row>> = Arc::new(rows.collect());
+        let rows: Arc<Vec<Row<T>>> = Arc::new(rows.collect());
         for (column, (name, kind, help)) in families.enumerate() {
             self.head(name, kind, help);
             let (name, rows) = (format!("{}{name}", self.prefix(name)), Arc::clone(&rows));
@@ -120,18 +120,31 @@ impl Text {
     }
 
     pub fn histogram(&mut self, name: &str, help: &str, histogram: &Histogram) {
+        self.histograms(name, help, std::iter::once((String::new(), histogram)));
+    }
+
+    /// Adds a family of histograms, each with its labels.
+    pub fn histograms<'a>(
+        &mut self,
+        name: &str,
+        help: &str,
+        all: impl Iterator<Item = (String, &'a Histogram)>,
+    ) {
         self.head(name, "histogram", help);
-        let mut count = 0;
-        for (bound, values) in &histogram.buckets {
-            count += values;
-            if bound.is_finite() {
-                let le = bound_label(*bound);
-                self.line(&format!("{name}_bucket"), &labels(&[("le", &le)]), count);
+        for (own, histogram) in all {
+            let comma = if own.is_empty() { "" } else { "," };
+            let (bucket, mut count) = (format!("{name}_bucket"), 0);
+            for (bound, values) in &histogram.buckets {
+                count += values;
+                if bound.is_finite() {
+                    let le = bound_label(*bound);
+                    self.line(&bucket, &format!("{own}{comma}le=\"{le}\""), count);
+                }
             }
+            self.line(&bucket, &format!("{own}{comma}le=\"+Inf\""), count);
+            self.line(&format!("{name}_sum"), &own, histogram.sum);
+            self.line(&format!("{name}_count"), &own, count);
         }
-        self.line(&format!("{name}_bucket"), "le=\"+Inf\"", count);
-        self.line(&format!("{name}_sum"), "", histogram.sum);
-        self.line(&format!("{name}_count"), "", count);
     }
 }
 

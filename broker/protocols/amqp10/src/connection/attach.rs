@@ -14,6 +14,7 @@ use crate::error::{
 };
 use crate::filter::Filters;
 use crate::link::{Incoming, Link, Outgoing, Source, Target, consumer_tag};
+use crate::report::LinkLabel;
 use crate::session::RELEASED;
 
 /// The capability of a source for direct reply-to.
@@ -176,6 +177,11 @@ impl Connection {
             properties,
         };
         self.check_handle(&attach)?;
+        let label = LinkLabel::new(
+            attach.name,
+            if is_outgoing { source } else { target },
+            send_mode,
+        );
         let resolved = match is_outgoing {
             true => self.attach_source(&attach, source),
             false => self.attach_target(&attach, target),
@@ -216,6 +222,7 @@ impl Connection {
         ];
         let rest = [Null, Null, count, size_max, Null, Null, properties];
         self.wire.send(channel, ATTACH, &[first, rest].concat());
+        self.wire.session(channel)?.0.labels.insert(handle, label);
         self.add_link(&attach, link)
     }
 

@@ -125,7 +125,9 @@ impl Connection {
             self.release_link(channel, handle, Link::Detaching);
         }
         self.delete_temporary(channel, handle)?;
-        self.wire.session(channel)?.0.links.remove(&handle);
+        let (session, _) = self.wire.session(channel)?;
+        session.links.remove(&handle);
+        session.labels.remove(&handle);
         if !is_answer {
             self.wire
                 .send(channel, DETACH, &[Uint(handle), Bool(closed)]);

@@ -154,6 +154,8 @@ impl Connection {
             cancel_notify: true,
             ..Negotiated::default()
         };
+        let id = container.text().map(|id| ("container_id", id.to_owned()));
+        self.client.add_facts(id);
         self.client.open(vhost, &negotiated)?;
         self.frame_max = negotiated.frame_max.max(FRAME_BYTES_MIN) as usize;
         self.remote_frame_max = self.frame_max.min(remote_frame_max as usize);

@@ -223,6 +223,18 @@ impl ClientProtocol for Connection {
         (self.wire.output).mark_lost_deliveries(&mut self.client, mark);
     }
 
+    fn before_report(&self) {
+        let link_max = self.client.protocols().amqp10.link_max;
+        for session in self.wire.sessions.iter().flatten() {
+            let number = crate::session::channel_number(session.channel);
+            if let Some(Some(channel)) = self.channels.get(usize::from(number)) {
+                let report = channel.report(0);
+                let described = session.describe(&report, link_max);
+                report.flow.edit_notes(|it| it.session = Some(described));
+            }
+        }
+    }
+
     fn own_bytes(&self) -> usize {
         let sessions = self.wire.sessions.iter().flatten();
         sessions.map(|session| session.held_bytes).sum::<usize>() + self.intake.partial_bytes()

@@ -10,7 +10,9 @@ use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
 use leveret_config::Protocol;
-use leveret_stats::{Counted, Flow, Look, ProtocolName, Series, VhostReport, Window};
+use leveret_stats::{
+    ConnectionDetails, Counted, Flow, Look, ProtocolName, Series, VhostReport, Window,
+};
 use leveret_topology::{Name, OwnerId, Topology};
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
@@ -81,6 +83,23 @@ impl ConnectionInfo {
         self.traffic.protocol
     }
 
+    /// The channel limit as the handshake gave it. AMQP 1.0 gives the highest channel number.
+    pub fn announced_channel_max(&self) -> u16 {
+        let is_highest = self.protocol().label() == "amqp10";
+        self.channel_max.saturating_sub(is_highest.into())
+    }
+
+    /// The facts of the connection's handshakes, and the bytes that wait for its socket.
+    pub fn details(&self) -> ConnectionDetails {
+        let mut details = ConnectionDetails::default();
+        details.pending_bytes = self.outbox.queued_bytes() as u64;
+        let facts = self.traffic.facts.iter();
+        details.facts = facts
+            .map(|(name, value)| ((*name).to_owned(), value.to_string()))
+            .collect();
+        details
+    }
+
     /// The kind of listener that accepted the connection.
     pub fn listener(&self) -> Protocol {
         listener_of(self.protocol())
@@ -105,12 +124,16 @@ pub(crate) fn listener_of(protocol: ProtocolName) -> Protocol {
     }
 }
 
+/// A fact of a connection's handshakes, under the name of RabbitMQ's field.
+pub(crate) type Fact = (&'static str, Box<str>);
+
 /// A connection's socket counters and flow state. Only its task writes them, except for the samples
 /// that [`Traffic::sample`] takes.
 #[derive(Debug, Default)]
 pub struct Traffic {
     protocol: ProtocolName,
     is_in_process: bool,
+    facts: Box<[Fact]>,
     received_bytes: AtomicU64,
     sent_bytes: AtomicU64,
     reads: AtomicU64,
@@ -139,10 +162,11 @@ pub struct TrafficSnapshot {
 }
 
 impl Traffic {
-    pub(crate) fn of(protocol: ProtocolName, is_in_process: bool) -> Traffic {
+    pub(crate) fn of(protocol: ProtocolName, is_in_process: bool, facts: &[Fact]) -> Traffic {
         Traffic {
             protocol,
             is_in_process,
+            facts: facts.into(),
             ..Traffic::default()
         }
     }
@@ -303,6 +327,13 @@ impl Connections {
     pub fn vhosts(&self, bytes: Option<Window>, messages: Option<Window>) -> Vec<VhostReport> {
         let mut vhosts = self.vhosts.lock();
         vhosts.reports(&self.list(), bytes, messages)
+    }
+
+    /// The message counters of each virtual host that has had a connection, in the order of
+    /// [`leveret_stats::MessageStats::NAMES`].
+    pub fn vhost_messages(&self, window: Option<Window>) -> Vec<(String, Vec<Counted>)> {
+        let mut vhosts = self.vhosts.lock();
+        vhosts.messages(&self.list(), window)
     }
 
     /// Picks a peer address for an in-process connection that no open connection has.

@@ -1,34 +1,34 @@
-//! Traffic counters for each virtual host on this node: connection bytes and publish outcomes.
+//! Traffic counters for each virtual host on this node: connection bytes and messages.
 //!
 //! Connections and channels keep their own counters. When one closes, its totals move to its
 //! virtual host, so the sums never decrease while the virtual host exists.
 
 use std::sync::Arc;
 
-use leveret_stats::{Look, MessageStats, Series, VhostReport, Window};
+use leveret_stats::{Counted, Look, MessageStats, Series, VhostReport, Window};
 use leveret_topology::{Name, Topology};
 use rustc_hash::FxHashMap;
 
 use crate::ConnectionInfo;
 
-/// Bytes received, bytes sent, and publishes confirmed, dropped as unroutable and returned.
-type Numbers = [u64; 5];
+/// The index of the first message counter in [`Numbers`].
+const STATS_AT: usize = 2;
+const NUMBERS: usize = STATS_AT + MessageStats::NAMES.len();
+
+/// Bytes received, bytes sent, and the values of [`MessageStats`].
+type Numbers = [u64; NUMBERS];
 
 /// A channel's counters.
 pub fn of_channel(stats: &MessageStats) -> Numbers {
-    let MessageStats {
-        confirm,
-        drop_unroutable,
-        return_unroutable,
-        ..
-    } = *stats;
-    [0, 0, confirm, drop_unroutable, return_unroutable]
+    let mut numbers = Numbers::default();
+    numbers[STATS_AT..].copy_from_slice(&stats.values());
+    numbers
 }
 
 /// The counters of a connection and its open channels.
 pub fn of_connection(connection: &ConnectionInfo) -> Numbers {
-    let [received, sent] = connection.traffic.bytes();
-    let mut sum = [received, sent, 0, 0, 0];
+    let mut sum = Numbers::default();
+    sum[..STATS_AT].copy_from_slice(&connection.traffic.bytes());
     for flow in connection.flows.lock().values() {
         add(&mut sum, of_channel(&flow.stats()));
     }
@@ -46,7 +46,7 @@ struct VhostFlow {
     /// The totals of closed connections and channels.
     closed: Numbers,
     /// Samples of the sums over closed and open ones.
-    series: Series<5>,
+    series: Series<NUMBERS>,
 }
 
 /// The counters of every virtual host that has had a connection.
@@ -97,16 +97,37 @@ impl VhostFlows {
     ) -> Vec<VhostReport> {
         let all = self.current(open).into_iter();
         all.map(|(vhost, flow, numbers)| {
-            let [received, sent, confirmed, dropped, returned] = numbers;
-            let series = &flow.series;
+            let counted = |at: usize, window| flow.series.counted(at, numbers[at], window);
+            let named = |name: &str| {
+                let at = MessageStats::NAMES.iter().position(|it| *it == name);
+                at.map(|at| counted(STATS_AT + at, messages))
+                    .unwrap_or_default()
+            };
             VhostReport {
                 name: vhost.to_string(),
-                received_bytes: series.counted(0, received, bytes),
-                sent_bytes: series.counted(1, sent, bytes),
-                confirmed: series.counted(2, confirmed, messages),
-                dropped: series.counted(3, dropped, messages),
-                returned: series.counted(4, returned, messages),
+                received_bytes: counted(0, bytes),
+                sent_bytes: counted(1, bytes),
+                confirmed: named("confirm"),
+                dropped: named("drop_unroutable"),
+                returned: named("return_unroutable"),
             }
+        })
+        .collect()
+    }
+
+    /// The message counters of each virtual host, in the order of [`MessageStats::NAMES`].
+    pub fn messages(
+        &mut self,
+        open: &[Arc<ConnectionInfo>],
+        window: Option<Window>,
+    ) -> Vec<(String, Vec<Counted>)> {
+        let all = self.current(open).into_iter();
+        all.map(|(vhost, flow, numbers)| {
+            let counted = |at: usize| flow.series.counted(at, numbers[at], window);
+            (
+                vhost.to_string(),
+                (STATS_AT..NUMBERS).map(counted).collect(),
+            )
         })
         .collect()
     }

@@ -9,13 +9,15 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use leveret_protocol::FieldTable;
 use leveret_queue::QueueId;
 use leveret_stats::{Look, MessageStats, Numbers, Series, Window};
-use leveret_topology::QueueInfo;
+use leveret_topology::{QueueInfo, QueueType};
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 
-use crate::{ExchangeFlow, ExchangeFlows};
+use super::by_type::ByType;
+use crate::{Counters, ExchangeFlow, ExchangeFlows};
 
 /// The queues that a message is routed to.
 pub type Route = Arc<[Arc<QueueInfo>]>;
@@ -119,9 +121,46 @@ pub struct FlowTotals {
     pub all: Tally<STATS>,
     exchanges: Mutex<Vec<Arc<ToExchange>>>,
     queues: Mutex<Vec<Arc<OfQueue>>>,
+    /// When the channel was opened or last counted a message, on the node's clock.
+    active_ms: AtomicU64,
+    notes: Mutex<Option<Box<ChannelNotes>>>,
+}
+
+/// What a channel has added to its latest report. Most channels have nothing to add.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct ChannelNotes {
+    /// The tag and the arguments of each consumer that has any.
+    pub arguments: Vec<(Box<[u8]>, FieldTable)>,
+    /// The state of an AMQP 1.0 session, as the HTTP API shows it.
+    pub session: Option<serde_json::Value>,
 }
 
 impl FlowTotals {
+    /// When the channel was opened or last moved a message, on the node's clock.
+    pub fn active_ms(&self) -> u64 {
+        self.active_ms.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_active(&self, now_ms: u64) {
+        self.active_ms.store(now_ms, Ordering::Relaxed);
+    }
+
+    /// The notes of the latest report.
+    pub fn notes(&self) -> ChannelNotes {
+        self.notes.lock().as_deref().cloned().unwrap_or_default()
+    }
+
+    /// Changes the notes. A channel calls this before it reports.
+    pub fn edit_notes(&self, edit: impl FnOnce(&mut ChannelNotes)) {
+        let mut stored = self.notes.lock();
+        let mut notes = stored.take().map(|it| *it).unwrap_or_default();
+        edit(&mut notes);
+        if !notes.arguments.is_empty() || notes.session.is_some() {
+            *stored = Some(Box::new(notes));
+        }
+    }
+
     /// Records a sample of every counter in its history.
     pub fn sample(&self, look: &mut Look) {
         self.all.sample(look);
@@ -191,6 +230,7 @@ impl Publishes {
 #[derive(Debug, Default)]
 struct Deliveries {
     queue: QueueId,
+    kind: QueueType,
     /// The per-queue statistics; `None` if the channel has too many queues.
     tracked: Option<Arc<OfQueue>>,
     /// This counter and the following ones cover the time since the last flush.
@@ -216,6 +256,8 @@ pub struct Flow {
     skips_confirms: bool,
     exchanges: FxHashMap<Box<[u8]>, Arc<ToExchange>>,
     queues: FxHashMap<QueueId, Arc<OfQueue>>,
+    /// Allocated once the channel has used a queue that is not classic.
+    by_type: Option<Box<ByType>>,
     /// Something was counted since the last flush.
     dirty: bool,
 }
@@ -400,8 +442,13 @@ impl Flow {
             self.totals.queues.lock().push(Arc::clone(&of_queue));
             tracked = Some(of_queue);
         }
+        if tracked.is_none() && queue.kind != QueueType::Classic {
+            let by_type = self.by_type.get_or_insert_default();
+            by_type.remember(id, queue.kind);
+        }
         self.deliveries = Some(Deliveries {
             queue: id,
+            kind: queue.kind,
             tracked,
             ..Deliveries::default()
         });
@@ -440,9 +487,16 @@ impl Flow {
 
     fn fetched(&mut self, queue: &Arc<QueueInfo>, one: MessageStats) -> bool {
         self.stats.add(&one);
+        ByType::add(&mut self.by_type, queue.kind, &one);
         if let Some(tracked) = &self.of_queue(queue).tracked {
             tracked.tally.add(one.values());
         }
+        self.mark()
+    }
+
+    /// Counts a direct reply. It has no queue, so the channel's own statistics lack it.
+    pub(crate) fn replied(&mut self) -> bool {
+        self.by_type.get_or_insert_default().add_reply();
         self.mark()
     }
 
@@ -458,13 +512,18 @@ impl Flow {
 
     fn acked_of_another(&mut self, queue: QueueId) {
         self.stats.ack += 1;
-        if let Some(tracked) = self.queues.get(&queue) {
-            let one = MessageStats {
-                ack: 1,
-                ..MessageStats::default()
-            };
-            tracked.tally.add(one.values());
-        }
+        let one = MessageStats {
+            ack: 1,
+            ..MessageStats::default()
+        };
+        let kind = match self.queues.get(&queue) {
+            Some(tracked) => {
+                tracked.tally.add(one.values());
+                Some(tracked.queue.kind)
+            }
+            None => self.by_type.as_ref().and_then(|it| it.recall(queue)),
+        };
+        ByType::add(&mut self.by_type, kind.unwrap_or_default(), &one);
     }
 
     fn end_deliveries(&mut self) {
@@ -482,6 +541,7 @@ impl Flow {
             ..MessageStats::default()
         };
         self.stats.add(&done);
+        ByType::add(&mut self.by_type, last.kind, &done);
         if let Some(tracked) = &last.tracked {
             tracked.tally.add(done.values());
         }
@@ -507,11 +567,29 @@ impl Flow {
 
     /// Adds the buffered counts to the shared statistics. Called at the end of a poll.
     pub fn flush(&mut self) {
-        if std::mem::take(&mut self.dirty) {
+        if self.take_stats().is_some()
+            && let Some(by_type) = &mut self.by_type
+        {
+            by_type.clear();
+        }
+    }
+
+    /// Like [`Flow::flush`], and adds the counts by queue type to the node's `counters`.
+    pub(crate) fn flush_to(&mut self, counters: &Counters, now_ms: u64) {
+        if let Some(stats) = self.take_stats() {
+            self.totals.set_active(now_ms);
+            ByType::flush(&mut self.by_type, &stats, counters);
+        }
+    }
+
+    #[inline]
+    fn take_stats(&mut self) -> Option<MessageStats> {
+        std::mem::take(&mut self.dirty).then(|| {
             self.end_publishes();
             self.end_deliveries();
             let stats = std::mem::take(&mut self.stats);
             self.totals.all.add(stats.values());
-        }
+            stats
+        })
     }
 }

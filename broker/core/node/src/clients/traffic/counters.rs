@@ -7,7 +7,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use leveret_stats::MessageStats;
 use parking_lot::Mutex;
+
+/// The types of queue that deliveries are counted by. Direct replies come from a `volatile` one.
+pub(crate) const QUEUE_TYPES: [&str; 4] = ["classic", "quorum", "stream", "volatile"];
 
 macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident,)*) => {
@@ -22,6 +26,8 @@ macro_rules! counters {
         #[derive(Debug, Default)]
         pub struct Counters {
             $($name: AtomicU64,)*
+            /// The [`MessageStats`] of consumers, in the order of [`QUEUE_TYPES`].
+            by_type: [[AtomicU64; MessageStats::NAMES.len()]; QUEUE_TYPES.len()],
             /// The counters of the protocols other than AMQP 0-9-1, by label.
             protocols: Mutex<BTreeMap<&'static str, Arc<Counters>>>,
         }
@@ -125,6 +131,43 @@ counters! {
 impl Counters {
     pub(crate) fn of_protocol(&self, label: &'static str) -> Arc<Counters> {
         Arc::clone(self.protocols.lock().entry(label).or_default())
+    }
+
+    /// Adds the deliveries and acknowledgements of `stats` for the queue type at this index.
+    #[inline]
+    pub(crate) fn add_of_type(&self, at: usize, stats: &MessageStats) {
+        let own = MessageStats {
+            ack: stats.ack,
+            deliver: stats.deliver,
+            deliver_no_ack: stats.deliver_no_ack,
+            get: stats.get,
+            get_empty: stats.get_empty,
+            get_no_ack: stats.get_no_ack,
+            redeliver: stats.redeliver,
+            ..MessageStats::default()
+        };
+        for (counter, value) in self.by_type[at].iter().zip(own.values()) {
+            if value > 0 {
+                counter.fetch_add(value, Ordering::Relaxed);
+            }
+        }
+    }
+
+    /// The deliveries and acknowledgements of each protocol that [`Counters::by_protocol`] lists,
+    /// with the protocol's label and the type of the queues.
+    pub fn by_queue_type(&self) -> Vec<(&'static str, &'static str, MessageStats)> {
+        let others = self.protocols.lock();
+        let own = (leveret_stats::ProtocolName::AMQP_0_9_1.label(), self);
+        let others = others.iter().map(|(label, it)| (*label, &**it));
+        let mut all = Vec::new();
+        for (label, counters) in [own].into_iter().chain(others) {
+            for (kind, values) in QUEUE_TYPES.into_iter().zip(&counters.by_type) {
+                let mut it = MessageStats::of(values.each_ref().map(|n| n.load(Ordering::Relaxed)));
+                it.deliver_get = it.deliver + it.deliver_no_ack + it.get + it.get_no_ack;
+                all.push((label, kind, it));
+            }
+        }
+        all
     }
 
     /// The counts of AMQP 0-9-1, and of each other protocol that has had a client.

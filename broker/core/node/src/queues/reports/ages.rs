@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use leveret_cluster::version::V6;
 use leveret_host::Age;
-use leveret_queue::{Machine, QueueId, QueueRef, Seq};
+use leveret_queue::{Machine, Message, QueueId, QueueRef, Seq};
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 
@@ -17,7 +17,7 @@ use crate::replicas::rpc::RequestKind;
 /// `u64`. It needs cluster version 6.
 pub(super) const AGES_REQUEST: &[u8] = b"ages";
 /// The time that one query may spend on messages that are not in memory. The next one continues.
-const READ_TIME: Duration = Duration::from_millis(250);
+pub(super) const READ_TIME: Duration = Duration::from_millis(250);
 
 /// The number and the time of each queue's oldest message, if that had to be read from the disk.
 #[derive(Default)]
@@ -56,17 +56,28 @@ impl QueueReports {
 
     /// Reads the time of the message `seq`, or of the next one if that has left.
     fn read_time(&self, group: GroupHandle<'_>, id: QueueId, seq: Seq) -> Option<u64> {
+        let first = self.read_message(group, id, seq, Message::time_ms)?;
+        self.oldest.0.lock().insert(id, first);
+        Some(first.1)
+    }
+
+    /// Reads the message `seq`, or the next one if that has left. Returns its number and `field`.
+    pub(super) fn read_message<T>(
+        &self,
+        group: GroupHandle<'_>,
+        id: QueueId,
+        seq: Seq,
+        field: fn(&Message) -> T,
+    ) -> Option<(Seq, T)> {
         let (store, mut first) = (&*self.base.bodies, None);
         let _pin = store.pins().pin_all();
         let listing =
             group.with_machine(|machine| machine.list(id, seq..Seq::MAX, 1, &[seq]))??;
         let read = listing.read(store, &mut Default::default(), &mut |pick, _, message| {
-            first = Some((pick.seq, message.time_ms()));
+            first = Some((pick.seq, field(message)));
             ControlFlow::Break(())
         });
-        let first = read.ok().and(first)?;
-        self.oldest.0.lock().insert(id, first);
-        Some(first.1)
+        read.ok().and(first)
     }
 
     /// Like [`Self::oldest_ages`], for the whole cluster.

@@ -3,6 +3,7 @@
 mod ages;
 mod codec;
 mod dedup;
+mod details;
 mod length;
 mod retries;
 
@@ -36,6 +37,7 @@ pub struct QueueReports {
     base: Arc<Base>,
     queues: Arc<Queues>,
     oldest: ages::OldestMessages,
+    heads: details::ColdHeads,
 }
 
 impl QueueReports {
@@ -44,6 +46,7 @@ impl QueueReports {
             base: Arc::clone(base),
             queues: Arc::clone(queues),
             oldest: Default::default(),
+            heads: Default::default(),
         }
     }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use leveret_protocol::field_table::{decode_table, encode_table_body};
 use leveret_protocol::properties::PropertiesEdit;
 use leveret_protocol::{FieldTable, FieldValue, PropertiesRef, ReplyCode};
 use leveret_queue::{ConsumerSlot, ConsumerSpec, Limiter, Link};
@@ -19,6 +20,8 @@ use crate::session::{ClientSession, Encoder, Fault, Outgoing, Recipient};
 
 /// Number of getters at which a channel starts to drop those of deleted queues.
 const GETTERS_SWEEP_MIN: usize = 256;
+/// Listings show only the priority of a consumer with larger arguments.
+const ARGUMENTS_BYTES_MAX: usize = 4096;
 
 /// A request for a consumer.
 #[derive(Debug)]
@@ -66,6 +69,8 @@ pub struct Consumers {
     by_tag: FxHashMap<Box<[u8]>, u32>,
     /// The filters of stream consumers, by index.
     filters: FxHashMap<u32, stream::Filter>,
+    /// The encoded arguments of the consumers that have any, by index, for listings.
+    arguments: FxHashMap<u32, Box<[u8]>>,
     /// The link credit of the consumers that have one, by index.
     pub(super) credits: FxHashMap<u32, Credit>,
 }
@@ -111,6 +116,7 @@ impl Consumers {
         let consumer = self.entries.get_mut(index as usize)?.take()?;
         self.by_tag.remove(&consumer.tag);
         self.filters.remove(&index);
+        self.arguments.remove(&index);
         self.credits.remove(&index);
         Some(consumer)
     }
@@ -119,6 +125,7 @@ impl Consumers {
     pub fn drain(&mut self) -> Vec<Consumer> {
         self.by_tag.clear();
         self.filters.clear();
+        self.arguments.clear();
         self.credits.clear();
         self.entries.drain(..).flatten().collect()
     }
@@ -131,6 +138,13 @@ impl Consumers {
                 .filters
                 .get(&index)
                 .is_some_and(|filter| !filter.matches(properties))
+    }
+
+    /// The tag and the arguments of each consumer that has any.
+    pub(super) fn arguments(&self) -> Vec<(Box<[u8]>, FieldTable)> {
+        let all = self.arguments.iter();
+        all.filter_map(|(at, bytes)| Some((self.get(*at)?.tag.clone(), decode_table(bytes).ok()?)))
+            .collect()
     }
 
     /// Iterates over the consumers.
@@ -255,6 +269,11 @@ impl SessionChannel {
         );
         if let Some(filter) = start.and_then(|_| stream::Filter::of(request.arguments)) {
             self.consumers.filters.insert(index, filter);
+        }
+        let mut arguments = Vec::new();
+        encode_table_body(request.arguments, &mut arguments);
+        if (1..=ARGUMENTS_BYTES_MAX).contains(&arguments.len()) {
+            self.consumers.arguments.insert(index, arguments.into());
         }
         let subscription = Subscription { queue, slot };
         self.consumers.put(

@@ -210,7 +210,8 @@ impl SessionChannel {
             // Uncommitted acknowledgements have no effect.
             tx.restore_settled(&mut self.tags);
         }
-        self.flow.flush();
+        let counters = client.counters.as_deref().unwrap_or(client.base.counters());
+        self.flow.flush_to(counters, client.now_ms);
         for reply_to in self.reply_to.drain(..) {
             client.parts.reply_routes.remove(reply_to.token());
         }

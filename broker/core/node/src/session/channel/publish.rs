@@ -400,9 +400,26 @@ impl SessionChannel {
         }
     }
 
-    /// Counts a publish in the node's and the channel's statistics.
+    /// Counts a publish in the node's and the channel's statistics; in a transaction, at the commit.
     #[inline]
-    pub(super) fn count_publish(
+    fn count_publish(
+        &mut self,
+        client: &mut ClientSession,
+        exchange: &[u8],
+        body_bytes: usize,
+        route: &Route,
+        mode: Mode,
+    ) {
+        if let Some(tx) = &mut self.tx {
+            client.counts.sized(body_bytes);
+            return tx.note_route(exchange, route, mode.is_mandatory);
+        }
+        self.count_publish_now(client, exchange, body_bytes, route, mode);
+    }
+
+    /// Like [`SessionChannel::count_publish`], for a message that no transaction holds back.
+    #[inline]
+    pub(super) fn count_publish_now(
         &mut self,
         client: &mut ClientSession,
         exchange: &[u8],
@@ -445,13 +462,14 @@ impl SessionChannel {
         out: &mut dyn Encoder,
     ) -> Result<(), Fault> {
         let mandatory = mode.is_mandatory;
-        client.counts.received(mode.is_confirmed, queues.len());
         if let Some(tx) = &mut self.tx {
+            client.counts.received(false, 0);
             let bytes_max = client.parts.queues.transaction_bytes_max();
             tx.note_key(client, message.exchange, message.routing_key);
             tx.publish(queues, checks.as_deref(), message, mandatory, bytes_max)?;
             return tx.account(client);
         }
+        client.counts.received(mode.is_confirmed, queues.len());
         let mark = self.next_mark(client, mode);
         if queues.is_empty() {
             client.counts.unroutable(mandatory);

@@ -190,12 +190,13 @@ impl SessionChannel {
         }
         let mark = self.next_mark(client, mode);
         client.counts.received(mode.is_confirmed, 0);
-        self.count_publish(client, publish.exchange, publish.body.len(), &route, mode);
+        self.count_publish_now(client, publish.exchange, publish.body.len(), &route, mode);
         let taken = match known {
             Some(taken) => taken,
             None => Self::forward_reply(client, home, token, message, mark, publish.mandatory)?,
         };
         if taken == Taken::Yes {
+            client.counts.messages_routed += 1;
             return Ok(());
         }
         client.counts.unroutable(publish.mandatory);
@@ -263,5 +264,7 @@ impl SessionChannel {
             message: &delivery.message,
         });
         client.counts.delivered(true, false);
+        let first = self.flow.replied();
+        self.schedule_stats(client, first);
     }
 }

@@ -14,7 +14,8 @@ impl SessionChannel {
     /// Returns a snapshot of the channel. The connection supplies the number of unconfirmed
     /// publishes.
     pub fn report(&self, unconfirmed: u64) -> ChannelReport {
-        let consumers = self.consumers.iter();
+        let (consumers, totals) = (self.consumers.iter(), self.flow.totals());
+        totals.edit_notes(|notes| notes.arguments = self.consumers.arguments());
         ChannelReport {
             number: self.number,
             confirm: self.confirm.is_some(),
@@ -32,7 +33,7 @@ impl SessionChannel {
                     no_ack: consumer.no_ack,
                 })
                 .collect(),
-            flow: Arc::clone(self.flow.totals()),
+            flow: Arc::clone(totals),
         }
     }
 }

@@ -15,7 +15,7 @@ use crate::clients::pending_reply::{Answer, Question};
 use crate::queues::Queues;
 use crate::session::access::UsedKeys;
 use crate::session::{ClientSession, Encoder, Fault, Held, Location};
-use crate::{DuplicateChecks, Transaction};
+use crate::{DuplicateChecks, Route, Transaction};
 
 /// Bytes charged per message for names and headers, on top of its body and properties.
 const MESSAGE_OVERHEAD: usize = 640;
@@ -45,9 +45,39 @@ pub struct Tx {
     /// The same bytes as `charge`, counted for the virtual host.
     held: Held,
     keys: UsedKeys,
+    /// The publishes, which the statistics count at the commit.
+    runs: Vec<PublishRun>,
+}
+
+/// Consecutive publishes that took one route.
+#[derive(Debug)]
+struct PublishRun {
+    exchange: Box<[u8]>,
+    route: Route,
+    mandatory: bool,
+    count: u64,
 }
 
 impl Tx {
+    /// Records a publish for the statistics.
+    pub(super) fn note_route(&mut self, exchange: &[u8], route: &Route, mandatory: bool) {
+        match self.runs.last_mut() {
+            Some(last)
+                if Arc::ptr_eq(&last.route, route)
+                    && last.mandatory == mandatory
+                    && *last.exchange == *exchange =>
+            {
+                last.count += 1;
+            }
+            _ => self.runs.push(PublishRun {
+                exchange: exchange.into(),
+                route: Arc::clone(route),
+                mandatory,
+                count: 1,
+            }),
+        }
+    }
+
     /// Records a routing key, whose permission the commit checks again.
     #[inline]
     pub fn note_key(&mut self, client: &ClientSession, exchange: &[u8], key: &[u8]) {
@@ -226,6 +256,7 @@ impl SessionChannel {
             return Err(Fault::unexpected_answer(&committed));
         };
         let tx = self.take_tx()?;
+        self.count_committed(client, &tx.runs);
         client.counts.messages_unroutable_dropped += tx.dropped;
         client.counts.messages_unroutable_returned += tx.returns.len() as u64;
         for message in &tx.returns {
@@ -254,6 +285,24 @@ impl SessionChannel {
             }
         }
         Ok(committed.at)
+    }
+
+    fn count_committed(&mut self, client: &mut ClientSession, runs: &[PublishRun]) {
+        self.flow.skip_confirms(true);
+        let mut first = false;
+        for run in runs {
+            client.counts.messages_routed += run.count * run.route.len() as u64;
+            let (flows, vhost) = (client.base.exchange_flows(), client.session.vhost.as_str());
+            for _ in 0..run.count {
+                first |= self
+                    .flow
+                    .count_publish(flows, vhost, &run.exchange, &run.route);
+                if run.route.is_empty() {
+                    self.flow.unroutable(run.mandatory);
+                }
+            }
+        }
+        self.schedule_stats(client, first);
     }
 
     /// Discards the publishes of the transaction, and restores its settled deliveries.

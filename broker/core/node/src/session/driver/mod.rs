@@ -319,6 +319,7 @@ fn handle_events(protocol: &mut impl ClientProtocol) {
                 Notice::Alarm
             }
             Event::Report(requester) => {
+                protocol.before_report();
                 let (client, channels, _) = protocol.parts();
                 client.report(channels, &requester);
                 continue;

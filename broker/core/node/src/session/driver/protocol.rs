@@ -64,6 +64,9 @@ pub trait ClientProtocol: Send {
     /// Does the work that the deliveries and confirms of a poll have caused.
     fn after_deliveries(&mut self) {}
 
+    /// Adds the protocol's own state to the notes of its channels, before they report.
+    fn before_report(&self) {}
+
     /// The memory of the protocol's own buffers, without the output.
     fn own_bytes(&self) -> usize {
         0

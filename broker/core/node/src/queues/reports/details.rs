@@ -1,0 +1,138 @@
+//! The measurements of each queue that cost more than its stats snapshot.
+
+use std::time::Duration;
+
+use leveret_host::Age;
+use leveret_protocol::PropertiesRef;
+use leveret_queue::{Machine, Measurements, Message, QueueId, Seq};
+use leveret_stats::{QueueDetails, idle_since};
+use parking_lot::Mutex;
+use rustc_hash::FxHashMap;
+
+use super::ages::READ_TIME;
+use crate::QueueReports;
+use crate::queues::GroupHandle;
+
+/// Messages that one hold of a group's lock looks at. A queue counts as [`QUEUE_COST`] messages.
+const SLICE_MESSAGES: u64 = 64 * 1024;
+const QUEUE_COST: u64 = 32;
+
+/// The number and the `timestamp` of a message that had to be read from the disk.
+type ColdHead = (Seq, Option<u64>);
+
+/// The next ready and the oldest unacknowledged message of each queue, where they are cold.
+#[derive(Default)]
+pub(super) struct ColdHeads(Mutex<FxHashMap<(QueueId, usize), ColdHead>>);
+
+fn timestamp(message: &Message) -> Option<u64> {
+    PropertiesRef::new(message.properties()).timestamp()
+}
+
+/// Measures some of `queues`, and removes those from the list.
+fn measure_slice(
+    machine: &Machine,
+    queues: &mut Vec<QueueId>,
+    now_ms: u64,
+) -> Vec<(QueueId, Measurements, (u64, u64))> {
+    let (mut measured, mut cost) = (Vec::new(), 0);
+    while cost < SLICE_MESSAGES
+        && let Some(id) = queues.pop()
+    {
+        if let Some(queue) = machine.queue(id) {
+            let measurements = queue.measure(now_ms);
+            cost += QUEUE_COST + measurements.cost;
+            measured.push((id, measurements, queue.disk_messages()));
+        }
+    }
+    measured
+}
+
+impl QueueReports {
+    /// The details of each queue that this node serves, or of `only` one. Blocks, so runtime
+    /// threads must not call it.
+    pub fn details(&self, only: Option<QueueId>) -> FxHashMap<QueueId, QueueDetails> {
+        let (mut all, mut reading) = (FxHashMap::default(), Duration::ZERO);
+        for group in self.queues.group_handles() {
+            let ids = group.with_machine(|machine| match only {
+                Some(id) => vec![id],
+                None => machine.queues().map(|queue| queue.id()).collect(),
+            });
+            let mut ids = ids.unwrap_or_default();
+            while !ids.is_empty() {
+                let now_ms = self.base.now_ms();
+                let slice = group.with_machine(|machine| measure_slice(machine, &mut ids, now_ms));
+                let Some(slice) = slice else { break };
+                for (id, measured, disk) in slice {
+                    let mut details = self.details_of(&measured, now_ms);
+                    (details.disk_reads, details.disk_writes) = disk;
+                    details.head_timestamp =
+                        self.head_timestamp(group, id, &measured, &mut reading);
+                    all.insert(id, details);
+                }
+            }
+        }
+        if only.is_none() {
+            self.heads
+                .0
+                .lock()
+                .retain(|(id, _), _| all.contains_key(id));
+        }
+        all
+    }
+
+    fn details_of(&self, measured: &Measurements, now_ms: u64) -> QueueDetails {
+        let mut details = QueueDetails::default();
+        // Further digits would show only the rounding errors of the average.
+        details.consumer_capacity = (f64::from(measured.consumer_capacity) * 1e4).round() / 1e4;
+        details.memory = measured.memory;
+        details.ready_in_memory = measured.ready_in_memory;
+        details.unacked_in_memory = measured.unacked_in_memory;
+        details.persistent_bytes = measured.journaled_bytes;
+        details.dead_letter_bytes = measured.dead_letter_bytes;
+        details.high_and_returned = measured.high_and_returned;
+        details.has_sole_consumer = measured.has_sole_consumer;
+        details.idle_since_ms = idle_since(measured.active_ms, now_ms)
+            .map(|ms| self.base.queue_time.steady_to_wall(ms));
+        details
+    }
+
+    /// Reads cold messages until `reading` has reached [`READ_TIME`]. The next query continues.
+    fn head_timestamp(
+        &self,
+        group: GroupHandle<'_>,
+        id: QueueId,
+        measured: &Measurements,
+        reading: &mut Duration,
+    ) -> Option<u64> {
+        let cold = measured.cold_heads.into_iter().enumerate();
+        let cold = cold.filter_map(|(which, seq)| {
+            let (seq, cached) = (seq?, self.heads.0.lock().get(&(id, which)).copied());
+            if let Some((_, timestamp)) = cached.filter(|it| it.0 == seq) {
+                return timestamp;
+            }
+            if *reading >= READ_TIME {
+                return None;
+            }
+            let started = leveret_host::now();
+            let head = self.read_message(group, id, seq, timestamp);
+            *reading += started.age();
+            self.heads.0.lock().insert((id, which), head?);
+            head?.1
+        });
+        let loaded = measured.heads.iter().flatten().filter_map(timestamp);
+        loaded.chain(cold).min()
+    }
+
+    /// The messages that the queues which this node serves have read from disk, and have written.
+    pub fn disk_messages(&self) -> (u64, u64) {
+        let mut sum = (0, 0);
+        for group in self.queues.group_handles() {
+            group.with_machine(|machine| {
+                for (reads, writes) in machine.queues().map(|queue| queue.disk_messages()) {
+                    sum = (sum.0 + reads, sum.1 + writes);
+                }
+            });
+        }
+        sum
+    }
+}

@@ -1,0 +1,52 @@
+//! Counts the messages that queues reject, expire or drop, by what becomes of them.
+
+use crate::{DeadReason, Settings};
+
+/// What a queue does with a message that it discards, under the names of RabbitMQ's metrics.
+const STRATEGIES: [&str; 3] = ["disabled", "at_most_once", "at_least_once"];
+/// The reasons, and the arrival of an at-least-once dead letter at its targets.
+const EVENTS: [&str; 5] = [
+    "rejected",
+    "expired",
+    "maxlen",
+    "delivery_limit",
+    "confirmed",
+];
+const CONFIRMED: usize = 4;
+
+/// Counts by queue type (classic or quorum), dead-letter strategy and event.
+#[derive(Clone, Debug, Default)]
+pub struct Discards([[[u64; EVENTS.len()]; STRATEGIES.len()]; 2]);
+
+impl Discards {
+    /// Counts a discard, or without a reason a confirmed dead letter.
+    pub(crate) fn count(&mut self, settings: &Settings, reason: Option<DeadReason>) {
+        let strategy = match settings.dead_letter {
+            true => 1 + usize::from(settings.sure_dead_letters),
+            false => 0,
+        };
+        let event = reason.map_or(CONFIRMED, |reason| reason as usize - 1);
+        self.0[usize::from(settings.count_deliveries)][strategy][event] += 1;
+    }
+
+    /// Adds `other` to these counts.
+    pub fn add(&mut self, other: &Discards) {
+        let sums = self.0.as_flattened_mut().as_flattened_mut();
+        for (sum, more) in sums.iter_mut().zip(other.0.as_flattened().as_flattened()) {
+            *sum += more;
+        }
+    }
+
+    /// Each count with its event, queue type and strategy, ordered by event.
+    pub fn list(&self) -> Vec<([&'static str; 3], u64)> {
+        let mut all = Vec::new();
+        for (at, event) in EVENTS.into_iter().enumerate() {
+            for (kind, counts) in ["classic", "quorum"].into_iter().zip(&self.0) {
+                let first = if at == CONFIRMED { 2 } else { 0 };
+                let rows = STRATEGIES.into_iter().zip(counts).skip(first);
+                all.extend(rows.map(|(strategy, counts)| ([event, kind, strategy], counts[at])));
+            }
+        }
+        all
+    }
+}

@@ -1,0 +1,88 @@
+//! Collects the details of nodes, here and from the peers.
+//!
+//! A node of an earlier release cannot decode the query, and gives no answer.
+
+use std::collections::BTreeMap;
+
+use leveret_config::Protocol;
+use leveret_node::Node;
+use leveret_stats::NodeDetails;
+use serde::{Deserialize, Serialize};
+
+/// The variant's name is part of the wire format.
+#[derive(Debug, Serialize, Deserialize)]
+enum Query {
+    /// Returns the node's name and details.
+    NodeDetails { is_full: bool },
+}
+
+/// Answers a peer's query in JSON. Returns `None` for any other request. Blocks.
+pub(crate) fn answer(node: &Node, body: &[u8]) -> Option<Vec<u8>> {
+    let Query::NodeDetails { is_full } = serde_json::from_slice(body).ok()?;
+    serde_json::to_vec(&(node.name(), own(node, is_full))).ok()
+}
+
+/// The details of each node that answers, by name.
+pub(crate) fn nodes(node: &Node, is_full: bool) -> BTreeMap<String, NodeDetails> {
+    let own = std::iter::once((node.name().to_owned(), own(node, is_full)));
+    let others = node
+        .admin()
+        .peers()
+        .ask_all::<(String, NodeDetails)>(&Query::NodeDetails { is_full });
+    own.chain(others.into_values()).collect()
+}
+
+/// This node's details. Without `is_full` they have only the counters.
+pub(crate) fn own(node: &Node, is_full: bool) -> NodeDetails {
+    let (mut details, config) = (NodeDetails::default(), node.config());
+    (details.disk_reads, details.disk_writes) = node.queue_reports().disk_messages();
+    let syncs = node.store().journal().stats().sync_us;
+    (details.syncs, details.sync_us) = (syncs.count(), syncs.sum);
+    if !is_full {
+        return details;
+    }
+    details.run_queue = runnable_threads();
+    details.silence_ms = config.cluster.silence_ms;
+    details.log_files = super::diagnostics::log_destinations(node);
+    let plugins = super::plugins::enabled(node).into_iter();
+    details.plugins = plugins.map(str::to_owned).collect();
+    let anonymous = node.sessions().protocols().anonymous_login(Protocol::Amqp);
+    let mechanisms = config.access.mechanisms.iter().map(|it| it.name());
+    let mechanisms = mechanisms.chain(anonymous.map(|_| "ANONYMOUS"));
+    details.mechanisms = mechanisms.map(str::to_owned).collect();
+    let tags = |key| config.section(key).pairs("").into_iter().collect();
+    (details.tags, details.cluster_tags) = (tags("node_tags"), tags("cluster_tags"));
+    details.path_prefix.clone_from(&config.management.path);
+    let (view, own_id) = (node.admin().overview(), node.admin().peers().own_id());
+    let peers = view.nodes().into_iter();
+    let peers =
+        peers.filter(|it| own_id.is_some_and(|own| own != it.id) && view.is_reachable(it.id));
+    let address = |id| {
+        node.topology()
+            .node(id)?
+            .address
+            .split_once('@')?
+            .1
+            .parse()
+            .ok()
+    };
+    details.links = peers.map(|it| (it.name, address(it.id))).collect();
+    details
+}
+
+/// The threads of this process that run or wait for a processor, apart from the caller.
+#[allow(clippy::disallowed_methods, reason = "only in a real process")]
+fn runnable_threads() -> u64 {
+    // Reports travel between nodes, so the real process's figures would change a seed's trace.
+    if leveret_host::is_simulated() {
+        return 0;
+    }
+    let threads = std::fs::read_dir("/proc/self/task").into_iter().flatten();
+    let stats = threads.filter_map(|it| std::fs::read_to_string(it.ok()?.path().join("stat")).ok());
+    // The state follows the thread's name, which is in parentheses.
+    let is_runnable = |stat: &String| {
+        stat.rsplit_once(") ")
+            .is_some_and(|it| it.1.starts_with('R'))
+    };
+    (stats.filter(is_runnable).count() as u64).saturating_sub(1)
+}
