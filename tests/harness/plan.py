@@ -53,6 +53,7 @@ GATE_PROGRAMS = {
 FULL_PROGRAMS = {
     "interop": ["epmd"],
     "cluster": ["ocf-tester", "xmllint"],
+    "judge": ["prometheus"],
     "http": ["prometheus", "epmd", "oauth2-mock-server"],
     "partition": ["haproxy", "keepalived", "helm"],
 }

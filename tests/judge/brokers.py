@@ -24,7 +24,7 @@ PLUGINS = (
     "consistent_hash_exchange",
 )
 # RabbitMQ's HTTP API shows a change only after this interval.
-RABBITMQ_SETTINGS = {"collect_statistics_interval": 500}
+RABBITMQ_SETTINGS = {"collect_statistics_interval": 500, "management.rates_mode": "detailed"}
 LEVERET_SETTINGS = {"leveret.compatibility": "rabbitmq-4"}
 
 
