@@ -253,7 +253,7 @@ UNCHANGED = {
         connections.ssl_hash connections.ssl_key_exchange connections.ssl_protocol nodes.listeners.tls overview.listeners.tls
     """,
     "the tests of their features change them": """
-        channels.messages_unconfirmed rabbitmq_channel_messages_unconfirmed nodes.being_drained nodes.being_in_minority
+        channels.messages_unconfirmed rabbitmq_channel_messages_unconfirmed nodes.being_drained nodes.being_in_minority nodes.silent
         nodes.replicas_paused nodes.slow_disk nodes.slow_link overview.is_op_policy_updating_enabled queues.delivery_limit queues.paused
         exchanges.messages_delayed rabbitmq_alarms_file_descriptor_limit rabbitmq_federation_links
     """,
