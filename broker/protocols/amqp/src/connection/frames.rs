@@ -123,6 +123,8 @@ impl Encoder for Frames<'_> {
 
 #[cfg(test)]
 mod tests {
+    use std::io::IoSlice;
+
     use leveret_queue::{EntryBuilder, NewMessage};
 
     use super::*;
