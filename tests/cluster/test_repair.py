@@ -580,3 +580,27 @@ def test_node_cuts_a_damaged_entry_that_its_peer_never_received(start, tmp_path,
     publish(two, range(50, 100))
     assert_consumes(one, 100)
     assert equal_mirrors(cluster.nodes) == (4 if group == "placed" else 3)
+
+
+def test_older_copy_does_not_let_its_peer_cut_confirmed_entries(start, tmp_path):
+    cluster = start(count=2)
+    one, two = cluster.nodes
+    publish(one, range(50))
+    cluster.kill()
+    shutil.copytree(two.data_dir, tmp_path / "copy", ignore=shutil.ignore_patterns("*.sock"))
+    cluster.start()
+    publish(one, range(50, 200))
+    until(lambda: has_mark(one.data_dir, two.data_dir), "node 1 remembers how far node 2 has come")
+    cluster.kill()
+    wipe(two)
+    shutil.copytree(tmp_path / "copy", two.data_dir)
+    flip_byte(one, 60)
+
+    two.start(wait=False)
+    one.start(wait=False)
+    wait_for_log(one, "no reachable node has the damaged log entries")
+    one.kill()
+    check(one, "--repair", "--yes", code=0)
+    one.start()
+    two.wait_serving()
+    assert_consumes(one, 200, lost=range(50, 100))

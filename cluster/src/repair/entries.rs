@@ -10,9 +10,9 @@ use bytes::Bytes;
 use leveret_storage::{ReadError, RecordKind};
 use openraft::rt::{AsyncRuntime, WatchReceiver};
 
-use super::Salvage;
-use super::message::{Fetch, Offered, WantedEntries};
+use super::message::{Fetch, Offered, WantedEntries, mark_in};
 use super::table::{Action, Finding, UnreadableEntry, decide};
+use super::{Salvage, Standing};
 use crate::raft::group::RaftGroup;
 use crate::raft::log_storage::{READ_BYTES_MAX, RaftLog};
 use crate::raft::state_machine::Machine;
@@ -85,6 +85,32 @@ pub fn answer_entries<R: AsyncRuntime, M: Machine>(
     salvage: Option<&Salvage>,
     wanted: &WantedEntries,
 ) -> Vec<u8> {
+    offer(raft, salvage, wanted).encode()
+}
+
+impl Standing {
+    /// Like [`answer_entries`]. If the encoded `request` shows that this node is an older copy, the
+    /// answer does not let the peer cut its log, which may have the only copies of later entries.
+    pub fn answer_entries<R: AsyncRuntime, M: Machine>(
+        &self,
+        raft: &RaftGroup<R, M>,
+        salvage: Option<&Salvage>,
+        (wanted, request): (&WantedEntries, &[u8]),
+    ) -> Vec<u8> {
+        let mut offered = offer(raft, salvage, wanted);
+        let mark = mark_in(request, node_of(raft.member()));
+        if mark.is_some_and(|mark| self.contradicts(&mark, raft.log().journal())) {
+            (offered.is_whole, offered.members) = (false, None);
+        }
+        offered.encode()
+    }
+}
+
+fn offer<R: AsyncRuntime, M: Machine>(
+    raft: &RaftGroup<R, M>,
+    salvage: Option<&Salvage>,
+    wanted: &WantedEntries,
+) -> Offered {
     let mut log = &**raft.log();
     let (first, last) = log.with_index(|log| (log.first_index(), log.last()));
     let members = {
@@ -100,7 +126,7 @@ pub fn answer_entries<R: AsyncRuntime, M: Machine>(
         })
     };
     let mut offered = Offered {
-        members: members.filter(|_| !raft.is_recovering()),
+        members,
         is_whole: true,
         leads: raft.quorum_age().is_some_and(|age| age < LEADER_LEASE),
         generation: generation_of(raft.member()),
@@ -114,7 +140,7 @@ pub fn answer_entries<R: AsyncRuntime, M: Machine>(
             None => collect(wanted, &mut [&mut log]),
         };
     }
-    offered.encode()
+    offered
 }
 
 /// The answer of a node that is not in the group.

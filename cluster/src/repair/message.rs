@@ -5,7 +5,8 @@
 //! report     group u64 | generation u64 | vote | optional log id | membership
 //! status     mark of the receiver | own mark | wants reports u8 | count u16 | reports |
 //!            from version 6: position (see `lineage`)
-//! entries    1 u8 | group u64 | generation u64 | log id of the anchor | lowest index u64
+//! entries    1 u8 | group u64 | generation u64 | log id of the anchor | lowest index u64 |
+//!            any number of: node id u64, the last mark that the sender has of that node
 //!   answer   whole u8 | leads u8 | generation u64 | first index u64 | optional last log id |
 //!            count u16 | of each, descending: log id, length u64, payload (length 0: none) |
 //!            optional: member id u64, membership; empty if the sender is not in the group
@@ -17,6 +18,7 @@
 //! A status is answered with a status. `leveret-replication` defines the answer with messages.
 //! Release 0.3.0 and earlier neither write nor read the optional parts at the end.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::{BufMut, Bytes};
@@ -26,11 +28,14 @@ use super::lineage::{AppliedMembers, Position};
 use crate::GroupId;
 use crate::raft::codec::{self, Malformed, Reader};
 use crate::raft::types::{LogId, MemberId, Membership, Vote};
+use crate::wire::hello::NodeId;
 
 const WHAT: &str = "repair message";
 const ENTRIES: u8 = 1;
 const MESSAGES: u8 = 2;
 const REPORT: u8 = 3;
+/// The length of an encoded [`Fetch::Entries`].
+const ENTRIES_BYTES: usize = 41;
 /// The length of an encoded [`Fetch::Messages`].
 const MESSAGES_BYTES: usize = 33;
 /// Limit on the committed ids of one request. One for each term suffices.
@@ -253,6 +258,21 @@ impl Fetch {
     }
 }
 
+/// Appends the marks that a node remembers of its peers to an encoded [`Fetch::Entries`].
+pub(super) fn put_marks(request: &mut Vec<u8>, marks: &BTreeMap<NodeId, Mark>) {
+    for (node, mark) in marks {
+        request.put_u64_le(*node);
+        put_mark(request, Some(mark));
+    }
+}
+
+/// The mark of `node` that [`put_marks`] has appended to a request.
+pub(super) fn mark_in(request: &[u8], node: NodeId) -> Option<Mark> {
+    let reader = &mut Reader::new(request.get(ENTRIES_BYTES..)?);
+    let mut marks = std::iter::from_fn(|| reader.u64(WHAT).ok().zip(take_mark(reader).ok()?));
+    marks.find_map(|(of, mark)| (of == node).then_some(mark))
+}
+
 /// Appends the ids of entries that are known to be committed to an encoded [`Fetch::Messages`].
 pub fn put_committed(request: &mut Vec<u8>, ids: impl IntoIterator<Item = LogId>) {
     for id in ids.into_iter().take(COMMITTED_MAX) {
@@ -281,8 +301,8 @@ pub(super) struct Offered {
     /// The anchor and its predecessors in descending order, each with its payload if the sender
     /// can read it.
     pub(super) entries: Vec<(LogId, Option<Bytes>)>,
-    /// The sender's member id, and the last membership of its log. Only a running member that has
-    /// lost nothing sends them.
+    /// The sender's member id, and the last membership of its log. Only a running member
+    /// sends them.
     pub(super) members: Option<(MemberId, Membership)>,
 }
 

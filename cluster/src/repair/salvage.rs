@@ -27,7 +27,7 @@ use parking_lot::{MappedRwLockReadGuard, Mutex, RwLock, RwLockReadGuard};
 
 use super::entries::{Source, collect, holders_answers};
 use super::log::{Payload, PiecedLog};
-use super::message::{Fetch, Offered, WantedEntries};
+use super::message::{Fetch, Mark, Offered, WantedEntries, put_marks};
 use super::progress::Progress;
 use super::table::Action;
 use crate::bootstrap::message::kind;
@@ -35,7 +35,7 @@ use crate::identity::Identity;
 use crate::peers::{Handler, Inbound};
 use crate::raft::checkpoint::Head;
 use crate::raft::codec::{decode_body, encode_body};
-use crate::raft::types::{Body, LogId, Membership, log_id, member_id};
+use crate::raft::types::{Body, LogId, Membership, Vote, log_id, member_id};
 use crate::version::{self, V6};
 use crate::{GroupId, LogStoreConfig, METADATA_GROUP, OpenError, is_placed, is_raft};
 
@@ -108,6 +108,8 @@ pub struct Salvage {
     config: LogStoreConfig,
     identity: Identity,
     covered: Covered,
+    /// How far each peer's disk had come. A peer that has less permits no cut.
+    marks: BTreeMap<u64, Mark>,
     logs: RwLock<BTreeMap<GroupId, PiecedLog>>,
     /// Records are lost that may have been votes or the last entries of a group.
     has_unknown_loss: bool,
@@ -285,6 +287,7 @@ impl Salvage {
             config: config.clone(),
             identity: identity.clone(),
             covered,
+            marks: Progress::read(&*disk, &config.dir.join("cluster"), identity.incarnation).marks,
             logs: RwLock::new(replay.logs),
             has_unknown_loss: replay.has_unknown_loss || is_short,
             deleted: Mutex::default(),
@@ -313,7 +316,9 @@ impl Salvage {
                 anchor: log.wanted()?,
                 first: log.first(),
             };
-            Some((*group, Fetch::Entries(wanted).encode()))
+            let mut request = Fetch::Entries(wanted).encode();
+            put_marks(&mut request, &self.marks);
+            Some((*group, request))
         });
         requests.collect()
     }
@@ -507,8 +512,12 @@ impl Salvage {
             checkpoint::remove(disk, &checkpoints, &format!("group-{group}"))?;
         }
         for (group, log) in logs.iter() {
+            // Damage can hide the vote of a term whose entries are intact. No member has the id 0.
+            let term = log.last().map_or(0, |id| id.leader_id.term);
+            let is_behind = log.head.vote.map_or(0, |vote| vote.leader_id.term) < term;
             let head = Head {
                 purged: log.head.applied,
+                vote: is_behind.then(|| Vote::new(term, 0)).or(log.head.vote),
                 ..log.head.clone()
             };
             let covers = covers(*group, from, head.applied.unwrap_or(log_id(0, 0)));

@@ -13,6 +13,7 @@ use openraft::rt::AsyncRuntime;
 use super::fork::ForkGuard;
 use super::{Appended, Asked, RaftGroup};
 use crate::GroupId;
+use crate::raft::invariants;
 use crate::raft::state_machine::Machine;
 use crate::raft::types::{LeaderId, LogId, MemberId, Types, Vote};
 use crate::repair::Standing;
@@ -64,7 +65,10 @@ impl Gate {
     ) -> bool {
         let entries = request.entries.iter().map(|entry| entry.log_id);
         let ids = request.prev_log_id.into_iter().chain(entries);
-        self.follows(&request.vote) && self.fork.admits(request.vote, ids)
+        // A leader of release 0.1.0 can send entries with a gap, after a purge.
+        invariants::consecutive(request.prev_log_id, &request.entries).is_ok()
+            && self.follows(&request.vote)
+            && self.fork.admits(request.vote, ids)
     }
 
     /// Whether the member installs a snapshot that ends at `last`.

@@ -325,6 +325,14 @@ impl Standing {
         saved.is_some_and(|saved| saved.is_recovering)
     }
 
+    /// Whether this node once made durable what its disk does not have, according to a peer's `mark`.
+    pub(super) fn contradicts(&self, mark: &Mark, journal: &Journal) -> bool {
+        self.state
+            .read()
+            .progress
+            .contradicts(mark, journal.durable())
+    }
+
     /// Whether `peer` has said what it remembers of this node.
     pub fn has_heard(&self, peer: NodeId) -> bool {
         self.state.read().status_received.contains(&peer)

@@ -106,7 +106,7 @@ table! {
     "A holder that may have the only good copy is down.",
     operator: "Start that node, or remove it with `forget_cluster_node`.";
     Finding::Message(Message { is_supplied: false, all_answered: false }) => Wait,
-    "All holders have answered, and none has a good copy.",
+    "All holders have answered, and none has a copy that is intact and known to be committed.",
     operator: "Check the disks, then run `leveret ctl acknowledge_damage`.";
     Finding::Message(Message { is_supplied: false, all_answered: true }) => SetAside,
 

@@ -101,9 +101,14 @@ impl Repair {
         match Fetch::decode(request)? {
             Fetch::Entries(wanted) if self.lacks_replica(wanted.group) => Ok(answer_as_outsider()),
             Fetch::Entries(wanted) => {
-                let repaired = self.state.as_ref().and_then(|r| r.repaired.as_ref());
-                let salvage = repaired.map(|(salvage, _)| &**salvage);
-                Ok(answer_entries(&*running(wanted.group)?, salvage, &wanted))
+                let raft = running(wanted.group)?;
+                let Some(state) = &self.state else {
+                    return Ok(answer_entries(&raft, None, &wanted));
+                };
+                let salvage = state.repaired.as_ref().map(|(salvage, _)| &**salvage);
+                Ok(state
+                    .standing
+                    .answer_entries(&raft, salvage, (&wanted, request)))
             }
             Fetch::Messages { group, queue, seqs } => {
                 let (raft, committed) = (running(group)?, take_committed(request));
