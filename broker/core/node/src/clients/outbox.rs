@@ -166,6 +166,12 @@ impl Outbox {
         self.congested.load(Ordering::Relaxed)
     }
 
+    /// Whether so many events wait that the connection must read nothing, whatever it needs.
+    #[cold]
+    pub(crate) fn is_overflowing(&self) -> bool {
+        self.inner.lock().events.len() >= 64 * EVENTS_MAX
+    }
+
     /// Takes all deliveries and events by swapping them with the given empty vectors.
     pub fn take(&self, deliveries: &mut Vec<Delivery>, events: &mut Vec<Event>) {
         let mut inner = self.inner.lock();

@@ -24,12 +24,12 @@ impl ClientSession {
     }
 
     /// Whether a publish must wait for the end of an alarm. `reserved` is the memory of a body that
-    /// has begun to arrive. A memory alarm lets that body complete, which alone frees its memory.
+    /// has begun to arrive. That body may complete, which alone frees its memory, unless this node's
+    /// disk is full.
     #[inline]
     pub fn blocks_publish(&self, reserved: Option<&Reservation>) -> bool {
-        let frees_memory = || self.alarms().memory() && !self.alarms().disk();
         self.driver.alarm.is_some()
-            && !reserved.is_some_and(|body| body.is_within_limit() && frees_memory())
+            && !reserved.is_some_and(|body| body.is_within_limit() && !self.alarms().disk())
     }
 
     /// Reserves memory for a large body. After `None`, the driver stops the input until it has the
@@ -57,7 +57,8 @@ impl ClientSession {
     /// because the alarm may be of another kind.
     pub(in crate::session) fn set_alarm(&mut self, reason: Option<String>) {
         self.driver.alarm = reason.filter(|_| !self.session.ignores_alarms);
-        self.driver.is_blocked = false;
+        self.driver.is_blocked &= self.driver.alarm.is_some();
+        self.driver.retries_blocked = self.driver.is_blocked;
     }
 }
 
@@ -99,13 +100,15 @@ pub(super) fn is_blocked(protocol: &impl ClientProtocol) -> bool {
 pub(super) fn reading(protocol: &impl ClientProtocol) -> Reading {
     let client = protocol.parts().0;
     // Events wait for the deliveries before them. If those wait for acks or for the end of a frame,
-    // only further input ends the congestion.
-    let is_congested =
-        || client.outbox().is_congested() && !client.driver.awaits_acks && !is_suspended(protocol);
+    // only further input ends the congestion. A much higher limit bounds that exception.
+    let is_congested = || {
+        let needs_input = || client.driver.awaits_acks || is_suspended(protocol);
+        client.outbox().is_congested() && (!needs_input() || client.outbox().is_overflowing())
+    };
     if protocol.status().lifecycle == Lifecycle::Closed {
         Reading::Over
     } else if stops_frames(protocol)
-        || is_blocked(protocol)
+        || is_blocked(protocol) && !client.driver.retries_blocked
         || client.is_in_flight_full()
         || is_congested()
     {

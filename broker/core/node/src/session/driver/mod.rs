@@ -34,6 +34,8 @@ pub(super) struct DriverState {
     alarm: Option<String>,
     /// The next frame is a publish that the alarm blocks.
     is_blocked: bool,
+    /// The alarm has changed, so the blocked publish is judged again.
+    retries_blocked: bool,
     body: Option<AwaitedBody>,
     /// The last input left a complete frame.
     is_input_deferred: bool,
@@ -54,6 +56,7 @@ impl DriverState {
         DriverState {
             alarm: None,
             is_blocked: false,
+            retries_blocked: false,
             body: None,
             is_input_deferred: false,
             has_confirmed_rpc: false,
@@ -108,6 +111,8 @@ impl<P: ClientProtocol> ProtocolConnection for P {
 
     fn input(&mut self, bytes: &[u8]) -> usize {
         self.client_mut().begin_read();
+        let state = &mut self.client_mut().driver;
+        state.is_blocked &= !std::mem::take(&mut state.retries_blocked);
         let mut rest = bytes;
         while !rest.is_empty() && self.lifecycle() != Lifecycle::Closed {
             let parsed = if stops_frames(self) || self.client().should_yield() {
@@ -352,6 +357,8 @@ fn check_timeouts_if_due(protocol: &mut impl ClientProtocol) {
 
 fn fail_channels(protocol: &mut impl ClientProtocol, failed: Vec<(u16, Fault)>) {
     for (number, fault) in failed {
+        // The awaited body may be this channel's. That of another channel asks again.
+        protocol.client_mut().driver.release();
         protocol.notify(Notice::ChannelFailed(number, fault));
     }
 }
