@@ -377,7 +377,7 @@ def test_listings_events_and_metrics_name_the_protocol(node, client, user):
         with client(node, user) as shown:
             echo(shown)
             event = next(it.headers for it in iter(observer.wire.receive, None) if it.headers["user"] == user)
-            assert "{" + client.listed.split()[-1].replace("-", ",") + "}" in event["protocol"]
+            assert "{" + client.listed.split()[-1].replace("-", ",").replace(".", ",") + "}" in event["protocol"]
             assert f"{user}\t{event['protocol']}" in ctl(node.server, "list_connections", "user", "protocol")
             connection = listed(node.api, user, protocol=client.listed)
             for family in "amqp10", "mqtt", "stomp":
