@@ -192,10 +192,11 @@ def test_resend_after_a_refusal_reaches_each_queue_once(node, name):
     ctl(node, "set_policy", name, f"{name}full", '{"max-length": 1, "overflow": "reject-publish"}')
     writer = MqttWire(node, name, HOUR)
     assert [writer.publish(name, body) for body in (b"1", b"2")] == [0, 0x97]
-    writer.start(name, b"3", 2)
-    assert writer.expect(DISCONNECT)[0] == 0x97
+    # Version 3 cannot refuse a message. Its PUBREC is missing before the next PUBACK.
+    (writer := MqttWire(node, name, HOUR, version=4)).start(name, b"3", 2)
+    writer.publish(f"{name}/nobody", b"", packet_id=2)
     ctl(node, "clear_policy", name)
-    writer = MqttWire(node, name, HOUR)
+    writer = MqttWire(node, name, HOUR, version=4)
     for body in b"3", b"4":
         writer.publish(name, body, 2)
     assert MqttWire(node, name + "full", HOUR).bodies(3) == [b"1", b"3", b"4"]

@@ -19,7 +19,7 @@ use crate::server::discovery;
 /// Prefixes of ignored settings that turn a service on, and do not only tune one.
 const SERVICES: &str = "channel_interceptor. definitions.https.url \
     incoming_message_interceptors log.exchange log.journald log.syslog management.cors. \
-    message_interceptors mqtt.message_interceptors mqtt.sparkplug rabbitmq_shovel.defaults \
+    message_interceptors mqtt.message_interceptors rabbitmq_shovel.defaults \
     rabbitmq_stream. stream.listeners.";
 
 /// Prefixes of settings that RabbitMQ 3 does not have.

@@ -404,6 +404,10 @@ impl Store for BodyStore {
             .then_some(retry)
     }
 
+    fn resends_expired(&self, queue: QueueId) -> bool {
+        self.retries.is_resending(queue)
+    }
+
     fn under_way(&self) -> Option<&Arc<UnderWay>> {
         Some(&self.under_way)
     }

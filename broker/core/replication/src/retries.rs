@@ -1,17 +1,18 @@
-//! The delayed retry of each queue that has one. The node keeps it equal to the metadata, and a
-//! queue machine reads it when messages are requeued.
+//! The delayed retry of each queue that has one, and the queues that resend expired messages. The
+//! node keeps both equal to the metadata, and a queue machine reads them for requeued messages.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use leveret_queue::{QueueId, Retry};
 use parking_lot::RwLock;
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
 
 /// The settings by queue. No other lock is taken while its lock is held.
 #[derive(Debug, Default)]
 pub struct Retries {
     was_used: AtomicBool,
     by_queue: RwLock<FxHashMap<QueueId, Retry>>,
+    resending: RwLock<FxHashSet<QueueId>>,
 }
 
 impl Retries {
@@ -38,6 +39,24 @@ impl Retries {
             None if self.was_used() => drop(self.by_queue.write().remove(&queue)),
             None => {}
         }
+    }
+
+    /// See [`leveret_queue::Store::resends_expired`].
+    pub(crate) fn is_resending(&self, queue: QueueId) -> bool {
+        self.resending.read().contains(&queue)
+    }
+
+    /// Sets whether a queue [resends expired messages](leveret_queue::Store::resends_expired).
+    pub fn set_resending(&self, queue: QueueId, is_resending: bool) {
+        match is_resending {
+            true => self.resending.write().insert(queue),
+            false => self.resending.write().remove(&queue),
+        };
+    }
+
+    /// Replaces the set of the queues that resend expired messages.
+    pub fn replace_resending(&self, queues: FxHashSet<QueueId>) {
+        *self.resending.write() = queues;
     }
 
     /// Replaces the settings of all queues.

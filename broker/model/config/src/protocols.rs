@@ -179,6 +179,8 @@ settings! {
         pub max_packet_size_unauthenticated: u32 = 64 << 10,
         /// The largest packet after the login.
         pub max_packet_size_authenticated: u32 = 16 << 20,
+        /// The dot of a Sparkplug namespace becomes `___` in a routing key.
+        pub sparkplug: bool,
         /// Maximum topic aliases of a client.
         pub topic_alias_maximum: u16 = 16,
         /// Maximum number of retained messages.

@@ -226,6 +226,12 @@ pub trait Store: Send + Sync {
         None
     }
 
+    /// Whether a message that a consumer has returned to this queue outlives its own expiration.
+    /// The queue's `message-ttl` still applies.
+    fn resends_expired(&self, _queue: QueueId) -> bool {
+        false
+    }
+
     /// The counter of in-flight dead letters across all queues. Without it, only the per-queue
     /// limit applies.
     fn under_way(&self) -> Option<&Arc<UnderWay>> {

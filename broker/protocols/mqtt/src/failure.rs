@@ -21,6 +21,7 @@ pub(crate) enum Reason {
     ServerUnavailable = 0x88,
     ShuttingDown = 0x8b,
     BadAuthenticationMethod = 0x8c,
+    KeepAliveTimeout = 0x8d,
     TakenOver = 0x8e,
     InvalidFilter = 0x8f,
     InvalidTopic = 0x90,
@@ -76,6 +77,16 @@ impl Failure {
         if let Some(code) = self.code {
             client.note_refusal(&Fault::new(code, self.text.as_str()));
         }
+    }
+
+    /// Whether the session has refused one request, and can serve others.
+    pub fn is_refusal(&self) -> bool {
+        use Reason::*;
+        !self.waits
+            && matches!(
+                self.reason,
+                NotAuthorized | ImplementationSpecific | QuotaExceeded
+            )
     }
 
     /// The node closes the connection with this text.

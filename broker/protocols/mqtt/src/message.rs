@@ -10,7 +10,7 @@ use crate::failure::{Failure, Reason, ensure};
 use crate::packet::Publish;
 use crate::packet::properties::{self as ids, Properties, Value};
 use crate::packet::wire::as_text;
-use crate::topic;
+use crate::topic::Mapping;
 
 const OWN_PREFIX: &[u8] = b"x-mqtt-";
 const QOS: &[u8] = b"x-mqtt-publish-qos";
@@ -44,12 +44,14 @@ fn is_reserved(name: &[u8]) -> bool {
     name.starts_with(OWN_PREFIX) || [REPLY_TO_TOPIC, CORRELATION_ID, b"CC", b"BCC"].contains(&name)
 }
 
-/// The stored properties of a message with the routing key `key`.
+/// The stored properties of a message with the routing key `key`. A will has no `now_ms`.
 #[inline]
 pub(crate) fn encode(
     publish: &Publish<'_>,
     key: &[u8],
     client_id: Option<&str>,
+    mapping: Mapping,
+    now_ms: impl FnOnce() -> Option<u64>,
 ) -> Result<Cow<'static, [u8]>, Failure> {
     let is_plain = !publish.retain
         && key.len() <= KEY_BYTES_MAX
@@ -62,7 +64,7 @@ pub(crate) fn encode(
         // Only the delivery mode.
         0 if is_plain => Ok(Cow::Borrowed(&[0x10, 0, 1])),
         1 if is_plain => Ok(Cow::Borrowed(&[0x10, 0, 2])),
-        _ => encode_all(publish, key, client_id).map(Cow::Owned),
+        _ => encode_all(publish, key, client_id, mapping, now_ms()).map(Cow::Owned),
     }
 }
 
@@ -70,6 +72,8 @@ fn encode_all(
     publish: &Publish<'_>,
     key: &[u8],
     client_id: Option<&str>,
+    mapping: Mapping,
+    now_ms: Option<u64>,
 ) -> Result<Vec<u8>, Failure> {
     let check_size = |bytes| {
         ensure(
@@ -83,6 +87,8 @@ fn encode_all(
     let mut stored = BasicProperties {
         delivery_mode: Some(1 + publish.qos.min(1)),
         expiration: ttl_ms(publish).and_then(|ms| short(&ms.to_string())),
+        // As in RabbitMQ, this lets a consumer of another protocol compute the remaining time.
+        timestamp: ttl_ms(publish).and(now_ms).map(|ms| ms / 1000),
         ..BasicProperties::default()
     };
     let (mut headers, mut is_exact) = (FieldTable::new(), true);
@@ -90,7 +96,7 @@ fn encode_all(
         match property {
             (ids::PAYLOAD_FORMAT, Value::Number(format)) => headers.insert(IS_UTF8, format == 1),
             (ids::RESPONSE_TOPIC, Value::Text(name)) => {
-                headers.insert(REPLY_TO_TOPIC, topic::key(name))
+                headers.insert(REPLY_TO_TOPIC, mapping.key(name))
             }
             (ids::CONTENT_TYPE, Value::Text(text)) => {
                 stored.content_type = short(text);
@@ -191,7 +197,7 @@ impl<'a> Envelope<'a> {
 }
 
 /// Appends the version 5 properties of a stored message, except its expiry.
-pub(crate) fn put_forwarded(out: &mut Vec<u8>, properties: &[u8]) {
+pub(crate) fn put_forwarded(out: &mut Vec<u8>, properties: &[u8], mapping: Mapping) {
     let properties = PropertiesRef::new(properties);
     let headers = properties.headers();
     let header = |name| Some(headers?.get(name)?.raw);
@@ -208,7 +214,7 @@ pub(crate) fn put_forwarded(out: &mut Vec<u8>, properties: &[u8]) {
     }
     if let Some(key) = header(REPLY_TO_TOPIC).and_then(as_text) {
         let mut name = Vec::new();
-        topic::put_topic(&mut name, key.as_bytes());
+        mapping.put_topic(&mut name, key.as_bytes());
         ids::put(out, ids::RESPONSE_TOPIC, Value::Binary(&name));
     }
     let correlation = properties
@@ -234,6 +240,7 @@ pub(crate) fn put_forwarded(out: &mut Vec<u8>, properties: &[u8]) {
 
 fn scalar_text(value: FieldValue) -> Option<String> {
     match value {
+        FieldValue::Void => Some(String::new()),
         FieldValue::Bool(flag) => Some(flag.to_string()),
         FieldValue::Float(number) => Some(number.to_string()),
         FieldValue::Double(number) => Some(number.to_string()),

@@ -6,6 +6,9 @@ use std::collections::BTreeMap;
 
 /// The token of a message that all of its queues have, or that cannot come again.
 pub(crate) const ROUTED: u64 = 0;
+/// The token of a refused message of a clean version 3 session. Its resends are ignored, since the
+/// queues that have the message would not recognise them.
+pub(crate) const WITHHELD: u64 = u64::MAX;
 /// Replaces the sequence number of a delivery once PUBREL is sent.
 pub(crate) const RELEASED: u64 = 0;
 /// Limit on the ranges of `settled`. Only gaps in a queue's numbers keep ranges apart.

@@ -209,15 +209,15 @@ impl Subscriptions {
                 return;
             }
             is_matched = true;
+            if options.id != 0 {
+                properties::put(properties, SUBSCRIPTION_ID, Value::Number(options.id));
+            }
             if options.no_local && message.client_id == Some(self.client_id.as_bytes()) {
                 return;
             }
             let grant = grant.get_or_insert_default();
             grant.qos = grant.qos.max(options.qos.min(message.qos));
             grant.retain |= plain.retain || options.retain_as_published && message.retain;
-            if options.id != 0 {
-                properties::put(properties, SUBSCRIPTION_ID, Value::Number(options.id));
-            }
         };
         match source {
             Source::Own(_) if !self.has_extras && !is_system && message.qos < 2 => {}

@@ -12,7 +12,11 @@ use crate::message::{self, Envelope};
 use crate::packet::properties::{FORWARDED, Properties};
 use crate::packet::{Connect, Packet, Publish, Version, wire};
 use crate::progress::Progress;
-use crate::topic::{self, Filter};
+use crate::topic::{self, Filter, Mapping};
+
+const PLAIN: Mapping = Mapping {
+    is_sparkplug: false,
+};
 
 /// Valid packets of version 5, without their lengths.
 const PACKETS: &[&[u8]] = &[
@@ -30,17 +34,17 @@ fn check_round_trip(publish: &Publish<'_>) {
     if !topic::is_topic(publish.topic) {
         return;
     }
-    let key = topic::key(publish.topic).into_bytes();
-    let stored = message::encode(publish, &key, None).unwrap();
+    let key = PLAIN.key(publish.topic).into_bytes();
+    let stored = message::encode(publish, &key, None, PLAIN, || None).unwrap();
     PropertiesRef::new(&stored).validate().unwrap();
     let envelope = Envelope::of(&key[..key.len().min(255)], &stored);
     let (mut name, mut list) = (Vec::new(), Vec::new());
-    topic::put_topic(&mut name, envelope.key);
+    PLAIN.put_topic(&mut name, envelope.key);
     assert_eq!(
         (&*name, envelope.qos, envelope.retain),
         (publish.topic.as_bytes(), publish.qos, publish.retain)
     );
-    message::put_forwarded(&mut list, &stored);
+    message::put_forwarded(&mut list, &stored, PLAIN);
     let [sent, got] = [
         publish.properties,
         Properties::validate(&list, FORWARDED).unwrap(),
@@ -66,9 +70,9 @@ fn parse(bytes: &[u8], mut version: Version) -> bool {
             .is_ok(),
         [first, body @ ..] => match Packet::parse(*first, body, version) {
             Ok(Packet::Publish(publish)) => Some(publish).inspect(check_round_trip).is_some(),
-            Ok(Packet::Subscribe(_, filters)) => {
-                filters.iter().all(|it| Filter::parse(it.0).is_some())
-            }
+            Ok(Packet::Subscribe(_, filters)) => filters
+                .iter()
+                .all(|it| Filter::parse(it.0, PLAIN).is_some()),
             other => other.is_ok(),
         },
     }
@@ -89,9 +93,9 @@ fn filters_match_as_the_specification_says() {
         ("$a/*", &["$a/*"], &["$a/b"]),
         ("#", &["a", "/"], &["$SYS"]),
     ] {
-        let binding = Filter::parse(filter).unwrap().key;
+        let binding = Filter::parse(filter, PLAIN).unwrap().key;
         let prefix = topic::wildcard_prefix(&binding).unwrap_or(&binding);
-        let matches = |name: &&str| topic::matches(binding.as_bytes(), topic::key(name).as_bytes());
+        let matches = |name: &&str| topic::matches(binding.as_bytes(), PLAIN.key(name).as_bytes());
         assert!(
             matching.iter().all(matches) && !others.iter().any(matches),
             "{filter}"
@@ -99,7 +103,7 @@ fn filters_match_as_the_specification_says() {
         assert!(
             matching
                 .iter()
-                .all(|name| topic::key(name).starts_with(prefix))
+                .all(|name| PLAIN.key(name).starts_with(prefix))
         );
     }
     for invalid in [
@@ -113,7 +117,7 @@ fn filters_match_as_the_specification_says() {
         "$share/g/",
         &"/".repeat(128),
     ] {
-        assert_eq!(Filter::parse(invalid), None, "{invalid}");
+        assert_eq!(Filter::parse(invalid, PLAIN), None, "{invalid}");
     }
 }
 
@@ -153,8 +157,8 @@ proptest! {
         headers.insert(name, FieldValue::LongStr(value));
         let stored = BasicProperties { headers: Some(headers), ..BasicProperties::default() };
         let (mut topic, mut list) = (Vec::new(), Vec::new());
-        topic::put_topic(&mut topic, &key);
-        message::put_forwarded(&mut list, &stored.to_bytes());
+        PLAIN.put_topic(&mut topic, &key);
+        message::put_forwarded(&mut list, &stored.to_bytes(), PLAIN);
         prop_assert!(wire::as_text(&topic).is_some_and(topic::is_topic));
         prop_assert!(Properties::validate(&list, FORWARDED).is_ok());
     }

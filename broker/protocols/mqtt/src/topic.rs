@@ -26,28 +26,73 @@ pub(crate) fn is_topic(topic: &str) -> bool {
     !topic.is_empty() && !topic.bytes().any(|it| it == b'+' || it == b'#')
 }
 
-/// Appends the key of a topic or a filter.
-#[inline]
-pub(crate) fn put_key(out: &mut Vec<u8>, topic: &str) {
-    out.extend(topic.bytes().map(swap));
+/// The configured form of the conversion.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Mapping {
+    /// The dot of a first level such as `spBv1.0` becomes `___` in a key, as in RabbitMQ.
+    pub is_sparkplug: bool,
 }
 
-pub(crate) fn key(topic: &str) -> String {
-    // Swapping ASCII bytes keeps the text valid.
-    String::from_utf8(topic.bytes().map(swap).collect()).unwrap_or_default()
+/// The position of `dot` in a Sparkplug namespace such as `spBv1.0`, if that is all of `text` before
+/// the first `separator`.
+fn namespace_dot(text: &[u8], dot: &[u8], separator: u8) -> Option<usize> {
+    let [b's', b'p', b'A' | b'B', b'v', version @ ..] = text.split(|it| *it == separator).next()?
+    else {
+        return None;
+    };
+    let major = version.iter().take_while(|it| it.is_ascii_digit()).count();
+    let minor = version[major..].strip_prefix(dot)?;
+    (major > 0 && !minor.is_empty() && minor.iter().all(u8::is_ascii_digit)).then_some(4 + major)
 }
 
-/// Appends the topic of any routing key. `_` stands for whatever a topic cannot have.
-#[inline]
-pub(crate) fn put_topic(out: &mut Vec<u8>, key: &[u8]) {
-    let is_text = key.is_ascii() || std::str::from_utf8(key).is_ok();
-    out.extend(key.iter().map(|byte| match *byte {
-        b'*' => b'*',
-        0 | b'#' => b'_',
-        0x80.. if !is_text => b'_',
-        other => swap(other),
-    }));
-    out.extend(key.is_empty().then_some(b'_'));
+impl Mapping {
+    /// Replaces the dot of a Sparkplug namespace at `start`.
+    #[inline]
+    fn replace_dot(self, out: &mut Vec<u8>, start: usize, [old, new]: [&[u8]; 2], separator: u8) {
+        if self.is_sparkplug
+            && let Some(at) = namespace_dot(&out[start..], old, separator)
+        {
+            out.splice(start + at..start + at + old.len(), new.iter().copied());
+        }
+    }
+
+    /// Appends the key of a topic or a filter.
+    #[inline]
+    pub fn put_key(self, out: &mut Vec<u8>, topic: &str) {
+        let start = out.len();
+        out.extend(topic.bytes().map(swap));
+        self.replace_dot(out, start, [b"/", b"___"], b'.');
+    }
+
+    pub fn key(self, topic: &str) -> String {
+        let mut key = Vec::new();
+        self.put_key(&mut key, topic);
+        // Replacing ASCII bytes keeps the text valid.
+        String::from_utf8(key).unwrap_or_default()
+    }
+
+    /// The key that replaces one which was stored before `mqtt.sparkplug` was set.
+    pub fn replacement(self, key: &str) -> Option<Name> {
+        let at = namespace_dot(key.as_bytes(), b"/", b'.').filter(|_| self.is_sparkplug)?;
+        Some([&key[..at], "___", &key[at + 1..]].concat().into())
+    }
+
+    /// Appends the topic of any routing key. `_` stands for whatever a topic cannot have.
+    #[inline]
+    pub fn put_topic(self, out: &mut Vec<u8>, key: &[u8]) {
+        let (start, is_text) = (
+            out.len(),
+            key.is_ascii() || std::str::from_utf8(key).is_ok(),
+        );
+        out.extend(key.iter().map(|byte| match *byte {
+            b'*' => b'*',
+            0 | b'#' => b'_',
+            0x80.. if !is_text => b'_',
+            other => swap(other),
+        }));
+        out.extend(key.is_empty().then_some(b'_'));
+        self.replace_dot(out, start, [b"___", b"."], b'/');
+    }
 }
 
 /// Whether a binding key matches a routing key by the rules of MQTT.
@@ -88,7 +133,7 @@ pub(crate) fn is_ambiguous_in_rabbitmq(binding: &str) -> bool {
 }
 
 /// A valid topic filter.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Filter {
     /// The binding key.
     pub key: Name,
@@ -97,7 +142,7 @@ pub(crate) struct Filter {
 }
 
 impl Filter {
-    pub fn parse(text: &str) -> Option<Filter> {
+    pub fn parse(text: &str, mapping: Mapping) -> Option<Filter> {
         let shared = text.strip_prefix("$share/");
         let filter = match shared {
             Some(rest) => rest.split_once('/').filter(|(group, _)| is_topic(group))?.1,
@@ -108,7 +153,7 @@ impl Filter {
             from_end < LEVELS_MAX && (is_wildcard || !level.contains(['+', '#']))
         };
         (!filter.is_empty() && filter.rsplit('/').enumerate().all(is_valid)).then(|| Filter {
-            key: key(filter).into(),
+            key: mapping.key(filter).into(),
             shared: shared.map(|rest| queue_name("mqtt-share-", rest, "")),
         })
     }

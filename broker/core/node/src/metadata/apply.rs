@@ -69,6 +69,7 @@ impl MetadataLog {
             history::report(queue.id.0, || history::Event::Deleted);
             self.base.tracing().queue_deleted(queue.id.0, now_ms);
             self.base.bodies.retries().set(queue.id.0, None);
+            self.base.bodies.retries().set_resending(queue.id.0, false);
             self.base.counters.add(&mut Counts {
                 queues_deleted: 1,
                 ..Default::default()

@@ -95,6 +95,33 @@ impl MetadataLog {
         None
     }
 
+    /// Proposes the first of a client's `commands` as a chain, and returns how many. The answer is
+    /// `Proposed`, with the first refusal or an empty outcome.
+    pub(crate) fn propose_chain_for(
+        &self,
+        commands: &[Command],
+        reply: &Arc<PendingReply>,
+    ) -> (usize, Option<Answer>) {
+        let mut queues = 0;
+        for command in commands {
+            let allowed = command.check_plugin_version(self.base.cluster_version());
+            let counted = || self.rules.check_count_limits(&self.base, command, queues);
+            if let Err(refusal) = allowed.and_then(|()| counted()) {
+                return (0, Some(Answer::Proposed(Err(refusal))));
+            }
+            queues += usize::from(matches!(command, Command::DeclareQueue(_)));
+        }
+        let completed: Vec<_> = commands.iter().map(|it| self.completed(it)).collect();
+        let commands: Vec<&Command> = completed.iter().map(|it| &**it).collect();
+        if let Some(cluster) = self.cluster() {
+            return (self.replicate_chain_for(cluster, &commands, reply), None);
+        }
+        let propose = |last: Option<_>, it: &&Command| Ok(last.max(self.propose_if_space(it)?.1));
+        let proposed = commands.iter().try_fold(None, propose);
+        let proposed = proposed.map(|at| (Outcome::default(), at));
+        (commands.len(), Some(Answer::Proposed(proposed)))
+    }
+
     /// Proposes a command without waiting for its outcome.
     pub fn propose_quietly(&self, command: &Command) {
         let on_done = |result: Result<Outcome, Refusal>| {

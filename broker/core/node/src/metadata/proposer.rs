@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use leveret_protocol::ReplyCode;
 use leveret_topology::{Command, Outcome, Refusal};
+use parking_lot::Mutex;
 
 use super::internal;
 use crate::MetadataLog;
@@ -43,6 +44,41 @@ impl MetadataLog {
         self.base.events.proposing(command);
         let proposals = cluster.groups.proposals();
         proposals.propose_while(command, Box::new(wanted), Box::new(on_done));
+    }
+
+    /// Proposes the first of a client's `commands` as a chain, and returns how many. Answers `reply`
+    /// once all have their outcomes, with the first refusal if there is one.
+    pub(super) fn replicate_chain_for(
+        &self,
+        cluster: &ClusterParts,
+        commands: &[&Command],
+        reply: &Arc<PendingReply>,
+    ) -> usize {
+        // The number of missing outcomes, and the refusals by position. All callbacks exist before
+        // the first one runs.
+        let shared = Arc::new((Arc::clone(reply), Mutex::new((0_usize, BTreeMap::new()))));
+        let mut proposed = 0;
+        cluster.groups.proposals().propose_chain(commands, || {
+            let (shared, client, position) = (Arc::clone(&shared), Arc::downgrade(reply), proposed);
+            proposed += 1;
+            shared.1.lock().0 += 1;
+            if let Some(command) = commands.get(position) {
+                self.base.events.proposing(command);
+            }
+            let on_done = move |result: Result<Outcome, Refusal>| {
+                let (missing, refusals) = &mut *shared.1.lock();
+                refusals.extend(result.err().map(|refusal| (position, refusal)));
+                *missing -= 1;
+                if *missing == 0 {
+                    let first = refusals.pop_first().map(|it| as_retryable(it.1));
+                    let proposed = first.map_or(Ok((Outcome::default(), None)), Err);
+                    shared.0.answer(Answer::Proposed(proposed));
+                }
+            };
+            // `shared` holds one reference; any other is the connection's.
+            let wanted = move || client.strong_count() > 1;
+            (Box::new(wanted), Box::new(on_done))
+        })
     }
 
     /// Proposes the first of `commands` as a chain, and blocks until their outcomes are known or

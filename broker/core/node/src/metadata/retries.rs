@@ -1,4 +1,4 @@
-//! Passes the settings of delayed retry from the metadata to the queue machines.
+//! Passes the settings for requeued messages from the metadata to the queue machines.
 
 use leveret_queue::Retry;
 use leveret_topology::{Command, QueueInfo, Topology};
@@ -14,12 +14,21 @@ fn retry_of(topology: &Topology, queue: &QueueInfo) -> Option<Retry> {
     })
 }
 
+/// Whether a queue is the one for QoS 1 and 2 of an MQTT session. MQTT requires that an
+/// unacknowledged message is sent again, also after its expiry.
+fn resends_expired(queue: &QueueInfo) -> bool {
+    queue.name.starts_with("mqtt-subscription-") && queue.name.ends_with("qos1")
+}
+
 impl MetadataLog {
     /// Takes the settings of all queues from a topology that replaces the previous one.
     pub(super) fn load_retries(&self, topology: &Topology) {
         let queues = topology.queues();
         let retries = queues.filter_map(|queue| Some((queue.id.0, retry_of(topology, queue)?)));
         self.base.bodies.retries().replace(retries.collect());
+        let resending = topology.queues().filter(|queue| resends_expired(queue));
+        let ids = resending.map(|queue| queue.id.0);
+        self.base.bodies.retries().replace_resending(ids.collect());
     }
 
     /// Updates the settings that an applied command may have changed.
@@ -29,6 +38,9 @@ impl MetadataLog {
         let vhost = match command {
             Command::DeclareQueue(declare) => {
                 let queue = topology.queue(&declare.vhost, &declare.name);
+                if let Some(queue) = queue.filter(|queue| resends_expired(queue)) {
+                    retries.set_resending(queue.id.0, true);
+                }
                 return queue.into_iter().for_each(|queue| update(queue));
             }
             Command::SetPolicy(set) => &set.vhost,

@@ -137,6 +137,12 @@ pub trait ProtocolConnection: Send {
     /// is the capacity of the task's own buffer.
     fn account(&mut self, input_bytes: usize);
 
+    /// Closes the connection with a last frame for a client that has missed its heartbeats. Returns
+    /// `false` if the protocol has none, and the connection is to be aborted.
+    fn close_for_timeout(&mut self, _why: &str) -> bool {
+        false
+    }
+
     /// Ends the connection because its client is gone or has timed out. A connection with work
     /// left, such as a will, becomes [`Lifecycle::Finishing`]: the task then polls it for up to
     /// 30 seconds until it is closed, and discards its output.

@@ -127,7 +127,7 @@ impl ClientSession {
         if is_new && !self.has_proposed() {
             self.check_exchange_share()?;
             if declare.delay_queue().is_some() {
-                self.check_queue_share()?;
+                self.check_queue_share(1)?;
             }
         }
         let declare = as_existing.unwrap_or_else(|| declare.clone());
@@ -170,7 +170,7 @@ impl ClientSession {
         self.propose_if(exists, Command::Unbind(change))
     }
 
-    fn binding(&self, spec: BindingSpec) -> ChangeBinding {
+    pub(super) fn binding(&self, spec: BindingSpec) -> ChangeBinding {
         ChangeBinding {
             vhost: self.session.vhost.clone(),
             source: spec.source,
@@ -211,7 +211,7 @@ impl ClientSession {
     }
 
     /// Declares a queue, or checks that the existing one is equivalent.
-    pub fn declare_queue(&mut self, mut spec: QueueSpec) -> Result<DeclaredQueue, Fault> {
+    pub fn declare_queue(&mut self, spec: QueueSpec) -> Result<DeclaredQueue, Fault> {
         self.await_metadata()?;
         let server_named = spec.name.is_none();
         let name = spec.name.clone().or_else(|| self.declaring.take());
@@ -219,31 +219,7 @@ impl ClientSession {
         if let Some(address) = self.find_reply_address(&name)? {
             return Ok(address);
         }
-        let (queues, vhost) = (&self.parts.queues, &self.session.vhost);
-        let durable = spec.durable && !spec.exclusive;
-        let is_temporary =
-            spec.exclusive || spec.auto_delete || spec.arguments.get("x-expires").is_some();
-        // oslo.messaging's reply queues are durable if they are quorum queues.
-        let is_for_replies =
-            name.starts_with("reply_") || !durable && (is_temporary || server_named);
-        let group = is_for_replies.then(|| queues.own_group(&name, durable));
-        let group = group
-            .flatten()
-            .unwrap_or_else(|| queues.choose_group(vhost, &name, durable, true));
-        let mut declare = DeclareQueue {
-            server_named,
-            durable,
-            auto_delete: spec.auto_delete,
-            exclusive_owner: spec.exclusive.then_some(self.id),
-            arguments: Arguments::from(spec.arguments),
-            placement: Placement {
-                local: group,
-                mirrored: group,
-            },
-            user: Some(self.session.user.clone()),
-            ..DeclareQueue::new(vhost, &name)
-        };
-        queues.prefer_local_group(&mut declare, is_for_replies);
+        let declare = self.placed_declare(&name, spec.clone());
         let mut result = self.find_or_declare(&declare);
         while self.lost_durability_race(&result) {
             self.asked.clear();
@@ -258,7 +234,6 @@ impl ClientSession {
             && self.owner_has_left(&declare.name)?
         {
             self.asked.clear();
-            spec.arguments = declare.arguments.as_table().clone();
             return self.declare_queue(spec);
         }
         let (Some(queue), at) = result? else {
@@ -267,6 +242,37 @@ impl ClientSession {
         let declared = self.describe(&queue, true, at)?;
         self.counts.queues_declared += 1;
         Ok(declared)
+    }
+
+    /// The command that declares the queue `name`, in the group that suits it.
+    pub(super) fn placed_declare(&self, name: &Name, spec: QueueSpec) -> DeclareQueue {
+        let server_named = spec.name.is_none();
+        let (queues, vhost) = (&self.parts.queues, &self.session.vhost);
+        let durable = spec.durable && !spec.exclusive;
+        let is_temporary =
+            spec.exclusive || spec.auto_delete || spec.arguments.get("x-expires").is_some();
+        // oslo.messaging's reply queues are durable if they are quorum queues.
+        let is_for_replies =
+            name.starts_with("reply_") || !durable && (is_temporary || server_named);
+        let group = is_for_replies.then(|| queues.own_group(name, durable));
+        let group = group
+            .flatten()
+            .unwrap_or_else(|| queues.choose_group(vhost, name, durable, true));
+        let mut declare = DeclareQueue {
+            server_named,
+            durable,
+            auto_delete: spec.auto_delete,
+            exclusive_owner: spec.exclusive.then_some(self.id),
+            arguments: Arguments::from(spec.arguments),
+            placement: Placement {
+                local: group,
+                mirrored: group,
+            },
+            user: Some(self.session.user.clone()),
+            ..DeclareQueue::new(vhost, name)
+        };
+        queues.prefer_local_group(&mut declare, is_for_replies);
+        declare
     }
 
     /// Returns the existing or newly declared queue, and the journal record that must be durable
@@ -295,7 +301,7 @@ impl ClientSession {
                 self.await_propagation(Some(found.id.0))?;
                 return Ok((Some(found), None));
             }
-            self.check_queue_share()?;
+            self.check_queue_share(1)?;
         }
         let (outcome, at) = self.propose_for_outcome(|| Command::DeclareQueue(declare.clone()))?;
         Ok((outcome.queue, at))

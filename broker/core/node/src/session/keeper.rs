@@ -199,9 +199,12 @@ impl Keeper {
     fn publish(&self, (vhost, _, owner): &WillId, will: &Will) -> Option<Vec<CommitPoint>> {
         let Sessions { base, queues, .. } = &*self.parts;
         let id = format!("will-{:x}", owner.0).into_bytes();
-        let encoded = PropertiesEdit::new(&will.message.properties)
-            .set(Property::MessageId, id)
-            .to_bytes();
+        let mut edit = PropertiesEdit::new(&will.message.properties).set(Property::MessageId, id);
+        if will.message.ttl_ms.is_some() {
+            let seconds = base.queue_time().now_ms() / 1000;
+            edit = edit.set(Property::Timestamp, seconds.to_be_bytes().to_vec());
+        }
+        let encoded = edit.to_bytes();
         let (properties, key) = (PropertiesRef::new(&encoded), will.message.key.as_bytes());
         let (route, checks) = route_own_checked(
             base,

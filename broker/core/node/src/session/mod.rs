@@ -49,6 +49,7 @@ pub(crate) mod routing;
 mod shares;
 mod spread;
 mod stored;
+mod subscriptions;
 mod wills;
 mod write_progress;
 
@@ -85,6 +86,7 @@ pub use refusals::{RefusalRun, RefusedClient, RefusedStep};
 #[doc(hidden)]
 pub use routes::RouteCache;
 pub use stored::Claim;
+pub use subscriptions::SubscriptionChanges;
 pub use write_progress::WriteProgress;
 
 /// Fan-out of one read at which the remaining input waits for the next poll: a few milliseconds of

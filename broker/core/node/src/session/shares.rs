@@ -167,22 +167,27 @@ impl ClientSession {
         &self,
         (name, limit): (&str, Option<u64>),
         count: fn(&VHost) -> usize,
+        more: u64,
     ) -> Result<(), Fault> {
         limit.map_or(Ok(()), |limit| {
             self.check_share(&Use {
                 name,
                 limit,
                 counts: self.count_in_vhosts(|it| count(it) as u64),
-                more: 1,
+                more,
                 code: ReplyCode::PreconditionFailed,
             })
         })
     }
 
-    /// Checks a new queue against `cluster_queue_limit`.
-    pub(super) fn check_queue_share(&self) -> Result<(), Fault> {
+    /// Checks `more` new queues against `cluster_queue_limit`.
+    pub(super) fn check_queue_share(&self, more: u64) -> Result<(), Fault> {
         let limit = self.parts.rules.restrictions().counts.queues;
-        self.check_object_share(("queues (cluster_queue_limit)", limit), VHost::queue_count)
+        self.check_object_share(
+            ("queues (cluster_queue_limit)", limit),
+            VHost::queue_count,
+            more,
+        )
     }
 
     /// Checks a new exchange against `cluster_exchange_limit`.
@@ -191,6 +196,7 @@ impl ClientSession {
         self.check_object_share(
             ("exchanges (cluster_exchange_limit)", limit),
             VHost::exchange_count,
+            1,
         )
     }
 

@@ -51,10 +51,13 @@ pub(super) struct Claimed {
     until_ms: u64,
     drops_will: bool,
     expiry_s: Option<u32>,
+    /// The store's count of dropped retained messages before the current save, unless that save
+    /// has dropped one itself.
+    dropped_retained: Option<u64>,
 }
 
 impl ClientSession {
-    fn stored_id(&self) -> Name {
+    pub(super) fn stored_id(&self) -> Name {
         self.session.client_id.as_deref().unwrap_or_default().into()
     }
 
@@ -157,6 +160,7 @@ impl ClientSession {
                 until_ms,
                 drops_will: false,
                 expiry_s: None,
+                dropped_retained: None,
             }));
             if is_previous_open && self.now_ms < until_ms {
                 return Err(self.retry_soon());
@@ -305,20 +309,33 @@ impl ClientSession {
         retained: &[StoredMessage],
         limits: RetainedLimits,
     ) -> Result<(Option<Location>, Option<Name>), Fault> {
-        let (owner, tenant) = (self.id, self.own_tenant(&self.base.topology()));
-        let (base, vhost) = (Arc::clone(&self.base), self.session.vhost.clone());
-        let stored = self.stored_session().filter(|_| !self.has_proposed());
-        if let Some((new, old)) = progress.zip(stored) {
-            self.check_progress_share(8 * new.len().saturating_sub(old.progress.len()) as u64)?;
-        }
-        let at = self.change_stored(|| {
-            let mut retained = retained.to_vec();
-            SessionChange::Save {
-                progress: progress.map(|it| (owner, it.to_vec())),
-                limits: (base.topology()).retained_share(&vhost, tenant, limits, &mut retained),
-                retained,
+        let mut save = None;
+        if !self.has_proposed() {
+            if let Some((new, old)) = progress.zip(self.stored_session()) {
+                self.check_progress_share(8 * new.len().saturating_sub(old.progress.len()) as u64)?;
             }
-        })?;
+            let dropped = self.read_stored(StoredState::dropped_retained);
+            let (topology, mut kept) = (self.base.topology(), retained.to_vec());
+            let tenant = self.own_tenant(&topology);
+            let limits = topology.retained_share(&self.session.vhost, tenant, limits, &mut kept);
+            drop(topology);
+            let is_whole = (kept.iter().zip(retained)).all(|(a, b)| a.body.len() == b.body.len());
+            if let Some(claimed) = &mut self.claimed {
+                claimed.dropped_retained = is_whole.then_some(dropped);
+            }
+            save = Some(SessionChange::Save {
+                progress: progress.map(|it| (self.id, it.to_vec())),
+                retained: kept,
+                limits,
+            });
+        }
+        // A repeated request finds its proposal, and builds none.
+        let at = self.change_stored(|| save.unwrap_or(SessionChange::Expire))?;
+        let dropped = self.claimed.as_ref().and_then(|it| it.dropped_retained);
+        if dropped == Some(self.read_stored(StoredState::dropped_retained)) {
+            // Another client has removed any message that is missing.
+            return Ok((at, None));
+        }
         let mut seen = rustc_hash::FxHashSet::default();
         let mut latest = retained
             .iter()
@@ -422,6 +439,11 @@ impl ClientSession {
                 .cloned()
                 .collect()
         })
+    }
+
+    /// Whether a message is retained under this key. It may have expired.
+    pub fn is_retained(&self, key: &str) -> bool {
+        self.read_stored(|stored| stored.is_retained(key))
     }
 
     /// Whether every node understands the notes of cluster version 7.

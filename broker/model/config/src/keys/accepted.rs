@@ -344,7 +344,7 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
             "protocol_strict_mode"
         ]
         "" ["aws.prefer_imdsv2" "event_exchange.protocol"]
-        "mqtt." ["message_interceptors.$stage.$name.$key" "sparkplug"]
+        "mqtt." ["message_interceptors.$stage.$name.$key"]
         "stream." [
             "advertised_host" "advertised_port" "advertised_tls_host" "advertised_tls_port"
             "credits_required_for_unblocking" "data_dir" "frame_max" "heartbeat" "initial_credits"

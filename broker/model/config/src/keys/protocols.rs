@@ -199,6 +199,8 @@ const MQTT: &[KeySpec] = keys! {
         "The virtual host of a client that names none.";
     "mqtt.exchange" = "amq.topic", Text(|c, it| c.protocols.mqtt.exchange = it),
         "The topic exchange of all MQTT messages.";
+    "mqtt.sparkplug" = "false", Flag(|c, on| c.protocols.mqtt.sparkplug = on),
+        "A topic that starts with `spBv1.0/` has a routing key that starts with `spBv1___0.`.";
     "mqtt.prefetch" = "10", Int(1, U16, "messages", |c, n| c.protocols.mqtt.prefetch = n as u16),
         "Unacknowledged deliveries of a client.";
     "mqtt.disconnect_on_unauthorized" = "true",

@@ -3,7 +3,7 @@
 use super::waiting::{LATE_MS, POLL_MS};
 use super::{Ctx, Queue};
 use crate::ready::Hot;
-use crate::{DeadReason, QueueClock, Seq, StoreError, TtlHistory};
+use crate::{DeadReason, QueueClock, QueueId, Seq, Store, StoreError, TtlHistory};
 
 /// The remaining budget of one slice. A million messages that fall due together then neither block
 /// the group nor become dead letters in memory at once. The timer runs the next slice.
@@ -99,9 +99,17 @@ impl Ttls {
 
     /// The steady time at which a message expires.
     #[inline]
-    pub(super) fn deadline(&self, hot: &Hot, clock: &QueueClock, now_ms: u64) -> Option<u64> {
+    pub(super) fn deadline(
+        &self,
+        hot: &Hot,
+        (store, queue): (&dyn Store, QueueId),
+        clock: &QueueClock,
+        now_ms: u64,
+    ) -> Option<u64> {
         let message = hot.message.as_ref()?;
-        let own = message.expiration_ms().filter(|_| !self.is_stream);
+        // A claimable message is marked as redelivered even if no consumer has had it.
+        let is_owed = || hot.redelivered && !hot.claimable && store.resends_expired(queue);
+        let own = (message.expiration_ms()).filter(|_| !self.is_stream && !is_owed());
         let ttl = match (self.history.of(hot.seq), own) {
             (Some(a), Some(b)) => a.min(b),
             (Some(a), None) => a,
@@ -187,17 +195,18 @@ impl Queue {
             let (ready, refill, ttls) = self.refill(ctx.store);
             let mut has_waited = false;
             let due = |hot: &Hot| {
-                ttls.deadline(hot, &clock, now).is_some_and(|at| {
-                    let is_over = match why {
-                        Expire::InTime | Expire::ForGet => at <= now,
-                        Expire::ForDelivery => {
-                            at < now && (hot.seq < fresh_from || now - at > late_ms)
-                        }
-                    };
-                    let is_due = is_over && !waiting.spares(hot, at, now);
-                    has_waited = is_due && waiting.was_ready_for(hot, at);
-                    is_due
-                })
+                ttls.deadline(hot, (refill.store, refill.queue), &clock, now)
+                    .is_some_and(|at| {
+                        let is_over = match why {
+                            Expire::InTime | Expire::ForGet => at <= now,
+                            Expire::ForDelivery => {
+                                at < now && (hot.seq < fresh_from || now - at > late_ms)
+                            }
+                        };
+                        let is_due = is_over && !waiting.spares(hot, at, now);
+                        has_waited = is_due && waiting.was_ready_for(hot, at);
+                        is_due
+                    })
             };
             let Some(hot) = ready.pop_expired(&refill, due)? else {
                 return Ok(true);
@@ -261,14 +270,16 @@ impl Queue {
             let clock = ctx.store.clock();
             let (ready, refill, ttls) = self.refill(ctx.store);
             for hot in ready.fronts(&refill)? {
-                at = at.min(match ttls.deadline(hot, &clock, now) {
-                    Some(deadline) if deadline > now => deadline,
-                    Some(deadline) if waiting.spares(hot, deadline, now) => {
-                        now.saturating_add(POLL_MS)
-                    }
-                    Some(_) if !holds => soon,
-                    _ => u64::MAX,
-                });
+                at = at.min(
+                    match ttls.deadline(hot, (refill.store, refill.queue), &clock, now) {
+                        Some(deadline) if deadline > now => deadline,
+                        Some(deadline) if waiting.spares(hot, deadline, now) => {
+                            now.saturating_add(POLL_MS)
+                        }
+                        Some(_) if !holds => soon,
+                        _ => u64::MAX,
+                    },
+                );
             }
         }
         if let Some(expires) = self.settings.expires_ms

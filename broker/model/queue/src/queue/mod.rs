@@ -430,7 +430,7 @@ impl Queue {
                 }
                 DeadReason::Expired => self
                     .ttls
-                    .deadline(hot, &clock, now_ms)
+                    .deadline(hot, (ctx.store, self.id), &clock, now_ms)
                     .is_none_or(|at| at <= until_ms),
                 DeadReason::MaxLen => {
                     self.waiting.over_since_ms(now_ms) <= until_ms

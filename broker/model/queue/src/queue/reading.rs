@@ -144,6 +144,10 @@ impl Store for Bounded<'_> {
         self.store.retry(queue)
     }
 
+    fn resends_expired(&self, queue: QueueId) -> bool {
+        self.store.resends_expired(queue)
+    }
+
     fn memory_tight(&self) -> bool {
         self.store.memory_tight()
     }

@@ -338,7 +338,7 @@ impl Applying<'_> {
             }
         }
         self.set(Some(new));
-        let claimed_ms = &mut self.vhost.stored.claimed_ms.0;
+        let claimed_ms = &mut self.vhost.stored.observed.claimed_ms;
         claimed_ms.insert(self.id.clone(), self.now_ms);
         Ok(())
     }
@@ -365,12 +365,16 @@ impl Applying<'_> {
         let (stored, key) = (&mut self.vhost.stored, message.key.clone());
         stored.set_retained(&key, None);
         let (count, bytes) = self.retained_elsewhere;
-        if !message.body.is_empty()
-            && count + (stored.retained.len() as u64) < limits.messages
+        if message.body.is_empty() {
+            return;
+        }
+        if count + (stored.retained.len() as u64) < limits.messages
             && bytes + stored.retained_bytes + message.bytes()
                 <= limits.bytes.min(RETAINED_BYTES_MAX)
         {
             stored.set_retained(&key, Some(message));
+        } else {
+            stored.observed.dropped_retained += 1;
         }
     }
 }

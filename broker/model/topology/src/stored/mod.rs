@@ -116,14 +116,18 @@ impl StoredSession {
     }
 }
 
-/// The queue time of each session's last claim. It is not in a snapshot, so it is no part of the
-/// replicated state, and the outcome of a command must not depend on it.
+/// This node's observations of the commands that it has applied. They are not in a snapshot, so
+/// they are no part of the replicated state, and the outcome of a command must not depend on them.
 #[derive(Default)]
-struct ClaimTimes(BTreeMap<Name, u64>);
+struct Observed {
+    /// The queue time of each session's last claim.
+    claimed_ms: BTreeMap<Name, u64>,
+    dropped_retained: u64,
+}
 
-impl std::fmt::Debug for ClaimTimes {
+impl std::fmt::Debug for Observed {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("ClaimTimes")
+        f.write_str("Observed")
     }
 }
 
@@ -136,7 +140,7 @@ pub struct StoredState {
     retained: BTreeMap<Name, Arc<StoredMessage>>,
     /// Each queue that a session names, with that session's client id.
     members: BTreeSet<(Name, Name)>,
-    claimed_ms: ClaimTimes,
+    observed: Observed,
     /// The size of `sessions` and `due`.
     session_bytes: u64,
     retained_bytes: u64,
@@ -150,7 +154,13 @@ impl StoredState {
 
     /// The queue time of a session's last claim, unless the claim came with a snapshot.
     pub fn claimed_ms(&self, id: &str) -> Option<u64> {
-        self.claimed_ms.0.get(id).copied()
+        self.observed.claimed_ms.get(id).copied()
+    }
+
+    /// The number of messages that the limits kept from being retained since the last snapshot
+    /// was restored.
+    pub fn dropped_retained(&self) -> u64 {
+        self.observed.dropped_retained
     }
 
     /// All sessions, by client id.
@@ -216,7 +226,7 @@ impl StoredState {
         let old = match &session {
             Some(session) => self.sessions.insert(id.clone(), Arc::clone(session)),
             None => {
-                self.claimed_ms.0.remove(id);
+                self.observed.claimed_ms.remove(id);
                 self.sessions.remove(id)
             }
         };

@@ -70,7 +70,7 @@ impl ClientProtocol for Connection {
             Notice::Close(fault) => self.close(fault, 0, 0),
             Notice::NoQuorum => self.finish_close(),
             Notice::HeartbeatDue => put_heartbeat(&mut self.core.out),
-            Notice::HungUp(_) | Notice::Tick | Notice::FreeBuffers => {}
+            Notice::HungUp(_) | Notice::TimedOut(_) | Notice::Tick | Notice::FreeBuffers => {}
         }
     }
 

@@ -213,7 +213,7 @@ impl ClientProtocol for Connection {
             Notice::NoQuorum => self.finish_close(),
             Notice::HeartbeatDue => self.wire.output.buffer().extend_from_slice(&HEARTBEAT),
             Notice::FreeBuffers => (self.wire.scratch, self.intake.properties) = Default::default(),
-            Notice::HungUp(_) | Notice::Tick => {}
+            Notice::HungUp(_) | Notice::TimedOut(_) | Notice::Tick => {}
         }
     }
 

@@ -107,6 +107,7 @@ impl Connection {
         let connect = Connect::parse(body, &mut self.sender.version)?;
         self.client
             .set_protocol(protocol_name(self.sender.version, self.is_web));
+        self.sender.mapping.is_sparkplug = self.settings.mqtt.sparkplug;
         let mut reply = self.negotiate(&connect);
         let has_method = connect
             .properties
@@ -179,10 +180,10 @@ impl Connection {
                 ids::TOPIC_ALIAS_MAXIMUM,
                 settings.topic_alias_maximum.into(),
             ),
+            (ids::SESSION_EXPIRY, self.expiry_s),
         ];
-        let shortened = (self.expiry_s < expiry_s).then_some((ids::SESSION_EXPIRY, self.expiry_s));
         let mut reply = Vec::new();
-        for (id, number) in limits.into_iter().chain(shortened) {
+        for (id, number) in limits {
             ids::put(&mut reply, id, Value::Number(number));
         }
         reply
@@ -255,11 +256,18 @@ impl Connection {
             Reason::InvalidTopic,
             "the will's topic is empty or has a wildcard",
         )?;
-        let key = topic::key(will.topic);
+        let key = self.sender.mapping.key(will.topic);
         Ok(Will {
             exchange: self.settings.mqtt.exchange.as_str().into(),
             message: StoredMessage {
-                properties: message::encode(will, key.as_bytes(), None)?.into_owned(),
+                properties: message::encode(
+                    will,
+                    key.as_bytes(),
+                    None,
+                    self.sender.mapping,
+                    || None,
+                )?
+                .into_owned(),
                 key: key.into(),
                 body: will.payload.to_vec(),
                 time_ms: 0,

@@ -3,6 +3,7 @@
 //! Publishes and acknowledgements of QoS 0 and 1 go straight into the session's batch. Any other
 //! packet becomes a list of [`Step`]s, and input and deliveries wait until those are done.
 
+mod commit;
 mod connect;
 mod publish;
 mod resume;
@@ -271,7 +272,10 @@ impl Connection {
         let text = &failure.text;
         let is_forced = matches!(
             failure.reason,
-            Reason::TakenOver | Reason::ShuttingDown | Reason::AdministrativeAction
+            Reason::KeepAliveTimeout
+                | Reason::TakenOver
+                | Reason::ShuttingDown
+                | Reason::AdministrativeAction
         );
         let client_id = &self.sender.subscriptions.client_id;
         self.client
@@ -397,13 +401,18 @@ impl ClientProtocol for Connection {
         if self.is_delivering {
             self.finish_deliveries();
         }
-        if self.sender.is_refused && self.client.is_open() {
-            self.fail(&Reason::QuotaExceeded.because("a queue has refused a message"));
-        }
+        self.handle_refusals();
     }
 
     fn notify(&mut self, notice: Notice) {
         match notice {
+            Notice::TimedOut(why) => {
+                // A client that has stopped reading would keep its socket for nothing.
+                let is_open = self.lifecycle == Lifecycle::Open && !self.is_output_held();
+                if is_open && self.sender.is_v5() && self.sender.output.is_empty() {
+                    self.fail(&Reason::KeepAliveTimeout.because(why));
+                }
+            }
             Notice::HungUp(unread_bytes) => self.arrival.unread_bytes = Some(unread_bytes),
             Notice::FreeBuffers => self.sender.free(),
             _ if self.lifecycle == Lifecycle::Closed => {}

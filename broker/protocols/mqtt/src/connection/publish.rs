@@ -6,16 +6,17 @@
 
 use leveret_node::session;
 use leveret_topology::{RetainedLimits, StoredMessage};
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
 
 use super::steps::Step;
 use super::{Connection, channel};
 use crate::failure::{Failure, Reason, ensure};
 use crate::packet::Publish;
 use crate::packet::properties::TOPIC_ALIAS;
-use crate::progress::ROUTED;
+use crate::progress::{ROUTED, WITHHELD};
 use crate::sender::Receipt;
-use crate::{message, topic};
+use crate::topic::{self, Mapping};
+use crate::{message, note};
 
 /// The unfinished publishes that a version 5 client may have. It is enforced for QoS 2.
 pub(super) const RECEIVE_MAXIMUM: u16 = 1024;
@@ -48,7 +49,10 @@ pub(super) struct Publishing {
     key: Vec<u8>,
     staged: Vec<Incoming>,
     staged_bytes: u64,
+    /// The hashes of the keys whose retained messages this connection has stored again.
+    retained_again: FxHashSet<u64>,
     has_logged_limit: bool,
+    has_logged_withheld: bool,
     has_logged_refusal: bool,
 }
 
@@ -65,7 +69,12 @@ impl Publishing {
 
     /// Returns the routing key in the buffer, which the caller puts back.
     #[inline]
-    fn take_key(&mut self, publish: &Publish<'_>, aliases_max: u16) -> Result<Vec<u8>, Failure> {
+    fn take_key(
+        &mut self,
+        publish: &Publish<'_>,
+        aliases_max: u16,
+        mapping: Mapping,
+    ) -> Result<Vec<u8>, Failure> {
         let mut key = std::mem::take(&mut self.key);
         key.clear();
         let alias = publish.properties.number(TOPIC_ALIAS);
@@ -85,7 +94,7 @@ impl Publishing {
                 Reason::InvalidTopic,
                 "the topic has a wildcard",
             )?;
-            topic::put_key(&mut key, publish.topic);
+            mapping.put_key(&mut key, publish.topic);
             if let Some(alias) = alias {
                 self.aliases.insert(alias, key.as_slice().into());
             }
@@ -101,14 +110,17 @@ impl Connection {
         self.client
             .check_body_size(publish.payload.len() as u64)
             .map_err(too_large)?;
-        let key = self
-            .publishing
-            .take_key(publish, self.settings.mqtt.topic_alias_maximum)?;
-        let properties = message::encode(publish, &key, self.sender.subscriptions.publisher())?;
+        let (aliases_max, mapping) = (self.settings.mqtt.topic_alias_maximum, self.sender.mapping);
+        let key = self.publishing.take_key(publish, aliases_max, mapping)?;
+        let (publisher, now_ms) = (self.sender.subscriptions.publisher(), || {
+            Some(self.client.queue_time_ms())
+        });
+        let properties = message::encode(publish, &key, publisher, mapping, now_ms)?;
         let receipt = Receipt {
             qos: publish.qos,
             id: publish.id,
             token: ROUTED,
+            is_unretained: false,
         };
         let is_staged = publish.retain || publish.qos == 2 || self.publishing.has_staged();
         if !is_staged {
@@ -250,9 +262,20 @@ impl Connection {
             _ if incoming.answer.is_some() => {
                 progress.is_changed |= progress.received.remove(&receipt.id).is_some()
             }
+            Some(token @ (ROUTED | WITHHELD)) => {
+                (incoming.answer, incoming.retain) = (Some(Reason::Success), false);
+                if token == WITHHELD {
+                    receipt.qos = 0;
+                }
+            }
             Some(token) => {
-                (receipt.token, incoming.retain) = (token, false);
-                incoming.answer = (token == ROUTED).then_some(Reason::Success);
+                receipt.token = token;
+                // A resend must not replace a newer retained message. If its topic has none, the
+                // store may have been full. Later resends to that topic then follow it.
+                let (key, again) = (&incoming.message.key, &mut self.publishing.retained_again);
+                incoming.retain = incoming.retain
+                    && (again.contains(&note::hash(key)) || !self.client.is_retained(key));
+                again.extend(incoming.retain.then(|| note::hash(key)));
             }
             None => {
                 let fits = !is_v5
@@ -313,17 +336,59 @@ impl Connection {
             .save_stored(progress, retained, self.retained_limits())?;
         self.hold_until(at);
         self.is_saving = false;
+        if missing.is_some() {
+            self.mark_unretained();
+        }
         if let Some(key) = missing
             && !std::mem::replace(&mut self.publishing.has_logged_limit, true)
         {
             tracing::warn!(
                 connection = self.client.log_name(),
                 routing_key = ?key,
-                "the store of retained messages is full; a message is delivered but not retained. \
-                 Remove retained messages, or raise the limits of mqtt.retained_message_store"
+                "the store of retained messages is full; a message is delivered, but neither \
+                 retained nor acknowledged as a success. Remove retained messages, or raise the \
+                 limits of mqtt.retained_message_store"
             );
         }
         Ok(())
+    }
+
+    /// Marks the staged messages that the store lacks, unless a later one has removed them.
+    fn mark_unretained(&mut self) {
+        let staged = self.steps.iter_mut().map_while(|step| match step {
+            Step::Route(incoming) => Some(incoming),
+            _ => None,
+        });
+        let staged: Vec<_> = staged.filter(|it| it.retain).collect();
+        let mut removed = FxHashSet::default();
+        for incoming in staged.into_iter().rev() {
+            let key = &incoming.message.key;
+            removed.extend(incoming.message.body.is_empty().then(|| key.clone()));
+            incoming.receipt.is_unretained =
+                !removed.contains(key) && !self.client.is_retained(key);
+        }
+    }
+
+    /// Acts on the refusals among the latest confirms. Call this in each poll.
+    #[inline]
+    pub(super) fn handle_refusals(&mut self) {
+        if !std::mem::take(&mut self.sender.has_refusals) {
+            return;
+        }
+        if self.steps.is_empty() && self.is_unsaved() {
+            self.plan([]);
+            self.client.outbox().wake();
+        }
+        if !self.sender.is_v5()
+            && !std::mem::replace(&mut self.publishing.has_logged_withheld, true)
+        {
+            tracing::warn!(
+                connection = self.client.log_name(),
+                "withheld the acknowledgement of an MQTT message, because a queue or the store of \
+                 retained messages is full; the publisher may stall until it reconnects. Consume \
+                 or delete the full queue, or raise its limit"
+            );
+        }
     }
 
     pub(super) fn route_staged(&mut self, incoming: &Incoming) -> Result<(), Failure> {

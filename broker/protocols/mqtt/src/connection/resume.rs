@@ -7,9 +7,9 @@ use leveret_topology::{Name, StoredSession};
 
 use super::Connection;
 use super::steps::Step;
-use super::subscribe::Change;
+use super::subscribe::{Change, Request};
 use crate::failure::{Failure, Reason};
-use crate::note::{self, DECLARED, Note};
+use crate::note::{self, DECLARED, Note, Summary};
 use crate::packet::{Options, Version};
 use crate::subscriptions::Source;
 use crate::topic::{self, Filter};
@@ -64,9 +64,11 @@ impl Connection {
         for (queue, note) in &session.queues {
             if let Some((key, options)) = Options::from_note(note) {
                 let shared = Some(queue.clone());
-                changes.push(Change::Begin(Filter { key, shared }, Some(options)));
+                let key = self.sender.mapping.replacement(&key).unwrap_or(key);
+                self.resume_request(Filter { key, shared }, Some(options));
             }
         }
+        changes.push(Change::Plan);
         if !is_whole && self.sender.version != Version::V31 {
             // Without Session Present, the client forgets its transfers and reuses their ids.
             let progress = &mut self.sender.progress;
@@ -81,8 +83,8 @@ impl Connection {
     /// Takes the bindings of one of the session's queues as subscriptions, and adds the steps for
     /// their unfinished replays. Returns `false` if an imported binding may stand for another filter.
     fn read_bindings(&mut self, index: usize, changes: &mut Vec<Change>) -> bool {
-        let text = &self.subscribing.notes[index];
-        let (replays, mut is_exact) = (Note::decode(text).unwrap_or_default().replays, true);
+        let text = self.subscribing.notes[index].clone();
+        let (replays, mut is_exact) = (Note::decode(&text).unwrap_or_default().replays, true);
         let mut bindings = self.client.known_bindings(&self.subscribing.queues[index]);
         bindings.retain(|it| it.id.source == *self.settings.mqtt.exchange);
         for binding in bindings {
@@ -98,8 +100,25 @@ impl Connection {
             let options = Options::from_arguments(binding.id.arguments.as_table(), index);
             let filter = Filter { key, shared: None };
             self.sender.subscriptions.set(&filter, Some(options));
+            if let Some(key) = self.sender.mapping.replacement(&filter.key) {
+                let options = Options {
+                    retain_handling: 2,
+                    ..options
+                };
+                self.resume_request(Filter { key, shared: None }, Some(options));
+                self.resume_request(filter, None);
+            }
         }
         is_exact
+    }
+
+    fn resume_request(&mut self, filter: Filter, options: Option<Options>) {
+        let request = Request {
+            at: 0,
+            filter,
+            options,
+        };
+        self.subscribing.checked.push_back(request);
     }
 
     /// Ties the session's QoS 2 deliveries to its present queue.
@@ -108,45 +127,43 @@ impl Connection {
         self.sender.resume(queue.map_or(0, |queue| queue.id.0));
     }
 
-    /// The note for one of the session's queues, unless it is stored already or no connection will
-    /// read it. It leaves out the subscription `without`.
-    fn new_note(&self, index: usize, without: Option<&Name>) -> Option<String> {
+    /// The note for one of the session's queues with these subscriptions, unless no connection will
+    /// read it.
+    pub(super) fn note(&self, index: usize, subscriptions: Summary) -> Option<String> {
         if self.expiry_s == 0 {
             return None;
         }
         let mut note = Note {
-            subscriptions: self.sender.subscriptions.summaries[index],
+            subscriptions,
             replays: Vec::new(),
         };
-        if let Some(key) = without {
-            note.subscriptions.remove(key);
-        }
         if index == 1 {
             note.replays = self.sender.deliveries.replays.unfinished().to_vec();
         }
-        let text = match self.subscribing.is_consuming[index] {
+        Some(match self.subscribing.is_consuming[index] {
             false => String::new(),
             true if self.client.may_store_long_notes() => note.encode(),
             true => DECLARED.to_owned(),
-        };
-        (text != self.subscribing.notes[index]).then_some(text)
+        })
+    }
+
+    /// The present note for one of the session's queues, unless it is stored already.
+    fn new_note(&self, index: usize) -> Option<String> {
+        let note = self.note(index, self.sender.subscriptions.summaries[index]);
+        note.filter(|it| *it != self.subscribing.notes[index])
     }
 
     /// Plans the steps that bring the stored notes up to date.
     pub(super) fn plan_notes(&mut self) {
         for index in 0..self.subscribing.notes.len() {
-            if self.new_note(index, None).is_some() {
-                self.plan([Step::Subscription(Change::Note(index, None))]);
+            if self.new_note(index).is_some() {
+                self.plan([Step::Subscription(Change::Note(index))]);
             }
         }
     }
 
-    pub(super) fn store_note(
-        &mut self,
-        index: usize,
-        without: Option<&Name>,
-    ) -> Result<(), Failure> {
-        let Some(text) = self.new_note(index, without) else {
+    pub(super) fn store_note(&mut self, index: usize) -> Result<(), Failure> {
+        let Some(text) = self.new_note(index) else {
             return Ok(());
         };
         let stored = self

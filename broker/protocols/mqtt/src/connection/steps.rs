@@ -32,6 +32,18 @@ pub(super) enum Step {
     Fail(Failure),
 }
 
+impl Step {
+    /// Whether the step adds at most messages to the batch, and so needs no flush before it.
+    fn joins_batch(&self) -> bool {
+        matches!(
+            self,
+            Step::Stage(_)
+                | Step::Route(_)
+                | Step::Subscription(Change::Replay { .. } | Change::Finish(_))
+        )
+    }
+}
+
 /// The state of a step whose request has ended.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Ran {
@@ -62,7 +74,7 @@ impl Connection {
         while !self.client.is_waiting()
             && let Some(mut step) = self.steps.pop_front()
         {
-            if !matches!(step, Step::Stage(_) | Step::Route(_)) {
+            if !step.joins_batch() {
                 self.settle();
                 self.client.flush(generations(&self.channels));
             }

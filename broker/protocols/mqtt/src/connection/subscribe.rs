@@ -1,9 +1,13 @@
 //! Handles SUBSCRIBE and UNSUBSCRIBE (sections 3.8 and 3.10) with queues, bindings and consumers.
 
+use std::collections::VecDeque;
+
 use leveret_node::session::{BindingSpec, Lifecycle, NewMessage, QueueSpec, Subscribe};
 use leveret_protocol::{FieldTable, PropertiesRef};
 use leveret_topology::{Destination, Name};
+use rustc_hash::FxHashSet;
 
+use super::commit::Commit;
 use super::steps::{Ran, Step};
 use super::{Connection, channel};
 use crate::failure::{Failure, Reason, ensure};
@@ -22,34 +26,43 @@ const REPLAY_BYTES_MAX: u64 = 1 << 20;
 /// The longest `x-expires` that a queue takes: ten years.
 const EXPIRES_S_MAX: u32 = 315_360_000;
 
+/// One filter of a SUBSCRIBE, or without options of an UNSUBSCRIBE.
+#[derive(Clone)]
+pub(super) struct Request {
+    /// The position of the filter's reason code in the reply.
+    pub at: usize,
+    pub filter: Filter,
+    pub options: Option<Options>,
+}
+
+impl Request {
+    /// The index of the session's queue that the subscription needs.
+    pub fn own_queue(&self) -> Option<usize> {
+        let options = self.options.filter(|_| self.filter.shared.is_none());
+        options.map(|it| it.queue())
+    }
+}
+
 /// A step of a SUBSCRIBE or an UNSUBSCRIBE.
 pub(super) enum Change {
-    /// Plans the steps that give a filter these options, or remove it. The last one is `Finish`.
-    Begin(Filter, Option<Options>),
-    /// Decides the steps that follow, so that a refused subscription changes nothing.
-    Check {
-        source: Source,
-        binding: BindingSpec,
-        is_declared: bool,
-    },
-    /// Adds a queue with its note to the stored session, or removes it.
-    Share(Name, Option<String>),
-    /// Stores the note of one of the session's own queues, without the subscription with this key.
-    Note(usize, Option<Name>),
-    Declare(Source),
+    /// Decides the steps of a request in advance, so that a refused subscription changes nothing.
+    Check(Request),
+    /// Plans a commit for the checked requests, up to the first that repeats a filter.
+    Plan,
+    Commit(Box<Commit>),
+    /// Removes the queue of a refused shared subscription from the stored session.
+    Unshare(Name),
+    /// Stores the note of one of the session's own queues.
+    Note(usize),
     Consume(Source),
-    Cancel(Source),
-    Bind(BindingSpec),
-    Unbind(BindingSpec),
     /// Collects the retained messages for a binding key that follow the key `after`.
     Replay {
         queue: usize,
         key: Name,
         after: Option<Name>,
     },
-    Finish(Filter, Option<Options>),
-    /// Answers a filter without a change.
-    Answer(Reason),
+    /// Ends the steps that follow the commit of a request.
+    Finish(Request),
     /// Sends the SUBACK or UNSUBACK with this packet id.
     Reply(u8, u16),
 }
@@ -62,6 +75,10 @@ pub(super) struct Subscribing {
     pub is_consuming: [bool; 2],
     /// The stored notes of those queues.
     pub notes: [String; 2],
+    /// The requests that await their commit.
+    pub checked: VecDeque<Request>,
+    /// The size of the retained messages that were enqueued since a replay last paused.
+    replayed_bytes: u64,
     /// The reason codes of the next reply.
     codes: Vec<u8>,
     /// Ends the connection after that reply.
@@ -74,47 +91,45 @@ impl Connection {
         id: u16,
         filters: &[(&str, Options)],
     ) -> Result<(), Failure> {
-        let changes = filters
-            .iter()
-            .map(|(text, options)| self.parse_change(text, Some(*options)));
-        let changes = changes.collect::<Result<Vec<_>, _>>()?;
-        self.plan(
-            changes
-                .into_iter()
-                .chain([
-                    Change::Note(0, None),
-                    Change::Note(1, None),
-                    Change::Reply(SUBACK, id),
-                ])
-                .map(Step::Subscription),
-        );
-        Ok(())
+        let filters = filters.iter().map(|it| (it.0, Some(it.1)));
+        self.plan_requests(filters, Change::Reply(SUBACK, id))
     }
 
     pub(super) fn unsubscribe(&mut self, id: u16, filters: &[&str]) -> Result<(), Failure> {
-        let changes = filters.iter().map(|text| self.parse_change(text, None));
-        let changes = changes.collect::<Result<Vec<_>, _>>()?;
-        self.plan(
-            changes
-                .into_iter()
-                .chain([
-                    Change::Note(0, None),
-                    Change::Note(1, None),
-                    Change::Reply(UNSUBACK, id),
-                ])
-                .map(Step::Subscription),
-        );
+        let filters = filters.iter().map(|text| (*text, None));
+        self.plan_requests(filters, Change::Reply(UNSUBACK, id))
+    }
+
+    fn plan_requests<'a>(
+        &mut self,
+        filters: impl ExactSizeIterator<Item = (&'a str, Option<Options>)>,
+        reply: Change,
+    ) -> Result<(), Failure> {
+        // Each valid filter replaces its code.
+        self.subscribing.codes = vec![Reason::InvalidFilter as u8; filters.len()];
+        let mut changes = Vec::new();
+        for (at, (text, options)) in filters.enumerate() {
+            changes.extend(self.parse_request(at, text, options)?.map(Change::Check));
+        }
+        changes.extend([Change::Plan, Change::Note(0), Change::Note(1), reply]);
+        self.plan(changes.into_iter().map(Step::Subscription));
         Ok(())
     }
 
-    fn parse_change(&self, text: &str, mut options: Option<Options>) -> Result<Change, Failure> {
-        let Some(filter) = Filter::parse(text) else {
+    /// Returns `None` for an invalid filter of a version 5 client.
+    fn parse_request(
+        &self,
+        at: usize,
+        text: &str,
+        mut options: Option<Options>,
+    ) -> Result<Option<Request>, Failure> {
+        let Some(filter) = Filter::parse(text, self.sender.mapping) else {
             ensure(
                 self.sender.is_v5(),
                 Reason::InvalidFilter,
                 "a topic filter is invalid",
             )?;
-            return Ok(Change::Answer(Reason::InvalidFilter));
+            return Ok(None);
         };
         match &mut options {
             Some(options) if filter.shared.is_some() => {
@@ -131,93 +146,139 @@ impl Connection {
             }
             _ => {}
         }
-        Ok(Change::Begin(filter, options))
+        Ok(Some(Request {
+            at,
+            filter,
+            options,
+        }))
+    }
+
+    /// Puts steps ahead of all planned ones.
+    pub(super) fn plan_next(&mut self, changes: Vec<Change>) {
+        for change in changes.into_iter().rev() {
+            self.steps.push_front(Step::Subscription(change));
+        }
     }
 
     pub(super) fn change_subscription(&mut self, change: &mut Change) -> Result<Ran, Failure> {
+        // A CONNACK cannot refuse one subscription, so a failure while resuming ends the connection.
+        let may_refuse = self.lifecycle != Lifecycle::Handshake;
         let failure = match self.run_change(change) {
-            Err(failure) if !failure.waits => failure,
+            Err(failure) if may_refuse && failure.is_refusal() => failure,
             result => return result,
         };
-        // A CONNACK cannot refuse one subscription, so a failure while resuming ends the connection.
-        let is_refusal = self.lifecycle != Lifecycle::Handshake
-            && matches!(
-                failure.reason,
-                Reason::NotAuthorized | Reason::ImplementationSpecific | Reason::QuotaExceeded
-            );
-        let last = self
-            .steps
-            .iter()
-            .position(|step| matches!(step, Step::Subscription(Change::Finish(..))));
-        let Some(last) = last.filter(|_| is_refusal) else {
-            return Err(failure);
-        };
-        let finish = self.steps.drain(..=last).next_back();
-        if let Some(Step::Subscription(Change::Finish(filter, _))) = finish
-            && !self.sender.subscriptions.contains(&filter)
-            && let Some(queue) = filter.shared
-        {
-            self.steps
-                .push_front(Step::Subscription(Change::Share(queue, None)));
-        }
-        self.add_code(failure.reason as u8);
-        if let Err(failure) = self.tolerate(failure) {
-            self.subscribing.failure = Some(failure);
+        match change {
+            Change::Check(request) => self.refuse(request, failure, false),
+            Change::Commit(commit) => self.retry_commit(commit, failure),
+            // The next step is the `Finish` of the same request.
+            Change::Consume(_) | Change::Replay { .. } => match self.steps.pop_front() {
+                Some(Step::Subscription(Change::Finish(request))) => {
+                    self.refuse(&request, failure, true)
+                }
+                _ => return Err(failure),
+            },
+            _ => return Err(failure),
         }
         Ok(Ran::Done)
     }
 
-    fn add_code(&mut self, code: u8) {
-        if self.lifecycle != Lifecycle::Handshake {
-            let highest = if self.sender.is_v5() {
-                u8::MAX
-            } else {
-                Reason::Unspecified as u8
-            };
-            self.subscribing.codes.push(code.min(highest));
+    /// Answers a request with a failure. With `has_begun`, some of its changes may have been made.
+    pub(super) fn refuse(&mut self, request: &Request, failure: Failure, has_begun: bool) {
+        if let Some(queue) = &request.filter.shared
+            && has_begun
+            && !self.sender.subscriptions.contains(&request.filter)
+        {
+            self.plan_next(vec![Change::Unshare(queue.clone())]);
+        }
+        self.set_code(request, failure.reason as u8);
+        if let Err(failure) = self.tolerate(failure) {
+            self.subscribing.failure = Some(failure);
+        }
+    }
+
+    /// A resumed subscription has no reply, and so no code.
+    fn set_code(&mut self, request: &Request, code: u8) {
+        let highest = match self.sender.is_v5() {
+            true => u8::MAX,
+            false => Reason::Unspecified as u8,
+        };
+        if let Some(slot) = self.subscribing.codes.get_mut(request.at) {
+            *slot = code.min(highest);
         }
     }
 
     fn run_change(&mut self, change: &mut Change) -> Result<Ran, Failure> {
-        let mut at = None;
         match change {
-            Change::Begin(filter, options) => {
-                for change in self.changes_for(filter, *options).into_iter().rev() {
-                    self.steps.push_front(Step::Subscription(change));
-                }
+            Change::Check(request) => self.check_request(request)?,
+            Change::Plan => self.plan_commit(),
+            Change::Commit(commit) => return self.continue_commit(commit),
+            Change::Unshare(queue) => {
+                let at = self.client.set_stored_queue(queue, None)?;
+                self.hold_until(at);
             }
-            Change::Check {
-                source,
-                binding,
-                is_declared,
-            } => {
-                let declare = is_declared.then(|| self.queue_spec(source));
-                let queue = binding.destination.name();
-                (self.client).check_subscription(queue, declare.as_ref(), Some(binding))?
-            }
-            Change::Share(queue, note) => {
-                at = self.client.set_stored_queue(queue, note.as_deref())?
-            }
-            Change::Note(index, without) => self.store_note(*index, without.as_ref())?,
-            Change::Declare(source) => at = self.client.declare_queue(self.queue_spec(source))?.at,
+            Change::Note(index) => self.store_note(*index)?,
             Change::Consume(source) => self.consume(source)?,
-            Change::Cancel(source) => channel(&mut self.channels)?.cancel(
-                &mut self.client,
-                source.tag(),
-                &mut self.sender,
-            )?,
-            Change::Bind(binding) => at = self.client.bind(binding.clone())?,
-            Change::Unbind(binding) => at = self.client.unbind(binding.clone())?,
             Change::Replay { queue, key, after } => return self.replay(*queue, key, after),
-            Change::Finish(filter, options) => {
-                self.sender.subscriptions.set(filter, *options);
-                self.add_code(options.map_or(0, |it| it.qos));
+            Change::Finish(request) => {
+                (self.sender.subscriptions).set(&request.filter, request.options);
+                self.set_code(request, request.options.map_or(0, |it| it.qos));
             }
-            Change::Answer(reason) => self.add_code(*reason as u8),
             Change::Reply(kind, id) => return self.reply(*kind, *id),
         }
-        self.hold_until(at);
         Ok(Ran::Done)
+    }
+
+    fn check_request(&mut self, request: &Request) -> Result<(), Failure> {
+        if let Some(reason) = self.subscribing.failure.as_ref().map(|it| it.reason) {
+            // As in RabbitMQ, a refusal that ends the connection covers the filters behind it.
+            self.set_code(request, reason as u8);
+            return Ok(());
+        }
+        if let Some(options) = request.options {
+            let shared = request.filter.shared.clone();
+            let is_declared = shared.is_some() || !self.subscribing.is_consuming[options.queue()];
+            let source = shared.map_or(Source::Own(options.queue()), Source::Shared);
+            let declare = is_declared.then(|| self.queue_spec(&source));
+            let binding = self.binding(
+                self.queue_of(&source),
+                &request.filter.key,
+                FieldTable::new(),
+            );
+            let queue = binding.destination.name();
+            (self.client).check_subscription(queue, declare.as_ref(), Some(&binding))?;
+        }
+        self.subscribing.checked.push_back(request.clone());
+        Ok(())
+    }
+
+    fn plan_commit(&mut self) {
+        let mut rest = std::mem::take(&mut self.subscribing.checked);
+        let (mut requests, mut filters) = (Vec::new(), FxHashSet::default());
+        let mut count = self.sender.subscriptions.count();
+        while rest
+            .front()
+            .is_some_and(|it| filters.insert(it.filter.clone()))
+            && let Some(request) = rest.pop_front()
+        {
+            let is_new = !self.sender.subscriptions.contains(&request.filter);
+            if is_new && request.options.is_none() {
+                self.set_code(&request, Reason::NoSubscriptionExisted as u8);
+            } else if is_new && count >= FILTERS_MAX {
+                self.set_code(&request, Reason::QuotaExceeded as u8);
+            } else {
+                count += usize::from(is_new);
+                requests.push(request);
+            }
+        }
+        let mut next = Vec::new();
+        if !requests.is_empty() {
+            next.push(Commit::step(requests, false));
+        }
+        if !rest.is_empty() {
+            next.push(Change::Plan);
+            self.subscribing.checked = rest;
+        }
+        self.plan_next(next);
     }
 
     /// The reply waits until the queue has the retained messages.
@@ -233,111 +294,6 @@ impl Connection {
         }
         self.sender.put(kind, &id.to_be_bytes(), &[], &codes);
         self.subscribing.failure.take().map_or(Ok(Ran::Done), Err)
-    }
-
-    fn changes_for(&self, filter: &Filter, options: Option<Options>) -> Vec<Change> {
-        let subscriptions = &self.sender.subscriptions;
-        let is_new = !subscriptions.contains(filter);
-        let mut changes = match (&filter.shared, options) {
-            (_, None) if is_new => return vec![Change::Answer(Reason::NoSubscriptionExisted)],
-            _ if is_new && subscriptions.count() >= FILTERS_MAX => {
-                return vec![Change::Answer(Reason::QuotaExceeded)];
-            }
-            (None, None) => self.unbinds(&filter.key, None),
-            (None, Some(options)) => self.own_changes(&filter.key, options, is_new),
-            (Some(queue), None) => vec![
-                Change::Cancel(Source::Shared(queue.clone())),
-                Change::Share(queue.clone(), None),
-            ],
-            (Some(queue), Some(options)) => {
-                let source = Source::Shared(queue.clone());
-                let mut changes = vec![
-                    Change::Share(queue.clone(), Some(options.to_note(&filter.key))),
-                    Change::Declare(source.clone()),
-                ];
-                // The bind checks the topic permission, so it precedes the consumer.
-                changes.push(Change::Bind(self.binding(
-                    queue,
-                    &filter.key,
-                    FieldTable::new(),
-                )));
-                changes.extend(is_new.then_some(Change::Consume(source)));
-                changes
-            }
-        };
-        let old_queue = subscriptions
-            .queue_of(&filter.key)
-            .filter(|_| filter.shared.is_none());
-        if let Some(index) = old_queue.filter(|it| Some(*it) != options.map(|it| it.queue())) {
-            // After a failure in between, the note must not ask for a binding that is gone.
-            changes.insert(0, Change::Note(index, Some(filter.key.clone())));
-        }
-        if let Some(options) = options {
-            let source =
-                (filter.shared.clone()).map_or(Source::Own(options.queue()), Source::Shared);
-            let check = Change::Check {
-                binding: self.binding(self.queue_of(&source), &filter.key, FieldTable::new()),
-                is_declared: changes.iter().any(|it| matches!(it, Change::Declare(_))),
-                source,
-            };
-            changes.insert(0, check);
-        }
-        changes.push(Change::Finish(filter.clone(), options));
-        changes
-    }
-
-    fn own_changes(&self, key: &Name, options: Options, is_new: bool) -> Vec<Change> {
-        let (source, mut changes) = (Source::Own(options.queue()), Vec::new());
-        if !self.subscribing.is_consuming[options.queue()] {
-            changes.push(Change::Declare(source.clone()));
-            changes.push(Change::Consume(source.clone()));
-        }
-        let binding = self.binding(
-            self.queue_of(&source),
-            key,
-            options.to_arguments(self.sender.is_v5()),
-        );
-        // The new binding comes first, so that no message is missed in between.
-        changes.push(Change::Bind(binding.clone()));
-        if !is_new {
-            changes.extend(self.unbinds(key, Some(&binding)));
-        }
-        if options.retain_handling == 0 || options.retain_handling == 1 && is_new {
-            changes.push(Change::Replay {
-                queue: options.queue(),
-                key: key.clone(),
-                after: None,
-            });
-        }
-        changes
-    }
-
-    /// Removes the session's bindings with this key, except `kept`.
-    fn unbinds(&self, key: &Name, kept: Option<&BindingSpec>) -> Vec<Change> {
-        let is_kept = |it: &BindingSpec| {
-            kept.is_some_and(|kept| {
-                kept.destination == it.destination && kept.arguments == it.arguments
-            })
-        };
-        let all = self
-            .subscribing
-            .queues
-            .iter()
-            .flat_map(|queue| self.client.known_bindings(queue));
-        all.filter(|it| {
-            it.id.source == *self.settings.mqtt.exchange
-                && it.id.routing_key.as_bytes() == key.as_bytes()
-        })
-        .map(|it| {
-            self.binding(
-                it.id.destination.name(),
-                key,
-                it.id.arguments.as_table().clone(),
-            )
-        })
-        .filter(|it| !is_kept(it))
-        .map(Change::Unbind)
-        .collect()
     }
 
     pub(super) fn binding(&self, queue: &Name, key: &str, arguments: FieldTable) -> BindingSpec {
@@ -402,7 +358,7 @@ impl Connection {
         }
     }
 
-    fn consume(&mut self, source: &Source) -> Result<(), Failure> {
+    pub(super) fn consume(&mut self, source: &Source) -> Result<(), Failure> {
         let request = Subscribe {
             queue: self.queue_of(source).clone(),
             tag: source.tag(),
@@ -447,9 +403,10 @@ impl Connection {
                 .retained(prefix, after.as_deref(), REPLAY_MESSAGES_MAX + 1),
             None => self.client.retained(key, None, 1),
         };
-        let (now_ms, mut bytes) = (self.client.queue_time_ms(), 0);
+        let now_ms = self.client.queue_time_ms();
         for (count, retained) in found.iter().enumerate() {
-            if count == REPLAY_MESSAGES_MAX || bytes >= REPLAY_BYTES_MAX {
+            if count == REPLAY_MESSAGES_MAX || self.subscribing.replayed_bytes >= REPLAY_BYTES_MAX {
+                self.subscribing.replayed_bytes = 0;
                 self.client.outbox().wake();
                 return Ok(Ran::Paused);
             }
@@ -489,7 +446,7 @@ impl Connection {
                 &mut self.sender,
             )?;
             self.sender.await_confirm(Receipt::default());
-            bytes += retained.bytes();
+            self.subscribing.replayed_bytes += retained.bytes();
         }
         Ok(Ran::Done)
     }

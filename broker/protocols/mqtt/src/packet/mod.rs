@@ -189,10 +189,9 @@ impl<'a> Connect<'a> {
             has_user,
         ] = [0, 1, 2, 5, 6, 7].map(|bit| flags >> bit & 1 == 1);
         let qos = flags >> 3 & 3;
-        let is_valid = !is_reserved
-            && qos < 3
-            && (has_will || qos == 0 && !retain)
-            && (has_user || !has_password || version == Version::V5);
+        // Some clients set the QoS or the retain flag of a will that they do not have.
+        let is_valid =
+            !is_reserved && qos < 3 && (has_user || !has_password || version == Version::V5);
         ensure(is_valid, Malformed, "invalid connect flags")?;
         let connect = Connect {
             is_bridge: level > 0x80,
@@ -228,17 +227,20 @@ impl<'a> Packet<'a> {
         } else {
             first
         };
+        // The counters of small version 3 clients start at 0 or wrap to it.
+        let allows_zero = version != Version::V5;
         let packet = match kind {
             PUBLISH..PUBACK => {
                 let qos = kind >> 1 & 3;
-                ensure(
-                    qos < 3 && (qos > 0 || kind & DUP == 0),
-                    Malformed,
-                    "invalid publish flags",
-                )?;
+                // DUP is ignored, also with QoS 0, where some clients set it.
+                ensure(qos < 3, Malformed, "invalid publish flags")?;
                 Packet::Publish(Publish {
                     topic: reader.text()?,
-                    id: if qos > 0 { reader.packet_id()? } else { 0 },
+                    id: if qos > 0 {
+                        reader.packet_id(allows_zero)?
+                    } else {
+                        0
+                    },
                     properties: read_properties(reader, version, properties::OF_PUBLISH)?,
                     payload: std::mem::take(&mut reader.0),
                     qos,
@@ -247,11 +249,11 @@ impl<'a> Packet<'a> {
             }
             PUBACK | PUBREC | PUBREL | PUBCOMP => Packet::Ack {
                 kind,
-                id: reader.packet_id()?,
+                id: reader.packet_id(allows_zero)?,
                 is_error: read_reason(reader, version, properties::OF_ACK)?.0 >= 0x80,
             },
             SUBSCRIBE => {
-                let packet_id = reader.packet_id()?;
+                let packet_id = reader.packet_id(allows_zero)?;
                 let list = read_properties(reader, version, properties::OF_SUBSCRIBE)?;
                 let id = list.number(properties::SUBSCRIPTION_ID).unwrap_or(0);
                 Packet::Subscribe(
@@ -262,7 +264,7 @@ impl<'a> Packet<'a> {
                 )
             }
             UNSUBSCRIBE => {
-                let packet_id = reader.packet_id()?;
+                let packet_id = reader.packet_id(allows_zero)?;
                 read_properties(reader, version, properties::OF_ANY)?;
                 Packet::Unsubscribe(packet_id, read_filters(reader, Reader::text)?)
             }

@@ -72,9 +72,14 @@ impl<'a> Reader<'a> {
     }
 
     #[inline]
-    pub fn packet_id(&mut self) -> Result<u16, Failure> {
+    pub fn packet_id(&mut self, allows_zero: bool) -> Result<u16, Failure> {
         let id = self.u16()?;
-        ensure(id != 0, Reason::ProtocolError, "the packet identifier is 0").map(|()| id)
+        ensure(
+            id != 0 || allows_zero,
+            Reason::ProtocolError,
+            "the packet identifier is 0",
+        )
+        .map(|()| id)
     }
 
     #[inline]

@@ -19,7 +19,6 @@ use crate::packet::wire::{VARINT_MAX, put_binary, put_varint, varint_len};
 use crate::packet::{DUP, PUBACK, PUBCOMP, PUBLISH, PUBREC, PUBREL};
 use crate::progress::RELEASED;
 use crate::subscriptions::{Grant, Source};
-use crate::topic;
 
 /// The packet ids up to this one belong to the session's queue, and the rest to shared queues.
 const OWN_IDS: u16 = 49_152;
@@ -53,6 +52,8 @@ struct Delivery {
     seq: u64,
     redelivered: bool,
     is_leased: bool,
+    /// The delivery could not be sent when it arrived.
+    has_waited: bool,
 }
 
 /// A packet id that awaits the client's acknowledgement.
@@ -164,10 +165,15 @@ impl Sender {
             tag: outgoing.delivery_tag,
             redelivered: outgoing.redelivered,
             is_leased: outgoing.is_leased,
+            has_waited: false,
         };
         if !(is_next && self.try_send(&delivery, outgoing.message)) {
             self.deliveries.is_qos_0_waiting |= delivery.source == Source::Own(0);
             self.deliveries.waiting_bytes += outgoing.message.encoded_len();
+            let delivery = Delivery {
+                has_waited: true,
+                ..delivery
+            };
             self.deliveries
                 .waiting
                 .push_back((delivery, outgoing.message.clone()));
@@ -238,6 +244,7 @@ impl Sender {
             seq: 0,
             redelivered: false,
             is_leased: false,
+            has_waited: false,
         };
         let payload = Payload {
             key: envelope.key,
@@ -291,6 +298,14 @@ impl Sender {
             self.settle(delivery, Settle::Ack);
             return true;
         };
+        let age_ms = self.deliveries.now_ms.saturating_sub(message.time_ms());
+        if (delivery.has_waited || delivery.redelivered)
+            && message.expiration_ms().is_some_and(|ms| ms < age_ms)
+            && !self.may_have_sent(delivery, grant)
+        {
+            self.settle(delivery, Settle::Drop);
+            return true;
+        }
         let mut id = 0;
         if grant.qos > 0 {
             let Some(free) = self.deliveries.free_id(seq) else {
@@ -308,14 +323,11 @@ impl Sender {
                 return false;
             }
         }
-        let age_ms = || self.deliveries.now_ms.saturating_sub(message.time_ms());
         let payload = Payload {
             key: envelope.key,
             properties,
             body,
-            left_ms: message
-                .expiration_ms()
-                .map(|ms| ms.saturating_sub(age_ms())),
+            left_ms: message.expiration_ms().map(|ms| ms.saturating_sub(age_ms)),
             queued: Some(message),
         };
         if !self.put_publish(delivery, &payload, grant, id) {
@@ -326,6 +338,16 @@ impl Sender {
             self.await_ack(id, grant.qos, tag, seq);
         }
         true
+    }
+
+    /// Whether an earlier connection may have begun this transfer. A message then does not expire
+    /// (sections 3.3.2.3.3 and 4.4).
+    fn may_have_sent(&self, delivery: &Delivery, grant: Grant) -> bool {
+        match (grant.qos, delivery.seq) {
+            (0, _) => false,
+            (2, seq @ 1..) => self.progress.sent.get(&own_id(seq)) == Some(&seq),
+            _ => delivery.redelivered,
+        }
     }
 
     #[inline]
@@ -352,11 +374,11 @@ impl Sender {
         let new = is_new.then(|| state.aliases.len() as u16 + 1);
         state.topic.clear();
         if known.is_none() {
-            topic::put_topic(&mut state.topic, key);
+            self.mapping.put_topic(&mut state.topic, key);
         }
         let mut size = 2 + state.topic.len() + if id == 0 { 0 } else { 2 } + body.len();
         if is_v5 {
-            message::put_forwarded(&mut state.properties, payload.properties);
+            message::put_forwarded(&mut state.properties, payload.properties, self.mapping);
             if let Some(left_ms) = payload.left_ms {
                 properties::put(
                     &mut state.properties,

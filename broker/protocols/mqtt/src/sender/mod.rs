@@ -12,8 +12,9 @@ pub(crate) use self::deliveries::Deliveries;
 use crate::failure::Reason;
 use crate::packet::wire::{put_varint, varint_len};
 use crate::packet::{PUBACK, PUBREC, Version};
-use crate::progress::{Progress, ROUTED};
+use crate::progress::{Progress, ROUTED, WITHHELD};
 use crate::subscriptions::Subscriptions;
+use crate::topic::Mapping;
 
 /// The PUBACK or PUBREC that a publish is owed.
 #[derive(Clone, Copy, Debug, Default)]
@@ -23,6 +24,8 @@ pub(crate) struct Receipt {
     pub id: u16,
     /// The message's token in [`Progress::received`].
     pub token: u64,
+    /// The message was to be retained, and the store is full.
+    pub is_unretained: bool,
 }
 
 #[derive(Debug)]
@@ -36,11 +39,12 @@ struct Owed {
 pub(crate) struct Sender {
     pub output: Output,
     pub version: Version,
+    pub mapping: Mapping,
     pub subscriptions: Subscriptions,
     pub progress: Progress,
     pub deliveries: Deliveries,
-    /// A queue has refused a message, and the client cannot be told so.
-    pub is_refused: bool,
+    /// A publish was refused since the connection last took this flag.
+    pub has_refusals: bool,
     /// The first one awaits its confirm.
     owed: VecDeque<Owed>,
     /// The current publish has reached no queue.
@@ -119,7 +123,7 @@ impl Sender {
         }) = self.owed.front()
         {
             self.owed.pop_front();
-            if receipt.qos > 0 && !self.is_refused {
+            if receipt.qos > 0 {
                 self.put_ack(
                     if receipt.qos == 1 { PUBACK } else { PUBREC },
                     receipt.id,
@@ -135,20 +139,30 @@ impl Sender {
             return;
         };
         owed.awaits_confirm = false;
-        let Receipt { qos, id, token } = owed.receipt;
-        let is_open = qos == 2 && self.progress.received.get(&id) == Some(&token);
-        if is_accepted {
-            self.progress
-                .received
-                .extend(is_open.then_some((id, ROUTED)));
-        } else if self.version == Version::V5 && token == ROUTED {
+        let Receipt {
+            qos,
+            id,
+            token,
+            is_unretained,
+        } = owed.receipt;
+        let received = &mut self.progress.received;
+        let is_open = qos == 2 && received.get(&id) == Some(&token);
+        let is_refused = qos > 0 && (is_unretained || !is_accepted);
+        self.has_refusals |= is_refused;
+        if !is_refused {
+            received.extend(is_open.then_some((id, ROUTED)));
+        } else if self.version == Version::V5 {
             owed.reason = Reason::QuotaExceeded;
+            // The client's next message with this id is a new one, and needs a new token.
             if is_open {
-                self.progress.received.remove(&id);
+                received.remove(&id);
+                self.progress.is_changed = true;
             }
         } else {
-            // A resend with its token reaches only the queues that lack the message.
-            self.is_refused |= qos > 0;
+            // Version 3 has no negative acknowledgement, so none is sent. The client resends after
+            // its next connect, and a token lets that reach only the queues that lack the message.
+            owed.receipt.qos = 0;
+            received.extend((is_open && token == ROUTED).then_some((id, WITHHELD)));
         }
         self.send_receipts();
     }

@@ -272,7 +272,7 @@ impl ClientProtocol for Connection {
             }
             Notice::HeartbeatDue => self.writer.heartbeat(),
             Notice::FreeBuffers => self.steps.shrink_to_fit(),
-            Notice::Alarm | Notice::HungUp(_) | Notice::Tick => {}
+            Notice::Alarm | Notice::HungUp(_) | Notice::TimedOut(_) | Notice::Tick => {}
         }
     }
 

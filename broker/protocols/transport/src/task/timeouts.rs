@@ -112,13 +112,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: ProtocolConnection + ?Sized> Task<S, 
         {
             self.last_read_ms = now_ms;
         } else if (1..=idle_ms).contains(&heartbeats.timeout_ms) {
-            self.hung_up(&format!(
+            let why = format!(
                 "missed heartbeats from client, timeout: {}s",
                 self.connection
                     .client()
                     .info()
                     .map_or(0, |it| it.heartbeat_s)
-            ));
+            );
+            if !self.connection.close_for_timeout(&why) {
+                self.hung_up(&why);
+            }
             return true;
         }
         if heartbeats.send_ms > 0

@@ -275,6 +275,11 @@ impl<P: ClientProtocol> ProtocolConnection for P {
         client.driver.charge.set(bytes);
     }
 
+    fn close_for_timeout(&mut self, why: &str) -> bool {
+        self.notify(Notice::TimedOut(why.to_owned()));
+        self.lifecycle() == Lifecycle::Closed
+    }
+
     fn abort(&mut self, why: &str) {
         if self.lifecycle() == Lifecycle::Open {
             tracing::info!(connection = self.client().log_name(), "{why}");

@@ -136,6 +136,9 @@ pub enum Notice {
     NoQuorum,
     /// The output is empty, and the client expects a heartbeat.
     HeartbeatDue,
+    /// The client has missed its heartbeats, as this text says. A protocol that can tell it so may
+    /// close the connection. Otherwise the connection is aborted.
+    TimedOut(String),
     /// The client has closed its socket, with this many bytes not parsed yet. May be repeated.
     HungUp(usize),
     /// The connection's timer has fired. It does so at least every 30 seconds.

@@ -129,9 +129,10 @@ impl Queue {
         let (now, clock) = (ctx.now_ms, ctx.store.clock());
         let (ready, refill, ttls) = self.refill(ctx.store);
         match ready.fronts(&refill) {
-            Ok(mut fronts) => {
-                fronts.any(|hot| ttls.deadline(hot, &clock, now).is_some_and(|at| at <= now))
-            }
+            Ok(mut fronts) => fronts.any(|hot| {
+                ttls.deadline(hot, (refill.store, refill.queue), &clock, now)
+                    .is_some_and(|at| at <= now)
+            }),
             Err(error) => {
                 ctx.effects.failure.get_or_insert(error);
                 true
