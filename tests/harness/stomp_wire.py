@@ -58,7 +58,7 @@ class StompWire:
         while b"\n\n" not in self.unread.lstrip():
             self.read()
         head, self.unread = self.unread.lstrip().split(b"\n\n", 1)
-        command, *lines = head.decode().split("\n")
+        command, *lines = head.decode(errors="surrogateescape").split("\n")
         headers = dict(line.split(":", 1) for line in lines)
         length = int(headers.get("content-length", 0))
         while len(self.unread) <= length:
