@@ -248,6 +248,7 @@ UNCHANGED = {
     """,
     "statistics are read on request, so none wait": "overview.statistics_db_event_queue",
     "they last for a moment": "nodes.run_queue rabbitmq_erlang_scheduler_run_queue nodes.entries_behind",
+    "they change with the next checkpoint": "nodes.raft_groups.snapshot_index rabbitmq_raft_log_snapshot_index rabbitmq_raft_snapshot_index",
     "the test of TLS above changes them": """
         connections.peer_cert_issuer connections.peer_cert_subject connections.peer_cert_validity connections.ssl connections.ssl_cipher
         connections.ssl_hash connections.ssl_key_exchange connections.ssl_protocol nodes.listeners.tls overview.listeners.tls
