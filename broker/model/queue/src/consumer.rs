@@ -12,7 +12,7 @@ use self::room::{Awaiting, Pace};
 use crate::account::Reason;
 use crate::queue::Place;
 use crate::ready::Hot;
-use crate::{Limiter, Link, PLACES_MAX, Seq};
+use crate::{Limiter, Link, PLACES_MAX, Seq, Turn};
 
 /// Identifies a consumer in its queue. The generation keeps a stale slot from matching a new
 /// consumer.
@@ -180,6 +180,10 @@ pub(crate) struct Consumer {
     pub arrival: u64,
     /// Deliveries from this number on never reached the client.
     pub unsent_from: u64,
+    /// Its position among the consumers of its channel's window.
+    pub turn: Turn,
+    /// While it is being resumed: the slots of that window that it may still take.
+    pub turn_left: Option<u32>,
     pace: Pace,
 }
 
@@ -415,6 +419,8 @@ impl Consumers {
             stage: Place::default(),
             arrival: 0,
             unsent_from: u64::MAX,
+            turn: Turn::default(),
+            turn_left: None,
             pace: Pace::UNKNOWN,
         });
         let index = match self.slots.iter().position(Option::is_none) {

@@ -26,6 +26,7 @@ pub mod entry;
 pub mod fuzzing;
 #[doc(hidden)]
 pub mod history;
+mod limiter;
 mod link;
 pub mod listing;
 mod machine;
@@ -47,9 +48,9 @@ pub use discards::Discards;
 pub use entry::{
     BatchBuilder, EntryBuf, EntryBuilder, EntryError, HandOn, Message, NewMessage, Part, SessionId,
 };
+pub use limiter::{Limiter, PLACES_MAX, Turn};
 pub use link::{
-    DELIVERIES_KEPT, Delivery, Limiter, Link, Location, NoStore, PLACES_MAX, Store, StoreError,
-    Stored, Waiter,
+    DELIVERIES_KEPT, Delivery, Link, Location, NoStore, Store, StoreError, Stored, Waiter,
 };
 pub use machine::{
     DeadLetter, Effects, FrozenQueues, GetResult, Gone, Machine, Outcome, QueueRef, Removed,

@@ -77,6 +77,8 @@ pub struct Outgoing {
     pub size_max: u64,
     pub delivery_count: u32,
     pub credit: u32,
+    /// The link's queue has none of the credit, because the session has a backlog.
+    pub is_stalled: bool,
     /// The drain flag of the client's last flow.
     pub drains: bool,
     /// The client has asked for a drain or an echo.
@@ -95,6 +97,7 @@ impl Outgoing {
             size_max,
             delivery_count: 0,
             credit: 0,
+            is_stalled: false,
             drains: false,
             owes_flow: false,
             waiting: VecDeque::new(),

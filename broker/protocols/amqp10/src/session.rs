@@ -8,6 +8,7 @@ use leveret_amqp10_codec::{begin_frame, end_frame, put_frame};
 use leveret_node::session::{Message, Output};
 use leveret_topology::Name;
 
+use crate::backlog::Backlog;
 use crate::error::{Error, LIMIT_EXCEEDED, Result, SIZE_EXCEEDED, UNATTACHED_HANDLE};
 use crate::link::{HeldTransfer, Link, Source, Transfer};
 
@@ -53,11 +54,11 @@ pub struct Session {
     /// The delivery tags of pre-settled deliveries that are sent and still to be acknowledged.
     pub presettled: Vec<u64>,
     /// Deliveries that wait for the client's window.
-    pub backlog: VecDeque<HeldTransfer>,
+    pub backlog: Backlog,
     /// The weight of the replies that wait in `backlog` or in the links.
     pub held_bytes: usize,
-    /// The queues have no credit for this session's links, because it has a backlog.
-    pub is_stalled: bool,
+    /// The handle from which on stalled links get their credit back first.
+    pub next_turn: u32,
     /// A link may owe a flow, or have failed.
     pub has_link_work: bool,
 }
@@ -173,20 +174,22 @@ impl Session {
         if !self.backlog.is_empty() || !self.write(out, &mut transfer) {
             let held = transfer.hold();
             self.held_bytes += held.weight();
-            self.backlog.push_back(held);
+            self.backlog.push(held);
         }
     }
 
     /// Sends as much of the backlog as the client's window allows.
     pub fn send_backlog(&mut self, out: &mut Output) {
-        while let Some(mut held) = self.backlog.pop_front() {
+        let mut backlog = std::mem::take(&mut self.backlog);
+        while let Some(held) = backlog.front() {
             let mut transfer = held.as_transfer();
             if !self.write(out, &mut transfer) {
                 held.progress = transfer.progress;
-                return self.backlog.push_front(held);
+                break;
             }
-            self.held_bytes -= held.weight();
+            self.held_bytes -= backlog.pop().map_or(0, |it| it.weight());
         }
+        self.backlog = backlog;
     }
 
     /// Writes frames while the client's window is open. Returns whether the delivery is complete.
@@ -250,15 +253,9 @@ impl Session {
     /// Replaces a link with a detached state, and forgets its deliveries.
     pub fn retire(&mut self, handle: u32, state: Link) {
         if let Some(Link::Outgoing(link)) = self.links.insert(handle, state) {
-            let own = self
-                .backlog
-                .iter()
-                .filter(|it| it.progress.handle == handle);
-            self.held_bytes -= own
-                .chain(&link.waiting)
-                .map(HeldTransfer::weight)
-                .sum::<usize>();
-            self.backlog.retain(|it| it.progress.handle != handle);
+            let own = self.backlog.remove(handle);
+            let held = own.iter().chain(&link.waiting);
+            self.held_bytes -= held.map(HeldTransfer::weight).sum::<usize>();
             self.unsettled.retain(|_, (owner, _)| *owner != handle);
         }
     }

@@ -26,6 +26,9 @@ pub const OUTBOX_BYTES_MAX: usize = 1 << 20;
 /// The same limit while the node's memory budget is exceeded.
 const OUTBOX_BYTES_TIGHT: usize = 64 << 10;
 
+/// The bytes that a consumer may add to an outbox while others wait for it.
+const TURN_BYTES: usize = 64 << 10;
+
 /// With this many events queued, the broker stops reading from the connection, because each further
 /// method could cause another event.
 const EVENTS_MAX: usize = 1024;
@@ -70,6 +73,10 @@ struct Inner {
 pub struct Outbox {
     inner: Mutex<Inner>,
     queued_bytes: AtomicUsize,
+    /// Consumers wait, so that only the one that was resumed last has credit: `turn_bytes`. Both
+    /// change under the lock.
+    has_turns: AtomicBool,
+    turn_bytes: AtomicUsize,
     /// [`EVENTS_MAX`] events are queued.
     congested: AtomicBool,
     pending: AtomicBool,
@@ -199,12 +206,19 @@ impl Outbox {
         before - bytes < OUTBOX_BYTES_MAX / 2
     }
 
-    /// The next consumer to resume, if there is credit. Consumers resume one at a time, because the
-    /// first few of thousands can fill the outbox again.
+    /// The next consumer to resume, if there is credit. Consumers resume one at a time, each for one
+    /// turn. One that has more to deliver then waits behind the others.
     pub fn next_waiter(&self) -> Option<Waiter> {
         let mut inner = self.inner.lock();
         let is_full = self.queued_bytes.load(Ordering::Acquire) >= self.bytes_max();
-        (!is_full).then(|| inner.waiters.pop_front())?
+        if is_full {
+            return None;
+        }
+        let next = inner.waiters.pop_front();
+        self.turn_bytes.store(TURN_BYTES, Ordering::Release);
+        self.has_turns
+            .store(!inner.waiters.is_empty(), Ordering::Release);
+        next
     }
 
     /// The bytes of deliveries that are queued.
@@ -237,8 +251,11 @@ impl Link for Outbox {
 
     #[inline]
     fn room(&self) -> usize {
-        self.bytes_max()
-            .saturating_sub(self.queued_bytes.load(Ordering::Acquire))
+        let free = self.bytes_max().saturating_sub(self.queued_bytes());
+        match self.has_turns.load(Ordering::Acquire) {
+            true => free.min(self.turn_bytes.load(Ordering::Acquire)),
+            false => free,
+        }
     }
 
     fn deliver(&self, deliveries: &mut Vec<Delivery>) {
@@ -249,6 +266,9 @@ impl Link for Outbox {
             return;
         }
         self.queued_bytes.fetch_add(bytes, Ordering::AcqRel);
+        let turn_bytes = self.turn_bytes.load(Ordering::Acquire);
+        self.turn_bytes
+            .store(turn_bytes.saturating_sub(bytes), Ordering::Release);
         if inner.deliveries.is_empty() {
             std::mem::swap(&mut inner.deliveries, deliveries);
         } else {
@@ -263,9 +283,12 @@ impl Link for Outbox {
         if inner.closed {
             return true;
         }
-        if self.queued_bytes.load(Ordering::Acquire) < self.bytes_max() {
+        if self.room() > 0 {
             return false;
         }
+        // A turn ends only through a delivery, whose credit returns and starts the next turn.
+        self.turn_bytes.store(0, Ordering::Release);
+        self.has_turns.store(true, Ordering::Release);
         inner.waiters.push_back(waiter);
         true
     }

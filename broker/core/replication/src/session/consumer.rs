@@ -1,7 +1,7 @@
 //! A session's state for one consumer: unacked messages, credit and prefetch slots.
 
 use leveret_queue::account::MOVED;
-use leveret_queue::{ConsumerSpec, QueueId, Seq, Standing, Start, Tags};
+use leveret_queue::{ConsumerSpec, QueueId, Seq, Standing, Start, Tags, Turn};
 
 use super::CONSUMER_CREDIT_BYTES;
 use crate::credit::Pooled;
@@ -50,6 +50,10 @@ pub(super) struct Consumer {
     pub(super) wanted: bool,
     /// The leader has been told that no slot is free.
     pub(super) is_declined: bool,
+    /// Its grants last one turn, because the window has been full since its queue was last empty.
+    pub(super) is_rationed: bool,
+    /// Its position among the consumers of its channel's window.
+    pub(super) turn: Turn,
     /// The single-active-consumer state from the leader, kept for the next reattach.
     pub(super) standing: Option<Standing>,
     /// The delivery number that a stream consumer expects next.

@@ -159,14 +159,14 @@ impl Session {
     /// Unlocks and sends the queued messages in order. Only one thread sends at a time.
     fn pump<'a>(&'a self, mut inner: MutexGuard<'a, SessionState>) {
         let to_wake = std::mem::take(&mut inner.to_wake);
-        if inner.pumping {
-            drop(inner);
-            if !to_wake.is_empty() {
-                self.transport.wake(to_wake);
-            }
+        let is_pumping = std::mem::replace(&mut inner.pumping, true);
+        // Waiting consumers get freed slots before the settle can make its own queue ask for them.
+        if !to_wake.is_empty() {
+            MutexGuard::unlocked(&mut inner, || self.transport.wake(to_wake));
+        }
+        if is_pumping {
             return;
         }
-        inner.pumping = true;
         let mut sent = 0_u32;
         while let Some((leader, msg, may_delay)) = inner.send_queue.pop_front() {
             drop(inner);
@@ -186,10 +186,6 @@ impl Session {
             }
         }
         inner.pumping = false;
-        drop(inner);
-        if !to_wake.is_empty() {
-            self.transport.wake(to_wake);
-        }
     }
 
     /// Sends the messages that another thread left after [`Transport::relieve`].
@@ -355,6 +351,8 @@ impl Session {
             granted: 0,
             wanted: false,
             is_declined: false,
+            is_rationed: false,
+            turn: Default::default(),
             standing: None,
             next: 1,
         };

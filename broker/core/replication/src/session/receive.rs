@@ -74,6 +74,7 @@ impl Session {
                 if let Some(consumer) = inner.consumer(key) {
                     let places = places.min(consumer.granted);
                     consumer.granted -= places;
+                    consumer.is_rationed = false;
                     let limiter = consumer.spec.limiter.clone();
                     let is_repaid = places > 0 && consumer.granted == 0;
                     inner.free_slots(&limiter, places);

@@ -222,16 +222,18 @@ impl SessionState {
             return;
         };
         // Link credit belongs to one consumer, so a grant need not leave any for others.
-        let max = if limiter.is_credit() {
-            u32::from(u16::MAX)
-        } else {
-            PLACES_MAX
+        let max = match limiter.turn_length() {
+            _ if limiter.is_credit() => u32::from(u16::MAX),
+            Some(length) if consumer.is_rationed => length,
+            _ => PLACES_MAX,
         };
-        let Some(places) = limiter.lend(max, consumer.granted == 0, waiter) else {
+        let is_new = consumer.granted == 0;
+        let Some(places) = limiter.lend_in_turn(max, is_new, waiter, &mut consumer.turn) else {
             return;
         };
         if places > 0 || !std::mem::replace(&mut consumer.is_declined, true) {
             consumer.wanted = places == 0;
+            consumer.is_rationed |= places == 0;
             consumer.granted += places;
             self.send(ToLeader::Grant { key, places });
         }

@@ -453,8 +453,7 @@ impl Machine {
         effects: &mut Effects,
     ) {
         self.with(waiter.queue, now_ms, store, effects, |queue, ctx| {
-            queue.resume(waiter.consumer, ctx.now_ms);
-            queue.run(ctx);
+            queue.resume(waiter.consumer, ctx);
         });
     }
 

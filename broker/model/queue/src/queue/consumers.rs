@@ -393,17 +393,26 @@ impl Queue {
         })
     }
 
-    /// Resumes a waiting consumer.
-    pub fn resume(&mut self, slot: ConsumerSlot, now_ms: u64) {
-        let Some(consumer) = self.consumers.find(slot) else {
-            return;
-        };
-        consumer.note_resumed(now_ms);
-        if matches!(consumer.state, State::Waiting | State::Awaiting(_)) {
-            match consumer.window_full() && consumer.promised == 0 {
-                true => self.consumers.deactivate(slot.index, State::Prefetch),
-                false => self.consumers.activate(slot.index),
+    /// Resumes a waiting consumer, and delivers to it for one turn.
+    pub fn resume(&mut self, slot: ConsumerSlot, ctx: &mut Ctx<'_>) {
+        if let Some(consumer) = self.consumers.find(slot) {
+            consumer.note_resumed(ctx.now_ms);
+            let length = consumer
+                .spec
+                .limiter
+                .as_ref()
+                .and_then(|it| it.turn_length());
+            consumer.turn_left = Some(length.unwrap_or(u32::MAX));
+            if matches!(consumer.state, State::Waiting | State::Awaiting(_)) {
+                match consumer.window_full() && consumer.promised == 0 {
+                    true => self.consumers.deactivate(slot.index, State::Prefetch),
+                    false => self.consumers.activate(slot.index),
+                }
             }
+        }
+        self.run(ctx);
+        if let Some(consumer) = self.consumers.find(slot) {
+            consumer.turn_left = None;
         }
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::expiry::{Expire, Quota};
 use super::{Ctx, Queue};
-use crate::consumer::State;
+use crate::consumer::{STALL_MS, State};
 use crate::history::{Event, report};
 use crate::ready::Hot;
 use crate::{ConsumerSlot, DELIVERIES_KEPT, Delivery, Link, Overflow, StoreError, Waiter};
@@ -225,16 +225,34 @@ impl Queue {
                 return false;
             }
         }
-        if !consumer.spec.no_ack
-            && let Some(limiter) = &consumer.spec.limiter
-            && (consumer.promised > 0 || !limiter.try_take(waiter))
-        {
+        let Some(limiter) = consumer
+            .spec
+            .limiter
+            .as_ref()
+            .filter(|_| !consumer.spec.no_ack)
+        else {
+            return true;
+        };
+        // Consumers that this call has woken go first. Otherwise a message that is requeued again
+        // and again would keep its slot for good.
+        let must_yield = match consumer.turn_left {
+            Some(left) => left == 0,
+            None => !ctx.effects.wakes.is_empty(),
+        };
+        if must_yield && limiter.is_contested() {
+            ctx.effects.wakes.push(waiter);
+            let state = State::Awaiting(ctx.now_ms.saturating_add(STALL_MS));
+            self.consumers.deactivate(index, state);
+            return false;
+        }
+        if consumer.promised > 0 || !limiter.try_take(waiter, &mut consumer.turn) {
             match limiter.is_granted() {
                 true => self.consumers.promise(index),
                 false => self.consumers.deactivate(index, State::Waiting),
             }
             return false;
         }
+        consumer.turn_left = consumer.turn_left.map(|left| left.saturating_sub(1));
         true
     }
 

@@ -50,7 +50,8 @@ impl Connection {
             }
             return Ok(());
         }
-        let (handle, is_stalled) = (handle.number()?, session.is_stalled);
+        let handle = handle.number()?;
+        let is_stalled = session.backlog.stalls(handle);
         match session.link(handle)? {
             Link::Outgoing(link) => {
                 if !credit.is_null() {
@@ -61,15 +62,15 @@ impl Connection {
                 link.owes_flow |= drain || echo;
                 let ready = link.waiting.len().min(link.credit as usize);
                 link.use_credit(ready as u32);
-                if !is_stalled {
-                    channel_of(&mut self.channels, channel)?.set_credit(
-                        &self.client,
-                        &consumer_tag(handle),
-                        link.credit,
-                    );
+                link.is_stalled = is_stalled;
+                channel_of(&mut self.channels, channel)?.set_credit(
+                    &self.client,
+                    &consumer_tag(handle),
+                    if is_stalled { 0 } else { link.credit },
+                );
+                for held in Vec::from_iter(link.waiting.drain(..ready)) {
+                    session.backlog.push(held);
                 }
-                let ready = Vec::from_iter(link.waiting.drain(..ready));
-                session.backlog.extend(ready);
                 session.has_link_work |= drain || echo;
             }
             Link::Incoming(link) if echo => {
@@ -156,9 +157,7 @@ impl Connection {
     pub(super) fn serve_links(&mut self) {
         let mut failed = Vec::new();
         for session in self.wire.sessions.iter_mut().flatten() {
-            let has_work =
-                session.has_link_work || session.is_stalled == session.backlog.is_empty();
-            if !has_work {
+            if !session.has_link_work && !session.backlog.has_changed {
                 continue;
             }
             if let Ok(open) = channel_of(&mut self.channels, session.channel) {
@@ -183,21 +182,28 @@ impl Connection {
     }
 }
 
-/// Withholds the links' credit from their queues while the session has a backlog. That bounds the
-/// backlog, and leaves the messages to other consumers.
+/// Withholds the credit of stalled links from their queues, and returns it to the others.
 fn follow_window(session: &mut Session, open: &mut SessionChannel, client: &ClientSession) {
-    let is_stalled = !session.backlog.is_empty();
-    if std::mem::replace(&mut session.is_stalled, is_stalled) == is_stalled {
+    if !std::mem::take(&mut session.backlog.has_changed) {
         return;
     }
-    for (handle, link) in &session.links {
-        if let Link::Outgoing(link) = link {
-            open.set_credit(
-                client,
-                &consumer_tag(*handle),
-                if is_stalled { 0 } else { link.credit },
-            );
+    let mut changed = Vec::new();
+    for (&handle, link) in &mut session.links {
+        if let Link::Outgoing(link) = link
+            && link.is_stalled != session.backlog.stalls(handle)
+        {
+            link.is_stalled = !link.is_stalled;
+            changed.push((handle, if link.is_stalled { 0 } else { link.credit }));
         }
+    }
+    // The first link can fill the backlog again, so another one begins each time.
+    let first = changed.partition_point(|it| it.0 < session.next_turn);
+    changed.rotate_left(first);
+    if let Some((handle, _)) = changed.iter().find(|it| it.1 > 0) {
+        session.next_turn = handle.wrapping_add(1);
+    }
+    for (handle, credit) in changed {
+        open.set_credit(client, &consumer_tag(handle), credit);
     }
 }
 
@@ -212,7 +218,7 @@ fn answer_flows(
     session.has_link_work = false;
     for (&handle, link) in &mut session.links {
         let Link::Outgoing(link) = link else { continue };
-        if !link.owes_flow || session.is_stalled {
+        if !link.owes_flow || link.is_stalled {
             continue;
         }
         let Some(backlog) = open.poll_credit(client, &consumer_tag(handle), link.drains) else {
