@@ -59,7 +59,8 @@ def pytest_configure(config):
     support.record = config.getoption("--record-refusals")
     if config.getoption("--flavour") != "leveret":
         flavour, version = detected_broker(config.getoption("--broker"))
-        rabbitmq_4.is_running = flavour == "rabbitmq" and version.startswith("4.")
+        rabbitmq_4.is_reported = version.startswith("4.")
+        rabbitmq_4.is_running = flavour == "rabbitmq" and rabbitmq_4.is_reported
         config.option.flavour = config.getoption("--flavour") or flavour
         os.environ["LEVERET_SPEC_FLAVOUR"] = (
             config.option.flavour
@@ -83,8 +84,8 @@ def pytest_collection_modifyitems(config, items):
             item.add_marker(pytest.mark.skip(reason=f"{other} expectation"))
         if item.get_closest_marker("since_rabbitmq_4") and other == "leveret_only" and not rabbitmq_4.is_running:
             item.add_marker(pytest.mark.skip(reason="needs RabbitMQ 4"))
-        for start, reason in rabbitmq_4.FAILING.items():
-            if rabbitmq_4.is_running and item.name.startswith(start):
+        for start, reason in (rabbitmq_4.either({}, rabbitmq_4.FAILING) | rabbitmq_4.by_version({}, rabbitmq_4.FAILING_BY_VERSION)).items():
+            if item.name.startswith(start):
                 item.add_marker(pytest.mark.xfail(reason=f"RabbitMQ 4 {reason}", strict=True))
         if "admin" in item.fixturenames and not has_admin:
             item.add_marker(pytest.mark.skip(reason="needs --ctl or --http-api"))

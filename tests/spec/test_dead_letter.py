@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from rabbitmq_4 import either
+from rabbitmq_4 import by_version
 from support import count, wait_count, wait_until
 
 
@@ -374,7 +374,7 @@ def test_dead_letter_routing_key_takes_cc_out(ch, mortal, graveyard):
     ch.put(name, b"x", headers={"CC": ["carbon"], "mine": 1})
     ch.reject(ch.get(name, no_ack=False).delivery_tag, requeue=False)
     headers = check_death(fetch(ch, graveyard), name, "rejected", keys=[name, "carbon"])
-    assert headers == {"mine": ("I", 1), **either({}, {"CC": ("A", [("S", "carbon")])})}
+    assert headers == {"mine": ("I", 1), **by_version({}, {"CC": ("A", [("S", "carbon")])})}
 
 
 def test_properties_and_body_stay(ch, mortal, graveyard):
@@ -516,7 +516,7 @@ def test_foreign_x_death_header_is_replaced(ch, mortal, graveyard):
     ch.reject(ch.get(name, no_ack=False).delivery_tag, requeue=False)
     headers = fetch(ch, graveyard).headers
     assert [(d["queue"], d["count"]) for d in headers["x-death"]] == [(name, 1)]
-    assert ("x-first-death-queue" in headers) == either(False, True)
+    assert ("x-first-death-queue" in headers) == by_version(False, True)
 
 
 @pytest.mark.since_rabbitmq_4

@@ -2,7 +2,7 @@
 
 import pytest
 
-from rabbitmq_4 import either
+from rabbitmq_4 import by_version, either
 from support import own_vhost, refused, wait_until
 
 EXCHANGE = "amq.rabbitmq.trace"
@@ -192,8 +192,8 @@ def test_a_direct_reply_is_told_of_as_a_publish(connect, traced, hose):
     ch.deliveries(1)
     told = hose().typed_headers
     assert told["routing_keys"] == strings(address)
-    assert told["routed_queues"] == either(("A", []), strings(address))
-    assert hose.is_empty() == either(True, False)
+    assert told["routed_queues"] == by_version(("A", []), strings(address))
+    assert hose.is_empty() == by_version(True, False)
 
 
 def test_the_firehose_says_nothing_of_itself(connect, traced, hose):

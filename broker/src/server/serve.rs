@@ -70,6 +70,7 @@ pub(super) async fn serve(
     mut signals: Signals,
     frontend: &dyn Frontend,
 ) -> Result<(), String> {
+    leveret_topology::wording::choose(node.config().behaviour().rabbitmq_4);
     let started = bind(&node).await;
     let started = started.and_then(|listeners| start_services(&node, listeners, ctl, frontend));
     let (listeners, services) = match started {

@@ -71,7 +71,16 @@ impl Kind {
             Self::Int(low, high, _, set) => set(config, whole(text, low, high)?),
             Self::IntOrInfinity(_, _, _, set) if text == "infinity" => set(config, None),
             Self::IntOrInfinity(low, high, _, set) => set(config, Some(whole(text, low, high)?)),
-            Self::Bytes(low, high, set) => set(config, within(bytes(text)?, low, high)?),
+            Self::Bytes(low, high, set) => {
+                // Since RabbitMQ 3.13, a unit of one letter is a power of 1000.
+                let is_decimal = config.behaviour.rabbitmq_4 && with_unit(text)?.1.len() == 1;
+                let text: &str = if is_decimal {
+                    &format!("{}B", text.to_uppercase())
+                } else {
+                    text
+                };
+                set(config, within(bytes(text)?, low, high)?);
+            }
             Self::FrameBytes(low, high, set) => set(config, within(frame_bytes(text)?, low, high)?),
             Self::Ratio(low, high, set) => set(config, ratio(text, low, high)?),
             Self::Text(set) => set(config, text.to_owned()),
@@ -224,10 +233,12 @@ fn digits(text: &str) -> Result<u64, WrongForm> {
 }
 
 fn whole(text: &str, low: u64, high: u64) -> Result<u64, WrongForm> {
-    within(digits(text)?, low, high)
+    within(digits(text.strip_prefix('+').unwrap_or(text))?, low, high)
 }
 
 fn ratio(text: &str, low: f64, high: f64) -> Result<f64, WrongForm> {
+    // Erlang also reads a decimal comma.
+    let text = text.replace(',', ".");
     // "inf" and "nan" are numbers to the standard library, and none to us.
     let plain = text.bytes().all(|b| b.is_ascii_digit() || b == b'.');
     match text.parse::<f64>() {

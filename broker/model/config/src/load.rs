@@ -128,6 +128,10 @@ pub(crate) fn apply(mut settings: Settings, variables: Variables) -> Result<Load
     draft.given = given
         .map(|(.., setting)| (setting.key.to_string(), setting.value.clone()))
         .collect();
+    // The meaning of other values depends on this one.
+    draft.behaviour.rabbitmq_4 = known
+        .iter()
+        .any(|(.., it)| it.key.to_string() == "leveret.compatibility" && it.value == "rabbitmq-4");
     let mut last_place = None;
     for (place, spec, setting) in &known {
         if let Some(reset) = spec.reset.filter(|_| last_place != Some(*place)) {

@@ -47,6 +47,8 @@ mod term;
 mod testing;
 #[cfg(test)]
 mod tests;
+#[doc(hidden)]
+pub mod wording;
 
 pub use access::{AccessRequest, ExternalPermissions, with_external_permissions};
 pub use access::{

@@ -67,10 +67,23 @@ impl Destination {
         let text = str::from_utf8(raw).map_err(|_| invalid_header("destination", "UTF-8"))?;
         let bare = (!text.contains('/')).then_some(("/queue", Kind::Queue, text));
         let Some((prefix, kind, rest)) = split(text).or(bare) else {
-            let (name, all) = (shown(raw), PREFIXES.map(|it| it.0).join(", "));
-            let detail = format!("'{name}' is not a valid destination.\nUse one of {all}.\n");
+            let name = shown(raw);
+            if raw.starts_with(TEMP_QUEUE) {
+                let detail = format!(
+                    "'{name}' is not a valid destination for '{}'\n",
+                    frame.command
+                );
+                return Err(fatal("Invalid destination", detail));
+            }
+            let detail = format!(
+                "'{name}' is not a valid destination.\nValid destination types are: /temp-queue, \
+                 /exchange, /topic, /queue, /amq/queue, /reply-queue/.\n"
+            );
             return Err(fatal("Unknown destination", detail));
         };
+        if text.is_empty() {
+            return Err(fatal("Invalid destination", "Destination cannot be blank"));
+        }
         let path = rest.strip_prefix('/').unwrap_or(rest);
         let names = match (kind, path.split_once('/')) {
             _ if path.is_empty() => None,
@@ -90,7 +103,7 @@ impl Destination {
                 key,
             }),
             None => {
-                let (rest, kind) = (shown(rest.as_bytes()), prefix.trim_start_matches('/'));
+                let (rest, kind) = (shown(rest.as_bytes()), prefix.replace('/', ""));
                 let detail = format!("'{rest}' is not a valid {kind} destination\n");
                 Err(fatal("Invalid destination", detail))
             }
@@ -170,8 +183,11 @@ pub(crate) fn name_of(exchange: &[u8], key: &[u8], topic_exchange: &str) -> Stri
 
 /// The destination to which a receiver sends its reply.
 pub(crate) fn reply_destination(reply_to: &[u8]) -> Vec<u8> {
-    match str::from_utf8(reply_to).ok().and_then(split) {
-        Some(_) => reply_to.to_vec(),
-        None => [b"/reply-queue/", reply_to].concat(),
+    match PREFIXES
+        .iter()
+        .any(|it| reply_to.starts_with(it.0.as_bytes()))
+    {
+        true => reply_to.to_vec(),
+        false => [b"/reply-queue/", reply_to].concat(),
     }
 }

@@ -213,7 +213,12 @@ impl Frame {
 
     /// A header without which the frame is refused with `message`.
     pub fn required(&self, name: &str, message: &str) -> Result<&[u8]> {
-        let detail = || format!("'{}' must include a '{name}' header\n", self.command);
+        let detail = || match name {
+            "destination" | "transaction" => {
+                format!("{:?} must include a '{name}' header\n", self.command)
+            }
+            _ => format!("{:?} must include the {name:?} header\n", self.command),
+        };
         self.get(name).ok_or_else(|| fatal(message, detail()))
     }
 

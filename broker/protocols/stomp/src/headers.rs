@@ -67,7 +67,11 @@ fn text_property(name: &[u8]) -> Option<Property> {
 }
 
 /// The encoded properties of a SEND frame. `reply_to` replaces that header.
-pub(crate) fn properties(frame: &Frame, reply_to: Option<&[u8]>) -> Result<Vec<u8>> {
+pub(crate) fn properties(
+    frame: &Frame,
+    reply_to: Option<&[u8]>,
+    is_rabbitmq_4: bool,
+) -> Result<Vec<u8>> {
     let (mut edit, mut own) = (PropertiesEdit::new(&NO_PROPERTIES), Vec::new());
     for (name, value) in frame.headers() {
         let too_long = || invalid_header(&shown(name), "at most 255 bytes long");
@@ -92,12 +96,10 @@ pub(crate) fn properties(frame: &Frame, reply_to: Option<&[u8]>) -> Result<Vec<u
             own.push((name, FieldValue::LongStr(value.to_vec())));
         }
     }
-    if let Some(is_persistent) = frame.flag("persistent")? {
-        edit = edit.delivery_mode(if is_persistent {
-            DELIVERY_MODE_PERSISTENT
-        } else {
-            1
-        });
+    if frame.flag("persistent")? == Some(true) {
+        edit = edit.delivery_mode(DELIVERY_MODE_PERSISTENT);
+    } else if !is_rabbitmq_4 && frame.get("persistent").is_some() {
+        edit = edit.delivery_mode(1);
     }
     if !own.is_empty() {
         edit = edit.headers(&own.into());
@@ -106,7 +108,11 @@ pub(crate) fn properties(frame: &Frame, reply_to: Option<&[u8]>) -> Result<Vec<u
 }
 
 /// Calls `put` with each header of a delivered message. Tables and arrays are left out.
-pub(crate) fn of_properties(properties: &[u8], mut put: impl FnMut(&[u8], &[u8])) {
+pub(crate) fn of_properties(
+    properties: &[u8],
+    is_rabbitmq_4: bool,
+    mut put: impl FnMut(&[u8], &[u8]),
+) {
     let properties = PropertiesRef::new(properties);
     for (name, property) in TEXTS {
         match (property, properties.get(property)) {
@@ -117,6 +123,8 @@ pub(crate) fn of_properties(properties: &[u8], mut put: impl FnMut(&[u8], &[u8])
     }
     if properties.is_persistent() {
         put(b"persistent", b"true");
+    } else if is_rabbitmq_4 && let Some(mode) = properties.delivery_mode() {
+        put(b"persistent", mode.to_string().as_bytes());
     }
     if let Some(priority) = properties.priority() {
         put(b"priority", priority.to_string().as_bytes());

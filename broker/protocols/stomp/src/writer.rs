@@ -47,6 +47,8 @@ pub(crate) struct Subscription {
 pub(crate) struct Writer {
     pub output: Output,
     pub version: Version,
+    /// `leveret.compatibility` is `rabbitmq-4`.
+    pub is_rabbitmq_4: bool,
     pub session_id: String,
     pub settings: Arc<Protocols>,
     /// By consumer tag.
@@ -68,6 +70,7 @@ impl Writer {
         Writer {
             output: Output::default(),
             version: Version::default(),
+            is_rabbitmq_4: false,
             session_id: random_name("session-"),
             settings,
             subscriptions: BTreeMap::new(),
@@ -162,11 +165,26 @@ impl Writer {
         }
     }
 
+    /// The header in which an ACK or NACK names its message.
+    pub fn ack_header(&self) -> &'static str {
+        match self.version {
+            Version::V1_2 => "id",
+            _ => "message-id",
+        }
+    }
+
     /// Removes and returns the delivery tags that an ACK or NACK of `id` settles. There are none if
     /// the message is already settled.
-    pub fn take_unacked(&mut self, id: &[u8]) -> Result<Vec<u64>> {
+    pub fn take_unacked(&mut self, command: &str, id: &[u8]) -> Result<Vec<u64>> {
         let Some((tag, last)) = self.split_message_id(id) else {
-            let detail = format!("'{}' is not a message of this connection.\n", shown(id));
+            if self.is_rabbitmq_4 && id.split(|it| *it == b'@').count() == 5 {
+                let detail = format!("Message with id {:?} has no subscription", shown(id));
+                return Err(fatal("Subscription not found", detail));
+            }
+            let detail = format!(
+                "{command:?} must include a valid {:?} header\n",
+                self.ack_header()
+            );
             return Err(fatal("Invalid header", detail));
         };
         let Some(subscription) = self.subscriptions.get_mut(tag) else {
@@ -247,7 +265,7 @@ impl Encoder for Writer {
             }
         }
         put(b"content-length", body.len().to_string().as_bytes());
-        headers::of_properties(properties, put);
+        headers::of_properties(properties, self.is_rabbitmq_4, put);
         out.push(b'\n');
         self.output.put_body(outgoing.message, body);
         self.end_frame(before, b"\0\n");

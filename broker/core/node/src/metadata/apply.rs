@@ -145,7 +145,10 @@ impl MetadataLog {
         if let Some(vhost) = &outcome.vhost_deleted {
             self.base.connections.close_where(
                 |c| c.vhost == *vhost,
-                &format!("vhost '{vhost}' is deleted"),
+                &format!(
+                    "vhost '{vhost}' is {}",
+                    leveret_topology::wording::either("deleted", "down")
+                ),
             );
         }
         if let Some(user) = &outcome.user_deleted {

@@ -86,6 +86,9 @@ impl MetadataLog {
 
     /// Applies `default_queue_type` and `leveret.compatibility`.
     fn with_defaults(&self, mut declare: DeclareQueue) -> DeclareQueue {
+        if self.base.behaviour.rabbitmq_4 {
+            declare.accept_as_rabbitmq_4();
+        }
         let of_vhost = self
             .base
             .topology()

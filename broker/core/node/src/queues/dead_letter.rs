@@ -221,11 +221,22 @@ impl DeadLetters {
         let mut headers = properties.decode_headers().unwrap_or_default();
         let keys: Vec<Vec<u8>> = match &source.settings.dead_letter_routing_key {
             Some(key) => vec![key.as_bytes().to_vec()],
-            None => original_keys(routing_key, &headers),
+            None => original_keys(&dead.message, &headers),
         };
+        let is_rabbitmq_4 = self.base.behaviour.rabbitmq_4;
+        if is_rabbitmq_4
+            && headers
+                .get("x-death")
+                .is_some_and(|it| it.as_array().is_none())
+        {
+            headers.remove("x-death");
+        }
         let deaths = add_death(&mut headers, source, dead, crate::wall_ms());
-        if source.settings.dead_letter_routing_key.is_some() {
-            // `x-death` records the CC keys. The message is routed by the new key only.
+        // The message is routed by the new key only. RabbitMQ 4 keeps the header, which is safe if
+        // `original_keys` can tell from the keys that it has ceased to apply.
+        if let Some(key) = &source.settings.dead_letter_routing_key
+            && (!is_rabbitmq_4 || key.as_bytes() == routing_key)
+        {
             headers.remove("CC");
         }
         let mut edit = PropertiesEdit::new(raw).headers(&headers);

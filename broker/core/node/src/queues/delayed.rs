@@ -99,7 +99,7 @@ impl DeadLetters {
         let (published_to, routing_key, raw, body) = message.content();
         let stored = PropertiesRef::new(raw);
         let mut headers = stored.decode_headers().unwrap_or_default();
-        let mut keys = original_keys(routing_key, &headers);
+        let mut keys = original_keys(&message, &headers);
         if let Some(FieldValue::Array(hidden)) = headers.remove("BCC") {
             let hidden = hidden.iter().filter_map(FieldValue::as_longstr);
             keys.extend(hidden.map(<[u8]>::to_vec));

@@ -1,12 +1,28 @@
 //! The `x-death` header, which records a message's dead-letter history in RabbitMQ's format.
 
 use leveret_protocol::{FieldTable, FieldValue, PropertiesRef};
-use leveret_queue::DeadLetter;
+use leveret_queue::{DeadLetter, Message};
 use leveret_topology::QueueInfo;
 
-/// The message's routing key, followed by the keys in its `CC` header.
-pub(super) fn original_keys(routing_key: &[u8], headers: &FieldTable) -> Vec<Vec<u8>> {
+/// The message's routing key, followed by the keys in its `CC` header. Those no longer apply once
+/// dead-lettering has replaced the routing key.
+pub(super) fn original_keys(message: &Message, headers: &FieldTable) -> Vec<Vec<u8>> {
+    let routing_key = message.content().1;
     let mut keys = vec![routing_key.to_vec()];
+    let had_other_key = |death: &FieldValue| {
+        let FieldValue::Table(death) = death else {
+            return false;
+        };
+        let keys = death.get("routing-keys").and_then(FieldValue::as_array);
+        keys.and_then(|keys| keys.first()?.as_longstr()) != Some(routing_key)
+    };
+    if deaths(headers)
+        .iter()
+        .take(message.deaths().into())
+        .any(had_other_key)
+    {
+        return keys;
+    }
     let cc = headers
         .get("CC")
         .and_then(FieldValue::as_array)
@@ -62,7 +78,7 @@ pub(super) fn add_death(
     dead: &DeadLetter,
     wall_ms: u64,
 ) -> u8 {
-    let (exchange, routing_key, raw, _) = dead.message.content();
+    let (exchange, _, raw, _) = dead.message.content();
     let queue = source.declared_name().as_bytes();
     let reason = dead.reason.as_str().as_bytes();
     let mut entries: Vec<FieldValue> = deaths(headers).to_vec();
@@ -82,7 +98,7 @@ pub(super) fn add_death(
             entry
         }
         _ => {
-            let keys = original_keys(routing_key, headers);
+            let keys = original_keys(&dead.message, headers);
             let keys = keys.into_iter().map(FieldValue::LongStr).collect();
             let mut entry = FieldTable::new();
             entry.insert("count", FieldValue::Long(1));

@@ -133,7 +133,8 @@ impl Topology {
         match pattern.is_some_and(|pattern| pattern.is_match(resource.name)) {
             true => Ok(()),
             false => {
-                let text = format!("access to {resource} refused for user '{}'", actor.user);
+                let access = crate::wording::access(permission);
+                let text = format!("{access} to {resource} refused for user '{}'", actor.user);
                 Err(Refusal::access(text))
             }
         }
@@ -183,8 +184,11 @@ impl Topology {
         match pattern.is_match(&key, &variables) {
             true => Ok(()),
             false => Err(Refusal::access(format!(
-                "access to topic '{key}' in exchange '{}' in vhost '{}' refused for user '{}'",
-                exchange.name, vhost.name, actor.user
+                "{} to topic '{key}' in exchange '{}' in vhost '{}' refused for user '{}'",
+                crate::wording::access(permission),
+                exchange.name,
+                vhost.name,
+                actor.user
             ))),
         }
     }

@@ -81,9 +81,15 @@ pub(super) fn check(user: &str, request: AccessRequest<'_>) -> Option<Result<(),
                 )
             }
         };
+        let access = match request {
+            AccessRequest::Vhost(_) => "access",
+            AccessRequest::Resource(_, permission) | AccessRequest::Topic(_, permission, _) => {
+                crate::wording::access(permission)
+            }
+        };
         Refusal::new(
             code,
-            format!("access to {subject} refused for user '{user}'{detail}"),
+            format!("{access} to {subject} refused for user '{user}'{detail}"),
         )
     }))
 }

@@ -33,6 +33,10 @@ pub struct Exported {
     objects: Vec<Objects>,
     /// Whether each object gets a `vhost` field.
     names_vhost: bool,
+    /// The further fields of RabbitMQ 4's export.
+    of_rabbitmq_4: Value,
+    /// Every queue has the argument `x-queue-type`.
+    has_types: bool,
 }
 
 /// The potentially long lists of one vhost.
@@ -45,13 +49,20 @@ struct Objects {
 }
 
 impl Exported {
-    /// Replaces the RabbitMQ version that the file states.
+    /// Replaces the RabbitMQ version that the file states, and adds the fields of that version.
     #[must_use]
     pub fn with_rabbitmq_version(mut self, version: &str) -> Exported {
         for key in ["rabbit_version", "rabbitmq_version"] {
             if let Some(value) = self.rest.get_mut(key) {
                 *value = version.into();
             }
+        }
+        self.has_types = version == RABBITMQ_4_VERSION;
+        if let Some(further) = self.of_rabbitmq_4.as_object_mut()
+            && let Some(rest) = self.rest.as_object_mut()
+            && self.has_types
+        {
+            rest.append(further);
         }
         self
     }
@@ -100,7 +111,14 @@ impl Exported {
             bindings.push((of.vhost, of.bindings));
         }
         let lists = [
-            ("queues", items(queues, queue, self.names_vhost)),
+            (
+                "queues",
+                items(
+                    queues,
+                    if self.has_types { typed_queue } else { queue },
+                    self.names_vhost,
+                ),
+            ),
             ("exchanges", items(exchanges, exchange, self.names_vhost)),
             ("bindings", items(bindings, binding, self.names_vhost)),
         ];
@@ -148,6 +166,8 @@ impl Topology {
             rest,
             objects: self.vhosts.values().map(objects).collect(),
             names_vhost: true,
+            of_rabbitmq_4: Value::Null,
+            has_types: false,
         }
     }
 
@@ -168,6 +188,19 @@ impl Topology {
             rest,
             objects: vec![objects(vhost)],
             names_vhost: false,
+            of_rabbitmq_4: json!({
+                "rabbitmq_definition_format": "single_virtual_host",
+                "original_vhost_name": name,
+                "explanation": format!("Definitions of virtual host '{name}'"),
+                "description": vhost.description(),
+                "metadata": {
+                    "description": vhost.description(),
+                    "tags": vhost.tags(),
+                    "default_queue_type": vhost.default_queue_type().unwrap_or_default().as_str(),
+                },
+                "limits": [],
+            }),
+            has_types: false,
         })
     }
 
@@ -314,6 +347,16 @@ fn objects(vhost: &VHost) -> Objects {
         exchanges,
         bindings,
     }
+}
+
+fn typed_queue(vhost: &Name, info: &QueueInfo) -> Value {
+    let mut fields = queue(vhost, info);
+    if let Some(arguments) = fields.get_mut("arguments").and_then(Value::as_object_mut) {
+        arguments
+            .entry("x-queue-type")
+            .or_insert(info.kind.as_str().into());
+    }
+    fields
 }
 
 fn queue(vhost: &Name, queue: &QueueInfo) -> Value {

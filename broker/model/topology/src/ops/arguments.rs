@@ -201,6 +201,15 @@ pub(crate) fn check_equivalent_arguments(
 ) -> Result<(), Refusal> {
     let compared: [&[&str]; 2] = match (current.kind, kind) {
         (QueueType::Stream, QueueType::Stream) => [COMPARED_STREAM, &[]],
+        (QueueType::Stream, _) | (_, QueueType::Stream) if crate::wording::either(false, true) => {
+            let [received, own] = [kind, current.kind].map(|it| format!("'{}'", it.as_str()));
+            return Err(inequivalent(
+                "x-queue-type",
+                current.resource(),
+                &received,
+                &own,
+            ));
+        }
         (QueueType::Stream, _) | (_, QueueType::Stream) => [&["x-queue-type"], &[]],
         (QueueType::Classic, QueueType::Classic) => [COMPARED, COMPARED_CLASSIC],
         (QueueType::Quorum, QueueType::Quorum) => [COMPARED, COMPARED_QUORUM],

@@ -35,6 +35,26 @@ impl DeclareQueue {
         }
     }
 
+    /// Replaces the values that RabbitMQ 4 accepts and 3.10 refuses with ones of the same meaning.
+    pub fn accept_as_rabbitmq_4(&mut self) {
+        if self.arguments.text("x-queue-type") == Some("undefined") {
+            self.arguments = self.arguments.without("x-queue-type");
+        }
+        if self.arguments.text("x-queue-leader-locator") == Some("min-masters") {
+            self.arguments.insert("x-queue-leader-locator", "balanced");
+        }
+        // RabbitMQ does not check these two, so a number from an environment variable passes.
+        for name in ["x-delivery-limit", "x-consumer-timeout"] {
+            if let Some(number) = self
+                .arguments
+                .text(name)
+                .and_then(|it| it.parse::<i64>().ok())
+            {
+                self.arguments.insert(name, number);
+            }
+        }
+    }
+
     /// Makes policies apply to a new queue by RabbitMQ 4's rule for its type, if that release's
     /// behaviour is chosen. It needs cluster version 7. A restored queue keeps the rule that its
     /// [`Given`] names.

@@ -183,7 +183,7 @@ fn validate_key(key: &str, value: &Value) -> Result<(), String> {
                     "least-leaders",
                 ],
             ),
-            "queue-master-locator",
+            crate::wording::either("queue-master-locator", "master locator"),
         ),
         "initial-cluster-size" => (value.is_u64(), "cluster size"),
         "stream-max-segment-size-bytes" => (

@@ -6,7 +6,7 @@ use super::Connection;
 use super::steps::{Consumer, Step};
 use crate::destination::{Destination, Kind, TEMP_QUEUE, is_durable};
 use crate::error::{Error, Result, fatal, invalid_header, shown};
-use crate::frame::{Frame, Version};
+use crate::frame::Frame;
 use crate::headers::consumer_arguments;
 use crate::writer::{AckMode, ID_TAG};
 
@@ -37,7 +37,7 @@ fn consumer_tag(frame: &Frame) -> Result<Vec<u8>> {
     match frame.get("id") {
         Some(id) if id.starts_with(TEMP_QUEUE) => Err(fatal(
             "Invalid id",
-            "An 'id' may not start with /temp-queue/\n",
+            format!("{} 'id' may not start with /temp-queue/\n", frame.command),
         )),
         Some(id) if id.len() > ID_BYTES_MAX => Err(invalid_header("id", "at most 1024 bytes long")),
         Some(id) => Ok([ID_TAG, id].concat()),
@@ -45,11 +45,13 @@ fn consumer_tag(frame: &Frame) -> Result<Vec<u8>> {
             "Missing Header",
             "Header 'id' is required for durable subscriptions",
         )),
-        None => Ok([
-            b"Q_",
-            frame.required("destination", "Missing destination or id")?,
-        ]
-        .concat()),
+        None => match frame.get("destination") {
+            Some(destination) => Ok([b"Q_", destination].concat()),
+            None => Err(fatal(
+                "Missing destination or id",
+                "UNSUBSCRIBE must include a 'destination' or 'id' header",
+            )),
+        },
     }
 }
 
@@ -113,11 +115,7 @@ impl Connection {
     }
 
     fn acknowledge(&mut self, frame: &Frame) -> Result {
-        let name = if self.writer.version == Version::V1_2 {
-            "id"
-        } else {
-            "message-id"
-        };
+        let name = self.writer.ack_header();
         let requeues = frame
             .flag("requeue")?
             .unwrap_or(self.writer.settings.stomp.nack_requeues);
@@ -144,6 +142,14 @@ impl Connection {
             return Err(fatal("Duplicated subscription identifier", detail));
         }
         let (queue, spec) = destination.queue(frame)?;
+        // In RabbitMQ, a subscription without a prefetch count has that of the one before it.
+        let inherited = if self.writer.is_rabbitmq_4 {
+            self.prefetch
+        } else {
+            0
+        };
+        let asked = frame.number::<i64>("prefetch-count")?;
+        self.prefetch = asked.map_or(inherited, |count| count.try_into().unwrap_or(0));
         let consume = Step::Consume(Consumer {
             tag,
             queue: queue.clone(),
@@ -154,7 +160,7 @@ impl Connection {
                 Some(b"client-individual") => AckMode::Individual,
                 Some(_) => return Err(invalid_header("ack", "auto, client or client-individual")),
             },
-            prefetch: frame.number("prefetch-count")?.unwrap_or(0),
+            prefetch: self.prefetch,
             arguments: consumer_arguments(frame)?,
         });
         let is_plain =

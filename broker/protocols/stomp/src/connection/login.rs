@@ -83,6 +83,8 @@ impl Connection {
             ));
         }
         self.writer.version = version(frame)?;
+        self.writer.is_rabbitmq_4 =
+            self.client.rabbitmq_version() == leveret_topology::RABBITMQ_4_VERSION;
         self.heartbeats = heartbeats(frame)?;
         self.client.set_protocol(protocol_name(&self.writer));
         let header = |name| match self.writer.version {
@@ -90,9 +92,15 @@ impl Connection {
             _ => frame.get(name),
         };
         let text = |name| header(name).map(|it| String::from_utf8_lossy(it).into_owned());
+        let anonymous = self
+            .writer
+            .settings
+            .anonymous_login(leveret_config::Protocol::Stomp);
         // A token needs no user name.
         let login = match (text("login"), header("passcode")) {
             (None, None) => self.http_login.take(),
+            // The default passcode is that of the default user.
+            (Some(user), None) if anonymous.is_some_and(|it| it.0 == user) => None,
             (user, secret) => Some((user.unwrap_or_default(), secret.unwrap_or_default().into())),
         };
         let vhost =

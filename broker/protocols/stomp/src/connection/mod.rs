@@ -46,6 +46,8 @@ pub struct Connection {
     transactions: BTreeMap<Vec<u8>, Transaction>,
     /// The steps of a COMMIT are running.
     is_committing: bool,
+    /// The prefetch count of the latest subscription.
+    prefetch: u32,
 }
 
 impl Connection {
@@ -71,6 +73,7 @@ impl Connection {
             receipt: None,
             transactions: BTreeMap::new(),
             is_committing: false,
+            prefetch: 0,
         }
     }
 
@@ -162,7 +165,10 @@ impl Connection {
         if let Some(Error::Refused(fault)) = &error {
             is_forced = fault.code == ReplyCode::ConnectionForced;
             self.client.note_refusal(fault);
-            error = Some(fatal(&fault.code.name().to_lowercase(), &fault.text));
+            error = Some(fatal(
+                &fault.code.name().to_lowercase(),
+                format!("{} - {}", fault.code.name(), fault.text),
+            ));
         }
         if let Some(id) = self.writer.refused_receipt() {
             self.receipt = Some(id.to_vec());

@@ -230,7 +230,7 @@ impl Connection {
         if let (Some(Step::Publish(destination, frame)), [_, Some(channel)]) =
             (publish, &mut self.channels)
         {
-            let properties = headers::properties(frame, None)?;
+            let properties = headers::properties(frame, None, self.writer.is_rabbitmq_4)?;
             let publish = publish_of(destination, frame, &properties);
             channel.check_publish(&mut self.client, &publish)?;
         }
@@ -242,7 +242,11 @@ impl Connection {
         match (step, &mut self.channels) {
             (Step::Publish(destination, frame), [_, Some(channel)]) => {
                 let replies = reply_tag(frame).and_then(|tag| writer.active(&tag));
-                let properties = headers::properties(frame, replies.map(|it| it.queue.as_bytes()))?;
+                let properties = headers::properties(
+                    frame,
+                    replies.map(|it| it.queue.as_bytes()),
+                    writer.is_rabbitmq_4,
+                )?;
                 let publish = publish_of(destination, frame, &properties);
                 if self.is_committing {
                     channel.publish_unconfirmed(client, &publish, writer)?;
@@ -252,7 +256,8 @@ impl Connection {
                 }
             }
             (Step::Settle(id, how), [_, Some(channel)]) => {
-                for tag in writer.take_unacked(id)? {
+                let command = if *how == Settle::Ack { "ACK" } else { "NACK" };
+                for tag in writer.take_unacked(command, id)? {
                     channel.settle(client, tag, false, *how)?;
                 }
             }

@@ -103,9 +103,9 @@ proptest! {
         for frame in whole.0 {
             let _ = headers::consumer_arguments(&frame);
             let _ = Destination::of(&frame, "t").map(|it| it.queue(&frame));
-            if let Ok(properties) = headers::properties(&frame, None) {
+            if let Ok(properties) = headers::properties(&frame, None, true) {
                 prop_assert!(PropertiesRef::new(&properties).validate().is_ok());
-                headers::of_properties(&properties, |_, _| ());
+                headers::of_properties(&properties, true, |_, _| ());
             }
         }
     }

@@ -251,8 +251,12 @@ impl SessionChannel {
         };
         let plain = PropertiesRef::new(properties).without_original();
         let properties = plain.as_deref().unwrap_or(properties);
-        // As in RabbitMQ, a reply carries the next delivery tag without consuming it.
-        let delivery_tag = self.tags.given() + 1;
+        let is_rabbitmq_4 = client.base.behaviour.rabbitmq_4;
+        // In RabbitMQ 3.10, a reply carries the next delivery tag without consuming it.
+        let delivery_tag = match is_rabbitmq_4 {
+            true => self.tags.skip(),
+            false => self.tags.given() + 1,
+        };
         out.deliver(&Outgoing {
             channel: self.number,
             seq: 0,
@@ -266,5 +270,14 @@ impl SessionChannel {
         client.counts.delivered(true, false);
         let first = self.flow.replied();
         self.schedule_stats(client, first);
+        if is_rabbitmq_4 && client.tap.is_some() {
+            super::tap::firehose_delivery(
+                client,
+                self.number,
+                routing_key,
+                (&delivery.message, properties),
+                false,
+            );
+        }
     }
 }

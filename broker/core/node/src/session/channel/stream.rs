@@ -3,6 +3,7 @@
 
 use leveret_protocol::{FieldTable, FieldValue, PropertiesRef, ReplyCode};
 use leveret_queue::{Seq, Start};
+use leveret_topology::wording::either;
 use leveret_topology::{QueueInfo, QueueType, Resource, parse_max_age};
 
 use super::{SessionChannel, Subscribe};
@@ -116,11 +117,16 @@ impl SessionChannel {
         has_window: bool,
     ) -> Result<(), Fault> {
         if !has_window {
-            let text = format!("consumer prefetch count is not set for '{stream}'");
+            let text = format!(
+                "consumer prefetch count is not set for {}",
+                either(format!("'{stream}'"), format!("stream {stream}"))
+            );
             return Err(Fault::precondition(text));
         }
         if request.no_ack {
-            return Err(not_supported("automatic acknowledgement", stream));
+            let kind = either("stream queues", "stream");
+            let text = format!("automatic acknowledgement not supported by {kind} {stream}");
+            return Err(Fault::new(ReplyCode::NotImplemented, text));
         }
         if self.limiter.as_ref().is_some_and(|l| l.limit() > 0) {
             let text = format!("{stream} does not support global qos");

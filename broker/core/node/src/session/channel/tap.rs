@@ -120,11 +120,12 @@ impl SessionChannel {
             properties: message.properties,
         };
         let key = firehose::routing_key("publish", message.exchange);
+        let names_replies = client.base.behaviour.rabbitmq_4;
         publish(client, self.number, &key, message.body, |place| {
             if message.exchange.is_empty() {
                 // As in RabbitMQ, the default exchange reports queue names whether or not the
                 // queues exist.
-                let names = default_route(message.routing_key, more_keys);
+                let names = default_route(message.routing_key, more_keys, names_replies);
                 return firehose::published(&content, place, names.into_iter());
             }
             let names = queues.iter().map(|queue| queue.name.as_bytes());
@@ -158,11 +159,16 @@ impl SessionChannel {
     }
 }
 
-/// The sorted queue names that the default exchange routes to.
-fn default_route<'a>(routing_key: &'a [u8], more_keys: &[&'a [u8]]) -> Vec<&'a [u8]> {
+/// The sorted queue names that the default exchange routes to. RabbitMQ 4 counts a direct reply's
+/// address as one.
+fn default_route<'a>(
+    routing_key: &'a [u8],
+    more_keys: &[&'a [u8]],
+    names_replies: bool,
+) -> Vec<&'a [u8]> {
     let keys = std::iter::once(routing_key).chain(more_keys.iter().copied());
     let mut names: Vec<&[u8]> = keys
-        .filter(|key| !key.starts_with(super::reply_to::PSEUDO_QUEUE))
+        .filter(|key| names_replies || !key.starts_with(super::reply_to::PSEUDO_QUEUE))
         .collect();
     names.sort_unstable();
     names.dedup();
@@ -173,26 +179,38 @@ fn default_route<'a>(routing_key: &'a [u8], more_keys: &[&'a [u8]]) -> Vec<&'a [
 #[cold]
 pub(super) fn delivered(client: &mut ClientSession, channel: u16, sent: &SentMessage<'_>) {
     let Some(tap) = &client.tap else { return };
-    let (exchange, routing_key, _, body) = sent.message.content();
-    let firehose = tap.firehose && exchange != EXCHANGE.as_bytes();
     let is_source = |name: &str| sent.queue.name.as_str() == name;
     if tap.wants(client.now_ms, sent.properties, is_source) {
         record_delivery(client, channel, sent);
     }
-    if !firehose {
+    let (queue, message) = (sent.queue.name.as_bytes(), (sent.message, sent.properties));
+    firehose_delivery(client, channel, queue, message, sent.redelivered);
+}
+
+/// Publishes the firehose's copy of a message that `queue` has delivered with these properties.
+#[cold]
+pub(super) fn firehose_delivery(
+    client: &mut ClientSession,
+    channel: u16,
+    queue: &[u8],
+    (message, properties): (&leveret_queue::Message, &[u8]),
+    redelivered: bool,
+) {
+    let (exchange, routing_key, _, body) = message.content();
+    if client.tap.as_ref().is_none_or(|tap| !tap.firehose) || exchange == EXCHANGE.as_bytes() {
         return;
     }
-    let copies = firehose::carbon_copies(sent.properties);
+    let copies = firehose::carbon_copies(properties);
     let copies: Vec<&[u8]> = copies.iter().map(Vec::as_slice).collect();
     let content = Content {
         exchange,
         routing_key,
         more_keys: &copies,
-        properties: sent.properties,
+        properties,
     };
-    let key = firehose::routing_key("deliver", sent.queue.name.as_bytes());
+    let key = firehose::routing_key("deliver", queue);
     publish(client, channel, &key, &[body], |place| {
-        firehose::delivered(&content, place, sent.redelivered)
+        firehose::delivered(&content, place, redelivered)
     });
 }
 
