@@ -79,6 +79,13 @@ class Both(Generic[T]):
             raise AssertionError("\n".join(["the brokers differ", *lines, "", *whole, "", "Steps:", *self.history]))
         return self.leveret
 
+    def explained(self, step: str, action: Callable[[T], U], explain: Callable[[U, U], str | None]) -> None:
+        """Like `same`, but `explain` may name the listed difference behind RabbitMQ's and Leveret's unequal results."""
+        self.note(step)
+        found = self.each(action)
+        key = explain(found.rabbitmq, found.leveret) if found.rabbitmq != found.leveret else None
+        found.agreed({key: ["*"]} if key else None)
+
     def differs(self, key: str, action: Callable[[T], Any], rabbitmq: Any, leveret: Any) -> None:
         """Shows the listed difference `key`: `action` returns exactly these two unequal values."""
         assert list(mismatches(rabbitmq, leveret)), "the two expected values are equal"
@@ -90,7 +97,10 @@ class Both(Generic[T]):
         differences.observe(key)
 
 
-def play(random: Random, weights: Mapping[Callable[[], object], float], count: int) -> None:
-    """Runs `count` steps that the seed chooses by weight. Each step calls `Both.same`."""
+def play(
+    random: Random, weights: Mapping[Callable[[], None], float], count: int, after: Callable[[], None] = lambda: None
+) -> None:
+    """Runs `count` steps that the seed chooses by weight. Each step compares its own results, or `after` does."""
     for step in random.choices(list(weights), list(weights.values()), k=count):
         step()
+        after()

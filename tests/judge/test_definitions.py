@@ -1,6 +1,8 @@
 """Definitions files mean the same to both brokers."""
 
 import json
+from functools import partial
+from random import Random
 
 import pytest
 from harness.exports import assert_imported
@@ -61,3 +63,74 @@ def test_exported_definitions_import(own, tmp_path):
             leveret.api.put("/vhosts/v", OBJECTS["/vhosts/v"])
         assert (answer := leveret.api.post(f"/definitions{path}", export)).status < 300, answer
         assert_imported(export, leveret.api.get(f"/definitions{path}").json)
+
+
+BASE = {
+    "queues": {"name": "q", "durable": True, "auto_delete": False, "arguments": {}},
+    "exchanges": {"name": "x", "type": "topic", "durable": True, "auto_delete": False, "internal": False, "arguments": {}},
+    "bindings": {"source": "x", "destination": "q", "destination_type": "queue", "routing_key": "k", "arguments": {}},
+    "policies": {"name": "p", "pattern": "^q", "apply-to": "all", "priority": 0, "definition": {"max-length": 1}},
+}
+MISSING = "(missing)"
+# A section, a field of its object, and another value for that field.
+CHANGES = [
+    *((section, field, MISSING) for section, fields in BASE.items() for field in fields if field != "routing_key"),
+    *((section, "arguments", it) for section in ("queues", "exchanges", "bindings") for it in ([], {"a": [1, {"b": True}], "c": 1.5})),
+    *(("queues", "arguments", it) for it in ({"x-queue-type": "quorum"}, {"x-queue-type": "stream"}, {"x-message-ttl": "1000"})),
+    *(("queues", *it) for it in [("durable", False), ("name", ""), ("auto_delete", True), ("exclusive", True), ("vhost", "other"), ("own", 1)]),
+    *(("exchanges", *it) for it in [("type", "unknown"), ("durable", False), ("internal", True)]),
+    *(("bindings", *it) for it in [("source", ""), ("source", "amq.topic"), ("routing_key", 1)]),
+    *(("policies", *it) for it in [("priority", "1"), ("priority", -1), ("apply-to", "queue"), ("definition", {}), ("pattern", "(")]),
+]
+
+
+def import_and_export(side, changes):
+    """The export of a new virtual host after an import, or "refused"."""
+    definitions = {section: [dict(fields)] for section, fields in BASE.items()}
+    for section, field, value in changes:
+        definitions[section][0][field] = value
+        if value is MISSING:
+            del definitions[section][0][field]
+    side.api.delete(f"/vhosts/{side.vhost}")
+    side.api.put(f"/vhosts/{side.vhost}")
+    if side.api.post(f"/definitions/{side.vhost}", definitions).status >= 300:
+        return "refused"
+    return side.api.get(f"/definitions/{side.vhost}").json
+
+
+EXCUSES = {"config.fields-of-an-export": ["/product_name", "/product_version", "/queues/0/type"]}
+
+
+@pytest.mark.shows("config.fields-of-an-export")
+@pytest.mark.seeds(gate=1, long=5)
+def test_random_definitions(both, seed):
+    for changes in [[], *(Random(f"{seed} {number}").sample(CHANGES, 2) for number in range(4))]:
+        both.same(f"import with {changes}", partial(import_and_export, changes=changes), EXCUSES)
+
+
+def test_every_change_of_a_definition(both):
+    for change in CHANGES:
+        both.same(f"import with {change}", partial(import_and_export, changes=[change]), EXCUSES)
+
+
+@pytest.mark.shows("config.lenient-import")
+@pytest.mark.parametrize("change", [("bindings", "source", "missing"), ("queues", "durable", "true"), ("queues", "arguments", None)], ids=str)
+def test_import_that_only_leveret_accepts(both, change):
+    both.differs("config.lenient-import", lambda side: import_and_export(side, [change]) == "refused", rabbitmq=True, leveret=False)
+
+
+@pytest.mark.shows("config.fields-of-an-export")
+def test_type_of_an_imported_queue(both):
+    def imported_type(side):
+        return import_and_export(side, [("queues", "type", "quorum")])["queues"][0]["arguments"].get("x-queue-type") == "quorum"
+
+    both.differs("config.fields-of-an-export", imported_type, rabbitmq=False, leveret=True)
+
+
+@pytest.mark.shows("config.passwords-in-an-export")
+def test_password_of_an_upstream(both):
+    def is_exported(side):
+        side.api.put(f"/parameters/federation-upstream/{side.vhost}/u", {"value": {"uri": "amqp://user:secret@127.0.0.1"}})
+        return b"secret" in side.api.get(f"/definitions/{side.vhost}").body
+
+    both.differs("config.passwords-in-an-export", is_exported, rabbitmq=True, leveret=False)
