@@ -15,7 +15,7 @@ import rabbitmq_amqp_python_client as rabbitmq
 from harness.amqp10 import DEADLINE_S, Client
 from harness.paths import ROOT
 from harness.programs import node_modules
-from proton import Endpoint
+from proton import Endpoint, ProtonException
 from proton.utils import ConnectionClosed, LinkDetached
 from rabbitmq_amqp_python_client.qpid.proton import ConnectionException
 from rabbitmq_amqp_python_client.qpid.proton.utils import SendException
@@ -111,6 +111,32 @@ def test_renewed_token_replaces_the_permissions(launch, tmp_path):
         assert session.remote_condition.name == "amqp:unauthorized-access"
         with Client(node, "tom", token("read").decode()) as other, pytest.raises(ConnectionClosed, match="unauthorized-access"):
             other.request("PUT", "/auth/tokens", token("read")[:-4])
+
+
+@pytest.mark.parametrize(
+    "key",
+    [
+        f'{{map, #{{<<"kty">> => <<"oct">>, <<"alg">> => <<"HS256">>, <<"k">> => <<"{encoded(KEY).decode()}">>}}}}',
+        f'{{map, #{{<<"kty">> => <<"MAC">>, <<"alg">> => <<"HMACSHA256">>, <<"value">> => <<"{KEY.decode()}">>}}}}',
+        f'{{json, <<{json.dumps(json.dumps({"kty": "oct", "k": encoded(KEY).decode()}))}>>}}',
+    ],
+    ids=["map", "uaa", "json"],
+)
+def test_signing_key_inside_advanced_config(launch, tmp_path, key):
+    keys = f'{{key_config, [{{signing_keys, #{{<<"k">> => {key}}}}}]}}'
+    (tmp_path / "advanced.config").write_text(f'[{{rabbitmq_auth_backend_oauth2, [{{resource_server_id, <<"mq">>}}, {keys}]}}].')
+    (config := tmp_path / "rabbitmq.conf").write_text("auth_backends.1 = oauth2\n")
+    node = launch("inline-key")
+    command = node.command
+    node.command = lambda: [*command(), "--config", str(config)]
+    with node.start(), Client(node, "tom", token("configure").decode()) as client:
+        client.queue()
+        with pytest.raises(ProtonException, match="unauthorized-access"):
+            Client(node, "tom", token("configure").decode()[:-4] + "AAAA")
+    shown = subprocess.check_output([node.binary, "config", "check", "--config", config], text=True) + node.log()
+    assert "signing_keys.k.secret = ********" in shown
+    assert KEY.decode() not in shown
+    assert encoded(KEY).decode() not in shown
 
 
 def test_benchmark_delivers_every_message_in_order(shared):

@@ -57,6 +57,15 @@ impl Jwt<'_> {
 
 /// Returns `None` for a malformed key, an unsupported type, or a key for encryption.
 pub(super) fn key_from_jwk(mut jwk: Value) -> Option<DecodingKey> {
+    // Cloud Foundry's UAA gives a symmetric key as text, and has its own names for algorithms.
+    if jwk.get("kty").is_some_and(|it| it == "MAC") {
+        let secret = jwk.get("value")?.as_str()?;
+        return DecodingKey::from_secret(secret.as_bytes()).ok();
+    }
+    let algorithm = jwk.get("alg").and_then(Value::as_str);
+    if algorithm.is_some_and(|it| it.starts_with("HMAC") || it.ends_with("withRSA")) {
+        jwk.as_object_mut()?.remove("alg");
+    }
     // Some providers pad their base64.
     for field in jwk.as_object_mut()?.values_mut() {
         if let Value::String(text) = field {

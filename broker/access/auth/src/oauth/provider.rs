@@ -25,6 +25,7 @@ const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// The shortest time between two downloads, because any client can name an unknown key.
 const DOWNLOAD_INTERVAL_MIN: Duration = Duration::from_secs(1);
+const KEY_FORM: &str = "expected a public key or certificate in PEM, or a JWK";
 const ENDPOINTS: [&str; 4] = [
     "jwks_uri",
     "authorization_endpoint",
@@ -138,6 +139,8 @@ pub(super) struct Provider {
     algorithms: Vec<Algorithm>,
     default_key: String,
     configured: HashMap<String, Arc<Watched<KeyFile>>>,
+    /// The keys that the configuration itself contains.
+    inline: HashMap<String, DecodingKey>,
     downloaded: Mutex<Downloaded>,
     /// Locked during a download, so that concurrent logins share it.
     attempt: tokio::sync::Mutex<Attempt>,
@@ -151,10 +154,9 @@ impl Loaded for KeyFile {}
 impl KeyFile {
     fn load(path: &Path) -> Result<KeyFile, FileError> {
         let content = std::fs::read(path).map_err(|error| FileError::new(path, error))?;
-        let expected = "expected a public key or certificate in PEM, or a JWK";
         key_from_file(&content)
             .map(KeyFile)
-            .ok_or_else(|| FileError::new(path, expected))
+            .ok_or_else(|| FileError::new(path, KEY_FORM))
     }
 }
 
@@ -171,8 +173,16 @@ impl Provider {
             key.watch();
             configured.insert(id, key);
         }
+        let mut inline = HashMap::new();
+        for (id, given) in settings.children("signing_keys") {
+            if let Some(text) = given.get("secret") {
+                let invalid = || format!("`{}.{id}`: {KEY_FORM}", settings.key("signing_keys"));
+                let key = key_from_file(text.as_bytes()).ok_or_else(invalid)?;
+                inline.insert(id, key);
+            }
+        }
         let discovery = Discovery::new(settings, None, None)?;
-        if configured.is_empty() && !discovery.may_have("jwks_uri") {
+        if configured.is_empty() && inline.is_empty() && !discovery.may_have("jwks_uri") {
             return Err(format!(
                 "`{}` needs `issuer`, `jwks_uri` or `signing_keys`",
                 settings.key("")
@@ -191,6 +201,7 @@ impl Provider {
             algorithms,
             default_key: settings.get("default_key").unwrap_or_default().to_owned(),
             configured,
+            inline,
             downloaded: Mutex::new(Downloaded {
                 keys: HashMap::new(),
                 refresh_at: Instant::now(),
@@ -210,6 +221,9 @@ impl Provider {
     }
 
     async fn key(&self, id: &str) -> Result<Option<DecodingKey>, Denial> {
+        if let Some(key) = self.inline.get(id) {
+            return Ok(Some(key.clone()));
+        }
         if self.configured.contains_key(id) || !self.discovery.may_have("jwks_uri") {
             return Ok(self.configured.get(id).map(|file| file.current().0.clone()));
         }

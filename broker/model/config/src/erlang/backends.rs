@@ -90,11 +90,16 @@ impl Translation {
                     .push((path.clone(), scopes.map(|all| all.join(" "))));
             }
             (["auth_oauth2", .., "signing_keys", _], Term::Tuple(key)) => {
-                let file = match key.as_slice() {
-                    [Term::Atom(form), file] if form == "pem_file" => scalar(file),
-                    _ => None,
-                };
-                self.values.push((path.clone(), file));
+                self.replaces.push(path.clone());
+                self.values.push(match key.as_slice() {
+                    [Term::Atom(form), value] => match form.as_str() {
+                        "pem_file" => (path.clone(), scalar(value)),
+                        "pem" | "json" => (path.child("secret"), scalar(value)),
+                        "map" => (path.child("secret"), jwk(value)),
+                        _ => (path.clone(), None),
+                    },
+                    _ => (path.clone(), None),
+                });
             }
             _ => return false,
         }
@@ -116,6 +121,30 @@ impl Translation {
         self.values.push((key.child("authn"), scalar(authn)));
         self.values.push((key.child("authz"), scalar(authz)));
     }
+}
+
+/// Writes a map as a JSON Web Key. Its lists, such as certificate chains, play no part in verifying.
+fn jwk(map: &Term) -> Option<String> {
+    let quoted = |text: String| {
+        let escaped = text.chars().map(|c| match c {
+            '"' | '\\' | '\0'..' ' => format!("\\u{:04x}", u32::from(c)),
+            c => c.to_string(),
+        });
+        format!("\"{}\"", escaped.collect::<String>())
+    };
+    let mut members = Vec::new();
+    for entry in elements(map)? {
+        let Term::Tuple(pair) = entry else {
+            return None;
+        };
+        let [name, value] = pair.as_slice() else {
+            return None;
+        };
+        if let Some(value) = scalar(value) {
+            members.push(format!("{}:{}", quoted(scalar(name)?), quoted(value)));
+        }
+    }
+    Some(format!("{{{}}}", members.join(",")))
 }
 
 /// Writes a term in Erlang's syntax.

@@ -68,6 +68,7 @@ macro_rules! provider {
             "token_endpoint" TEXT, "The URL that issues the web page's tokens.";
             "end_session_endpoint" TEXT, "The URL at which users of the web page sign out.";
             "signing_keys.$name" FILE, "The signing key with this id: a public key or certificate in PEM, or a JWK.";
+            "signing_keys.$name.secret" TEXT, "The same as text instead of a file. A key inside `advanced.config` sets this.";
             "default_key" TEXT, "The id of the key for tokens that name none.";
             "algorithms.$algorithm" TEXT, "The accepted signature algorithms; all supported ones when not given.";
             "https.cacertfile" FILE, CA_FILE;
