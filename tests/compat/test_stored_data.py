@@ -284,6 +284,15 @@ def test_will_is_checked_by_its_connection_before_the_finalize(unpack):
     assert watcher.bodies(1) == [b"kept"]
 
 
+def test_shovel_with_amqp10_needs_the_finalize(unpack):
+    nodes, _ = unpack("v6-0.3.0", "standalone-stopped", rebooted=True)
+    nodes.start()
+    value = {"src-protocol": "amqp10", "src-uri": "amqp://127.0.0.1", "src-address": "a", "dest-uri": "amqp://", "dest-queue": "b"}
+    answer = nodes.apis[0].put("/parameters/shovel/%2F/new", {"value": value})
+    assert answer.status == 400
+    assert "a shovel with AMQP 1.0" in answer.json["reason"]
+
+
 def test_stored_placeholder_costs_only_the_damaged_message(unpack):
     nodes, expected = unpack("v6-placeholder", "cluster-killed", rebooted=False)
     for node in nodes.nodes:

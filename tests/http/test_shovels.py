@@ -429,7 +429,7 @@ def test_the_routes_and_verbs_of_a_shovel(api, vhost, channel, name, managed):
         assert api.delete(f"/shovels/vhost/{vhost}/s{path}").status == 404
     assert api.get(f"/shovels/vhost/{vhost}/s").status == 404
     assert api.get("/shovels/none").status == 404
-    assert "amqp10" in put(api, vhost, src_queue="a", src_protocol="amqp10").refusal[2]
+    assert "src-address" in put(api, vhost, src_queue="a", src_protocol="amqp10").refusal[2]
     assert put(api, vhost, src_queue="a").status == 201
     assert api.delete(f"/shovels/vhost/{vhost}/s").status == 204
     assert urllib.parse.unquote(vhost) == name

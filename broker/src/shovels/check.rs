@@ -1,6 +1,8 @@
 //! Validation of shovel parameters.
 
+use leveret_cluster::version::V7;
 use leveret_node::Node;
+use leveret_shovel::validate::speaks_amqp10;
 use leveret_topology::{Command, Refusal};
 
 /// Validates a command that sets a shovel parameter; other commands pass. `user` is the user who
@@ -18,5 +20,16 @@ pub fn check(node: &Node, command: &Command, user: Option<&str>) -> Result<(), R
             _ => Ok(()),
         }
     };
-    leveret_shovel::registry::check(command, &may_enter)
+    leveret_shovel::registry::check(command, &may_enter)?;
+    match command {
+        Command::SetParameter(set)
+            if set.component.as_str() == super::COMPONENT
+                && ["src", "dest"]
+                    .iter()
+                    .any(|side| speaks_amqp10(&set.value, side)) =>
+        {
+            node.base().require_version(V7, "a shovel with AMQP 1.0")
+        }
+        _ => Ok(()),
+    }
 }

@@ -23,6 +23,8 @@ const FIELDS: &[(&str, &str)] = &[
     ("prefetch_count", "src-prefetch-count"),
     ("reconnect_delay", "reconnect-delay"),
     ("routing_key", "dest-exchange-key"),
+    ("source_address", "src-address"),
+    ("target_address", "dest-address"),
 ];
 
 type Parsed<T> = Result<T, String>;
@@ -31,9 +33,9 @@ type Parsed<T> = Result<T, String>;
 pub(crate) fn parse(name: &str, term: &str) -> Parsed<Definition> {
     let mut shovel = Parts::default();
     shovel.add("src", &term.parse::<Term>()?)?;
-    shovel
-        .fields
-        .insert("src-predeclared".to_owned(), true.into());
+    if !shovel.fields.contains_key("src-address") {
+        (shovel.fields).insert("src-predeclared".to_owned(), true.into());
+    }
     let mut definition = Definition::parse(VHOST, name, &shovel.fields.into())?;
     definition.src_declarations = shovel.src_declarations;
     definition.dest_declarations = shovel.dest_declarations;
@@ -77,6 +79,16 @@ impl Parts {
             "uris" | "broker" | "brokers" => (format!("{side}-uri"), json(term)?),
             "protocol" | "queue" => (format!("{side}-{key}"), json(term)?),
             "consumer_args" => ("src-consumer-args".to_owned(), object(term)?.into()),
+            "properties" | "application_properties" | "message_annotations" => {
+                // Only their presence counts: the shovel warns that it ignores them.
+                let given = items(term)?
+                    .first()
+                    .map(|_| (key.to_owned(), Value::from("")));
+                (
+                    format!("dest-{}", key.replace('_', "-")),
+                    Map::from_iter(given).into(),
+                )
+            }
             "publish_properties" => ("dest-publish-properties".to_owned(), object(term)?.into()),
             _ => {
                 let known = FIELDS.iter().find(|(known, _)| *known == key);

@@ -74,6 +74,10 @@ impl Host for InProcess {
         leveret_node::link_tls::verifies_bare_uris(self.node.base())
     }
 
+    fn stores_originals(&self) -> bool {
+        self.node.base().cluster_version() >= leveret_cluster::version::V6
+    }
+
     fn cluster_name(&self) -> String {
         self.node.base().cluster_name()
     }

@@ -3,7 +3,8 @@
 //! - [`uri`] splits a URI into its parts. Every scheme that the product accepts goes through it.
 //! - [`tls`] builds the client side of TLS from certificate files.
 //! - [`http`] sends one request to a management API or an authentication service.
-//! - [`amqp`] is an AMQP 0-9-1 client with one connection and one channel.
+//! - [`amqp`] is an AMQP 0-9-1 client with one connection and one channel. It can also stand for
+//!   one AMQP 1.0 link.
 //! - [`link`] checks the parameters of shovels and federation upstreams.
 //!
 //! The AMQP client is not lapin for three reasons. In-process connections run over a pipe, which

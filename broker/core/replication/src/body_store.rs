@@ -13,7 +13,7 @@ use bytes::Bytes;
 use crossbeam_utils::atomic::AtomicCell;
 use leveret_cluster::log::compactor::{Compactable, Compactor};
 use leveret_cluster::reclaim::{LIVE_SHARE, Live, RELOCATE_BYTES_MAX, ReclaimError};
-use leveret_cluster::version::{V3, V5};
+use leveret_cluster::version::{V3, V5, V7};
 use leveret_host::Age;
 use leveret_queue::entry::MemoryGauge;
 use leveret_queue::{
@@ -58,6 +58,8 @@ pub struct BodyStore {
     index: IndexStore,
     /// Caches that [`Store::counts_deliveries_ahead`] holds, which never ends.
     counts_ahead: AtomicBool,
+    /// How often a queue has dropped the annotations of a consumer.
+    annotations_dropped: AtomicU64,
     retries: Retries,
     discards: Mutex<leveret_queue::Discards>,
 }
@@ -120,6 +122,7 @@ impl BodyStore {
             gauge,
             failed: AtomicBool::new(false),
             counts_ahead: AtomicBool::new(false),
+            annotations_dropped: AtomicU64::new(0),
             retries: Retries::default(),
             discards: Mutex::default(),
             fatal,
@@ -393,6 +396,23 @@ impl Store for BodyStore {
         let counts = !store.mode().clustered || store.data_version() >= V3;
         self.counts_ahead.fetch_or(counts, Ordering::Relaxed);
         counts
+    }
+
+    fn keeps_amendments(&self) -> bool {
+        let store = self.index.store();
+        store.is_none_or(|it| it.data_version() >= V7)
+    }
+
+    fn annotations_dropped(&self, queue: QueueId) {
+        let count = self.annotations_dropped.fetch_add(1, Ordering::Relaxed) + 1;
+        if count.is_power_of_two() {
+            tracing::warn!(
+                queue,
+                count,
+                "dropped the annotations of a modified outcome; the message is kept without them. \
+                 Keep annotations below 32 KiB for a message and 64 MiB for a queue"
+            );
+        }
     }
 
     fn retry(&self, queue: QueueId) -> Option<Retry> {

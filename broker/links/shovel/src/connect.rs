@@ -1,7 +1,7 @@
 //! Opens the connections of shovels and federation links.
 
 use leveret_client::amqp::uri::{Mechanism, Uri};
-use leveret_client::amqp::{Client, Closed, Login};
+use leveret_client::amqp::{Client, Closed, Link, Login};
 
 use crate::shovel::Host;
 
@@ -26,15 +26,38 @@ impl Connector<'_> {
         uris: &'u [Uri],
         attempt: usize,
     ) -> Result<(&'u Uri, Client), Closed> {
+        self.first_with(uris, attempt, None).await
+    }
+
+    /// Like [`Connector::first_of`]. With a `link`, the connection speaks AMQP 1.0.
+    pub(crate) async fn first_with<'u>(
+        &self,
+        uris: &'u [Uri],
+        attempt: usize,
+        link: Option<Link<'_>>,
+    ) -> Result<(&'u Uri, Client), Closed> {
         let mut failure = Closed::Lost("no URI".to_owned());
         let first = attempt % uris.len().max(1);
         for uri in uris.iter().cycle().skip(first).take(uris.len()) {
-            match self.connect(uri).await {
+            let connected = match link {
+                Some(link) => Client::connect_amqp10(&self.verified(uri), self.name, link).await,
+                None => self.connect(uri).await,
+            };
+            match connected {
                 Ok(client) => return Ok((uri, client)),
                 Err(closed) => failure = closed,
             }
         }
         Err(failure)
+    }
+
+    /// The URI, with the host's default for whether its server is verified.
+    fn verified(&self, uri: &Uri) -> Uri {
+        let mut uri = uri.clone();
+        if let Some(tls) = uri.tls.as_mut().filter(|tls| tls.is_bare()) {
+            tls.verify = Some(self.host.verifies_bare_uris());
+        }
+        uri
     }
 
     /// Connects to one URI.
@@ -43,11 +66,7 @@ impl Connector<'_> {
     /// The broker is unreachable or refuses the connection.
     pub async fn connect(&self, uri: &Uri) -> Result<Client, Closed> {
         if uri.host.is_some() {
-            let mut uri = uri.clone();
-            if let Some(tls) = uri.tls.as_mut().filter(|tls| tls.is_bare()) {
-                tls.verify = Some(self.host.verifies_bare_uris());
-            }
-            return Client::connect(&uri, self.vhost, self.name).await;
+            return Client::connect(&self.verified(uri), self.vhost, self.name).await;
         }
         let vhost = uri.vhost.as_deref().unwrap_or(self.vhost);
         let credentials = uri

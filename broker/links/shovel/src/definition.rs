@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use leveret_amqp10_codec::message::added;
+use leveret_amqp10_codec::{Value as Amqp10Value, encode};
 use leveret_client::amqp::uri::Uri;
-use leveret_client::amqp::{Closed, Content, Delivery, short};
+use leveret_client::amqp::{Closed, Content, Delivery, Link, short};
 use leveret_protocol::method::BasicPublish;
 use leveret_protocol::properties::{PropertiesEdit, PropertiesRef, Property};
 use leveret_protocol::{FieldTable, FieldValue, Method, ShortStr};
@@ -113,6 +115,12 @@ pub struct Definition {
     pub(crate) consumer_tag: String,
     /// The time after which the shovel ends.
     pub(crate) lifetime: Option<Duration>,
+    /// The address of an AMQP 1.0 source. `source` is then a queue of this name.
+    src_address: Option<String>,
+    /// The address of an AMQP 1.0 destination. `target` then names nothing.
+    dest_address: Option<String>,
+    /// The parameter has fields that would change the bare message of an AMQP 1.0 destination.
+    pub(crate) has_ignored_fields: bool,
 }
 
 fn text(fields: &Map<String, Value>, name: &str) -> Option<String> {
@@ -168,7 +176,8 @@ impl Definition {
             return Err(wrong.join("; "));
         };
         let queue = |side: &str| -> Result<Option<Queue>, String> {
-            let Some(name) = text(fields, &format!("{side}-queue")) else {
+            let field = |name| text(fields, &format!("{side}-{name}"));
+            let Some(name) = field("queue").or(field("address").filter(|_| side == "src")) else {
                 return Ok(None);
             };
             let predeclared = format!("{side}-predeclared");
@@ -228,6 +237,16 @@ impl Definition {
                 .get("src-delete-after-duration")
                 .and_then(Value::as_u64)
                 .map(|seconds| Duration::from_secs(seconds.max(LIFETIME_S_MIN))),
+            src_address: text(fields, "src-address"),
+            dest_address: text(fields, "dest-address"),
+            has_ignored_fields: [
+                "properties",
+                "application-properties",
+                "message-annotations",
+            ]
+            .iter()
+            .filter_map(|name| fields.get(&format!("dest-{name}"))?.as_object())
+            .any(|given| !given.is_empty()),
             source,
             consumer_arguments: arguments(fields, "src-consumer-args")?,
             prefetch,
@@ -248,9 +267,39 @@ impl Definition {
         })
     }
 
+    /// When a message is acknowledged. Deliveries beyond a limit must be requeued, which needs acks.
+    pub(crate) fn effective_ack_mode(&self) -> AckMode {
+        match self.ack_mode {
+            AckMode::NoAck if self.delete_after != DeleteAfter::Never => AckMode::OnPublish,
+            ack_mode => ack_mode,
+        }
+    }
+
+    /// The link from the source, if that speaks AMQP 1.0.
+    pub(crate) fn src_link(&self) -> Option<Link<'_>> {
+        Some(Link {
+            address: self.src_address.as_deref()?,
+            receives: true,
+            is_presettled: self.effective_ack_mode() == AckMode::NoAck,
+        })
+    }
+
+    /// The link to the destination, if that speaks AMQP 1.0.
+    pub(crate) fn dest_link(&self) -> Option<Link<'_>> {
+        Some(Link {
+            address: self.dest_address.as_deref()?,
+            receives: false,
+            is_presettled: self.ack_mode != AckMode::OnConfirm,
+        })
+    }
+
     /// The source and destination as fields of RabbitMQ's shovel status.
     pub fn ends(&self) -> Vec<(&'static str, String)> {
         let mut ends = match &self.source {
+            Source::Queue(queue) if self.src_address.is_some() => vec![
+                ("src_protocol", "amqp10".to_owned()),
+                ("src_address", queue.name.clone()),
+            ],
             Source::Queue(queue) => vec![("src_queue", queue.name.clone())],
             Source::Exchange(name, key) => vec![
                 ("src_exchange", name.clone()),
@@ -264,6 +313,12 @@ impl Definition {
                 let given = named.into_iter();
                 ends.extend(given.filter_map(|(key, value)| Some((key, value.clone()?))));
             }
+        }
+        if let Some(address) = self.dest_address.clone() {
+            ends.extend([
+                ("dest_protocol", "amqp10".to_owned()),
+                ("dest_address", address),
+            ]);
         }
         ends
     }
@@ -295,16 +350,56 @@ impl Definition {
                 }
             }
         }
-        let mut properties = self.properties(&delivery.content, way);
-        let names_queue =
-            publish.exchange.is_empty() && !matches!(self.target, Target::Exchange(_, None));
+        let (mut properties, names_queue) = match &self.dest_address {
+            Some(address) => (
+                self.annotated(&delivery.content, way),
+                !address.starts_with("/exchange") && !address.starts_with("/topic/"),
+            ),
+            None => (
+                self.properties(&delivery.content, way),
+                publish.exchange.is_empty() && !matches!(self.target, Target::Exchange(_, None)),
+            ),
+        };
+        let mut edit = |edit: fn(&[u8]) -> Option<Vec<u8>>| {
+            let so_far = properties.as_deref();
+            if let Some(edited) = edit(so_far.unwrap_or(&delivery.content.properties)) {
+                properties = Some(edited);
+            }
+        };
+        edit(added::without_failures);
         if names_queue {
-            let so_far = properties
-                .as_deref()
-                .unwrap_or(&delivery.content.properties);
-            properties = without_extra_keys(so_far).or(properties);
+            edit(without_extra_keys);
+        }
+        if !self.properties.is_empty() {
+            // An AMQP 1.0 consumer would get the original's properties instead of the new ones.
+            edit(|stored| PropertiesRef::new(stored).without_original());
         }
         Ok((publish, properties))
+    }
+
+    /// The properties of a message for an AMQP 1.0 destination, if it gets annotations.
+    fn annotated(&self, content: &Content, way: &Way<'_>) -> Option<Vec<u8>> {
+        let mut values: Vec<(&[u8], Amqp10Value<'_>)> = Vec::new();
+        if self.forward_headers {
+            values.push((b"x-opt-shovelled-by", way.cluster.into()));
+            values.push((b"x-opt-shovel-type", self.kind().into()));
+            values.push((b"x-opt-shovel-name", self.name.as_str().into()));
+        }
+        if self.timestamp_header {
+            let now = Amqp10Value::Long(way.now_ms.cast_signed());
+            values.push((b"x-opt-shovelled-timestamp", now));
+        }
+        let encoded = |value| encode::to_vec(|out| encode::put(out, value));
+        let values = Vec::from_iter(values.iter().map(|(name, value)| (*name, encoded(*value))));
+        let pairs = Vec::from_iter(values.iter().map(|(name, value)| (*name, &value[..])));
+        (!pairs.is_empty()).then(|| added::amend(&content.properties, 0, &pairs))
+    }
+
+    fn kind(&self) -> &'static str {
+        match self.vhost.is_empty() {
+            true => "static",
+            false => "dynamic",
+        }
     }
 
     /// The properties of a message, if they change.
@@ -347,12 +442,7 @@ impl Definition {
     fn put_way(&self, headers: &mut FieldTable, way: &Way<'_>) {
         let mut table = FieldTable::new();
         table.insert("shovelled-by", way.cluster);
-        let kind = if self.vhost.is_empty() {
-            "static"
-        } else {
-            "dynamic"
-        };
-        table.insert("shovel-type", kind);
+        table.insert("shovel-type", self.kind());
         table.insert("shovel-name", self.name.as_str());
         table.insert("shovel-vhost", self.vhost.as_str());
         table.insert("src-uri", way.src_uri);

@@ -1,4 +1,4 @@
-//! Moves messages between AMQP 0-9-1 brokers, using the clients in [`leveret_client`].
+//! Moves messages between AMQP brokers, using the clients in [`leveret_client`].
 //!
 //! - [`transfer`] moves messages from one client to another. The destination confirms each message
 //!   before it is acknowledged to the source.

@@ -13,7 +13,7 @@ use tokio::io::DuplexStream;
 
 use crate::connect::Connector;
 use crate::declared::Declared;
-use crate::definition::{AckMode, Definition, DeleteAfter, Forward, Queue, Source, Target, Way};
+use crate::definition::{Definition, DeleteAfter, Forward, Queue, Source, Target, Way};
 use crate::position::{Offsets, Position};
 use crate::transfer::{CONSUMER_TAG, Failure, Plan, Transfer, Watch};
 
@@ -46,6 +46,10 @@ pub trait Host: Send + Sync + 'static {
     /// while such a URI can only be from a release that did not verify.
     fn verifies_bare_uris(&self) -> bool {
         true
+    }
+    /// Whether every node can store the originals of AMQP 1.0 messages.
+    fn stores_originals(&self) -> bool {
+        false
     }
 }
 
@@ -257,6 +261,14 @@ impl Shovel {
 
     async fn run_with_retries(&self) -> End {
         let Definition { vhost, name, .. } = &self.definition;
+        if self.definition.has_ignored_fields {
+            tracing::warn!(
+                vhost,
+                name,
+                "shovel ignores dest-properties, dest-application-properties and \
+                 dest-message-annotations, as RabbitMQ 4.2 does. Remove them"
+            );
+        }
         let mut attempt = 0;
         loop {
             self.set(State::Starting, "", None);
@@ -481,13 +493,19 @@ impl Shovel {
             name: &format!("Shovel {}", definition.name),
         };
         let (dest_uri, mut destination) = connector
-            .first_of(&definition.dest_uris, attempt)
+            .first_with(&definition.dest_uris, attempt, definition.dest_link())
             .await
             .map_err(Failure::Destination)?;
         let (src_uri, mut source) = connector
-            .first_of(&definition.src_uris, attempt)
+            .first_with(&definition.src_uris, attempt, definition.src_link())
             .await
             .map_err(Failure::Source)?;
+        if src_uri.host.is_none() {
+            source.carry_originals();
+        }
+        if dest_uri.host.is_none() && self.host.stores_originals() {
+            destination.carry_originals();
+        }
         let at_source = Declared::run(&mut source, &definition.src_declarations).await;
         let at_source = at_source.map_err(Failure::Source)?;
         let at_destination = Declared::run(&mut destination, &definition.dest_declarations).await;
@@ -498,6 +516,7 @@ impl Shovel {
         }
         let stored = self.host.position(&definition.vhost, &definition.name);
         let (queue, length) = match &definition.source {
+            Source::Queue(queue) if definition.src_link().is_some() => (queue.name.clone(), 0),
             Source::Queue(queue) => {
                 let mut queue = queue.clone();
                 if queue.name.is_empty() {
@@ -535,15 +554,10 @@ impl Shovel {
             destination = dest_uri.shown,
             "shovel started"
         );
-        let ack_mode = match (definition.ack_mode, limit) {
-            // Deliveries beyond the limit must be requeued, which requires acks.
-            (AckMode::NoAck, Some(_)) => AckMode::OnPublish,
-            (ack_mode, _) => ack_mode,
-        };
         let plan = Plan {
             queue: &queue,
             arguments: &arguments,
-            ack_mode,
+            ack_mode: definition.effective_ack_mode(),
             prefetch: definition.prefetch,
             limit,
             refusal_fails: false,

@@ -71,6 +71,16 @@ impl<'a> ContentHeaderRef<'a> {
     /// See [`ContentHeaderError`].
     #[inline]
     pub fn parse(payload: &'a [u8]) -> Result<Self, ContentHeaderError> {
+        Self::parse_from(payload, false)
+    }
+
+    /// Like [`ContentHeaderRef::parse`]. The properties of a peer that `is_trusted` may have an
+    /// [original](PropertiesRef::original).
+    ///
+    /// # Errors
+    /// As [`ContentHeaderRef::parse`].
+    #[inline]
+    pub fn parse_from(payload: &'a [u8], is_trusted: bool) -> Result<Self, ContentHeaderError> {
         let mut cursor = Cursor::new(payload);
         let (Some(class_id), Some(weight), Some(body_size)) =
             (cursor.u16(), cursor.u16(), cursor.u64())
@@ -81,7 +91,8 @@ impl<'a> ContentHeaderRef<'a> {
             return Err(ContentHeaderError::Weight { class_id });
         }
         let properties = cursor.rest();
-        PropertiesRef::new(properties).validate()?;
+        let plain = is_trusted.then(|| PropertiesRef::new(properties).without_original());
+        PropertiesRef::new(plain.flatten().as_deref().unwrap_or(properties)).validate()?;
         Ok(ContentHeaderRef {
             class_id,
             body_size,

@@ -1,4 +1,4 @@
-//! The type system and the frames of AMQP 1.0 (OASIS standard, parts 1 and 2.3).
+//! The type system, the frames and the messages of AMQP 1.0 (OASIS standard, parts 1, 2.3 and 3.2).
 //!
 //! A [`Value`] borrows from its input, and a list, map or array is decoded only when it is iterated.
 //! Decoding therefore allocates nothing, and recurses only in [`Value::check`], to a bounded depth.
@@ -12,6 +12,8 @@
 pub mod descriptor;
 pub mod encode;
 mod frame;
+pub mod message;
+pub mod name;
 mod value;
 
 pub use frame::{AMQP_HEADER, Frame, HEARTBEAT, SASL_HEADER, begin_frame, end_frame, put_frame};

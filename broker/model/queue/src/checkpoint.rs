@@ -20,7 +20,7 @@ mod sections;
 use std::collections::BTreeMap;
 
 pub use self::compact::{BlockAddress, Load, Locate};
-pub use self::sections::{Sections, append_keys};
+pub use self::sections::{Sections, append_amendments, append_keys};
 use leveret_bytes::ByteReader;
 
 use crate::entry::EntryError;

@@ -184,6 +184,8 @@ pub(crate) struct Consumer {
     pub turn: Turn,
     /// While it is being resumed: the slots of that window that it may still take.
     pub turn_left: Option<u32>,
+    /// It leaves in order, so its unacked deliveries have not failed.
+    pub is_detached: bool,
     pace: Pace,
 }
 
@@ -421,6 +423,7 @@ impl Consumers {
             unsent_from: u64::MAX,
             turn: Turn::default(),
             turn_left: None,
+            is_detached: false,
             pace: Pace::UNKNOWN,
         });
         let index = match self.slots.iter().position(Option::is_none) {

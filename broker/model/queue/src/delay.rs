@@ -6,7 +6,8 @@ use crate::{Message, NewMessage, Seq};
 pub(crate) const LANE_MAX: u8 = 240;
 
 /// Set in the first number of a requeued range: the deliveries failed (`basic.reject`), and were
-/// not merely returned. A queue with [`Retry`] tells the two apart.
+/// not merely returned. A queue with [`Retry`] tells the two apart, and a quorum queue counts them
+/// in its [amendments](crate::amendment).
 pub const FAILED: u64 = 1 << 63;
 
 /// Set in a sequence number among the delivery counts: the value is the message's retry time, in

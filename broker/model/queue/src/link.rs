@@ -215,6 +215,14 @@ pub trait Store: Send + Sync {
         true
     }
 
+    /// Whether every node that may read the log knows [amendments](crate::amendment).
+    fn keeps_amendments(&self) -> bool {
+        false
+    }
+
+    /// Reports that a queue has dropped a consumer's annotations, because they exceed a limit.
+    fn annotations_dropped(&self, _queue: QueueId) {}
+
     /// How the times in the log relate to the `now_ms` that the machine is given.
     fn clock(&self) -> crate::QueueClock {
         crate::QueueClock::default()

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use leveret_bytes::ByteReader;
 use rustc_hash::FxHashMap;
 
+use crate::amendment::Amendments;
 use crate::checkpoint::{Format, Load, Sections, StateReader};
 use crate::dedup::SeenKeys;
 use crate::entry::batch::{self, Part, SessionId};
@@ -83,6 +84,7 @@ pub struct Replica {
     queues: FxHashMap<QueueId, Mirrored>,
     sessions: BTreeMap<SessionId, u64>,
     keys: SeenKeys,
+    amendments: Amendments,
     /// Runs that begin before this location came from a checkpoint. They are not extended, because
     /// the records in between are unknown.
     floor: Location,
@@ -92,8 +94,12 @@ pub struct Replica {
     keeps_settled: bool,
 }
 
-/// The queues, and whether their settled messages stay live.
-struct Queues<'a>(&'a mut FxHashMap<QueueId, Mirrored>, bool);
+/// The queues, whether their settled messages stay live, and their amendments.
+struct Queues<'a>(
+    &'a mut FxHashMap<QueueId, Mirrored>,
+    bool,
+    &'a mut Amendments,
+);
 
 impl Targets for Queues<'_> {
     #[inline]
@@ -104,6 +110,10 @@ impl Targets for Queues<'_> {
             max_priority: queue.max_priority,
             keeps: Keeps::All,
         })
+    }
+
+    fn amendments(&mut self) -> &mut Amendments {
+        self.2
     }
 
     fn keeps_settled(&self) -> bool {
@@ -145,6 +155,16 @@ impl Replica {
         self.keys.adopt(id, keys);
     }
 
+    /// Adds the amendments of an adopted queue, from [`crate::Machine::amendments`].
+    pub fn adopt_amendments(&mut self, id: QueueId, all: &Amendments) {
+        let live = self.queue(id).and_then(|state| all.live(id, state));
+        self.amendments.0.extend(live.map(|live| (id, live)));
+    }
+
+    pub(crate) fn amendments(&self) -> &Amendments {
+        &self.amendments
+    }
+
     /// The deduplication keys of all queues.
     pub fn seen_keys(&self) -> &SeenKeys {
         &self.keys
@@ -153,6 +173,7 @@ impl Replica {
     /// Removes a queue and returns whether it existed. [`Part::Remove`] does this in log order.
     pub fn remove(&mut self, id: QueueId) -> bool {
         self.keys.remove_queue(id);
+        self.amendments.0.remove(&id);
         if self.queues.capacity() > 4 * self.queues.len().max(8) {
             self.queues.shrink_to(2 * self.queues.len());
         }
@@ -316,7 +337,7 @@ impl Replica {
             let next_seq = |id| self.queues.get(&id).map(|queue| queue.state.next_seq);
             self.keys.apply(&reader, next_seq);
         }
-        let mut queues = Queues(&mut self.queues, self.keeps_settled);
+        let mut queues = Queues(&mut self.queues, self.keeps_settled, &mut self.amendments);
         match outcome {
             PartOutcome::Applied => state::apply(&reader, location, barrier, &mut queues)?,
             PartOutcome::Repeated | PartOutcome::Gap { .. } => {
@@ -401,6 +422,7 @@ impl Replica {
             }
             put(u64::MAX);
         }
+        self.amendments.digest_words(&mut put);
         self.keys.digest_words(put);
     }
 
@@ -439,6 +461,7 @@ impl Replica {
             format.encode_state(&queue.state, &mut out);
         }
         crate::checkpoint::append_keys(&self.keys, &mut out);
+        crate::checkpoint::append_amendments(&self.amendments, &mut out);
         out
     }
 
@@ -503,7 +526,8 @@ impl Replica {
                 },
             );
         }
-        replica.keys = Sections::read(&mut c)?.keys;
+        let sections = Sections::read(&mut c)?;
+        (replica.keys, replica.amendments) = (sections.keys, sections.amendments);
         Ok(replica)
     }
 }

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::amendment::Amendments;
 use crate::delay::RETRY_TIME;
 use crate::entry::{EntryError, EntryReader, Op, OpRef, SettledRange};
 use crate::{Location, QueueId, RunSet, Seq, TtlHistory};
@@ -145,6 +146,9 @@ pub(crate) trait Targets {
     /// Returns `None` for an unknown queue, whose ops are skipped.
     fn target(&mut self, id: QueueId) -> Option<Target<'_>>;
 
+    /// The amendments of the queues' messages.
+    fn amendments(&mut self) -> &mut Amendments;
+
     /// Whether settled messages stay live.
     fn keeps_settled(&self) -> bool {
         false
@@ -181,18 +185,30 @@ pub(crate) fn apply(
             }),
             Op::Settle(..) if queues.keeps_settled() => {}
             Op::Settle(slot, _) => {
-                if let Some(target) = named(&table, slot).and_then(|id| queues.target(id)) {
+                if let Some(id) = named(&table, slot)
+                    && let Some(target) = queues.target(id)
+                {
                     op.ranges().for_each(|range| target.state.settle(range));
+                    let amendments = queues.amendments();
+                    for SettledRange { first, count, .. } in op.ranges() {
+                        amendments.remove(id, first..first.saturating_add(count.into()));
+                    }
                 }
             }
             Op::Return(slot) => {
-                if let Some(target) = named(&table, slot).and_then(|id| queues.target(id)) {
+                if let Some(id) = named(&table, slot)
+                    && let Some(target) = queues.target(id)
+                {
                     for back in op.seqs() {
                         if back.delivery_count == 0 {
                             target.state.returns.remove(&back.seq);
                         } else if target.state.contains(back.seq & !RETRY_TIME) {
                             target.state.returns.insert(back.seq, back.delivery_count);
                         }
+                    }
+                    let amended = op.amendment().filter(|it| target.state.contains(it.0));
+                    if let Some((seq, amendment)) = amended {
+                        queues.amendments().set(id, seq, amendment);
                     }
                 }
             }

@@ -2,23 +2,12 @@
 
 use std::borrow::Cow;
 
-use percent_encoding::{
-    AsciiSet, NON_ALPHANUMERIC, PercentEncode, percent_decode_str, percent_encode,
-};
+pub use leveret_amqp10_codec::name::{NAME_BYTES_MAX, escape, of_queue, unescape};
 
 use crate::error::{Error, INVALID_FIELD, Result};
 
 /// The address of the management node.
 pub const MANAGEMENT: &str = "/management";
-/// The limit on a name or routing key.
-pub const NAME_BYTES_MAX: usize = 255;
-
-/// All characters but the unreserved ones of RFC 3986.
-const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
-    .remove(b'-')
-    .remove(b'.')
-    .remove(b'_')
-    .remove(b'~');
 
 /// An exchange and a routing key. A queue's address has the default exchange.
 #[derive(Debug, PartialEq, Eq)]
@@ -28,23 +17,6 @@ pub struct Address<'a> {
     pub key: Option<Cow<'a, str>>,
     /// The address declares a queue for its link if there is none.
     pub declares: bool,
-}
-
-pub fn escape(name: &[u8]) -> PercentEncode<'_> {
-    percent_encode(name, ESCAPED)
-}
-
-/// Decodes a name. Returns `None` if it is too long or not UTF-8.
-pub fn unescape(name: &str) -> Option<Cow<'_, str>> {
-    percent_decode_str(name)
-        .decode_utf8()
-        .ok()
-        .filter(|it| it.len() <= NAME_BYTES_MAX)
-}
-
-/// The address of a queue.
-pub fn of_queue(name: &[u8]) -> String {
-    format!("/queues/{}", escape(name))
 }
 
 pub fn invalid(address: &str) -> Error {

@@ -13,6 +13,7 @@ pub const INVALID_FIELD: &str = "amqp:invalid-field";
 pub const LIMIT_EXCEEDED: &str = "amqp:resource-limit-exceeded";
 pub const NOT_ALLOWED: &str = "amqp:not-allowed";
 pub const NOT_IMPLEMENTED: &str = "amqp:not-implemented";
+pub const PRECONDITION_FAILED: &str = "amqp:precondition-failed";
 pub const RESOURCE_DELETED: &str = "amqp:resource-deleted";
 pub const SIZE_EXCEEDED: &str = "amqp:link:message-size-exceeded";
 pub const UNATTACHED_HANDLE: &str = "amqp:session:unattached-handle";
@@ -115,7 +116,7 @@ impl From<Fault> for Error {
             ReplyCode::NotAllowed => (Scope::Link, NOT_ALLOWED),
             ReplyCode::NotImplemented => (Scope::Link, NOT_IMPLEMENTED),
             _ if fault.text.starts_with("user_id property") => (Scope::Link, UNAUTHORIZED),
-            _ => (Scope::Link, "amqp:precondition-failed"),
+            _ => (Scope::Link, PRECONDITION_FAILED),
         };
         Error {
             scope,

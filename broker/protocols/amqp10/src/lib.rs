@@ -7,8 +7,8 @@
 //! | link from the broker | a consumer with link credit, whose tag is the link's handle |
 //! | message | 0-9-1 properties and body, and an original from which its sections are restored |
 //!
-//! `connection` handles input, and `wire` encodes output; both change `session` and `link`. Types and
-//! frames are in [`leveret_amqp10_codec`], which also explains why no library is used. As in
+//! `connection` handles input, and `wire` encodes output; both change `session` and `link`. Types,
+//! frames and messages are in [`leveret_amqp10_codec`], which also explains why no library is used. As in
 //! RabbitMQ, there are no transactions and no resumed links.
 
 #![forbid(unsafe_code)]
@@ -21,7 +21,6 @@ mod error;
 mod filter;
 mod link;
 mod management;
-mod message;
 mod report;
 mod session;
 #[cfg(test)]

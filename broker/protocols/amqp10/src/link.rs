@@ -168,7 +168,7 @@ impl Transfer<'_> {
         let mut head = self.head.to_vec();
         // The lease is watched only for deliveries in the output.
         if let Some(flag) = self.leased_at.and_then(|at| head.get_mut(at)) {
-            *flag = crate::message::outbound::FALSE;
+            *flag = leveret_amqp10_codec::message::outbound::FALSE;
         }
         HeldTransfer {
             progress: self.progress,

@@ -1,8 +1,9 @@
 //! RabbitMQ's management node: HTTP-like requests for queues, exchanges, bindings and tokens.
 
-use leveret_amqp10_codec::Value::{self, Bool, Encoded, Null};
+use leveret_amqp10_codec::Value::{self, Encoded, Null};
 use leveret_amqp10_codec::descriptor::{AMQP_VALUE, APPLICATION_PROPERTIES, DATA, PROPERTIES};
 use leveret_amqp10_codec::encode::{self, STRING};
+use leveret_amqp10_codec::message::table::{put_table, text, to_table};
 use leveret_node::session::{
     BindingSpec, Channels, ClientSession, DeclaredQueue, ExchangeSpec, Fault, Location, QueueSpec,
     SessionChannel,
@@ -13,7 +14,6 @@ use sha2::{Digest, Sha256};
 
 use crate::address::{NAME_BYTES_MAX, escape, unescape};
 use crate::error::{self, Error, Scope, UNAUTHORIZED};
-use crate::message::table::{put_table, text, to_table};
 
 /// The limit on a request, which leaves room for a large token.
 pub const REQUEST_BYTES_MAX: u64 = 256 << 10;
@@ -115,7 +115,7 @@ impl Request {
         {
             client.note_refusal(fault);
         }
-        let Response(status, body) = result.or_else(refusal)?;
+        let Response(status, body) = result.or_else(|fault| refusal(fault, method))?;
         let mut response =
             encode::composite(PROPERTIES, &[Null, Null, Null, status.into(), Null, id]);
         encode::put_descriptor(&mut response, APPLICATION_PROPERTIES);
@@ -237,7 +237,7 @@ fn is_forbidden(fault: &Fault) -> bool {
     fault.code == ReplyCode::AccessRefused && fault.text.contains("refused for user")
 }
 
-fn refusal(fault: Fault) -> error::Result<Response> {
+fn refusal(fault: Fault, method: &str) -> error::Result<Response> {
     let status = match fault.code {
         _ if fault.waits => return Err(Error::wait()),
         // RabbitMQ's clients recognise a missing permission by the end of the session.
@@ -245,7 +245,8 @@ fn refusal(fault: Fault) -> error::Result<Response> {
             return Err(Error::from(fault).ending(Scope::Session));
         }
         ReplyCode::AccessRefused => "403",
-        ReplyCode::NotFound => "404",
+        // A new binding names its missing end in the body, not in the path.
+        ReplyCode::NotFound if method != "POST" => "404",
         ReplyCode::PreconditionFailed => "409",
         ReplyCode::InternalError => "503",
         _ => "400",
@@ -258,6 +259,11 @@ fn refusal(fault: Fault) -> error::Result<Response> {
     ))
 }
 
+/// A boolean in two bytes. RabbitMQ's JavaScript client reads the one-byte `true` as false.
+fn wide_flag(flag: bool) -> Value<'static> {
+    Encoded(if flag { b"\x56\x01" } else { b"\x56\x00" })
+}
+
 fn describe_queue(client: &mut ClientSession, found: &DeclaredQueue) -> Result<Vec<u8>> {
     let is_reply_address = crate::address::is_reply_queue(found.name.as_bytes());
     let info = (!is_reply_address)
@@ -265,15 +271,24 @@ fn describe_queue(client: &mut ClientSession, found: &DeclaredQueue) -> Result<V
         .transpose()?;
     let info = info.as_deref();
     let (leader, replicas) = info.map(|it| client.queue_nodes(it)).unwrap_or_default();
-    let arguments = info
+    let mut arguments = info
         .map(|it| it.arguments.as_table().clone())
         .unwrap_or_default();
+    if let Some(info) = info.filter(|_| !arguments.contains("x-queue-type")) {
+        arguments.insert("x-queue-type", info.kind.as_str());
+    }
     Ok(object(&[
         ("name", found.name.as_str().into()),
         ("vhost", client.principal().vhost.as_str().into()),
-        ("durable", Bool(info.is_some_and(|it| it.durable))),
-        ("auto_delete", Bool(info.is_none_or(|it| it.auto_delete))),
-        ("exclusive", Bool(info.is_none_or(|it| it.is_exclusive()))),
+        ("durable", wide_flag(info.is_some_and(|it| it.durable))),
+        (
+            "auto_delete",
+            wide_flag(info.is_none_or(|it| it.auto_delete)),
+        ),
+        (
+            "exclusive",
+            wide_flag(info.is_none_or(|it| it.is_exclusive())),
+        ),
         (
             "type",
             info.map_or("rabbit_volatile_queue", |it| it.kind.as_str())

@@ -3,13 +3,13 @@
 use leveret_amqp10_codec::Value::{self, Binary, Bool, Encoded, Int, Null, Str, Symbol, Uint};
 use leveret_amqp10_codec::descriptor::*;
 use leveret_amqp10_codec::encode::{self, composite, list, map, put, put_descriptor, to_vec};
+use leveret_amqp10_codec::message::{Sections, inbound, outbound, table};
 use leveret_amqp10_codec::{Frame, put_frame};
 use leveret_protocol::PropertiesRef;
 
 use crate::address::Address;
 use crate::error::Result;
 use crate::filter::Filters;
-use crate::message::{Sections, inbound, outbound, table};
 use crate::session::Session;
 
 fn described(code: u64, content: Value<'_>) -> Vec<u8> {

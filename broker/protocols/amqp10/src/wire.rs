@@ -1,11 +1,12 @@
 //! Encodes the deliveries and confirms of the client's session.
 
+use leveret_amqp10_codec::message::{added, outbound};
 use leveret_amqp10_codec::{Value, put_frame};
-use leveret_node::session::{Content, Encoder, Outgoing, Output, Recipient};
+use leveret_node::session::{Content, Encoder, Outgoing, Output, Recipient, amended_properties};
+use leveret_protocol::PropertiesRef;
 
 use crate::error::{Error, ILLEGAL_STATE, Result};
 use crate::link::{Progress, Transfer, handle_of};
-use crate::message::outbound;
 use crate::session::{ACCEPTED, REJECTED, Session};
 
 /// A scratch buffer with more capacity is freed after use.
@@ -19,6 +20,15 @@ pub struct Wire {
     pub sessions: Vec<Option<Box<Session>>>,
     /// The start of the message that is being delivered.
     pub scratch: Vec<u8>,
+    /// The queues count failed deliveries. Below cluster version 7 they count only all returns.
+    pub counts_failures: bool,
+}
+
+/// How often a redelivered message has returned to its queue.
+fn returns((_, _, properties, _): Content<'_>) -> u32 {
+    let headers = PropertiesRef::new(properties).headers();
+    let count = headers.and_then(|it| it.get(b"x-delivery-count")?.value().ok()?.as_integer());
+    count.and_then(|it| it.try_into().ok()).unwrap_or(0)
 }
 
 impl Wire {
@@ -51,10 +61,13 @@ impl Encoder for Wire {
             return;
         };
         self.scratch.clear();
-        let stored = outgoing.message.properties();
+        let mut stored = amended_properties(outgoing.message);
+        if outgoing.redelivered && !self.counts_failures {
+            stored = added::amend(&stored, returns(outgoing.content), &[]).into();
+        }
         let rest = outbound::convert(
             outgoing.content,
-            stored,
+            &stored,
             outgoing.redelivered,
             &mut self.scratch,
         );

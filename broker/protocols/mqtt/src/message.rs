@@ -3,6 +3,8 @@
 
 use std::borrow::Cow;
 
+use leveret_amqp10_codec::message::ENCODED_TYPE;
+use leveret_amqp10_codec::name::unescape;
 use leveret_protocol::properties::{PropertiesEdit, Property};
 use leveret_protocol::{BasicProperties, FieldTable, FieldValue, PropertiesRef, ShortStr};
 
@@ -26,6 +28,8 @@ const RETAINED_FOR: &[u8] = b"x-mqtt-retained-for";
 const VERBATIM: &[u8] = b"x-mqtt-properties";
 const REPLY_TO_TOPIC: &[u8] = b"x-reply-to-topic";
 const CORRELATION_ID: &[u8] = b"x-correlation-id";
+/// The content type of a payload that consists of AMQP 1.0's value or sequence sections.
+const ENCODED_CONTENT_TYPE: &str = "message/vnd.rabbitmq.amqp";
 
 const KEY_BYTES_MAX: usize = 255;
 /// Limit on the stored properties, which must fit in one AMQP frame of the default size.
@@ -196,8 +200,22 @@ impl<'a> Envelope<'a> {
     }
 }
 
+/// The routing key of an AMQP 1.0 reply address, if that address has MQTT's exchange.
+fn response_key<'a>(properties: PropertiesRef<'a>, exchange: &str) -> Option<Cow<'a, str>> {
+    let address = as_text(properties.reply_to()?)?;
+    let (named, key) = address.strip_prefix("/exchanges/")?.split_once('/')?;
+    let is_topic = |key: &Cow<'_, str>| as_text(key.as_bytes()).is_some_and(crate::topic::is_topic);
+    let is_own = unescape(named)? == exchange;
+    unescape(key).filter(|key| is_own && is_topic(key))
+}
+
 /// Appends the version 5 properties of a stored message, except its expiry.
-pub(crate) fn put_forwarded(out: &mut Vec<u8>, properties: &[u8], mapping: Mapping) {
+pub(crate) fn put_forwarded(
+    out: &mut Vec<u8>,
+    properties: &[u8],
+    mapping: Mapping,
+    exchange: &str,
+) {
     let properties = PropertiesRef::new(properties);
     let headers = properties.headers();
     let header = |name| Some(headers?.get(name)?.raw);
@@ -209,10 +227,12 @@ pub(crate) fn put_forwarded(out: &mut Vec<u8>, properties: &[u8], mapping: Mappi
     if let Some(&[is_utf8 @ ..=1]) = header(IS_UTF8) {
         ids::put(out, ids::PAYLOAD_FORMAT, Value::Number(is_utf8.into()));
     }
-    if let Some(text) = properties.content_type().and_then(as_text) {
+    let encoded = (properties.kind() == Some(ENCODED_TYPE)).then_some(ENCODED_CONTENT_TYPE);
+    if let Some(text) = encoded.or_else(|| as_text(properties.content_type()?)) {
         ids::put(out, ids::CONTENT_TYPE, Value::Text(text));
     }
-    if let Some(key) = header(REPLY_TO_TOPIC).and_then(as_text) {
+    let response = header(REPLY_TO_TOPIC).and_then(as_text).map(Cow::Borrowed);
+    if let Some(key) = response.or_else(|| response_key(properties, exchange)) {
         let mut name = Vec::new();
         mapping.put_topic(&mut name, key.as_bytes());
         ids::put(out, ids::RESPONSE_TOPIC, Value::Binary(&name));

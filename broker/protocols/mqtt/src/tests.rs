@@ -44,7 +44,7 @@ fn check_round_trip(publish: &Publish<'_>) {
         (&*name, envelope.qos, envelope.retain),
         (publish.topic.as_bytes(), publish.qos, publish.retain)
     );
-    message::put_forwarded(&mut list, &stored, PLAIN);
+    message::put_forwarded(&mut list, &stored, PLAIN, "");
     let [sent, got] = [
         publish.properties,
         Properties::validate(&list, FORWARDED).unwrap(),
@@ -158,7 +158,7 @@ proptest! {
         let stored = BasicProperties { headers: Some(headers), ..BasicProperties::default() };
         let (mut topic, mut list) = (Vec::new(), Vec::new());
         PLAIN.put_topic(&mut topic, &key);
-        message::put_forwarded(&mut list, &stored.to_bytes(), PLAIN);
+        message::put_forwarded(&mut list, &stored.to_bytes(), PLAIN, "");
         prop_assert!(wire::as_text(&topic).is_some_and(topic::is_topic));
         prop_assert!(Properties::validate(&list, FORWARDED).is_ok());
     }

@@ -233,14 +233,11 @@ impl Amqp10 {
         let last = tag as u32 - 1;
         let first = if multiple { 0 } else { last };
         self.unsettled.retain(|id| !(first..=last).contains(id));
-        let outcome = composite(
-            outcome,
-            &[if outcome == MODIFIED {
-                Bool(true)
-            } else {
-                Null
-            }],
-        );
+        let annotations = encode::map([(Symbol(b"x-opt-returned"), Uint(last))]);
+        let outcome = match outcome {
+            MODIFIED => composite(outcome, &[Bool(true), Null, Encoded(&annotations)]),
+            _ => composite(outcome, &[Null]),
+        };
         put_frame(
             out,
             0,

@@ -59,11 +59,12 @@ impl PartialMessage {
     ///
     /// # Errors
     /// The header is malformed or repeated, or the message is too large.
-    pub fn header(&mut self, payload: &[u8]) -> Result<bool, String> {
+    pub fn header(&mut self, payload: &[u8], may_have_original: bool) -> Result<bool, String> {
         if self.size.is_some() {
             return Err("a second header".to_owned());
         }
-        let header = ContentHeaderRef::parse(payload).map_err(|e| e.to_string())?;
+        let header = ContentHeaderRef::parse_from(payload, may_have_original);
+        let header = header.map_err(|e| e.to_string())?;
         if header.body_size > MESSAGE_BYTES_MAX {
             return Err(format!("a message of {} bytes", header.body_size));
         }

@@ -36,6 +36,34 @@ pub struct Login<'a> {
     pub channel_max: u16,
 }
 
+fn lost(uri: &Uri, why: impl std::fmt::Display) -> Closed {
+    Closed::Lost(format!("{}: {why}", uri.shown))
+}
+
+/// Opens the socket of `uri`, with TLS if it asks for that.
+pub(super) async fn dial(uri: &Uri) -> Result<Box<dyn Wire>, Closed> {
+    let host = uri.host.as_deref().unwrap_or("127.0.0.1");
+    let stream = TcpStream::connect_to_host(host, uri.port).await;
+    let stream = stream.map_err(|why| lost(uri, why))?;
+    // Failing to disable Nagle's algorithm only costs latency.
+    let _ = stream.configure(|socket| socket.set_tcp_nodelay(true));
+    let Some(options) = &uri.tls else {
+        return Ok(Box::new(stream));
+    };
+    let stream = stream.into_os().map_err(|why| lost(uri, why))?;
+    let stream = tls::connect(stream, host, options).await;
+    Ok(Box::new(stream.map_err(|why| lost(uri, why))?))
+}
+
+/// Waits for a handshake until the timeout of `uri`.
+pub(super) async fn within_timeout(
+    uri: &Uri,
+    opened: impl Future<Output = Result<Client, Closed>>,
+) -> Result<Client, Closed> {
+    let result = timeout(uri.timeout, opened).await;
+    result.unwrap_or_else(|_| Err(lost(uri, "timed out connecting")))
+}
+
 impl Client {
     /// Connects to the host in `uri` and opens a channel. `vhost` applies if the URI names no
     /// virtual host.
@@ -43,23 +71,10 @@ impl Client {
     /// # Errors
     /// The host is unreachable or refuses the connection. The error does not quote the password.
     pub async fn connect(uri: &Uri, vhost: &str, name: &str) -> Result<Client, Closed> {
-        let host = uri.host.as_deref().unwrap_or("127.0.0.1");
         let vhost = uri.vhost.as_deref().unwrap_or(vhost);
         let (user, password) = uri.login();
-        let lost = |why: String| Closed::Lost(format!("{}: {why}", uri.shown));
         let opened = async {
-            let stream = TcpStream::connect_to_host(host, uri.port)
-                .await
-                .map_err(|e| lost(e.to_string()))?;
-            // Failing to disable Nagle's algorithm only costs latency.
-            let _ = stream.configure(|socket| socket.set_tcp_nodelay(true));
-            let stream: Box<dyn Wire> = match &uri.tls {
-                Some(options) => {
-                    let stream = stream.into_os().map_err(|e| lost(e.to_string()))?;
-                    Box::new(tls::connect(stream, host, options).await.map_err(lost)?)
-                }
-                None => Box::new(stream),
-            };
+            let stream = dial(uri).await?;
             let login = Login {
                 user,
                 password,
@@ -72,10 +87,7 @@ impl Client {
             };
             Client::open(stream, &login).await
         };
-        match timeout(uri.timeout, opened).await {
-            Ok(result) => result,
-            Err(_) => Err(lost("timed out connecting".to_owned())),
-        }
+        within_timeout(uri, opened).await
     }
 
     /// Logs in over an open stream and opens a channel.
@@ -211,7 +223,7 @@ impl Client {
             Method::ConnectionOpenOk(_) => {}
             other => return Err(unexpected(&other)),
         }
-        self.heartbeat_interval = heartbeat_interval;
+        (self.heartbeat_interval, self.silence_max) = (heartbeat_interval, heartbeat_interval * 4);
         match self.call(ChannelOpen::default()).await? {
             Method::ChannelOpenOk(_) => Ok(self),
             other => Err(unexpected(&other)),

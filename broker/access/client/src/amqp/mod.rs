@@ -6,6 +6,7 @@
 //!
 //! Input is bounded: frames by 16 MiB, messages by [`MESSAGE_BYTES_MAX`].
 
+mod amqp10;
 mod content;
 mod handshake;
 #[cfg(test)]
@@ -24,10 +25,11 @@ use leveret_protocol::method::{
     BasicPublish, BasicReturn, ChannelClose, ChannelCloseOk, ChannelOpen, ConnectionClose,
     ConnectionCloseOk,
 };
-use leveret_protocol::{FrameKind, Method, ReplyCode, ShortStr, parse_frame};
+use leveret_protocol::{FrameKind, Method, PropertiesRef, ReplyCode, ShortStr, parse_frame};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, timeout, timeout_at};
 
+pub use amqp10::Link;
 pub use content::{Content, Delivery};
 pub use handshake::Login;
 
@@ -146,6 +148,8 @@ pub struct Client {
     inbound_frame_max: u32,
     /// Half of the negotiated heartbeat timeout; zero disables heartbeats.
     heartbeat_interval: Duration,
+    /// The time without input after which the peer is lost.
+    silence_max: Duration,
     sent_at: Instant,
     received_at: Instant,
     blocked: bool,
@@ -157,6 +161,10 @@ pub struct Client {
     returned: Option<(BasicReturn, Content)>,
     consumer_tag: ShortStr,
     cluster_name: Option<String>,
+    /// The peer is the broker of this process, which sends and takes originals.
+    carries_originals: bool,
+    /// Set if the connection speaks AMQP 1.0.
+    amqp10: Option<Box<amqp10::Connection>>,
 }
 
 impl std::fmt::Debug for Client {
@@ -189,6 +197,7 @@ impl Client {
             frame_max: FRAME_MAX,
             inbound_frame_max: FRAME_MAX,
             heartbeat_interval: Duration::ZERO,
+            silence_max: Duration::MAX,
             sent_at: now,
             received_at: now,
             blocked: false,
@@ -198,6 +207,8 @@ impl Client {
             returned: None,
             consumer_tag: ShortStr::default(),
             cluster_name: None,
+            carries_originals: false,
+            amqp10: None,
         }
     }
 
@@ -212,25 +223,66 @@ impl Client {
         self.serves_movers
     }
 
+    /// Lets messages keep their [originals](PropertiesRef::original). The peer must be the broker of
+    /// this process, and the connection must have a shovel's name.
+    pub fn carry_originals(&mut self) {
+        self.carries_originals = true;
+    }
+
+    /// The properties without their original, if the peer cannot take it.
+    fn plain(&self, properties: &[u8]) -> Option<Vec<u8>> {
+        match self.carries_originals && self.fits_frame(properties) {
+            true => None,
+            false => PropertiesRef::new(properties).without_original(),
+        }
+    }
+
+    /// The reason why the peer cannot take a message of this size, if there is one.
+    pub fn why_too_large(
+        &self,
+        publish: &BasicPublish,
+        properties: &[u8],
+        body: &[u8],
+    ) -> Option<&'static str> {
+        match &self.amqp10 {
+            Some(link) => (!link.fits(publish, properties, body))
+                .then_some("it exceeds the destination's max-message-size"),
+            None => (!self.fits_header(properties))
+                .then_some("its headers exceed the destination's frame_max"),
+        }
+    }
+
     /// Whether the peer accepts a header frame with these properties from a mover.
     pub fn fits_header(&self, properties: &[u8]) -> bool {
+        self.fits_frame(properties)
+            || self
+                .plain(properties)
+                .is_some_and(|it| self.fits_frame(&it))
+    }
+
+    fn fits_frame(&self, properties: &[u8]) -> bool {
         let slack = if self.serves_movers { 64 << 10 } else { 0 };
         self.frame_max == 0 || properties.len() + 12 <= self.frame_max as usize + slack
     }
 
     /// Bytes that wait to be written.
     pub fn backlog(&self) -> usize {
+        self.unwritten() + self.amqp10.as_ref().map_or(0, |link| link.waiting_bytes())
+    }
+
+    /// The part of the backlog that waits only for the stream.
+    fn unwritten(&self) -> usize {
         self.output.len() - self.written
     }
 
     /// Whether any output remains to be written or flushed.
     fn has_output(&self) -> bool {
-        self.backlog() > 0 || self.unflushed
+        self.unwritten() > 0 || self.unflushed
     }
 
     /// Whether all queued output has been written to the stream and flushed.
     pub fn is_written(&self) -> bool {
-        !self.has_output() && !self.write_failed
+        self.backlog() == 0 && !self.unflushed && !self.write_failed
     }
 
     /// Whether the peer has sent `connection.blocked` and has not lifted it.
@@ -239,7 +291,10 @@ impl Client {
     }
 
     fn put_on(&mut self, channel: u16, method: impl Into<Method>) {
-        put_method(&mut self.output, channel, &method.into());
+        match &mut self.amqp10 {
+            Some(link) => link.put(method.into(), &mut self.output),
+            None => put_method(&mut self.output, channel, &method.into()),
+        }
     }
 
     /// Queues a method without waiting for a reply. The next step writes it.
@@ -250,7 +305,12 @@ impl Client {
     /// Queues a message for the next steps to write. `properties` holds the encoded property flags
     /// and list.
     pub fn publish(&mut self, publish: BasicPublish, properties: &[u8], body: &[u8]) {
+        if let Some(link) = &mut self.amqp10 {
+            return link.publish(&publish, properties, body, &mut self.output);
+        }
         self.put_on(CHANNEL, publish);
+        let plain = self.plain(properties);
+        let properties = plain.as_deref().unwrap_or(properties);
         let frame_max = match self.frame_max {
             0 => FRAME_MAX,
             limit => limit,
@@ -457,18 +517,20 @@ impl Client {
         }
     }
 
-    /// Queues a heartbeat. Fails if nothing has arrived for four intervals in which the client was
-    /// reading.
+    /// Queues a heartbeat. Fails if the peer was silent for too long while the client was reading.
     fn heartbeat(&mut self, read: bool) -> Result<(), Closed> {
         let now = Instant::now();
         self.sent_at = now;
-        if self.backlog() == 0 {
-            put_heartbeat(&mut self.output);
+        if self.unwritten() == 0 {
+            match self.amqp10 {
+                Some(_) => self.output.extend(leveret_amqp10_codec::HEARTBEAT),
+                None => put_heartbeat(&mut self.output),
+            }
         }
         if !read {
             self.received_at = now;
         }
-        match now.duration_since(self.received_at) > self.heartbeat_interval * 4 {
+        match now.duration_since(self.received_at) > self.silence_max {
             true => Err(Closed::Lost("missed heartbeats from the peer".to_owned())),
             false => Ok(()),
         }
@@ -477,7 +539,7 @@ impl Client {
     /// Writes as much as the stream accepts, and reads once. Ready if anything progressed.
     fn poll_io(&mut self, cx: &mut Context<'_>, read: bool) -> Poll<Result<(), String>> {
         let mut progress = false;
-        while self.backlog() > 0 {
+        while self.unwritten() > 0 {
             let rest = self.output.get(self.written..).unwrap_or_default();
             match Pin::new(&mut self.stream).poll_write(cx, rest) {
                 Poll::Ready(Ok(0)) => return Poll::Ready(Err("the connection ended".to_owned())),
@@ -499,7 +561,7 @@ impl Client {
             }
         }
         self.unflushed |= progress;
-        if self.backlog() == 0 && progress {
+        if self.unwritten() == 0 && progress {
             self.output.clear();
             self.written = 0;
             if self.output.capacity() > 4 * BACKLOG_BYTES {
@@ -507,7 +569,7 @@ impl Client {
             }
         }
         // TLS buffers bytes until a flush, which may have to wait for the socket.
-        if self.backlog() == 0
+        if self.unwritten() == 0
             && self.unflushed
             && let Poll::Ready(flushed) = Pin::new(&mut self.stream).poll_flush(cx)
         {
@@ -545,6 +607,9 @@ impl Client {
 
     /// Parses the next complete method, with its content, from the input buffer.
     fn parse(&mut self) -> Result<Option<Incoming>, Closed> {
+        if let Some(link) = &mut self.amqp10 {
+            return link.parse(&mut self.input, &mut self.output);
+        }
         let garbled = |why: String| Closed::Lost(format!("invalid AMQP from the peer: {why}"));
         loop {
             let parsed = parse_frame(&self.input, self.inbound_frame_max)
@@ -572,7 +637,7 @@ impl Client {
                     let partial = partial
                         .ok_or_else(|| garbled("a content frame without a method".to_owned()))?;
                     let complete = match kind {
-                        FrameKind::Header => partial.header(frame.payload),
+                        FrameKind::Header => partial.header(frame.payload, self.carries_originals),
                         _ => partial.body(frame.payload),
                     };
                     match complete.map_err(garbled)? {

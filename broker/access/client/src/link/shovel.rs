@@ -100,15 +100,49 @@ pub(crate) fn ack_mode(name: &str, value: &Value) -> Wrong {
     one_of(name, value, &["no-ack", "on-publish", "on-confirm"])
 }
 
-/// Validates the protocol. RabbitMQ supports AMQP 1.0, so that error text is Leveret's own.
 fn protocol(name: &str, value: &Value) -> Wrong {
     match value.as_str() {
-        Some("amqp10") => Some(format!(
-            "{name} cannot be \"amqp10\": shovels speak AMQP 0-9-1 only, use \"amqp091\""
-        )),
         Some("local") => None,
         _ => one_of(name, value, &["amqp10", "amqp091"]),
     }
+}
+
+/// Whether a parameter names AMQP 1.0 as the protocol of `side`, which is `src` or `dest`.
+pub fn speaks_amqp10(value: &Value, side: &str) -> bool {
+    value
+        .get(format!("{side}-protocol"))
+        .and_then(Value::as_str)
+        == Some("amqp10")
+}
+
+/// An AMQP 1.0 source has no length to ask for.
+fn count_or_never(name: &str, value: &Value) -> Wrong {
+    match value.is_u64() || value == "never" {
+        true => None,
+        false => should(
+            name,
+            "a number greater than or equal to 0 or \"never\"",
+            value,
+        ),
+    }
+}
+
+fn texts(name: &str, value: &Value) -> Wrong {
+    match value {
+        Value::Object(fields) => fields.iter().find_map(|(key, value)| text(key, value)),
+        other => table(name, other),
+    }
+}
+
+/// The error for an AMQP 1.0 URI without a host.
+fn hostless(name: &str, value: &Value) -> Wrong {
+    let all = value
+        .as_array()
+        .map_or(std::slice::from_ref(value), Vec::as_slice);
+    let mut uris = all.iter().filter_map(|it| Uri::parse(it.as_str()?).ok());
+    uris.any(|uri| uri.host.is_none()).then(|| {
+        format!("{name} needs a host with the protocol \"amqp10\"; use \"local\" for this broker")
+    })
 }
 
 fn consumer_name(name: &str, value: &Value) -> Wrong {
@@ -214,8 +248,11 @@ pub(crate) fn hidden(whole: &str) -> String {
     }
 }
 
-/// The fields, in the order of RabbitMQ's errors. A field without a check is a required URI.
-const FIELDS: &[(&str, Option<Check>)] = &[
+type Fields = &'static [(&'static str, Option<Check>)];
+
+/// The fields of a destination. Each table has the order of RabbitMQ's errors, and a field without
+/// a check is a required URI.
+const DESTINATION: Fields = &[
     ("dest-publish-properties", Some(properties)),
     ("publish-properties", Some(properties)),
     ("dest-add-timestamp-header", Some(boolean)),
@@ -228,6 +265,19 @@ const FIELDS: &[(&str, Option<Check>)] = &[
     ("dest-exchange-key", Some(text)),
     ("dest-exchange", Some(text)),
     ("dest-uri", None),
+];
+
+const AMQP10_DESTINATION: Fields = &[
+    ("dest-properties", Some(texts)),
+    ("dest-message-annotations", Some(texts)),
+    ("dest-application-properties", Some(texts)),
+    ("dest-add-timestamp-header", Some(boolean)),
+    ("dest-add-forward-headers", Some(boolean)),
+    ("dest-address", Some(text)),
+    ("dest-uri", None),
+];
+
+const SOURCE: Fields = &[
     ("src-predeclared", Some(boolean)),
     ("src-delete-after", Some(delete_after)),
     ("delete-after", Some(delete_after)),
@@ -241,6 +291,17 @@ const FIELDS: &[(&str, Option<Check>)] = &[
     ("src-exchange-key", Some(text)),
     ("src-exchange", Some(text)),
     ("src-uri", None),
+];
+
+const AMQP10_SOURCE: Fields = &[
+    ("src-delete-after", Some(count_or_never)),
+    ("src-delete-after-duration", Some(seconds)),
+    ("src-prefetch-count", Some(number)),
+    ("src-address", Some(text)),
+    ("src-uri", None),
+];
+
+const COMMON: Fields = &[
     ("dest-protocol", Some(protocol)),
     ("src-protocol", Some(protocol)),
     ("ack-mode", Some(ack_mode)),
@@ -251,7 +312,9 @@ const FIELDS: &[(&str, Option<Check>)] = &[
 
 /// The keys of a shovel's parameter.
 pub fn keys() -> impl Iterator<Item = &'static str> {
-    FIELDS.iter().map(|(key, _)| *key)
+    let of_amqp10 = ["dest-address", "src-address"];
+    let fields = [DESTINATION, SOURCE, COMMON].into_iter().flatten();
+    fields.map(|(key, _)| *key).chain(of_amqp10)
 }
 
 /// One error that lists all unknown keys, if there are any.
@@ -274,7 +337,19 @@ pub fn validate(name: &str, value: &Value, may_enter: MayEnter<'_>) -> Vec<Strin
         return vec![format!("{name} not a list {}", term(value))];
     };
     let mut wrong = Vec::new();
+    let [from_amqp10, to_amqp10] = ["src", "dest"].map(|side| speaks_amqp10(value, side));
+    let expected = [
+        if to_amqp10 {
+            AMQP10_DESTINATION
+        } else {
+            DESTINATION
+        },
+        if from_amqp10 { AMQP10_SOURCE } else { SOURCE },
+        COMMON,
+    ]
+    .concat();
     match (has(fields, "src-exchange"), has(fields, "src-queue")) {
+        _ if from_amqp10 => {}
         (false, false) => wrong.push("Must specify 'src-exchange' or 'src-queue'".to_owned()),
         (true, true) => wrong.push("Cannot specify 'src-exchange' and 'src-queue'".to_owned()),
         _ => {}
@@ -289,16 +364,24 @@ pub fn validate(name: &str, value: &Value, may_enter: MayEnter<'_>) -> Vec<Strin
     if has(fields, "dest-exchange") && has(fields, "dest-queue") {
         wrong.push("Cannot specify 'dest-exchange' and 'dest-queue'".to_owned());
     }
-    let known = |key: &str| FIELDS.iter().any(|(known, _)| *known == key);
+    let known = |key: &str| expected.iter().any(|(known, _)| *known == key);
     let unknown = fields.iter().filter(|(key, _)| !known(key));
     let unknown: Vec<String> = unknown.map(|(key, value)| pair(key, value)).collect();
     wrong.extend(unrecognised(&unknown, name));
-    for (key, check) in FIELDS {
-        wrong.extend(match (fields.get(*key), check) {
+    for (key, check) in expected {
+        let is_amqp10 = if key == "src-uri" {
+            from_amqp10
+        } else {
+            to_amqp10
+        };
+        wrong.extend(match (fields.get(key), check) {
             (Some(value), Some(check)) => check(key, value),
+            (Some(value), None) if is_amqp10 => {
+                hostless(key, value).or_else(|| uri(key, value, may_enter))
+            }
             (Some(value), None) => uri(key, value, may_enter),
-            (None, Some(_)) => None,
-            (None, None) => Some(format!("Key \"{key}\" not found in {name}")),
+            (None, Some(_)) if !key.ends_with("-address") => None,
+            (None, _) => Some(format!("Key \"{key}\" not found in {name}")),
         });
     }
     wrong
@@ -391,8 +474,8 @@ mod tests {
                 "\"http://x\" not a valid URI: {unexpected_uri_scheme,\"http\"}",
             ),
             (
-                json!({"src-protocol": "amqp10"}),
-                "src-protocol cannot be \"amqp10\": shovels speak AMQP 0-9-1 only, use \"amqp091\"",
+                json!({"src-protocol": "amqp10", "src-uri": "amqp://a", "src-queue": null}),
+                "Key \"src-address\" not found in s",
             ),
         ] {
             assert_eq!(wrong(change.clone()), [line], "{change}");

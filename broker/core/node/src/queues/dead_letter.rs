@@ -11,9 +11,10 @@ pub(crate) mod stuck;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use leveret_amqp10_codec::message::added::note_death;
 use leveret_protocol::PropertiesRef;
 use leveret_protocol::properties::{PropertiesEdit, Property};
-use leveret_queue::{DeadLetter, DeadReason, HandOn, NewMessage, Obstacle};
+use leveret_queue::{DeadLetter, DeadReason, HandOn, NewMessage, Obstacle, Store};
 use leveret_topology::{QueueId, QueueInfo};
 use leveret_trace::event::{EventKind, Ids, QUEUES_MAX};
 use parking_lot::{RwLock, RwLockWriteGuard};
@@ -21,6 +22,7 @@ use parking_lot::{RwLock, RwLockWriteGuard};
 use self::attempt::Attempt;
 use self::cycles::Cycles;
 use self::pacer::{Letter, Pacer};
+use super::amended::amended_properties;
 use super::delayed::Delayed;
 use super::route_own_checked;
 use super::x_death::{add_death, is_cycle, original_keys};
@@ -216,7 +218,8 @@ impl DeadLetters {
         if !dead.refused {
             self.count_dead(dead.reason);
         }
-        let (_, routing_key, raw, body) = dead.message.content();
+        let (_, routing_key, _, body) = dead.message.content();
+        let raw = &*amended_properties(&dead.message);
         let properties = PropertiesRef::new(raw);
         let mut headers = properties.decode_headers().unwrap_or_default();
         let keys: Vec<Vec<u8>> = match &source.settings.dead_letter_routing_key {
@@ -231,7 +234,8 @@ impl DeadLetters {
         {
             headers.remove("x-death");
         }
-        let deaths = add_death(&mut headers, source, dead, crate::wall_ms());
+        let wall_ms = crate::wall_ms();
+        let deaths = add_death(&mut headers, source, dead, wall_ms);
         // The message is routed by the new key only. RabbitMQ 4 keeps the header, which is safe if
         // `original_keys` can tell from the keys that it has ceased to apply.
         if let Some(key) = &source.settings.dead_letter_routing_key
@@ -243,6 +247,9 @@ impl DeadLetters {
         // Otherwise the message could expire again at once in the target queue.
         edit = edit.remove(Property::Expiration);
         let properties = edit.to_bytes();
+        let properties = note_death(&properties, wall_ms)
+            .filter(|_| self.base.bodies().keeps_amendments())
+            .unwrap_or(properties);
         let key_refs: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
         // As in RabbitMQ, routing sees the updated headers, including `x-death`.
         let properties_ref = PropertiesRef::new(&properties);

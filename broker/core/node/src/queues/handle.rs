@@ -133,6 +133,35 @@ impl GroupHandle<'_> {
         }
     }
 
+    /// Says that a consumer leaves in order, so that its unacked deliveries have not failed.
+    pub(crate) fn mark_detached(self, queue: QueueId, slot: ConsumerSlot) {
+        match self {
+            Self::Local(_, group) => group.with_machine(|it| it.mark_detached(queue, slot)),
+            Self::Replicated(group) => group.session().mark_detached(slot),
+        }
+    }
+
+    /// Adds annotations to the message of an unacked delivery. Needs cluster version 7.
+    pub(crate) fn annotate(
+        self,
+        queue: QueueId,
+        (slot, number): (ConsumerSlot, u64),
+        annotations: &[u8],
+        now_ms: u64,
+    ) {
+        match self {
+            Self::Local(queues, group) => {
+                let ((), follow_up) = group.with(|machine, store, effects| {
+                    if let Some(seq) = machine.unacked_seq(queue, slot, number) {
+                        machine.annotate(queue, seq, annotations, now_ms, store, effects);
+                    }
+                });
+                queues.run_follow_up(follow_up, now_ms);
+            }
+            Self::Replicated(group) => group.session().annotate(slot, number, annotations),
+        }
+    }
+
     /// Subjects a consumer to a shared prefetch window.
     pub(crate) fn set_limiter(self, queue: QueueId, slot: ConsumerSlot, limiter: &Arc<Limiter>) {
         match self {

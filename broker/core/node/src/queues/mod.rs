@@ -7,6 +7,7 @@
 //!
 //! This folder may use `replicas`, `base` and `clients`.
 
+pub(crate) mod amended;
 pub(crate) mod attributes;
 pub(crate) mod dead_letter;
 pub(crate) mod dedup;

@@ -100,6 +100,7 @@ impl Replica for Recovery {
         };
         let machine = self.machine(group)?;
         machine.restore_keys(sections.keys);
+        machine.restore_amendments(sections.amendments);
         for (id, state) in queues {
             machine.restore(id, state);
         }

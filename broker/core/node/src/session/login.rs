@@ -326,6 +326,7 @@ impl ClientSession {
         vhost: Name,
         negotiated: &Negotiated<'_>,
     ) -> Result<(), OpenError> {
+        let is_own = self.peer().is_some_and(|it| it.within && !it.for_http);
         let Some(Opening {
             peer,
             protocol,
@@ -371,6 +372,7 @@ impl ClientSession {
             self.outbox.set_mover();
             self.is_mover = true;
             self.is_migration = client == "leveret migrate";
+            self.carries_originals = is_own && client.starts_with("Shovel ");
         }
         tracing::info!(connection = %info.name, %user, %vhost, client, "connection opened");
         events::connection_created(&self.base, &info);

@@ -15,6 +15,18 @@ impl ClientSession {
         Ok(self.base.require_version(V6, feature)?)
     }
 
+    /// Whether quorum queues count failed deliveries and keep annotations, which needs version 7.
+    pub fn keeps_amendments(&self) -> bool {
+        leveret_queue::Store::keeps_amendments(&**self.base.bodies())
+    }
+
+    /// Whether the client is a shovel of this process. Its messages keep their originals in both
+    /// directions.
+    #[inline]
+    pub fn carries_originals(&self) -> bool {
+        self.carries_originals
+    }
+
     /// Whether the node adds a timestamp to the properties of each published message.
     pub fn adds_timestamps(&self) -> bool {
         self.base.behaviour().timestamp.is_some()

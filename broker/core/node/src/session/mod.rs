@@ -69,13 +69,15 @@ use crate::{Alarms, Base, ConnectionInfo, Counts, Publisher, Reservation};
 
 pub use crate::base::random::name as random_name;
 pub use crate::base::resources::held::Held;
-pub use channel::{MessageFilter, PSEUDO_QUEUE, Publish, SessionChannel, Subscribe};
+pub use crate::queues::amended::amended_properties;
+pub use channel::{MessageFilter, Modified, PSEUDO_QUEUE, Publish, SessionChannel, Subscribe};
 pub use channels::{Channels, generations};
 pub use connection::{Flow, Heartbeats, Lifecycle, ProtocolConnection, Reading};
 pub use declare::{BindingSpec, DeclaredQueue, ExchangeSpec, QueueSpec};
 pub use encoder::{Content, Encoder, Outgoing, Recipient};
 pub use fault::Fault;
 pub use holds::Holds;
+pub use leveret_queue::amendment::put_annotation;
 pub use leveret_queue::memory::{Area, Charge};
 pub use leveret_queue::{Delivery, Message, NewMessage, Settle};
 pub use leveret_storage::Location;
@@ -160,6 +162,8 @@ pub struct ClientSession {
     is_mover: bool,
     /// The client is `leveret migrate`.
     is_migration: bool,
+    /// See [`ClientSession::carries_originals`].
+    carries_originals: bool,
     /// Submits the batch to the node.
     publisher: Publisher,
     /// The node's tracing epoch when `tap` was built.
@@ -256,6 +260,7 @@ impl ClientSession {
             has_rpc: false,
             is_mover: false,
             is_migration: false,
+            carries_originals: false,
             tap_epoch: 0,
             events: Vec::new(),
             generation: 0,

@@ -8,7 +8,7 @@ use super::actions::Action;
 use super::refusals::ByBatch;
 use super::state::{Batch, LeaderState};
 use super::{BATCH_BYTES_MAX, LeaderEpoch, ReplicatedGroup};
-use crate::message::{FromLeader, SessionId, SettleSeqs};
+use crate::message::{Annotations, FromLeader, SessionId, SettleSeqs};
 use crate::session::EARLY_ACKS;
 
 /// The copies of one session's acks that may wait for their batches. Further ones are ignored.
@@ -76,7 +76,12 @@ impl ReplicatedGroup {
             self.send(leading, session, reply);
             return;
         }
-        let mut builder = match entry.is_empty() {
+        let annotations = Annotations::decode(&entry);
+        if let Some(it) = &annotations {
+            let (store, effects) = (&*self.store, &mut leading.effects);
+            (leading.machine).annotate(it.queue, it.seq, it.encoded, now_ms, store, effects);
+        }
+        let mut builder = match entry.is_empty() || annotations.is_some() {
             true => EntryBuilder::with_capacity(0),
             false => match EntryBuilder::reopen(entry.into()) {
                 Ok(builder) => builder,

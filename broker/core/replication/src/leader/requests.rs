@@ -94,7 +94,12 @@ impl ReplicatedGroup {
                 let consumers = leading.peers.get(&session).map(|peer| &peer.consumers);
                 let found = consumers.and_then(|it| it.get(&settle.consumer?));
                 if let Some((it, first)) = found.zip(settle.first_unsent()) {
-                    leading.machine.mark_unsent(it.queue, it.slot, first);
+                    match settle.how {
+                        leveret_queue::Settle::Drop => {
+                            leading.machine.mark_detached(it.queue, it.slot)
+                        }
+                        _ => leading.machine.mark_unsent(it.queue, it.slot, first),
+                    }
                 }
             }
             // The remaining requests depend on which messages are ready, which is unknown until the

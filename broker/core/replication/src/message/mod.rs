@@ -72,12 +72,51 @@ impl SettleSeqs {
         }
     }
 
+    /// Says that a consumer leaves in order. It precedes [`SettleSeqs::unsent`], and a leader of an
+    /// earlier release takes it for one without deliveries.
+    pub(crate) fn detached(queue: QueueId, key: ConsumerKey) -> SettleSeqs {
+        SettleSeqs {
+            how: Settle::Drop,
+            ..SettleSeqs::unsent(queue, key, u64::MAX)
+        }
+    }
+
     /// The `first` of [`SettleSeqs::unsent`], if this is one.
     pub(crate) fn first_unsent(&self) -> Option<u64> {
         match self.items[..] {
             [(first, 0, 0)] => Some(first),
             _ => None,
         }
+    }
+}
+
+/// A consumer's annotations for one message. From cluster version 7 on, they may take the place of
+/// the entry in a [`ToLeader::Batch`].
+pub(crate) struct Annotations<'a> {
+    pub queue: QueueId,
+    pub seq: Seq,
+    pub encoded: &'a [u8],
+}
+
+impl<'a> Annotations<'a> {
+    /// The first byte, where an entry has its version.
+    const MARK: u8 = 0x80;
+
+    pub fn encode(&self) -> Bytes {
+        let (queue, seq) = (self.queue.to_le_bytes(), self.seq.to_le_bytes());
+        [&[Self::MARK][..], &queue, &seq, self.encoded]
+            .concat()
+            .into()
+    }
+
+    pub fn decode(entry: &'a [u8]) -> Option<Annotations<'a>> {
+        let (queue, rest) = entry.strip_prefix(&[Self::MARK])?.split_first_chunk()?;
+        let (seq, encoded) = rest.split_first_chunk()?;
+        Some(Annotations {
+            queue: u64::from_le_bytes(*queue),
+            seq: u64::from_le_bytes(*seq),
+            encoded,
+        })
     }
 }
 

@@ -16,6 +16,7 @@
 //! - The session itself acks a no-ack delivery when it arrives, so a failover neither loses it in
 //!   transit nor delivers it again.
 
+mod amend;
 mod consumer;
 mod credit;
 mod early_acks;

@@ -59,6 +59,7 @@ impl<W: Watch> Transfer<'_, W> {
                             && (!last.exchange.is_empty()
                                 || last.routing_key == publish.routing_key)
                     });
+                let too_large = self.destination.why_too_large(&publish, properties, body);
                 kept.bytes += properties.len() + body.len();
                 let content = Content {
                     properties: properties.to_vec(),
@@ -74,15 +75,12 @@ impl<W: Watch> Transfer<'_, W> {
                         content,
                     ),
                 );
-                match self.destination.fits_header(properties) {
-                    true if waits => {
+                match too_large {
+                    None if waits => {
                         kept.unrouted.insert(delivery.tag);
                     }
-                    true => kept.unsent.push_back(delivery.tag),
-                    false => self.set_aside(
-                        delivery.tag,
-                        "its headers exceed the destination's frame_max",
-                    ),
+                    None => kept.unsent.push_back(delivery.tag),
+                    Some(why) => self.set_aside(delivery.tag, why),
                 }
             }
             AckMode::OnPublish => {

@@ -3,14 +3,17 @@
 //! ```text
 //! sections := { tag u32, length u64, bytes }*      ascending by tag; none is empty
 //! tag 1: deduplication keys
+//! tag 2: amendments, from data version 7
 //! ```
 
 use leveret_bytes::ByteReader;
 
+use crate::amendment::Amendments;
 use crate::dedup::SeenKeys;
 use crate::entry::EntryError;
 
 const KEYS: u32 = 1;
+const AMENDMENTS: u32 = 2;
 /// The size of a tag and a length.
 const HEADER_BYTES: usize = 12;
 
@@ -20,6 +23,8 @@ const HEADER_BYTES: usize = 12;
 pub struct Sections {
     /// The deduplication keys.
     pub keys: SeenKeys,
+    /// What consumers have added to messages.
+    pub amendments: Amendments,
 }
 
 impl Sections {
@@ -35,6 +40,9 @@ impl Sections {
             let bytes = c.bytes(usize::try_from(length).unwrap_or(usize::MAX))?;
             match tag {
                 KEYS => sections.keys = SeenKeys::decode(&mut ByteReader::new(bytes))?,
+                AMENDMENTS => {
+                    sections.amendments = Amendments::decode(&mut ByteReader::new(bytes))?
+                }
                 _ => return c.malformed(),
             }
         }
@@ -57,4 +65,9 @@ fn append(tag: u32, out: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>)) {
 /// Appends the keys of journaled messages to the output of [`super::encode_as`].
 pub fn append_keys(keys: &SeenKeys, out: &mut Vec<u8>) {
     append(KEYS, out, |out| keys.encode(out));
+}
+
+/// Appends amendments to the output of [`append_keys`].
+pub fn append_amendments(amendments: &Amendments, out: &mut Vec<u8>) {
+    append(AMENDMENTS, out, |out| amendments.encode(out));
 }

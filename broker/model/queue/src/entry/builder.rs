@@ -13,6 +13,7 @@ use super::{
     KIND_RELOCATED, KIND_RETURN, KIND_SETTLE, KIND_TTL, MESSAGE_HEADER, MemoryGauge, OP_HEADER,
     RESTORES, VERSION, pad8, u32_at,
 };
+use crate::amendment::Amendment;
 use crate::dedup::{KeyCheck, Scope};
 use crate::{QueueId, Seq, ttl};
 
@@ -414,6 +415,20 @@ impl EntryBuilder {
             self.buf.extend_from_slice(&count.to_le_bytes());
             self.buf.extend_from_slice(&[0; 4]);
         }
+        self.end(at);
+    }
+
+    /// Replaces the amendment of a message.
+    pub(crate) fn amended(&mut self, queue: QueueId, seq: Seq, amendment: Amendment<'_>) {
+        self.durable = true;
+        let slot = self.slot(queue);
+        let at = self.begin(KIND_RETURN, super::RETURN_AMENDS, 1);
+        self.buf.extend_from_slice(&slot.to_le_bytes());
+        self.buf.extend_from_slice(&[0; 6]);
+        self.buf.extend_from_slice(&seq.to_le_bytes());
+        amendment.encode(&mut self.buf);
+        let length = (self.buf.len() - at).next_multiple_of(16);
+        self.buf.resize(at + length, 0);
         self.end(at);
     }
 

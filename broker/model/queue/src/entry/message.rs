@@ -1,5 +1,6 @@
 //! Entry buffers and the messages that live in them.
 
+use crate::amendment::Amendment;
 use std::fmt;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
@@ -349,6 +350,33 @@ impl Message {
     /// How the queue that sent the message kept it. `None` if a client has published it.
     pub fn hand_on(&self) -> Option<super::HandOn> {
         super::HandOn::of(self.flags())
+    }
+
+    /// What consumers of the queue that sent the message have added to it.
+    #[inline]
+    pub fn amendment(&self) -> Option<Amendment<'_>> {
+        if self.flags() & super::FLAG_AMENDED == 0 {
+            return None;
+        }
+        let op = self.op_bytes();
+        let after_body = op.get(super::pad8(Self::parts(op)?.end)..)?;
+        Amendment::read(&mut leveret_bytes::ByteReader::new(after_body))
+    }
+
+    /// A copy that carries `amendment`.
+    #[cold]
+    pub(crate) fn with_amendment(self, amendment: Amendment<'_>) -> Message {
+        let Some(end) = Self::parts(self.op()).map(|parts| parts.end) else {
+            return self;
+        };
+        let mut after_body = vec![0; super::pad8(end) - end];
+        amendment.encode(&mut after_body);
+        after_body.resize(super::pad8(end + after_body.len()) - end, 0);
+        let mut op = [&self.op()[..end], &after_body[..]].concat();
+        let length = op.len() as u32;
+        op[1] |= super::FLAG_AMENDED;
+        op[4..8].copy_from_slice(&length.to_le_bytes());
+        Message::new(EntryBuf::owned(op, self.gauge()), 0)
     }
 
     /// The number of queues that its op names.

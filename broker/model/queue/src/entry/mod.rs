@@ -43,6 +43,8 @@
 //!            bit 31 of a delivery count: a dead letter that waits; see `queue/dead/mark.rs`
 //!            in an entry with flag 1: the entry's own messages that the queue passes on;
 //!            such an Enqueue has one more slot, 0xFFFF, unless it has a `HandOn`
+//!            with op flag 1, from cluster version 7 on, it replaces the amendment of one message:
+//!        16  seq u64, amendment, zeros up to a multiple of 16      see `amendment.rs`
 //!
 //! Deliver (5)   slots = 1; replicated queues only
 //!         8  slot u16, 6 reserved
@@ -92,6 +94,10 @@ pub(crate) const FLAG_EXPIRATION: u8 = 2;
 pub(crate) const FLAG_EXPIRATION_SECONDS: u8 = 4;
 pub(crate) const FLAG_AGAIN: u8 = 8;
 pub(crate) const FLAGS_HAND_ON: u8 = 16 | 32;
+/// An amendment follows the padded body. Only a delivery or a dead letter has this, and no log.
+pub(crate) const FLAG_AMENDED: u8 = 64;
+/// Flag of a Return op that has an amendment in place of delivery counts.
+pub(crate) const RETURN_AMENDS: u8 = 1;
 
 /// How long a queue keeps a dead letter or a due message for its targets. The message carries this
 /// into a target that passes it on, so that no later hop is weaker than the first.

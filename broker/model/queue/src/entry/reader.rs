@@ -8,6 +8,7 @@ use super::{
     KIND_RELOCATED, KIND_RETURN, KIND_SETTLE, KIND_TTL, MESSAGE_HEADER, Message, OP_HEADER,
     REFUSED, TABLE_ITEM, VERSION, pad8, u16_at, u32_at, u64_at,
 };
+use crate::amendment::Amendment;
 use crate::dedup::Scope;
 use crate::{QueueId, Seq, ttl};
 
@@ -115,12 +116,24 @@ impl<'a> OpRef<'a> {
     pub fn seqs(&self) -> impl Iterator<Item = SeqReturn> + use<'a> {
         self.bytes
             .get(16..)
+            .filter(|_| !self.amends())
             .unwrap_or_default()
             .chunks_exact(16)
             .map(|c| SeqReturn {
                 seq: u64_at(c, 0).unwrap_or(0),
                 delivery_count: u32_at(c, 8).unwrap_or(0),
             })
+    }
+
+    fn amends(&self) -> bool {
+        matches!(self.op, Op::Return(_)) && self.bytes.get(1) == Some(&super::RETURN_AMENDS)
+    }
+
+    /// The message that a Return op amends, and its new amendment.
+    pub(crate) fn amendment(&self) -> Option<(Seq, Amendment<'a>)> {
+        let bytes = self.bytes.get(16..).filter(|_| self.amends())?;
+        let mut input = leveret_bytes::ByteReader::new(bytes);
+        Some((input.u64().ok()?, Amendment::read(&mut input)?))
     }
 
     /// Where a Deliver op ends: numbers below may be delivered.
@@ -366,7 +379,7 @@ impl<'a> Ops<'a> {
             }
             Op::Enqueue | Op::Relocated => op.slots().all(|s| (s as usize) < self.queues),
         };
-        in_table.then_some(op)
+        (in_table && (!op.amends() || op.amendment().is_some())).then_some(op)
     }
 }
 

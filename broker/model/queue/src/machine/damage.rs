@@ -122,6 +122,8 @@ impl Machine {
             }
             let is_set_aside = |seq: &Seq| runs.iter().any(|r| (r.first..r.end()).contains(seq));
             queue.returns.retain(|seq, _| !is_set_aside(seq));
+            let amendments = queue.amendments.take();
+            queue.amendments = amendments.and_then(|all| all.only(|seq| !is_set_aside(&seq)));
             if let Some(stream) = &mut queue.stream {
                 stream.forget();
             }

@@ -52,6 +52,7 @@ impl Machine {
                 queue.had_consumer = replica.was_used(id);
                 queue.use_recorded = queue.had_consumer;
                 let delivered_end = state.delivered_end.min(state.next_seq);
+                queue.amendments = replica.amendments().live(id, state);
                 queue.adopt(state.clone(), delivered_end);
             }
         }

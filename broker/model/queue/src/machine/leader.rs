@@ -225,15 +225,15 @@ impl Machine {
             // The ranges of one call come from one connection.
             let consumer = ranges.first().and_then(|it| queue.consumers.find(it.slot));
             let ack_reason = consumer.map_or(Reason::Acknowledged, |it| it.ack_reason);
-            let (mut held, mut failed) = (Vec::new(), Vec::new());
+            let (mut held, mut flagged) = (Vec::new(), Vec::new());
             for range in ranges {
-                if range.first & FAILED != 0 && how == Settle::Requeue {
+                if range.first & FAILED != 0 && how != Settle::Ack {
                     queue.take_held(
                         range.slot,
                         range.first - FAILED,
                         range.count,
                         ctx,
-                        &mut failed,
+                        &mut flagged,
                     );
                     continue;
                 }
@@ -242,9 +242,10 @@ impl Machine {
                     false => queue.take_held(range.slot, range.first, range.count, ctx, &mut held),
                 }
             }
+            queue.count_rejections(&held, how, ctx);
             queue.settle(held, how, ack_reason, ctx);
-            if !failed.is_empty() {
-                queue.come_back(failed, true, ctx);
+            if !flagged.is_empty() {
+                queue.settle_flagged(flagged, how, ctx);
             }
             queue.run(ctx);
         });
@@ -289,10 +290,10 @@ impl Machine {
         let settled = self.with(id, now_ms, store, effects, |queue, ctx| {
             let consumer = slot.and_then(|slot| queue.consumers.find(slot));
             let no_ack = consumer.is_some_and(|c| c.spec.no_ack);
-            let (mut taken, mut failed) = (Vec::new(), Vec::new());
+            let (mut taken, mut flagged) = (Vec::new(), Vec::new());
             for item in items {
-                let has_failed = item.number & FAILED != 0 && how == Settle::Requeue;
-                let taken = if has_failed { &mut failed } else { &mut taken };
+                let is_flagged = item.number & FAILED != 0 && how != Settle::Ack;
+                let taken = if is_flagged { &mut flagged } else { &mut taken };
                 let before = taken.len();
                 if let Some(slot) = slot {
                     let number = item.number & !FAILED;
@@ -312,16 +313,17 @@ impl Machine {
                     }
                 }
             }
-            let settled = (taken.len() + failed.len()) as u64;
+            let settled = (taken.len() + flagged.len()) as u64;
             let ack_reason = match items.first() {
                 Some(item) if item.number & MOVED != 0 => Reason::Moved,
                 _ => Reason::Acknowledged,
             };
+            queue.count_rejections(&taken, how, ctx);
             queue.settle(taken, how, ack_reason, ctx);
-            if !failed.is_empty() {
+            if !flagged.is_empty() {
                 // A resent reject may name restored messages, which nobody is to claim now.
-                failed.iter_mut().for_each(|hot| hot.claimable = false);
-                queue.come_back(failed, true, ctx);
+                flagged.iter_mut().for_each(|hot| hot.claimable = false);
+                queue.settle_flagged(flagged, how, ctx);
             }
             if no_ack && how == Settle::Ack {
                 // No client has acknowledged these.
@@ -358,7 +360,7 @@ impl Machine {
                     return None;
                 }
             };
-            let message = hot.message.clone()?;
+            let message = queue.amended(hot.seq, hot.message.clone()?);
             let mut result = GetResult {
                 message,
                 seq: hot.seq,

@@ -5,6 +5,7 @@
 //! and restoring messages.
 
 mod account;
+mod amend;
 mod backup;
 mod damage;
 mod dead_letters;
@@ -29,6 +30,7 @@ use std::collections::{BTreeSet, BinaryHeap};
 use rustc_hash::FxHashMap;
 
 use crate::account::{Account, Reason, Tally};
+use crate::amendment::Amendments;
 use crate::dedup::SeenKeys;
 use crate::entry::EntryBuilder;
 use crate::queue::{Ahead, Ctx, Queue, REQUEUE_MAX, ReadBudget, Staging};
@@ -328,6 +330,7 @@ pub struct Machine {
     queues: FxHashMap<QueueId, Box<Queue>>,
     replay: FxHashMap<QueueId, QueueState>,
     replay_keys: SeenKeys,
+    replay_amendments: Amendments,
     /// The queues that have deduplication keys.
     keyed: BTreeSet<QueueId>,
     timers: BinaryHeap<Reverse<(u64, QueueId)>>,
@@ -360,6 +363,7 @@ impl Machine {
             queues: FxHashMap::default(),
             replay: FxHashMap::default(),
             replay_keys: SeenKeys::default(),
+            replay_amendments: Amendments::default(),
             keyed: BTreeSet::new(),
             timers: BinaryHeap::new(),
             table: Vec::new(),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use rustc_hash::FxHashMap;
 
 use super::{Effects, MOVED_AT_ONCE, Machine};
+use crate::amendment::Amendments;
 use crate::entry::{EntryBuf, EntryError, EntryReader};
 use crate::queue::Queue;
 use crate::ready::Hot;
@@ -16,9 +17,14 @@ use crate::{Location, QueueId, QueueState, RunSet, Seq, Store};
 struct Replaying<'a> {
     queues: &'a FxHashMap<QueueId, Box<Queue>>,
     states: &'a mut FxHashMap<QueueId, QueueState>,
+    amendments: &'a mut Amendments,
 }
 
 impl Targets for Replaying<'_> {
+    fn amendments(&mut self) -> &mut Amendments {
+        self.amendments
+    }
+
     fn target(&mut self, id: QueueId) -> Option<Target<'_>> {
         let settings = &self.queues.get(&id)?.settings;
         Some(Target {
@@ -52,6 +58,7 @@ impl Machine {
         let mut queues = Replaying {
             queues: &self.queues,
             states: &mut self.replay,
+            amendments: &mut self.replay_amendments,
         };
         state::apply(&reader, location, Location::START, &mut queues)
     }
@@ -70,6 +77,7 @@ impl Machine {
             keys.keep_live(*id, state);
         }
         self.adopt_keys(&keys);
+        let amendments = std::mem::take(&mut self.replay_amendments);
         for (id, state) in std::mem::take(&mut self.replay) {
             let Some(queue) = self.queues.get_mut(&id) else {
                 continue;
@@ -79,6 +87,7 @@ impl Machine {
             } else {
                 state.next_seq
             };
+            queue.amendments = amendments.live(id, &state);
             queue.adopt(state, delivered_end);
             queue.began_ms = now_ms;
             if clean && !queue.settings.sure_dead_letters {

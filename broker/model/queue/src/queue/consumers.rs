@@ -116,6 +116,7 @@ impl Queue {
             ctx.effects.wakes.extend(limiter.settled(held.len() as u32));
         }
         let is_mover = self.is_mover(slot);
+        self.count_lost(slot, &held, ctx);
         self.detach(slot, ctx);
         self.come_back_from(held, true, is_mover, ctx);
         if !unsent.is_empty() {

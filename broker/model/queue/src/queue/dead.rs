@@ -453,7 +453,7 @@ impl Queue {
             share: Share::of(&message, ctx.store),
             queue: self.id,
             seq: hot.seq,
-            message,
+            message: self.amended(hot.seq, message),
             reason: letter.reason,
             held: true,
             sure: self.settings.sure_dead_letters,

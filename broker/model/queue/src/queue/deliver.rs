@@ -266,6 +266,7 @@ impl Queue {
             self.counters.redelivered += 1;
         }
         self.log_delivery(&hot, ctx);
+        let amendment = self.amendments.as_ref().and_then(|all| all.get(hot.seq));
         let Some(consumer) = self.consumers.get(index) else {
             self.ready.put_back(hot);
             return;
@@ -280,6 +281,10 @@ impl Queue {
             hot.message.clone()
         }) else {
             return;
+        };
+        let message = match amendment {
+            Some(amendment) => message.with_amendment(amendment),
+            None => message,
         };
         let stage = ctx.staging.of(&mut consumer.stage, &consumer.spec.link);
         let Some(stage) = stage else { return };

@@ -51,6 +51,7 @@ impl Queue {
     #[inline]
     pub fn depart(&mut self, seqs: Range<Seq>, reason: Reason) {
         self.tally.depart(reason, seqs.end - seqs.start);
+        self.amendments.take_if(|all| all.remove(seqs.clone()));
         report(self.id, || Event::Left(seqs, reason));
     }
 

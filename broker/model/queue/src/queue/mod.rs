@@ -6,9 +6,10 @@
 //! in slices; `purge`: dropping all ready messages; `parked`: messages that wait for a time, in a
 //! `delay_queue` or for a `retry`; `reserved`: messages that an operator moves; `length`: what
 //! counts towards a length limit; `waiting`: messages that wait for the broker; `usage`:
-//! measurements for operators.
+//! measurements for operators; `amend`: failed deliveries and annotations.
 
 mod ahead;
+mod amend;
 mod consumers;
 mod dead;
 mod delay_queue;
@@ -44,6 +45,7 @@ pub use self::usage::Measurements;
 use self::usage::Usage;
 use self::waiting::Waiting;
 use crate::account::{Reason, Tally};
+use crate::amendment::QueueAmendments;
 use crate::consumer::Consumers;
 use crate::dedup::QueueKeys;
 use crate::history::{Event, report};
@@ -147,6 +149,8 @@ pub(crate) struct Queue {
     pub stream: Option<Box<Stream>>,
     /// Its deduplication keys, once it has had one.
     pub keys: Option<Box<QueueKeys>>,
+    /// What consumers have added to its messages, while any message has an amendment.
+    pub amendments: Option<Box<QueueAmendments>>,
     /// Set while its backlog is read from the disk.
     reading: Option<Box<Reading>>,
     /// Messages that wait for a time.
@@ -214,6 +218,7 @@ impl Queue {
             settings,
             ttls: Ttls::new(settings.message_ttl_ms, settings.stream),
             keys: None,
+            amendments: None,
             reading: None,
             parked: None,
             reserved: None,
@@ -571,7 +576,7 @@ impl Queue {
         let behind = |at: u64| self.ready.messages().saturating_sub(skip + at);
         let shown = (1..).zip(found).filter_map(|(at, hot)| {
             Some(GetResult {
-                message: hot.message?,
+                message: self.amended(hot.seq, hot.message?),
                 seq: hot.seq,
                 number: 0,
                 redelivered: hot.redelivered,

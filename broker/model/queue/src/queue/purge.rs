@@ -119,6 +119,12 @@ impl Queue {
         }
         self.journaled_messages = held.len() as u64;
         self.journaled_bytes = held_bytes;
+        if let Some(amendments) = self.amendments.take() {
+            let with_consumers = self.consumers.iter().flat_map(|(_, c)| c.held());
+            let live = with_consumers.chain(self.aside()).map(|hot| hot.seq);
+            let live: FxHashSet<Seq> = live.collect();
+            self.amendments = amendments.only(|seq| live.contains(&seq));
+        }
         if !self.returns.is_empty() {
             let held: FxHashSet<Seq> = held.into_iter().collect();
             self.returns.retain(|seq, _| held.contains(seq));

@@ -136,6 +136,10 @@ impl Store for Bounded<'_> {
         self.store.counts_deliveries_ahead()
     }
 
+    fn keeps_amendments(&self) -> bool {
+        self.store.keeps_amendments()
+    }
+
     fn clock(&self) -> crate::QueueClock {
         self.store.clock()
     }

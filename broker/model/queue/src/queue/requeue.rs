@@ -78,6 +78,9 @@ impl Queue {
         }
         let taken = held.len() as u32;
         let is_mover = range.is_released && self.is_mover(range.slot);
+        if range.is_released {
+            self.count_lost(range.slot, &held, ctx);
+        }
         self.gave_up(range.slot, taken, ctx);
         let earlier = self.ready.requeues();
         self.come_back_from(held, range.is_released, is_mover, ctx);

@@ -26,6 +26,8 @@ const OUTCOMES: [&str; 4] = [
     "amqp:released:list",
     "amqp:modified:list",
 ];
+/// What a link from a stream offers.
+const FILTER_CAPABILITIES: [&str; 2] = ["AMQP_FILTEX_PROP_V1_0", "AMQP_FILTEX_SQL_V1_0"];
 /// The limit on a link's name.
 const NAME_BYTES_MAX: usize = 4096;
 
@@ -220,7 +222,10 @@ impl Connection {
             source,
             target,
         ];
-        let rest = [Null, Null, count, size_max, Null, Null, properties];
+        let is_stream = link.is_ok() && self.steps().is_stream == Some(true);
+        let offered = is_stream.then(|| encode::array(SYMBOL, &FILTER_CAPABILITIES));
+        let offered = offered.as_deref().map_or(Null, Encoded);
+        let rest = [Null, Null, count, size_max, offered, Null, properties];
         self.wire.send(channel, ATTACH, &[first, rest].concat());
         self.wire.session(channel)?.0.labels.insert(handle, label);
         self.add_link(&attach, link)

@@ -4,7 +4,10 @@ use leveret_amqp10_codec::Value::{self, Bool, Uint};
 use leveret_amqp10_codec::descriptor::{
     ACCEPTED, DISPOSITION, MODIFIED, RECEIVED, REJECTED, RELEASED,
 };
-use leveret_node::session::{ClientSession, Output, SessionChannel, Settle};
+use leveret_amqp10_codec::message::added::may_annotate;
+use leveret_node::session::{
+    ClientSession, Modified, Output, SessionChannel, Settle, put_annotation,
+};
 
 use super::{Connection, channel_of};
 use crate::error::{Error, NOT_IMPLEMENTED, Result};
@@ -15,6 +18,20 @@ use crate::session::Session;
 /// frames or deliveries that the broker has `sent`.
 fn remaining(granted: u32, seen: u32, sent: u32) -> u32 {
     granted.saturating_add_signed(seen.wrapping_sub(sent).cast_signed())
+}
+
+/// The annotations of a `modified` outcome that a consumer may set, in the form that a queue takes.
+fn annotations_of(map: Value<'_>) -> Result<Vec<u8>> {
+    map.check()?;
+    let mut annotations = Vec::new();
+    if let Value::Map(mut items) = map {
+        while let (Some(key), Some(Value::Encoded(value))) = (items.next(), items.next_encoded()) {
+            if let Some(name) = key.bytes().filter(|name| may_annotate(name)) {
+                put_annotation(&mut annotations, name, value);
+            }
+        }
+    }
+    Ok(annotations)
 }
 
 impl Connection {
@@ -92,19 +109,27 @@ impl Connection {
             // The broker settles a client's delivery itself, with its outcome.
             return Ok(());
         }
-        let (how, has_failed) = match state
+        let annotations;
+        let mut modified = None;
+        let how = match state
             .composite()
             .or(state.is_null().then_some((RECEIVED, state)))
         {
-            Some((ACCEPTED, _)) => (Settle::Ack, false),
-            Some((REJECTED, _)) => (Settle::Drop, false),
+            Some((ACCEPTED, _)) => Settle::Ack,
+            Some((REJECTED, _)) => Settle::Drop,
             Some((RECEIVED, _)) if !is_settled => return Ok(()),
             // A settlement without an outcome gets the source's default.
-            Some((RELEASED | RECEIVED, _)) => (Settle::Requeue, false),
-            Some((MODIFIED, fields)) => match fields.fields()? {
-                [_, Bool(true)] => (Settle::Drop, false),
-                [failed, _] => (Settle::Requeue, failed.flag()?),
-            },
+            Some((RELEASED | RECEIVED, _)) => Settle::Requeue,
+            Some((MODIFIED, fields)) => {
+                let [failed, undeliverable, map] = fields.fields()?;
+                annotations = annotations_of(map)?;
+                modified = Some(Modified {
+                    has_failed: failed.flag()?,
+                    is_undeliverable: undeliverable.flag()?,
+                    annotations: &annotations,
+                });
+                Settle::Requeue
+            }
             _ => {
                 return Err(Error::session(
                     NOT_IMPLEMENTED,
@@ -116,9 +141,9 @@ impl Connection {
         let (session, _) = self.wire.session(channel)?;
         let open = channel_of(&mut self.channels, channel)?;
         while let Some(tag) = session.take_unsettled(first, last) {
-            match has_failed {
-                true => open.requeue_failed(&mut self.client, tag)?,
-                false => open.settle(&mut self.client, tag, false, how)?,
+            match modified {
+                Some(outcome) => open.modify(&mut self.client, tag, outcome)?,
+                None => open.settle(&mut self.client, tag, false, how)?,
             }
         }
         if !is_settled {

@@ -5,6 +5,7 @@ use leveret_amqp10_codec::descriptor::{
     CLOSE, OPEN, SASL_CHALLENGE, SASL_MECHANISMS, SASL_OUTCOME,
 };
 use leveret_amqp10_codec::encode::{self, SYMBOL};
+use leveret_amqp10_codec::message::table::to_table;
 use leveret_amqp10_codec::{AMQP_HEADER, SASL_HEADER};
 use leveret_config::Mechanism;
 use leveret_node::session::driver::Parsed;
@@ -15,7 +16,6 @@ use leveret_topology::{Name, RABBITMQ_4_VERSION, arguments_to_json};
 
 use super::{Connection, Phase};
 use crate::error::{Error, FORCED, INVALID_FIELD, NOT_ALLOWED, Result, UNAUTHORIZED};
-use crate::message::table::to_table;
 
 /// The smallest maximum frame size that the standard allows.
 const FRAME_BYTES_MIN: u32 = 512;
@@ -163,6 +163,7 @@ impl Connection {
             send_ms: idle_ms / 2,
             timeout_ms: u64::from(negotiated.heartbeat_s) * 2000,
         };
+        self.wire.counts_failures = self.client.keeps_amendments();
         self.send_open();
         self.phase = Phase::Running;
         // A new connection has never had credit, so none of its messages can be in flight.

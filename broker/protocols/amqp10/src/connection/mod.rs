@@ -12,6 +12,7 @@ mod publish;
 
 use std::sync::Arc;
 
+use leveret_amqp10_codec::message::outbound::FALSE;
 use leveret_amqp10_codec::{Frame, HEARTBEAT};
 use leveret_node::session::driver::{ClientProtocol, Notice, OutputRef, Parsed, Status};
 use leveret_node::session::{
@@ -21,7 +22,6 @@ use leveret_node::session::{
 use leveret_topology::Name;
 
 use crate::error::{Error, ILLEGAL_STATE, Result};
-use crate::message::outbound::FALSE;
 use crate::session::channel_number;
 use crate::wire::Wire;
 

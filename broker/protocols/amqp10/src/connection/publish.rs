@@ -4,8 +4,9 @@
 //! on the socket bounds the bytes in flight. An alarm withdraws the credit, so that the connection's
 //! consumers and management requests continue.
 
-use leveret_amqp10_codec::Value::{Bool, Encoded};
+use leveret_amqp10_codec::Value::{self, Bool, Encoded};
 use leveret_amqp10_codec::descriptor::REJECTED;
+use leveret_amqp10_codec::message::{Sections, inbound};
 use leveret_amqp10_codec::{Frame, Malformed, encode};
 use leveret_node::Reservation;
 use leveret_node::session::driver::RESERVED_BYTES_MIN;
@@ -14,11 +15,10 @@ use leveret_node::session::{ClientSession, Publish};
 use super::{Connection, channel_of};
 use crate::address::{Address, is_reply_queue};
 use crate::error::{
-    DECODE_ERROR, Error, ILLEGAL_STATE, LIMIT_EXCEEDED, NOT_IMPLEMENTED, RESOURCE_DELETED, Result,
-    SIZE_EXCEEDED, Scope,
+    DECODE_ERROR, Error, ILLEGAL_STATE, INVALID_FIELD, LIMIT_EXCEEDED, NOT_IMPLEMENTED,
+    PRECONDITION_FAILED, RESOURCE_DELETED, Result, SIZE_EXCEEDED, Scope,
 };
 use crate::link::{Incoming, Link, Partial, Progress, Source, Target, Transfer};
-use crate::message::{Sections, inbound};
 use crate::session::{ACCEPTED, RELEASED};
 use crate::wire::Returns;
 
@@ -398,8 +398,14 @@ fn with_publish(
     let [_, _, to, subject] = sections.properties.fields()?;
     let address = match fixed {
         Some(address) => address,
-        None => &Address::parse(to.text().unwrap_or_default(), false)?,
+        None => &Address::parse(to.text().unwrap_or_default(), false)
+            .map_err(|invalid| Error::link(PRECONDITION_FAILED, invalid.text))?,
     };
+    let further_keys = sections.annotations.get("x-cc");
+    if further_keys.is_some_and(|it| !matches!(it, Value::List(_) | Value::Array(_))) {
+        let text = "the annotation x-cc must be a list of strings";
+        return Err(Error::link(INVALID_FIELD, text));
+    }
     let routing_key = address
         .key
         .as_deref()

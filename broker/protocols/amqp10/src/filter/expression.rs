@@ -5,10 +5,9 @@ use std::cmp::Ordering;
 
 use leveret_amqp10_codec::Value;
 use leveret_amqp10_codec::descriptor::PROPERTIES;
+use leveret_amqp10_codec::message::outbound::bare_head;
 use leveret_node::session::MessageFilter;
 use leveret_protocol::PropertiesRef;
-
-use crate::message::outbound::bare_head;
 
 /// The fields of the properties section, in order.
 const PROPERTY_NAMES: [&str; 13] = [

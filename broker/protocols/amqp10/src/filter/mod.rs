@@ -7,12 +7,12 @@ mod sql;
 use leveret_amqp10_codec::descriptor::{
     APPLICATION_PROPERTIES_FILTER, PROPERTIES_FILTER, SQL_FILTER, code_of,
 };
+use leveret_amqp10_codec::message::table::to_table;
 use leveret_amqp10_codec::{Value, encode};
 use leveret_node::session::MessageFilter;
 use leveret_protocol::FieldTable;
 
 use crate::error::{Error, INVALID_FIELD, Result};
-use crate::message::table::to_table;
 use expression::{Conditions, Expression, Operator, Scalar};
 
 /// The limit on the filters of a source, and on the fields of a property filter.

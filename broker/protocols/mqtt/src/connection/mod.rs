@@ -81,13 +81,15 @@ impl Connection {
     /// Creates the state machine for a socket that a listener of `protocol` has accepted.
     pub fn new(sessions: &Arc<Sessions>, peer: Peer, protocol: Protocol) -> Connection {
         let settings = Arc::clone(sessions.protocols());
+        let mut sender = Sender::default();
+        sender.exchange.clone_from(&settings.mqtt.exchange);
         Connection {
             client: ClientSession::new(sessions, "MQTT", peer),
             channels: [None, None],
             is_web: protocol.is_web(),
             lifecycle: Lifecycle::Handshake,
             arrival: Arrival::default(),
-            sender: Sender::default(),
+            sender,
             publishing: Publishing::default(),
             subscribing: Subscribing::default(),
             steps: VecDeque::new(),

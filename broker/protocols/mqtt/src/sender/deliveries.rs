@@ -378,7 +378,12 @@ impl Sender {
         }
         let mut size = 2 + state.topic.len() + if id == 0 { 0 } else { 2 } + body.len();
         if is_v5 {
-            message::put_forwarded(&mut state.properties, payload.properties, self.mapping);
+            message::put_forwarded(
+                &mut state.properties,
+                payload.properties,
+                self.mapping,
+                &self.exchange,
+            );
             if let Some(left_ms) = payload.left_ms {
                 properties::put(
                     &mut state.properties,

@@ -43,6 +43,8 @@ pub(crate) struct Sender {
     pub subscriptions: Subscriptions,
     pub progress: Progress,
     pub deliveries: Deliveries,
+    /// The exchange of all topics.
+    pub exchange: String,
     /// A publish was refused since the connection last took this flag.
     pub has_refusals: bool,
     /// The first one awaits its confirm.

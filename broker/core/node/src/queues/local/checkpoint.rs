@@ -32,6 +32,7 @@ impl Reclaim for QueueGroup {
             "a queue's messages do not add up: {unbalanced:?}"
         );
         let (frozen, keys) = (state.machine.freeze(), state.machine.seen_keys());
+        let amendments = state.machine.amendments();
         let covers = state.log.journal().end();
         let next_index = state.log.next_index();
         drop((state, no_commit));
@@ -45,6 +46,7 @@ impl Reclaim for QueueGroup {
         let state = self.store.index().encode(self.id, states, |format| {
             let mut state = leveret_queue::checkpoint::encode_as(&queues, format);
             leveret_queue::checkpoint::append_keys(&keys, &mut state);
+            leveret_queue::checkpoint::append_amendments(&amendments, &mut state);
             state
         });
         Snapshot {

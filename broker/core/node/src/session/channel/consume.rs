@@ -386,7 +386,8 @@ impl SessionChannel {
                 at_s: client.base.uptime_s(),
             }),
         };
-        let (exchange, routing_key, properties, body) = got.message.content();
+        let (exchange, routing_key, _, body) = got.message.content();
+        let properties = &*crate::session::amended_properties(&got.message);
         let plain = PropertiesRef::new(properties).without_original();
         let properties = plain.as_deref().unwrap_or(properties);
         let counted = got

@@ -18,6 +18,13 @@ use crate::session::{ClientSession, Fault};
 const RETRY_MS_MIN: u64 = 4;
 const RETRY_MS_MAX: u64 = 1000;
 
+/// The time after its attach for which a consumer gets none of a queue's waiting messages.
+/// Programs for RabbitMQ's Python client rely on getting the attach in a read of its own: their
+/// handlers use the object that the attaching call returns.
+const START_MS: u64 = 5;
+/// The same for a stream, whose readers attach rarely.
+const STREAM_START_MS: u64 = 20;
+
 /// Selects the messages that a stream consumer gets.
 pub trait MessageFilter: std::fmt::Debug + Send + Sync {
     /// Whether the consumer gets the message with these stored properties.
@@ -36,6 +43,8 @@ pub(super) struct Credit {
     query: Option<Arc<PendingReply>>,
     retry_ms: u64,
     interval_ms: u64,
+    /// Credit that arrives before this time takes effect then.
+    starts_ms: u64,
 }
 
 impl Credit {
@@ -47,12 +56,24 @@ impl Credit {
             query: None,
             retry_ms: 0,
             interval_ms: 0,
+            starts_ms: 0,
         }
     }
 
     fn set(&mut self, credit: i64) {
         self.limiter.add_credit(credit - self.left);
         self.left = credit;
+    }
+
+    /// Resumes the consumer at its start. Further credit resumes it at once.
+    fn start_later(&mut self, client: &ClientSession) {
+        let delay = Duration::from_millis(std::mem::take(&mut self.starts_ms) - client.now_ms);
+        let (base, queues) = (Arc::clone(&client.base), Arc::clone(&client.parts.queues));
+        let limiter = Arc::clone(&self.limiter);
+        leveret_host::spawn(async move {
+            tokio::time::sleep(delay).await;
+            queues.resume(limiter.take_waiters(), base.now_ms());
+        });
     }
 
     fn retry_later(&mut self, client: &ClientSession) {
@@ -86,6 +107,10 @@ impl SessionChannel {
             Ok(tag) => {
                 credit.filter = filter;
                 let index = self.consumers.by_tag(tag);
+                let consumer = index.and_then(|index| self.consumers.get(index));
+                let is_stream = consumer.is_some_and(|it| it.is_stream);
+                credit.starts_ms =
+                    client.now_ms + if is_stream { STREAM_START_MS } else { START_MS };
                 self.consumers
                     .credits
                     .extend(index.map(|index| (index, *credit)));
@@ -103,7 +128,9 @@ impl SessionChannel {
         if let Some(own) = index.and_then(|index| self.consumers.credits.get_mut(&index)) {
             own.set(credit.into());
             (own.query, own.retry_ms, own.interval_ms) = (None, 0, 0);
-            if credit > 0 {
+            if credit > 0 && client.now_ms < own.starts_ms {
+                own.start_later(client);
+            } else if credit > 0 {
                 client
                     .parts
                     .queues
@@ -186,6 +213,9 @@ impl SessionChannel {
             .filter(|(_, it)| (it.queue, it.slot) == (own.queue.id.0, own.slot));
         let held: Vec<_> = held.map(|(tag, it)| (tag, it.number)).collect();
         let unsent = held.last().map_or(0, |(_, number)| number + 1);
+        if let Some(group) = client.parts.queues.group_handle(own.queue.group) {
+            group.mark_detached(own.queue.id.0, own.slot);
+        }
         crate::queues::subscription::release(&client.parts.queues, own, unsent, client.now_ms);
         client.forget_consumer(self.handle_of(index));
         for (tag, _) in held {

@@ -9,7 +9,7 @@ use super::tap::{self, SentMessage};
 use super::{SessionChannel, stream};
 use crate::Subscription;
 use crate::clients::outbox::Outbox;
-use crate::session::{ClientSession, Encoder, Outgoing, Recipient};
+use crate::session::{ClientSession, Encoder, Outgoing, Recipient, amended_properties};
 
 impl SessionChannel {
     /// Encodes one delivery for the consumer at `index`. Drops it if the consumer is gone: the
@@ -47,7 +47,12 @@ impl SessionChannel {
             }
             return;
         }
-        let plain = PropertiesRef::new(properties).without_original();
+        let amended = (delivery.message.amendment()).map(|_| amended_properties(&delivery.message));
+        let properties = amended.as_deref().unwrap_or(properties);
+        let plain = match client.carries_originals {
+            true => None,
+            false => PropertiesRef::new(properties).without_original(),
+        };
         let properties = plain.as_deref().unwrap_or(properties);
         let delivery_tag = if consumer.no_ack {
             self.tags.skip()

@@ -30,6 +30,7 @@ pub use credit::MessageFilter;
 pub use publish::Publish;
 pub(super) use publish::stored_key;
 pub use reply_to::PSEUDO_QUEUE;
+pub use settle::Modified;
 
 /// The passive consumer that holds a channel's basic.get deliveries from one queue.
 #[derive(Clone, Copy, Debug)]

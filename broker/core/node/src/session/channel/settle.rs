@@ -1,5 +1,6 @@
 //! Acknowledges, rejects and requeues deliveries.
 
+use leveret_queue::amendment::NOT_FAILED;
 use leveret_queue::{ConsumerSlot, FAILED, QueueId, Settle, Store, UnackedRange};
 
 use super::{SessionChannel, tap};
@@ -20,6 +21,17 @@ pub(super) struct Unacked {
     pub group: GroupId,
     /// The time of delivery, in seconds of the node's uptime.
     pub at_s: u32,
+}
+
+/// The `modified` outcome of AMQP 1.0.
+#[derive(Clone, Copy, Debug)]
+pub struct Modified<'a> {
+    /// The delivery has failed.
+    pub has_failed: bool,
+    /// The message is dead-lettered, and not requeued.
+    pub is_undeliverable: bool,
+    /// The annotations to add, from [`put_annotation`](crate::session::put_annotation).
+    pub annotations: &'a [u8],
 }
 
 impl SessionChannel {
@@ -71,6 +83,33 @@ impl SessionChannel {
                 &unacked,
             ),
         }
+        Ok(())
+    }
+
+    /// Requeues or dead-letters a delivery, outside any transaction. Needs cluster version 6; the
+    /// annotations are kept from version 7 on.
+    pub fn modify(
+        &mut self,
+        client: &mut ClientSession,
+        tag: u64,
+        outcome: Modified<'_>,
+    ) -> Result<(), Fault> {
+        let mut unacked = self.tags.take(tag).ok_or_else(|| unknown_tag(tag))?;
+        if !outcome.annotations.is_empty()
+            && client.keeps_amendments()
+            && let Some(group) = client.parts.queues.group_handle(unacked.group)
+        {
+            let delivery = (unacked.slot, unacked.number);
+            group.annotate(unacked.queue, delivery, outcome.annotations, client.now_ms);
+        }
+        let (how, flag) = match (outcome.is_undeliverable, outcome.has_failed) {
+            (true, false) if client.keeps_amendments() => (Settle::Drop, NOT_FAILED),
+            (true, _) => (Settle::Drop, 0),
+            (false, true) => (Settle::Requeue, FAILED),
+            (false, false) => (Settle::Requeue, 0),
+        };
+        unacked.number |= flag;
+        add_to_batch(client, &mut self.flow, self.number, how, &unacked);
         Ok(())
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use leveret_amqp10_codec::message::added::without_failures;
 use leveret_protocol::properties::PropertiesEdit;
 use leveret_protocol::{FieldValue, PropertiesRef};
 use leveret_queue::{EntryBuilder, NewMessage, QueueId};
@@ -179,6 +180,9 @@ impl Publisher<'_> {
                 .headers(&headers)
                 .to_bytes()
                 .into();
+        }
+        if let Some(fresh) = without_failures(&content.properties) {
+            content.properties = fresh.into();
         }
         let (mut queues, mut rules) = (Vec::new(), Vec::new());
         let publication = Publication {

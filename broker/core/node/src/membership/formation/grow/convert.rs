@@ -167,9 +167,11 @@ fn queue_states(
         let states = machine.export_together(&ids, &**base.bodies(), &mut append);
         let states = states.map_err(|error| failed(&error.0))?;
         let (replica, keys) = (replicas.entry(group).or_default(), machine.seen_keys());
+        let amendments = machine.amendments();
         for ((id, state), max_priority) in states.into_iter().zip(queues.into_values()) {
             replica.adopt(id, max_priority, state);
             replica.adopt_keys(id, &keys);
+            replica.adopt_amendments(id, &amendments);
         }
     }
     let base = cluster

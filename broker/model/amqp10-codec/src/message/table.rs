@@ -1,16 +1,16 @@
 //! Converts values to and from those of 0-9-1 field tables.
 
-use leveret_amqp10_codec::encode::{self, LIST, MAP, put, put_compound};
-use leveret_amqp10_codec::{Malformed, Value};
 use leveret_protocol::field_table::{decode_table, encode_value};
 use leveret_protocol::{FieldTable, FieldValue};
 
 use super::{METADATA_BYTES_MAX, UUID_PREFIX};
+use crate::encode::{self, LIST, MAP, put, put_compound};
+use crate::{Malformed, Value};
 
-pub const TOO_LARGE: Malformed = Malformed("properties and annotations exceed 120 KiB");
+pub(super) const TOO_LARGE: Malformed = Malformed("properties and annotations exceed 120 KiB");
 
 /// Appends what `write` adds, after its 32-bit length.
-pub fn put_long(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
+pub(super) fn put_long(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
     out.extend_from_slice(&[0; 4]);
     let start = out.len();
     write(out);
@@ -19,7 +19,7 @@ pub fn put_long(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
 }
 
 /// Appends a table's field, unless 0-9-1 cannot express its name or value.
-pub fn put_field(out: &mut Vec<u8>, name: &[u8], value: Value<'_>) {
+pub(super) fn put_field(out: &mut Vec<u8>, name: &[u8], value: Value<'_>) {
     let start = out.len();
     if let Ok(size) = u8::try_from(name.len()) {
         out.push(size);
@@ -91,7 +91,7 @@ pub fn to_table(map: Value<'_>) -> Result<FieldTable, Malformed> {
         .ok_or(TOO_LARGE)
 }
 
-pub fn urn(uuid: &[u8; 16]) -> String {
+pub(super) fn urn(uuid: &[u8; 16]) -> String {
     let mut urn = format!("{UUID_PREFIX}{:032x}", u128::from_be_bytes(*uuid));
     for digits in [20, 16, 12, 8] {
         urn.insert(UUID_PREFIX.len() + digits, '-');
@@ -105,15 +105,27 @@ pub fn text(bytes: &[u8]) -> Value<'_> {
     std::str::from_utf8(bytes).map_or(Value::Binary(bytes), Value::from)
 }
 
-pub fn timestamp(seconds: u64) -> Value<'static> {
+pub(super) fn timestamp(seconds: u64) -> Value<'static> {
     Value::Timestamp(seconds.cast_signed().saturating_mul(1000))
 }
 
 /// Appends a table as a map with string keys.
 pub fn put_table(out: &mut Vec<u8>, table: &FieldTable) {
+    put_map(out, table, text);
+}
+
+/// The key of a nested table's field: a symbol, unless the name is not ASCII.
+fn nested_key(name: &[u8]) -> Value<'_> {
+    match name.is_ascii() {
+        true => Value::Symbol(name),
+        false => text(name),
+    }
+}
+
+fn put_map(out: &mut Vec<u8>, table: &FieldTable, key: fn(&[u8]) -> Value<'_>) {
     put_compound(out, MAP, |out| {
         for (name, value) in table {
-            put(out, text(name.as_bytes()));
+            put(out, key(name.as_bytes()));
             put_converted(out, value);
         }
         2 * table.len()
@@ -121,7 +133,7 @@ pub fn put_table(out: &mut Vec<u8>, table: &FieldTable) {
 }
 
 /// Appends a table's value in the encoding of AMQP 1.0.
-pub fn put_converted(out: &mut Vec<u8>, value: &FieldValue) {
+pub(super) fn put_converted(out: &mut Vec<u8>, value: &FieldValue) {
     let simple = match *value {
         FieldValue::Void => Value::Null,
         FieldValue::Bool(flag) => Value::Bool(flag),
@@ -140,7 +152,7 @@ pub fn put_converted(out: &mut Vec<u8>, value: &FieldValue) {
         FieldValue::Timestamp(seconds) => timestamp(seconds),
         FieldValue::LongStr(ref bytes) => text(bytes),
         FieldValue::Binary(ref bytes) => Value::Binary(bytes),
-        FieldValue::Table(ref table) => return put_table(out, table),
+        FieldValue::Table(ref table) => return put_map(out, table, nested_key),
         FieldValue::Array(ref values) => {
             return put_compound(out, LIST, |out| {
                 values.iter().for_each(|it| put_converted(out, it));

@@ -1,19 +1,19 @@
 //! The sections of a message (part 3.2), and their stored form.
 //!
 //! A queue stores the 0-9-1 properties and body that RabbitMQ would give to a 0-9-1 consumer, so
-//! routing and all other protocols need no conversion. The properties carry an [`Original`], from
+//! routing and all other protocols need no conversion. The properties carry an *original*, from
 //! which a 1.0 consumer gets the publisher's bytes. The body is stored once.
 
+pub mod added;
 pub mod inbound;
 pub mod outbound;
 pub mod table;
 
-use leveret_amqp10_codec::descriptor::{
+use crate::descriptor::{
     AMQP_SEQUENCE, AMQP_VALUE, APPLICATION_PROPERTIES, DATA, DELIVERY_ANNOTATIONS, FOOTER, HEADER,
     MESSAGE_ANNOTATIONS, PROPERTIES,
 };
-use leveret_amqp10_codec::{Malformed, Value};
-use leveret_protocol::PropertiesRef;
+use crate::{Malformed, Value};
 
 /// The limit on a message's sections other than the body, in either protocol's encoding. It leaves
 /// room for the broker's headers in a 0-9-1 frame of the default size.
@@ -21,17 +21,23 @@ pub const METADATA_BYTES_MAX: usize = 120 << 10;
 /// The limit on the sections of a body.
 const BODY_SECTIONS_MAX: usize = 8192;
 /// The 0-9-1 type of a message whose body is encoded sections.
-const ENCODED_TYPE: &[u8] = b"amqp-1.0";
+pub const ENCODED_TYPE: &[u8] = b"amqp-1.0";
 /// The first byte of an original of this protocol.
 const ORIGINAL_KIND: u8 = 1;
+/// The first byte of an original with [additions](added).
+const ADDED_KIND: u8 = 2;
 const UUID_PREFIX: &str = "urn:uuid:";
 
 /// The sections of a message. Absent ones are null or empty.
 #[derive(Debug, Default)]
 pub struct Sections<'a> {
+    /// The list of the header.
     pub header: Value<'a>,
+    /// The map of message annotations.
     pub annotations: Value<'a>,
+    /// The list of properties.
     pub properties: Value<'a>,
+    /// The map of application properties.
     pub application: Value<'a>,
     /// The encoded sections `properties` and `application`.
     pub bare_head: &'a [u8],
@@ -41,7 +47,9 @@ pub struct Sections<'a> {
     pub is_encoded: bool,
     /// The content of the body's last section.
     pub content: Value<'a>,
+    /// The number of the body's sections.
     pub body_sections: usize,
+    /// The encoded footer.
     pub footer: &'a [u8],
 }
 
@@ -117,10 +125,8 @@ struct Original<'a> {
 
 impl<'a> Original<'a> {
     #[inline]
-    fn of(properties: &'a [u8]) -> Option<Original<'a>> {
-        let mut rest = PropertiesRef::new(properties)
-            .original()?
-            .strip_prefix(&[ORIGINAL_KIND])?;
+    fn of(added: added::Added<'a>) -> Option<Original<'a>> {
+        let mut rest = added.original.strip_prefix(&[ORIGINAL_KIND])?;
         Some(Original {
             annotations: Value::read(&mut rest).ok()?,
             bare_head: Value::read(&mut rest).ok()?.bytes()?,

@@ -2,13 +2,13 @@
 
 use std::borrow::Cow;
 
-use leveret_amqp10_codec::encode::put;
-use leveret_amqp10_codec::{Malformed, Value};
 use leveret_protocol::properties::{NO_PROPERTIES, Property, append_original};
 
 use super::table::{TOO_LARGE, put_field, put_long, urn};
 use super::{ENCODED_TYPE, METADATA_BYTES_MAX, ORIGINAL_KIND, Sections, is_per_delivery};
-use crate::address::{NAME_BYTES_MAX, unescape};
+use crate::encode::put;
+use crate::name::{NAME_BYTES_MAX, unescape};
+use crate::{Malformed, Value};
 
 /// Encodes 0-9-1 properties. They must be added in their order.
 struct Properties<'a>(&'a mut Vec<u8>);
@@ -132,7 +132,9 @@ fn put_properties(sections: &Sections<'_>, mut out: Properties<'_>) -> Result<()
         true => out.add(Property::Headers, &[]),
         false => out.0.truncate(start),
     }
-    out.add(Property::DeliveryMode, &[1 + u8::from(durable.flag()?)]);
+    if !durable.is_null() {
+        out.add(Property::DeliveryMode, &[1 + u8::from(durable.flag()?)]);
+    }
     if !priority.is_null() {
         out.add(Property::Priority, &[priority.number()?]);
     }

@@ -2,27 +2,28 @@
 
 use std::borrow::Cow;
 
-use leveret_amqp10_codec::Value::{self, Binary, Bool, Encoded, Null, Symbol, Uint};
-use leveret_amqp10_codec::descriptor::{
-    APPLICATION_PROPERTIES, HEADER, MESSAGE_ANNOTATIONS, PROPERTIES,
-};
-use leveret_amqp10_codec::encode::{
-    self, MAP, STRING, put, put_composite, put_compound, put_data_prefix, put_descriptor,
-};
-use leveret_node::session::Content;
 use leveret_protocol::field_table::{FieldRef, TableRef};
 use leveret_protocol::properties::Property;
 use leveret_protocol::{FieldValue, PropertiesRef};
 
+use super::added::Added;
 use super::table::{put_converted, text, timestamp};
 use super::{ENCODED_TYPE, Original, Sections, UUID_PREFIX};
-use crate::address;
+use crate::Value::{self, Binary, Bool, Encoded, Null, Symbol, Uint};
+use crate::descriptor::{APPLICATION_PROPERTIES, HEADER, MESSAGE_ANNOTATIONS, PROPERTIES};
+use crate::encode::{
+    self, MAP, STRING, put, put_composite, put_compound, put_data_prefix, put_descriptor,
+};
+use crate::name::{escape, of_queue};
+
+/// A message's exchange, routing key, encoded properties and body.
+pub type Content<'a> = (&'a [u8], &'a [u8], &'a [u8], &'a [u8]);
 
 /// The encoding of `false`, which replaces a `first-acquirer` that no longer holds.
 pub const FALSE: u8 = 0x42;
 
 /// The headers that the broker may add to or change in a stored message.
-const BROKER_HEADERS: [&[u8]; 12] = [
+pub(super) const BROKER_HEADERS: [&[u8]; 14] = [
     b"x-death",
     b"x-first-death-reason",
     b"x-first-death-queue",
@@ -34,6 +35,8 @@ const BROKER_HEADERS: [&[u8]; 12] = [
     b"x-stream-offset",
     b"x-delay",
     b"x-routed-by",
+    b"x-shovelled",
+    b"x-shovelled-timestamp",
     b"timestamp_in_ms",
 ];
 
@@ -41,6 +44,7 @@ const BROKER_HEADERS: [&[u8]; 12] = [
 pub struct Rest<'a> {
     /// The whole stored body, or nothing if it was copied into the buffer.
     pub body: &'a [u8],
+    /// The encoded footer.
     pub footer: &'a [u8],
     /// The offset of `first-acquirer` in the buffer, if it is true.
     pub first_acquirer_at: Option<usize>,
@@ -53,17 +57,18 @@ pub fn convert<'a>(
     redelivered: bool,
     out: &mut Vec<u8>,
 ) -> Rest<'a> {
-    let (_, _, properties, mut body) = content;
+    let (exchange, _, properties, mut body) = content;
     let properties = PropertiesRef::new(properties);
-    let first_acquirer_at = put_header(properties, redelivered, out);
+    let added = Added::of(stored);
+    let first_acquirer_at = put_header(properties, redelivered, added.failures, out);
     let fits = |it: &Original<'_>| it.parts().map(|(_, size)| size).sum::<usize>() == body.len();
-    let original = Original::of(stored).filter(fits);
+    let original = Original::of(added).filter(fits);
     put_descriptor(out, MESSAGE_ANNOTATIONS);
     put_compound(out, MAP, |out| {
-        2 * put_annotations(content, original.as_ref(), out)
+        2 * put_annotations(content, original.as_ref(), added, out)
     });
     let Some(original) = original else {
-        put_bare_head(properties, out);
+        put_bare_head(properties, exchange, out);
         let is_only_body =
             |it: Sections<'_>| it.is_encoded && it.body.len() + it.footer.len() == body.len();
         if properties.kind() != Some(ENCODED_TYPE) || !Sections::parse(body).is_ok_and(is_only_body)
@@ -93,9 +98,9 @@ pub fn convert<'a>(
 
 /// The sections with the properties and application properties of a stored message.
 pub fn bare_head(stored: &[u8]) -> Cow<'_, [u8]> {
-    match Original::of(stored) {
+    match Original::of(Added::of(stored)) {
         Some(original) => original.bare_head.into(),
-        None => encode::to_vec(|out| put_bare_head(PropertiesRef::new(stored), out)).into(),
+        None => encode::to_vec(|out| put_bare_head(PropertiesRef::new(stored), b"", out)).into(),
     }
 }
 
@@ -116,18 +121,16 @@ fn ttl(digits: Option<&[u8]>) -> Value<'static> {
 fn put_header(
     properties: PropertiesRef<'_>,
     redelivered: bool,
+    failures: u32,
     out: &mut Vec<u8>,
 ) -> Option<usize> {
-    let headers = headers(properties);
-    let count = headers.get(b"x-delivery-count").filter(|_| redelivered);
-    let count = count.and_then(|it| u32::try_from(integer(it)?).ok());
-    let is_first = !redelivered && headers.get(b"x-death").is_none();
+    let is_first = !redelivered && failures == 0 && headers(properties).get(b"x-death").is_none();
     let fields = [
         Bool(properties.is_persistent()),
         properties.priority().map_or(Null, Value::Ubyte),
         ttl(properties.expiration()),
         Bool(is_first),
-        Uint(count.unwrap_or(0)),
+        Uint(failures),
     ];
     put_composite(out, HEADER, &fields);
     // The count of a first delivery takes one byte.
@@ -145,6 +148,7 @@ fn put_field(out: &mut Vec<u8>, field: FieldRef<'_>) {
 fn put_annotations(
     content: Content<'_>,
     original: Option<&Original<'_>>,
+    added: Added<'_>,
     out: &mut Vec<u8>,
 ) -> usize {
     let (exchange, routing_key, properties, _) = content;
@@ -157,26 +161,36 @@ fn put_annotations(
     };
     add(Symbol(b"x-exchange"), &|out| put(out, text(exchange)));
     add(Symbol(b"x-routing-key"), &|out| put(out, text(routing_key)));
-    // The broker's annotations replace the publisher's.
+    // The annotations of the broker and of consumers replace the publisher's.
     let mut replaced: Vec<&[u8]> = Vec::new();
+    for (key, value) in added.annotations.pairs() {
+        replaced.extend(key.bytes());
+        add(key, &|out| put(out, value));
+    }
     for field in headers(properties).iter() {
         let name: &[u8] = match field.name {
             b"x-death" => b"x-opt-deaths",
             b"timestamp_in_ms" => b"x-opt-rabbitmq-received-time",
             b"CC" => b"x-cc",
+            // A shovel has taken the further routing keys from the message.
+            b"x-original-cc" if original.is_some() && headers(properties).get(b"CC").is_none() => {
+                replaced.push(b"x-cc");
+                continue;
+            }
             b"x-exchange" | b"x-routing-key" | b"x-basic-type" | b"x-opt-deaths" => continue,
             name if name.starts_with(b"x-") && name.is_ascii() => name,
             _ => continue,
         };
         match BROKER_HEADERS.contains(&field.name) {
-            true if !replaced.contains(&name) => replaced.push(name),
+            _ if replaced.contains(&name) => continue,
+            true => replaced.push(name),
             false if original.is_none() => {}
-            _ => continue,
+            false => continue,
         }
         add(Symbol(name), &|out| match field.name {
             b"x-death" => out.extend(encode::array(
                 MAP,
-                &Vec::from_iter(field.elements().filter_map(death)),
+                &Vec::from_iter(field.elements().filter_map(|it| death(it, added))),
             )),
             b"timestamp_in_ms" => put(out, integer(field).map_or(Null, Value::Timestamp)),
             _ => put_field(out, field),
@@ -198,7 +212,7 @@ fn put_annotations(
 }
 
 /// Converts an entry of `x-death` to one of `x-opt-deaths`.
-fn death(entry: FieldRef<'_>) -> Option<Vec<u8>> {
+fn death(entry: FieldRef<'_>, added: Added<'_>) -> Option<Vec<u8>> {
     let entry = entry.as_table()?;
     let bytes = |name: &[u8]| entry.get(name)?.as_longstr();
     let FieldValue::Timestamp(seconds) = entry.get(b"time")?.value().ok()? else {
@@ -207,6 +221,8 @@ fn death(entry: FieldRef<'_>) -> Option<Vec<u8>> {
     let keys = entry.get(b"routing-keys")?.elements();
     let keys = Vec::from_iter(keys.map(|key| String::from_utf8_lossy(key.raw).into_owned()));
     let keys = encode::array(STRING, &keys);
+    let times = added.death_times(bytes(b"queue")?, bytes(b"reason")?);
+    let [first_time, last_time] = times.unwrap_or([timestamp(seconds); 2]);
     let pairs = [
         (Symbol(b"queue"), text(bytes(b"queue")?)),
         (
@@ -217,8 +233,8 @@ fn death(entry: FieldRef<'_>) -> Option<Vec<u8>> {
             Symbol(b"count"),
             Value::Ulong(integer(entry.get(b"count")?)?.cast_unsigned()),
         ),
-        (Symbol(b"first-time"), timestamp(seconds)),
-        (Symbol(b"last-time"), timestamp(seconds)),
+        (Symbol(b"first-time"), first_time),
+        (Symbol(b"last-time"), last_time),
         (Symbol(b"exchange"), text(bytes(b"exchange")?)),
         (Symbol(b"routing-keys"), Encoded(&keys)),
         (Symbol(b"ttl"), ttl(bytes(b"original-expiration"))),
@@ -239,8 +255,16 @@ fn uuid(id: &[u8]) -> Option<[u8; 16]> {
         .then_some(uuid)
 }
 
+/// The address of an MQTT message's response topic. `exchange` has routed the message last.
+fn response_address(headers: TableRef<'_>, exchange: &[u8]) -> Option<String> {
+    let header = |name: &[u8]| headers.get(name)?.as_longstr();
+    let key = escape(header(b"x-reply-to-topic")?);
+    let exchange = header(b"x-first-death-exchange").unwrap_or(exchange);
+    (!exchange.is_empty()).then(|| format!("/exchanges/{}/{key}", escape(exchange)))
+}
+
 /// Appends the properties and application properties of a message from another protocol.
-fn put_bare_head(properties: PropertiesRef<'_>, out: &mut Vec<u8>) {
+fn put_bare_head(properties: PropertiesRef<'_>, exchange: &[u8], out: &mut Vec<u8>) {
     if properties.flags() & !Property::DeliveryMode.flag() == 0 {
         return;
     }
@@ -251,7 +275,8 @@ fn put_bare_head(properties: PropertiesRef<'_>, out: &mut Vec<u8>) {
         [0, 1].map(|at| uuids[at].as_ref().map(Value::Uuid).or(ids[at].map(text)));
     // MQTT's correlation data is in this header if it is no short string.
     let correlation = correlation.or_else(|| Some(Binary(headers.get(b"x-correlation-id")?.raw)));
-    let reply_to = properties.reply_to().map(address::of_queue);
+    let reply_to = properties.reply_to().map(of_queue);
+    let reply_to = reply_to.or_else(|| response_address(headers, exchange));
     let fields = [
         id,
         properties.user_id().map(Binary),

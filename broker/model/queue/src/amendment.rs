@@ -1,0 +1,203 @@
+//! What consumers have added to a live message of a quorum queue: the number of its failed
+//! deliveries, and the annotations of AMQP 1.0's `modified` outcome. Needs cluster version 7.
+//!
+//! A stored message never changes. Its amendment is replicated beside it, and each delivery or dead
+//! letter is a copy of the message that [carries](crate::Message::amendment) the amendment.
+//!
+//! ```text
+//! amendment   := failures u32, length u32, annotations
+//! annotations := { name length u8, name, value length u32, value }*      names are distinct
+//! section     := { queue id u64, sequence number u64, amendment }*       ascending
+//! ```
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use bytes::Bytes;
+use leveret_bytes::ByteReader;
+
+use crate::entry::EntryError;
+use crate::{QueueId, QueueState, Seq};
+
+/// The limit on the encoded annotations of one message.
+pub const MESSAGE_BYTES_MAX: usize = 32 << 10;
+/// The limit on those of one queue, which every replica keeps in memory.
+const QUEUE_BYTES_MAX: usize = 64 << 20;
+
+/// Set in the first number of a dropped range: the deliveries did not fail, although their messages
+/// are dead-lettered.
+pub const NOT_FAILED: u64 = crate::FAILED;
+
+/// The amendment of one message.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Amendment<'a> {
+    /// The deliveries from this queue that have failed.
+    pub failures: u32,
+    annotations: &'a [u8],
+}
+
+impl<'a> Amendment<'a> {
+    /// The name and the value of each annotation. The queue does not interpret a value.
+    pub fn annotations(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
+        pairs(self.annotations)
+    }
+
+    pub(crate) fn read(input: &mut ByteReader<'a>) -> Option<Amendment<'a>> {
+        let (failures, length) = (input.u32().ok()?, input.u32().ok()?);
+        let annotations = input.bytes(length as usize).ok()?;
+        Some(Amendment {
+            failures,
+            annotations,
+        })
+    }
+
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.failures.to_le_bytes());
+        out.extend_from_slice(&(self.annotations.len() as u32).to_le_bytes());
+        out.extend_from_slice(self.annotations);
+    }
+}
+
+/// Appends an annotation for [`crate::Machine::annotate`], unless its name exceeds 255 bytes.
+pub fn put_annotation(out: &mut Vec<u8>, name: &[u8], value: &[u8]) {
+    if let (Ok(name_len), Ok(value_len)) = (u8::try_from(name.len()), u32::try_from(value.len())) {
+        out.push(name_len);
+        out.extend_from_slice(name);
+        out.extend_from_slice(&value_len.to_le_bytes());
+        out.extend_from_slice(value);
+    }
+}
+
+fn pairs(annotations: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+    let mut input = ByteReader::new(annotations);
+    std::iter::from_fn(move || {
+        let length = input.u8().ok()?;
+        let name = input.bytes(length.into()).ok()?;
+        let length = input.u32().ok()?;
+        Some((name, input.bytes(length as usize).ok()?))
+    })
+}
+
+/// The amendments of one queue.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct QueueAmendments {
+    by_seq: BTreeMap<Seq, (u32, Bytes)>,
+    /// The size of all annotations.
+    bytes: usize,
+}
+
+impl QueueAmendments {
+    pub fn get(&self, seq: Seq) -> Option<Amendment<'_>> {
+        let (failures, annotations) = self.by_seq.get(&seq)?;
+        Some(Amendment {
+            failures: *failures,
+            annotations,
+        })
+    }
+
+    fn set(&mut self, seq: Seq, amendment: Amendment<'_>) {
+        let annotations = Bytes::copy_from_slice(amendment.annotations);
+        self.bytes += annotations.len();
+        let replaced = self.by_seq.insert(seq, (amendment.failures, annotations));
+        self.bytes -= replaced.map_or(0, |(_, annotations)| annotations.len());
+    }
+
+    pub fn count_failure(&mut self, seq: Seq) {
+        let (failures, _) = self.by_seq.entry(seq).or_default();
+        *failures = failures.saturating_add(1);
+    }
+
+    /// Adds annotations, which replace those of the same names. Beyond a limit it changes nothing,
+    /// and returns `false`.
+    pub fn annotate(&mut self, seq: Seq, added: &[u8]) -> bool {
+        let before = self.get(seq).unwrap_or_default();
+        let merged: BTreeMap<_, _> = before.annotations().chain(pairs(added)).collect();
+        let mut annotations = Vec::new();
+        for (name, value) in merged {
+            put_annotation(&mut annotations, name, value);
+        }
+        let total = self.bytes - before.annotations.len() + annotations.len();
+        let fits = annotations.len() <= MESSAGE_BYTES_MAX && total <= QUEUE_BYTES_MAX;
+        if fits {
+            let amendment = Amendment {
+                failures: before.failures,
+                annotations: &annotations,
+            };
+            self.set(seq, amendment);
+        }
+        fits
+    }
+
+    /// Removes the amendments of messages that have left. Returns whether none is left.
+    pub fn remove(&mut self, seqs: Range<Seq>) -> bool {
+        while let Some((&seq, (_, annotations))) = self.by_seq.range(seqs.clone()).next() {
+            self.bytes -= annotations.len();
+            self.by_seq.remove(&seq);
+        }
+        self.by_seq.is_empty()
+    }
+
+    /// The amendments of the messages that are live, if there are any.
+    pub fn only(&self, is_live: impl Fn(Seq) -> bool) -> Option<Box<QueueAmendments>> {
+        let mut kept = self.clone();
+        kept.by_seq.retain(|seq, _| is_live(*seq));
+        kept.bytes = kept.by_seq.values().map(|(_, it)| it.len()).sum();
+        (!kept.by_seq.is_empty()).then(|| Box::new(kept))
+    }
+}
+
+/// The amendments of a group's queues, as a replica or a checkpoint has them.
+#[derive(Clone, Debug, Default)]
+pub struct Amendments(pub(crate) BTreeMap<QueueId, Box<QueueAmendments>>);
+
+impl Amendments {
+    pub(crate) fn set(&mut self, queue: QueueId, seq: Seq, amendment: Amendment<'_>) {
+        self.0.entry(queue).or_default().set(seq, amendment);
+    }
+
+    #[inline]
+    pub(crate) fn remove(&mut self, queue: QueueId, seqs: Range<Seq>) {
+        if self.0.get_mut(&queue).is_some_and(|it| it.remove(seqs)) {
+            self.0.remove(&queue);
+        }
+    }
+
+    /// The amendments of the messages that a queue's state has.
+    pub(crate) fn live(&self, queue: QueueId, state: &QueueState) -> Option<Box<QueueAmendments>> {
+        self.0.get(&queue)?.only(|seq| state.contains(seq))
+    }
+
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        for (queue, all) in &self.0 {
+            for (seq, (failures, annotations)) in &all.by_seq {
+                out.extend_from_slice(&queue.to_le_bytes());
+                out.extend_from_slice(&seq.to_le_bytes());
+                let amendment = Amendment {
+                    failures: *failures,
+                    annotations,
+                };
+                amendment.encode(out);
+            }
+        }
+    }
+
+    pub(crate) fn decode(input: &mut ByteReader<'_>) -> Result<Amendments, EntryError> {
+        let (mut all, mut last) = (Amendments::default(), None);
+        while !input.is_empty() {
+            let key = (input.u64()?, input.u64()?);
+            match Amendment::read(input).filter(|_| last.replace(key) < Some(key)) {
+                Some(amendment) => all.set(key.0, key.1, amendment),
+                None => return input.malformed(),
+            }
+        }
+        Ok(all)
+    }
+
+    pub(crate) fn digest_words(&self, put: &mut impl FnMut(u64)) {
+        let mut bytes = Vec::new();
+        self.encode(&mut bytes);
+        for word in bytes.chunks(size_of::<u64>()) {
+            put(word.iter().fold(0, |sum, it| sum << 8 | u64::from(*it)));
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! Records the [amendments](crate::amendment) of a queue's messages, and logs them.
+
+use super::{Ctx, Queue};
+use crate::ready::Hot;
+use crate::{ConsumerSlot, Message, Seq, Settle};
+
+impl Queue {
+    fn keeps_amendments(&self, ctx: &Ctx<'_>) -> bool {
+        self.settings.count_deliveries && ctx.store.keeps_amendments()
+    }
+
+    fn log_amendment(&self, seq: Seq, ctx: &mut Ctx<'_>) {
+        if let Some(amendment) = self.amendments.as_ref().and_then(|all| all.get(seq)) {
+            ctx.effects.journal.amended(self.id, seq, amendment);
+        }
+    }
+
+    /// Counts a failed delivery of each message.
+    pub fn count_failures(&mut self, failed: &[Hot], ctx: &mut Ctx<'_>) {
+        if failed.is_empty() || !self.keeps_amendments(ctx) {
+            return;
+        }
+        for hot in failed {
+            let all = self.amendments.get_or_insert_default();
+            all.count_failure(hot.seq);
+            if hot.location.is_journaled() {
+                self.log_amendment(hot.seq, ctx);
+            }
+        }
+    }
+
+    /// Counts the failures of a released consumer's messages. A mover processes no message, so it
+    /// cannot have failed at one.
+    pub(super) fn count_lost(&mut self, slot: ConsumerSlot, held: &[Hot], ctx: &mut Ctx<'_>) {
+        let consumer = self.consumers.find(slot);
+        if consumer.is_some_and(|it| !it.is_detached && !it.spec.link.is_mover()) {
+            self.count_failures(held, ctx);
+        }
+    }
+
+    /// Counts the failures of rejected messages, whose dead letters will carry the counts.
+    #[inline]
+    pub fn count_rejections(&mut self, taken: &[Hot], how: Settle, ctx: &mut Ctx<'_>) {
+        if how == Settle::Drop && self.settings.dead_letter {
+            self.count_failures(taken, ctx);
+        }
+    }
+
+    /// Settles deliveries whose numbers had a flag: failed requeues, or drops that did not fail.
+    pub fn settle_flagged(&mut self, taken: Vec<Hot>, how: Settle, ctx: &mut Ctx<'_>) {
+        if how == Settle::Requeue {
+            self.count_failures(&taken, ctx);
+            self.come_back(taken, true, ctx);
+        } else {
+            self.settle(taken, how, crate::account::Reason::Acknowledged, ctx);
+        }
+    }
+
+    /// See [`crate::Machine::annotate`].
+    pub fn annotate(&mut self, seq: Seq, annotations: &[u8], ctx: &mut Ctx<'_>) {
+        if !self.keeps_amendments(ctx) {
+            return;
+        }
+        let all = self.amendments.get_or_insert_default();
+        if !all.annotate(seq, annotations) {
+            ctx.store.annotations_dropped(self.id);
+        } else if ctx.is_mirrored || self.settings.durable {
+            self.log_amendment(seq, ctx);
+        }
+    }
+
+    /// The message as it leaves the queue: a copy with its amendment, if it has one.
+    #[inline]
+    pub fn amended(&self, seq: Seq, message: Message) -> Message {
+        match self.amendments.as_ref().and_then(|all| all.get(seq)) {
+            Some(amendment) => message.with_amendment(amendment),
+            None => message,
+        }
+    }
+}

@@ -1,0 +1,86 @@
+"""What a quorum queue keeps of AMQP 1.0's outcomes: the failed deliveries and the annotations of `modified`."""
+
+import pika
+import pytest
+from harness.amqp10 import Client
+from harness.cluster import Cluster, name_of
+from harness.federation import take, until
+from proton import Delivery, Message, symbol
+
+
+def modify(client, queue, failed=True, undeliverable=False, **annotations):
+    """Gives the queue's one message back, and returns it as it came."""
+    until(lambda: client.ready(queue) == 1, "the message is ready")
+    receiver = client.receiver(queue)
+    message = receiver.receive()
+    outcome = receiver.fetcher.unsettled[0].local
+    outcome.failed, outcome.undeliverable = failed, undeliverable
+    outcome.annotations = {symbol(name.replace("_", "-")): value for name, value in annotations.items()}
+    receiver.settle(Delivery.MODIFIED)
+    receiver.close()
+    return message
+
+
+def added(message):
+    return message.delivery_count, {name: value for name, value in message.annotations.items() if name in ("x-try", "x-why")}
+
+
+def commit(client, queue):
+    """A confirm follows the earlier changes of its queue to the disks."""
+    until(lambda: client.ready(queue) == 1, "the message is requeued")
+    client.fill(queue, "later")
+
+
+def test_annotations_merge_and_reach_other_protocols_and_dead_letters(shared):
+    with Client(shared) as client, pika.BlockingConnection(pika.URLParameters(shared.url())) as connection:
+        dead = client.queue()
+        queue = client.queue(queue_type="quorum", dead_letter_exchange="", dead_letter_routing_key=dead.removeprefix("/queues/"))
+        client.fill(queue, Message("job", durable=True, subject="s", annotations={symbol("x-try"): 0}))
+        assert added(modify(client, queue, x_try=1, x_why="busy")) == (0, {"x-try": 0})
+        assert added(modify(client, queue, failed=False, x_try=2, x_exchange="forged")) == (1, {"x-try": 1, "x-why": "busy"})
+        last = modify(client, queue, undeliverable=True, x_why="poison")
+        assert (added(last), last.annotations["x-exchange"]) == ((1, {"x-try": 2, "x-why": "busy"}), "")
+        letter = modify(client, dead, failed=False)
+        assert (added(letter), letter.subject, letter.body) == ((2, {"x-try": 2, "x-why": "poison"}), "s", "job")
+        headers = take(connection.channel(), dead.removeprefix("/queues/"))[1].headers
+        assert (headers["x-try"], headers["x-why"]) == (2, "poison")
+
+
+def test_message_is_kept_without_annotations_that_exceed_the_limit(node):
+    with Client(node) as client:
+        client.fill(queue := client.queue(queue_type="quorum"), "job")
+        modify(client, queue, x_try=1)
+        modify(client, queue, x_why="w" * 40_000)
+        assert added(modify(client, queue)) == (2, {"x-try": 1})
+        until(lambda: "dropped the annotations of a modified outcome" in node.log(), "the node has warned")
+
+
+@pytest.mark.parametrize("end", ["kill", "stop"])
+def test_count_and_annotations_survive_a_restart(node, end):
+    with Client(node) as client:
+        client.fill(queue := client.queue(queue_type="quorum"), "job")
+        modify(client, queue, x_try=1)
+        modify(client, queue, x_why="busy")
+        commit(client, queue)
+    getattr(node, end)()
+    with Client(node.start()) as client:
+        found = {it.body: added(it) for it in client.drain(client.receiver(queue))}
+        assert found == {"job": (2, {"x-try": 1, "x-why": "busy"}), "later": (0, {})}
+
+
+def test_count_and_annotations_survive_the_loss_of_the_leader(shared, tmp_path):
+    cluster = Cluster(shared.binary, tmp_path, **{"cluster.queue_groups": 1})
+    try:
+        with Client(cluster.start().nodes[0]) as first:
+            first.fill(queue := first.queue(queue_type="quorum"), "job")
+            leader = until(lambda: first.request("GET", queue)[1]["leader"], "the queue has a leader")
+        survivor, _, victim = sorted(cluster.nodes, key=lambda node: name_of(node) == leader)
+        with Client(survivor) as client:
+            modify(client, queue, x_try=1)
+            commit(client, queue)
+            victim.kill()
+            receiver = client.receiver(queue)
+            found = {it.body: added(it) for it in (receiver.receive(), receiver.receive())}
+            assert found == {"job": (1, {"x-try": 1}), "later": (0, {})}
+    finally:
+        cluster.close()
