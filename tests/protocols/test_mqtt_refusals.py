@@ -52,6 +52,15 @@ def test_version_3_publisher_stays_connected_beside_a_full_queue(node, name, qos
     until(lambda: "withheld the acknowledgement of an MQTT message" in node.log(), "the refusal is logged")
 
 
+def test_resend_before_the_refusal_is_not_acknowledged(node, name):
+    MqttWire(node, f"{name}full", HOUR).subscribe(name, 2).leave()
+    ctl(node, "set_policy", name, f"{name}full", '{"max-length": 0, "overflow": "reject-publish"}')
+    writer, packet = MqttWire(node, name, version=4), sized(text(name) + b"\0\x07body")
+    writer.socket.sendall(b"\x34" + packet + b"\x3c" + packet)
+    writer.start("nobody", b"", packet_id=8)
+    assert writer.expect(PUBACK) == b"\0\x08"
+
+
 @pytest.mark.parametrize(("qos", "expiry_s"), [(1, 0), (2, 0), (2, HOUR)])
 def test_version_5_publisher_learns_which_messages_are_not_retained(node, name, filler, qos, expiry_s):
     reader, writer = MqttWire(node, "").subscribe("new"), MqttWire(node, name, expiry_s)

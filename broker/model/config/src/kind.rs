@@ -71,16 +71,7 @@ impl Kind {
             Self::Int(low, high, _, set) => set(config, whole(text, low, high)?),
             Self::IntOrInfinity(_, _, _, set) if text == "infinity" => set(config, None),
             Self::IntOrInfinity(low, high, _, set) => set(config, Some(whole(text, low, high)?)),
-            Self::Bytes(low, high, set) => {
-                // Since RabbitMQ 3.13, a unit of one letter is a power of 1000.
-                let is_decimal = config.behaviour.rabbitmq_4 && with_unit(text)?.1.len() == 1;
-                let text: &str = if is_decimal {
-                    &format!("{}B", text.to_uppercase())
-                } else {
-                    text
-                };
-                set(config, within(bytes(text)?, low, high)?);
-            }
+            Self::Bytes(low, high, set) => set(config, within(bytes(text)?, low, high)?),
             Self::FrameBytes(low, high, set) => set(config, within(frame_bytes(text)?, low, high)?),
             Self::Ratio(low, high, set) => set(config, ratio(text, low, high)?),
             Self::Text(set) => set(config, text.to_owned()),
@@ -253,6 +244,12 @@ fn with_unit(text: &str) -> Result<(u64, &str), WrongForm> {
         .unwrap_or(text.len());
     let (number, unit) = text.split_at(end);
     Ok((digits(number)?, unit))
+}
+
+/// Spells out a unit of one letter as the power of 1000 that it is since RabbitMQ 3.13.
+pub(crate) fn with_decimal_unit(text: &str) -> Option<String> {
+    let (_, unit) = with_unit(text).ok()?;
+    (unit.len() == 1).then(|| format!("{}B", text.to_uppercase()))
 }
 
 /// RabbitMQ's `parse_information_unit`.

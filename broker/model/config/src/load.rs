@@ -129,7 +129,7 @@ pub(crate) fn apply(mut settings: Settings, variables: Variables) -> Result<Load
         .map(|(.., setting)| (setting.key.to_string(), setting.value.clone()))
         .collect();
     // The meaning of other values depends on this one.
-    draft.behaviour.rabbitmq_4 = known
+    let is_rabbitmq_4 = known
         .iter()
         .any(|(.., it)| it.key.to_string() == "leveret.compatibility" && it.value == "rabbitmq-4");
     let mut last_place = None;
@@ -139,7 +139,13 @@ pub(crate) fn apply(mut settings: Settings, variables: Variables) -> Result<Load
         }
         last_place = Some(*place);
         let name = spec.free_word(&setting.key);
-        if spec.kind.set(&mut draft, name, &setting.value).is_err() {
+        let is_own = |prefix: &&str| spec.name.starts_with(prefix);
+        let is_decimal = is_rabbitmq_4
+            && matches!(spec.kind, crate::kind::Kind::Bytes(..))
+            && !["cluster.", "journal.", "leveret."].iter().any(is_own);
+        let decimal = crate::kind::with_decimal_unit(&setting.value).filter(|_| is_decimal);
+        let value = decimal.as_ref().unwrap_or(&setting.value);
+        if spec.kind.set(&mut draft, name, value).is_err() {
             settings.refuse(&setting.key, &setting.origin, refused(spec, setting));
         }
     }

@@ -90,7 +90,7 @@ impl Stomp {
         };
         let properties = BasicProperties {
             headers: Some(headers.iter().map(field).collect()),
-            delivery_mode: Some(1 + u8::from(headers.contains_key("persistent"))),
+            delivery_mode: Some(1 + u8::from(headers.get("persistent") == Some(&"true"))),
             priority: headers.get("priority").and_then(|it| it.parse().ok()),
             message_id: headers.get("amqp-message-id").map(|id| short(id)),
             ..Default::default()

@@ -4,8 +4,8 @@ use leveret_protocol::{FieldTable, FieldValue, PropertiesRef};
 use leveret_queue::{DeadLetter, Message};
 use leveret_topology::QueueInfo;
 
-/// The message's routing key, followed by the keys in its `CC` header. Those no longer apply once
-/// dead-lettering has replaced the routing key.
+/// The message's routing key, followed by the keys in its `CC` header. Those apply until
+/// dead-lettering replaces the routing key.
 pub(super) fn original_keys(message: &Message, headers: &FieldTable) -> Vec<Vec<u8>> {
     let routing_key = message.content().1;
     let mut keys = vec![routing_key.to_vec()];
@@ -88,25 +88,32 @@ pub(super) fn add_death(
     });
     let own = dead.message.deaths();
     let own = own.saturating_add(u8::from(known.is_none_or(|at| at >= own.into())));
+    let keys = || {
+        let keys = original_keys(&dead.message, headers).into_iter();
+        FieldValue::Array(keys.map(FieldValue::LongStr).collect())
+    };
     let entry = match known.map(|at| entries.remove(at)) {
         Some(FieldValue::Table(mut entry)) => {
             let count = entry
                 .get("count")
                 .and_then(FieldValue::as_integer)
                 .unwrap_or(0);
-            entry.insert("count", FieldValue::Long(count + 1));
+            entry.insert("count", FieldValue::Long(count.saturating_add(1)));
+            // A client published this entry, perhaps with another key. `original_keys` must not
+            // take that for a key that dead-lettering has replaced.
+            if known >= Some(dead.message.deaths().into()) {
+                entry.insert("routing-keys", keys());
+            }
             entry
         }
         _ => {
-            let keys = original_keys(&dead.message, headers);
-            let keys = keys.into_iter().map(FieldValue::LongStr).collect();
             let mut entry = FieldTable::new();
             entry.insert("count", FieldValue::Long(1));
             entry.insert("reason", FieldValue::LongStr(reason.to_vec()));
             entry.insert("queue", FieldValue::LongStr(queue.to_vec()));
             entry.insert("time", FieldValue::Timestamp(wall_ms / 1000));
             entry.insert("exchange", FieldValue::LongStr(exchange.to_vec()));
-            entry.insert("routing-keys", FieldValue::Array(keys));
+            entry.insert("routing-keys", keys());
             if let Some(expiration) = PropertiesRef::new(raw).expiration() {
                 entry.insert(
                     "original-expiration",

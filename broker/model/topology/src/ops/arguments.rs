@@ -201,7 +201,10 @@ pub(crate) fn check_equivalent_arguments(
 ) -> Result<(), Refusal> {
     let compared: [&[&str]; 2] = match (current.kind, kind) {
         (QueueType::Stream, QueueType::Stream) => [COMPARED_STREAM, &[]],
-        (QueueType::Stream, _) | (_, QueueType::Stream) if crate::wording::either(false, true) => {
+        (QueueType::Stream, _) | (_, QueueType::Stream)
+            if crate::wording::either(false, true)
+                && compare_args(&current.arguments, received, "x-queue-type").is_some() =>
+        {
             let [received, own] = [kind, current.kind].map(|it| format!("'{}'", it.as_str()));
             return Err(inequivalent(
                 "x-queue-type",

@@ -286,6 +286,9 @@ impl Connection {
                     Reason::ReceiveMaximumExceeded,
                     "too many publishes await their PUBREL",
                 )?;
+                if progress.received.is_empty() {
+                    self.publishing.retained_again.clear();
+                }
                 if self.expiry_s > 0 {
                     self.publishing.last_token += 1;
                     receipt.token = self.publishing.last_token;

@@ -163,7 +163,10 @@ impl Sender {
         } else {
             // Version 3 has no negative acknowledgement, so none is sent. The client resends after
             // its next connect, and a token lets that reach only the queues that lack the message.
-            owed.receipt.qos = 0;
+            // A resend that arrived before this confirm shares the refusal.
+            let same = self.owed.iter_mut().filter(|it| !it.awaits_confirm);
+            same.filter(|it| (it.receipt.id, it.receipt.qos) == (id, qos))
+                .for_each(|it| it.receipt.qos = 0);
             received.extend((is_open && token == ROUTED).then_some((id, WITHHELD)));
         }
         self.send_receipts();

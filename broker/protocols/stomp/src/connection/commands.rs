@@ -149,7 +149,9 @@ impl Connection {
             0
         };
         let asked = frame.number::<i64>("prefetch-count")?;
-        self.prefetch = asked.map_or(inherited, |count| count.try_into().unwrap_or(0));
+        self.prefetch = asked.map_or(inherited, |count| {
+            count.max(0).try_into().unwrap_or(u32::MAX)
+        });
         let consume = Step::Consume(Consumer {
             tag,
             queue: queue.clone(),

@@ -19,6 +19,8 @@ use crate::{DuplicateChecks, Route, Transaction};
 
 /// Bytes charged per message for names and headers, on top of its body and properties.
 const MESSAGE_OVERHEAD: usize = 640;
+/// Bytes charged per [`PublishRun`].
+const RUN_BYTES: usize = 128;
 
 /// An unroutable mandatory message, to be returned at commit.
 #[derive(Debug)]
@@ -127,7 +129,8 @@ impl Tx {
     /// # Errors
     /// Together they exceed the node's limit.
     pub fn account(&mut self, client: &ClientSession) -> Result<(), Fault> {
-        let bytes = self.transaction.bytes() as usize + self.return_bytes;
+        let runs = self.runs.len() * RUN_BYTES;
+        let bytes = self.transaction.bytes() as usize + self.return_bytes + runs;
         let charge = self
             .charge
             .get_or_insert_with(|| Charge::new(Area::Transactions, 0));
