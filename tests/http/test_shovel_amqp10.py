@@ -81,6 +81,16 @@ def test_unconfirmed_messages_are_moved_after_a_reconnect(managed, client, shove
     cable.close()
 
 
+def test_stream_that_was_idle_before_a_reconnect_is_not_skipped(managed, client, shovel):
+    source, target, cable = client.queue(queue_type="stream"), client.queue(), Cable(managed.server.port)
+    shovel(source, target, src_uri=f"amqp://guest:guest@127.0.0.1:{cable.port}")("running")
+    cable.muted = True
+    client.fill(source, *range(3))
+    cable.cut()
+    assert [it.body for it in take(client, target, 3)] == [0, 1, 2]
+    cable.close()
+
+
 def test_delete_after_leaves_the_other_messages(managed, client, shovel, name):
     source, target = client.queue(), client.queue()
     client.fill(source, *range(9))
@@ -104,5 +114,7 @@ def test_static_shovel(launch):
     term = f'[{{source, [{end}, {{source_address, <<"from">>}}]}}, {{destination, [{end}, {{target_address, <<"to">>}}]}}, {{reconnect_delay, 0.1}}]'
     node.settings["leveret.static_shovels.s"] = term
     with node.start(), Client(node) as client:
+        for queue in "from", "to":
+            client.request("PUT", f"/queues/{queue}", {"durable": True})
         client.fill("from", "job")
         assert take(client, "to", 1)[0].body == "job"

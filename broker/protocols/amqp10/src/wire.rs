@@ -62,7 +62,7 @@ impl Encoder for Wire {
         };
         self.scratch.clear();
         let mut stored = amended_properties(outgoing.message);
-        if outgoing.redelivered && !self.counts_failures {
+        if outgoing.redelivered && !self.counts_failures && outgoing.message.amendment().is_none() {
             stored = added::amend(&stored, returns(outgoing.content), &[]).into();
         }
         let rest = outbound::convert(

@@ -239,7 +239,9 @@ impl DeadLetters {
         // The message is routed by the new key only. RabbitMQ 4 keeps the header, which is safe if
         // `original_keys` can tell from the keys that it has ceased to apply.
         if let Some(key) = &source.settings.dead_letter_routing_key
-            && (!is_rabbitmq_4 || key.as_bytes() == routing_key)
+            && (!is_rabbitmq_4
+                || key.as_bytes() == routing_key
+                || self.base.cluster_version() < leveret_cluster::version::V7)
         {
             headers.remove("CC");
         }

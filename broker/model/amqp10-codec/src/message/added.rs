@@ -82,6 +82,11 @@ fn is_death(death: &[Value<'_>; 4], queue: &[u8], reason: &[u8]) -> bool {
     death[0].bytes() == Some(queue) && death[1].bytes() == Some(reason)
 }
 
+/// Whether stored properties have a publisher's original, and not only additions.
+pub fn has_publishers_original(stored: &[u8]) -> bool {
+    !Added::of(stored).original.is_empty()
+}
+
 /// Whether a consumer may set this annotation. Names without `x-` are reserved (part 3.2.10), and
 /// the broker's own annotations decide about routing and cycles.
 pub fn may_annotate(name: &[u8]) -> bool {

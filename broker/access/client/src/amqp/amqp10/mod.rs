@@ -243,14 +243,30 @@ impl Connection {
     }
 
     fn attached(&mut self, attach: Value<'_>, out: &mut Vec<u8>) -> Result<(), Closed> {
-        let [_, _, _, _, _, source, target, _, _, count, size_max] = attach.fields()?;
+        let [
+            _,
+            _,
+            _,
+            _,
+            _,
+            source,
+            target,
+            _,
+            _,
+            count,
+            size_max,
+            offered,
+        ] = attach.fields()?;
         // A null terminus refuses the link, and a detach gives the reason.
         let terminus = if self.receives { source } else { target };
         if self.state != State::Attaching || terminus.is_null() {
             return Ok(());
         }
         self.state = State::Attached;
-        if self.receives {
+        if self.receives && self.receiver.lacked_filter(offered) {
+            self.reattaches = true;
+            self.detach(out);
+        } else if self.receives {
             self.receiver.attached(count.number_or(0)?);
             self.renew_credit(out);
             self.emit(BasicConsumeOk::default(), None);

@@ -25,13 +25,18 @@ pub(super) struct Receiver {
     window: u32,
     /// The offset at which a stream is resumed.
     offset: Option<i64>,
+    /// Without an offset, the time in seconds at which a stream is resumed.
+    since_s: Option<u64>,
+    /// The peer has offered the filters that only a stream has.
+    is_stream: bool,
     delivery_count: u32,
     credit: u32,
     last_tag: u64,
     /// The delivery id of each unsettled delivery, by its tag.
     unsettled: BTreeMap<u64, u32>,
-    /// The delivery whose last frame has not arrived: its id unless it is settled, and its bytes.
-    partial: Option<(Option<u32>, Vec<u8>)>,
+    /// The delivery whose last frame has not arrived: its id unless it is settled, its message
+    /// format, and its bytes.
+    partial: Option<(Option<u32>, u32, Vec<u8>)>,
 }
 
 impl Receiver {
@@ -42,18 +47,34 @@ impl Receiver {
     /// Takes the offset from a consumer's arguments. Only a number shows that the source is a
     /// stream; other sources may refuse the filter.
     pub fn start_at(&mut self, arguments: &FieldTable) {
-        self.offset = match arguments.get(OFFSET) {
-            Some(FieldValue::Timestamp(_)) | None => None,
-            Some(offset) => offset.as_integer(),
+        (self.offset, self.since_s) = match arguments.get(OFFSET) {
+            Some(FieldValue::Timestamp(since_s)) => (None, Some(*since_s)),
+            offset => (offset.and_then(FieldValue::as_integer), None),
         };
+    }
+
+    /// Notes the capabilities in the peer's attach. Returns whether the link must attach again,
+    /// because its source is a stream and the filter lacked the time.
+    pub fn lacked_filter(&mut self, offered: Value<'_>) -> bool {
+        let is_filter = |it: Value<'_>| it.text().is_some_and(|it| it.starts_with("AMQP_FILTEX_"));
+        let is_stream = match offered {
+            Value::Array(mut all) => all.any(is_filter),
+            one => is_filter(one),
+        };
+        let was_known = std::mem::replace(&mut self.is_stream, is_stream);
+        is_stream && !was_known && self.since_s.is_some()
     }
 
     /// The encoded filter set of the source.
     pub fn filter(&self) -> Option<Vec<u8>> {
         let name = Symbol(b"rabbitmq:stream-offset-spec");
+        let start = match self.since_s.filter(|_| self.is_stream) {
+            Some(since_s) => Value::Timestamp(since_s.saturating_mul(1000).try_into().ok()?),
+            None => Value::Long(self.offset?),
+        };
         let mut described = vec![0];
         encode::put(&mut described, name);
-        encode::put(&mut described, Value::Long(self.offset?));
+        encode::put(&mut described, start);
         Some(encode::map([(name, Encoded(&described))]))
     }
 
@@ -119,9 +140,9 @@ impl Connection {
         }
         let [_, id, _, format, settled, more, _, _, _, aborted] = frame.performative.fields()?;
         let receiver = &mut self.receiver;
-        let (id, mut message) = match receiver.partial.take() {
+        let (id, format, mut message) = match receiver.partial.take() {
             Some(partial) => partial,
-            None => (Some(id.number()?), Vec::new()),
+            None => (Some(id.number()?), format.number_or(0)?, Vec::new()),
         };
         let (is_settled, is_aborted) = (settled.flag()?, aborted.flag()?);
         let id = id.filter(|_| !is_settled);
@@ -129,21 +150,34 @@ impl Connection {
         let unmovable = |why: &str| Closed::Lost(format!("a message cannot be moved: {why}"));
         if message.len() as u64 > MESSAGE_BYTES_MAX {
             return Err(unmovable("it is larger than 512 MiB"));
-        } else if format.number_or(0_u32)? != 0 {
-            return Err(unmovable("its message format is not 0"));
         } else if more.flag()? && !is_aborted {
-            receiver.partial = Some((id, message));
+            receiver.partial = Some((id, format, message));
             return Ok(());
         }
         receiver.delivery_count = receiver.delivery_count.wrapping_add(1);
         receiver.credit = receiver.credit.saturating_sub(1);
-        if !is_aborted {
-            let (mut method, content) = delivery(&message).map_err(|why| unmovable(why.0))?;
-            receiver.last_tag += 1;
-            method.delivery_tag = receiver.last_tag;
-            let unsettled = id.map(|id| (method.delivery_tag, id));
-            receiver.unsettled.extend(unsettled);
-            self.emit(method, Some(content));
+        let converted = match format {
+            _ if is_aborted => None,
+            0 => Some(delivery(&message)),
+            _ => Some(Err(Malformed("its message format is not 0"))),
+        };
+        match converted {
+            None => {}
+            Some(Ok((mut method, content))) => {
+                receiver.last_tag += 1;
+                method.delivery_tag = receiver.last_tag;
+                let unsettled = id.map(|id| (method.delivery_tag, id));
+                receiver.unsettled.extend(unsettled);
+                self.emit(method, Some(content));
+            }
+            // A stream's stored offset would pass the message, so only a queue can keep it.
+            Some(Err(why)) if id.is_some() && !receiver.is_stream => tracing::warn!(
+                address = ?self.address,
+                reason = why.0,
+                "a shovel cannot convert an AMQP 1.0 message. The message stays unsettled at the \
+                 source, and later messages pass it"
+            ),
+            Some(Err(why)) => return Err(unmovable(why.0)),
         }
         self.renew_credit(out);
         Ok(())

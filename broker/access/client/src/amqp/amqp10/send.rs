@@ -99,10 +99,13 @@ fn encode<'a>(
 impl Connection {
     /// Whether the peer accepts a message of this size. RabbitMQ would end the session.
     pub fn fits(&self, publish: &BasicPublish, stored: &[u8], body: &[u8]) -> bool {
+        if self.sender.size_max == 0 {
+            return true;
+        }
         let mut head = Vec::new();
         let [body, footer] = encode(publish, stored, body, &mut head);
         let size = (head.len() + body.len() + footer.len()) as u64;
-        self.sender.size_max == 0 || size <= self.sender.size_max
+        size <= self.sender.size_max
     }
 
     /// Sends a message, or holds it until there is credit.

@@ -103,7 +103,10 @@ pub(super) fn encode(found: &Found) -> String {
         "routing_key": encode_bytes(&content.routing_key),
     });
     (line["properties"], line["payload"]) = (properties.into(), payload.into());
-    if let Some(original) = all.original() {
+    // Additions alone are left out: the headers have them, and any user may import those.
+    if let Some(original) = all.original()
+        && leveret_amqp10_codec::message::added::has_publishers_original(&content.properties)
+    {
         line["original"] = STANDARD.encode(original).into();
     }
     line.to_string()
