@@ -98,7 +98,7 @@ class Both(Generic[T]):
 
 
 def play(
-    random: Random, weights: Mapping[Callable[[], None], float], count: int, after: Callable[[], None] = lambda: None
+    random: Random, weights: Mapping[Callable[[], object], float], count: int, after: Callable[[], None] = lambda: None
 ) -> None:
     """Runs `count` steps that the seed chooses by weight. Each step compares its own results, or `after` does."""
     for step in random.choices(list(weights), list(weights.values()), k=count):

@@ -95,10 +95,8 @@ def test_messages_to_each_protocol(both, peers, seed):
         for_mqtt = [name for name, it in values.items() if it is None or isinstance(it, bytes) or str(it).startswith(("float:", "double:"))]
         others = [name for name, it in values.items() if not isinstance(it, str) or re.match(r"(float|double|timestamp|u?byte|u?short|uint):", it)]
         basic = got(channel, "basic")
-        reply_to = frame.headers.pop("reply-to") if "/exchanges/" in frame.headers.get("reply-to", "") else None
         return {
             "transient": [basic.pop("delivery_mode", None), frame.headers.pop("persistent", None)] if "durable" not in taken["header"] else [],
-            "reply to an exchange": reply_to,
             "outcome": outcome,
             "amqp10": taken,
             "as text": [properties.pop(name, None) for name in [*sorted(for_mqtt), "x-message-id"]] + [frame.headers.pop(name, None) for name in sorted(others)],
@@ -111,7 +109,6 @@ def test_messages_to_each_protocol(both, peers, seed):
     sent = [message(random, f"m{number}", is_converted=True) for number in range(20)]
     sent.append(encode(a.HEADER, [False, None, uint(600_000)]) + encode(a.APPLICATION, {"a": 1.5}) + encode(a.DATA, b"last"))
     excuses = {"amqp10.to-text": ["*/as text/*"], "amqp10.expiry-for-mqtt": ["*/mqtt/properties/2"], "amqp10.transient": ["*/transient/*"]}
-    excuses["amqp10.to-text"].append("*/reply to an exchange")
     clients.same("publish", lambda own: [exchange(own, it) for it in sent], excuses)
 
 
