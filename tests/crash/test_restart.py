@@ -97,6 +97,20 @@ def test_transient_things_are_gone_after_a_kill(launch):
     server.close()
 
 
+def test_quorum_queue_keeps_transient_messages_through_a_kill(launch):
+    with launch("quorum").start() as server:
+        channel = Wire.opened(address(server)).channel()
+        channel.confirm()
+        channel.declare("q", durable=True, arguments={"x-queue-type": "quorum"})
+        channel.put("q", b"transient", delivery_mode=1)
+        channel.put("q", b"without a mode")
+        server.kill()
+        server.start()
+        channel = Wire.opened(address(server)).channel()
+        kept = [channel.get("q") for _ in range(2)]
+        assert [it and (it.body, it.properties.get("delivery_mode")) for it in kept] == [(b"transient", 1), (b"without a mode", None)]
+
+
 def test_firehose_stays_on_after_a_kill_and_its_copies_are_transient(launch):
     with launch("firehose").start() as server:
         ctl(server, "trace_on")

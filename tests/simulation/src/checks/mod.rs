@@ -87,7 +87,8 @@ impl Checker<'_> {
             (self.faults.may_have_lost)(Stored { durable, replicas }, message.published_ms())
         };
         let is_federated = self.topology.routes[message.route].entry == Entry::Federated;
-        let durable = queue.is_stream() || (is_persistent && queue.kind != Kind::NonDurable);
+        let keeps_all = queue.is_stream() || queue.kind == Kind::Quorum;
+        let durable = keeps_all || (is_persistent && queue.kind != Kind::NonDurable);
         lost(durable, queue.replicas.or(default))
             || (queue.inlet == Inlet::Delayed && lost(true, default))
             || ((queue.inlet == Inlet::Shovel || is_federated) && lost(is_persistent, default))

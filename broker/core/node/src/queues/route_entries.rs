@@ -5,12 +5,32 @@ use std::sync::Arc;
 
 use leveret_cluster::GroupId;
 use leveret_queue::{EntryBuilder, NewMessage, QueueId};
-use leveret_topology::{Publication, QueueInfo};
+use leveret_topology::{Publication, QueueInfo, QueueType};
 
 use crate::{Attributes, Base, DuplicateChecks};
 
 /// The maximum number of queues in one enqueue operation.
 const QUEUES_MAX: usize = 0x4000;
+
+/// The messages for which a queue of a standalone node needs the journal.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Journals {
+    Nothing,
+    Persistent,
+    /// As in RabbitMQ, a quorum queue ignores the delivery mode.
+    All,
+}
+
+impl Journals {
+    #[inline]
+    fn of(queue: &QueueInfo) -> Journals {
+        match queue.kind {
+            _ if !queue.durable => Journals::Nothing,
+            QueueType::Quorum => Journals::All,
+            _ => Journals::Persistent,
+        }
+    }
+}
 
 /// Collects the entries that [`enqueue_route`] fills.
 pub trait EntrySink {
@@ -47,7 +67,7 @@ pub fn enqueue_route(
         [queue] => {
             let ids = [queue.id.0];
             let entry = sink.entry_for(queue.group, &ids);
-            add_op(entry, &ids, queue.durable, checks, message)
+            add_op(entry, &ids, Journals::of(queue), checks, message)
         }
         _ => enqueue_by_group(sink, route, checks, message),
     }
@@ -70,30 +90,38 @@ fn enqueue_by_group(
 ) -> bool {
     let mut ids = Vec::with_capacity(route.len());
     groups_of(route).into_iter().all(|group| {
-        let mut is_durable = false;
+        let mut journals = Journals::Nothing;
         ids.clear();
         for queue in route.iter().filter(|queue| queue.group == group) {
             ids.push(queue.id.0);
-            is_durable |= queue.durable;
+            journals = journals.max(Journals::of(queue));
         }
         ids.chunks(QUEUES_MAX)
-            .all(|ids| add_op(sink.entry_for(group, ids), ids, is_durable, checks, message))
+            .all(|ids| add_op(sink.entry_for(group, ids), ids, journals, checks, message))
     })
 }
 
-/// `is_durable` says whether any of the queues is.
+/// `journals` is the maximum over the queues.
 #[inline]
 fn add_op(
     entry: &mut EntryBuilder,
     queues: &[QueueId],
-    is_durable: bool,
+    journals: Journals,
     checks: Option<&DuplicateChecks>,
     message: &NewMessage<'_>,
 ) -> bool {
     if !entry.has_slots(queues.len()) {
         return false;
     }
-    entry.enqueue(queues, message, message.persistent && is_durable);
+    let message = &NewMessage {
+        persistent: message.persistent || journals == Journals::All,
+        ..*message
+    };
+    entry.enqueue(
+        queues,
+        message,
+        message.persistent && journals != Journals::Nothing,
+    );
     if let Some(checks) = checks {
         checks.add_to(entry, queues, message);
     }
