@@ -63,6 +63,14 @@ def test_messages_that_a_full_queue_rejects_stay_at_the_source(client, shovel):
     assert sorted(it.body for it in take(client, target, 6)) == list(range(6))
 
 
+def test_figures_count_the_held_and_the_remaining_messages(managed, client, shovel, name):
+    source, target = client.queue(), client.queue(max_length=3, overflow="reject-publish")
+    client.fill(source, *range(5))
+    shovel(source, target, src_delete_after=9)
+    expected = {"name": name, "pending": 2, "remaining": 6, "remaining_unacked": 4}
+    managed.api.eventually("/shovels/%2F", lambda rows: any(expected.items() <= row.items() for row in rows))
+
+
 def test_missing_destination_loses_nothing(client, shovel, name):
     client.fill(source := client.queue(), *range(3))
     assert "no queue" in shovel(source, f"/queues/{name}")("terminated")["reason"]

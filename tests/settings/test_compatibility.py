@@ -333,7 +333,7 @@ def test_static_shovels_of_two_nodes_keep_their_own_stream_positions(pytestconfi
         ("", "", {"bindings": [{"source": "e", "destination": "q", "destination_type": "queue"}]}, 0, "skipped"),
         ("", "", {"exchanges": [{"name": "e", "type": "x-none"}]}, 1, "x-none"),
         ("", "", {"policies": [{"name": "p", "pattern": "", "definition": {"none": 1}}]}, 1, "not recognised"),
-        ("", "", {"parameters": [{"component": "shovel", "name": "s", "value": {"dest-protocol": "amqp10"}}]}, 1, "amqp10"),
+        ("", "", {"parameters": [{"component": "shovel", "name": "s", "value": {"dest-protocol": "amqp10"}}]}, 1, "dest-address"),
     ],
     ids=["valid", "delayed", "stream", "static", "advice", "binding", "exchange", "policy", "shovel"],
 )

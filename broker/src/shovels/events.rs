@@ -22,7 +22,9 @@ fn shovels(node: &Node) -> Statuses {
                 headers[format!("{end}_uri")] = uri.into();
                 headers[format!("{end}_protocol")] = "amqp091".into();
             }
-            for (name, value) in it.ends {
+            // These figures change all the time, and each change would be an event.
+            let is_figure = |name: &str| name == "pending" || name.starts_with("remaining");
+            for (name, value) in it.ends.into_iter().filter(|it| !is_figure(&it.0)) {
                 headers[name] = value.into();
             }
         } else if !it.reason.is_empty() {

@@ -95,7 +95,7 @@ pub struct Status {
     pub src_uri: String,
     /// The destination URI, while running.
     pub dest_uri: String,
-    /// The source and destination, with RabbitMQ's field names.
+    /// The source, the destination and further figures, with RabbitMQ's field names.
     pub ends: Vec<(String, String)>,
     /// Messages that it has moved since it was started on this node.
     pub moved: u64,
@@ -146,6 +146,18 @@ pub enum End {
     Done,
     /// The shovel failed, and retries are disabled.
     Failed,
+}
+
+impl Status {
+    /// The entry `name` of [`Status::ends`], which is added if it is missing.
+    fn figure(&mut self, name: &str) -> &mut String {
+        let known = self.ends.iter().position(|it| it.0 == name);
+        let at = known.unwrap_or(self.ends.len());
+        if known.is_none() {
+            self.ends.push((name.to_owned(), String::new()));
+        }
+        &mut self.ends[at].1
+    }
 }
 
 struct Watching<'a> {
@@ -209,12 +221,9 @@ impl Watch for Watching<'_> {
 
     fn dropped(&mut self) {
         let mut status = self.shovel.status.lock();
-        let before = status.ends.pop_if(|(name, _)| name == DROPPED);
-        let count = before
-            .and_then(|(_, count)| count.parse().ok())
-            .unwrap_or(0_u64)
-            + 1;
-        status.ends.push((DROPPED.to_owned(), count.to_string()));
+        let figure = status.figure(DROPPED);
+        let count = figure.parse().unwrap_or(0_u64) + 1;
+        *figure = count.to_string();
         if count.is_power_of_two() {
             tracing::warn!(
                 vhost = status.vhost,
@@ -334,6 +343,10 @@ impl Shovel {
                     });
             }
             if is_tick {
+                for (name, count) in transfer.figures() {
+                    let text = count.map_or("unlimited".to_owned(), |it| it.to_string());
+                    *self.status.lock().figure(name) = text;
+                }
                 at_source.renew(transfer.source());
                 at_destination.renew(transfer.destination());
             }

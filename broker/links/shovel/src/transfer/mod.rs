@@ -261,6 +261,19 @@ impl<'a, W: Watch> Transfer<'a, W> {
         messages.map(|(publish, _)| publish.routing_key.as_bytes())
     }
 
+    /// RabbitMQ's figures of a shovel: the messages that wait to be published again, and what is
+    /// left of the plan's limit to take and to acknowledge. `None` means that there is no limit.
+    pub(crate) fn figures(&self) -> [(&'static str, Option<u64>); 3] {
+        let kept = &self.in_flight.kept;
+        let held = kept.messages.len() as u64;
+        let published = self.in_flight.messages.len() as u64;
+        [
+            ("pending", Some(held.saturating_sub(published))),
+            ("remaining_unacked", self.to_take),
+            ("remaining", self.to_take.map(|it| it.saturating_add(held))),
+        ]
+    }
+
     /// Whether a published message awaits its confirm.
     pub(crate) fn awaits_confirms(&self) -> bool {
         !self.in_flight.messages.is_empty()
