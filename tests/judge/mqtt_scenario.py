@@ -35,7 +35,7 @@ CONNACK_EXCUSES = {
 MESSAGE_EXCUSES = {
     "mqtt.expiry-from-amqp": ["/*/*/amqp_expiry"],
     "mqtt.own-headers": ["/amqp/*/headers/x-mqtt-*", "/stomp/*/x-mqtt-*"],
-    "mqtt.stomp-headers": ["/stomp/*/persistent", "/stomp/*/content-length", "/stomp/*/x-correlation-id"],
+    "mqtt.stomp-headers": ["/stomp/*/content-length", "/stomp/*/x-correlation-id"],
     "mqtt.retained-subscription-id": ["/*/*/retained_ids"],
 }
 

@@ -355,7 +355,7 @@ def test_headers_between_protocols(worlds):
         wire.close()
         return found
 
-    worlds.differs("mqtt.own-headers", from_mqtt, ({}, "1"), ({"x-mqtt-utf8": True}, None))
+    worlds.differs("mqtt.own-headers", from_mqtt, ({}, "1"), ({"x-mqtt-utf8": True}, "1"))
     worlds.differs("mqtt.stomp-headers", from_stomp, {"user": [("content-length", "1")]}, {})
     worlds.differs("mqtt.number-format", lambda it: from_amqp(it, headers={"f": 1.5})["user"][0][1], "1.50000000000000000000e+00", "1.5")
     worlds.differs("mqtt.expiry-from-amqp", lambda it: "expiry" in from_amqp(it, expiration="3600000"), False, True)
