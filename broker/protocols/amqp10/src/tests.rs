@@ -180,7 +180,9 @@ fn nesting_and_claimed_sizes_are_bounded() {
     )]);
     assert_eq!(
         table::to_table(Value::read(&mut &expanding[..]).unwrap()),
-        Err(table::TOO_LARGE)
+        Err(leveret_amqp10_codec::Malformed(
+            "properties and annotations exceed 120 KiB"
+        ))
     );
 }
 
