@@ -5,6 +5,7 @@ messages are accounted for, and no message waits beside a consumer that has room
 """
 
 import time
+from collections.abc import Callable
 from random import Random
 from typing import Any, NamedTuple
 
@@ -52,7 +53,7 @@ class Scenario:
     def run(self, steps: int) -> None:
         self.clients.same("declare dead", lambda client: client.declare("dead"))
         self.call("queue.declare", queue="q", durable=True, arguments=self.arguments)
-        weights = {self.publish: 30, self.get: 14, self.get_dead: 6, self.settle: 30, self.consume: 5, self.cancel: 5}
+        weights: dict[Callable[[], object], float] = {self.publish: 30, self.get: 14, self.get_dead: 6, self.settle: 30, self.consume: 5, self.cancel: 5}
         weights |= {self.policy: 2, self.purge: 1, self.reopen: 2, self.recover: 1}
         play(self.random, weights, steps, after=self.compare)
 

@@ -145,6 +145,8 @@ pub(crate) struct Queue {
     pub is_paused: bool,
     /// After the last run, messages waited while no consumer could take one.
     is_blocked: bool,
+    /// `x-expires` has elapsed, and the queue has not been used since.
+    pub expired: bool,
     /// The additional state of a stream.
     pub stream: Option<Box<Stream>>,
     /// Its deduplication keys, once it has had one.
@@ -163,8 +165,6 @@ pub(crate) struct Queue {
     /// The time of the last run.
     active_ms: u64,
     pub last_used_ms: u64,
-    /// `x-expires` has elapsed, and the queue has not been used since.
-    pub expired: bool,
     pub settings: Settings,
     pub ready: Ready,
     pub consumers: Consumers,
