@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Any
 
-from judge import amqp091, stomp
+from judge import amqp091, stomp_client
 from judge.amqp091 import Event
 from judge.brokers import Side
 from judge.compare import Both, play
@@ -27,7 +27,7 @@ EXCUSES = {"stomp.frame-headers": ["*/headers/receipt", "*/headers/transaction"]
 @dataclass
 class Destination:
     name: str
-    clients: Both[stomp.Client]
+    clients: Both[stomp_client.Client]
     mode: str | None = None
     prefetch: int = 0
     ready: int = 0
@@ -42,14 +42,15 @@ class Scenario:
     def __init__(self, both: Both[Side], seed: int) -> None:
         self.both, self.random = both, Random(seed)
         self.amqp, self.senders = both.each(amqp091.Client), self.connect("1.2")
+        self.probes = both.each(amqp091.Client)
         versions = ["1.1", "1.2"]
         self.destinations = [Destination(name, self.connect(self.random.choice(versions))) for name in (*ARGUMENTS, "topic")]
         self.to = self.destinations[0]
         self.sent = 0
 
-    def connect(self, version: str) -> Both[stomp.Client]:
+    def connect(self, version: str) -> Both[stomp_client.Client]:
         node = self.random.randrange(3)
-        return self.both.each(lambda side: stomp.Client(side, node, version))
+        return self.both.each(lambda side: stomp_client.Client(side, node, version))
 
     def run(self, steps: int) -> None:
         self.amqp.same("declare", lambda client: [client.declare(*queue) for queue in ARGUMENTS.items()])
@@ -66,7 +67,7 @@ class Scenario:
         to.ready = min(to.ready - count, {"short": SHORT, "topic": 0 if to.mode is None else to.ready}.get(to.name, to.ready))
         self.to = self.random.choice(self.destinations)
 
-    def call(self, clients: Both[stomp.Client], command: str, body: bytes = b"", **headers: Any) -> Event:
+    def call(self, clients: Both[stomp_client.Client], command: str, body: bytes = b"", **headers: Any) -> Event:
         reply = clients.same(f"{self.to.name}: {command} {body!r} {headers}", lambda it: it.call(command, body, **headers))
         assert reply["name"] == "RECEIPT", reply
         return reply
@@ -116,7 +117,7 @@ class Scenario:
     def transaction(self) -> None:
         end, body = self.random.choice(["COMMIT", "ABORT"]), self.body()
 
-        def run(client: stomp.Client) -> list[str]:
+        def run(client: stomp_client.Client) -> list[str]:
             client.send("BEGIN", transaction="t")
             client.send("SEND", body, destination=self.to.path, transaction="t", receipt="send")
             frames = [client.call(end, transaction="t"), *([client.frame()] if end == "COMMIT" else [])]
@@ -130,6 +131,8 @@ class Scenario:
         if self.to.mode and not self.to.unacked:
             self.call(self.to.clients, "UNSUBSCRIBE", id="s")
             self.to.mode = None
+            if self.to.name == "topic":
+                self.probes.each(self.await_no_route)
 
     def reconnect(self) -> None:
         to = self.to
@@ -137,11 +140,19 @@ class Scenario:
             return
         # Without the receipt of a DISCONNECT, RabbitMQ may not have applied the last ACK.
         self.call(to.clients, "DISCONNECT")
-        to.clients.each(stomp.Client.close)
-        to.clients.each(stomp.Client.open)
+        to.clients.each(stomp_client.Client.close)
+        to.clients.each(stomp_client.Client.open)
         to.mode, to.ready, to.unacked = None, to.ready + len(to.unacked), []
-        if to.name != "topic":
+        if to.name == "topic":
+            self.probes.each(self.await_no_route)
+        else:
             self.amqp.each(self.await_requeue)
+
+    @staticmethod
+    def await_no_route(client: amqp091.Client) -> None:
+        """RabbitMQ deletes a subscription's queue after the receipt, and refuses the messages that reach it meanwhile."""
+        while not any(it["name"] == "basic.return" for it in client.take()):
+            client.publish("amq.topic", "a.b", mandatory=True)
 
     def await_requeue(self, client: amqp091.Client) -> None:
         while (counts := client.declare(self.to.name, passive=True))["consumer_count"] or counts["message_count"] < self.to.ready:

@@ -5,7 +5,7 @@ from functools import partial
 import pytest
 
 from judge import amqp091, stomp_scenario
-from judge.stomp import Client
+from judge.stomp_client import Client
 
 shows = pytest.mark.shows
 LOGIN = "login:guest\npasscode:guest"
