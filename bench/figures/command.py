@@ -1,4 +1,4 @@
-"""Measures the figures of README.md, docs/benchmarks.md and docs/sizing.md, and writes their tables.
+"""Measures the figures of README.md, docs/reference/benchmarks.md and docs/operate/sizing.md, and writes their tables.
 
 Without a section, all sections run and replace the stored figures. Named sections are added to the stored figures, which
 must be of the same binaries and machine. The exit status is 1 if a load failed, and 2 if the command refused to run.

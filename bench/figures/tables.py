@@ -12,8 +12,8 @@ from bench.figures.sections import SECTIONS, THREADS, Figure, Section
 
 PAGES = {
     "README.md": ["headline"],
-    "docs/benchmarks.md": ["setup", *(name for name in SECTIONS if name != "threads")],
-    "docs/sizing.md": ["threads"],
+    "docs/reference/benchmarks.md": ["setup", *(name for name in SECTIONS if name != "threads")],
+    "docs/operate/sizing.md": ["threads"],
 }
 PLACE = re.compile(r"<!-- figures: (\S+) -->\n(?:(?!<!-- figures).*\n)*?<!-- end -->")
 

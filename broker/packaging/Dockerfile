@@ -1,4 +1,4 @@
-# A replacement for RabbitMQ's image: the same variables, /etc/rabbitmq and /var/lib/rabbitmq. See docs/containers.md.
+# A replacement for RabbitMQ's image: the same variables, /etc/rabbitmq and /var/lib/rabbitmq. See docs/start/containers.md.
 #
 # docker build -f broker/packaging/Dockerfile -t leveret .
 # docker run -d --name leveret --hostname leveret -p 5672:5672 -p 15672:15672 -v leveret:/var/lib/rabbitmq leveret

@@ -265,7 +265,7 @@ def test_commands_of_the_manual(nodes_of, tmp_path):
         publish(connection.channel(), "order", [b"one"])
     (tmp_path / "leveret").symlink_to(Path(source.binary).resolve())
     restores = 0
-    for block in shell_blocks(ROOT / "docs/backup.md"):
+    for block in shell_blocks(ROOT / "docs/operate/backup.md"):
         is_restore = "leveret restore" in block and "--verify" not in block
         (node,) = nodes_of(1) if is_restore else (source,)
         environment = {"PATH": f"{tmp_path}:{os.environ['PATH']}", "LEVERET_DATA_DIR": str(node.data_dir)}

@@ -161,7 +161,7 @@ def follow_readme(reader: Reader) -> None:
 
 
 def follow_getting_started(reader: Reader) -> None:
-    page = ROOT / "docs/getting-started.md"
+    page = ROOT / "docs/start/getting-started.md"
     (example,) = re.findall(r"^```python\n(.*?)^```", page.read_text(), re.MULTILINE | re.DOTALL)
     (reader.folder / "example.py").write_text(example)
     for block in shell_blocks(page):

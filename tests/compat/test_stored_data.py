@@ -258,7 +258,7 @@ def test_backup_of_a_release_is_restored_whole(pytestconfig, tmp_path):
         if time.time() > queue.get("expires_s", float("inf")):
             queue["messages"] = []
         for message in queue["messages"]:
-            # A backup has no delivery counts; see docs/backup.md.
+            # A backup has no delivery counts; see docs/operate/backup.md.
             message.get("headers", {}).pop("x-delivery-count", None)
     with closing(Nodes(binary, tmp_path, 1, BOOT_ID)) as nodes:
         nodes.start()

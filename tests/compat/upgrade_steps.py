@@ -1,4 +1,4 @@
-"""Runs the commands of docs/upgrade.md against a node."""
+"""Runs the commands of docs/operate/upgrade.md against a node."""
 
 import os
 import subprocess
@@ -9,7 +9,7 @@ from harness.manual import shell_blocks
 from harness.paths import ROOT
 from harness.servers import Leveret
 
-SHOW_VERSION, STOP, AWAIT_START, FINALIZE = shell_blocks(ROOT / "docs" / "upgrade.md")
+SHOW_VERSION, STOP, AWAIT_START, FINALIZE = shell_blocks(ROOT / "docs/operate/upgrade.md")
 TIMEOUT_S = 240
 
 

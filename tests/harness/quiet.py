@@ -10,7 +10,7 @@ from harness.management import DEADLINE_S, Managed
 
 # The tests share their machine with compilers, so its disk can really be slow.
 OF_THE_MACHINE = ("slow_disk", "slow_node")
-# The alerts of docs/monitoring.md and docs/damage.md, and the counters of lost and refused work. All stay 0.
+# The alerts of docs/operate/monitoring.md and docs/operate/damage.md, and the counters of lost and refused work. All stay 0.
 ALERTS = (
     "leveret_alarms_minority",
     "leveret_publishers_blocked",

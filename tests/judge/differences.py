@@ -1,4 +1,4 @@
-"""Reads differences.toml, and writes its tables into docs/compatibility.md: `python3 -m judge.differences` in `tests`."""
+"""Reads differences.toml, and writes its tables into docs/reference/compatibility.md: `python3 -m judge.differences` in `tests`."""
 
 import re
 import tomllib
@@ -8,7 +8,7 @@ from typing import NamedTuple
 from harness.paths import ROOT
 
 LIST = Path(__file__).with_suffix(".toml")
-PAGE = ROOT / "docs" / "compatibility.md"
+PAGE = ROOT / "docs/reference/compatibility.md"
 GENERATED = re.compile(r"(?<=<!-- Generated from tests/judge/differences.toml. -->\n).*(?=<!-- End of the list. -->)", re.S)
 
 AREAS = {

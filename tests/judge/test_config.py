@@ -17,7 +17,7 @@ from judge.compare import Both
 
 # These keys of TLS, OAuth 2 and default policies need other keys or special values. RabbitMQ checks that after its schema.
 NEEDS_OTHER_KEYS = re.compile(r"ssl|tls|oauth|classic_queues")
-# The settings that ask for an absent feature, and stop Leveret's start (docs/configuration.md).
+# The settings that ask for an absent feature, and stop Leveret's start (docs/reference/configuration.md).
 ABSENT = re.compile(r"(queue|exchange)_types\.\w+\.enabled = false|prevent_startup_if_node_was_reset = true|management\.enable_uaa = true")
 
 

@@ -25,7 +25,7 @@ KEY = b"0123456789abcdef0123456789abcdef"
 
 def run_example(language, command, node, **environment):
     """Runs the manual's example in a language, and returns its output."""
-    (code,) = re.findall(rf"```{language}\n(.*?)```", (ROOT / "docs/amqp10.md").read_text(), re.DOTALL)
+    (code,) = re.findall(rf"```{language}\n(.*?)```", (ROOT / "docs/clients/amqp10.md").read_text(), re.DOTALL)
     code = code.replace("5672", str(node.port)).replace("localhost", node.host)
     return subprocess.check_output([*command, code], text=True, timeout=DEADLINE_S, env={**os.environ, **environment})
 

@@ -41,7 +41,7 @@ def queues(node, part):
 def test_example_of_the_manual(node):
     if not (shutil.which("mosquitto_pub") and shutil.which("mosquitto_sub")):
         missing_tool("Mosquitto's clients are not installed")
-    script = shell_blocks(ROOT / "docs/mqtt.md")[0].replace("1883", str(node.ports["mqtt"]))
+    script = shell_blocks(ROOT / "docs/clients/mqtt.md")[0].replace("1883", str(node.ports["mqtt"]))
     assert subprocess.check_output(["sh", "-ec", script], timeout=DEADLINE_S) == b"sensors/hall/temperature 21.5\n" * 2
 
 

@@ -80,7 +80,7 @@ def test_stomp_py_sends_and_acknowledges_in_transactions(port, channel, name, ki
 
 
 def test_example_of_the_manual(port):
-    (code,) = re.findall(r"```python\n(.*?)```", (Path(__file__).parents[2] / "docs/stomp.md").read_text(), re.S)
+    (code,) = re.findall(r"```python\n(.*?)```", (Path(__file__).parents[2] / "docs/clients/stomp.md").read_text(), re.S)
     assert subprocess.check_output([sys.executable, "-c", code.replace("61613", str(port))], timeout=DEADLINE_S) == b"hello\n"
 
 

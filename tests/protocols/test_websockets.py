@@ -60,7 +60,7 @@ def tab(chromium, site):
 
 
 def test_example_of_the_manual(tab, ports):
-    (code,) = re.findall(r"```js\n(.*?)```", (Path(__file__).parents[2] / "docs/protocols.md").read_text(), re.S)
+    (code,) = re.findall(r"```js\n(.*?)```", (Path(__file__).parents[2] / "docs/clients/protocols.md").read_text(), re.S)
     with tab.expect_console_message(lambda it: it.text == "hello"):
         tab.add_script_tag(content=code.replace("15674", str(ports["web_stomp"])))
 

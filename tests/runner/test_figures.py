@@ -17,8 +17,8 @@ FIGURES = [rate("rate"), Figure("ms", "latency.us", 1e-3)]
 
 @pytest.fixture
 def root(tmp_path):
-    (tmp_path / "docs").mkdir()
     for page, names in tables.PAGES.items():
+        (tmp_path / page).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / page).write_text("".join(f"before\n<!-- figures: {name} -->\nstale\n<!-- end -->\nafter\n" for name in names))
     (tmp_path / "program").write_text("#!/bin/sh\necho leveret 1.0\n")
     (tmp_path / "program").chmod(0o755)
@@ -50,10 +50,10 @@ def pages(root):
 def test_tables_have_medians_ranges_and_bold_losses(root, measure):
     assert measure("one-node", [Load("steady", steady, FIGURES, 3, headline="top")]) == 0
     written = pages(root)
-    assert "| steady | msg/s | 123,000 (100,000–400,000) | 10,000 (10,000–10,000) | 12 |" in written["docs/benchmarks.md"]
-    assert "| ms | 0.5 (0.5–0.5) | 0.125 (0.125–0.125) | **0.25** |" in written["docs/benchmarks.md"]
+    assert "| steady | msg/s | 123,000 (100,000–400,000) | 10,000 (10,000–10,000) | 12 |" in written["docs/reference/benchmarks.md"]
+    assert "| ms | 0.5 (0.5–0.5) | 0.125 (0.125–0.125) | **0.25** |" in written["docs/reference/benchmarks.md"]
     assert "| top | 123,000 | 10,000 |" in written["README.md"]
-    assert "not measured" in written["docs/sizing.md"]
+    assert "not measured" in written["docs/operate/sizing.md"]
     for page, text in written.items():
         assert "stale" not in text
         assert tables.PLACE.sub("", text) == "before\n\nafter\n" * len(tables.PAGES[page])
@@ -69,7 +69,7 @@ def test_one_failed_round_fails_its_row_and_the_other_rows_run(root, measure):
     loads = [Load("faulty", faulty, FIGURES, 3, headline="top"), Load("empty", lambda _: {}, FIGURES), Load("next", steady, FIGURES)]
     assert measure("one-node", loads) == 1
     assert "| top | **failed** | 10,000 |" in pages(root)["README.md"]
-    text = pages(root)["docs/benchmarks.md"]
+    text = pages(root)["docs/reference/benchmarks.md"]
     assert 'Leveret failed in "faulty": `exit status 3: FAULTY: 1 lost`' in text
     assert "| empty | msg/s | **failed** | **failed** |  |" in text
     assert "| next | msg/s | 123,000 | 10,000 | 12 |" in text
@@ -85,7 +85,7 @@ def test_sections_add_up_only_for_the_same_build(root, measure):
     assert list(Results.load(root).sections) == ["one-node", "fleet"]
     measure("fleet", loads, "--new")
     assert list(Results.load(root).sections) == ["fleet"]
-    assert "| steady | msg/s | not measured |" in pages(root)["docs/benchmarks.md"]
+    assert "| steady | msg/s | not measured |" in pages(root)["docs/reference/benchmarks.md"]
 
 
 @pytest.mark.parametrize("stored, started", [({}, "RabbitMQ 3.10.8"), ({RABBITMQ: "RabbitMQ 4.2.5"}, "RabbitMQ 4.2.6")])
@@ -101,7 +101,7 @@ def test_a_tiny_run_writes_nothing(root, measure):
 
 
 def test_a_missing_marker_is_refused_before_any_load(root, measure):
-    page = root / "docs/benchmarks.md"
+    page = root / "docs/reference/benchmarks.md"
     page.write_text(page.read_text().replace("<!-- end -->", "", 1))
     with pytest.raises(Refused, match="benchmarks.md needs"):
         measure("one-node", [Load("steady", lambda _: pytest.fail("a load ran"), FIGURES)])

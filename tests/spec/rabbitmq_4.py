@@ -1,4 +1,4 @@
-"""Where RabbitMQ 4.2 itself departs from the suite's expectations. docs/compatibility.md lists the same differences."""
+"""Where RabbitMQ 4.2 itself departs from the suite's expectations. docs/reference/compatibility.md lists the same differences."""
 
 import re
 from typing import TypeVar

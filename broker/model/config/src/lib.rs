@@ -3,7 +3,8 @@
 //! The server calls [`Loaded::for_server`] or [`Loaded::for_rabbitmq_server`] before it starts anything
 //! else. They combine the files, those of Erlang terms included, with the environment, and return
 //! plain data. [`Config::load`] reads only files in the syntax of `rabbitmq.conf`. The keys and their
-//! meanings are one table, [`keys`]; the page `docs/configuration.md` is generated from it.
+//! meanings are one table, [`keys`]; the page `docs/reference/configuration.md` is generated from
+//! it.
 //!
 //! Deliberately absent: changing anything while the node runs.
 

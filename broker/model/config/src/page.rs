@@ -1,4 +1,4 @@
-//! The reference part of `docs/configuration.md`.
+//! The reference part of `docs/reference/configuration.md`.
 
 use std::fmt::Write;
 

@@ -1,4 +1,4 @@
-//! `docs/configuration.md` lists the keys of the table, word for word.
+//! `docs/reference/configuration.md` lists the keys of the table, word for word.
 
 use std::fs;
 use std::path::Path;
@@ -9,7 +9,8 @@ const END: &str = "<!-- end of keys -->";
 /// With `LEVERET_WRITE_DOCS=1` in the environment the page is rewritten instead of compared.
 #[test]
 fn the_page_is_the_table() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/configuration.md");
+    let path =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/reference/configuration.md");
     let page = fs::read_to_string(&path).unwrap();
     let (before, rest) = page.split_once(BEGIN).expect("the page has the first mark");
     let (keys, after) = rest.split_once(END).expect("the page has the second mark");

@@ -79,7 +79,7 @@ pub(super) fn listeners(node: &Node) -> BTreeMap<String, SocketAddr> {
     listeners
 }
 
-/// The JSON object that the node prints when it is ready. docs/testing.md lists its keys.
+/// The JSON object that the node prints when it is ready. docs/clients/testing.md lists its keys.
 pub(super) fn describe(node: &Node, listeners: &BTreeMap<String, SocketAddr>) -> Value {
     let (config, protocols) = (node.config(), node.sessions().protocols());
     let access = &config.access;

@@ -89,7 +89,7 @@ fn docs_show_the_table() {
     let head = "| finding | situation | what the node does |";
     check_page("internals/repair.md", head, &all);
     check_page(
-        "damage.md",
+        "operate/damage.md",
         &format!("{head} what you do |"),
         &with_operator,
     );

@@ -1,4 +1,4 @@
-//! Judges the clients' history by `docs/guarantees.md` and the pages of the features.
+//! Judges the clients' history by `docs/concepts/guarantees.md` and the pages of the features.
 //!
 //! The checks are functions of the topology, the history, the faults and the [`ledger`] of the
 //! queues' events. [`raft`] also looks inside the nodes.

@@ -1,7 +1,8 @@
 //! The model of the queue rules: it decides whether the reason of each removal was true then.
 //!
-//! It follows `docs/queues.md`, `docs/delays.md` and `docs/streams.md`, and shares no code with the
-//! broker. Its inputs are the clients' history and the [ledger](super::ledger).
+//! It follows `docs/clients/queues.md`, `docs/clients/delays.md` and `docs/clients/streams.md`, and
+//! shares no code with the broker. Its inputs are the clients' history and the
+//! [ledger](super::ledger).
 
 use leveret_queue::account::Reason;
 

@@ -1,4 +1,5 @@
-//! The procedures of `docs/backup.md`, with the real `leveret backup` and `leveret restore`.
+//! The procedures of `docs/operate/backup.md`, with the real `leveret backup` and `leveret
+//! restore`.
 
 use leveret_ctl::remote::Remote;
 use tempfile::tempdir;

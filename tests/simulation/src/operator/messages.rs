@@ -1,4 +1,4 @@
-//! The procedures of `docs/messages.md`: the operator sorts a queue of dead letters.
+//! The procedures of `docs/operate/messages.md`: the operator sorts a queue of dead letters.
 //!
 //! Each round has its own queues. A message's number decides its fate, so the content of every queue
 //! is known at the end. Only a job that has failed or lost its node may repeat a message.

@@ -1,4 +1,5 @@
-//! The procedures of `docs/clustering.md`: growth, adding and removing nodes, and maintenance.
+//! The procedures of `docs/operate/clustering.md`: growth, adding and removing nodes, and
+//! maintenance.
 
 use std::collections::BTreeMap;
 

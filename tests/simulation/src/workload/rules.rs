@@ -1,4 +1,5 @@
-//! The settings by which a queue removes or refuses messages, as `docs/queues.md` describes them.
+//! The settings by which a queue removes or refuses messages, as `docs/clients/queues.md` describes
+//! them.
 
 use serde_json::{Value, json};
 

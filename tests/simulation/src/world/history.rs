@@ -1,4 +1,4 @@
-//! The history of the nodes, and the promises of `docs/guarantees.md` that it has voided.
+//! The history of the nodes, and the promises of `docs/concepts/guarantees.md` that it has voided.
 
 use std::collections::BTreeSet;
 

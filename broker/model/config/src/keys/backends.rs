@@ -114,7 +114,7 @@ macro_rules! page_client {
 pub(super) const TABLES: &[&[KeySpec]] = &[
     chain!(
         "auth_backends.$num",
-        "The [backends](external-logins.md) that logins try, in the order of their numbers; `internal` when not given."
+        "The [backends](../operate/external-logins.md) that logins try, in the order of their numbers; `internal` when not given."
     ),
     chain!(
         "http_dispatch.auth_backends.$num",
@@ -158,7 +158,7 @@ pub(super) const TABLES: &[&[KeySpec]] = &[
         "other_bind.user_dn" TEXT, "A service account for queries.";
         "other_bind.password" TEXT, "That account's password.";
         "group_lookup_base" TEXT, "The DN below which nested groups are searched; `dn_lookup_base` when not given.";
-        "queries.vhost_access" TEXT, "The [query](external-logins.md#queries) that admits to a virtual host; all users are admitted when not given.";
+        "queries.vhost_access" TEXT, "The [query](../operate/external-logins.md#queries) that admits to a virtual host; all users are admitted when not given.";
         "queries.resource_access" TEXT, "The query for queues and exchanges; everything is allowed when not given.";
         "queries.topic_access" TEXT, "The query for routing keys; everything is allowed when not given.";
         "queries.tags" TEXT, "A list of `{tag, Query}`; users have no tags when not given.";
@@ -179,7 +179,7 @@ pub(super) const TABLES: &[&[KeySpec]] = &[
     resource_server!("auth_oauth2.resource_servers.$name."),
     provider!("auth_oauth2.oauth_providers.$name."),
     keys!("management." => {
-        "oauth_enabled" FLAG, "The web page offers [single sign-on](external-logins.md#single-sign-on).";
+        "oauth_enabled" FLAG, "The web page offers [single sign-on](../operate/external-logins.md#single-sign-on).";
         "oauth_disable_basic_auth" FLAG, "With single sign-on, the page has no password form; `true` when not given.";
     }),
     page_client!("management."),

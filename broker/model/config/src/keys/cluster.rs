@@ -43,7 +43,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         "cluster.second_cookie",
         "",
         Kind::Text(|_, _| ()),
-        "Leveret's own: a further cookie that the node accepts, and tries on a peer that refuses the first. It serves to [rotate the cookie](clustering.md#rotate-the-cookie).",
+        "Leveret's own: a further cookie that the node accepts, and tries on a peer that refuses the first. It serves to [rotate the cookie](../operate/clustering.md#rotate-the-cookie).",
     ),
     KeySpec::used(
         "cluster.ssl_options.cacertfile",

@@ -1,7 +1,8 @@
 //! Every key that a configuration may have: the one table behind reading, errors and documentation.
 //!
-//! `docs/configuration.md` is generated from it (and compared with it by a test), so a key cannot be
-//! read without being documented. The names are those of RabbitMQ 3.10 to 4.3, and Leveret's own.
+//! `docs/reference/configuration.md` is generated from it (and compared with it by a test), so a
+//! key cannot be read without being documented. The names are those of RabbitMQ 3.10 to 4.3, and
+//! Leveret's own.
 
 mod accepted;
 mod access;

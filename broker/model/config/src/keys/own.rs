@@ -70,7 +70,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         "leveret.redeclare_ignores_durability",
         "false",
         Kind::Flag(|c, on| c.behaviour.redeclare_ignores_durability = on),
-        "A redeclare of a queue or exchange with another durability succeeds. The existing object [keeps its durability](queues.md#redeclaring-with-another-durability).",
+        "A redeclare of a queue or exchange with another durability succeeds. The existing object [keeps its durability](../clients/queues.md#redeclaring-with-another-durability).",
     ),
     KeySpec::used(
         "leveret.static_shovels.$name",
@@ -78,7 +78,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         Kind::Text(|c, term| {
             c.behaviour.static_shovels.insert(c.name.clone(), term);
         }),
-        "The Erlang term of a [static shovel](shovels.md#static-shovels). The shovels of `advanced.config` appear under this key.",
+        "The Erlang term of a [static shovel](../operate/shovels.md#static-shovels). The shovels of `advanced.config` appear under this key.",
     ),
     KeySpec::used(
         "leveret.busy_poll",

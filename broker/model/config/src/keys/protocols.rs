@@ -40,7 +40,7 @@ macro_rules! keys {
 macro_rules! service {
     ($key:literal, $p:expr) => { keys! {
         "leveret.plugins." $key = "false", Flag(|c, on| enable(c, $p, on)),
-            "Enables the plugin, which opens its [default port](protocols.md#listeners).";
+            "Enables the plugin, which opens its [default port](../clients/protocols.md#listeners).";
         $key ".proxy_protocol" = "false", Flag(|c, on| of(c, $p).proxy_protocol = on),
             "Every connection must begin with a PROXY header.";
         $key ".max_connections" = "infinity",
@@ -147,7 +147,7 @@ macro_rules! web {
 
 const AMQP: &[KeySpec] = keys! {
     "anonymous_login_user" = "guest", Text(|c, it| c.protocols.anonymous_user = it),
-        "The user of [clients without credentials](protocols.md#logins); `none` refuses them.";
+        "The user of [clients without credentials](../clients/protocols.md#logins); `none` refuses them.";
     "anonymous_login_pass" = "guest", Text(|c, it| c.protocols.anonymous_password = it),
         "That user's password.";
     "amqp1_0.default_user" = "", Text(|c, it| of(c, Amqp).anonymous_user = Some(it)),

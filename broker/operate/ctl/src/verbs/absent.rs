@@ -53,8 +53,8 @@ const ABSENT: &[(Tool, &str, &str)] = &[
     (
         Tool::Diagnostics,
         "erlang_cookie_sources",
-        "docs/cli.md lists the cookie's sources, and erlang_cookie_hash identifies the node's \
-         cookie",
+        "docs/reference/cli.md lists the cookie's sources, and erlang_cookie_hash identifies the \
+         node's cookie",
     ),
     (
         Tool::Diagnostics,
