@@ -1,12 +1,44 @@
 """Reads the commands of the manual, so that tests run what the pages say."""
 
+import os
 import re
+import subprocess
+import tempfile
 import textwrap
 from pathlib import Path
 
+from harness.servers import Leveret
+
 SHELL_BLOCK = re.compile(r"^([ \t]*)```sh[ \t]*\n(.*?)^\1```[ \t]*$", re.MULTILINE | re.DOTALL)
+TIMEOUT_S = 240
 
 
 def shell_blocks(path: Path | str) -> list[str]:
     """Returns the text of each fenced `sh` block of a Markdown file, in order and without the indentation of a list."""
     return [textwrap.dedent(block) for _, block in SHELL_BLOCK.findall(Path(path).read_text(encoding="utf-8"))]
+
+
+def shell_block(path: Path, text: str) -> str:
+    """Returns the one `sh` block of a Markdown file that contains `text`."""
+    (block,) = [block for block in shell_blocks(path) if text in block]
+    return block
+
+
+def run(node: Leveret, commands: str) -> str:
+    """Runs commands as on the node's host, and returns their output. All must succeed."""
+    with tempfile.TemporaryDirectory() as folder:
+        for name in ("leveret", "rabbitmqctl"):
+            Path(folder, name).symlink_to(Path(node.binary).resolve())
+        path = folder + os.pathsep + os.environ["PATH"]
+        environment = {**os.environ, "PATH": path, "LEVERET_DATA_DIR": str(node.data_dir)}
+        done = subprocess.run(
+            ["sh", "-ec", commands],
+            env=environment,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            timeout=TIMEOUT_S,
+            check=False,
+        )
+    assert done.returncode == 0, f"{commands}{done.stdout}{done.stderr}"
+    return done.stdout
