@@ -47,7 +47,7 @@ GATE_PROGRAMS = {
     "protocols": ["mosquitto_pub", "mosquitto_sub", "rhea", "openssl", "chromium", "slapd"],
     "judge": ["rabbitmq-4"],
     "cluster": ["openssl", "ip", "curl", "faketime", "haproxy"],
-    "http": ["openssl", "chromium", "slapd"],
+    "http": ["openssl", "chromium", "curl", "slapd"],
     "partition": ["ip"],
 }
 FULL_PROGRAMS = {
