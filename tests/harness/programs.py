@@ -41,7 +41,7 @@ PRIVATE = {
     "xmllint": "libxml2-utils",
 }
 # Programs that Debian lacks, and their packages in conda-forge. They are provided only if micromamba is installed.
-FROM_CONDA = {"helm": "kubernetes-helm"}
+FROM_CONDA = {"helm": "kubernetes-helm", "mdbook": "mdbook=0.5.2"}
 # Programs of npm packages, with their versions.
 FROM_NPM = {"oauth2-mock-server": "oauth2-mock-server@8.2.3"}
 # Libraries from npm, with their dependencies.
