@@ -13,7 +13,7 @@ PACKAGING = ROOT / "broker/packaging"
 # The paths in docs/ and /usr/share/doc/leveret that a released program or file names, and the pages that they lead to.
 RELEASED_PATHS = {
     "cli.md": "reference/cli.md",  # `rabbitmq-diagnostics erlang_cookie_sources` of 0.2.0 and 0.3.0
-    "configuration.md": "reference/configuration.md",  # /etc/leveret/leveret.conf of 0.1.0 to 0.3.0, which an upgrade keeps
+    "configuration.md": "reference/configuration.md",  # /etc/leveret/leveret.conf of every release
 }
 
 
