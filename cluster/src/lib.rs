@@ -10,7 +10,7 @@
 //! - [`wire`] and [`peers`] connect the nodes of a cluster; [`timeouts`] derives the timeouts of
 //!   failure detection, and [`pace`] lengthens them for slow disks, slow links and busy nodes.
 //! - [`identity`], [`boot`] and [`address_book`] persist a node's identity, its boot number and its
-//!   peers' addresses; [`bootstrap`] bootstraps a cluster.
+//!   peers' addresses; [`bootstrap`] bootstraps a cluster. [`ids`] says which ids have a type.
 //! - [`repair`] restores damaged logs from peers, and keeps a node that lost data from voting.
 //! - [`version`] decides which builds can work together, and which can open a data directory.
 //!
@@ -29,6 +29,7 @@ pub mod bootstrap;
 mod compat;
 pub mod fuzzing;
 pub mod identity;
+pub mod ids;
 pub mod log;
 pub mod name;
 pub mod pace;

@@ -26,6 +26,7 @@ use leveret_storage::Location;
 
 use super::lineage::{AppliedMembers, Position};
 use crate::GroupId;
+use crate::ids::{Boot, DiskId};
 use crate::raft::codec::{self, Malformed, Reader};
 use crate::raft::types::{LogId, MemberId, Membership, Vote};
 use crate::wire::hello::NodeId;
@@ -48,16 +49,16 @@ fn take_u32(reader: &mut Reader<'_>) -> Result<u32, Malformed> {
 /// A statement that a node's journal was durable up to a location during one of its boots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Mark {
-    pub(super) disk: u64,
-    pub(super) boot: u64,
+    pub(super) disk: DiskId,
+    pub(super) boot: Boot,
     pub(super) durable: Location,
 }
 
 pub(super) fn put_mark(out: &mut Vec<u8>, mark: Option<&Mark>) {
     out.push(u8::from(mark.is_some()));
     if let Some(mark) = mark {
-        out.put_u64_le(mark.disk);
-        out.put_u64_le(mark.boot);
+        out.put_u64_le(mark.disk.0);
+        out.put_u64_le(mark.boot.0);
         out.put_u64_le(mark.durable.to_u64());
     }
 }
@@ -67,8 +68,8 @@ pub(super) fn take_mark(reader: &mut Reader<'_>) -> Result<Option<Mark>, Malform
         return Ok(None);
     }
     Ok(Some(Mark {
-        disk: reader.u64(WHAT)?,
-        boot: reader.u64(WHAT)?,
+        disk: DiskId(reader.u64(WHAT)?),
+        boot: Boot(reader.u64(WHAT)?),
         durable: Location::from_u64(reader.u64(WHAT)?),
     }))
 }

@@ -17,6 +17,7 @@ use leveret_storage::disk::{Disk, small};
 use super::lineage::AppliedMembers;
 use super::message::{Mark, put_mark, take_mark};
 use crate::GroupId;
+use crate::ids::{Boot, DiskId};
 use crate::raft::codec::{Malformed, Reader};
 use crate::wire::hello::NodeId;
 
@@ -29,7 +30,7 @@ const FILE_BYTES_MAX: usize = 1 << 16;
 const BOOTS_MAX: usize = 256;
 /// The first entry of a new file. The disk sent no mark before it had the file, so a peer's mark of
 /// any earlier boot shows that the disk is an older copy.
-const ORIGIN: (u64, Location) = (0, Location::ZERO);
+const ORIGIN: (Boot, Location) = (Boot(0), Location::ZERO);
 /// The number of peers whose marks are remembered. The lowest node ids go first.
 const MARKS_MAX: usize = 256;
 
@@ -37,10 +38,10 @@ const MARKS_MAX: usize = 256;
 pub(super) struct Progress {
     /// This node may have lost entries or votes that it acknowledged.
     pub(super) is_recovering: bool,
-    pub(super) disk: u64,
+    pub(super) disk: DiskId,
     /// Each boot of this node, and the end of its journal as the next start found it.
     /// [`Location::NONE`] stands for a boot that is not over.
-    pub(super) boots: Vec<(u64, Location)>,
+    pub(super) boots: Vec<(Boot, Location)>,
     /// The last mark of each peer.
     pub(super) marks: BTreeMap<NodeId, Mark>,
     /// While the node is recovering: the groups whose last entries damage may have destroyed.
@@ -52,7 +53,7 @@ pub(super) struct Progress {
 impl Progress {
     /// Reads the file of the disk with this id. A damaged file may have said that the node is
     /// recovering, so it counts as one that does.
-    pub(super) fn read(disk: &dyn Disk, dir: &Path, disk_id: u64) -> Progress {
+    pub(super) fn read(disk: &dyn Disk, dir: &Path, disk_id: DiskId) -> Progress {
         let empty = |is_recovering| Progress {
             is_recovering,
             disk: disk_id,
@@ -85,7 +86,7 @@ impl Progress {
         }
     }
 
-    pub(super) fn begin_boot(&mut self, boot: u64) {
+    pub(super) fn begin_boot(&mut self, boot: Boot) {
         self.boots.push((boot, Location::NONE));
         self.keep_boots(BOOTS_MAX);
     }
@@ -123,10 +124,10 @@ impl Progress {
             VERSION
         };
         let mut out = vec![version, u8::from(self.is_recovering)];
-        out.put_u64_le(self.disk);
+        out.put_u64_le(self.disk.0);
         out.put_u16_le(self.boots.len() as u16);
         for (boot, end) in &self.boots {
-            out.put_u64_le(*boot);
+            out.put_u64_le(boot.0);
             out.put_u64_le(end.to_u64());
         }
         out.put_u16_le(self.marks.len() as u16);
@@ -155,11 +156,11 @@ impl Progress {
         }
         let mut progress = Progress {
             is_recovering: reader.u8(FILE)? != 0,
-            disk: reader.u64(FILE)?,
+            disk: DiskId(reader.u64(FILE)?),
             ..Progress::default()
         };
         for _ in 0..reader.u16(FILE)? {
-            let (boot, end) = (reader.u64(FILE)?, reader.u64(FILE)?);
+            let (boot, end) = (Boot(reader.u64(FILE)?), reader.u64(FILE)?);
             progress.boots.push((boot, Location::from_u64(end)));
         }
         for _ in 0..reader.u16(FILE)? {

@@ -32,11 +32,13 @@ use super::progress::Progress;
 use super::table::Action;
 use crate::bootstrap::message::kind;
 use crate::identity::Identity;
+use crate::ids::DiskId;
 use crate::peers::{Handler, Inbound};
 use crate::raft::checkpoint::Head;
 use crate::raft::codec::{decode_body, encode_body};
 use crate::raft::types::{Body, LogId, Membership, Vote, log_id, member_id};
 use crate::version::{self, V6};
+use crate::wire::hello::NodeId;
 use crate::{GroupId, LogStoreConfig, METADATA_GROUP, OpenError, is_placed, is_raft};
 
 /// Limit on the bytes of copied entries that wait in memory for the disk.
@@ -109,7 +111,7 @@ pub struct Salvage {
     identity: Identity,
     covered: Covered,
     /// How far each peer's disk had come. A peer that has less permits no cut.
-    marks: BTreeMap<u64, Mark>,
+    marks: BTreeMap<NodeId, Mark>,
     logs: RwLock<BTreeMap<GroupId, PiecedLog>>,
     /// Records are lost that may have been votes or the last entries of a group.
     has_unknown_loss: bool,
@@ -287,7 +289,12 @@ impl Salvage {
             config: config.clone(),
             identity: identity.clone(),
             covered,
-            marks: Progress::read(&*disk, &config.dir.join("cluster"), identity.incarnation).marks,
+            marks: Progress::read(
+                &*disk,
+                &config.dir.join("cluster"),
+                DiskId(identity.incarnation),
+            )
+            .marks,
             logs: RwLock::new(replay.logs),
             has_unknown_loss: replay.has_unknown_loss || is_short,
             deleted: Mutex::default(),
@@ -486,7 +493,7 @@ impl Salvage {
         let (disk, logs) = (&*self.disk, self.logs.read());
         let survey = offline::survey_replay(disk, &self.journal_dir(), self.covered)?;
         let cluster_dir = self.config.dir.join("cluster");
-        let mut progress = Progress::read(disk, &cluster_dir, self.identity.incarnation);
+        let mut progress = Progress::read(disk, &cluster_dir, DiskId(self.identity.incarnation));
         progress.end_boot(survey.records_end());
         progress.is_recovering |= self.has_unknown_loss || logs.values().any(|log| log.was_cut);
         if version::read(disk, &self.config.dir).is_ok_and(|version| version >= V6) {

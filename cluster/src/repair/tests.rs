@@ -14,6 +14,7 @@ use super::message::{Fetch, Mark, Offered, Report, Status};
 use super::progress::Progress;
 use super::standing::{Standing, demand};
 use super::table::Action;
+use crate::ids::{Boot, DiskId};
 use crate::raft::checkpoint::Head;
 use crate::raft::codec::encode_body;
 use crate::raft::types::{
@@ -284,16 +285,16 @@ fn entry_is_replaced_only_by_the_longest_log_and_if_no_peer_has_applied_it() {
 fn mark_contradicts_only_a_disk_that_went_back() {
     let at = |offset| Location::new(1, offset);
     let mut progress = Progress::default();
-    progress.begin_boot(10);
+    progress.begin_boot(Boot(10));
     progress.end_boot(at(500));
     progress.end_boot(at(900));
-    progress.begin_boot(30);
+    progress.begin_boot(Boot(30));
     let contradicts = |disk, boot, offset| {
         let durable = at(offset);
         progress.contradicts(
             &Mark {
-                disk,
-                boot,
+                disk: DiskId(disk),
+                boot: Boot(boot),
                 durable,
             },
             at(700),
@@ -312,12 +313,12 @@ fn mark_contradicts_only_a_disk_that_went_back() {
 #[test]
 fn copy_from_before_the_first_progress_file_is_recognised() {
     let (disk, dir) = (SimDisk::new(), Path::new("cluster"));
-    let mut progress = Progress::read(&disk, dir, 7);
+    let mut progress = Progress::read(&disk, dir, DiskId(7));
     assert!(!progress.has_boots());
-    progress.begin_boot(30);
+    progress.begin_boot(Boot(30));
     let mark = Mark {
-        disk: 7,
-        boot: 20,
+        disk: DiskId(7),
+        boot: Boot(20),
         durable: Location::new(1, 4096),
     };
     assert!(progress.contradicts(&mark, Location::new(2, 0)));
@@ -336,14 +337,14 @@ fn copy_from_before_the_first_progress_file_is_recognised() {
 fn damaged_progress_file_starts_a_recovery() {
     let (disk, dir) = (SimDisk::new(), Path::new("cluster"));
     disk.create_dir_all(dir).expect("a folder");
-    let mut progress = Progress::read(&disk, dir, 7);
-    progress.begin_boot(1);
+    let mut progress = Progress::read(&disk, dir, DiskId(7));
+    progress.begin_boot(Boot(1));
     progress.applied.boots.insert(1, 1);
     progress.write(&disk, dir).expect("written");
-    assert_eq!(Progress::read(&disk, dir, 7), progress);
+    assert_eq!(Progress::read(&disk, dir, DiskId(7)), progress);
     assert!(!progress.is_recovering);
     assert!(disk.flip_bit(&dir.join("progress"), 100));
-    assert!(Progress::read(&disk, dir, 7).is_recovering);
+    assert!(Progress::read(&disk, dir, DiskId(7)).is_recovering);
 }
 
 fn report(nodes: u64, (term, leader): (u64, u64), last: u64) -> Report {

@@ -20,6 +20,7 @@ use openraft::raft::{
 };
 use tokio::time::{Instant, timeout};
 
+use crate::ids::StreamId;
 use crate::peers::{Answer, Link, RequestError};
 use crate::raft::codec::{Malformed, Reader, take_vote};
 use crate::raft::rpc::{self, kind};
@@ -263,7 +264,7 @@ impl RaftNetworkV2<C> for Client {
                 .link(Purpose::Raft)
                 .map_err(|error| self.error(RPCTypes::AppendEntries, error))?;
             let number = 1 + self.network.shared.streams.fetch_add(1, Ordering::Relaxed);
-            let pipeline = Pipeline::new(self, link, number, input);
+            let pipeline = Pipeline::new(self, link, StreamId(number), input);
             let answers = unfold(Some(pipeline), |pipeline| async move {
                 let mut pipeline = pipeline?;
                 let item = pipeline.next().await?;

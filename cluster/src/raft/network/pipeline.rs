@@ -13,6 +13,7 @@ use openraft::raft::AppendEntriesRequest;
 use tokio::time::Instant;
 
 use crate::METADATA_GROUP;
+use crate::ids::StreamId;
 use crate::peers::{Answer, Link, RequestError};
 use crate::raft::rpc::{self, kind};
 use crate::raft::runtime::NodeRuntime;
@@ -57,7 +58,7 @@ struct Owed {
 pub(super) struct Pipeline<'c, S> {
     client: &'c Client,
     link: Link,
-    stream: u64,
+    stream: StreamId,
     /// Requests from openraft; `None` once they have ended.
     input: Option<S>,
     /// The next request to send. It waits here while the lane is full.
@@ -102,7 +103,7 @@ impl<S> Drop for Pipeline<'_, S> {
 }
 
 impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
-    pub(super) fn new(client: &'c Client, link: Link, stream: u64, input: S) -> Self {
+    pub(super) fn new(client: &'c Client, link: Link, stream: StreamId, input: S) -> Self {
         client.network.quorum.begin(client.target, stream);
         Pipeline {
             client,
@@ -271,7 +272,7 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
     }
 
     fn send(&mut self, request: &AppendEntriesRequest<C>) -> Result<(), RequestError> {
-        let parts = rpc::encode_append(self.client.target, self.stream, request);
+        let parts = rpc::encode_append(self.client.target, self.stream.0, request);
         let bytes = parts.iter().map(Bytes::len).sum();
         let group = self.client.network.group;
         // The spare copies of sparse groups are due at the same time.

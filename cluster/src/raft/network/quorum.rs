@@ -30,6 +30,7 @@ use tokio::sync::futures::Notified;
 use tokio::time::Instant;
 
 use crate::GroupId;
+use crate::ids::StreamId;
 use crate::raft::log_storage::Keeper;
 use crate::raft::types::{LogId, MemberId, Term, rank};
 
@@ -93,8 +94,8 @@ impl State {
 }
 
 struct Streamed {
-    /// The stream id. An old stream may be dropped after its successor has started.
-    stream: u64,
+    /// An old stream may be dropped after its successor has started.
+    stream: StreamId,
     /// The moving average of the reply latency.
     takes: Duration,
     /// Whether a reply is overdue.
@@ -149,7 +150,7 @@ impl Quorum {
     }
 
     /// Registers an append stream. The member is late until its first reply, which may never come.
-    pub(super) fn begin(&self, member: MemberId, stream: u64) {
+    pub(super) fn begin(&self, member: MemberId, stream: StreamId) {
         let streamed = Streamed {
             stream,
             takes: Duration::ZERO,
@@ -160,7 +161,7 @@ impl Quorum {
     }
 
     /// Unregisters an append stream.
-    pub(super) fn end(&self, member: MemberId, stream: u64) {
+    pub(super) fn end(&self, member: MemberId, stream: StreamId) {
         let mut state = self.state.lock();
         if state
             .streams
@@ -293,7 +294,7 @@ mod tests {
 
     /// A stream whose member has answered once, and is not late any more.
     fn begin(quorum: &Quorum, node: u64, stream: u64) {
-        quorum.begin(member_id(node, 0), stream);
+        quorum.begin(member_id(node, 0), StreamId(stream));
         quorum.answered(member_id(node, 0), Duration::from_micros(100));
         if let Some(streamed) = quorum.state.lock().streams.get_mut(&member_id(node, 0)) {
             streamed.late_until = None;
@@ -357,9 +358,9 @@ mod tests {
         let quorum = of(3);
         let first = spare(&quorum, 3);
         let needed = member_id(5 - first[0], 0);
-        quorum.end(needed, 1);
+        quorum.end(needed, StreamId(1));
         assert!(spare(&quorum, 3).is_empty());
-        quorum.begin(needed, 2);
+        quorum.begin(needed, StreamId(2));
         assert_eq!(
             spare(&quorum, 3),
             [5 - first[0]],
@@ -367,7 +368,7 @@ mod tests {
         );
         begin(&quorum, 5 - first[0], 2);
         assert_eq!(spare(&quorum, 3), first);
-        quorum.end(needed, 1);
+        quorum.end(needed, StreamId(1));
         assert_eq!(spare(&quorum, 3), first, "the stream before ends late");
         quorum.set_voters(BTreeSet::new());
         assert!(spare(&quorum, 3).is_empty());
@@ -395,9 +396,9 @@ mod tests {
         }
         assert_eq!(take(), [3, 4]);
         // After stepping down, the new leader may be waiting for this flush.
-        quorum.end(member_id(2, 0), 1);
+        quorum.end(member_id(2, 0), StreamId(1));
         assert!(take().is_empty());
-        quorum.end(member_id(3, 0), 1);
+        quorum.end(member_id(3, 0), StreamId(1));
         flushed(6);
         assert_eq!(take(), [5, 6]);
         // The last other voter has left.

@@ -29,6 +29,7 @@ use super::lineage::{Lineage, Position};
 use super::message::{Mark, Report, Status};
 use super::progress::Progress;
 use super::table::{Action, Finding, Log, Member, Peer, decide};
+use crate::ids::{Boot, DiskId};
 use crate::raft::codec::Malformed;
 use crate::raft::group::RaftGroup;
 use crate::raft::state_machine::Machine;
@@ -99,7 +100,7 @@ impl State {
 /// This node's knowledge of whether its disk has all that it acknowledged.
 pub struct Standing {
     node: NodeId,
-    boot: u64,
+    boot: Boot,
     /// The node has run before, so its peers may remember more than its disk has.
     awaits_peers: bool,
     /// Whether a peer is at a data version that keeps marks. See [`Standing::await_finalized`].
@@ -222,6 +223,7 @@ impl Standing {
         journal_end: Location,
         has_all_groups: bool,
     ) -> Arc<Standing> {
+        let (disk_id, boot) = (DiskId(disk_id), Boot(boot));
         let mut progress = Progress::read(&*disk, dir, disk_id);
         // A boot is recorded only after all groups have a checkpoint.
         let awaits_peers = progress.has_boots();

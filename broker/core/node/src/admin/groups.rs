@@ -8,7 +8,7 @@ use leveret_cluster::GroupId;
 use leveret_cluster::raft::figures::Figures;
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
-use leveret_cluster::raft::types::{epoch_of, generation_of, node_of, raft_term};
+use leveret_cluster::raft::types::{MemberId, epoch_of, generation_of, node_of, raft_term};
 use leveret_stats::{GroupCondition, GroupReport, Place};
 use leveret_storage::Histogram;
 use leveret_topology::{PlacedGroup, ReplicaState};
@@ -186,7 +186,7 @@ impl ClusterParts {
         };
         let leads = leader == Some(self.groups.id());
         let membership = raft.membership();
-        let voters: Vec<u64> = membership.voter_ids().collect();
+        let voters: Vec<MemberId> = membership.voter_ids().collect();
         let members = membership.nodes().map(|(member, ())| ReplicaStatus {
             node: node_of(*member),
             epoch: epoch_of(*member),

@@ -1,30 +1,27 @@
-//! Types for the two numbers that the released structs both call `incarnation`, so that a boot
-//! number cannot be compared with a disk id.
+//! The ids that only the node uses, and accessors for the two that the released structs both call
+//! `incarnation`. [`leveret_cluster::ids`] says which ids have a type.
 
 use leveret_cluster::bootstrap::Member;
 use leveret_cluster::bootstrap::message::Joiner;
 use leveret_cluster::identity::Identity;
+use leveret_cluster::ids::{Boot, DiskId};
+use leveret_cluster::peers::PeerId;
 use leveret_queue::SessionId;
 use leveret_topology::{ForgottenNode, NodeInfo};
 
-/// The number of one run of a node's process. A later run has a higher one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Boot(pub u64);
+/// The number of a request to a peer, which the response repeats.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[repr(transparent)]
+pub(crate) struct RequestId(pub u64);
 
-/// The random id of a data directory; 0 in a record that does not know it.
+/// The number of a `session` connection to or from a peer, counted from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct DiskId(pub u64);
+#[repr(transparent)]
+pub(crate) struct LinkId(pub u64);
 
-impl DiskId {
-    /// The number, if the record knows it.
-    pub(crate) fn known(self) -> Option<u64> {
-        (self.0 != 0).then_some(self.0)
-    }
-
-    /// Whether this id is `other`, or is unknown.
-    pub(crate) fn may_be(self, other: DiskId) -> bool {
-        self.known().is_none() || self == other
-    }
+impl LinkId {
+    /// No connection: the other end is this node, or has never been connected.
+    pub(crate) const NONE: LinkId = LinkId(0);
 }
 
 /// A record that has a node's boot number.
@@ -46,6 +43,6 @@ macro_rules! read_field {
         }
     )*};
 }
-read_field! { HasBoot::boot -> Boot: NodeInfo.incarnation, SessionId.incarnation }
+read_field! { HasBoot::boot -> Boot: NodeInfo.incarnation, SessionId.incarnation, PeerId.boot }
 read_field! { HasDisk::disk_id -> DiskId: NodeInfo.disk, ForgottenNode.disk }
 read_field! { HasDisk::disk_id -> DiskId: Identity.incarnation, Joiner.incarnation, Member.incarnation }

@@ -12,6 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use leveret_cluster::ids::Boot;
+use leveret_cluster::wire::hello::NodeId;
 use leveret_queue::SessionId;
 use parking_lot::Mutex;
 
@@ -19,6 +21,7 @@ use crate::Base;
 use crate::base::clock::timeline::{Basis, PeerTime, difference};
 use crate::base::clock::wall_ms;
 use crate::replicas::groups::Groups;
+use crate::replicas::ids::HasBoot;
 use crate::replicas::rpc::{PeerRpc, RequestKind};
 
 /// A slower response says little about when the peer read its clock: this process may have been
@@ -36,7 +39,7 @@ const WARNING_INTERVAL_MS: u64 = 600_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Response {
     steady_ms: u64,
-    boot: u64,
+    boot: Boot,
     wall_ms: u64,
     queue_ms: u64,
     doubt_ms: u64,
@@ -47,7 +50,7 @@ impl Response {
     fn encode(&self) -> Vec<u8> {
         let words = [
             self.steady_ms,
-            self.boot,
+            self.boot.0,
             self.wall_ms,
             self.queue_ms,
             self.doubt_ms,
@@ -61,7 +64,7 @@ impl Response {
         let steady_ms = word(0)?;
         Some(Response {
             steady_ms,
-            boot: word(1)?,
+            boot: Boot(word(1)?),
             wall_ms: word(2).unwrap_or(steady_ms),
             queue_ms: word(3).unwrap_or(steady_ms),
             doubt_ms: word(4).unwrap_or(0),
@@ -76,7 +79,7 @@ impl Response {
 }
 
 struct PeerClock {
-    boot: u64,
+    boot: Boot,
     /// This node's steady time minus the peer's.
     ahead_ms: i64,
     time: PeerTime,
@@ -87,7 +90,7 @@ struct PeerClock {
 
 /// The peers' clocks. Each process has its own steady time.
 #[derive(Default)]
-struct Clocks(Mutex<BTreeMap<u64, PeerClock>>);
+struct Clocks(Mutex<BTreeMap<NodeId, PeerClock>>);
 
 impl Clocks {
     /// Records the response of a node that was asked at `asked_ms`. Returns how far this host's
@@ -132,7 +135,7 @@ impl Clocks {
     fn ahead_ms(&self, of: SessionId) -> Option<i64> {
         let known = self.0.lock();
         let known = known.get(&of.node)?;
-        (known.boot == of.incarnation).then_some(known.ahead_ms)
+        (known.boot == of.boot()).then_some(known.ahead_ms)
     }
 
     /// The queue times of those of `nodes` that have answered recently.
@@ -183,7 +186,7 @@ impl PeerClocks {
         let ((clock, basis), steady_ms) = (self.base.queue_time.report(), self.base.now_ms());
         let response = Response {
             steady_ms,
-            boot: self.groups.session_id().incarnation,
+            boot: self.groups.session_id().boot(),
             wall_ms: wall_ms(),
             queue_ms: clock.to_queue(steady_ms),
             doubt_ms: clock.doubt_ms,

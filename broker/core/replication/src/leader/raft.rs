@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use leveret_cluster::ids::Boot;
 use leveret_queue::account::Reason;
 use leveret_queue::entry::{BatchBuilder, EntryReader, Part};
 use leveret_queue::{Applied, Effects, EntryError, Location, Machine, QueueId, Store};
@@ -218,7 +219,10 @@ impl ReplicatedGroup {
             awaited: reachable().into_iter().collect(),
             until_ms: u64::MAX,
             load_due_ms: u64::MAX,
-            boots: lives.iter().map(|l| (l.node, l.incarnation)).collect(),
+            boots: lives
+                .iter()
+                .map(|l| (l.node, Boot(l.incarnation)))
+                .collect(),
             up_sessions: up.into_iter().collect(),
             dropped_consumers: FxHashMap::default(),
             deferred: Vec::new(),

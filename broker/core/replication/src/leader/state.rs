@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
 
 use bytes::Bytes;
+use leveret_cluster::ids::Boot;
+use leveret_cluster::wire::hello::NodeId;
 use leveret_queue::entry::{BatchBuilder, EntryReader, MemoryGauge};
 use leveret_queue::{
     ConsumerSlot, ConsumerSpec, Effects, EntryBuf, Link, Machine, Overflow, QueueId, Replica,
@@ -102,14 +104,14 @@ pub(super) struct LeaderState {
     /// began.
     pub(super) leadership_proven: bool,
     /// Nodes that must reattach before delivery resumes.
-    pub(super) awaited: FxHashSet<u64>,
+    pub(super) awaited: FxHashSet<NodeId>,
     /// Deadline for the nodes in `awaited` to reattach their consumers. Once delivery has resumed,
     /// the time at which `deferred` requests run again.
     pub(super) until_ms: u64,
     /// When the sessions' `loading` continues, or `u64::MAX` if none has any.
     pub(super) load_due_ms: u64,
     /// The latest known boot number of each node.
-    pub(super) boots: FxHashMap<u64, u64>,
+    pub(super) boots: FxHashMap<NodeId, Boot>,
     /// The current sessions of the nodes that are not marked down.
     pub(super) up_sessions: FxHashSet<SessionId>,
     /// For each dropped session, the queues that it consumed from. Kept until it reattaches or its
@@ -243,14 +245,15 @@ impl LeaderState {
 
     /// Records a node's boot number, unless a later one is known.
     pub(super) fn note_boot(&mut self, boot: SessionId) {
-        let known = self.boots.entry(boot.node).or_default();
-        *known = boot.incarnation.max(*known);
+        if !self.is_stale(boot) {
+            self.boots.insert(boot.node, Boot(boot.incarnation));
+        }
     }
 
     /// Whether the session's node has restarted since the session began.
     pub(super) fn is_stale(&self, session: SessionId) -> bool {
         let known = self.boots.get(&session.node);
-        known.is_some_and(|known| session.incarnation < *known)
+        known.is_some_and(|known| Boot(session.incarnation) < *known)
     }
 
     /// Returns the number of the batch that must be applied before a request runs, if any, so that

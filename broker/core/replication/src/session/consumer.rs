@@ -5,7 +5,7 @@ use leveret_queue::{ConsumerSpec, QueueId, Seq, Standing, Start, Tags, Turn};
 
 use super::CONSUMER_CREDIT_BYTES;
 use crate::credit::Pooled;
-use crate::message::{Attach, ConsumerKey};
+use crate::message::{Attach, ConsumerKey, Item};
 
 /// An unacked message.
 #[derive(Clone, Copy, Debug)]
@@ -13,6 +13,13 @@ pub(super) struct Unacked {
     /// The leader's delivery number, or 0 if the consumer lost the message in a reattach.
     pub(super) number: u64,
     pub(super) seq: Seq,
+}
+
+impl Unacked {
+    #[inline]
+    pub(super) fn of(&Item { number, seq, .. }: &Item) -> Unacked {
+        Unacked { number, seq }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,10 +71,6 @@ impl Consumer {
     /// The flag for the delivery numbers of this consumer's acks.
     pub(super) fn ack_flag(&self) -> u64 {
         if self.spec.link.is_mover() { MOVED } else { 0 }
-    }
-
-    pub(super) fn hold(&mut self, number: u64, seq: Seq) -> u64 {
-        self.held.add(Unacked { number, seq })
     }
 
     /// The slots of the channel's shared prefetch window that this consumer occupies.

@@ -221,11 +221,10 @@ impl Session {
             {
                 if consumer.spec.no_ack {
                     let (queue, mut auto_acks) = (consumer.queue, Vec::new());
-                    let (number, seq) = (item.number, item.seq);
-                    add_auto_ack(&mut auto_acks, queue, key, Unacked { number, seq });
+                    add_auto_ack(&mut auto_acks, queue, key, Unacked::of(&item));
                     inner.submit_auto_acks(auto_acks);
                 } else {
-                    number = consumer.hold(item.number, item.seq);
+                    number = consumer.held.add(Unacked::of(&item));
                 }
             }
             GetResult {
@@ -270,7 +269,7 @@ impl Session {
                 let (number, seq) = (item.number | consumer.ack_flag(), item.seq);
                 add_auto_ack(&mut auto_acks, consumer.queue, key, Unacked { number, seq });
             } else {
-                number = consumer.hold(item.number, item.seq);
+                number = consumer.held.add(Unacked::of(&item));
                 if let Some(limiter) = &consumer.spec.limiter {
                     match consumer.granted.checked_sub(1) {
                         Some(0) => {

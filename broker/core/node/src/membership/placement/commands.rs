@@ -109,8 +109,8 @@ impl ReplicaCommands {
         Arc::new(ReplicaCommands { base, placement })
     }
 
-    /// The id of a member of the cluster; 0 for a standalone node's own name.
-    fn member_id(&self, name: &str) -> Option<u64> {
+    /// The node id of a member of the cluster; 0 for a standalone node's own name.
+    fn node_id(&self, name: &str) -> Option<u64> {
         match (self.placement)() {
             Some(placement) => placement.rpc.node_named(name).map(|info| info.id),
             None => (self.base.name() == name).then_some(0),
@@ -123,7 +123,7 @@ impl ReplicaCommands {
             let state = self.base.topology().node(*id).map(|node| node.state);
             state != Some(NodeState::Leaving)
         };
-        let id = self.member_id(name).filter(stays);
+        let id = self.node_id(name).filter(stays);
         id.ok_or_else(|| refused(&format!("{name} is not a member of this cluster")))
     }
 
@@ -247,7 +247,7 @@ impl ReplicaCommands {
     /// No queue has a replica count, no other node can hold replicas, or the node still has some
     /// after `timeout`.
     pub fn shrink_replicas(&self, name: &str, timeout: Duration) -> Reply {
-        let Some(node) = self.member_id(name) else {
+        let Some(node) = self.node_id(name) else {
             return Ok(format!("Node {name} has no queues of this cluster"));
         };
         if self.base.topology().placed_groups().next().is_none() {
@@ -275,7 +275,7 @@ impl ReplicaCommands {
     /// The queue is on every node, the group cannot do without the replica, or the node still has
     /// it after `timeout`.
     pub fn delete_replica(&self, queue: &QueueInfo, name: &str, timeout: Duration) -> Reply {
-        let (group, id) = (queue.group, self.member_id(name));
+        let (group, id) = (queue.group, self.node_id(name));
         let topology = self.base.topology();
         let Some(placed) = topology.placed_group(group) else {
             return Err(on_every_node(name));

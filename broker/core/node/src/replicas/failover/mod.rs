@@ -198,12 +198,11 @@ impl Failover {
                 .topology()
                 .node(id)
                 .filter(|n| n.up)
-                .map(|n| n.incarnation);
-            let Some(incarnation) = known.filter(|_| may_propose) else {
+                .map(HasBoot::boot);
+            let Some(boot) = known.filter(|_| may_propose) else {
                 continue;
             };
-            let has_exited =
-                state == PeerState::Gone && peer.is_some_and(|p| p.boot == incarnation);
+            let has_exited = state == PeerState::Gone && peer.is_some_and(|p| p.boot() == boot);
             let proposed_at = lost.proposed_at.get(&id);
             let is_down = (has_exited || since.age() >= MARK_DOWN_TIMEOUT)
                 && !is_reachable_only_by_peers(&*self.leases, id);
@@ -211,7 +210,7 @@ impl Failover {
                 lost.proposed_at.insert(id, leveret_host::now());
                 let down = Command::NodeDown(NodeDown {
                     node: id,
-                    incarnation,
+                    incarnation: boot.0,
                 });
                 self.groups
                     .proposals()

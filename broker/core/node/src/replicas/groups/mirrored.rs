@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use crate::replicas::groups::GroupTransport;
 use crate::replicas::groups::changes::Changes;
 use crate::replicas::groups::raft_slot::RaftSlot;
+use crate::replicas::ids::LinkId;
 
 /// This node's part in one replicated queue group.
 pub struct Mirrored {
@@ -33,7 +34,7 @@ pub struct Mirrored {
 }
 
 /// The numbers of the inbound connection from a leader and of the outbound connection to it.
-type ConnectionPair = (u64, u64);
+type ConnectionPair = (LinkId, LinkId);
 
 impl Mirrored {
     pub(super) fn new(
@@ -89,7 +90,7 @@ impl Mirrored {
     }
 
     /// Passes on a message from a remote leader, received on the inbound connection `connection`.
-    pub(crate) fn receive(&self, leader: Leader, connection: u64, message: FromLeader) {
+    pub(crate) fn receive(&self, leader: Leader, connection: LinkId, message: FromLeader) {
         let via = *self.via.lock();
         // `via` may name another leader if two announced themselves at the same moment.
         if via.is_some_and(|(known, (inbound, _))| known == leader && inbound != connection) {

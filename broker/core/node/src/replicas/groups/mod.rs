@@ -23,6 +23,7 @@ use std::time::{Duration, Instant};
 use leveret_cluster::raft::figures::Figures;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{MemberId, member_id, member_of, node_of};
+use leveret_cluster::wire::hello::NodeId;
 use leveret_cluster::{
     GroupId, METADATA_GROUP, MIRRORED_DURABLE, MIRRORED_TRANSIENT, is_durable, is_placed,
 };
@@ -211,7 +212,7 @@ impl Groups {
     }
 
     /// The voters of the metadata group; empty until this node knows them.
-    pub fn voters(&self) -> BTreeSet<u64> {
+    pub fn voters(&self) -> BTreeSet<NodeId> {
         let metadata = self.metadata.get();
         metadata.map_or_else(BTreeSet::new, |raft| {
             raft.with_membership(|membership| {
@@ -223,7 +224,7 @@ impl Groups {
         })
     }
 
-    pub(crate) fn are_majority(&self, nodes: &BTreeSet<u64>) -> bool {
+    pub(crate) fn are_majority(&self, nodes: &BTreeSet<NodeId>) -> bool {
         let voters = self.voters();
         nodes.intersection(&voters).count() * 2 > voters.len()
     }
@@ -244,7 +245,7 @@ impl Groups {
     }
 
     /// The initial member ids of a group in which all of these nodes vote.
-    pub fn members(nodes: &[u64]) -> BTreeSet<u64> {
+    pub fn members(nodes: &[NodeId]) -> BTreeSet<MemberId> {
         nodes.iter().map(|node| member_id(*node, 0)).collect()
     }
 

@@ -19,6 +19,7 @@ use crate::Base;
 use crate::replicas::failure_detector::FailureDetector;
 use crate::replicas::groups::member_ids::global_term;
 use crate::replicas::groups::{Groups, Holders, Mirrored};
+use crate::replicas::ids::LinkId;
 use crate::replicas::leadership::POLL_INTERVAL;
 use crate::replicas::peer_clocks::PeerClocks;
 use crate::replicas::rpc::{PeerRpc, encode_epoch, kind};
@@ -62,7 +63,7 @@ impl Roles {
     fn announce(&self, group: GroupId, leader: Leader) {
         self.rpc
             .broadcast(kind::LEADS, group, &encode_epoch(leader));
-        self.handle_announcement(group, leader, 0);
+        self.handle_announcement(group, leader, LinkId::NONE);
     }
 
     /// Makes the nodes resend their metadata commands if Raft has refused one. Call on every tick.
@@ -94,7 +95,7 @@ impl Roles {
     /// lost, or may have arrived before the previous leader was forgotten.
     pub(crate) fn ask_for_leaders(&self) {
         let ask = |group: GroupId| match self.groups.own_leader(group) {
-            Some(own) => self.handle_announcement(group, own, 0),
+            Some(own) => self.handle_announcement(group, own, LinkId::NONE),
             None => self.rpc.broadcast(kind::WHO_LEADS_IT, group, &[]),
         };
         if self.groups.proposals().leader().is_none() {
@@ -107,13 +108,12 @@ impl Roles {
         }
     }
 
-    /// Handles a leader's announcement, received on the inbound connection `connection` (0 for this
-    /// node).
+    /// Handles a leader's announcement, received on the inbound connection `connection`.
     ///
     /// An earlier leader's announcement is ignored even while the current leader is unreachable:
     /// deposed leaders send no notice, so a session would stay with it. A repeated announcement
     /// means that frames may have been lost, so the session resynchronises.
-    pub(crate) fn handle_announcement(&self, group: GroupId, leader: Leader, connection: u64) {
+    pub(crate) fn handle_announcement(&self, group: GroupId, leader: Leader, connection: LinkId) {
         let earlier = |known: Option<Leader>| {
             known.is_some_and(|l| (l.term, l.era) > (leader.term, leader.era))
         };

@@ -1,7 +1,9 @@
 //! Sends frames that have no response. A frame for a peer without a connection is dropped.
 
 use bytes::Bytes;
+use leveret_bytes::ByteReader;
 use leveret_cluster::peers::{Link, RequestError};
+use leveret_cluster::wire::hello::NodeId;
 use leveret_cluster::wire::sender::Lane;
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_replication::session::Leader;
@@ -16,6 +18,13 @@ pub(crate) fn encode_epoch(leader: Leader) -> Vec<u8> {
     out.extend_from_slice(&leader.term.to_le_bytes());
     out.extend_from_slice(&leader.era.to_le_bytes());
     out
+}
+
+/// Decodes the prefix of [`encode_epoch`], for a leader on `node`.
+#[inline]
+pub(crate) fn decode_leader(node: NodeId, input: &mut ByteReader<'_>) -> Option<Leader> {
+    let (term, era) = (input.u64().ok()?, input.u64().ok()?);
+    Some(Leader { node, term, era })
 }
 
 fn parts(head: Vec<u8>, tail: Option<Bytes>) -> Vec<Bytes> {

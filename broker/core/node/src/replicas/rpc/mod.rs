@@ -16,16 +16,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use leveret_cluster::peers::{Link, PeerState, Peers};
-use leveret_cluster::wire::hello::Purpose;
+use leveret_cluster::wire::hello::{NodeId, Purpose};
 use leveret_topology::NodeInfo;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
 use crate::Base;
 use crate::base::alarms::AlarmPeers;
+use crate::replicas::ids::LinkId;
 
 pub(crate) use direct_reply::decode_reply;
-pub(crate) use frames::encode_epoch;
+pub(crate) use frames::{decode_leader, encode_epoch};
 pub use request_kind::RequestKind;
 pub use requests::{OnResponse, PendingRequests, REQUEST_TIMEOUT};
 
@@ -49,7 +50,7 @@ pub struct PeerRpc {
     /// Counter that numbers the `session` connections.
     connections: AtomicU64,
     /// The number of the current outbound connection to each peer.
-    outbound: Mutex<BTreeMap<u64, u64>>,
+    outbound: Mutex<BTreeMap<NodeId, LinkId>>,
 }
 
 impl PeerRpc {
@@ -96,9 +97,9 @@ impl PeerRpc {
         self.peers()?.link(node, Purpose::Session)
     }
 
-    /// Allocates the number of a new `session` connection, counted from 1.
-    pub(crate) fn next_connection(&self) -> u64 {
-        self.connections.fetch_add(1, Ordering::Relaxed) + 1
+    /// Allocates the number of a new `session` connection.
+    pub(crate) fn next_connection(&self) -> LinkId {
+        LinkId(self.connections.fetch_add(1, Ordering::Relaxed) + 1)
     }
 
     /// Records that the outbound connection to a peer is a new one.
@@ -106,9 +107,9 @@ impl PeerRpc {
         self.outbound.lock().insert(node, self.next_connection());
     }
 
-    /// The number of the outbound connection to a peer; 0 if there has been none.
-    pub(crate) fn outbound(&self, node: u64) -> u64 {
-        self.outbound.lock().get(&node).copied().unwrap_or(0)
+    /// The number of the outbound connection to a peer.
+    pub(crate) fn outbound(&self, node: NodeId) -> LinkId {
+        *self.outbound.lock().get(&node).unwrap_or(&LinkId::NONE)
     }
 
     /// A node's name for messages, or `node <id>` if it is unknown.

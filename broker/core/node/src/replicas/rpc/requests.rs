@@ -6,9 +6,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use leveret_cluster::METADATA_GROUP;
 use leveret_cluster::peers::PeerState;
+use leveret_cluster::wire::hello::NodeId;
 use leveret_cluster::wire::sender::{BARRIER_GROUP, Lane};
 use parking_lot::Mutex;
 
+use crate::replicas::ids::RequestId;
 use crate::replicas::rpc::{PeerRpc, RequestKind, kind};
 
 /// Callback for a response. It gets `None` if the peer is unreachable or has no response.
@@ -27,9 +29,9 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 struct Inner {
-    last: u64,
-    /// The peer and the callback of each request in flight, by request id.
-    open: BTreeMap<u64, (u64, OnResponse)>,
+    last: RequestId,
+    /// The peer and the callback of each request in flight.
+    open: BTreeMap<RequestId, (NodeId, OnResponse)>,
 }
 
 /// The requests to peers that await a response.
@@ -37,18 +39,18 @@ struct Inner {
 pub struct PendingRequests(Mutex<Inner>);
 
 impl PendingRequests {
-    pub(crate) fn open(&self, node: u64, on_done: OnResponse) -> Result<u64, OnResponse> {
+    pub(crate) fn open(&self, node: NodeId, on_done: OnResponse) -> Result<RequestId, OnResponse> {
         let mut inner = self.0.lock();
         if inner.open.len() >= IN_FLIGHT_MAX {
             return Err(on_done);
         }
-        inner.last += 1;
+        inner.last.0 += 1;
         let id = inner.last;
         inner.open.insert(id, (node, on_done));
         Ok(id)
     }
 
-    pub(crate) fn take(&self, node: u64, id: u64) -> Option<OnResponse> {
+    pub(crate) fn take(&self, node: NodeId, id: RequestId) -> Option<OnResponse> {
         let mut inner = self.0.lock();
         if inner.open.get(&id)?.0 != node {
             return None;
@@ -58,7 +60,7 @@ impl PendingRequests {
 
     fn take_all(&self, node: u64) -> Vec<OnResponse> {
         let mut inner = self.0.lock();
-        let ids: Vec<u64> = inner
+        let ids: Vec<RequestId> = inner
             .open
             .iter()
             .filter(|(_, (asked, _))| *asked == node)
@@ -124,7 +126,7 @@ impl PeerRpc {
         {
             return on_done(None);
         }
-        let mut bytes = id.to_le_bytes().to_vec();
+        let mut bytes = id.0.to_le_bytes().to_vec();
         bytes.push(request_kind as u8);
         bytes.extend_from_slice(body);
         if !request_kind.is_urgent() {
@@ -194,24 +196,24 @@ impl PeerRpc {
     }
 
     /// Sends the response to the request `id` of a peer.
-    pub(crate) fn respond(&self, to: u64, id: u64, answer: Option<Vec<u8>>) {
+    pub(crate) fn respond(&self, to: NodeId, id: RequestId, answer: Option<Vec<u8>>) {
         let answer = answer.filter(|bytes| bytes.len() <= RESPONSE_BYTES_MAX);
-        let mut head = id.to_le_bytes().to_vec();
+        let mut head = id.0.to_le_bytes().to_vec();
         head.push(u8::from(answer.is_some()));
         let tail = answer.map(Bytes::from);
         self.push(to, kind::RESPONSE, METADATA_GROUP, head, tail);
     }
 
     /// Sends a response that follows the queued frames of all groups.
-    pub(crate) fn respond_last(&self, to: u64, id: u64) {
-        let body = [&id.to_le_bytes()[..], &[1, 0]].concat();
+    pub(crate) fn respond_last(&self, to: NodeId, id: RequestId) {
+        let body = [&id.0.to_le_bytes()[..], &[1, 0]].concat();
         self.push(to, kind::RESPONSE, BARRIER_GROUP.into(), body, None);
     }
 
     /// Sends a response that overtakes queued publishes.
-    pub(crate) fn respond_urgently(&self, to: u64, id: u64, answer: &[u8]) {
+    pub(crate) fn respond_urgently(&self, to: NodeId, id: RequestId, answer: &[u8]) {
         if let Some(link) = self.link(to) {
-            let body = [&id.to_le_bytes()[..], &[1], answer].concat();
+            let body = [&id.0.to_le_bytes()[..], &[1], answer].concat();
             // A failure is ignored: the requester does not wait long for an urgent response.
             let _ = link.push(Lane::Urgent, kind::RESPONSE, METADATA_GROUP as u16, body);
         }

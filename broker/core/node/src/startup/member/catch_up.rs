@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_cluster::identity::{Identity, Phase};
+use leveret_cluster::ids::Boot;
 use leveret_cluster::name::NodeAddress;
 use leveret_cluster::peers::Peer;
 use leveret_cluster::raft::group::Role;
@@ -14,7 +15,7 @@ use leveret_topology::{Command, NodeUp};
 use super::files::ClusterFiles;
 use crate::Node;
 use crate::replicas::groups::{Groups, Mirrored};
-use crate::replicas::ids::{Boot, HasBoot};
+use crate::replicas::ids::HasBoot;
 
 /// Poll interval during startup.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

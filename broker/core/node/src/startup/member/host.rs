@@ -9,11 +9,12 @@ use leveret_cluster::address_book;
 use leveret_cluster::bootstrap::Member;
 use leveret_cluster::bootstrap::driver::Host;
 use leveret_cluster::bootstrap::message::{Joined, Joiner};
+use leveret_cluster::ids::DiskId;
 use leveret_cluster::name::NodeName;
 use leveret_storage::disk::Disk;
 
 use crate::membership::members::peers_of;
-use crate::replicas::ids::{DiskId, HasDisk};
+use crate::replicas::ids::HasDisk;
 use crate::wiring::cluster_node::ClusterNode;
 use crate::wiring::node::admin_handler::handle_external;
 use crate::{Node, Presence};

@@ -4,15 +4,16 @@ use std::sync::{Arc, OnceLock};
 
 use futures_util::future::BoxFuture;
 use leveret_bytes::ByteReader;
+use leveret_cluster::ids::Boot;
 use leveret_cluster::peers::{Handler, Inbound, Link, PeerId};
 use leveret_cluster::wire::frame::Frame;
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_queue::SessionId;
 use leveret_replication::message::ToLeader;
-use leveret_replication::session::Leader;
 
 use crate::replicas::groups::log_reports::LogReport;
-use crate::replicas::rpc::{RequestKind, decode_reply, encode_epoch, kind};
+use crate::replicas::ids::{HasBoot, LinkId, RequestId};
+use crate::replicas::rpc::{RequestKind, decode_leader, decode_reply, encode_epoch, kind};
 use crate::wiring::cluster_node::parts::Parts;
 use crate::wiring::cluster_node::{ClusterNode, requests};
 use crate::{Counts, Taken};
@@ -23,7 +24,7 @@ const SHORT: &str = "truncated frame";
 pub(super) fn dispatch(
     parts: &Parts,
     session: SessionId,
-    connection: u64,
+    connection: LinkId,
     frame: &Frame,
 ) -> Result<(), &'static str> {
     let (base, groups, rpc) = (&parts.base, &parts.groups, &parts.rpc);
@@ -32,34 +33,21 @@ pub(super) fn dispatch(
     let mut input = ByteReader::new(body);
     match frame.header.kind {
         kind::TO_LEADER => {
-            let leader = Leader {
-                node: groups.id(),
-                term: input.u64().or(Err(SHORT))?,
-                era: input.u64().or(Err(SHORT))?,
-            };
+            let leader = decode_leader(groups.id(), &mut input).ok_or(SHORT)?;
             let up = ToLeader::decode(&body.slice(16..)).map_err(|_| "malformed up")?;
             let mirrored = groups.mirrored(group).ok_or("unknown group")?;
 
             mirrored.group.receive(session, leader, up, base.now_ms());
         }
         kind::FROM_LEADER => {
-            let (term, era, to) = (
-                input.u64().or(Err(SHORT))?,
-                input.u64().or(Err(SHORT))?,
-                input.u64().or(Err(SHORT))?,
-            );
-            if to != groups.session_id().incarnation {
+            let leader = decode_leader(from, &mut input).ok_or(SHORT)?;
+            if Boot(input.u64().or(Err(SHORT))?) != groups.session_id().boot() {
                 // Addressed to an earlier process of this node.
                 return Ok(());
             }
             let down = parts.received_bodies.decode(body.slice(24..));
             let down = down.map_err(|_| "malformed down")?;
             let mirrored = groups.mirrored(group).ok_or("unknown group")?;
-            let leader = Leader {
-                node: from,
-                term,
-                era,
-            };
             mirrored.receive(leader, connection, down);
         }
         kind::THROTTLE => {
@@ -79,11 +67,7 @@ pub(super) fn dispatch(
             .leases
             .record_reported_poll(input.u64().or(Err(SHORT))?),
         kind::LEADS => {
-            let leader = Leader {
-                node: from,
-                term: input.u64().or(Err(SHORT))?,
-                era: input.u64().or(Err(SHORT))?,
-            };
+            let leader = decode_leader(from, &mut input).ok_or(SHORT)?;
             if parts.repair.takes_announcement(from) {
                 parts.roles.handle_announcement(group, leader, connection);
             }
@@ -125,12 +109,12 @@ pub(super) fn dispatch(
             received.ok_or(SHORT)?;
         }
         kind::REQUEST => {
-            let id = input.u64().or(Err(SHORT))?;
+            let id = RequestId(input.u64().or(Err(SHORT))?);
             let request_kind = RequestKind::of(input.u8().or(Err(SHORT))?);
             requests::handle(parts, from, id, request_kind, body.slice(9..));
         }
         kind::RESPONSE => {
-            let id = input.u64().or(Err(SHORT))?;
+            let id = RequestId(input.u64().or(Err(SHORT))?);
             let present = input.u8().or(Err(SHORT))?;
             if let Some(on_done) = rpc.requests().take(from, id) {
                 on_done((present == 1).then(|| body.slice(9..)));

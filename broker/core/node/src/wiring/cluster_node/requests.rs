@@ -3,14 +3,22 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use leveret_cluster::wire::hello::NodeId;
 use leveret_topology::OwnerId;
 
 use crate::base::panic_scope::read_only;
+use crate::replicas::ids::RequestId;
 use crate::replicas::rpc::{PeerNetwork, RequestKind, decode_reply};
 use crate::wiring::cluster_node::parts::Parts;
 
 /// Answers the request `id` of the peer `from`. Slow ones run on the blocking thread pool.
-pub(super) fn handle(parts: &Parts, from: u64, id: u64, kind: Option<RequestKind>, body: Bytes) {
+pub(super) fn handle(
+    parts: &Parts,
+    from: NodeId,
+    id: RequestId,
+    kind: Option<RequestKind>,
+    body: Bytes,
+) {
     let (rpc, connections) = (&parts.rpc, parts.base.connections());
     let Some(PeerNetwork { runtime, admin, .. }) = rpc.network.get() else {
         return;

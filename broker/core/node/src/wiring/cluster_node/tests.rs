@@ -26,6 +26,7 @@ use tokio::net::TcpListener;
 use crate::Node;
 use crate::clients::pending_reply::{Answer, PendingReply, Question};
 use crate::replicas::failure_detector::RELAYED;
+use crate::replicas::ids::LinkId;
 use crate::replicas::rpc::kind;
 use crate::session::ClientSession;
 use crate::session::principal::Principal;
@@ -104,9 +105,11 @@ fn client_local_placement_prefers_groups_led_here() {
     assert_eq!(places(false).len(), 8);
     let (node, term, era) = (2, 1, 1);
     for mirrored in &cluster.groups()[..3] {
-        cluster
-            .roles()
-            .handle_announcement(mirrored.group.id(), Leader { node, term, era }, 1);
+        cluster.roles().handle_announcement(
+            mirrored.group.id(),
+            Leader { node, term, era },
+            LinkId(1),
+        );
     }
     assert_eq!(places(true).len(), 8, "it has just started");
 }
@@ -248,11 +251,17 @@ fn announcement_of_earlier_leader_is_ignored() {
         None => cluster.proposals().leader(),
     };
     for group in [METADATA_GROUP, MIRRORED_DURABLE] {
-        cluster.roles().handle_announcement(group, leader(3, 5), 1);
+        cluster
+            .roles()
+            .handle_announcement(group, leader(3, 5), LinkId(1));
         cluster.failover().handle_peer_lost(3);
-        cluster.roles().handle_announcement(group, leader(2, 4), 2);
+        cluster
+            .roles()
+            .handle_announcement(group, leader(2, 4), LinkId(2));
         assert_eq!(known(group), None);
-        cluster.roles().handle_announcement(group, leader(3, 5), 1);
+        cluster
+            .roles()
+            .handle_announcement(group, leader(3, 5), LinkId(1));
         assert_eq!(known(group), Some(leader(3, 5)));
     }
 }
@@ -266,9 +275,9 @@ fn leader_frames_are_accepted_after_racing_announcements() {
     let leader = |node, term| Leader { node, term, era: 1 };
     cluster
         .roles()
-        .handle_announcement(MIRRORED_DURABLE, leader(2, 6), 2);
+        .handle_announcement(MIRRORED_DURABLE, leader(2, 6), LinkId(2));
     // Simulates another thread that passed the check for an earlier leader just before.
-    *mirrored.via.lock() = Some((leader(3, 5), (3, 0)));
+    *mirrored.via.lock() = Some((leader(3, 5), (LinkId(3), LinkId::NONE)));
     let session = SessionId {
         node: 2,
         incarnation: 7,
@@ -282,7 +291,7 @@ fn leader_frames_are_accepted_after_racing_announcements() {
     let mut body: Vec<u8> = head.into_iter().flat_map(u64::to_le_bytes).collect();
     FromLeader::NotLeading.encode(&mut body);
     let body = body.into();
-    dispatch(cluster.parts(), session, 2, &Frame { header, body }).expect("a frame");
+    dispatch(cluster.parts(), session, LinkId(2), &Frame { header, body }).expect("a frame");
     assert_eq!(mirrored.session.leader(), None);
 }
 
@@ -352,7 +361,7 @@ fn late_frame_of_lost_node_does_not_block_metadata_changes() {
     };
     let body = 9_u64.to_le_bytes().to_vec().into();
     let frame = Frame { header, body };
-    dispatch(cluster.parts(), session, 1, &frame).expect("a frame");
+    dispatch(cluster.parts(), session, LinkId(1), &frame).expect("a frame");
     cluster.failover().handle_inbound_closed(2);
     let outcome = Ok(Outcome::default());
     cluster

@@ -106,7 +106,7 @@ pub(super) fn commit(base: &Base, disk: &dyn Disk, name: NodeName) -> Result<(),
         cluster: random()?,
         queue_groups: base.config().cluster.queue_groups,
         node: NODE,
-        incarnation: super::disk_id(base),
+        incarnation: super::disk_id(base).0,
         ..candidate?
     };
     let written = identity.write(disk, &cluster_dir(base.config()));

@@ -16,6 +16,7 @@ mod tests;
 use std::sync::Arc;
 
 use leveret_cluster::bootstrap::standalone::Convert;
+use leveret_cluster::ids::DiskId;
 use leveret_cluster::name::NodeName;
 use leveret_config::Config;
 use leveret_storage::disk::RealDisk;
@@ -27,9 +28,9 @@ use crate::{Base, Presence};
 
 /// The disk id that a standalone node gets as the first member of a cluster. It follows from the
 /// journal's random UUID, so that a copy from before the conversion finds itself in a roster.
-pub(super) fn disk_id(base: &Base) -> u64 {
+pub(super) fn disk_id(base: &Base) -> DiskId {
     let uuid = u128::from_le_bytes(base.store().journal().uuid());
-    ((uuid >> 64) as u64 ^ uuid as u64).max(1)
+    DiskId(((uuid >> 64) as u64 ^ uuid as u64).max(1))
 }
 
 /// Completes a conversion that was committed, or discards one that was not. Call at every start,

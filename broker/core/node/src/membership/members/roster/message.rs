@@ -8,6 +8,7 @@
 use bytes::BufMut;
 use leveret_cluster::bootstrap::Member;
 use leveret_cluster::bootstrap::message::{Joined, decode_joined, encode_joined};
+use leveret_cluster::ids::Boot;
 use leveret_cluster::raft::codec::Reader;
 use leveret_cluster::raft::types::{LogId, log_id};
 use leveret_cluster::repair::AppliedMembers;
@@ -16,15 +17,17 @@ use leveret_cluster::repair::table::{self, Action, Finding, decide};
 use crate::membership::members::MembershipError;
 
 const WHAT: &str = "roster";
+/// Stands for a boot number that the sender does not know. It is later than all others.
+pub(super) const UNKNOWN_BOOT: Boot = Boot(u64::MAX);
 
 /// The members of a cluster as one of them knows them, addressed to one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Roster {
     /// The last membership in the sender's log of the metadata group.
     pub(super) membership: LogId,
-    /// The receiver's last boot number in the sender's metadata. It is `u64::MAX` unless the sender
-    /// has applied `membership`.
-    pub(super) boot: u64,
+    /// The receiver's last boot number in the sender's metadata. It is [`UNKNOWN_BOOT`] unless the
+    /// sender has applied `membership`.
+    pub(super) boot: Boot,
     /// The sender votes in all durable base groups, and the receiver cannot commit metadata alone.
     pub(super) can_restore: bool,
     /// The latest members that the sender has applied, possibly before its restart.
@@ -41,7 +44,7 @@ pub(super) struct Receiver {
     /// The last entry in its log.
     pub(super) last: Option<LogId>,
     /// Its own boot number in the metadata that it has applied.
-    pub(super) boot: u64,
+    pub(super) boot: Boot,
     /// The sender's applied members or log contradict what it has applied or, as a copy, logged.
     pub(super) has_forked: bool,
     pub(super) is_only_voter: bool,
@@ -54,7 +57,7 @@ impl Roster {
         let mut out = Vec::new();
         out.put_u64_le(self.membership.leader_id.term);
         out.put_u64_le(self.membership.index);
-        out.put_u64_le(self.boot);
+        out.put_u64_le(self.boot.0);
         out.put_u8(self.can_restore.into());
         self.applied.put(&mut out);
         out.extend(encode_joined(&self.cluster));
@@ -69,7 +72,7 @@ impl Roster {
                 reader.u64(WHAT).map_err(short)?,
                 reader.u64(WHAT).map_err(short)?,
             ),
-            boot: reader.u64(WHAT).map_err(short)?,
+            boot: Boot(reader.u64(WHAT).map_err(short)?),
             can_restore: reader.u8(WHAT).map_err(short)? != 0,
             applied: AppliedMembers::take(&mut reader).map_err(short)?,
             cluster: decode_joined(reader.rest())?,
@@ -86,7 +89,7 @@ impl Roster {
 
     /// Whether a log that ends at `last` outranks a membership that the sender has applied.
     pub(super) fn is_outranked_by(&self, last: Option<LogId>) -> bool {
-        self.boot != u64::MAX && last >= Some(self.membership)
+        self.boot != UNKNOWN_BOOT && last >= Some(self.membership)
     }
 
     pub(super) fn judge(&self, own: Receiver) -> Action {
@@ -97,7 +100,7 @@ impl Roster {
             has_forked: own.is_only_voter || own.has_forked || own.boot > self.boot,
             // Such a receiver must not meet the new members, whose logs it could replace.
             may_have_forked: own.last >= Some(membership)
-                || own.has_majority && self.boot == u64::MAX,
+                || own.has_majority && self.boot == UNKNOWN_BOOT,
             can_restore: self.can_restore,
         }))
     }
@@ -113,7 +116,7 @@ mod tests {
         let name = NodeName::parse("b@host").expect("a name");
         Roster {
             membership: log_id(3, 20),
-            boot: 100,
+            boot: Boot(100),
             can_restore: true,
             applied: AppliedMembers {
                 membership: 20,
@@ -146,7 +149,7 @@ mod tests {
         assert!(roster.is_outranked_by(Some(log_id(4, 11))));
         assert!(!roster.is_outranked_by(Some(log_id(3, 19))));
         assert!(!roster.is_outranked_by(None));
-        roster.boot = u64::MAX;
+        roster.boot = UNKNOWN_BOOT;
         assert!(!roster.is_outranked_by(Some(log_id(4, 11))));
     }
 
@@ -156,7 +159,7 @@ mod tests {
         let lagging = Receiver {
             membership: log_id(3, 10),
             last: Some(log_id(3, 15)),
-            boot: 100,
+            boot: Boot(100),
             has_forked: false,
             is_only_voter: false,
             has_majority: true,
@@ -173,13 +176,13 @@ mod tests {
                 Action::Continue
             );
         }
-        let (boot, last) = (101, Some(log_id(4, 16)));
+        let (boot, last) = (Boot(101), Some(log_id(4, 16)));
         assert_eq!(roster.judge(Receiver { boot, ..lagging }), Action::Rejoin);
         assert_eq!(roster.judge(Receiver { last, ..lagging }), Action::Wait);
         let mut restarted = lagging;
         restarted.has_forked = true;
         assert_eq!(roster.judge(restarted), Action::Rejoin);
-        (roster.boot, roster.can_restore) = (u64::MAX, false);
+        (roster.boot, roster.can_restore) = (UNKNOWN_BOOT, false);
         assert_eq!(roster.judge(lagging), Action::Wait);
         assert_eq!(roster.judge(lone), Action::Wait);
     }

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use leveret_cluster::bootstrap::message::kind;
+use leveret_cluster::ids::{Boot, DiskId};
 use leveret_cluster::is_durable;
 use leveret_cluster::name::{NodeAddress, NodeName};
 use leveret_cluster::peers::{PeerState, Peers};
@@ -20,13 +21,13 @@ use leveret_cluster::repair::table::Action;
 use leveret_cluster::ticks::beat_within;
 use leveret_cluster::version::V6;
 
-use self::message::Receiver;
+use self::message::{Receiver, UNKNOWN_BOOT};
 use super::admit::peers_of;
 use super::rejoin;
 use crate::Base;
 use crate::membership::members::{Membership, MembershipError};
 use crate::replicas::groups::member_ids::lacks_log;
-use crate::replicas::ids::{DiskId, HasDisk};
+use crate::replicas::ids::{HasBoot, HasDisk};
 
 pub(super) use self::message::Roster;
 
@@ -60,14 +61,14 @@ impl Membership {
         let topology = self.base.topology();
         let mut roster = Roster {
             membership,
-            boot: u64::MAX,
+            boot: UNKNOWN_BOOT,
             can_restore: durable.all(|m| m.raft.get().is_some_and(|raft| !lacks_log(&raft))),
             applied,
             cluster: self.join_response(&topology, self.groups.id()).ok()?,
         };
         if let Some(id) = roster.member(receiver.as_str()).map(|member| member.node) {
             let known = topology.node(id).filter(|_| is_applied);
-            roster.boot = known.map_or(u64::MAX, |known| known.incarnation);
+            roster.boot = known.map_or(UNKNOWN_BOOT, HasBoot::boot);
             roster.can_restore &= !votes_alone(&voters, id);
         }
         Some(roster)
@@ -90,7 +91,7 @@ impl Membership {
             .base
             .topology()
             .node(own)
-            .map_or(0, |own| own.incarnation);
+            .map_or(Boot(0), HasBoot::boot);
         let applied = self.repair.applied_members().await;
         // Copies may have elected a leader and applied nothing. Their recovery needs the new members,
         // which they must not meet with that log. The log is read before the membership too.
@@ -248,12 +249,12 @@ impl Membership {
 /// are therefore an older copy.
 pub(crate) async fn answer_standalone(
     base: Arc<Base>,
-    own_disk: u64,
+    own_disk: DiskId,
     request: &[u8],
 ) -> Result<Vec<u8>, MembershipError> {
     let roster = Roster::decode(request)?;
     let disk = roster.member(base.name()).map(HasDisk::disk_id);
-    if disk != Some(DiskId(own_disk)) {
+    if disk != Some(own_disk) {
         return Err(MembershipError::OtherDisk);
     }
     if roster.can_restore {
