@@ -70,7 +70,8 @@ impl TrafficMeter {
 /// The queue of a node's busy connections.
 #[derive(Debug, Default)]
 pub struct Scheduler {
-    /// One permit for each worker.
+    /// One permit for each worker. Empty until the first wait, because a node may be built
+    /// outside the runtime that has the workers.
     admissions: OnceLock<Semaphore>,
     /// A connection has run since the last sample.
     is_active: AtomicBool,

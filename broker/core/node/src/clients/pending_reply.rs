@@ -106,7 +106,8 @@ pub struct PendingReply {
     outbox: Arc<Outbox>,
     /// The handler has taken the answer.
     taken: AtomicBool,
-    /// The list that receives an attached consumer if the answer is never taken.
+    /// The list that receives an attached consumer if the answer is never taken. Empty unless the
+    /// request attaches a consumer in a replicated group.
     orphans: OnceLock<(GroupId, Arc<Orphans>)>,
 }
 

@@ -28,6 +28,7 @@ use crate::base::KEPT_CLUSTER_NAME;
 use crate::base::blocking_wait::{NoMajority, await_cluster};
 use crate::base::topology::log::internal;
 use crate::clients::pending_reply::{Answer, PendingReply, Proposed, Question};
+use crate::queues::ReadRepair;
 pub use crate::replicas::lease;
 use crate::replicas::mode::{ClusterParts, Mode, State};
 use crate::{Base, QueueGroup, Queues, Rules};
@@ -55,11 +56,12 @@ impl MetadataLog {
         mode: &Arc<Mode>,
         rules: &Arc<Rules>,
         groups: Vec<Arc<QueueGroup>>,
+        read_repair: Weak<dyn ReadRepair>,
     ) -> (Arc<MetadataLog>, Arc<Queues>) {
         let log = Arc::new_cyclic(|log: &Weak<MetadataLog>| MetadataLog {
             base: Arc::clone(base),
             rules: Arc::clone(rules),
-            queues: Arc::new(Queues::new(base, mode, groups, log.clone())),
+            queues: Arc::new(Queues::new(base, mode, groups, log.clone(), read_repair)),
             mode: Arc::clone(mode),
             is_started: AtomicBool::new(false),
             sessions_changed: Default::default(),

@@ -29,7 +29,7 @@ pub(crate) mod transaction;
 pub(crate) mod transport;
 mod x_death;
 
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Weak};
 
 use leveret_cluster::GroupId;
 use leveret_queue::{ConsumerSlot, Waiter};
@@ -66,8 +66,7 @@ pub struct Queues {
     mode: Arc<Mode>,
     dead_letters: DeadLetters,
     unused: Weak<dyn UnusedQueues>,
-    /// The scrubber, which is built from these queues.
-    read_repair: OnceLock<Weak<dyn ReadRepair>>,
+    read_repair: Weak<dyn ReadRepair>,
 }
 
 impl std::fmt::Debug for Queues {
@@ -82,6 +81,7 @@ impl Queues {
         mode: &Arc<Mode>,
         groups: Vec<Arc<QueueGroup>>,
         unused: Weak<dyn UnusedQueues>,
+        read_repair: Weak<dyn ReadRepair>,
     ) -> Queues {
         Queues {
             base: Arc::clone(base),
@@ -89,12 +89,8 @@ impl Queues {
             mode: Arc::clone(mode),
             dead_letters: DeadLetters::new(base),
             unused,
-            read_repair: OnceLock::new(),
+            read_repair,
         }
-    }
-
-    pub(crate) fn set_read_repair(&self, repair: Weak<dyn ReadRepair>) {
-        self.read_repair.get_or_init(|| repair);
     }
 
     #[inline]

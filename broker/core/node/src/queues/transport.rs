@@ -36,7 +36,7 @@ const FLOW_CONTROL: u64 = u64::MAX - 1;
 const COMMITS: u64 = u64::MAX - 2;
 
 /// Implements the replication crate's transport and host traits. The groups own it, so it is built
-/// before them, and refers to them weakly.
+/// before them, and refers to them weakly. The cell is empty until a node adopts the groups.
 #[derive(Default)]
 pub(crate) struct ClusterTransport(OnceLock<Weak<Endpoints>>);
 

@@ -7,7 +7,10 @@
 
 use std::sync::{Arc, OnceLock};
 
+use leveret_cluster::LogStore;
+
 use crate::Base;
+use crate::base::alarms::AlarmPeers;
 use crate::replicas::beat::Beats;
 use crate::replicas::checkpoints::Checkpoints;
 use crate::replicas::degraded_nodes::DegradedNodes;
@@ -61,14 +64,16 @@ pub(crate) enum State<'a> {
 /// The [`State`] of a node. It changes at most once, to `Member`.
 pub(crate) struct Mode {
     is_clustered: bool,
+    /// Empty while the node is not a member. The node is built before these parts, because it
+    /// answers the CLI while it waits.
     parts: OnceLock<ClusterParts>,
 }
 
 impl Mode {
     /// The mode of a node that has just opened its store.
-    pub(crate) fn new(base: &Base) -> Arc<Mode> {
+    pub(crate) fn new(store: &LogStore) -> Arc<Mode> {
         Arc::new(Mode {
-            is_clustered: base.store().mode().clustered,
+            is_clustered: store.mode().clustered,
             parts: OnceLock::new(),
         })
     }
@@ -107,5 +112,17 @@ impl Mode {
             State::Waiting => false,
             State::Member(parts) => holds(parts),
         }
+    }
+}
+
+impl AlarmPeers for Mode {
+    fn broadcast_alarms(&self, memory: bool, disk: bool) {
+        if let Some(parts) = self.member() {
+            parts.rpc.broadcast_alarms(memory, disk);
+        }
+    }
+
+    fn peer_name(&self, id: u64) -> Option<String> {
+        Some(self.member()?.rpc.peer_name(id))
     }
 }

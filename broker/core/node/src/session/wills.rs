@@ -190,7 +190,8 @@ impl Releases {
 /// The result of a check: the will to publish, or `None` if it is dropped.
 type Verdict = Option<Arc<Will>>;
 
-/// The checks of due wills that are in flight on the metadata leader.
+/// The checks of due wills that are in flight on the metadata leader. A cell is empty until its
+/// check ends.
 #[derive(Default)]
 pub(super) struct WillChecks(BTreeMap<WillId, Arc<OnceLock<Verdict>>>);
 

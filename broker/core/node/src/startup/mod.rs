@@ -85,7 +85,7 @@ impl Node {
         let rules = crate::metadata::restrictions::Rules::new(&config)
             .map_err(crate::base::start_error::refused)?;
         let opened = open::open(config, memory_bytes, &disk, clustered)?;
-        let node = Node::new(opened.base, rules, opened.groups, disk);
+        let node = Node::new(opened.base, opened.mode, rules, opened.groups, disk);
         overflowed::enqueue_again(&node, opened.overflowed)?;
         Ok((node, opened.report, opened.recovered))
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leveret_cluster::{LogStore, LogStoreConfig, METADATA_GROUP, Mode, OpenError, Recovered};
+use leveret_cluster::{LogStore, LogStoreConfig, METADATA_GROUP, OpenError, Recovered};
 use leveret_config::Config;
 use leveret_queue::entry::{MemoryGauge, Overflowed};
 use leveret_queue::{Effects, Machine};
@@ -17,11 +17,13 @@ use crate::base::topology::SharedTopology;
 use crate::base::topology::log::{Metadata, Replayed};
 use crate::queues::local::QueueGroup;
 use crate::recovery::journal_replay::Recovery;
+use crate::replicas::mode::Mode;
 use crate::{Alarms, Base, StartError, StartReport, Stop, base::scaling, default_name};
 
 /// The recovered content of a data directory.
 pub(super) struct Opened {
     pub base: Arc<Base>,
+    pub mode: Arc<Mode>,
     pub groups: Vec<Arc<QueueGroup>>,
     pub report: StartReport,
     pub recovered: Recovered,
@@ -44,13 +46,13 @@ pub(super) fn open(
         segment_size_bytes: u32::try_from(config.journal.segment_size_bytes).unwrap_or(u32::MAX),
         sync_interval_ms: config.journal.sync_interval_ms,
     };
-    let mode = Mode {
+    let store_mode = leveret_cluster::Mode {
         clustered,
         manual: false,
     };
     let (store, recovered) = LogStore::open_as(
         &store_config,
-        mode,
+        store_mode,
         Arc::clone(disk),
         &mut recovery,
         Box::new(move |failure| on_failure.request(&failure.to_string())),
@@ -141,10 +143,12 @@ pub(super) fn open(
         &topology,
     ));
     let (connections, readiness) = (Arc::default(), Arc::default());
+    let mode = Mode::new(&store);
+    let peers = Arc::<Mode>::downgrade(&mode);
     let base = Arc::new(Base {
         behaviour: config.behaviour(),
         audit: crate::admin::audit::open(&name, &config, &store),
-        blocker: Blocker::new(&name, &alarms, &connections, &events, &readiness),
+        blocker: Blocker::new(&name, &alarms, &connections, &events, &readiness, peers),
         topology: SharedTopology::new(metadata, topology),
         counters: Default::default(),
         exchange_flows: Default::default(),
@@ -175,6 +179,7 @@ pub(super) fn open(
     };
     Ok(Opened {
         base,
+        mode,
         groups,
         report,
         recovered,

@@ -1,18 +1,18 @@
 //! Changes the alarms, and announces each change to connections and peers.
 
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Weak};
 
 use super::{Alarms, Limits, Quorum};
 use crate::base::event_backlog::Events;
 use crate::clients::outbox::Event;
 use crate::{Connections, Readiness};
 
-/// The other nodes of a cluster. Both methods are called under the lock of the limits.
+/// The node's peers, if it has any. Both methods are called under the lock of the limits.
 pub(crate) trait AlarmPeers: Send + Sync {
     /// Sends this node's alarms to all peers.
     fn broadcast_alarms(&self, memory: bool, disk: bool);
-    /// A peer's name, for the log.
-    fn peer_name(&self, id: u64) -> String;
+    /// A peer's name, for the log; `None` unless this node is a member.
+    fn peer_name(&self, id: u64) -> Option<String>;
 }
 
 /// Blocks and unblocks the publishers of a node.
@@ -22,8 +22,7 @@ pub(crate) struct Blocker {
     pub(super) connections: Arc<Connections>,
     events: Arc<Events>,
     readiness: Arc<Readiness>,
-    /// A member's `PeerRpc`, which is built from the `Base` that holds this blocker.
-    peers: OnceLock<Weak<dyn AlarmPeers>>,
+    peers: Weak<dyn AlarmPeers>,
     /// Notified when an alarm of this node or of a peer changes.
     pub(crate) changed: tokio::sync::Notify,
 }
@@ -35,6 +34,7 @@ impl Blocker {
         connections: &Arc<Connections>,
         events: &Arc<Events>,
         readiness: &Arc<Readiness>,
+        peers: Weak<dyn AlarmPeers>,
     ) -> Blocker {
         Blocker {
             name: name.to_owned(),
@@ -42,14 +42,9 @@ impl Blocker {
             connections: Arc::clone(connections),
             events: Arc::clone(events),
             readiness: Arc::clone(readiness),
-            peers: OnceLock::new(),
+            peers,
             changed: Default::default(),
         }
-    }
-
-    /// Called once, when the node has found its cluster.
-    pub(crate) fn set_peers(&self, peers: Weak<dyn AlarmPeers>) {
-        self.peers.get_or_init(|| peers);
     }
 
     /// Blocks publishers while this node is cut off from the majority, which carries on without it.
@@ -71,7 +66,7 @@ impl Blocker {
         if self.alarms.set(memory, disk) {
             self.log_own_alarms();
             self.announce_change(was_blocked);
-            if let Some(cluster) = self.peers.get().and_then(Weak::upgrade) {
+            if let Some(cluster) = self.peers.upgrade() {
                 cluster.broadcast_alarms(memory, disk);
             }
         }
@@ -131,9 +126,9 @@ impl Blocker {
     fn alarmed_nodes(&self) -> String {
         let is_alarmed = self.alarms.memory() || self.alarms.disk() || self.alarms.minority();
         let mut names = Vec::from_iter(is_alarmed.then(|| self.name.clone()));
-        if let Some(cluster) = self.peers.get().and_then(Weak::upgrade) {
+        if let Some(cluster) = self.peers.upgrade() {
             let peers = self.alarms.others().into_iter();
-            names.extend(peers.map(|(id, ..)| cluster.peer_name(id)));
+            names.extend(peers.filter_map(|(id, ..)| cluster.peer_name(id)));
         }
         names.join(",")
     }

@@ -145,7 +145,7 @@ impl QueueGroup {
 
 impl Queues {
     fn resolves_failed_read(&self, failures: u64) -> bool {
-        let repair = || self.read_repair.get()?.upgrade();
+        let repair = || self.read_repair.upgrade();
         self.base.bodies.read_failures().count() != failures
             && repair().is_some_and(|it| it.resolves_failed_read(failures))
     }

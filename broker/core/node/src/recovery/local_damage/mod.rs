@@ -198,8 +198,8 @@ impl Scrubber {
         queues: Arc<Queues>,
         damage: Arc<Damage>,
         copies: MemberPart<dyn CopySource>,
-    ) -> Arc<Scrubber> {
-        Arc::new(Scrubber {
+    ) -> Scrubber {
+        Scrubber {
             resolver: Default::default(),
             scrubbing: Default::default(),
             base,
@@ -207,6 +207,6 @@ impl Scrubber {
             damage,
             mode,
             copies,
-        })
+        }
     }
 }

@@ -33,7 +33,7 @@ pub struct AddressSources {
 /// This node's identity and the addresses of the members.
 #[derive(Default)]
 pub struct Directory {
-    /// Set from the start, unless a program assembles the runtime with `Node::set_cluster`.
+    /// Empty only in a runtime that a program assembles in steps, until `Directory::begin`.
     pub(crate) stored: OnceLock<(AddressSources, Identity)>,
     /// The members that rosters have introduced.
     learned: Mutex<Vec<Peer>>,

@@ -31,11 +31,11 @@ use crate::replicas::groups::log_reports::{LogReport, LossReports};
 #[derive(Clone, Default)]
 pub struct Generations(pub(crate) Arc<Shared>);
 
-/// Both cells are set from the start, unless a program assembles the runtime with
-/// `Node::set_cluster`.
 #[derive(Default)]
 pub(crate) struct Shared {
+    /// Empty only in a runtime that a program assembles in steps, until `Generations::begin`.
     pub power: OnceLock<Power>,
+    /// Empty only in a runtime that a program assembles in steps, until `Generations::connect`.
     pub network: OnceLock<(Network, Arc<RaftService>)>,
     losses: Mutex<LossReports>,
     /// Number of groups that are being recreated. No journal segment is removed while it is

@@ -65,7 +65,7 @@ pub struct Groups {
     pub(crate) lease_expired: tokio::sync::Notify,
     /// Notifies all waiters when a queue group discards its leader state.
     pub(crate) stepped_down: tokio::sync::Notify,
-    /// Starts after the parts are built, because its state machine calls them.
+    /// Empty until the metadata group runs. It starts after the parts that its state machine calls.
     metadata: OnceLock<Arc<NodeGroup>>,
     proposals: Arc<Proposals>,
     generations: Generations,

@@ -22,7 +22,6 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
 use crate::Base;
-use crate::base::alarms::AlarmPeers;
 use crate::replicas::ids::LinkId;
 
 pub(crate) use direct_reply::decode_reply;
@@ -44,7 +43,7 @@ pub(crate) struct PeerNetwork {
 pub struct PeerRpc {
     base: Arc<Base>,
     id: u64,
-    /// Set from the start, unless a program assembles the runtime with `Node::set_cluster`.
+    /// Empty only in a runtime that a program assembles in steps, until `ClusterNode::begin`.
     pub(crate) network: OnceLock<PeerNetwork>,
     requests: PendingRequests,
     /// Counter that numbers the `session` connections.
@@ -138,15 +137,5 @@ impl PeerRpc {
     pub fn node_named(&self, name: &str) -> Option<NodeInfo> {
         let topology = self.base.topology();
         topology.nodes().find(|n| n.name == name).cloned()
-    }
-}
-
-impl AlarmPeers for PeerRpc {
-    fn broadcast_alarms(&self, memory: bool, disk: bool) {
-        PeerRpc::broadcast_alarms(self, memory, disk);
-    }
-
-    fn peer_name(&self, id: u64) -> String {
-        PeerRpc::peer_name(self, id)
     }
 }

@@ -28,8 +28,8 @@ pub struct ClusterHost {
     pub disk: Arc<dyn Disk>,
     /// The `cluster` folder of the data directory.
     pub dir: PathBuf,
-    /// The cluster runtime, set once this node has its id. It is built from the connections, which
-    /// hold this host.
+    /// The cluster runtime. Empty until this node has found its cluster: the runtime is built from
+    /// the connections, which hold this host.
     pub mirror: OnceLock<Arc<ClusterNode>>,
     /// This node.
     pub node: Weak<Node>,

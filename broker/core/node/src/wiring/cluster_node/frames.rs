@@ -139,8 +139,8 @@ pub(super) fn dispatch(
     Ok(())
 }
 
-/// Serves this node's `session` connections once the cluster runtime is set. The runtime is built
-/// from the connections, which hold this service.
+/// Serves this node's `session` connections. The cell is empty until the node has found its
+/// cluster: the runtime is built from the connections, which hold this service.
 #[derive(Default)]
 pub struct SessionService(pub OnceLock<Arc<ClusterNode>>);
 

@@ -41,7 +41,7 @@ pub struct ClusterNode {
     groups: Arc<Groups>,
     directory: Arc<Directory>,
     pub(super) transport: Arc<ClusterTransport>,
-    /// Built after the groups, because `ClusterNode::new` is given no node.
+    /// Empty until a node adopts this runtime, because `ClusterNode::new` is given no node.
     pub(super) parts: OnceLock<Parts>,
 }
 

@@ -43,9 +43,6 @@ impl Node {
             .parts
             .get_or_init(|| self.build_member(runtime, network, recovery));
         runtime.transport.connect(&parts.endpoints);
-        self.base
-            .blocker
-            .set_peers(Arc::<PeerRpc>::downgrade(&parts.rpc));
         self.mode.join(parts.cluster.clone());
     }
 

@@ -54,12 +54,14 @@ pub struct Node {
     pub(crate) replica_commands: Arc<ReplicaCommands>,
     pub(crate) formation: Arc<Formation>,
     pub(crate) mode: Arc<Mode>,
-    /// Owns the parts of the second phase, once `mode` says that the node is a member.
+    /// Owns the parts of the second phase. Empty while the node is not a member; only `mode` says
+    /// whether it is standalone.
     pub(crate) cluster: Arc<OnceLock<Arc<ClusterNode>>>,
     pub(crate) admin: Admin,
     /// State that higher layers keep for this node.
     pub(crate) extensions: Extensions,
-    /// Answers the admin requests that arrive from other nodes. The binary registers it.
+    /// Answers the admin requests that arrive from other nodes. Empty until the binary, which
+    /// is a higher layer, calls [`Node::set_admin_handler`].
     pub(crate) admin_handler: OnceLock<Arc<dyn AdminHandler>>,
 }
 
@@ -295,7 +297,8 @@ impl Node {
         crate::base::random::name(prefix)
     }
 
-    /// The cluster runtime. `None` on a standalone node, and while a member looks for its cluster.
+    /// The cluster runtime. `None` while the node is not a member, which includes the time in which
+    /// it looks for its cluster. [`Queues::is_replicated`] says whether it is configured for one.
     pub fn cluster(&self) -> Option<&Arc<ClusterNode>> {
         self.cluster.get()
     }

@@ -1,6 +1,6 @@
 //! The first phase of construction: the parts that every node has, each built from those below it.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use leveret_storage::disk::Disk;
 
@@ -30,27 +30,27 @@ fn member_part<T: ?Sized + 'static>(
 impl Node {
     pub(crate) fn new(
         base: Arc<Base>,
+        mode: Arc<Mode>,
         rules: Rules,
         groups: Vec<Arc<QueueGroup>>,
         disk: Arc<dyn Disk>,
     ) -> Node {
-        let (rules, mode, cluster) = (Arc::new(rules), Mode::new(&base), Arc::default());
+        let (rules, cluster) = (Arc::new(rules), Arc::default());
         let membership = || member_part(&cluster, |it| it.membership().clone());
         let drainer = member_part(&cluster, |it| it.drainer().clone());
         let placement = member_part(&cluster, |it| it.placement().clone());
         let copies = member_part::<dyn CopySource>(&cluster, |it| it.repair().clone());
-        let (metadata, queues) = MetadataLog::new(&base, &mode, &rules, groups);
+        let damage = Arc::new(Damage::open(&base, disk));
+        // The scrubber holds the queues, which report failed reads back to it.
+        let mut lower = None;
+        let scrubber = Arc::new_cyclic(|scrubber: &Weak<Scrubber>| {
+            let built = MetadataLog::new(&base, &mode, &rules, groups, scrubber.clone());
+            let queues = lower.insert(built).1.clone();
+            Scrubber::new(base.clone(), mode.clone(), queues, damage.clone(), copies)
+        });
+        let (metadata, queues) = lower.expect("new_cyclic runs its closure");
         let definitions = Arc::new(Definitions::new(&base, &rules, &queues, &metadata));
         let incoming = Arc::default();
-        let damage = Arc::new(Damage::open(&base, disk));
-        let scrubber = Scrubber::new(
-            base.clone(),
-            mode.clone(),
-            queues.clone(),
-            damage.clone(),
-            copies,
-        );
-        queues.set_read_repair(Arc::<Scrubber>::downgrade(&scrubber));
         let storage = Storage::new(base.clone(), mode.clone(), queues.clone(), metadata.clone());
         let admin_lock = Arc::new(AdminLock::default());
         let formation = Formation::new(
