@@ -9,13 +9,18 @@ from pathlib import Path
 
 from harness.servers import Leveret
 
-SHELL_BLOCK = re.compile(r"^([ \t]*)```sh[ \t]*\n(.*?)^\1```[ \t]*$", re.MULTILINE | re.DOTALL)
+BLOCK = re.compile(r"^([ \t]*)```(\w+)[ \t]*\n(.*?)^\1```[ \t]*$", re.MULTILINE | re.DOTALL)
 TIMEOUT_S = 240
 
 
+def code_blocks(path: Path | str, language: str) -> list[str]:
+    """Returns the text of each fenced block of a language in a Markdown file, in order and without the indentation of a list."""
+    return [textwrap.dedent(block) for _, tag, block in BLOCK.findall(Path(path).read_text(encoding="utf-8")) if tag == language]
+
+
 def shell_blocks(path: Path | str) -> list[str]:
-    """Returns the text of each fenced `sh` block of a Markdown file, in order and without the indentation of a list."""
-    return [textwrap.dedent(block) for _, block in SHELL_BLOCK.findall(Path(path).read_text(encoding="utf-8"))]
+    """Returns the `sh` blocks of a Markdown file."""
+    return code_blocks(path, "sh")
 
 
 def shell_block(path: Path, text: str) -> str:
