@@ -339,7 +339,7 @@ pub(super) async fn keep(
                 // The exit of a peer has its own warning.
                 let has_exited = inner.board.state(entry.peer.node).0 == PeerState::Gone
                     && matches!(error, DialError::Nobody(_));
-                if has_exited || super::rejection::is_from_starting_peer(&error) {
+                if has_exited || super::NotReady::of(&error).is_some() {
                     tracing::debug!(peer = %entry.address(), "{text}");
                 } else if text != complaint && purpose == Purpose::Raft {
                     tracing::warn!(

@@ -64,7 +64,7 @@ use entry::{Entry, slot};
 use events::Board;
 use liveness::{ContactRecorder, heartbeat, heartbeats, watch};
 use places::Places;
-use rejection::{NO_CLUSTER, NO_MEMBERS, Rejection, UNKNOWN_MEMBER};
+use rejection::{NotReady, Rejection};
 use versions::Versions;
 
 /// The maximum size of a status.
@@ -138,7 +138,7 @@ impl Inner {
             return Ok(());
         }
         if me.cluster == [0; 16] {
-            return Err(format!("{} {NO_CLUSTER}", me.name));
+            return Err(format!("{} {}", me.name, NotReady::NoCluster.text()));
         }
         if hello.cluster != me.cluster {
             return Err(format!("{} is a member of another cluster", me.name));
@@ -152,8 +152,13 @@ impl Inner {
                 ));
             }
             return Err(match entries.is_empty() {
-                true => format!("{} {NO_MEMBERS}", me.name),
-                false => format!("{} {UNKNOWN_MEMBER} {}", me.name, hello.node),
+                true => format!("{} {}", me.name, NotReady::NoMembers.text()),
+                false => format!(
+                    "{} {} {}",
+                    me.name,
+                    NotReady::UnknownMember.text(),
+                    hello.node
+                ),
             });
         };
         if entry.peer.address.name != hello.name {

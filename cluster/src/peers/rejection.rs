@@ -9,25 +9,44 @@ use tokio::time::Instant;
 use super::DialError;
 use crate::wire::handshake::HandshakeError;
 
-/// The reason that a node gives before it has found its cluster.
-pub(super) const NO_CLUSTER: &str = "is not a member of a cluster yet";
-/// The reason that a node gives before it has read the list of members.
-pub(super) const NO_MEMBERS: &str = "has not read the list of members yet";
-/// The reason that a node gives before it has learned of a member. It has checked the cookie and
-/// the cluster's id by then, and a removed member gets another reason.
-pub(super) const UNKNOWN_MEMBER: &str = "has no member with node id";
-
 /// Handshakes that fail for less than this can be those of an exiting process.
 const REJECTION_MIN: Duration = Duration::from_secs(3);
 
-/// Whether the peer refused only because it has not finished starting or catching up.
-pub(super) fn is_from_starting_peer(error: &DialError) -> bool {
-    let DialError::Handshake(HandshakeError::Refused { reason, .. }) = error else {
-        return false;
-    };
-    [NO_CLUSTER, NO_MEMBERS, UNKNOWN_MEMBER]
-        .iter()
-        .any(|it| reason.contains(it))
+/// Why a node refuses a handshake while it is starting or catching up.
+#[derive(Clone, Copy)]
+pub(super) enum NotReady {
+    /// It has not found its cluster.
+    NoCluster,
+    /// It has not read the list of members.
+    NoMembers,
+    /// It has not learned of this member. It has checked the cookie and the cluster's id by then,
+    /// and a removed member gets another reason.
+    UnknownMember,
+}
+
+impl NotReady {
+    /// The words that follow the node's name in its refusal.
+    pub(super) fn text(self) -> &'static str {
+        match self {
+            NotReady::NoCluster => "is not a member of a cluster yet",
+            NotReady::NoMembers => "has not read the list of members yet",
+            NotReady::UnknownMember => "has no member with node id",
+        }
+    }
+
+    /// Parses a peer's refusal.
+    pub(super) fn of(error: &DialError) -> Option<NotReady> {
+        let DialError::Handshake(HandshakeError::Refused { reason, .. }) = error else {
+            return None;
+        };
+        [
+            NotReady::NoCluster,
+            NotReady::NoMembers,
+            NotReady::UnknownMember,
+        ]
+        .into_iter()
+        .find(|it| reason.contains(it.text()))
+    }
 }
 
 /// The outcome of the latest handshakes with a peer.
@@ -55,7 +74,7 @@ impl Rejection {
             _ => last,
         };
         *self = match error {
-            Some(error) if is_from_starting_peer(error) => Rejection::Starting,
+            Some(error) if NotReady::of(error).is_some() => Rejection::Starting,
             Some(DialError::Handshake(error)) if !matches!(error, HandshakeError::TimedOut) => {
                 Rejection::Failing {
                     first,

@@ -2,11 +2,9 @@
 
 use std::collections::VecDeque;
 
-use leveret_client::amqp::Delivery;
+use leveret_client::amqp::{Delivery, STREAM_OFFSET};
 use leveret_protocol::{FieldTable, FieldValue, PropertiesRef};
 use serde::{Deserialize, Serialize};
-
-pub(crate) const OFFSET: &str = "x-stream-offset";
 
 /// The offset of a message, and a hash of its id, timestamp, length and first 1,024 bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -18,7 +16,11 @@ impl Mark {
             PropertiesRef::new(&delivery.content.properties),
             &delivery.content.body,
         );
-        let offset = properties.headers()?.get(OFFSET.as_bytes())?.value().ok()?;
+        let offset = properties
+            .headers()?
+            .get(STREAM_OFFSET.as_bytes())?
+            .value()
+            .ok()?;
         let numbers =
             [properties.timestamp().unwrap_or(0), body.len() as u64].map(u64::to_le_bytes);
         let id = properties.message_id().unwrap_or_default().iter();
@@ -59,15 +61,15 @@ impl Position {
     pub fn resume(&self, configured: &FieldTable) -> FieldTable {
         let mut arguments = configured.clone();
         let is_at_end = configured
-            .get(OFFSET)
+            .get(STREAM_OFFSET)
             .is_none_or(|it| matches!(it.as_text(), Some("next" | "last")));
         match self.next {
             _ if self.is_queue => {}
             Some(next) => {
-                arguments.insert(OFFSET, self.last.map_or(next, |last| last.0));
+                arguments.insert(STREAM_OFFSET, self.last.map_or(next, |last| last.0));
             }
             None if is_at_end => {
-                arguments.insert(OFFSET, FieldValue::Timestamp(self.since_s));
+                arguments.insert(STREAM_OFFSET, FieldValue::Timestamp(self.since_s));
             }
             None => {}
         }

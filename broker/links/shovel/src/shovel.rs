@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use leveret_client::amqp::uri::{Uri, VHOST};
-use leveret_client::amqp::{Client, Closed, Delivery, short};
+use leveret_client::amqp::{Client, CloseCause, Closed, Delivery, short};
 use leveret_protocol::method::{QueueBind, QueueDeclare, QueueDelete, QueueUnbind};
 use leveret_protocol::{FieldTable, Method, ReplyCode};
 use parking_lot::Mutex;
@@ -589,8 +589,7 @@ impl Shovel {
         while !transfer.is_done()
             && let Err(closed) = transfer.source().call(consume.clone()).await
         {
-            if !closed.is(ReplyCode::PreconditionFailed)
-                || !closed.to_string().contains(crate::position::OFFSET)
+            if closed.cause() != Some(CloseCause::OffsetRefused)
                 || consume.arguments == definition.consumer_arguments
             {
                 return Err(Failure::Source(closed));

@@ -82,7 +82,7 @@ pub use placement::{
     ReplicaRequest, ReplicaState,
 };
 pub use policy::{ApplyTo, Policy, parse_max_age, policy_keys};
-pub use refusal::Refusal;
+pub use refusal::{Refusal, RefusalCause};
 pub use routing::{HopLimit, RECEIVED_FROM, has_visited};
 pub use routing::{MessageAttributes, NoAttributes, Publication};
 pub use share::Tenant;

@@ -70,3 +70,63 @@ impl fmt::Display for Refusal {
 }
 
 impl std::error::Error for Refusal {}
+
+/// A cause that a caller decides by, and that the reply code does not show.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum RefusalCause {
+    /// The user lacks a permission on a queue, an exchange or a topic.
+    MissingPermission,
+    /// The queue or exchange exists with another durability.
+    OtherDurability,
+    /// The vhost has reached `max-connections`.
+    VhostConnectionLimit,
+    /// The vhost has reached `max-queues`.
+    VhostQueueLimit,
+    /// The user has reached `max-connections`.
+    UserConnectionLimit,
+    /// The user has reached `max-channels`.
+    UserChannelLimit,
+}
+
+impl RefusalCause {
+    /// Parses the text of a [`Refusal`]. A refusal travels between nodes, also those of earlier
+    /// releases, as a code and RabbitMQ's text, so it cannot carry its cause.
+    ///
+    /// Each text is recognised by its start, which precedes the names that a client has chosen.
+    pub fn of(text: &str) -> Option<RefusalCause> {
+        use RefusalCause::*;
+        // The start of a text, a later part of it, and its cause. The first match decides.
+        let known = [
+            (
+                "access to vhost '",
+                "': connection limit (",
+                Some(VhostConnectionLimit),
+            ),
+            ("access to vhost '", "", None),
+            ("access to ", " refused for user ", Some(MissingPermission)),
+            ("configure access to ", "", Some(MissingPermission)),
+            ("write access to ", "", Some(MissingPermission)),
+            ("read access to ", "", Some(MissingPermission)),
+            ("inequivalent arg 'durable'", "", Some(OtherDurability)),
+            (
+                "cannot declare queue '",
+                "': queue limit in vhost '",
+                Some(VhostQueueLimit),
+            ),
+            (
+                "connection refused for user '",
+                "': user connection limit (",
+                Some(UserConnectionLimit),
+            ),
+            (
+                "number of channels opened for user '",
+                "",
+                Some(UserChannelLimit),
+            ),
+        ];
+        let mut rows = known.into_iter();
+        rows.find(|(start, part, _)| text.starts_with(start) && text.contains(part))?
+            .2
+    }
+}

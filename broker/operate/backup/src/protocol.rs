@@ -11,9 +11,6 @@ use leveret_queue::QueueId;
 use leveret_topology::Command;
 use serde::{Deserialize, Serialize};
 
-/// The start of the error of a backup that has met damaged data.
-pub(crate) const UNREADABLE: &str = "cannot read a message from the disk";
-
 /// The control commands that [`crate::handle`] answers. The second and fourth move data, and come
 /// too often to be logged.
 pub const VERBS: [&str; 4] = ["backup", "backup_read", "restore", "restore_write"];

@@ -5,7 +5,7 @@
 
 use crate::args::Invocation;
 use crate::commands::describe;
-use crate::protocol::{Failure, exit};
+use crate::protocol::{Failure, FailureCause};
 use crate::tools::Tool;
 
 const FUNCTION: &str = "rabbit_access_control:check_user_pass_login";
@@ -40,10 +40,7 @@ pub(crate) fn rewrite(tool: Tool, invocation: &mut Invocation) -> bool {
 pub(crate) fn term(result: Result<(), Failure>) -> Result<&'static str, Failure> {
     match result {
         Ok(()) => Ok("{ok,user}\n"),
-        Err(failure)
-            if failure.code == exit::DATA_ERROR
-                && failure.text.contains("failed to authenticate user") =>
-        {
+        Err(failure) if failure.cause() == Some(FailureCause::InvalidLogin) => {
             Ok("{refused,\"invalid credentials\",[]}\n")
         }
         Err(failure) => Err(failure),
@@ -89,6 +86,7 @@ fn binary(text: &str) -> Option<(String, &str)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::protocol::exit;
 
     #[test]
     fn password_check_must_be_the_whole_expression() {

@@ -169,6 +169,50 @@ impl Failure {
         let value = Some(value);
         Failure { value, ..self }
     }
+
+    /// The failure of `authenticate_user`, for [`FailureCause::InvalidLogin`].
+    pub fn invalid_login(user: &str, why: &str) -> Failure {
+        Failure::new(
+            exit::DATA_ERROR,
+            format!("{INVALID_LOGIN} \"{user}\"\n{why}"),
+        )
+    }
+
+    /// The failure of a backup, for [`FailureCause::UnreadableMessage`].
+    pub fn unreadable_message(why: &str) -> Failure {
+        Failure::new(exit::UNAVAILABLE, format!("{UNREADABLE_MESSAGE}: {why}"))
+    }
+
+    /// Parses the cause. A node of any release sends only an exit code and a text.
+    pub fn cause(&self) -> Option<FailureCause> {
+        let text = &self.text;
+        if text.contains("\nline ") && text.contains(PARTIAL_IMPORT) {
+            Some(FailureCause::PartialImport)
+        } else if self.code == exit::DATA_ERROR && text.contains(INVALID_LOGIN) {
+            Some(FailureCause::InvalidLogin)
+        } else if text.contains(UNREADABLE_MESSAGE) {
+            Some(FailureCause::UnreadableMessage)
+        } else {
+            None
+        }
+    }
+}
+
+const INVALID_LOGIN: &str = "Error: failed to authenticate user";
+const UNREADABLE_MESSAGE: &str = "cannot read a message from the disk";
+/// The end of a text that `tools/messages/import.rs` in the node writes.
+const PARTIAL_IMPORT: &str = " later ones are imported";
+
+/// A cause that a tool decides by, and that the exit code does not show.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum FailureCause {
+    /// The node has checked a password and refused it.
+    InvalidLogin,
+    /// A backup has met damaged data, which the node then repairs or sets aside.
+    UnreadableMessage,
+    /// An import has stored every line before the one that the text names.
+    PartialImport,
 }
 
 /// The socket's name in the data directory.
@@ -214,5 +258,13 @@ mod tests {
         let line = serde_json::to_string(&reply).unwrap();
         assert!(!line.contains('\n'), "{line}");
         assert_eq!(serde_json::from_str::<Reply>(&line).unwrap(), reply);
+    }
+
+    #[test]
+    fn only_an_import_that_stored_the_earlier_lines_is_partial() {
+        let cause = |text| Failure::new(exit::DATA_ERROR, text).cause();
+        let stopped = "line 3: the queue is full. The earlier lines and 0 later ones are imported";
+        assert_eq!(cause(stopped), Some(FailureCause::PartialImport));
+        assert_eq!(cause("line 3: the line is not UTF-8 text"), None);
     }
 }

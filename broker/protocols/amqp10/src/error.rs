@@ -1,7 +1,7 @@
 //! Errors, and the endpoint that each one ends.
 
 use leveret_amqp10_codec::{Malformed, Value, descriptor, encode};
-use leveret_node::session::{ClientSession, Fault};
+use leveret_node::session::{ClientSession, Fault, FaultCause};
 use leveret_protocol::ReplyCode;
 
 pub const DECODE_ERROR: &str = "amqp:decode-error";
@@ -115,7 +115,7 @@ impl From<Fault> for Error {
             ReplyCode::ResourceLocked => (Scope::Link, "amqp:resource-locked"),
             ReplyCode::NotAllowed => (Scope::Link, NOT_ALLOWED),
             ReplyCode::NotImplemented => (Scope::Link, NOT_IMPLEMENTED),
-            _ if fault.text.starts_with("user_id property") => (Scope::Link, UNAUTHORIZED),
+            _ if fault.cause() == Some(FaultCause::ForeignUserId) => (Scope::Link, UNAUTHORIZED),
             _ => (Scope::Link, PRECONDITION_FAILED),
         };
         Error {

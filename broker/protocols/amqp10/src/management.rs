@@ -5,11 +5,11 @@ use leveret_amqp10_codec::descriptor::{AMQP_VALUE, APPLICATION_PROPERTIES, DATA,
 use leveret_amqp10_codec::encode::{self, STRING};
 use leveret_amqp10_codec::message::table::{put_table, text, to_table};
 use leveret_node::session::{
-    BindingSpec, Channels, ClientSession, DeclaredQueue, ExchangeSpec, Fault, Location, QueueSpec,
-    SessionChannel,
+    BindingSpec, Channels, ClientSession, DeclaredQueue, ExchangeSpec, Fault, FaultCause, Location,
+    QueueSpec, SessionChannel,
 };
 use leveret_protocol::{FieldTable, ReplyCode};
-use leveret_topology::{Destination, Name};
+use leveret_topology::{Destination, Name, RefusalCause};
 use sha2::{Digest, Sha256};
 
 use crate::address::{NAME_BYTES_MAX, escape, unescape};
@@ -234,7 +234,7 @@ impl Request {
 
 /// Whether the user lacks a permission. A reserved name has the same reply code.
 fn is_forbidden(fault: &Fault) -> bool {
-    fault.code == ReplyCode::AccessRefused && fault.text.contains("refused for user")
+    fault.cause() == Some(FaultCause::Refused(RefusalCause::MissingPermission))
 }
 
 fn refusal(fault: Fault, method: &str) -> error::Result<Response> {

@@ -1,8 +1,7 @@
 //! The reasons for which a request fails or a connection ends (section 2.4).
 
-use leveret_node::session::{ClientSession, Fault};
+use leveret_node::session::{ClientSession, Fault, FaultCause};
 use leveret_protocol::ReplyCode;
-use leveret_topology::SESSION_TAKEN_OVER;
 
 /// A reason code of MQTT 5.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,23 +87,20 @@ impl Failure {
                 NotAuthorized | ImplementationSpecific | QuotaExceeded
             )
     }
-
-    /// The node closes the connection with this text.
-    pub fn forced(text: String) -> Failure {
-        let reason = match text.as_str() {
-            SESSION_TAKEN_OVER => Reason::TakenOver,
-            leveret_node::STOPPED => Reason::ShuttingDown,
-            "credential expired" => Reason::MaximumConnectTime,
-            _ => Reason::AdministrativeAction,
-        };
-        reason.because(text)
-    }
 }
 
 impl From<Fault> for Failure {
     fn from(fault: Fault) -> Failure {
         let reason = match fault.code {
-            ReplyCode::ConnectionForced => return Failure::forced(fault.text),
+            ReplyCode::ConnectionForced => {
+                let reason = match fault.cause() {
+                    Some(FaultCause::TakenOver) => Reason::TakenOver,
+                    Some(FaultCause::Shutdown) => Reason::ShuttingDown,
+                    Some(FaultCause::CredentialExpired) => Reason::MaximumConnectTime,
+                    _ => Reason::AdministrativeAction,
+                };
+                return reason.because(fault.text);
+            }
             ReplyCode::AccessRefused | ReplyCode::NotAllowed => Reason::NotAuthorized,
             ReplyCode::ResourceError => Reason::QuotaExceeded,
             ReplyCode::InternalError => Reason::Unspecified,

@@ -106,10 +106,7 @@ pub fn authenticate(node: &Node, request: &Request) -> Result {
     };
     match checked {
         Ok(()) => Ok(Output::Message("Success".to_owned()).into()),
-        Err(why) => {
-            let text = format!("Error: failed to authenticate user \"{name}\"\n{why}");
-            Err(Failure::new(exit::DATA_ERROR, text))
-        }
+        Err(why) => Err(Failure::invalid_login(name, &why)),
     }
 }
 

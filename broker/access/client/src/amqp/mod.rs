@@ -39,6 +39,8 @@ use content::PartialMessage;
 pub const MESSAGE_BYTES_MAX: u64 = 512 << 20;
 /// Output backlog in bytes above which a transfer stops reading from its source.
 pub const BACKLOG_BYTES: usize = 512 << 10;
+/// The consumer argument, the header and the annotation with a message's offset in a stream.
+pub const STREAM_OFFSET: &str = "x-stream-offset";
 /// Largest frame size negotiated with a remote broker.
 const FRAME_MAX: u32 = 128 << 10;
 /// The number of the client's only channel.
@@ -79,6 +81,31 @@ impl Closed {
     pub fn is(&self, code: ReplyCode) -> bool {
         matches!(self, Closed::Refused(number, _) if *number == code.code())
     }
+
+    /// Parses the cause. Another broker sends only a reply code and a text.
+    pub fn cause(&self) -> Option<CloseCause> {
+        let Closed::Refused(_, text) = self else {
+            return None;
+        };
+        if text.starts_with("NOT_FOUND - no queue ") {
+            Some(CloseCause::NoQueue)
+        } else if self.is(ReplyCode::PreconditionFailed) && text.contains(STREAM_OFFSET) {
+            Some(CloseCause::OffsetRefused)
+        } else {
+            None
+        }
+    }
+}
+
+/// A cause that a caller decides by, and that the reply code does not show.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum CloseCause {
+    /// The queue does not exist. RabbitMQ uses the same code when a queue's node is down or
+    /// unresponsive, but then its messages still exist.
+    NoQueue,
+    /// The queue refuses a consumer's [`STREAM_OFFSET`], which only a stream takes.
+    OffsetRefused,
 }
 
 /// An event from the peer, as [`Client::step`] returns it.

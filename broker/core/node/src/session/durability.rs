@@ -4,13 +4,9 @@
 //! The session checks the declare with the existing durability. Replicas apply commands strictly,
 //! so nodes with different settings cannot diverge.
 
-use leveret_protocol::ReplyCode;
-use leveret_topology::{DeclareExchange, DeclareQueue, Resource, Topology};
+use leveret_topology::{DeclareExchange, DeclareQueue, RefusalCause, Resource, Topology};
 
-use super::{ClientSession, Fault};
-
-/// The start of the refusal of another durability. It is RabbitMQ's text, which clients match too.
-const REFUSAL: &str = "inequivalent arg 'durable'";
+use super::{ClientSession, Fault, FaultCause};
 
 impl ClientSession {
     /// `declare` with the existing queue's durability, if that differs and may.
@@ -49,7 +45,7 @@ impl ClientSession {
     /// with another durability. The caller then starts again, and finds that object.
     pub(super) fn lost_durability_race<T>(&self, result: &Result<T, Fault>) -> bool {
         let is_refusal = |fault: &Fault| {
-            fault.code == ReplyCode::PreconditionFailed && fault.text.starts_with(REFUSAL)
+            fault.cause() == Some(FaultCause::Refused(RefusalCause::OtherDurability))
         };
         self.base.behaviour.redeclare_ignores_durability
             && self.has_proposed()

@@ -14,6 +14,7 @@ use leveret_topology::{
 use parking_lot::Mutex;
 
 use super::channels::each;
+use super::fault::CREDENTIAL_EXPIRED;
 use super::{Channels, ClientSession, Fault, Peer, SessionChannel};
 use crate::Base;
 use crate::clients::outbox::Event;
@@ -164,7 +165,7 @@ impl ClientSession {
             return;
         };
         let outbox = Arc::clone(&self.outbox);
-        let close = move || outbox.push(Event::Close("credential expired".to_owned()));
+        let close = move || outbox.push(Event::Close(CREDENTIAL_EXPIRED.to_owned()));
         let left = external.identity.as_ref().and_then(|it| it.time_left());
         external.expiry = left.map(|left| external.auth.after(left, close));
     }

@@ -2,9 +2,30 @@
 
 use leveret_protocol::ReplyCode;
 use leveret_storage::AppendError;
-use leveret_topology::Refusal;
+use leveret_topology::{Refusal, RefusalCause, SESSION_TAKEN_OVER};
 
 use crate::clients::pending_reply::Answer;
+
+/// The text with which a connection is closed when its token expires.
+pub(super) const CREDENTIAL_EXPIRED: &str = "credential expired";
+/// The start of the text of [`FaultCause::ForeignUserId`].
+const FOREIGN_USER_ID: &str = "user_id property set to";
+
+/// A cause that a protocol decides by, and that the reply code does not show.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum FaultCause {
+    /// The topology has refused the request.
+    Refused(RefusalCause),
+    /// A message's `user_id` names another user than its publisher.
+    ForeignUserId,
+    /// Another connection has claimed the stored session.
+    TakenOver,
+    /// The node stops.
+    Shutdown,
+    /// The client's token has expired.
+    CredentialExpired,
+}
 
 /// The reason why a request failed, as an AMQP 0-9-1 exception that other protocols translate. The
 /// reply code decides whether the channel or the whole connection is closed.
@@ -67,6 +88,29 @@ impl Fault {
     /// Creates a 406 PRECONDITION_FAILED channel exception.
     pub fn precondition(text: impl Into<String>) -> Fault {
         Fault::new(ReplyCode::PreconditionFailed, text)
+    }
+
+    pub(super) fn foreign_user_id(user_id: &[u8], user: &str) -> Fault {
+        let user_id = String::from_utf8_lossy(user_id);
+        Fault::precondition(format!(
+            "{FOREIGN_USER_ID} '{user_id}' but authenticated user was '{user}'"
+        ))
+    }
+
+    /// The cause, if it is one that callers tell apart. Programs and other nodes create faults from
+    /// a code and a text alone, so this is the one place that parses the text.
+    pub fn cause(&self) -> Option<FaultCause> {
+        match (self.code, self.text.as_str()) {
+            (ReplyCode::ConnectionForced, SESSION_TAKEN_OVER) => Some(FaultCause::TakenOver),
+            (ReplyCode::ConnectionForced, crate::STOPPED) => Some(FaultCause::Shutdown),
+            (ReplyCode::ConnectionForced, CREDENTIAL_EXPIRED) => {
+                Some(FaultCause::CredentialExpired)
+            }
+            // An operator has chosen the text.
+            (ReplyCode::ConnectionForced, _) => None,
+            (_, text) if text.starts_with(FOREIGN_USER_ID) => Some(FaultCause::ForeignUserId),
+            (_, text) => RefusalCause::of(text).map(FaultCause::Refused),
+        }
     }
 }
 

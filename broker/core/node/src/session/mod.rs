@@ -75,7 +75,7 @@ pub use channels::{Channels, generations};
 pub use connection::{Flow, Heartbeats, Lifecycle, ProtocolConnection, Reading};
 pub use declare::{BindingSpec, DeclaredQueue, ExchangeSpec, QueueSpec};
 pub use encoder::{Content, Encoder, Outgoing, Recipient};
-pub use fault::Fault;
+pub use fault::{Fault, FaultCause};
 pub use holds::Holds;
 pub use leveret_queue::amendment::put_annotation;
 pub use leveret_queue::memory::{Area, Charge};

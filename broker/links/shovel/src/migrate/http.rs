@@ -68,6 +68,11 @@ impl Http {
         self.send(Method::PUT, path, body).await.map(|_| ())
     }
 
+    /// The status of the response to a GET of a path below `/api`.
+    pub(crate) async fn status(&self, path: &str) -> Result<u16, String> {
+        Ok(self.exchange(Method::GET, path, Bytes::new()).await?.status)
+    }
+
     async fn send(&self, method: Method, path: &str, body: Bytes) -> Result<Bytes, String> {
         let place = self.address.place();
         let response = self.exchange(method, path, body).await;

@@ -1,6 +1,6 @@
 //! The connections to both brokers, and the questions that a migration asks over them.
 
-use leveret_client::amqp::{Client, Closed, short};
+use leveret_client::amqp::{Client, CloseCause, Closed, short};
 use leveret_protocol::method::{QueueDeclare, QueueDelete};
 use leveret_protocol::{Method, ReplyCode};
 
@@ -74,19 +74,13 @@ pub async fn counts(source: &mut Client, name: &str) -> Result<(u64, u32), Troub
     match source.call(declare).await {
         Ok(Method::QueueDeclareOk(ok)) => Ok((ok.message_count.into(), ok.consumer_count)),
         Ok(other) => Err(Trouble::Connection(format!("source: {}", other.name()))),
-        Err(why) if is_gone(&why) => {
+        Err(why) if why.cause() == Some(CloseCause::NoQueue) => {
             // The queue was deleted meanwhile, probably by auto-delete.
             source.open_again().await.map_err(to_us)?;
             Ok((0, 0))
         }
         Err(why) => Err(to_us(why)),
     }
-}
-
-/// Whether the error means that the queue does not exist. RabbitMQ uses the same code when a
-/// queue's node is down or unresponsive, but then its messages still exist.
-pub fn is_gone(why: &Closed) -> bool {
-    matches!(why, Closed::Refused(_, text) if text.starts_with("NOT_FOUND - no queue "))
 }
 
 pub fn refused_login(side: &str, why: Closed, hint: &str) -> Trouble {

@@ -1,6 +1,7 @@
 //! Tests of the whole state machine.
 
 mod captured;
+mod causes;
 mod lifecycle;
 mod policies;
 mod policy_changes;

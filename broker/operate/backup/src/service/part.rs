@@ -13,9 +13,9 @@ use leveret_topology::QueueInfo;
 use rustc_hash::FxHashMap;
 
 use super::leases::Leases;
-use super::{refused, temporary};
+use super::temporary;
 use crate::format::{MessageRecord, Place};
-use crate::protocol::{CapturedQueue, Done, PartStep, UNREADABLE, malformed};
+use crate::protocol::{CapturedQueue, Done, PartStep, malformed};
 
 /// Approximate size of a chunk.
 pub(super) const CHUNK_BYTES: usize = 1 << 20;
@@ -196,7 +196,7 @@ impl Messages {
             let next = next.map_err(|StoreError(reason)| {
                 // The next backup then finds the damaged messages repaired or set aside.
                 node.scrubber().resolve_damage();
-                refused(format!("{UNREADABLE}: {reason}"))
+                Failure::unreadable_message(&reason)
             })?;
             match next {
                 Some(message) => self.begin_message(message, &positions, &mut data),

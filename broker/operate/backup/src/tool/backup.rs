@@ -5,12 +5,12 @@ use std::path::Path;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
-use leveret_ctl::protocol::{Failure, exit};
+use leveret_ctl::protocol::{Failure, FailureCause, exit};
 use leveret_host::Age;
 
 use super::{Client, Options, Progress, with_note};
 use crate::format::{FormatError, Reader, Record};
-use crate::protocol::{Step, UNREADABLE};
+use crate::protocol::Step;
 
 /// While clients publish, the backup pauses this many times as long as it has worked.
 const PAUSE_FACTOR: u32 = 5;
@@ -30,7 +30,8 @@ pub(super) fn run(options: &Options<'_>, progress: &mut Progress) -> Result<(), 
             loop {
                 match write_file(path, &mut pull) {
                     Err(failure)
-                        if failure.text.contains(UNREADABLE) && restarts.next().is_some() =>
+                        if failure.cause() == Some(FailureCause::UnreadableMessage)
+                            && restarts.next().is_some() =>
                     {
                         eprintln!(
                             "The node has found damaged data, so the backup starts again. Run \

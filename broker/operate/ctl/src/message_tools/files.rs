@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::{CANCELLED, Result, Tool, array, catch_interrupts, is_interrupted, number};
 use crate::messages::counted;
-use crate::protocol::{Failure, exit};
+use crate::protocol::{Failure, FailureCause, exit};
 
 /// A chunk of an import ends at this size.
 const CHUNK_BYTES: usize = 1 << 20;
@@ -145,9 +145,11 @@ impl<'a> Tool<'a> {
         catch_interrupts()?;
         let done = self
             .send_lines(&file, &mut next_line, Some(total))
-            .map_err(|it| match it.text.contains("\nline ") {
-                true => with_note(it, "Continue at that line with --from-line."),
-                false => with_note(it, &format!("Continue with --from-line {next_line}.")),
+            .map_err(|it| match it.cause() {
+                Some(FailureCause::PartialImport) => {
+                    with_note(it, "Continue at that line with --from-line.")
+                }
+                _ => with_note(it, &format!("Continue with --from-line {next_line}.")),
             })?;
         self.print(&format!("Imported {}.\n", counted(done, "message")))
     }

@@ -1,5 +1,7 @@
 //! Findings about virtual hosts and users that take no more clients or queues.
 
+use leveret_topology::RefusalCause;
+
 use crate::diagnosis::Severity::{Serious, Warning};
 use crate::diagnosis::{Finding, Kind};
 use crate::facts::{MoreFacts, Scope};
@@ -52,15 +54,15 @@ impl Limit {
         }
     }
 
-    /// Whether a refusal has RabbitMQ's reply text for this limit.
+    /// Whether this limit is the cause of a refusal, which any node may have reported.
     pub(super) fn has_caused(&self, refusal: &Refusal) -> bool {
-        let (owner, text) = match self.what {
-            Limited::VhostConnections => (&refusal.vhost, ": connection limit ("),
-            Limited::VhostQueues => (&refusal.vhost, "queue limit in vhost"),
-            Limited::UserConnections => (&refusal.user, "user connection limit ("),
-            Limited::UserChannels => (&refusal.user, "allowed user limit of ("),
+        let (owner, cause) = match self.what {
+            Limited::VhostConnections => (&refusal.vhost, RefusalCause::VhostConnectionLimit),
+            Limited::VhostQueues => (&refusal.vhost, RefusalCause::VhostQueueLimit),
+            Limited::UserConnections => (&refusal.user, RefusalCause::UserConnectionLimit),
+            Limited::UserChannels => (&refusal.user, RefusalCause::UserChannelLimit),
         };
-        *owner == self.owner && refusal.reason.contains(text)
+        *owner == self.owner && RefusalCause::of(&refusal.reason) == Some(cause)
     }
 }
 

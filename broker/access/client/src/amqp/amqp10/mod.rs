@@ -312,9 +312,10 @@ impl Connection {
         }
         put_frame(out, 0, DETACH, &[Uint(0), Bool(closed.flag()?)]);
         Err(match describe(error) {
+            // Both get the reply code that they have in AMQP 0-9-1, which `Closed::cause` expects.
             Some((condition, text))
                 if send::is_about_the_message(condition) && self.sender.has_unsettled()
-                    || text.contains(receive::OFFSET) =>
+                    || text.contains(super::STREAM_OFFSET) =>
             {
                 Closed::Refused(ReplyCode::PreconditionFailed.code(), text)
             }

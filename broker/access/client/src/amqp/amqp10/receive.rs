@@ -11,10 +11,9 @@ use leveret_protocol::properties::PropertiesEdit;
 use leveret_protocol::{FieldTable, FieldValue, PropertiesRef, ShortStr};
 
 use super::{Connection, State};
+use crate::amqp::STREAM_OFFSET;
 use crate::amqp::{Closed, Content, MESSAGE_BYTES_MAX};
 
-/// The consumer argument, the header and the annotation with a message's offset in a stream.
-pub(super) const OFFSET: &str = "x-stream-offset";
 /// The window of a consumer without a prefetch count.
 const WINDOW_DEFAULT: u32 = 1000;
 
@@ -47,7 +46,7 @@ impl Receiver {
     /// Takes the offset from a consumer's arguments. Only a number shows that the source is a
     /// stream; other sources may refuse the filter.
     pub fn start_at(&mut self, arguments: &FieldTable) {
-        (self.offset, self.since_s) = match arguments.get(OFFSET) {
+        (self.offset, self.since_s) = match arguments.get(STREAM_OFFSET) {
             Some(FieldValue::Timestamp(since_s)) => (None, Some(*since_s)),
             offset => (offset.and_then(FieldValue::as_integer), None),
         };
@@ -90,10 +89,10 @@ fn delivery(message: &[u8]) -> Result<(BasicDeliver, Content), Malformed> {
     let (sections, mut properties) = (Sections::parse(message)?, Vec::new());
     let body = inbound::convert(&sections, true, &mut properties)?.into_owned();
     let annotation = |name: &str| sections.annotations.get(name);
-    if let Some(offset) = annotation(OFFSET).and_then(|it| it.number::<i64>().ok())
+    if let Some(offset) = annotation(STREAM_OFFSET).and_then(|it| it.number::<i64>().ok())
         && let Ok(mut headers) = PropertiesRef::new(&properties).decode_headers()
     {
-        headers.insert(OFFSET, offset);
+        headers.insert(STREAM_OFFSET, offset);
         properties = PropertiesEdit::new(&properties)
             .headers(&headers)
             .to_bytes();

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use leveret_cluster::bootstrap::message::{self, kind};
+use leveret_cluster::bootstrap::standalone::ConvertRefusal;
 use leveret_cluster::bootstrap::{Answer, standalone};
 use leveret_cluster::name::{NodeAddress, NodeName};
 use leveret_cluster::peers::{DialError, Handlers, Me, Peers, RequestError};
@@ -143,9 +144,11 @@ impl Contact {
         match self.request(address, kind::CONVERT).await {
             Ok(body) if body[..] == [1] => self.converting = Some(disk_id),
             Err(DialError::Request(RequestError::Failed(reason))) => {
-                return Failure::Final(match reason == standalone::UNKNOWN_REQUEST {
-                    true => JoinError::TargetTooOld(name.clone()),
-                    false => JoinError::ConversionRefused(name.clone(), reason),
+                return Failure::Final(match ConvertRefusal::parse(reason) {
+                    ConvertRefusal::Unsupported => JoinError::TargetTooOld(name.clone()),
+                    ConvertRefusal::Declined(why) => {
+                        JoinError::ConversionRefused(name.clone(), why)
+                    }
                 });
             }
             // The target is starting, is checking its data, or has just restarted.

@@ -359,11 +359,7 @@ impl SessionChannel {
         if user_id == session.user.as_bytes() || session.impersonator {
             return Ok(());
         }
-        Err(Fault::precondition(format!(
-            "user_id property set to '{}' but authenticated user was '{}'",
-            String::from_utf8_lossy(user_id),
-            session.user
-        )))
+        Err(Fault::foreign_user_id(user_id, &session.user))
     }
 
     /// Parses the `expiration` property: milliseconds in decimal digits.

@@ -75,6 +75,7 @@ impl Messages {
                 .find(|(at, _)| stored.get(*at) != Some(at));
             let (at, number) = missing.unwrap_or((0, &0));
             let later = stored.len() - at;
+            // The CLI parses this text into `FailureCause::PartialImport`.
             Refusal::new(
                 it.reply_code,
                 format!(

@@ -326,10 +326,7 @@ async fn connect(side: &Side, vhost: &str, problems: &mut Problems) -> Option<Cl
 
 async fn check_alarms(side: &str, http: &Http, problems: &mut Problems) {
     // RabbitMQ before 3.8.10 lacks this check.
-    if soon(http.get("/health/checks/alarms"))
-        .await
-        .is_err_and(|why| why.contains("status 503"))
-    {
+    if soon(http.status("/health/checks/alarms")).await == Ok(503) {
         problems.add(
             side,
             "it has a memory or disk alarm, which blocks publishers",

@@ -4,13 +4,12 @@
 
 use std::rc::Rc;
 
-use leveret_client::amqp::{Client, Closed, short};
+use leveret_client::amqp::{Client, CloseCause, Closed, short};
 use leveret_protocol::Method;
 use leveret_protocol::method::{QueueDeclare, QueueDelete};
 use tokio::sync::{mpsc, oneshot};
 
 use super::broker::Broker;
-use crate::migrate::pair::is_gone;
 
 type Request = (Method, oneshot::Sender<Result<Method, Closed>>);
 
@@ -61,7 +60,7 @@ impl Control {
                 consumers: ok.consumer_count,
             })),
             Ok(other) => Err(Closed::Lost(format!("unexpected {}", other.name()))),
-            Err(why) if is_gone(&why) => Ok(None),
+            Err(why) if why.cause() == Some(CloseCause::NoQueue) => Ok(None),
             Err(why) => Err(why),
         }
     }

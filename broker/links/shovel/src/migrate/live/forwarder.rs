@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use leveret_client::amqp::{Client, Closed, Delivery, short};
+use leveret_client::amqp::{Client, CloseCause, Closed, Delivery, short};
 use leveret_protocol::method::{
     BasicCancel, BasicConsume, BasicGet, BasicPublish, TxRollback, TxSelect,
 };
@@ -20,7 +20,6 @@ use super::report::Report;
 use crate::definition::{AckMode, Forward};
 use crate::migrate::headers::{mark_again, properties};
 use crate::migrate::mover::Outcome;
-use crate::migrate::pair::is_gone;
 use crate::transfer::{Failure, Plan, Transfer, Watch};
 
 /// The limit on one queue's messages in flight, and so on its duplicates after a failure.
@@ -147,7 +146,7 @@ impl Forwarder {
                 .into_iter()
                 .filter(|(_, it)| it.1 == Phase::Starting);
             let oldest = starting.min_by_key(|(_, it)| it.0).map(|(queue, _)| queue);
-            let delay = if is_gone(why) {
+            let delay = if why.cause() == Some(CloseCause::NoQueue) {
                 MISSING_DELAY
             } else {
                 REFUSED_DELAY
