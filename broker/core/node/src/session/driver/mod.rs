@@ -363,7 +363,9 @@ fn check_timeouts_if_due(protocol: &mut impl ClientProtocol) {
 fn fail_channels(protocol: &mut impl ClientProtocol, failed: Vec<(u16, Fault)>) {
     for (number, fault) in failed {
         // The awaited body may be this channel's. That of another channel asks again.
-        protocol.client_mut().driver.release();
+        let client = protocol.client_mut();
+        client.driver.release();
+        *client.waits.memory_ms.get_mut() = 0;
         protocol.notify(Notice::ChannelFailed(number, fault));
     }
 }
