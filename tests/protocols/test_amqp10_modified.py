@@ -1,5 +1,7 @@
 """What a quorum queue keeps of AMQP 1.0's outcomes: the failed deliveries and the annotations of `modified`."""
 
+import subprocess
+
 import pika
 import pytest
 from harness.amqp10 import Client
@@ -66,6 +68,40 @@ def test_count_and_annotations_survive_a_restart(node, end):
     with Client(node.start()) as client:
         found = {it.body: added(it) for it in client.drain(client.receiver(queue))}
         assert found == {"job": (2, {"x-try": 1, "x-why": "busy"}), "later": (0, {})}
+
+
+def annotate_one_of_two_copies(client):
+    """Returns two quorum queues that share a stored message. A consumer of the first has annotated it."""
+    queues = [client.queue(queue_type="quorum") for _ in range(2)]
+    for queue in queues:
+        binding = {"source": "amq.fanout", "destination_queue": queue.removeprefix("/queues/"), "binding_key": "", "arguments": {}}
+        assert client.request("POST", "/bindings", binding)[0] == 204
+    client.fill("/exchanges/amq.fanout", "job")
+    modify(client, queues[0], x_try=1)
+    commit(client, queues[0])
+    return queues
+
+
+def assert_restored(source, target, queues, file):
+    subprocess.run([source.binary, "backup", file, "--data-dir", source.data_dir], check=True)
+    subprocess.run([target.binary, "restore", file, "--data-dir", target.data_dir], check=True)
+    with Client(target) as client:
+        found = [{it.body: added(it)[1] for it in client.drain(client.receiver(queue))} for queue in queues]
+    assert found == [{"job": {"x-try": 1}, "later": {}}, {"job": {}}]
+
+
+def test_annotations_are_in_a_backup(launch, tmp_path):
+    with launch("source").start() as source, launch("target").start() as target, Client(source) as client:
+        assert_restored(source, target, annotate_one_of_two_copies(client), tmp_path / "backup")
+
+
+def test_annotations_are_in_the_backup_of_a_cluster(node, tmp_path):
+    cluster = Cluster(node.binary, tmp_path / "cluster", **{"cluster.queue_groups": 1})
+    try:
+        with Client(source := cluster.start().nodes[1]) as client:
+            assert_restored(source, node, annotate_one_of_two_copies(client), tmp_path / "backup")
+    finally:
+        cluster.close()
 
 
 def test_count_and_annotations_survive_the_loss_of_the_leader(shared, tmp_path):

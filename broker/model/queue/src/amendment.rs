@@ -95,6 +95,15 @@ impl QueueAmendments {
         })
     }
 
+    /// A message's amendment without its failures, if it has annotations.
+    pub fn annotations_of(&self, seq: Seq) -> Option<Amendment<'_>> {
+        let annotations = self.get(seq)?.annotations;
+        (!annotations.is_empty()).then_some(Amendment {
+            failures: 0,
+            annotations,
+        })
+    }
+
     fn set(&mut self, seq: Seq, amendment: Amendment<'_>) {
         let annotations = Bytes::copy_from_slice(amendment.annotations);
         self.bytes += annotations.len();

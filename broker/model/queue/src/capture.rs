@@ -7,9 +7,11 @@
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 
+use crate::amendment::QueueAmendments;
 use crate::ready::Hot;
 use crate::{
-    Location, Message, QueueId, QueueState, Run, RunSet, Seq, Store, StoreError, TtlHistory,
+    Location, Message, QueueId, QueueState, Replica, Run, RunSet, Seq, Store, StoreError,
+    TtlHistory,
 };
 
 /// Messages that all cursors of a [`CaptureReader`] together read ahead, at most.
@@ -52,6 +54,7 @@ pub struct QueueCapture {
     /// Messages below this sequence number may have been delivered.
     delivered_end: Seq,
     levels: Vec<Level>,
+    pub(crate) amendments: Option<Box<QueueAmendments>>,
 }
 
 impl QueueCapture {
@@ -69,10 +72,18 @@ impl QueueCapture {
             ttls,
             delivered_end,
             levels: Vec::new(),
+            amendments: None,
         }
     }
 
-    /// Captures a queue of a replica.
+    /// Captures a queue of a replica, with the annotations that its consumers have added.
+    pub fn of_replica(id: QueueId, replica: &Replica, is_stream: bool) -> Option<QueueCapture> {
+        let mut capture = Self::of_state(id, replica.queue(id)?, is_stream);
+        capture.amendments = replica.amendments().0.get(&id).cloned();
+        Some(capture)
+    }
+
+    /// Captures the messages of a queue's state.
     pub fn of_state(id: QueueId, state: &QueueState, is_stream: bool) -> QueueCapture {
         let ttls = state.ttls.clone();
         let mut capture = Self::new(id, state.next_seq, is_stream, ttls, state.delivered_end);
@@ -224,7 +235,8 @@ type Key = (u64, u32);
 /// Reads the captures of several queues as a k-way merge by publish time.
 ///
 /// Each priority level of each queue keeps its order. A message that is stored once for several of
-/// the queues usually comes once, with all its positions.
+/// the queues usually comes once, with all its positions. One that consumers have annotated comes
+/// alone, and [carries](Message::amendment) the annotations.
 #[derive(Debug)]
 pub struct CaptureReader {
     queues: Vec<QueueCapture>,
@@ -290,14 +302,24 @@ impl CaptureReader {
             self.heads.pop();
             self.advanced.push(at);
             let cursor = &mut self.cursors[at];
-            let both = found.as_ref().zip(cursor.buffer.front());
-            if both.is_some_and(|(first, (_, other, _))| first.op_bytes() != other.op_bytes()) {
-                // A message of another entry has the same key. The next call returns it.
+            let (queue, Some((seq, next, _))) = (&self.queues[cursor.queue], cursor.buffer.front())
+            else {
+                continue;
+            };
+            let annotated = queue.amendments.as_ref();
+            let annotated = annotated.and_then(|all| all.annotations_of(*seq));
+            let differs =
+                |first: &Message| annotated.is_some() || first.op_bytes() != next.op_bytes();
+            if found.as_ref().is_some_and(differs) {
+                // Another message has the same key. The next call returns it.
                 break;
             }
             if let Some((seq, message, redelivered)) = cursor.buffer.pop_front() {
-                positions.push(self.queues[cursor.queue].position(seq, &message, redelivered));
-                found = Some(message);
+                positions.push(queue.position(seq, &message, redelivered));
+                match annotated {
+                    Some(amendment) => return Ok(Some(message.with_amendment(amendment))),
+                    None => found = Some(message),
+                }
             }
         }
         Ok(found)

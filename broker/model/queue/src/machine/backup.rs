@@ -17,6 +17,7 @@ impl Machine {
         let is_stream = queue.stream.is_some();
         let (ttls, delivered_end) = (queue.ttls_in_force(), queue.redelivered_below);
         let mut capture = QueueCapture::new(id, queue.next_seq, is_stream, ttls, delivered_end);
+        capture.amendments.clone_from(&queue.amendments);
         // A stream's consumers hold only the numbers of messages that are also ready.
         if !is_stream {
             for hot in queue.consumers.iter().flat_map(|(_, c)| c.held()) {

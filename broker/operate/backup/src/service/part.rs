@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use leveret_ctl::protocol::Failure;
 use leveret_node::backup::{BackupError, Capture, ReplicaCapture};
+use leveret_node::session::amended_properties;
 use leveret_node::{GroupId, Node};
 use leveret_queue::capture::{CaptureReader, Position, QueueCapture};
 use leveret_queue::{Message, QueueId, StoreError};
@@ -235,13 +236,14 @@ impl Messages {
                 ttl_ms: at.deadline_ms.map(|ms| ms.saturating_sub(aged_until_ms)),
             })
         };
-        let (exchange, routing_key, properties, body) = message.content();
+        let (exchange, routing_key, _, body) = message.content();
+        let properties = amended_properties(&message);
         let record = MessageRecord {
             time_ms: time_ms.saturating_add_signed(self.wall_offset_ms),
             places: positions.iter().filter_map(place).collect(),
             exchange,
             routing_key,
-            properties,
+            properties: &properties,
             body,
         };
         let at = out.len();
@@ -249,6 +251,7 @@ impl Messages {
         record.encode_head(out);
         let length = (out.len() - at - 4 + body.len()) as u32;
         out[at..at + 4].copy_from_slice(&length.to_le_bytes());
+        drop(properties);
         self.body = Some((message, 0));
     }
 }

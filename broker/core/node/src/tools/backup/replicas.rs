@@ -152,14 +152,15 @@ impl Backup {
         let replicas = replicas.ok_or(BackupError::CatchingUp)?;
         drop(claim);
         self.metadata.await_current_metadata()?;
-        let capture = |(id, state)| {
+        let capture = |id, replica| {
             let queue = self.base.topology().queue_by_id(QueueId(id)).cloned()?;
             let is_stream = queue.kind == QueueType::Stream;
-            wanted(&queue).then(|| QueueCapture::of_state(id, state, is_stream))
+            wanted(&queue).then(|| QueueCapture::of_replica(id, replica, is_stream))?
         };
         let mut groups = Vec::new();
         for replica in &replicas {
-            let mut queues: Vec<QueueCapture> = replica.queues().filter_map(capture).collect();
+            let queues = replica.queues().filter_map(|(id, _)| capture(id, replica));
+            let mut queues: Vec<QueueCapture> = queues.collect();
             queues.sort_unstable_by_key(QueueCapture::id);
             groups.push(queues);
         }
