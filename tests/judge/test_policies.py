@@ -169,3 +169,25 @@ def test_random_policies_limit_the_same_queues(both, seed):
         clients.same(f"burst to {queue}", partial(burst, queue=queue))
 
     play(random, {change: 1}, 8, after=publish)
+
+
+@pytest.mark.parametrize("kind", ["classic", "quorum"])
+def test_overflow_in_both_an_argument_and_a_policy(both, kind):
+    policy = {"pattern": "", "definition": {"max-length": 1, "overflow": "drop-head"}}
+    both.each(lambda side: side.api.put(f"/policies/{side.vhost}/p", policy))
+    clients = declare_types(both, {kind: {"x-overflow": "reject-publish"}})
+    clients.same("burst", lambda client: ([client.publish("", kind, b"%d" % number) for number in range(5)], client.drain(kind)))
+
+
+def test_policy_raises_the_size_of_a_stream(both):
+    def first_offset(client):
+        for _ in range(20):
+            client.publish("", "stream", bytes(1000))
+        client.call("basic.qos", prefetch_count=1)
+        client.call("basic.consume", queue="stream", consumer_tag="c", arguments={"x-stream-offset": "first"})
+        return client.receive()[0]["headers"]["x-stream-offset"]
+
+    policy = {"pattern": "^stream$", "definition": {"max-length-bytes": 10**9}}
+    both.each(lambda side: side.api.put(f"/policies/{side.vhost}/p", policy))
+    clients = declare_types(both, {"stream": {"x-max-length-bytes": 3000, "x-stream-max-segment-size-bytes": 1000}})
+    assert clients.same("read from the start", first_offset) == ("l", 0)

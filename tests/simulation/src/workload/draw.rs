@@ -316,6 +316,16 @@ impl Draw<'_> {
         for policy in versions.iter_mut().filter(|_| !is_quorum) {
             queue.arguments.is_at_least_once |= std::mem::take(&mut policy.is_at_least_once);
         }
+        // Where these two conflict, the winner depends on the release that declared the queue.
+        for policy in &mut versions {
+            let arguments = &queue.arguments;
+            if is_quorum {
+                policy.overflow = policy.overflow.map(|it| arguments.overflow.unwrap_or(it));
+            } else if queue.kind == Kind::Stream {
+                let at_most = arguments.max_bytes.unwrap_or(u64::MAX);
+                policy.max_bytes = policy.max_bytes.map(|it| it.min(at_most));
+            }
+        }
         queue.policies = versions;
     }
 }

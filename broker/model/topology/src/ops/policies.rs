@@ -189,10 +189,14 @@ impl VHost {
     pub(crate) fn queue_settings(
         &self,
         name: &Name,
+        kind: QueueType,
         arguments: &Arguments,
         policies: Effective<'_>,
     ) -> EffectiveQueueSettings {
         let mut settings = policies.queue_settings(arguments);
+        if arguments.marks().has_strict_policies {
+            policies.override_arguments(kind, &mut settings);
+        }
         if settings.expires_ms.is_some() && self.stored.has_queue(name) {
             settings.expires_ms = policies.queue_settings(&Arguments::new()).expires_ms;
         }
@@ -202,7 +206,7 @@ impl VHost {
     /// A queue under `policies`. Its settings are not shared yet.
     fn queue_under(&self, queue: &QueueInfo, policies: Effective<'_>) -> QueueInfo {
         let (policy, operator_policy) = policies.names();
-        let settings = self.queue_settings(&queue.name, &queue.arguments, policies);
+        let settings = self.queue_settings(&queue.name, queue.kind, &queue.arguments, policies);
         QueueInfo {
             policy,
             operator_policy,

@@ -214,7 +214,7 @@ impl VHost {
         let kind = self.declared_type(declare);
         let policies = self.queue_policies(&declare.name, kind, &declare.arguments);
         let (policy, operator_policy) = policies.names();
-        let settings = self.queue_settings(&declare.name, &declare.arguments, policies);
+        let settings = self.queue_settings(&declare.name, kind, &declare.arguments, policies);
         let queue = QueueInfo {
             id,
             vhost: self.name.clone(),

@@ -91,7 +91,7 @@ impl Topology {
         declare.to_mut().arguments = arguments.with_marks(Marks {
             is_rabbitmq_4: is_on == Some(true) && kind == Some(QueueType::Quorum),
             is_paused: false,
-            has_strict_policies: is_strict && kind != Some(QueueType::Stream),
+            has_strict_policies: is_strict,
         });
     }
 }

@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 
 use super::{Policy, parse_max_age};
 use crate::model::{
-    Arguments, DeadLetterStrategy, EffectiveQueueSettings, HaMode, Key, Name, Overflow,
+    Arguments, DeadLetterStrategy, EffectiveQueueSettings, HaMode, Key, Name, Overflow, QueueType,
 };
 
 /// The policies that apply to one queue or exchange.
@@ -67,6 +67,26 @@ impl<'a> Effective<'a> {
             consumer_timeout_ms: merge.smallest("consumer-timeout"),
             lazy: merge.text("queue-mode").is_some_and(|mode| mode == "lazy"),
             ha_mode: self.ha_mode(),
+        }
+    }
+
+    /// Applies the keys for which RabbitMQ 4.2 prefers the policy to an argument of this queue type.
+    pub(crate) fn override_arguments(
+        &self,
+        kind: QueueType,
+        settings: &mut EffectiveQueueSettings,
+    ) {
+        match kind {
+            QueueType::Classic => {}
+            QueueType::Quorum => {
+                let overflow = self.text("overflow");
+                let overflow = overflow.and_then(|name| Overflow::from_name(&name));
+                settings.overflow = overflow.unwrap_or(settings.overflow);
+            }
+            QueueType::Stream => {
+                let limit = self.number("max-length-bytes");
+                settings.max_length_bytes = limit.or(settings.max_length_bytes);
+            }
         }
     }
 
