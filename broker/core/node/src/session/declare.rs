@@ -207,7 +207,11 @@ impl ClientSession {
         }
         drop(topology);
         self.await_propagation(Some(queue.id.0))?;
-        self.describe(&queue, touch, None)
+        let found = self.describe(&queue, touch, None)?;
+        if self.forget_stale_lookup() {
+            return self.find_queue(name);
+        }
+        Ok(found)
     }
 
     /// Declares a queue, or checks that the existing one is equivalent.
@@ -240,6 +244,9 @@ impl ClientSession {
             return Err(Fault::new(ReplyCode::InternalError, "no queue"));
         };
         let declared = self.describe(&queue, true, at)?;
+        if !server_named && self.forget_stale_lookup() {
+            return self.declare_queue(spec);
+        }
         self.counts.queues_declared += 1;
         Ok(declared)
     }
@@ -323,6 +330,18 @@ impl ClientSession {
             consumers,
             at,
         })
+    }
+
+    /// Forgets the answers of a declare that found its queue here, if this node's metadata has ceased
+    /// to be current while it waited for the queue's leader. The queue may be deleted by now, and
+    /// a leader counts a deleted queue as empty. Returns whether the declare must start again.
+    fn forget_stale_lookup(&mut self) -> bool {
+        let is_stale =
+            !self.has_proposed() && !self.parts.metadata.metadata_is_current(self.now_ms);
+        if is_stale {
+            self.asked.clear();
+        }
+        is_stale
     }
 
     /// Deletes a queue if it exists, and returns the number of deleted messages.
