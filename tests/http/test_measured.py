@@ -136,6 +136,19 @@ def test_figures_of_queues_and_consumers_in_a_cluster(three, name):
         assert node["io_sync_count"] > 0 and node["io_sync_avg_time"] > 0
 
 
+def test_cluster_counts_each_created_and_deleted_queue_once(three, name):
+    def totals():
+        series = [it for at in range(3) for it in scrape(three.managed(at).metrics)]
+        return [total(series, f"rabbitmq_queues_{what}_total") for what in ("created", "deleted")]
+
+    before = totals()
+    for number in range(21):
+        assert three.apis[number % 3].put(f"/queues/%2F/{name}", {"durable": True}).status == 201
+        assert three.apis[0].delete(f"/queues/%2F/{name}").status == 204
+    # Temporary queues of earlier tests may still come and go.
+    assert [21 <= after - first < 42 for first, after in zip(before, totals(), strict=True)] == [True, True]
+
+
 def test_figures_of_a_restored_backlog(launch):
     node = start(launch, "restored")
     with node.connect() as connection:

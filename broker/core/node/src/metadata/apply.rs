@@ -39,15 +39,21 @@ impl MetadataLog {
         }
     }
 
+    /// Counts the queues that a command has created and deleted. Only the node that proposed it
+    /// does, because reports add up the counters of all nodes.
+    pub(super) fn count_churn(&self, outcome: &Outcome) {
+        self.base.counters.add(&mut Counts {
+            queues_created: outcome.queues_created.len() as u64,
+            queues_deleted: outcome.queues_deleted.len() as u64,
+            ..Default::default()
+        });
+    }
+
     /// Creates, updates and removes queue machines to match a metadata change.
     pub(super) fn follow(&self, outcome: &Outcome, follow_up: &mut FollowUp, now_ms: u64) {
         for queue in &outcome.queues_created {
             let (vhost, name) = (&queue.vhost, &queue.name);
             history::report(queue.id.0, || history::Event::Declared { vhost, name });
-            self.base.counters.add(&mut Counts {
-                queues_created: 1,
-                ..Default::default()
-            });
             if let Some(group) = self.queues.group_handle(queue.group) {
                 group.create(queue.id.0, settings(queue), now_ms, follow_up);
             }
@@ -70,10 +76,6 @@ impl MetadataLog {
             self.base.tracing().queue_deleted(queue.id.0, now_ms);
             self.base.bodies.retries().set(queue.id.0, None);
             self.base.bodies.retries().set_resending(queue.id.0, false);
-            self.base.counters.add(&mut Counts {
-                queues_deleted: 1,
-                ..Default::default()
-            });
             if let Some(group) = self.queues.group_handle(queue.group) {
                 group.remove(queue.id.0, follow_up);
             }

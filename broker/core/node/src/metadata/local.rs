@@ -66,6 +66,7 @@ impl MetadataLog {
         }
         self.follow(&outcome, &mut follow_up, now_ms);
         drop(topology_guard);
+        self.count_churn(&outcome);
         self.base.events.applied(before, command, &outcome);
         drop(metadata);
         self.queues.run_follow_up(follow_up, now_ms);

@@ -112,6 +112,9 @@ impl MetadataLog {
         drop(topology);
         if let Ok(outcome) = &result {
             self.follow(outcome, &mut follow_up, now_ms);
+            if is_own {
+                self.count_churn(outcome);
+            }
             self.base
                 .events
                 .applied(before.flatten(), &numbered.command, outcome);
