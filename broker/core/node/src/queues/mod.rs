@@ -199,6 +199,7 @@ impl Queues {
     /// The limit is lower in a cluster. A leader that briefly loses its majority starts a new era
     /// every 50 ms and is sent all uncommitted data again each time; larger messages would starve
     /// the heartbeats between nodes.
+    #[inline]
     pub fn message_bytes_max(&self) -> u64 {
         const STANDALONE_MAX: u64 = 240 << 20;
         let configured = self.base.config.limits.max_message_size;

@@ -277,6 +277,7 @@ impl Message {
         u64_at(self.op(), 24).unwrap_or(0)
     }
 
+    #[inline]
     fn flags(&self) -> u8 {
         self.op().get(1).copied().unwrap_or(0)
     }

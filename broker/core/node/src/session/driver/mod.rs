@@ -352,7 +352,14 @@ fn recheck_permissions(protocol: &mut impl ClientProtocol) {
 /// Runs after each frame too, because a client that pipelines requests is suspended at every poll.
 #[inline]
 fn check_timeouts_if_due(protocol: &mut impl ClientProtocol) {
-    if protocol.client().driver.is_timeout_check_due && !is_suspended(protocol) {
+    if protocol.client().driver.is_timeout_check_due {
+        check_timeouts(protocol);
+    }
+}
+
+#[cold]
+fn check_timeouts(protocol: &mut impl ClientProtocol) {
+    if !is_suspended(protocol) {
         let (client, channels, _) = protocol.split();
         client.driver.is_timeout_check_due = false;
         let timed_out = client.timed_out_channels(channels);
