@@ -178,14 +178,23 @@ impl Checker<'_> {
     }
 
     /// A TTL counts from the publish. A message that the broker hands on starts again with the
-    /// attempt that brings it into the queue, and only a fault can keep that attempt in flight.
+    /// attempt that brings it into the queue, and only a fault or a large message can keep that
+    /// attempt in flight.
     fn ttl_start_ms(&self, id: MessageId, copy: &MessageCopy) -> u64 {
-        let is_calm = self.faults.is_calm(copy.admitted_ms, copy.admitted_ms);
+        let is_calm = self.faults.is_calm(copy.admitted_ms, copy.admitted_ms)
+            && !self.follows_large_message(copy);
         let handovers = self.handovers(id, copy.stage).into_iter();
         let sent = handovers.filter(|it| it.is_publish || !is_calm);
         let first_ms = sent.map(|it| it.from_ms).min();
         let published_ms = (!is_calm).then(|| self.history.messages[id].published_ms());
         (first_ms.or(published_ms)).map_or(copy.admitted_ms, |ms| ms.min(copy.admitted_ms))
+    }
+
+    /// Whether the copy, or one that any queue admitted in the second before it, has over 100 kB.
+    fn follows_large_message(&self, copy: &MessageCopy) -> bool {
+        let recent_ms = copy.admitted_ms.saturating_sub(1000)..=copy.admitted_ms;
+        let mut copies = self.ledger.copies.iter();
+        copies.any(|it| it.body_bytes > 100_000 && recent_ms.contains(&it.admitted_ms))
     }
 
     /// The length that a limit of these rules applies to.

@@ -109,7 +109,8 @@ pub(super) fn decode(content: &Content, messages: &[Message]) -> Result<Option<D
         sent.headers.unwrap_or_default(),
     );
     let is_kept = |name| headers.get(name) == sent_headers.get(name);
-    if (got.delivery_mode, got.priority) != (sent.delivery_mode, sent.priority)
+    // With RabbitMQ 4's behaviour, a transient message from STOMP has no delivery mode.
+    if (got.delivery_mode.or(Some(1)), got.priority) != (sent.delivery_mode, sent.priority)
         || !is_kept(PADDING)
         || !is_kept("x-deduplication-header")
     {
