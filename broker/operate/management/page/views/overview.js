@@ -22,9 +22,9 @@ export function overview() {
   const lag = chart("Replication lag, in entries", (v) => count(Math.round(v)));
   const nodes = h("section");
   const more = h(".tiles");
-  const element = h("div", {}, doctor.element, tiles, stale, rangeBar(again),
+  const element = h("div", {}, doctor.element, nodes, tiles, stale, rangeBar(again),
     h(".charts", {}, depth.element, rates.element, monitors() && [usage.element, disk.element, presence.element, lag.element]),
-    nodes, more);
+    more);
 
   async function refresh() {
     const window = samplesOf("lengths", "msg_rates", "node_stats");
