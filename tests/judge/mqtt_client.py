@@ -117,7 +117,7 @@ class Client:
             packet |= {"topic": read_binary(body).decode(), "qos": first >> 1 & 3, "retain": bool(first & 1), "dup": bool(first & 8)}
             packet |= {"id": int.from_bytes(body.read(2 if packet["qos"] else 0)), "properties": properties(), "body": body.read()}
             if alias := packet["properties"].pop("alias", None):
-                packet["topic"] = self.aliases[alias] = packet["topic"] or self.aliases[alias]
+                packet["topic"] = self.aliases[alias] = packet["topic"] or self.aliases.get(alias, "")
         elif kind == CONNACK:
             packet |= {"is_present": bool(body.read(1)[0]), "code": body.read(1)[0], "properties": properties()}
         elif kind in (SUBACK, UNSUBACK):

@@ -217,6 +217,8 @@ class Scenario:
         clean = name != LIMITED and random.random() < 0.3
         lasts = not clean if device.version == 4 else name == LIMITED or random.random() < 0.8
         properties = self.some({"alias_maximum": [2, 100], "packet_maximum": [2000], "receive_maximum": [8, 1000], "user": [[("a", "b")]]})
+        if "packet_maximum" in properties and listed("mqtt.alias-of-a-dropped-message"):
+            properties.pop("alias_maximum", None)
         properties |= {"session_expiry": random.choice([EXPIRY_S, 0xFFFFFFFF])} if lasts else {}
         is_resumed = device.is_persistent and not clean
         will = {"topic": f"will/{name}", "body": self.body(), "qos": random.randrange(2), "properties": self.properties()}

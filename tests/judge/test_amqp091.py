@@ -153,3 +153,22 @@ def test_texts_of_missing_permissions_and_a_deleted_virtual_host(both):
         return refusal.value.text
 
     both.same("delete the virtual host", close_text)
+
+
+def test_publish_with_two_faults_names_the_same_one(both):
+    both.each(Client).same("publish", lambda client: client.publish("", "q", expiration="-1", user_id="other"))
+
+
+def test_republished_dead_letter_is_routed_by_its_cc_keys(both):
+    def expire(client):
+        client.declare("first", {"x-message-ttl": 0, "x-dead-letter-exchange": "amq.direct"})
+        client.declare("second", {"x-message-ttl": 0, "x-dead-letter-exchange": "amq.topic"})
+        client.declare("last")
+        for queue, exchange, key in (("second", "amq.direct", "first"), ("last", "amq.topic", "copy")):
+            client.call("queue.bind", queue=queue, exchange=exchange, routing_key=key)
+        client.call("basic.consume", queue="last", consumer_tag="c", no_ack=True)
+        death = {"queue": "first", "reason": "expired", "count": ("l", 1), "time": ("T", 1), "exchange": "", "routing-keys": ["earlier"]}
+        client.publish("", "first", b"job", headers={"x-death": [death], "CC": ["copy"]})
+        return [it["body"] for it in client.receive()]
+
+    assert both.each(Client).same("expire twice", expire) == [b"job"]

@@ -169,9 +169,15 @@ def properties_of_a_queue_and_a_stream(client):
     return [client.get("q")["expiration"], streamed.get("cluster_id"), streamed.get("delivery_mode")]
 
 
-@shows("several-faults", rabbitmq="invalid", leveret="user_id")
-def publish_with_two_faults(client):
-    return client.publish("", "q", expiration="-1", user_id="other")["text"].split()[2]
+@shows("hash-function", rabbitmq="4569 08 1237", leveret="379 158 0246")
+def queues_of_hashed_keys(client):
+    client.call("exchange.declare", exchange="hash", type="x-consistent-hash")
+    for queue in "abc":
+        fill(client, {}, queue=queue)
+        client.call("queue.bind", queue=queue, exchange="hash", routing_key="1")
+    for key in "0123456789":
+        client.publish("hash", key, key.encode())
+    return " ".join(bodies(client.drain(queue)) for queue in "abc")
 
 
 @shows("published-x-death", rabbitmq=1, leveret=4)

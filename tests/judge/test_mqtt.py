@@ -284,6 +284,14 @@ def own_message(side):
     return subscriber(side, ("a", 5)).publish("a", b"")
 
 
+def topic_after_a_dropped_message(side):
+    client = Client(side).connect("", True, {"alias_maximum": 10, "packet_maximum": 500})
+    client.subscribe([("marker", 1), ("topic", 1)])
+    for body in (bytes(1000), b"small"):
+        client.publish("topic", body)
+    return before_marker(client, "topic", "body")
+
+
 def full_queue(side):
     policy = {"pattern": "^mqtt-", "definition": {"max-length": 0, "overflow": "reject-publish"}, "apply-to": "queues"}
     side.api.put(f"/policies/{q(side.vhost)}/full", policy)
@@ -321,6 +329,7 @@ def effect(key, action, theirs, ours):
     effect("resend-after-expiry", expired_resend, [], [[b"held", {"expiry": 0}]]),
     effect("session-without-subscriptions", empty_session, False, True),
     effect("no-matching-subscribers", own_message, 0x10, 0),
+    effect("alias-of-a-dropped-message", topic_after_a_dropped_message, [["", b"small"]], [["topic", b"small"]]),
     effect("full-queue-code", full_queue, 0x83, 0x97),
     effect("session-queues", session_queues, 3_600_000, 86_400_000),
 ])  # fmt: skip

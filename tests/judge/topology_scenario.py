@@ -106,8 +106,6 @@ class Scenario:
         if self.random.random() < 0.6:
             copies = {name: self.random.sample(KEYS, 2) for name in ("CC", "BCC") if self.random.random() < 0.15}
             options["headers"] = self.table() | copies
-        if options.get("user_id") == "other" and listed("amqp091.several-faults"):
-            options.pop("expiration", None)
         options |= self.sometimes(mandatory=0.5)
         step = f"publish {exchange!r} {key!r} {body!r} {options}"
         return clients.same(step, lambda client: (client.publish(exchange, key, body, **options), client.take()))[0]

@@ -325,11 +325,11 @@ impl SessionChannel {
             let edit = PropertiesEdit::new(properties.as_bytes());
             special.edited = Some(edit.set(Property::ReplyTo, name).to_bytes());
         }
-        if let Some(user_id) = properties.user_id() {
-            Self::check_user_id(client, user_id)?;
-        }
         if let Some(expiration) = properties.expiration() {
             special.expiration_ms = Some(Self::expiration(expiration)?);
+        }
+        if let Some(user_id) = properties.user_id() {
+            Self::check_user_id(client, user_id)?;
         }
         let Some(headers) = properties.headers() else {
             return Ok(special);
