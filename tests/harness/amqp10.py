@@ -13,7 +13,7 @@ DEADLINE_S = 90
 SASL_HEADER, AMQP_HEADER = b"AMQP\3\1\0\0", b"AMQP\0\1\0\0"
 OPEN, BEGIN, ATTACH, FLOW, TRANSFER, DISPOSITION, DETACH, END, CLOSE = range(0x10, 0x19)
 ACCEPTED, REJECTED, RELEASED, MODIFIED, SOURCE, TARGET = range(0x24, 0x2A)
-SASL_INIT, SASL_OUTCOME = 0x41, 0x44
+SASL_MECHANISMS, SASL_INIT, SASL_OUTCOME = 0x40, 0x41, 0x44
 HEADER, ANNOTATIONS, PROPERTIES, APPLICATION, DATA, SEQUENCE, VALUE, FOOTER = 0x70, *range(0x72, 0x79)
 
 
@@ -114,6 +114,14 @@ class Raw:
         self.socket = socket.create_connection((node.host, node.port), DEADLINE_S)
         self.input = self.socket.makefile("rb")
         self.send(start)
+
+    @classmethod
+    def over(cls, accepted: socket.socket) -> "Raw":
+        """The server's end of a connection, for a test that plays another broker."""
+        raw = cls.__new__(cls)
+        accepted.settimeout(DEADLINE_S)
+        raw.socket, raw.input = accepted, accepted.makefile("rb")
+        return raw
 
     def __enter__(self) -> "Raw":
         return self

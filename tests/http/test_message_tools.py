@@ -489,6 +489,20 @@ def test_tools_need_the_permissions_of_consuming_and_publishing(managed, api, qu
 
 
 @one_node
+def test_ordinary_user_imports_exported_dead_letters(managed, api, queue, channel):
+    dead = queue()
+    source = queue(queue_type="quorum", dead_letter_exchange="", dead_letter_routing_key=dead.name).fill(["job"])
+    reject(channel, source)
+    dead.shows(lambda it: it["messages"] == 1)
+    api.put(f"/users/{dead.name}", {"password": "secret", "tags": "management"})
+    api.put(f"/permissions/%2F/{dead.name}", {"configure": "", "read": ".*", "write": ".*"})
+    own = Queue([managed._replace(api=api.user(dead.name))], dead.name, declare=False)
+    own.post("import", lines=own.post("export")["lines"])
+    assert dead.bodies() == ["job", "job"]
+    api.delete(f"/users/{dead.name}")
+
+
+@one_node
 def test_only_an_administrator_reads_an_exclusive_queue(managed, api, queue, channel):
     target = queue()
     user, exclusive = target.name, channel.queue_declare("", exclusive=True).method.queue

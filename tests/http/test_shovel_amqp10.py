@@ -1,10 +1,13 @@
 """Shovels with AMQP 1.0 ends, between two queues of one node. The judge compares their conversions with RabbitMQ's."""
 
+import socket
+
 import pytest
+from harness import amqp10 as a
 from harness.amqp10 import Client
 from harness.federation import Cable, until
 from harness.management import start
-from proton import Message, symbol
+from proton import Message, symbol, ubyte, ushort
 
 pytestmark = pytest.mark.leveret_only
 
@@ -69,6 +72,29 @@ def test_figures_count_the_held_and_the_remaining_messages(managed, client, shov
     shovel(source, target, src_delete_after=9)
     expected = {"name": name, "pending": 2, "remaining": 6, "remaining_unacked": 4}
     managed.api.eventually("/shovels/%2F", lambda rows: any(expected.items() <= row.items() for row in rows))
+
+
+def test_later_messages_pass_one_that_cannot_be_converted(managed, client, shovel):
+    def transfer(number, message_format):
+        return a.frame(a.TRANSFER, 0, number, b"%d" % number, message_format, payload=a.encode(a.VALUE, number))
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.settimeout(a.DEADLINE_S)
+        shovel("source", target := client.queue(), src_uri=f"amqp://guest:guest@127.0.0.1:{listener.getsockname()[1]}")
+        with a.Raw.over(listener.accept()[0]) as peer:
+            peer.send(a.SASL_HEADER, a.frame(a.SASL_MECHANISMS, symbol("PLAIN")))
+            peer.next(a.SASL_INIT)
+            peer.send(a.frame(a.SASL_OUTCOME, ubyte(0)), a.AMQP_HEADER, a.frame(a.OPEN, "peer"))
+            peer.next(a.BEGIN)
+            peer.send(a.frame(a.BEGIN, ushort(0), 0, 100, 100))
+            peer.next(a.ATTACH)
+            peer.send(a.attach(0, "source", False))
+            peer.next(a.FLOW)
+            peer.send(transfer(0, message_format=7), transfer(1, message_format=0))
+            _, (_, first, last, *_), _ = peer.next(a.DISPOSITION)
+            assert (first, last or first) == (1, 1)
+    assert [it.body for it in take(client, target, 1)] == [1]
+    assert "a shovel cannot convert an AMQP 1.0 message" in managed.server.log()
 
 
 def test_missing_destination_loses_nothing(client, shovel, name):

@@ -139,6 +139,26 @@ def test_signing_key_inside_advanced_config(launch, tmp_path, key):
     assert encoded(KEY).decode() not in shown
 
 
+def test_public_key_in_pem_form_inside_advanced_config(launch, tmp_path):
+    def openssl(*words, given=b""):
+        return subprocess.run(["openssl", *map(str, words)], input=given, capture_output=True, check=True).stdout
+
+    openssl("genrsa", "-out", private := tmp_path / "key.pem", 2048)
+    public = openssl("pkey", "-pubout", "-in", private).decode()
+    keys = f'{{key_config, [{{signing_keys, #{{<<"k">> => {{pem, <<"{public}">>}}}}}}]}}'
+    (tmp_path / "advanced.config").write_text(f'[{{rabbitmq_auth_backend_oauth2, [{{resource_server_id, <<"mq">>}}, {keys}]}}].')
+    (config := tmp_path / "rabbitmq.conf").write_text("auth_backends.1 = oauth2\n")
+    signed = encoded(b'{"alg": "RS256", "kid": "k"}') + b"." + token("configure").split(b".")[1]
+    signature = encoded(openssl("dgst", "-sha256", "-sign", private, given=signed))
+    node = launch("pem-key")
+    command = node.command
+    node.command = lambda: [*command(), "--config", str(config)]
+    with node.start(), Client(node, "tom", (signed + b"." + signature).decode()) as client:
+        client.queue()
+        with pytest.raises(ProtonException, match="unauthorized-access"):
+            Client(node, "tom", token("configure").decode())
+
+
 def test_benchmark_delivers_every_message_in_order(shared):
     command = [Path(shared.binary).with_name("leveret-bench"), "amqp10", "--uri", shared.url(), "--messages=5000", "--queues=2"]
     assert "CLEAN: 10000 accepted" in subprocess.check_output(command, text=True)

@@ -35,6 +35,22 @@ fn nothing_at_all_is_the_default() {
 }
 
 #[test]
+fn one_letter_units_are_decimal_only_in_the_keys_of_rabbitmq_4() {
+    let sizes = |compatibility: &str| {
+        let config = from(&format!(
+            "disk_free_limit.absolute = 2G\n\
+             journal.segment_size_bytes = 1M\n\
+             leveret.compatibility = {compatibility}"
+        ));
+        let segment_bytes = config.journal.segment_size_bytes;
+        (config.resources.disk_free_limit, segment_bytes)
+    };
+    assert_eq!(sizes("rabbitmq-3"), (Limit::Absolute(2 << 30), 1 << 20));
+    let decimal = Limit::Absolute(2_000_000_000);
+    assert_eq!(sizes("rabbitmq-4"), (decimal, 1 << 20));
+}
+
+#[test]
 fn configuration_of_openstack_helm_loads() {
     let config = from(
         "cluster_formation.k8s.address_type = hostname\n\
