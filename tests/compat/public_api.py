@@ -24,6 +24,8 @@ ROOT = HERE.parents[1]
 PATHS_PACKAGE = "released-paths"
 # Its library is test code, so the release's copy is compiled as one of the programs.
 SIMULATION = "leveret-simulation"
+# The simulations of 0.1.0 and 0.2.0 use this crate, which was published only for openraft's alpha.
+SIMULATED_RUNTIME = "openraft-rt-sim"
 
 # Rust that compiles only if the path exists, is public and is of that kind.
 PROBES = {
@@ -72,8 +74,8 @@ class Result(NamedTuple):
     broken_paths: list[str]
 
 
-def packages_of(checkout: Path) -> dict[str, Json]:
-    command = ["cargo", "metadata", "--no-deps", "--format-version=1"]
+def packages_of(checkout: Path, with_dependencies: bool = False) -> dict[str, Json]:
+    command = ["cargo", "metadata", "--locked" if with_dependencies else "--no-deps", "--format-version=1"]
     output = subprocess.run(command, cwd=checkout, stdout=subprocess.PIPE, check=True).stdout
     return {package["name"]: package for package in json.loads(output)["packages"]}
 
@@ -103,7 +105,8 @@ class Workspace:
         self.target_dir = target_dir
         self.folder = target_dir / "compat" / "workspace"
         self.current = packages_of(checkout)
-        self.released = packages_of(port_to_openraft(extract_release(commit, target_dir / "compat" / commit)))
+        self.release = port_to_openraft(extract_release(commit, target_dir / "compat" / commit))
+        self.released = packages_of(self.release)
         self.paths = (HERE / "api" / f"{commit}.txt").read_text().splitlines()
 
         shutil.rmtree(self.folder, ignore_errors=True)
@@ -120,6 +123,8 @@ class Workspace:
         name, version = released["name"], released["req"]
         if "path" in released:
             return self.current_crate(name)
+        if name == SIMULATED_RUNTIME:
+            return {"path": str(self.simulated_runtime())}
         if name.startswith("openraft"):
             # The crates expose openraft's types, so a program has to use the same version of it.
             pins = (d["req"] for p in self.current.values() for d in p["dependencies"] if d["name"] == "openraft")
@@ -129,6 +134,16 @@ class Workspace:
             "default-features": released["uses_default_features"],
             "features": released["features"],
         }
+
+    def simulated_runtime(self) -> Path:
+        """Returns a copy of the release's simulated runtime that depends on the checkout's version of openraft."""
+        package = packages_of(self.release, with_dependencies=True)[SIMULATED_RUNTIME]
+        folder = self.folder / SIMULATED_RUNTIME
+        shutil.copytree(Path(package["manifest_path"]).parent, folder, dirs_exist_ok=True)
+        needed = {it["name"]: {**self.dependency(it), "optional": it["optional"]} for it in package["dependencies"] if it["kind"] is None}
+        own = {"name": SIMULATED_RUNTIME, "edition": package["edition"], "autotests": False, "autoexamples": False}
+        write_manifest(folder, {"package": own, "lib": {"test": False}, "dependencies": needed, "features": package["features"]})
+        return folder
 
     def add_programs(self, package: Json) -> str | None:
         """Adds a package with the examples, benches and integration tests of a released package."""

@@ -225,6 +225,7 @@ def test_stored_data_opens_whole_and_takes_new_messages(unpack, version, fixture
     check_members(nodes, expected)
     if "amqp10" in expected:
         stored_amqp10.check(nodes, expected["amqp10"])
+    stored_amqp10.check_amended(nodes, expected.get("amended_queues", []))
     if "delays" in expected:
         stored_delays.check(nodes, expected["delays"])
     stored_mqtt.check(nodes, expected.get("mqtt_sessions", []))

@@ -355,6 +355,7 @@ class Writer:
         write_keys(self.nodes, KEYS[0])
         stored_delays.write(self.nodes)
         stored_amqp10.write(self.nodes)
+        stored_amqp10.write_amended(self.nodes, KEYS[0])
         stored_mqtt.write(self.nodes, KEYS[0])
         self.messages()
         entry = self.publish("returned")
@@ -382,6 +383,7 @@ class Writer:
         stored_pause.write(self.nodes, KEYS[1])
         stored_mqtt.write(self.nodes, KEYS[1])
         stored_delays.write(self.nodes)
+        stored_amqp10.write_amended(self.nodes, KEYS[1])
         # It is larger than a segment.
         self.publish("large", 1_200_000)
         self.messages()
@@ -393,6 +395,11 @@ class Writer:
         api = self.nodes.apis[0]
         listings = {path: api.get(path).json for path in LISTINGS}
         definitions = {key: value for key, value in listings["/definitions"].items() if isinstance(value, list)}
+        for queue in definitions["queues"]:
+            # Only a node with RabbitMQ 4's behaviour reports this argument, and the test's nodes lack it.
+            # MQTT declares its queues with it.
+            if queue["arguments"].get("x-queue-type") == "classic" and not queue["name"].startswith("mqtt-"):
+                del queue["arguments"]["x-queue-type"]
         if not self.clustered:
             definitions["queues"] = [queue for queue in definitions["queues"] if queue["durable"]]
             del self.model["non-durable"]
@@ -413,6 +420,7 @@ class Writer:
             "paused_queues": KEYS,
             "mqtt_sessions": KEYS,
             "amqp10": stored_amqp10.BARE.hex(),
+            "amended_queues": KEYS,
             "delays": stored_delays.expected(self.started_s),
             "members": {queue: self.members(queue) for queue in ("one-replica", "three-replicas") if self.clustered},
             "queues": queues,

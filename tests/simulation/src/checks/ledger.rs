@@ -31,7 +31,7 @@ pub(super) struct MessageCopy {
     pub(super) message: Option<MessageId>,
     /// An index into [`Ledger::lifetimes`].
     pub(super) lifetime: usize,
-    body_bytes: u64,
+    pub(super) body_bytes: u64,
     pub(super) admitted_ms: u64,
     /// When its entry was first seen applied.
     pub(super) stored_ms: Option<u64>,
