@@ -309,6 +309,49 @@ async fn survivors_elect_new_leader() {
     }
 }
 
+/// The former leader still has a stream to the silent member, on which no reply ever comes.
+#[tokio::test]
+async fn former_leader_acknowledges_entries_while_a_member_hangs() {
+    let _clock = Clock::start();
+    let network = NetworkConfig {
+        append: Duration::from_secs(86_400),
+        ..NetworkConfig::default()
+    };
+    let (mut cluster, mut listeners) = Cluster::with(0, network).await;
+    let serve =
+        |mut inbound: Inbound| async move { while let Ok(Some(_)) = inbound.next().await {} };
+    let handlers = Handlers {
+        raft: Arc::new(Serve(serve)),
+        ..Handlers::default()
+    };
+    let silent = Peers::new(config(3), handlers);
+    silent.listen(listeners.pop().expect("three listeners"));
+    silent.set_peers((1..).zip(&cluster.ports).map(|(id, port)| peer(id, *port)));
+    for (id, listener) in (1..).zip(listeners) {
+        let node = Node::start_with(id, listener, &cluster.ports, network).await;
+        cluster.nodes.push(node);
+    }
+    for node in &cluster.nodes {
+        all_up(&node.peers).await;
+    }
+    let members = (1..=3).map(|id| member_id(id, 0)).collect();
+    let first = &cluster.nodes[0].groups[1].0;
+    first.initialize(members).await.expect("a new group");
+
+    let (leader, term) = cluster.led(1).await;
+    propose(&leader, term, b"first").await;
+    let successor = member_id(3 - node_of(leader.member()), 0);
+    leader.transfer_leader(successor).await.expect("a transfer");
+    let is_successor = |(group, _): (Group, Term)| group.member() == successor;
+    until("the other leads", || {
+        cluster.leader(1).is_some_and(is_successor)
+    })
+    .await;
+    let (leader, term) = cluster.led(1).await;
+    propose(&leader, term, b"second").await;
+    assert_eq!(cluster.agreed(1, 2).await, [&b"first"[..], b"second"]);
+}
+
 #[tokio::test]
 async fn a_new_member_gets_a_snapshot_in_chunks() {
     let _clock = Clock::start();

@@ -150,12 +150,14 @@ impl GroupNetwork {
         leveret_host::spawn(async move {
             loop {
                 let is_follower = matches!(*roles.borrow_and_update(), Role::Following { .. });
-                let voters = {
+                let (term, voters) = {
                     let metrics = metrics.borrow_and_update();
                     let membership = metrics.membership_config.membership();
                     let changing = membership.get_joint_config().len() > 1;
-                    (!changing).then(|| membership.voter_ids().collect())
+                    let voters = (!changing).then(|| membership.voter_ids().collect());
+                    (metrics.vote.leader_id.term, voters)
                 };
+                quorum.set_term(term);
                 quorum.set_voters(voters.unwrap_or_default());
                 // A follower needs no voters, and its metrics change with every append.
                 let changed = if is_follower {

@@ -169,10 +169,14 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
             let full = self.window.len() >= WINDOW_REQUESTS || self.window_bytes >= WINDOW_BYTES;
             let open = !full && self.staged.is_none() && self.input.is_some();
             let waits = !self.window.is_empty();
-            if !waits && !open && self.staged.is_none() {
+            let quorum = &client.network.quorum;
+            let term_changed = quorum.term_changed();
+            let is_busy = waits || self.staged.is_some();
+            if !is_busy && !open || is_busy && quorum.has_passed(self.term) {
                 return None;
             }
-            let quorum = &client.network.quorum;
+            // A prompt reply or its timer ends the wait in any case.
+            let is_stuck = self.staged.is_some() || waits && self.late_after.is_none();
             let (changed, grown) = (quorum.changed(), quorum.grown());
             let now = Instant::now();
             let flush_changed = quorum.flush_changed();
@@ -222,6 +226,7 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
                     self.staged = self.held.take().map(|(request, _)| request);
                 }
                 () = self.link.sender().room(Lane::Bulk), if self.staged.is_some() => {}
+                () = term_changed, if is_stuck => {}
                 () = grown, if rests => {}
                 () = tokio::time::sleep_until(self.ignores_commits), if rests && !waits => {}
                 () = changed, if gathers => {}
@@ -256,6 +261,7 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
     /// a follower needs it only for its own state. Metadata commits are sent at once, because all
     /// nodes must learn of them.
     fn take(&mut self, mut request: AppendEntriesRequest<C>) {
+        self.term = request.vote.leader_id.term;
         let group = self.client.network.group;
         let news = request.entries.is_empty() && self.sent == Some(request.prev_log_id);
         if news && u32::from(group) != METADATA_GROUP {
@@ -285,7 +291,6 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
         if self.window.is_empty() {
             self.progress = now;
         }
-        self.term = request.vote.leader_id.term;
         self.round = None;
         if request.entries.len() <= GATHER_ENTRIES && bytes <= GATHER_BYTES {
             self.gathers = now + GATHER;

@@ -55,6 +55,9 @@ pub(super) struct Quorum {
     last_index: AtomicU64,
     grown: Notify,
     flush_changed: Notify,
+    /// The latest term that this member is known to have reached.
+    term: AtomicU64,
+    term_changed: Notify,
 }
 
 #[derive(Default)]
@@ -140,6 +143,26 @@ impl Quorum {
         state.voters = voters;
         self.changed.notify_waiters();
         self.run_due_callback(state);
+    }
+
+    /// Records this member's term, which ends the streams of earlier terms.
+    ///
+    /// openraft lets a closed stream wait for its replies. If its target hangs, the stream would
+    /// keep deferring this member's flushes, for which the next leader waits.
+    pub(super) fn set_term(&self, term: Term) {
+        if self.term.fetch_max(term, Ordering::SeqCst) < term {
+            self.term_changed.notify_waiters();
+        }
+    }
+
+    /// Whether this member has reached a later term.
+    pub(super) fn has_passed(&self, term: Term) -> bool {
+        self.term.load(Ordering::SeqCst) > term
+    }
+
+    /// Completes when [`Quorum::set_term`] raises the term after this call.
+    pub(super) fn term_changed(&self) -> Notified<'_> {
+        self.term_changed.notified()
     }
 
     /// Records that Raft has received a follower's acknowledgement up to `last`.
