@@ -193,7 +193,7 @@ impl ClientSession {
 
     /// Looks a queue up, and restarts its `x-expires` timer.
     pub fn find_queue(&mut self, name: &Name) -> Result<DeclaredQueue, Fault> {
-        self.await_metadata()?;
+        self.await_metadata_for_declare()?;
         if let Some(address) = self.find_reply_address(name)? {
             return Ok(address);
         }
@@ -207,16 +207,12 @@ impl ClientSession {
         }
         drop(topology);
         self.await_propagation(Some(queue.id.0))?;
-        let found = self.describe(&queue, touch, None)?;
-        if self.forget_stale_lookup() {
-            return self.find_queue(name);
-        }
-        Ok(found)
+        self.describe(&queue, touch, None)
     }
 
     /// Declares a queue, or checks that the existing one is equivalent.
     pub fn declare_queue(&mut self, spec: QueueSpec) -> Result<DeclaredQueue, Fault> {
-        self.await_metadata()?;
+        self.await_metadata_for_declare()?;
         let server_named = spec.name.is_none();
         let name = spec.name.clone().or_else(|| self.declaring.take());
         let name = name.unwrap_or_else(|| crate::base::random::name("amq.gen-").into());
@@ -244,9 +240,6 @@ impl ClientSession {
             return Err(Fault::new(ReplyCode::InternalError, "no queue"));
         };
         let declared = self.describe(&queue, true, at)?;
-        if !server_named && self.forget_stale_lookup() {
-            return self.declare_queue(spec);
-        }
         self.counts.queues_declared += 1;
         Ok(declared)
     }
@@ -332,16 +325,17 @@ impl ClientSession {
         })
     }
 
-    /// Forgets the answers of a declare that found its queue here, if this node's metadata has ceased
-    /// to be current while it waited for the queue's leader. The queue may be deleted by now, and
-    /// a leader counts a deleted queue as empty. Returns whether the declare must start again.
-    fn forget_stale_lookup(&mut self) -> bool {
-        let is_stale =
-            !self.has_proposed() && !self.parts.metadata.metadata_is_current(self.now_ms);
-        if is_stale {
+    /// Like [`Self::await_metadata`], but a declare that has waited for its queue's leader starts
+    /// again if the metadata has ceased to be current meanwhile. The queue may be deleted by now,
+    /// and a leader counts a deleted queue as empty.
+    fn await_metadata_for_declare(&mut self) -> Result<(), Fault> {
+        if self.asked.was_asked(Question::Counts)
+            && !self.has_proposed()
+            && !self.parts.metadata.metadata_is_current(self.now_ms)
+        {
             self.asked.clear();
         }
-        is_stale
+        self.await_metadata()
     }
 
     /// Deletes a queue if it exists, and returns the number of deleted messages.
