@@ -41,6 +41,14 @@ impl ConnectionRecord {
     pub(crate) fn stopped_ms(&self) -> u64 {
         self.left_ms.or(self.ended_ms).unwrap_or(u64::MAX)
     }
+
+    /// Like [`Self::stopped_ms`], but as the broker sees it: it ends a channel's consumers before
+    /// its error reaches the client.
+    pub(crate) fn earliest_stop_ms(&self) -> u64 {
+        const TRANSIT_MS: u64 = 5;
+        let failed_ms = self.ended_ms.map(|ms| ms.saturating_sub(TRANSIT_MS));
+        self.stopped_ms().min(failed_ms.unwrap_or(u64::MAX))
+    }
 }
 
 #[derive(Debug, Default)]

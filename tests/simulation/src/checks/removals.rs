@@ -304,7 +304,7 @@ impl Checker<'_> {
                     .faults
                     .spares(connection.node, connection.opened_ms, until_ms)
         });
-        let stops_ms = consumers.map(|(_, connection, _)| connection.stopped_ms());
+        let stops_ms = consumers.map(|(_, connection, _)| connection.earliest_stop_ms());
         let unused_ms = stops_ms.max().unwrap_or(lifetime.declared_ms);
         let rules = self.rules(queue, unused_ms.min(at_ms), at_ms);
         let idle_ms = rules.iter().filter_map(|it| it.expires_ms).min();
