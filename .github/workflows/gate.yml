@@ -18,6 +18,10 @@ jobs:
         with:
           fetch-depth: 0
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      # The tests install RabbitMQ 4.2 and mdBook with it.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
       - run: .ci/run
   minimum-rust:
     runs-on: ubuntu-24.04
