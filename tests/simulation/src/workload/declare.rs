@@ -128,11 +128,8 @@ pub(super) fn may_be_forgotten(cx: &Context, id: QueueId) -> bool {
 /// Records that a queue, which is declared now, may have been missing since a restart after `whole_ms`.
 pub(super) fn note_loss(cx: &Context, id: QueueId, whole_ms: u64) {
     if let Some(from_ms) = cx.world.first_exit_since(whole_ms) {
-        cx.history().absences.push(Period {
-            stage: Stage::Queue(id),
-            from_ms,
-            until_ms: cx.now(),
-        });
+        let period = Period::open(&mut cx.history().absences, Stage::Queue(id), from_ms);
+        super::lifetimes::end_absence(cx, id, period, from_ms);
     }
 }
 

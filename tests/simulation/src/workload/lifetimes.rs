@@ -51,7 +51,7 @@ pub(super) async fn keep_after_crash(cx: Context, id: QueueId) {
 }
 
 /// Ends the absence with the index `period` of a queue that is declared again.
-fn end_absence(cx: &Context, id: QueueId, period: usize, from_ms: u64) {
+pub(super) fn end_absence(cx: &Context, id: QueueId, period: usize, from_ms: u64) {
     cx.history().absences[period].until_ms = cx.now();
     // A link copies the queue's binding to the upstream, where it was missing too.
     let (route, chain) = cx.topology().locate(id);
