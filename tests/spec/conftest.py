@@ -65,6 +65,9 @@ def pytest_configure(config):
         os.environ["LEVERET_SPEC_FLAVOUR"] = (
             config.option.flavour
         )  # for the workers of pytest-xdist
+        os.environ["LEVERET_SPEC_VERSION"] = version
+    else:
+        rabbitmq_4.is_reported = os.environ.get("LEVERET_SPEC_VERSION", "").startswith("4.")
 
 
 def detected_broker(url):
