@@ -12,6 +12,7 @@ TYPE_ANNOTATIONS_NEEDED.
 import argparse
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -140,6 +141,7 @@ class Workspace:
         package = packages_of(self.release, with_dependencies=True)[SIMULATED_RUNTIME]
         folder = self.folder / SIMULATED_RUNTIME
         shutil.copytree(Path(package["manifest_path"]).parent, folder, dirs_exist_ok=True)
+        add_checked_arithmetic(folder / "src/instant.rs")
         needed = {it["name"]: {**self.dependency(it), "optional": it["optional"]} for it in package["dependencies"] if it["kind"] is None}
         own = {"name": SIMULATED_RUNTIME, "edition": package["edition"], "autotests": False, "autoexamples": False}
         write_manifest(folder, {"package": own, "lib": {"test": False}, "dependencies": needed, "features": package["features"]})
@@ -232,6 +234,12 @@ def port_to_openraft(folder: Path) -> Path:
             text = text.replace(old, new)
         file.write_text(text)
     return folder
+
+
+def add_checked_arithmetic(file: Path) -> None:
+    """Gives an implementation of openraft's `Instant` the two methods that its stable release requires."""
+    methods = "".join(f"fn checked_{name}(&self, by: std::time::Duration) -> Option<Self> {{ Some(*self {sign} by) }}" for name, sign in (("add", "+"), ("sub", "-")))
+    file.write_text(re.sub(r"^impl (\w+::)*Instant for \w+ \{", lambda found: found[0] + methods, file.read_text(), flags=re.MULTILINE))
 
 
 def default_target_dir(checkout: Path) -> Path:
