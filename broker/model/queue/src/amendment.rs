@@ -12,6 +12,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use leveret_bytes::ByteReader;
@@ -23,6 +24,8 @@ use crate::{QueueId, QueueState, Seq};
 pub const MESSAGE_BYTES_MAX: usize = 32 << 10;
 /// The limit on those of one queue, which every replica keeps in memory.
 const QUEUE_BYTES_MAX: usize = 64 << 20;
+/// The sequence numbers that one [`Chunk`] covers.
+const CHUNK_SEQS: u64 = 1024;
 
 /// Set in the first number of a dropped range: the deliveries did not fail, although their messages
 /// are dead-lettered.
@@ -78,17 +81,22 @@ fn pairs(annotations: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
     })
 }
 
-/// The amendments of one queue.
+/// The failures and the annotations of neighbouring messages.
+type Chunk = BTreeMap<Seq, (u32, Bytes)>;
+
+/// The amendments of one queue. Backups and checkpoints clone them under the group's lock, so a
+/// clone shares the chunks, and a later change copies only its own chunk.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct QueueAmendments {
-    by_seq: BTreeMap<Seq, (u32, Bytes)>,
+    /// The chunks that are not empty, by sequence number divided by [`CHUNK_SEQS`].
+    chunks: BTreeMap<u64, Arc<Chunk>>,
     /// The size of all annotations.
     bytes: usize,
 }
 
 impl QueueAmendments {
     pub fn get(&self, seq: Seq) -> Option<Amendment<'_>> {
-        let (failures, annotations) = self.by_seq.get(&seq)?;
+        let (failures, annotations) = self.chunks.get(&(seq / CHUNK_SEQS))?.get(&seq)?;
         Some(Amendment {
             failures: *failures,
             annotations,
@@ -104,15 +112,25 @@ impl QueueAmendments {
         })
     }
 
+    fn iter(&self) -> impl Iterator<Item = (&Seq, &(u32, Bytes))> {
+        self.chunks.values().flat_map(|chunk| chunk.iter())
+    }
+
+    fn chunk_mut(&mut self, seq: Seq) -> &mut Chunk {
+        Arc::make_mut(self.chunks.entry(seq / CHUNK_SEQS).or_default())
+    }
+
     fn set(&mut self, seq: Seq, amendment: Amendment<'_>) {
         let annotations = Bytes::copy_from_slice(amendment.annotations);
         self.bytes += annotations.len();
-        let replaced = self.by_seq.insert(seq, (amendment.failures, annotations));
+        let replaced = self
+            .chunk_mut(seq)
+            .insert(seq, (amendment.failures, annotations));
         self.bytes -= replaced.map_or(0, |(_, annotations)| annotations.len());
     }
 
     pub fn count_failure(&mut self, seq: Seq) {
-        let (failures, _) = self.by_seq.entry(seq).or_default();
+        let (failures, _) = self.chunk_mut(seq).entry(seq).or_default();
         *failures = failures.saturating_add(1);
     }
 
@@ -139,19 +157,27 @@ impl QueueAmendments {
 
     /// Removes the amendments of messages that have left. Returns whether none is left.
     pub fn remove(&mut self, seqs: Range<Seq>) -> bool {
-        while let Some((&seq, (_, annotations))) = self.by_seq.range(seqs.clone()).next() {
-            self.bytes -= annotations.len();
-            self.by_seq.remove(&seq);
+        let mut keys = seqs.start / CHUNK_SEQS..seqs.end.div_ceil(CHUNK_SEQS);
+        while let Some((&key, chunk)) = self.chunks.range_mut(keys.clone()).next() {
+            while let Some((&seq, (_, annotations))) = chunk.range(seqs.clone()).next() {
+                self.bytes -= annotations.len();
+                Arc::make_mut(chunk).remove(&seq);
+            }
+            if chunk.is_empty() {
+                self.chunks.remove(&key);
+            }
+            keys.start = key + 1;
         }
-        self.by_seq.is_empty()
+        self.chunks.is_empty()
     }
 
     /// The amendments of the messages that are live, if there are any.
     pub fn only(&self, is_live: impl Fn(Seq) -> bool) -> Option<Box<QueueAmendments>> {
         let mut kept = self.clone();
-        kept.by_seq.retain(|seq, _| is_live(*seq));
-        kept.bytes = kept.by_seq.values().map(|(_, it)| it.len()).sum();
-        (!kept.by_seq.is_empty()).then(|| Box::new(kept))
+        for (&seq, _) in self.iter().filter(|(seq, _)| !is_live(**seq)) {
+            kept.remove(seq..seq.saturating_add(1));
+        }
+        (!kept.chunks.is_empty()).then(|| Box::new(kept))
     }
 }
 
@@ -178,7 +204,7 @@ impl Amendments {
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         for (queue, all) in &self.0 {
-            for (seq, (failures, annotations)) in &all.by_seq {
+            for (seq, (failures, annotations)) in all.iter() {
                 out.extend_from_slice(&queue.to_le_bytes());
                 out.extend_from_slice(&seq.to_le_bytes());
                 let amendment = Amendment {
@@ -208,5 +234,41 @@ impl Amendments {
         for word in bytes.chunks(size_of::<u64>()) {
             put(word.iter().fold(0, |sum, it| sum << 8 | u64::from(*it)));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ANNOTATION: &[u8] = b"\x01a\x01\0\0\0b";
+
+    fn annotated(seqs: Range<Seq>) -> QueueAmendments {
+        let mut all = QueueAmendments::default();
+        seqs.for_each(|seq| assert!(all.annotate(seq, ANNOTATION)));
+        all
+    }
+
+    #[test]
+    fn change_after_a_clone_copies_one_chunk_and_leaves_the_clone_alone() {
+        let mut all = annotated(1..5 * CHUNK_SEQS);
+        let captured = all.clone();
+        all.count_failure(1);
+        all.remove(2..CHUNK_SEQS);
+        let copied = all.chunks.values().filter(|it| Arc::strong_count(it) == 1);
+        assert_eq!(copied.count(), 1);
+        let failures = |of: &QueueAmendments| [1, 2].map(|seq| of.get(seq).map(|it| it.failures));
+        assert_eq!(failures(&all), [Some(1), None]);
+        assert_eq!(failures(&captured), [Some(0), Some(0)]);
+    }
+
+    #[test]
+    fn removal_spans_chunks() {
+        let last = 3 * CHUNK_SEQS + 1;
+        let mut all = annotated(1..last + 1);
+        assert!(!all.remove(2..last));
+        assert_eq!(Vec::from_iter(all.iter().map(|it| *it.0)), [1, last]);
+        assert_eq!(all.only(|seq| seq == last).unwrap().bytes, ANNOTATION.len());
+        assert!(all.remove(0..Seq::MAX) && all.bytes == 0);
     }
 }
