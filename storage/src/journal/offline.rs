@@ -124,10 +124,10 @@ fn survey_from<'a>(
         })?);
     }
     (survey.bytes, survey.last_used) = (bytes, proven.segment());
-    for range in ranges {
+    for (range, is_cut_off) in ranges {
         let is_header = range.start.offset() == 0;
         let is_tail = range.start >= proven && !is_header && !range.is_io_error;
-        if is_tail && !survey.is_cut_off(&range) {
+        if is_tail && !is_cut_off {
             survey.end = survey.end.min(range.start);
         } else if is_header || range.start < survey.end {
             survey.damage.push(range);
@@ -148,19 +148,13 @@ impl Survey<'_> {
         Arc::new(Segment::new(&self.dir, id, len, &self.uuid))
     }
 
-    /// Whether the file was truncated at or within the first record of `range`.
-    fn is_cut_off(&self, range: &DamagedRange) -> bool {
-        let is_too_long = range.damage.reason == record::Fault::Length.to_string();
-        let segment = self.segment(range.start.segment());
-        segment.is_cut_off(range.start.offset() as usize, is_too_long)
-    }
-
     /// Passes every intact record of a segment to `visit`, and returns the ranges between them.
+    /// Each comes with whether the file was truncated at or within its first record.
     fn read(
         &self,
         id: u32,
         visit: &mut dyn FnMut(Record),
-    ) -> Result<Vec<DamagedRange>, JournalError> {
+    ) -> Result<Vec<(DamagedRange, bool)>, JournalError> {
         let segment = self.segment(id);
         let failed = |error: ReadError| JournalError::Io {
             action: "read",
@@ -170,10 +164,10 @@ impl Survey<'_> {
         let limit = segment.file_bytes as usize;
         let mut reader = match SegmentReader::open(self.disk, Arc::clone(&segment), 0, limit) {
             Ok(reader) => reader,
-            Err(Unread::Damaged(range)) => return Ok(vec![range]),
+            Err(Unread::Damaged(range)) => return Ok(vec![(range, false)]),
             Err(Unread::Transient(error)) => return Err(failed(error)),
         };
-        let mut ranges: Vec<DamagedRange> = reader.check_header().into_iter().collect();
+        let mut ranges = Vec::from_iter(reader.check_header().map(|range| (range, false)));
         let mut offset = SEGMENT_HEADER_BYTES;
         while offset != DamagedRange::TO_END {
             match reader.record(offset as usize, Verify::All) {
@@ -189,9 +183,11 @@ impl Survey<'_> {
                     offset = parsed.next as u32;
                 }
                 Err(Unread::Damaged(mut range)) => {
+                    let start = offset as usize;
+                    let is_cut_off = segment.is_cut_off(start, reader.is_too_long(start));
                     reader.find_end(&mut range).map_err(failed)?;
                     offset = range.end;
-                    ranges.push(range);
+                    ranges.push((range, is_cut_off));
                 }
                 Err(Unread::Transient(error)) => return Err(failed(error)),
             }

@@ -139,6 +139,12 @@ impl SegmentReader {
         record::parse_header_at(header, id, self.window_start + at, seed, self.limit)
     }
 
+    /// Whether an intact header at `offset` announces more bytes than may be read.
+    pub(crate) fn is_too_long(&mut self, offset: usize) -> bool {
+        let at = self.reach(offset, HEADER_BYTES);
+        at.is_ok_and(|at| matches!(self.parse_header(at), Err(record::Fault::Length)))
+    }
+
     /// Reads the record at `offset`. The range of a damaged record has an end only if its header is
     /// intact; [`SegmentReader::find_end`] finds the others'.
     #[inline]
