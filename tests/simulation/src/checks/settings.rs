@@ -15,14 +15,16 @@ impl Checker<'_> {
         let changes = Vec::from_iter(all.filter(|it| it.queue == queue));
         let queue = &self.topology.queues[queue];
         if changes.is_empty() {
-            return vec![queue.rules(0)];
+            return queue.rules(0).collect();
         }
         let is_possible = |(at, old): &(usize, &&PolicyChange)| {
             let mut later = changes[at + 1..].iter();
             old.requested_ms <= until_ms && !later.any(|new| self.replaces(new, old, from_ms))
         };
         let possible = changes.iter().enumerate().filter(is_possible);
-        possible.map(|(_, it)| queue.rules(it.policy)).collect()
+        possible
+            .flat_map(|(_, it)| queue.rules(it.policy))
+            .collect()
     }
 
     /// Whether `new` has taken the place of `old` on every node by `at_ms`.

@@ -1,7 +1,6 @@
 //! Creates a route on the broker: its policies, queues, exchanges, shovels and federation links.
 
 use leveret_client::amqp::Closed;
-use leveret_cluster::version::V7;
 use leveret_protocol::method::{ExchangeBind, ExchangeDeclare, QueueDeclare};
 use leveret_protocol::{FieldTable, FieldValue};
 use serde_json::{Value, json};
@@ -9,6 +8,7 @@ use serde_json::{Value, json};
 use super::Context;
 use super::connection::{Connection, Result};
 use super::methods::{bind, short};
+use super::rules::Precedence;
 use super::topology::{
     Address, Entry, Inlet, KEY, Kind, LONG_MS, Outlet, QueueId, Stage, Topology, UPSTREAM_VHOST,
     VHOST, queue_name,
@@ -173,10 +173,8 @@ pub(super) async fn set_policy(cx: &Context, id: QueueId, policy: usize) -> Resu
 
 /// Sets a retention policy for streams that also matches the queue, and must leave it alone.
 async fn set_foreign_policy(cx: &Context, id: QueueId) -> Result<()> {
-    let plan = cx.world.plan();
-    let is_rabbitmq_4 =
-        plan.get("leveret.compatibility") == Some("rabbitmq-4") && plan.starts_with(V7);
-    if !cx.topology().queues[id].has_foreign_policy || !is_rabbitmq_4 {
+    let queue = &cx.topology().queues[id];
+    if !queue.has_foreign_policy || queue.precedence != Precedence::Policy {
         return Ok(());
     }
     let (name, pattern) = (format!("retention{id}"), format!("^{}$", queue_name(id)));

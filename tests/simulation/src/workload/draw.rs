@@ -3,7 +3,7 @@
 //! Features combine freely. `docs/internals/simulation.md` lists the exceptions, with their reasons.
 
 use super::features::{Feature, Features};
-use super::rules::{Overflow, Rules};
+use super::rules::{Overflow, Precedence, Rules};
 use super::topology::{Chain, Entry, Inlet, Kind, LONG_MS, Outlet, Queue, Route, Topology};
 use crate::random::Random;
 
@@ -23,15 +23,21 @@ const EXCHANGE_TYPES: [&str; 7] = [
 struct Draw<'a> {
     random: &'a mut Random,
     features: &'a Features,
+    precedence: Precedence,
     used: Vec<Feature>,
     topology: Topology,
 }
 
 /// Returns a topology, and the features that it uses.
-pub(super) fn topology(random: &mut Random, features: &Features) -> (Topology, Vec<Feature>) {
+pub(super) fn topology(
+    random: &mut Random,
+    features: &Features,
+    precedence: Precedence,
+) -> (Topology, Vec<Feature>) {
     let mut draw = Draw {
         random,
         features,
+        precedence,
         used: Vec::new(),
         topology: Topology::default(),
     };
@@ -120,6 +126,7 @@ impl Draw<'_> {
             let is_federated = matches!(fed_by, Some(Outlet::Federation { .. }));
             let mut queue = Queue {
                 kind: self.kind(is_federated),
+                precedence: self.precedence,
                 ..Queue::default()
             };
             if !is_federated {
@@ -315,16 +322,6 @@ impl Draw<'_> {
         // A policy with a dead-letter strategy is meant for quorum queues.
         for policy in versions.iter_mut().filter(|_| !is_quorum) {
             queue.arguments.is_at_least_once |= std::mem::take(&mut policy.is_at_least_once);
-        }
-        // Where these two conflict, the winner depends on the release that declared the queue.
-        for policy in &mut versions {
-            let arguments = &queue.arguments;
-            if is_quorum {
-                policy.overflow = policy.overflow.map(|it| arguments.overflow.unwrap_or(it));
-            } else if queue.kind == Kind::Stream {
-                let at_most = arguments.max_bytes.unwrap_or(u64::MAX);
-                policy.max_bytes = policy.max_bytes.map(|it| it.min(at_most));
-            }
         }
         queue.policies = versions;
     }

@@ -77,7 +77,8 @@ impl Workload {
     pub(crate) fn draw(random: &mut Random, plan: &mut Plan) -> Rc<Workload> {
         let features = Features::draw(random, plan.version);
         crate::trace::note(format_args!("{features:?}"));
-        let (mut topology, mut topology_features) = draw::topology(random, &features);
+        let (mut topology, mut topology_features) =
+            draw::topology(random, &features, rules::Precedence::of(plan));
         let has_mqtt_settings = features.uses(Feature::MqttSettings, random, 3);
         topology_features.extend(has_mqtt_settings.then_some(Feature::MqttSettings));
         if plan.standalone {

@@ -1,15 +1,48 @@
 //! The settings by which a queue removes or refuses messages, as `docs/clients/queues.md` describes
 //! them.
 
+use leveret_cluster::version::V7;
 use serde_json::{Value, json};
 
-use super::topology::{Address, LONG_MS};
+use super::topology::{Address, Kind, LONG_MS};
+use crate::world::Plan;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Overflow {
     DropHead,
     Reject,
     RejectToDeadLetters,
+}
+
+/// Which side decides a quorum queue's `overflow` and a stream's `max-length-bytes`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Precedence {
+    /// The argument's overflow applies, and the smaller limit.
+    #[default]
+    Arguments,
+    /// The policy applies: the queue is declared with `rabbitmq-4` at cluster version 7.
+    Policy,
+    /// The run finalizes that version, so the time of each declare decides.
+    Either,
+}
+
+impl Precedence {
+    pub(super) fn of(plan: &Plan) -> Precedence {
+        match plan.get("leveret.compatibility") {
+            Some("rabbitmq-4") if plan.starts_with(V7) => Precedence::Policy,
+            Some("rabbitmq-4") => Precedence::Either,
+            _ => Precedence::Arguments,
+        }
+    }
+
+    /// The possible answers to whether the policy overrides the argument.
+    pub(super) fn overrides(self) -> &'static [bool] {
+        match self {
+            Precedence::Arguments => &[false],
+            Precedence::Policy => &[true],
+            Precedence::Either => &[false, true],
+        }
+    }
 }
 
 /// A queue's arguments, one of its policies, or both together.
@@ -35,17 +68,23 @@ impl std::fmt::Debug for Rules {
 }
 
 impl Rules {
-    /// The rules of a queue that has these arguments and `policy`.
-    pub(crate) fn with_policy(&self, policy: &Rules, is_stream: bool) -> Rules {
+    /// The rules of a queue that has these arguments and `policy`. [`Precedence`] explains `overrides`.
+    pub(crate) fn with_policy(&self, policy: &Rules, kind: Kind, overrides: bool) -> Rules {
         let smaller = |a: Option<u64>, b: Option<u64>| a.into_iter().chain(b).min();
         Rules {
-            ttl_ms: match is_stream {
-                true => policy.ttl_ms.or(self.ttl_ms),
-                false => smaller(self.ttl_ms, policy.ttl_ms),
+            ttl_ms: match kind {
+                Kind::Stream => policy.ttl_ms.or(self.ttl_ms),
+                _ => smaller(self.ttl_ms, policy.ttl_ms),
             },
             max_length: smaller(self.max_length, policy.max_length),
-            max_bytes: smaller(self.max_bytes, policy.max_bytes),
-            overflow: self.overflow.or(policy.overflow),
+            max_bytes: match kind {
+                Kind::Stream if overrides => policy.max_bytes.or(self.max_bytes),
+                _ => smaller(self.max_bytes, policy.max_bytes),
+            },
+            overflow: match kind {
+                Kind::Quorum if overrides => policy.overflow.or(self.overflow),
+                _ => self.overflow.or(policy.overflow),
+            },
             has_dead_letters: self.has_dead_letters || policy.has_dead_letters,
             is_at_least_once: self.is_at_least_once || policy.is_at_least_once,
             delivery_limit: smaller(self.delivery_limit, policy.delivery_limit),

@@ -6,7 +6,7 @@
 
 use std::ops::Range;
 
-use super::rules::Rules;
+use super::rules::{Precedence, Rules};
 
 /// An index into [`Topology::queues`].
 pub(crate) type QueueId = usize;
@@ -97,6 +97,7 @@ pub(crate) struct Queue {
     pub(crate) arguments: Rules,
     /// The policies that take turns. The first applies at the start, and the last after the faults.
     pub(crate) policies: Vec<Rules>,
+    pub(crate) precedence: Precedence,
     /// A policy for streams matches the queue's name too, with a higher priority.
     pub(crate) has_foreign_policy: bool,
     pub(crate) is_auto_delete: bool,
@@ -117,15 +118,16 @@ impl Queue {
         self.kind == Kind::Stream
     }
 
-    /// The rules under the policy with this index.
-    pub(crate) fn rules(&self, policy: usize) -> Rules {
+    /// The possible rules under the policy with this index.
+    pub(crate) fn rules(&self, policy: usize) -> impl Iterator<Item = Rules> {
         let policy = self.policies.get(policy).copied().unwrap_or_default();
-        self.arguments.with_policy(&policy, self.is_stream())
+        let overrides = self.precedence.overrides().iter();
+        overrides.map(move |&it| self.arguments.with_policy(&policy, self.kind, it))
     }
 
     /// The rules under each policy.
     pub(crate) fn all_rules(&self) -> impl Iterator<Item = Rules> {
-        (0..self.policies.len().max(1)).map(|policy| self.rules(policy))
+        (0..self.policies.len().max(1)).flat_map(|policy| self.rules(policy))
     }
 
     /// Whether the rules meet `condition` under any policy.

@@ -8,7 +8,8 @@ use leveret_queue::history::Event;
 use leveret_queue::{EntryBuilder, NewMessage, entry::EntryReader};
 
 use super::*;
-use crate::workload::topology::{LONG_MS, Stage};
+use crate::workload::rules::Precedence;
+use crate::workload::topology::{Kind, LONG_MS, Stage};
 
 /// The broker's id of the delay queue in front of q0. The other queues have their own numbers.
 const DELAY_QUEUE: usize = 9;
@@ -185,6 +186,11 @@ fn refusal_needs_a_full_queue() {
     run.ack(0);
     run.passes();
     run.topology.queues[0].arguments = limit(2, Overflow::Reject);
+    run.fails("refused by a queue within its limit");
+    let queue = &mut run.topology.queues[0];
+    (queue.kind, queue.policies) = (Kind::Quorum, vec![limit(1, Overflow::DropHead)]);
+    run.passes();
+    run.topology.queues[0].precedence = Precedence::Policy;
     run.fails("refused by a queue within its limit");
 }
 
