@@ -211,3 +211,25 @@ def test_whole_cluster_reboots_two_hours_ahead(nodes):
     HostClock(nodes[1]).set(0)
     until(lambda: all("corrected the time" in node.log() for node in nodes), "all nodes follow the correction")
     check(nodes[2])
+
+
+@pytest.mark.parametrize("hours", [-2, 2])
+def test_idle_shovel_keeps_its_place_in_a_stream_across_a_step(node, hours):
+    def shovel(destination, state):
+        value = {"src-uri": "amqp://", "src-queue": "log", "dest-uri": destination, "dest-queue": "to"}
+        ctl(node, "set_parameter", "shovel", "s", json.dumps(value))
+        until(lambda: state in ctl(node, "shovel_status"), f"the shovel is {state}")
+
+    start([node], 0)
+    channel = channel_of(node)
+    channel.declare("log", durable=True, arguments={"x-queue-type": "stream"})
+    channel.put("log", b"before")
+    shovel("amqp://", "running")
+    shovel(f"amqp://guest:wrong@{node.host}:{node.port}", "terminated")
+    channel.put("log", b"meanwhile")
+    HostClock(node).set(hours)
+    shovel("amqp://", "running")
+    until(lambda: channel.declare("log", passive=True).consumer_count, "the shovel consumes")
+    channel.put("log", b"after")
+    until(lambda: count(channel, "to"), "the shovel has moved a message")
+    assert channel.get("to").body == b"meanwhile"

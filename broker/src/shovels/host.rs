@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use leveret_node::Node;
 use leveret_shovel::shovel::Host;
-use leveret_topology::{Command, QueueType, SHOVEL_POSITION, SetGlobalParameter};
+use leveret_topology::{Command, QueueId, QueueType, SHOVEL_POSITION, SetGlobalParameter};
 use serde_json::Value;
 use tokio::io::DuplexStream;
 use tokio::runtime::Handle;
@@ -64,6 +64,13 @@ impl Host for InProcess {
         let topology = self.node.topology();
         let queue = topology.queue(vhost, queue)?;
         (queue.kind == QueueType::Stream).then_some(queue.id.0)
+    }
+
+    fn stream_end(&self, id: u64) -> Result<Option<i64>, String> {
+        let stream = self.node.topology().queue_by_id(QueueId(id)).cloned();
+        let stream = stream.ok_or("the stream was deleted")?;
+        let end = self.node.messages().stream_end(&stream);
+        end.map(Some).map_err(|refusal| refusal.text)
     }
 
     fn dial(&self, trusted: bool) -> DuplexStream {

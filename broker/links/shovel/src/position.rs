@@ -38,6 +38,15 @@ pub(crate) fn fnv(bytes: impl Iterator<Item = u8>) -> u64 {
     })
 }
 
+/// How many messages before the end of a stream a consumer starts, if it asks for `next` or `last`.
+pub(crate) fn distance_from_end(arguments: &FieldTable) -> Option<i64> {
+    match arguments.get(STREAM_OFFSET).map(FieldValue::as_text) {
+        None | Some(Some("next")) => Some(0),
+        Some(Some("last")) => Some(1),
+        Some(_) => None,
+    }
+}
+
 /// The stored state of a shovel.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Position {
@@ -46,7 +55,8 @@ pub(crate) struct Position {
     /// The id of a local stream, which changes when the stream is declared again. A backup
     /// omits it.
     pub stream_id: Option<u64>,
-    /// When the shovel first started, in seconds since 1970.
+    /// When the shovel first started, in seconds since 1970. It is the position until an offset is
+    /// known, which a remote stream reveals only with a message.
     pub since_s: u64,
     /// The first offset that the destination may lack.
     pub next: Option<i64>,
@@ -60,15 +70,12 @@ impl Position {
     /// The consumer's arguments that resume at this position.
     pub fn resume(&self, configured: &FieldTable) -> FieldTable {
         let mut arguments = configured.clone();
-        let is_at_end = configured
-            .get(STREAM_OFFSET)
-            .is_none_or(|it| matches!(it.as_text(), Some("next" | "last")));
         match self.next {
             _ if self.is_queue => {}
             Some(next) => {
                 arguments.insert(STREAM_OFFSET, self.last.map_or(next, |last| last.0));
             }
-            None if is_at_end => {
+            None if distance_from_end(configured).is_some() => {
                 arguments.insert(STREAM_OFFSET, FieldValue::Timestamp(self.since_s));
             }
             None => {}

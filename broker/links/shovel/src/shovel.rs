@@ -14,7 +14,7 @@ use tokio::io::DuplexStream;
 use crate::connect::Connector;
 use crate::declared::Declared;
 use crate::definition::{Definition, DeleteAfter, Forward, Queue, Source, Target, Way};
-use crate::position::{Offsets, Position};
+use crate::position::{Offsets, Position, distance_from_end};
 use crate::transfer::{CONSUMER_TAG, Failure, Plan, Transfer, Watch};
 
 /// The entry of [`Status::ends`] that counts the messages which the destination routed nowhere.
@@ -41,6 +41,14 @@ pub trait Host: Send + Sync + 'static {
     /// The id of a local queue, if it is a stream.
     fn stream_id(&self, _vhost: &str, _queue: &str) -> Option<u64> {
         None
+    }
+    /// The offset after the last committed message of the local stream with this id, or 0 if it is
+    /// empty. `None` if the host does not report offsets. Blocks.
+    ///
+    /// # Errors
+    /// The stream was deleted, or has no leader.
+    fn stream_end(&self, _id: u64) -> Result<Option<i64>, String> {
+        Ok(None)
     }
     /// Whether a server is verified if its URI has neither `verify` nor `cacertfile`. It is false
     /// while such a URI can only be from a release that did not verify.
@@ -413,10 +421,7 @@ impl Shovel {
         let stored = stored.and_then(|it| serde_json::from_value::<Position>(it).ok());
         let Some(mut position) = stored.filter(|it| it.source == fresh.source && !fresh.is_queue)
         else {
-            if !fresh.is_queue {
-                self.store(&fresh).await?;
-            }
-            return Ok((fresh, configured.clone()));
+            return self.first_position(fresh).await;
         };
         if position.stream_id.is_none() && stream_id.is_some() {
             // The position was restored from a backup.
@@ -430,6 +435,26 @@ impl Shovel {
         }
         let arguments = position.resume(configured);
         Ok((position, arguments))
+    }
+
+    /// Stores where a new shovel starts. The end of a local stream becomes an offset, because a time
+    /// names another message after a step of the clock, or on a node with another clock.
+    async fn first_position(&self, mut fresh: Position) -> Result<(Position, FieldTable), Failure> {
+        let mut arguments = self.definition.consumer_arguments.clone();
+        if fresh.is_queue {
+            return Ok((fresh, arguments));
+        }
+        if let Some((id, distance)) = fresh.stream_id.zip(distance_from_end(&arguments)) {
+            let host = Arc::clone(&self.host);
+            let end = leveret_host::spawn_blocking(move || host.stream_end(id)).await;
+            let end = end.unwrap_or_else(|error| Err(error.to_string()));
+            if let Some(end) = end.map_err(|reason| Failure::Source(Closed::Lost(reason)))? {
+                fresh.next = Some((end - distance).max(0));
+                arguments = fresh.resume(&arguments);
+            }
+        }
+        self.store(&fresh).await?;
+        Ok((fresh, arguments))
     }
 
     async fn store(&self, position: &Position) -> Result<(), Failure> {

@@ -14,6 +14,13 @@ impl QueueRef<'_> {
         self.0.next_seq
     }
 
+    /// The number after a stream's last applied message, or 1 if it is empty. A later leader can
+    /// use the numbers from here to [`Self::next_seq`] again.
+    pub fn stream_end(&self) -> Option<Seq> {
+        self.0.stream.as_ref()?;
+        Some(self.0.ready.last_seq().unwrap_or(0).saturating_add(1))
+    }
+
     /// The number of the oldest message, and its time if it is in memory. Of a consumer's unacked
     /// messages, only the first delivery counts.
     pub fn oldest(&self) -> Option<(Seq, Option<u64>)> {

@@ -79,7 +79,8 @@ impl Finder {
             let list = |machine: &mut Machine| -> Option<Listing> {
                 let (page, view) = (&mut collector.page, machine.queue(id)?);
                 page.total = view.account().waiting.saturating_sub(view.depth().unacked);
-                page.rest.end = page.rest.end.min(view.next_seq());
+                let end = view.stream_end().unwrap_or(view.next_seq());
+                page.rest.end = page.rest.end.min(end.max(page.rest.start));
                 machine.list(
                     id,
                     next_range(&matcher, &page.rest),

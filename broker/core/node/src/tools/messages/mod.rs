@@ -29,7 +29,7 @@ use serde_json::Value;
 
 pub use self::access::Caller;
 use crate::clients::pending_reply::{PendingReply, Question};
-use crate::queues::search::{Finder, unavailable};
+use crate::queues::search::{Filter, Finder, Scan, unavailable};
 use crate::replicas::rpc::RequestKind;
 use crate::{Base, MetadataLog, Queues, Rules};
 
@@ -189,6 +189,17 @@ impl Messages {
             caller.check_not_exclusive(queue)?;
         }
         Ok(Arc::clone(queue))
+    }
+
+    /// The offset after a stream's last committed message, or 0 if it is empty. Blocks.
+    ///
+    /// # Errors
+    /// The stream was deleted, or no leader answers.
+    pub fn stream_end(&self, stream: &QueueInfo) -> Result<i64> {
+        // No message has the number 0, so the leader reads none.
+        let mut scan = Scan::new(Filter::of_ids([0]), 0);
+        let end = self.finder.next_page(stream, &mut scan)?.rest.end;
+        Ok(i64::try_from(end.saturating_sub(1)).unwrap_or(i64::MAX))
     }
 
     fn await_metadata(&self) -> Result<()> {
