@@ -486,6 +486,8 @@ fn a_truncated_last_segment_is_not_a_torn_tail() {
         let disk = copy(&disk);
         injure(&disk, 1, 2, second.location.offset() as usize + cut);
         assert!(refusal(&disk, Location::ZERO).2.contains("truncated"));
+        let found = leveret_storage::offline::survey(&disk, Path::new("j"), Default::default());
+        assert_eq!(found.unwrap().damage[0].start, second.location);
     }
 }
 
@@ -500,4 +502,32 @@ fn records_go_to_a_new_file_after_a_segment_is_abandoned() {
     let kept = append(&journal, 2, 100, true).unwrap();
     journal.step(false);
     assert_eq!(Kept::from(journal.read(kept.location).unwrap()), kept);
+}
+
+#[test]
+fn unreadable_block_refuses_the_start_only_if_a_patch_repairs_it() {
+    use leveret_storage::offline::{Covered, survey};
+    let made = make(4, false);
+    let files = (1..9).filter_map(|id| Some((id, made.disk.content(&file(id))?.len())));
+    let blocks = files.flat_map(|(id, len)| (0..len).step_by(4096).map(move |at| (id, at)));
+    let mut harmless = 0;
+    for (id, at) in blocks {
+        let disk = copy(&made.disk);
+        let expected = spared(&made, id, &injure(&disk, id, 4, at));
+        let covered = Covered {
+            uuid: Some(UUID),
+            ..Covered::default()
+        };
+        let found = survey(&disk, Path::new("j"), covered).unwrap();
+        if expected != made.kept {
+            assert!(open_sim(&disk, Location::ZERO).is_err(), "{id}:{at}");
+        }
+        harmless += usize::from(found.damage.is_empty());
+        found.patch().unwrap();
+        let opened = open_sim(&disk, Location::ZERO);
+        let mut records = opened.unwrap_or_else(|e| panic!("{id}:{at}: {e}")).records;
+        records.retain(|record| record.group != u32::MAX);
+        assert_eq!(records, expected, "{id}:{at}");
+    }
+    assert!(harmless > 0, "some blocks are behind the last record");
 }

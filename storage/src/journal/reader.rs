@@ -43,7 +43,7 @@ impl From<Unread> for ReadError {
 
 /// Whether an error says that stored bytes are gone. The last two are the checksum and corruption
 /// errors of ext4 and XFS.
-fn means_damage(error: &io::Error) -> bool {
+pub(super) fn means_damage(error: &io::Error) -> bool {
     use io::ErrorKind::{NotFound, UnexpectedEof};
     let lost = [Errno::IO, Errno::NODATA, Errno::BADMSG, Errno::UCLEAN];
     matches!(error.kind(), NotFound | UnexpectedEof)

@@ -25,7 +25,7 @@ use bytes::Bytes;
 
 use super::Replay;
 use super::config::JournalConfig;
-use super::scan::{Scan, Stop, find_proof, scan};
+use super::scan::{Scan, Stop, find_proof, load, scan};
 use super::segment::{
     Identity, SEGMENT_HEADER_BYTES, Segment, is_spare_name, parse_segment_name, read_header,
     segment_path,
@@ -576,8 +576,8 @@ fn rewrite(
     file.sync_data().map_err(JournalError::io("sync", path))
 }
 
-/// Zeroes and syncs the nonzero blocks from `offset` to the end of the segment. Returns the file
-/// and the number of bytes zeroed.
+/// Zeroes and syncs the nonzero or unreadable blocks from `offset` to the end of the segment.
+/// Returns the file and the number of bytes zeroed.
 fn zero_rest(
     disk: &dyn Disk,
     segment: &Segment,
@@ -587,12 +587,15 @@ fn zero_rest(
     let file = disk.open(path).map_err(JournalError::io("open", path))?;
     let mut stretches = Vec::new();
     let bytes = super::scan::whole(segment, disk)?;
+    let readable = load(segment, disk, offset..bytes.len())?;
     let mut at = offset;
     while at < bytes.len() {
         let end = bytes.len().min((at / BLOCK_BYTES + 1) * BLOCK_BYTES);
-        if bytes
-            .get(at..end)
-            .is_some_and(|block| block.iter().any(|byte| *byte != 0))
+        let is_readable = readable.iter().any(|part| part.contains(&at));
+        if !is_readable
+            || bytes
+                .get(at..end)
+                .is_some_and(|block| block.iter().any(|byte| *byte != 0))
         {
             match stretches.last_mut() {
                 Some((_, last)) if *last == at => *last = end,

@@ -3,11 +3,12 @@
 //! The scan reads through the mapping in large steps. Each step is populated first, so that a disk
 //! failure is an error with an offset. Pages are released once parsed, so that none stay resident.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::reader::{SegmentReader, Unread};
+use super::reader::{SegmentReader, Unread, means_damage};
 use super::segment::{SEGMENT_HEADER_BYTES, Segment};
 use super::walk::Verify;
 use crate::disk::{Advice, Disk};
@@ -152,7 +153,7 @@ fn scan_on(
 }
 
 /// Returns the offset of the first intact header at or after `offset` whose durable offset exceeds
-/// `durable_past`. With `None`, any intact header matches.
+/// `durable_past`. With `None`, any intact header matches. An unreadable page proves nothing.
 pub(super) fn find_proof(
     segment: &Segment,
     bytes: &Bytes,
@@ -160,26 +161,63 @@ pub(super) fn find_proof(
     offset: usize,
     durable_past: Option<usize>,
 ) -> Result<Option<usize>, JournalError> {
-    let mut window = Window {
-        segment,
-        disk,
-        start: 0,
-        end: offset,
-    };
-    let mut at = offset;
-    while at < bytes.len() {
-        let end = bytes.len().min(at + READ_AHEAD_BYTES);
-        window.reach((end + record::HEADER_BYTES).min(bytes.len()), at)?;
-        let proof =
-            record::scan_headers(bytes, segment.id, at..end, segment.seed).find(|(_, header)| {
-                durable_past.is_none_or(|past| header.durable.offset() as usize > past)
-            });
+    for at in (offset..bytes.len()).step_by(READ_AHEAD_BYTES) {
+        let end = bytes
+            .len()
+            .min(at + READ_AHEAD_BYTES + record::HEADER_BYTES);
+        let mut headers = load(segment, disk, at..end)?.into_iter().flat_map(|part| {
+            let starts = part.start..(part.end + 1).saturating_sub(record::HEADER_BYTES);
+            record::scan_headers(bytes, segment.id, starts, segment.seed)
+        });
+        let proof = headers.find(|(_, header)| {
+            durable_past.is_none_or(|past| header.durable.offset() as usize > past)
+        });
+        let _ = segment.advise(disk, 0..end, Advice::DontNeed);
         if let Some((place, _)) = proof {
             return Ok(Some(place));
         }
-        at = end;
     }
     Ok(None)
+}
+
+/// Populates a range of the mapping, and returns its readable parts in order. An access to any other
+/// part would raise SIGBUS.
+pub(super) fn load(
+    segment: &Segment,
+    disk: &dyn Disk,
+    range: Range<usize>,
+) -> Result<Vec<Range<usize>>, JournalError> {
+    let populate = |range: Range<usize>| segment.advise(disk, range, Advice::Populate);
+    if populate(range.clone()).is_ok() {
+        return Ok(vec![range]);
+    }
+    let file = disk
+        .open(&segment.path)
+        .map_err(JournalError::io("open", &segment.path))?;
+    let (mut parts, mut buffer) = (Vec::<Range<usize>>::new(), [0; PAGE_BYTES]);
+    for page in range.start / PAGE_BYTES..range.end.div_ceil(PAGE_BYTES) {
+        let part = range.start.max(page * PAGE_BYTES)..range.end.min((page + 1) * PAGE_BYTES);
+        match (populate(part.clone()), parts.last_mut()) {
+            (Ok(()), Some(last)) if last.end == part.start => last.end = part.end,
+            (Ok(()), _) => parts.push(part),
+            (Err(source), _) => {
+                // Only a read tells a bad sector from a lack of memory.
+                let read = file.read_exact_at(&mut buffer[..part.len()], part.start as u64);
+                if !read.is_err_and(|error| means_damage(&error)) {
+                    return Err(unreadable(segment, part.start, source));
+                }
+            }
+        }
+    }
+    Ok(parts)
+}
+
+fn unreadable(segment: &Segment, offset: usize, source: std::io::Error) -> JournalError {
+    JournalError::Unreadable {
+        path: segment.path.clone(),
+        offset: offset as u64,
+        source,
+    }
 }
 
 /// Maps the whole file. Only for recovery, when there are no concurrent writes.
@@ -218,15 +256,18 @@ impl Window<'_> {
 
     fn advance(&mut self, offset: usize, keep: usize) -> Result<(), JournalError> {
         let file_bytes = self.segment.file_bytes as usize;
-        let from = self.end / PAGE_BYTES * PAGE_BYTES;
-        let to = offset.max(self.end + READ_AHEAD_BYTES).min(file_bytes);
+        let from = self.end;
+        let mut to = offset.max(from + READ_AHEAD_BYTES).min(file_bytes);
         if from < to {
-            let populated = self.segment.advise(self.disk, from..to, Advice::Populate);
-            populated.map_err(|source| JournalError::Unreadable {
-                path: self.segment.path.clone(),
-                offset: from as u64,
-                source,
-            })?;
+            // A bad page among those that are only read ahead may lie behind the last record.
+            let parts = load(self.segment, self.disk, from..to)?;
+            to = parts
+                .first()
+                .filter(|it| it.start == from)
+                .map_or(from, |it| it.end);
+            if to < offset.min(file_bytes) {
+                return Err(unreadable(self.segment, to, rustix::io::Errno::IO.into()));
+            }
         }
         self.release(keep / PAGE_BYTES * PAGE_BYTES);
         self.end = offset.max(to);

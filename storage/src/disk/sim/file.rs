@@ -65,9 +65,7 @@ impl DiskFile for SimFile {
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         let node = self.node.lock();
         let start = offset as usize;
-        if start < node.unreadable.end && node.unreadable.start < start + buffer.len() {
-            return Err(rustix::io::Errno::IO.into());
-        }
+        node.check_readable(start..start + buffer.len())?;
         let part = node.current.get(start..start + buffer.len());
         buffer.copy_from_slice(part.ok_or(io::ErrorKind::UnexpectedEof)?);
         Ok(())
@@ -109,8 +107,11 @@ impl Mapping for SimMapping {
             .map(Bytes::copy_from_slice)
     }
 
-    fn advise(&self, _range: Range<usize>, _advice: Advice) -> io::Result<()> {
-        Ok(())
+    fn advise(&self, range: Range<usize>, advice: Advice) -> io::Result<()> {
+        match advice {
+            Advice::Populate => self.node.lock().check_readable(range),
+            _ => Ok(()),
+        }
     }
 
     fn in_use(&self) -> bool {

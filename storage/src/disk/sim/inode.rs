@@ -23,6 +23,13 @@ fn resize(bytes: &mut Vec<u8>, len: usize) {
 }
 
 impl Inode {
+    pub(super) fn check_readable(&self, range: Range<usize>) -> std::io::Result<()> {
+        match range.start.max(self.unreadable.start) < range.end.min(self.unreadable.end) {
+            true => Err(rustix::io::Errno::IO.into()),
+            false => Ok(()),
+        }
+    }
+
     pub(super) fn resize(&mut self, len: usize) {
         resize(&mut self.current, len);
         self.versions
@@ -35,6 +42,10 @@ impl Inode {
             resize(&mut self.current, end);
         }
         self.current[offset..end].copy_from_slice(bytes);
+        // A disk replaces a bad sector when it is written.
+        if (offset..end).contains(&self.unreadable.start) {
+            self.unreadable.start = end.min(self.unreadable.end);
+        }
         for sector in offset / SECTOR_BYTES..end.div_ceil(SECTOR_BYTES) {
             let start = sector * SECTOR_BYTES;
             let stop = self.current.len().min(start + SECTOR_BYTES);

@@ -189,7 +189,8 @@ impl SimDisk {
         true
     }
 
-    /// Makes reads of these bytes of a file fail with an I/O error. An empty range ends that.
+    /// Makes reads of these bytes of a file fail with an I/O error. An empty range ends that, and
+    /// so does overwriting them from their start.
     pub fn set_unreadable(&self, path: &Path, range: Range<usize>) {
         let node = self.state.lock().names.get(path).cloned();
         if let Some(node) = node {

@@ -151,7 +151,11 @@ impl Fault {
         self.last().await;
         drop(peer_outages);
         let path = path.unwrap_or_default();
-        world.disk(self.node).set_unreadable(&path, 0..0);
+        // The journal may have renamed the file, to use it again.
+        let disk = world.disk(self.node);
+        for path in disk.paths() {
+            disk.set_unreadable(&path, 0..0);
+        }
         if IDENTITY_FILES.iter().any(|name| path.ends_with(name)) {
             self.lose_disk().await;
         } else {
