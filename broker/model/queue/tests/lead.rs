@@ -1254,3 +1254,34 @@ fn reattach_that_meets_an_unreadable_message_keeps_all_messages() {
     let again = link.take().into_iter().map(|d| (d.seq, d.redelivered));
     assert_eq!(Vec::from_iter(again), [(2, true), (3, true)]);
 }
+
+#[test]
+fn dead_letters_of_the_previous_leader_do_not_fill_the_queue() {
+    use std::sync::atomic::Ordering::Relaxed;
+    let limits = [(Some(2), None), (None, Some(20))].into_iter();
+    for ((max_length, max_length_bytes), is_cold) in limits.flat_map(|it| [(it, false), (it, true)])
+    {
+        let mut group = Group::new(Settings {
+            max_length: Some(1),
+            overflow: Overflow::RejectPublishDlx,
+            dead_letter: true,
+            ..Settings::default()
+        });
+        group.publish(1..5);
+        (group.settings.max_length, group.settings.max_length_bytes) =
+            (max_length, max_length_bytes);
+        assert_eq!((group.depth(), group.live().len()), ((1, 0), 4));
+        group.next_leader();
+        group.store.cold.store(is_cold, Relaxed);
+        group.publish(5..9);
+        group.store.cold.store(false, Relaxed);
+        group.go();
+        let link = FakeLink::new(1 << 20);
+        group.consume(spec(&link, 1));
+        assert_eq!(
+            seen(&link),
+            [(1, false), (5, false)],
+            "{max_length:?}, {is_cold}"
+        );
+    }
+}

@@ -45,6 +45,9 @@ impl Machine {
                 self.admit_keys(entry, true, now_ms, store, |_, _, _, _| Verdict::Take);
             }
         } else if has_keys || self.may_overflow(entry) {
+            for slot in entry.slots.iter().filter(|slot| slot.enqueues > 0) {
+                self.with(slot.queue, now_ms, store, effects, Queue::prepare_capacity);
+            }
             passed_on = self.refuse(entry, now_ms, store, &mut outcome);
         }
         let (mut has_stream, mut ttls) = (false, 0);

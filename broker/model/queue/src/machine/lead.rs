@@ -320,7 +320,7 @@ impl Queue {
             .filter(|(seq, n)| **n > 0 && state.contains(**seq))
             .map(|(seq, n)| (*seq, *n))
             .collect();
-        self.restore_marks();
+        self.restore_marks(state.bytes);
         self.restore_retries(&state.returns);
         for (level, runs) in state.levels.into_iter().enumerate() {
             self.ready.restore(level, runs);

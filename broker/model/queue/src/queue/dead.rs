@@ -156,6 +156,8 @@ pub(crate) struct Dead {
     /// Restored messages that an earlier leader or process marked as dead letters, each with its
     /// position and mark, in reverse send order.
     marked: Vec<(u64, Seq, u32)>,
+    /// An upper bound on their bodies, whose sizes are unknown until they are read.
+    marked_bytes_max: u64,
 }
 
 impl Dead {
@@ -680,8 +682,9 @@ impl Queue {
         }
     }
 
-    /// Finds the dead-letter marks among the restored delivery counts.
-    pub fn restore_marks(&mut self) {
+    /// Finds the dead-letter marks among the restored delivery counts. `bytes` is the size of all
+    /// restored bodies.
+    pub fn restore_marks(&mut self, bytes: u64) {
         let counts = self.returns.iter().map(|(seq, returns)| (*seq, *returns));
         let mut marks: Vec<_> = counts.filter(|(_, it)| marked(*it).is_some()).collect();
         if !marks.is_empty() {
@@ -692,12 +695,25 @@ impl Queue {
                 dead.marked.push((dead.last, seq, mark));
             }
             dead.marked.reverse();
+            dead.marked_bytes_max = bytes;
         }
     }
 
     /// Whether the ready list still has restored dead letters, which consumers must not receive.
     pub fn has_marks(&self) -> bool {
         self.dead.as_ref().is_some_and(|d| !d.marked.is_empty())
+    }
+
+    /// The restored dead letters from number `first` on that are still in the ready list although
+    /// they do not count towards a limit, and an upper bound on their bytes.
+    pub(super) fn uncounted_marks(&self, first: Seq) -> (u64, u64) {
+        match &self.dead {
+            Some(dead) if self.has_marks() && !self.settings.sure_dead_letters => {
+                let count = dead.marked.partition_point(|it| it.1 >= first);
+                (count as u64, dead.marked_bytes_max.min(self.ready.bytes()))
+            }
+            _ => (0, 0),
+        }
     }
 
     /// The pending at-least-once dead letters, and the bytes of their bodies.

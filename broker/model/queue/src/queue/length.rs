@@ -1,6 +1,6 @@
 //! A queue's length, which every check of `max-length` and `max-length-bytes` uses.
 
-use super::Queue;
+use super::{Ctx, Queue};
 
 /// A number of messages, and the bytes of their bodies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -105,22 +105,35 @@ impl Queue {
         length.messages >= limit.messages / 2 || length.bytes >= limit.bytes / 2
     }
 
+    /// Takes restored dead letters out of the ready list before [`Self::capacity`], as far as that
+    /// needs no wait for the disk. The queue's next run reports a failed read.
+    pub fn prepare_capacity(&mut self, ctx: &mut Ctx<'_>) {
+        if self.has_marks() {
+            let _ = self.bounded(ctx, Queue::take_marked);
+        }
+    }
+
     /// The capacity for new messages. Admitted messages count, and those that consumers have room
     /// for do not. While a new leader `is_armed`, neither do those that consumers may reclaim.
+    /// Restored dead letters that are not read yet never cause a refusal.
     pub fn capacity(&self, is_armed: bool, now_ms: u64) -> Capacity {
-        let claimable = match is_armed {
-            true => self.ready.claimable(self.redelivered_below),
-            false => 0,
+        let (claimable, claimable_end) = match is_armed {
+            true => (
+                self.ready.claimable(self.redelivered_below),
+                self.redelivered_below,
+            ),
+            false => (0, 0),
         };
-        let claimable = self.deliverable().part(claimable);
+        let marked = Length::of(self.uncounted_marks(claimable_end));
+        let exempt = self.deliverable().part(claimable).plus(marked);
         let admitted = Length::of(self.admitted);
-        let next = self.deliverable().minus(claimable).plus(admitted);
+        let next = self.deliverable().minus(exempt).plus(admitted);
         let room = match self.serves_consumers() && !self.waiting.is_overdue(now_ms) {
             true => self.consumers.room(),
             false => 0,
         };
         let taken = next.part(room);
-        let length = self.length().plus(admitted).minus(claimable).minus(taken);
+        let length = self.length().plus(admitted).minus(exempt).minus(taken);
         Capacity {
             left: self.limit().minus(length),
             room: room - taken.messages,
