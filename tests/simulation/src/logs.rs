@@ -1,6 +1,6 @@
 //! Receives the nodes' log events: counts them for the coverage report, and prints them on request.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write};
 
@@ -9,7 +9,7 @@ use tracing::level_filters::LevelFilter;
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 
-use crate::checks::raft;
+use crate::checks::{ledger, raft};
 use crate::kernel::{self, Process};
 use crate::trace;
 
@@ -24,6 +24,18 @@ thread_local! {
     static MOVER_MOVES_MS: RefCell<Vec<u64>> = const { RefCell::new(Vec::new()) };
     /// The node and the group field of each replica that has received a snapshot.
     static FILLED: RefCell<BTreeSet<(usize, String)>> = const { RefCell::new(BTreeSet::new()) };
+    static FIRST_MEMBER_MS: Cell<u64> = const { Cell::new(u64::MAX) };
+}
+
+/// When a node first ran as a member of a cluster. A standalone node serves until then, however long
+/// ago the operator began the join.
+pub(crate) fn first_member_ms() -> u64 {
+    FIRST_MEMBER_MS.get()
+}
+
+fn record_member_start() {
+    FIRST_MEMBER_MS.set(first_member_ms().min(kernel::now_ms()));
+    ledger::note_member_start(Process::current().machine);
 }
 
 /// The number of replicas that have received at least one snapshot.
@@ -89,6 +101,9 @@ impl Subscriber for Logs {
             trace::reached(&format!("log: {}", name.trim_end()));
             if matches!(clause, "shovel started" | "federation link started") {
                 record_mover_start(&line.fields);
+            }
+            if clause == "member of the cluster" {
+                record_member_start();
             }
             if clause == "snapshot received" {
                 record_snapshot(&line.fields);

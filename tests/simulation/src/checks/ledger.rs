@@ -149,6 +149,13 @@ pub(crate) fn install() {
     });
 }
 
+/// Call when a node starts as a member. If it ran on a lone copy before, it has set that aside.
+pub(crate) fn note_member_start(node: NodeId) {
+    if super::raft::is_lone_copy(node) {
+        LEDGER.with_borrow_mut(|ledger| ledger.undo_removals_of(node));
+    }
+}
+
 /// Ends the recording, before a backup of the queues is restored on another broker.
 pub(crate) fn close() {
     LEDGER.with_borrow_mut(|ledger| ledger.is_closed = true);
@@ -161,6 +168,16 @@ pub(crate) fn with<T>(read: impl FnOnce(&Ledger) -> T) -> T {
 fn id_of(message: &Message) -> Option<MessageId> {
     let id = PropertiesRef::new(message.properties()).message_id()?;
     std::str::from_utf8(id).ok()?.parse().ok()
+}
+
+/// An event with the id of its message instead of the content.
+fn describe(event: &Event<'_>) -> String {
+    match event {
+        Event::Admitted(seq, it) => format!("Admitted({seq}, {:?})", id_of(it)),
+        Event::PassedOn(seq, it) => format!("PassedOn({seq}, {:?})", id_of(it)),
+        Event::Refused(reason, it) => format!("Refused({reason:?}, {:?})", id_of(it)),
+        _ => format!("{event:?}"),
+    }
 }
 
 impl Machine {
@@ -232,6 +249,24 @@ impl Ledger {
         copy.stored_ms.is_some() && !is_gone
     }
 
+    /// Counts the copies that `node` removed on its lone copy as stored again, if the newest leader
+    /// among the other nodes still has them.
+    fn undo_removals_of(&mut self, node: NodeId) {
+        for removal in self.removals.iter().filter(|it| it.is_on_lone_copy) {
+            let Step::Left(id) = removal.step else {
+                continue;
+            };
+            let copy = &mut self.copies[id];
+            let others = self.machines.iter().filter(|((other, queue), _)| {
+                *other != node && self.ids.get(queue) == Some(&copy.lifetime)
+            });
+            let newest = others.map(|it| it.1).max_by_key(|it| it.number);
+            if newest.is_some_and(|it| it.live.values().any(|it| it.0 == id)) {
+                copy.left_ms = None;
+            }
+        }
+    }
+
     pub(super) fn record(&mut self, at_ms: u64, node: NodeId, queue: u64, event: Event<'_>) {
         if let Event::Declared { vhost, name } = event {
             return self.declare(at_ms, queue, Stage::of(vhost, name));
@@ -247,6 +282,7 @@ impl Ledger {
             at_ms,
             node,
         };
+        tracing::debug!(target: "leveret_simulation", queue, "{:?}: {}", change.stage, describe(&event));
         change.apply(event);
         let machine = change.machine;
         self.machines.insert((node, queue), machine);

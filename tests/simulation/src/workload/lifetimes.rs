@@ -8,6 +8,7 @@ use super::methods::short;
 use super::topology::{Entry, QueueId, Stage, UPSTREAM_VHOST, VHOST, queue_name};
 use super::{Context, declare};
 use crate::checks::{Check, Faults, Period, ledger};
+use crate::logs::first_member_ms;
 
 /// Declares the queue again some time after each of its deletions. It never ends.
 pub(super) async fn keep(cx: Context, id: QueueId) {
@@ -42,7 +43,7 @@ pub(super) async fn keep_after_crash(cx: Context, id: QueueId) {
     for count in 0.. {
         let deleted_ms = || ledger::with(|it| it.repeated_deletions_ms(stage).nth(count));
         (cx.world.wait_until(u64::MAX, || deleted_ms().is_some())).await;
-        if let Some(from_ms) = deleted_ms().filter(|ms| *ms < cx.world.standalone_until_ms()) {
+        if let Some(from_ms) = deleted_ms().filter(|ms| *ms < first_member_ms()) {
             let period = Period::open(&mut cx.history().absences, stage, from_ms);
             restore(&cx, id).await;
             end_absence(&cx, id, period, from_ms);
@@ -64,7 +65,7 @@ pub(super) fn end_absence(cx: &Context, id: QueueId, period: usize, from_ms: u64
 
 /// Whether a standalone node may have ended before it had stored a deletion at `at_ms`.
 fn is_back_after_crash(cx: &Context, at_ms: u64) -> bool {
-    at_ms < cx.world.standalone_until_ms() && cx.world.first_exit_since(at_ms).is_some()
+    at_ms < first_member_ms() && cx.world.first_exit_since(at_ms).is_some()
 }
 
 /// Declares and binds the queue, with as many attempts as the faults need.
