@@ -90,6 +90,40 @@ def test_removed_link_deletes_its_queue_only_if_it_is_empty(api, site):
     until(lambda: not link_queues(api, up), "the link's queue is deleted")
 
 
+def test_blocked_link_and_shovel_restore_their_bindings(managed, api, site, launch):
+    """Neither reads its source during an alarm, so neither sees that a renewal has closed its channel."""
+    up, upstream = site("up")
+    upstream.exchange_declare("events", "fanout")
+    uri = managed.server.url(up)
+    down = start(launch, "blocked")
+    with down.server as node:
+        downstream = channel_to(node.url(q("/")))
+        downstream.exchange_declare("fed", "topic")
+        downstream.queue_declare("inbox")
+        downstream.queue_bind("inbox", "fed", "k")
+        downstream.connection.close()
+        federate(down.api, q("/"), uri)
+        shovel = {"src-uri": uri, "src-exchange": "events", "dest-uri": "amqp://", "dest-queue": "inbox", "reconnect-delay": 1}
+        ctl(node, "set_parameter", "shovel", "s", json.dumps(shovel))
+        running(down.api, q("/"))
+        until(lambda: api.get(f"/exchanges/{up}/events/bindings/source").json, "the shovel binds")
+        ctl(node, "set_vm_memory_high_watermark", "0")
+
+        def are_blocked():
+            for exchange in ("fed", "events"):
+                upstream.basic_publish(exchange, "k", b"waits")
+            return "an alarm blocks" in ctl(node, "federation_status") and down.api.get("/shovels").json[0]["state"] == "blocked"
+
+        until(are_blocked, "both are blocked")
+        for exchange in ("fed", "events"):
+            upstream.exchange_delete(exchange)
+        until(lambda: down.api.get("/shovels").json[0]["state"] == "terminated", "the shovel restarts")
+        upstream.exchange_declare("events", "fanout")
+        until(lambda: api.get(f"/exchanges/{up}/events/bindings/source").json, "the shovel binds")
+        until(lambda: api.get(f"/exchanges/{up}/fed").status == 200, "the link declares its exchange")
+        bound(api, up, "fed", ["k"])
+
+
 def test_deleted_exchange_takes_its_backlog_with_it(api, site):
     (up, upstream), (down, downstream) = site("up"), site("down")
     build_backlog(api, up, upstream, down, downstream)

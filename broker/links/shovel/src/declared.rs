@@ -1,6 +1,6 @@
-//! Runs the declarations of a static shovel, and keeps their bindings in place.
+//! Runs the declarations of a static shovel, and collects their binds.
 
-use leveret_client::amqp::{BACKLOG_BYTES, Client, Closed};
+use leveret_client::amqp::{Client, Closed};
 use leveret_protocol::{Method, ShortStr};
 
 /// What the declarations for one end of a shovel have made.
@@ -8,8 +8,9 @@ use leveret_protocol::{Method, ShortStr};
 pub(crate) struct Declared {
     /// The queue that was declared last.
     pub last_queue: ShortStr,
-    /// The binds, with the names of their queues.
-    binds: Vec<Method>,
+    /// The binds, with the names of their queues and with `no_wait`. The shovel repeats them,
+    /// because an exchange or a queue that was deleted and declared again has lost them.
+    pub binds: Vec<Method>,
 }
 
 impl Declared {
@@ -28,20 +29,16 @@ impl Declared {
                             bind.routing_key = bind.queue.clone();
                         }
                     }
+                    bind.no_wait = true;
                     declared.binds.push(bind.into());
                 }
-                bind @ Method::ExchangeBind(_) => declared.binds.push(bind),
+                Method::ExchangeBind(mut bind) => {
+                    bind.no_wait = true;
+                    declared.binds.push(bind.into());
+                }
                 _ => {}
             }
         }
         Ok(declared)
-    }
-
-    /// Sends the binds again, because an exchange or a queue that was deleted and declared again
-    /// has lost them. If one is missing, the channel closes and the shovel restarts.
-    pub fn renew(&self, client: &mut Client) {
-        if client.backlog() < BACKLOG_BYTES && !client.is_blocked() {
-            self.binds.iter().for_each(|bind| client.put(bind.clone()));
-        }
     }
 }

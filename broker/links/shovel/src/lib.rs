@@ -24,6 +24,7 @@ pub mod definition;
 pub mod migrate;
 mod position;
 pub mod registry;
+pub mod renewal;
 pub mod shovel;
 pub mod transfer;
 

@@ -15,6 +15,7 @@ use crate::connect::Connector;
 use crate::declared::Declared;
 use crate::definition::{Definition, DeleteAfter, Forward, Queue, Source, Target, Way};
 use crate::position::{Offsets, Position, distance_from_end};
+use crate::renewal::{Renewal, put_unless_behind};
 use crate::transfer::{CONSUMER_TAG, Failure, Plan, Transfer, Watch};
 
 /// The entry of [`Status::ends`] that counts the messages which the destination routed nowhere.
@@ -316,7 +317,7 @@ impl Shovel {
         &self,
         mut transfer: Transfer<'_, Watching<'_>>,
         mut position: Position,
-        queue: &str,
+        mut renewal: Renewal<'_>,
         [at_source, at_destination]: &[Declared; 2],
     ) -> Result<(), Failure> {
         transfer.watch().offsets.expected = position.last.filter(|_| !position.is_queue);
@@ -355,14 +356,12 @@ impl Shovel {
                     let text = count.map_or("unlimited".to_owned(), |it| it.to_string());
                     *self.status.lock().figure(name) = text;
                 }
-                at_source.renew(transfer.source());
-                at_destination.renew(transfer.destination());
-            }
-            if is_tick && let Source::Exchange(exchange, key) = &self.definition.source {
-                // An exchange that was deleted and declared again has lost the binding.
-                transfer
-                    .source()
-                    .put(binding(queue, exchange, key).map_err(Failure::Source)?);
+                renewal.send(&mut transfer, &at_source.binds).await?;
+                // A slow renewal must not use up the time until the next one.
+                ticks.reset();
+                if !transfer.destination().is_blocked() {
+                    put_unless_behind(transfer.destination(), &at_destination.binds);
+                }
             }
             if let Some(next) = transfer.watch().offsets.next.filter(|_| !position.is_queue) {
                 let step = if is_tick {
@@ -545,7 +544,7 @@ impl Shovel {
             destination.carry_originals();
         }
         let at_source = Declared::run(&mut source, &definition.src_declarations).await;
-        let at_source = at_source.map_err(Failure::Source)?;
+        let mut at_source = at_source.map_err(Failure::Source)?;
         let at_destination = Declared::run(&mut destination, &definition.dest_declarations).await;
         let at_destination = at_destination.map_err(Failure::Destination)?;
         if let Target::Queue(queue) = &definition.target {
@@ -634,8 +633,19 @@ impl Shovel {
             };
             transfer.source().call(qos).await.map_err(Failure::Source)?;
         }
+        if let Source::Exchange(exchange, key) = &definition.source {
+            let bind = binding(&queue, exchange, key).map_err(Failure::Source)?;
+            at_source.binds.push(
+                QueueBind {
+                    no_wait: true,
+                    ..bind
+                }
+                .into(),
+            );
+        }
+        let renewal = Renewal::new(connector, src_uri);
         let declared = [at_source, at_destination];
-        if let Err(failure) = self.drive(transfer, position, &queue, &declared).await {
+        if let Err(failure) = self.drive(transfer, position, renewal, &declared).await {
             // A clean close makes the acknowledgements count, so no message comes twice.
             let _ = source.close_within(TICK).await;
             return Err(failure);

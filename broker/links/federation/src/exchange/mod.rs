@@ -20,6 +20,7 @@ use leveret_node::Node;
 use leveret_protocol::method::BasicPublish;
 use leveret_protocol::{FieldTable, PropertiesRef};
 use leveret_shovel::definition::Forward;
+use leveret_shovel::renewal::Renewal;
 use leveret_shovel::transfer::{Failure, Transfer, Watch};
 use leveret_topology::{ExchangeInfo, HopLimit, RECEIVED_FROM};
 use tokio::time::{Instant, sleep};
@@ -72,6 +73,7 @@ pub(crate) async fn run(
     link.set_running(uri);
 
     // A method that the upstream refuses closes the channel, which fails the next step.
+    let mut renewal = Renewal::new(link.connector(), uri);
     let mut check = pin!(sleep(CHECK_INTERVAL));
     loop {
         let can_send = transfer.source().backlog() < BACKLOG_BYTES;
@@ -83,11 +85,9 @@ pub(crate) async fn run(
                     transfer.source().put(method);
                 }
             }
-            () = &mut check, if can_send => {
+            () = &mut check, if can_send || transfer.is_stalled() => {
                 let (methods, is_last) = bound.renew(&short(&queue).map_err(Failure::Source)?);
-                for method in methods {
-                    transfer.source().put(method);
-                }
+                renewal.send(&mut transfer, &methods).await?;
                 let pause = if is_last { CHECK_INTERVAL } else { SLICE_INTERVAL };
                 check.as_mut().reset(Instant::now() + pause);
             }

@@ -151,8 +151,13 @@ impl<'a, W: Watch> Transfer<'a, W> {
         self.watch
     }
 
+    /// Whether the destination is blocked, or keeps messages waiting for another reason.
+    pub fn is_stalled(&self) -> bool {
+        self.was_blocked || self.in_flight.stall.reported.is_some()
+    }
+
     /// Whether the transfer can accept another delivery.
-    fn takes(&self) -> bool {
+    pub(crate) fn takes(&self) -> bool {
         self.to_take != Some(0)
             && self.pause.is_none()
             && self.in_flight.kept.unsent.is_empty()
