@@ -63,6 +63,7 @@ def test_acks_of_sparse_messages_share_the_entries_of_later_ones(three, at):
     ("prefix", "options"),
     [
         ("reply_", {"durable": True, "arguments": {"x-queue-type": "quorum", "x-expires": 600_000}}),
+        ("quorum-answers-", {"durable": True, "arguments": {"x-queue-type": "quorum", "x-expires": 600_000}}),
         ("answers-", {"auto_delete": True}),
         ("", {}),
     ],

@@ -251,9 +251,8 @@ impl ClientSession {
         let durable = spec.durable && !spec.exclusive;
         let is_temporary =
             spec.exclusive || spec.auto_delete || spec.arguments.get("x-expires").is_some();
-        // oslo.messaging's reply queues are durable if they are quorum queues.
-        let is_for_replies =
-            name.starts_with("reply_") || !durable && (is_temporary || server_named);
+        // Reply queues are durable if they are quorum queues. oslo.messaging's may lack `x-expires`.
+        let is_for_replies = is_temporary || server_named || name.starts_with("reply_");
         let group = is_for_replies.then(|| queues.own_group(name, durable));
         let group = group
             .flatten()
