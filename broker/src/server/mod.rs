@@ -122,6 +122,7 @@ pub fn run(config: Config) -> Result<ExitCode, String> {
 fn run_as(config: Config, ephemeral: Option<&Ephemeral>) -> Result<ExitCode, String> {
     let _flush_logs = logging::thread::Finish;
     leveret_node::check_restrictions(&config)?;
+    leveret_cluster::ticks::align_beats();
     let threads = leveret_node::worker_threads(&config);
     let busy_polls = config.busy_polls();
     let runtime = tokio::runtime::Builder::new_multi_thread()

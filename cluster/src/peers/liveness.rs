@@ -98,7 +98,6 @@ pub(super) fn heartbeat(status: Bytes) -> Option<OutFrame> {
 /// Sends heartbeats on `raft` connections and keepalives on the others. A peer that answers the
 /// node's beats gets only keepalives and changes of the status.
 pub(super) async fn heartbeats(inner: Arc<Inner>) {
-    // Align with the Raft groups' heartbeats.
     let first = next_beat();
     let mut ticks = tokio::time::interval_at(first, inner.timing.heartbeat);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use leveret_cluster::peers::Link;
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
-use leveret_cluster::ticks::{next_tick, on_beat};
+use leveret_cluster::ticks::next_tick;
 use leveret_cluster::timeouts::LEADER_LEASE;
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_replication::leader::LeaderInit;
@@ -25,8 +25,6 @@ use crate::replicas::peer_clocks::PeerClocks;
 use crate::replicas::rpc::{PeerRpc, encode_epoch, kind};
 use leveret_queue::Location;
 
-/// How often a member rechecks its role. Role changes and the end of an era also wake it.
-const ROLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Poll interval while the last proposals of the previous era are in flight.
 const IN_FLIGHT_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
@@ -154,14 +152,14 @@ impl Roles {
         loop {
             let role = raft.role();
             let stepped_down = self.groups.stepped_down.notified();
-            // A leader without an era polls until it may start one.
+            // A leader without an era polls until it may start one. Other members need no timer.
             let mut next_check = match role {
                 Role::Leading { term, .. }
                     if mirrored.group.leader_term() != global_term(raft, term) =>
                 {
-                    next_tick()
+                    Some(next_tick())
                 }
-                _ => on_beat(tokio::time::Instant::now() + ROLE_POLL_INTERVAL),
+                _ => None,
             };
             match role {
                 _ if !mirrored.raft.is(raft) => return,
@@ -181,7 +179,7 @@ impl Roles {
                         began = term;
                         self.begin_to_lead(mirrored, global_term(raft, term));
                     } else {
-                        next_check = tokio::time::Instant::now() + IN_FLIGHT_POLL_INTERVAL;
+                        next_check = Some(tokio::time::Instant::now() + IN_FLIGHT_POLL_INTERVAL);
                     }
                 }
                 Role::Leading { .. } => {}
@@ -195,16 +193,12 @@ impl Roles {
                 }
                 _ => {}
             }
-            // The timeout covers a group that was elected before the node was ready, or that needs
-            // a new era.
             let due = async {
-                if tokio::time::timeout_at(next_check, stepped_down)
-                    .await
-                    .is_ok()
-                {
-                    // An era that fails at once must not restart in a tight loop.
-                    tokio::time::sleep_until(next_check.min(next_tick())).await;
+                if next_check.is_none() {
+                    stepped_down.await;
                 }
+                // An era that fails at once must not restart in a tight loop.
+                tokio::time::sleep_until(next_check.unwrap_or_else(next_tick)).await;
             };
             let is_running = tokio::select! {
                 biased;
