@@ -45,7 +45,9 @@ const GATHER_ENTRIES: usize = 64;
 const GATHER_BYTES: usize = 128 << 10;
 /// A group is sparse while its entries are at least this far apart on average.
 const SPARSE_GAP: Duration = Duration::from_millis(4);
-/// The bytes that count as another entry in that average.
+/// A busier group sends a spare member about this many entries at a time.
+const ROUND_ENTRIES: u32 = 25;
+/// The bytes that count as another entry in the average gap.
 const SPARSE_BYTES: usize = 4 << 10;
 
 /// An append in flight.
@@ -79,7 +81,7 @@ pub(super) struct Pipeline<'c, S> {
     term: Term,
     /// The end of the batching delay, if the member is spare.
     gathers: Instant,
-    /// The node's next round, to which a sparse group extends that delay.
+    /// The time to which a group with few entries extends that delay.
     round: Option<Instant>,
     /// The other streams know that this one waits for the round.
     awaits_round: bool,
@@ -297,7 +299,7 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
             if !request.entries.is_empty() {
                 let entries = (request.entries.len() + bytes / SPARSE_BYTES) as u32;
                 let gap = now - std::mem::replace(&mut self.appended, now);
-                self.round = (gap >= SPARSE_GAP * entries).then(|| on_even_tick(self.gathers));
+                self.round = next_round(now, gap / entries);
             }
         } else {
             let quorum = &self.client.network.quorum;
@@ -315,6 +317,16 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
         self.sent = Some(last);
         Ok(())
     }
+}
+
+/// When a spare member gets the entries that arrive `gap` apart from `now` on, if that is later than
+/// [`GATHER`]. The sparse groups of a node all use the same time.
+fn next_round(now: Instant, gap: Duration) -> Option<Instant> {
+    if gap >= SPARSE_GAP {
+        return Some(on_even_tick(now + GATHER));
+    }
+    let interval = gap * ROUND_ENTRIES;
+    (interval > GATHER).then(|| now + interval)
 }
 
 async fn front(window: &mut VecDeque<Owed>) -> Result<Frame, RequestError> {

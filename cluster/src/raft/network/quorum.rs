@@ -3,8 +3,8 @@
 //! A leader needs replies from only a majority. When entries arrive singly, as from a publisher
 //! that awaits each confirm, the other members double the cost: each wakes, syncs and replies per
 //! message, and the leader reads replies that change nothing. Those members are *spare*, and get
-//! one batch every [`GATHER`]. Sparse groups send theirs together, on the node's even ticks, so
-//! that they share a write and a sync. The term *thrifty* is from EPaxos.
+//! batches at least [`GATHER`] apart. Sparse groups send theirs together, on the node's even ticks,
+//! so that they share a write and a sync. The term *thrifty* is from EPaxos.
 //!
 //! - The member that would campaign first after a leader failure is preferred, so that its log is
 //!   complete. A much faster member takes precedence if it suffices for the majority.
