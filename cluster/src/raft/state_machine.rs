@@ -35,6 +35,8 @@ use crate::LogStore;
 
 /// Maximum entries applied in one call.
 pub const BATCH_ENTRIES_MAX: usize = 256;
+/// The applied bytes after which a group lets the other tasks of its worker run.
+const SLICE_BYTES: usize = 128 << 10;
 
 /// The retry interval for the checkpoint of a received snapshot.
 const AGAIN: Duration = Duration::from_secs(1);
@@ -303,6 +305,8 @@ pub struct StateMachine<R: AsyncRuntime, M> {
     term: Mutex<<R::Watch as Watch>::Sender<Option<LogId>>>,
     /// Whether openraft has read its initial state.
     started: bool,
+    /// The bytes applied since the last yield.
+    slice_bytes: usize,
 }
 
 impl<R: AsyncRuntime, M> fmt::Debug for StateMachine<R, M> {
@@ -378,6 +382,7 @@ impl<R: AsyncRuntime, M: Machine> StateMachine<R, M> {
             writer,
             term,
             started: false,
+            slice_bytes: 0,
         };
         Ok((machine, state))
     }
@@ -537,6 +542,14 @@ impl<R: AsyncRuntime, M: Machine> RaftStateMachine<Types<R>> for StateMachine<R,
         let mut responders = Vec::new();
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
+            if self.slice_bytes >= SLICE_BYTES {
+                self.apply_batch(&mut batch, &mut responders)?;
+                self.slice_bytes = 0;
+                tokio::task::yield_now().await;
+            }
+            if let Body::Normal(payload) = &entry.body {
+                self.slice_bytes += payload.len();
+            }
             batch.push(entry);
             responders.extend(responder);
             if batch.len() >= BATCH_ENTRIES_MAX {

@@ -323,7 +323,8 @@ impl ReplicatedGroup {
             self.collect_effects(leading, now_ms);
             let announce = |action| self.actions.lock().push_back(action);
             leading.throttle.update(&leading.machine, now_ms, announce);
-            let may_propose = leading.window.opens_ms(leading.proposals, now_ms) <= now_ms;
+            let may_propose = leading.window.opens_ms(leading.proposals, now_ms) <= now_ms
+                || !leading.flows.is_empty() && leading.window.lets_pass(leading.batch.len());
             if may_propose && leading.is_due(now_ms) && !self.hold_for_round(leading) {
                 let action = leading.take_batch(&self.gauge);
                 self.actions.lock().push_back(action);

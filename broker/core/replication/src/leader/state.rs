@@ -215,6 +215,7 @@ impl LeaderState {
     /// Finishes `batch` and returns the action that proposes it.
     pub(super) fn take_batch(&mut self, gauge: &Arc<MemoryGauge>) -> Action {
         self.proposals += 1;
+        self.window.proposed(self.batch.len());
         self.due_ms = u64::MAX;
         self.flows.clear();
         self.is_held = false;

@@ -4,6 +4,8 @@
 //! meanwhile share the next entry. With a long round trip or a slow sync, such a batch would wait
 //! for a whole commit before its own begins. Further entries therefore leave at intervals.
 
+use crate::session::BULK_BYTES;
+
 /// Proposals that may be in flight without an interval between them.
 const PROPOSALS_MAX: usize = 4;
 /// Limit on proposals in flight. A follower accepts 64 unanswered appends.
@@ -23,9 +25,22 @@ pub(super) struct Window {
     progress_ms: u64,
     proposed_ms: u64,
     timer_ms: u64,
+    /// The last entry had [`BULK_BYTES`] or more.
+    follows_bulk: bool,
 }
 
 impl Window {
+    /// Records the size of a proposed entry.
+    pub(super) fn proposed(&mut self, bytes: usize) {
+        self.follows_bulk = bytes >= BULK_BYTES;
+    }
+
+    /// Whether an entry of `bytes` may go although bulk entries fill the window. One small entry may
+    /// follow each large one, so a quiet client does not wait for a commit before its own begins.
+    pub(super) fn lets_pass(&self, bytes: usize) -> bool {
+        self.follows_bulk && bytes < BULK_BYTES && self.in_flight < PACED_PROPOSALS_MAX
+    }
+
     /// Records the number of proposals in flight, and returns the time from which another may go.
     pub(super) fn opens_ms(&mut self, in_flight: usize, now_ms: u64) -> u64 {
         let before = std::mem::replace(&mut self.in_flight, in_flight);
@@ -82,6 +97,19 @@ mod tests {
             most = most.max(commits.len());
         }
         (longest, most)
+    }
+
+    #[test]
+    fn one_small_entry_follows_each_bulk_entry_through_a_full_window() {
+        let mut window = Window::default();
+        window.proposed(BULK_BYTES);
+        assert!(window.opens_ms(PROPOSALS_MAX, 0) > 0);
+        assert!(window.lets_pass(100) && !window.lets_pass(BULK_BYTES));
+        window.proposed(100);
+        assert!(!window.lets_pass(100));
+        window.proposed(BULK_BYTES);
+        window.opens_ms(PACED_PROPOSALS_MAX, 0);
+        assert!(!window.lets_pass(100));
     }
 
     #[test]
