@@ -7,14 +7,12 @@ import socket
 import ssl
 import struct
 import threading
-import time
 
 import methods
 import pytest
 from harness.certificates import openssl
 from harness.cluster import name_of, rows
 from harness.servers import free_port
-from harness.switches import timing_is_checked
 from wire import BODY, HEADER, METHOD, Broker, Wire, frame
 
 pytestmark = pytest.mark.leveret_only
@@ -92,20 +90,20 @@ def test_acks_do_not_queue_behind_a_bulk_publisher(cluster):
     assert backlog < 2 * consumed
 
 
-def test_bulk_publishers_slow_down_for_a_quiet_client_of_another_node(cluster):
-    quiet, waits = channel_of(cluster.nodes[1]), []
-    quiet.declare("bulk", arguments={"x-max-length": 1000})
+def test_bulk_publishers_queue_little_ahead_of_a_quiet_client_of_another_node(cluster):
+    quiet, ahead = channel_of(cluster.nodes[1]), []
+    quiet.declare("bulk")
     quiet.confirm()
-    with flood(cluster.nodes[0], 16):
-        for _ in range(400):
-            began = time.monotonic()
+    with flood(cluster.nodes[0], 32):
+        for _ in range(100):
+            before = quiet.declare("bulk", passive=True).message_count
             quiet.publish("", "bulk", b"quiet")
             quiet.settled()
-            waits.append(time.monotonic() - began)
-            time.sleep(0.005)
+            ahead.append(quiet.declare("bulk", passive=True).message_count - before)
     quiet.delete("bulk")
-    if timing_is_checked():
-        assert sorted(waits[200:])[180] < 0.02
+    # Without the shared window, each publisher has at least two reads in flight.
+    reads = sorted(count * len(MESSAGE) // READ_BYTES for count in ahead[50:])
+    assert reads[len(reads) // 2] < 24, reads
 
 
 def test_request_does_not_wait_for_tls_handshakes(launch, tmp_path):

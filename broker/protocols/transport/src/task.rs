@@ -276,6 +276,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: ProtocolConnection + ?Sized> Task<S, 
 
     /// Whether the publisher is throttled. Starts the throttle if a queue reported congestion.
     fn is_throttled(&mut self, cx: &mut Context<'_>) -> bool {
+        if !self.connection.client().congestion_pause().is_zero() {
+            // The wait for a turn usually ends before its timer.
+            self.throttle = None;
+        }
         if self.connection.client_mut().take_congested() {
             let pause = THROTTLE.max(self.connection.client().congestion_pause());
             self.throttle = Some(Box::pin(sleep(pause)));

@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use leveret_protocol::ReplyCode;
 
-use super::bulk::Awaited;
 use super::{ClientSession, Fault, Sessions};
 use crate::InUse;
 use crate::clients::pending_reply::{Answer, PendingReply, Question};
@@ -71,17 +70,7 @@ impl ClientSession {
         };
         match reply.take() {
             Some(Answer::Unavailable(text)) => Err(Fault::new(ReplyCode::InternalError, text)),
-            Some(answer) => {
-                if matches!(question, Question::Counts | Question::Get) {
-                    self.bulk.waited(
-                        &self.parts,
-                        Awaited::Answer,
-                        self.waits.answer_ms,
-                        self.now_ms,
-                    );
-                }
-                Ok(answer)
-            }
+            Some(answer) => Ok(answer),
             None => Err(Fault::wait()),
         }
     }

@@ -180,9 +180,7 @@ impl ClientSession {
     /// Queues the confirms of the submitted batch, one range of tags for each channel.
     fn confirm_batch(&mut self, generation_of: impl Fn(u16) -> u32) {
         if self.batch.bytes > 0 && !self.batch.sessions.is_empty() {
-            let (bytes, in_flight) = (self.batch.bytes, self.confirms.bytes());
-            self.bulk
-                .submitted(&self.parts, bytes, in_flight, self.now_ms);
+            self.count_bulk_batch();
         }
         let Some(mut sealed) = self.publisher.seal(&mut self.batch) else {
             return;
@@ -247,7 +245,7 @@ impl ClientSession {
             .pop(durable, |group| self.publisher.committed(group))
         {
             self.waits.confirm_ms = self.now_ms;
-            self.bulk.committed(&self.parts, pending.bytes, self.now_ms);
+            self.count_bulk_commit(pending.bytes);
             let channel = pending.channel;
             if generation_of(channel) != pending.generation {
                 continue;

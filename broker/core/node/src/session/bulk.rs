@@ -1,118 +1,112 @@
-//! A connection's part in the node's [limit on bulk publishers](crate::session::bulk_limit): a busy
-//! connection obeys it, and a quiet one reports its waits. A standalone node has no such limit.
+//! Decides which connections use the node's [window for bulk publishers](super::bulk_window), and
+//! how long their commits may take. The window applies while any node of a cluster has a quiet client.
 
+use std::sync::Arc;
+use std::time::Duration;
+
+use leveret_cluster::is_durable;
 use leveret_replication::session::BULK_BYTES;
+use parking_lot::Mutex;
 
-use super::Sessions;
-use crate::session::bulk_limit::{DELAY_TARGET_MS, PAUSE_MS_MAX};
+use super::ClientSession;
+use super::bulk_window::{BulkPublisher, BulkWindow};
 
-/// A connection is busy once it has published [`BUSY_BYTES`] more than this rate allows.
-const QUIET_BYTES_PER_MS: u64 = 256;
-const BUSY_BYTES: u64 = 256 << 10;
-/// The longest time until a paused connection checks the limit again.
-const RECHECK_MS_MAX: u64 = 20;
-/// A longer wait is always reported, because a client that connects under load knows no short one.
-const USUAL_MS_MAX: u64 = 100;
+/// How often a node with bulk publishers reads the cluster's timings, and asks for quiet clients.
+const POLL_INTERVAL_MS: u64 = 200;
+/// How long a peer's answer holds.
+const ANSWER_MS: u64 = 1000;
 
-/// What a quiet client has waited for.
-#[derive(Clone, Copy)]
-pub(super) enum Awaited {
-    Commit,
-    Answer,
+/// A node's state for its bulk publishers.
+pub(crate) struct Bulk {
+    window: Arc<Mutex<BulkWindow>>,
+    cluster: Mutex<ClusterLoad>,
 }
 
-/// Classifies one connection by its publishes to replicated groups.
-#[derive(Debug, Default)]
-pub(super) struct BulkMeter {
-    /// A leaky bucket of published bytes, and when it was last drained.
-    level: u64,
-    drained_ms: u64,
-    /// The last batch was bulk publishing.
-    is_bulk: bool,
-    /// When a quiet connection submitted its oldest batch in flight.
-    submitted_ms: Option<u64>,
-    /// Under a limit: the connection's place in the line, and the latest end of its pause.
-    turn: Option<(f64, u64)>,
-    recheck_ms: u64,
-    /// The shortest wait of each kind, which a slow link or disk causes without any load.
-    shortest_ms: [Option<u64>; 2],
+#[derive(Clone, Copy, Default)]
+struct ClusterLoad {
+    next_poll_ms: u64,
+    has_quiet_peer_until_ms: u64,
+    sync: Duration,
+    round_trip: Duration,
 }
 
-impl BulkMeter {
-    fn is_busy(&mut self, now_ms: u64) -> bool {
-        let elapsed = now_ms.saturating_sub(std::mem::replace(&mut self.drained_ms, now_ms));
-        self.level = self.level.saturating_sub(elapsed * QUIET_BYTES_PER_MS);
-        self.level > BUSY_BYTES
+impl ClusterLoad {
+    /// The time of a commit that meets no queue. It takes up to two round trips, to the leader and
+    /// to a follower, and two syncs, the one in progress and its own. A quarter more lets the window
+    /// grow, and 1 ms is for the workers.
+    fn allowed_ms(&self, is_durable: bool) -> f64 {
+        let step = self.round_trip + self.sync * u32::from(is_durable);
+        1.0 + 2.5 * step.as_secs_f64() * 1000.0
     }
+}
 
-    /// Records a batch of `bytes` that follows `in_flight` uncommitted ones.
-    pub(super) fn submitted(
-        &mut self,
-        node: &Sessions,
-        bytes: usize,
-        in_flight: usize,
-        now_ms: u64,
-    ) {
-        let is_large = bytes + in_flight >= BULK_BYTES;
-        self.is_bulk = self.is_busy(now_ms) && is_large;
-        self.level = (self.level + bytes as u64).min(4 * BUSY_BYTES);
-        (self.turn, self.recheck_ms) = (None, 0);
-        if self.is_bulk {
-            let place = node.bulk_limit.lock().charge(bytes, now_ms);
-            self.turn = place.map(|place| (place, now_ms + PAUSE_MS_MAX));
-        } else if in_flight == 0 && !is_large {
-            self.submitted_ms = Some(now_ms);
+impl Bulk {
+    pub(super) fn new(workers: usize) -> Bulk {
+        Bulk {
+            window: BulkWindow::new(workers),
+            cluster: Mutex::default(),
         }
     }
 
-    /// Records the commit of the oldest batch in flight.
+    /// Records that another node has a quiet client.
+    pub(crate) fn note_quiet_peer(&self, now_ms: u64) {
+        self.cluster.lock().has_quiet_peer_until_ms = now_ms + ANSWER_MS;
+    }
+}
+
+impl ClientSession {
+    /// Counts the submitted batch for replicated groups, before it joins the unconfirmed ones.
+    pub(super) fn count_bulk_batch(&mut self) {
+        let (mut in_flight, now_ms) = (self.confirms.in_flight(), self.now_ms);
+        in_flight.bytes += self.batch.bytes;
+        in_flight.batches += 1;
+        if in_flight.bytes < BULK_BYTES {
+            return;
+        }
+        let load = self.cluster_load();
+        if now_ms >= load.has_quiet_peer_until_ms
+            && !self.base.scheduler().has_quiet_clients(now_ms)
+        {
+            self.bulk = None;
+            return;
+        }
+        let waits_for_sync = self.batch.sessions.iter().any(|it| is_durable(it.group));
+        let join = || Box::new(BulkPublisher::new(&self.parts.bulk.window));
+        let publisher = self.bulk.get_or_insert_with(join);
+        publisher.submitted(
+            in_flight,
+            load.allowed_ms(waits_for_sync),
+            &self.outbox,
+            now_ms,
+        );
+    }
+
+    /// Frees the committed `bytes` in the window.
     #[inline]
-    pub(super) fn committed(&mut self, node: &Sessions, bytes: usize, now_ms: u64) {
-        if let Some(since_ms) = self.submitted_ms.take() {
-            self.waited(node, Awaited::Commit, since_ms, now_ms);
-        } else if self.is_bulk && node.bulk_limit.lock().committed(bytes, now_ms) {
-            node.peers.subscribe_to_delays();
+    pub(super) fn count_bulk_commit(&mut self, bytes: usize) {
+        if let Some(publisher) = &mut self.bulk {
+            publisher.committed(bytes, self.confirms.in_flight(), self.now_ms);
         }
     }
 
-    /// Records the end of a wait for a commit or for a leader's answer.
-    pub(super) fn waited(&mut self, node: &Sessions, kind: Awaited, since_ms: u64, now_ms: u64) {
-        let delay_ms = now_ms.saturating_sub(since_ms);
-        let shortest_ms = self.shortest_ms[kind as usize].get_or_insert(delay_ms);
-        *shortest_ms = delay_ms.min(*shortest_ms);
-        let usual_ms = (*shortest_ms * 3 / 2).clamp(DELAY_TARGET_MS, USUAL_MS_MAX);
-        if delay_ms > usual_ms && !self.is_busy(now_ms) {
-            let mut limit = node.bulk_limit.lock();
-            limit.delayed(delay_ms, now_ms);
-            let recipients = limit.take_recipients(now_ms);
-            drop(limit);
-            node.peers.send_delay(&recipients, delay_ms);
+    /// Whether other bulk publishers read before this connection does.
+    #[inline]
+    pub(super) fn awaits_bulk_turn(&mut self) -> bool {
+        self.bulk.take_if(|publisher| publisher.is_idle());
+        let publisher = self.bulk.as_mut();
+        publisher.is_some_and(|it| !it.take_turn(self.base.now_ms()))
+    }
+
+    fn cluster_load(&self) -> ClusterLoad {
+        let mut load = self.parts.bulk.cluster.lock();
+        if self.now_ms >= load.next_poll_ms {
+            load.next_poll_ms = self.now_ms + POLL_INTERVAL_MS;
+            let timings = self.parts.peers.timings();
+            (load.sync, load.round_trip) = (timings.majority_sync(), timings.majority_round_trip());
+            if !self.base.scheduler().has_quiet_clients(self.now_ms) {
+                self.parts.peers.ask_for_quiet_clients();
+            }
         }
-    }
-
-    /// Whether the limit applied to the connection's last batch.
-    #[inline]
-    pub(super) fn is_limited(&self) -> bool {
-        self.turn.is_some()
-    }
-
-    /// Whether the connection waits for its turn.
-    #[inline]
-    pub(super) fn is_paused(&mut self, node: &Sessions) -> bool {
-        let Some((place, until_ms)) = self.turn else {
-            return false;
-        };
-        let now_ms = node.base.now_ms();
-        let pause_ms = match now_ms < until_ms {
-            true => node.bulk_limit.lock().pause_ms(place, now_ms),
-            false => 0,
-        };
-        self.recheck_ms = RECHECK_MS_MAX.min(pause_ms.div_ceil(2));
-        pause_ms > 0
-    }
-
-    /// When to call [`BulkMeter::is_paused`] again, or 0 if it returned `false`.
-    pub(super) fn recheck_ms(&self) -> u64 {
-        self.recheck_ms
+        *load
     }
 }

@@ -19,7 +19,7 @@ mod ask;
 mod audit;
 mod batch;
 mod bulk;
-pub(crate) mod bulk_limit;
+mod bulk_window;
 mod channel;
 mod channels;
 mod connection;
@@ -131,7 +131,7 @@ pub struct ClientSession {
     /// Fan-out of the current read: the sum of the destination queues of its messages. Messages
     /// with a single destination are not counted.
     pub places: usize,
-    bulk: bulk::BulkMeter,
+    bulk: Option<Box<bulk_window::BulkPublisher>>,
     /// The node's uptime at the current poll, in seconds.
     pub uptime_s: u32,
     /// Counter increments, added to the node's counters at the end of the poll.
@@ -249,7 +249,7 @@ impl ClientSession {
             driver: driver::DriverState::new(),
             fanout_bytes: 0,
             places: 0,
-            bulk: Default::default(),
+            bulk: None,
             uptime_s: 0,
             counts: Counts::default(),
             deliveries: Vec::new(),
@@ -333,7 +333,7 @@ impl ClientSession {
     pub fn should_yield(&self) -> bool {
         self.places >= LIMITED_FAN_OUT_MAX
             && (self.places >= FAN_OUT_MAX
-                || self.bulk.is_limited()
+                || self.bulk.is_some()
                 || self.base.scheduler().has_quiet_clients(self.now_ms))
     }
 
@@ -358,18 +358,21 @@ impl ClientSession {
         self.confirms.is_full() || self.pacing.is_full(&self.confirms)
     }
 
-    /// Whether the client publishes faster than consumers receive, or than quiet clients can bear.
-    /// Clears the flag.
+    /// Whether the client publishes faster than consumers receive, or waits for its turn among the
+    /// bulk publishers. Clears the flag.
     #[inline]
     pub fn take_congested(&mut self) -> bool {
-        std::mem::take(&mut self.crowded)
+        // The turn is checked first, so that a paused connection passes it on.
+        self.awaits_bulk_turn()
+            || std::mem::take(&mut self.crowded)
             || self.pacing.is_paused(&self.publisher)
-            || self.bulk.is_paused(&self.parts)
     }
 
-    /// The least time that the congestion lasts, after [`Self::take_congested`] has reported it.
+    /// If the client waits for its turn, the latest time to call [`Self::take_congested`] again. The
+    /// outbox wakes the task when the turn comes earlier. Zero for any other congestion.
     pub fn congestion_pause(&self) -> std::time::Duration {
-        std::time::Duration::from_millis(self.bulk.recheck_ms())
+        let waits = self.bulk.as_ref().is_some_and(|it| it.is_waiting());
+        std::time::Duration::from_millis(if waits { bulk_window::STALL_MS } else { 0 })
     }
 
     /// Wakes the protocol's task for deliveries, events, commits and answers.

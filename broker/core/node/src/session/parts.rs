@@ -5,13 +5,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use leveret_config::Protocols;
 use leveret_topology::OwnerId;
-use parking_lot::Mutex;
 
 use super::peers::Peers;
 use crate::base::resources::incoming::IncomingBodies;
 use crate::queues::search::Finder;
 use crate::replicas::mode::Mode;
-use crate::session::bulk_limit::BulkLimit;
+use crate::session::bulk::Bulk;
 use crate::{Base, InFlightBudget, MetadataLog, Queues, ReplyRoutes, Rules};
 
 /// All that a protocol needs of a node to create a [`ClientSession`](super::ClientSession).
@@ -25,7 +24,7 @@ pub struct Sessions {
     pub(crate) peers: Peers,
     pub(crate) reply_routes: Arc<ReplyRoutes>,
     pub(crate) in_flight_budget: InFlightBudget,
-    pub(crate) bulk_limit: Mutex<BulkLimit>,
+    pub(crate) bulk: Bulk,
     pub(crate) next_id: AtomicU64,
     pub(super) refusals: super::refusals::Refusals,
     pub(super) surveys: super::holds::Surveys,
@@ -59,7 +58,7 @@ impl Sessions {
             finder: Arc::new(Finder::new(base, queues)),
             peers: Peers::new(base, mode),
             reply_routes: Arc::default(),
-            bulk_limit: Mutex::default(),
+            bulk: Bulk::new(crate::base::scaling::worker_threads(&base.config)),
             refusals: Default::default(),
             surveys: Default::default(),
             pauses: Default::default(),

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use leveret_cluster::pace::Timings;
 use leveret_cluster::version::V6;
 use leveret_queue::Message;
 use leveret_topology::OwnerId;
@@ -64,21 +65,20 @@ impl Peers {
             .is_some_and(|it| it.leases.has_lost_deliveries())
     }
 
-    /// Asks the other nodes to report the waits of their quiet clients.
-    pub(super) fn subscribe_to_delays(&self) {
-        if let Some(cluster) = self.mode.member() {
-            self.send_delay(&cluster.rpc.others(), 0);
-        }
+    /// The measured syncs and round trips of the cluster.
+    pub(super) fn timings(&self) -> Timings {
+        let peers = self.mode.member().and_then(|it| it.rpc.peers());
+        peers.map(|peers| peers.timings()).unwrap_or_default()
     }
 
-    /// Reports the wait of a quiet client to `nodes`.
-    pub(super) fn send_delay(&self, nodes: &[u64], delay_ms: u64) {
+    /// Asks the other nodes to answer if they have quiet clients.
+    pub(super) fn ask_for_quiet_clients(&self) {
         if let Some(cluster) = self.mode.member()
             && self.base.store().data_version() >= V6
         {
-            for node in nodes {
-                let body = delay_ms.to_le_bytes().to_vec();
-                cluster.rpc.push(*node, kind::QUIET_DELAY, 0, body, None);
+            for node in cluster.rpc.others() {
+                let body = 0_u64.to_le_bytes().to_vec();
+                cluster.rpc.push(node, kind::QUIET_DELAY, 0, body, None);
             }
         }
     }

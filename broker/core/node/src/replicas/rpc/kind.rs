@@ -38,6 +38,6 @@ pub const ALARMS: u8 = 34;
 pub const REPLY: u8 = 35;
 /// Pauses or resumes a queue's bulk publishers, from cluster version 6 on: `queue u64, pause_ms u8`.
 pub const THROTTLE: u8 = 36;
-/// The wait of a quiet client, from cluster version 6 on: `delay_ms u64`. With 0, the sender has
-/// bulk publishers and subscribes to these reports.
+/// From cluster version 6 on: `u64`. With 0, a node with bulk publishers asks for quiet clients. Any
+/// other value says that the sender has one; release 0.3.0 sends that client's wait in milliseconds.
 pub const QUIET_DELAY: u8 = 37;

@@ -15,6 +15,7 @@ use leveret_storage::Location;
 use super::{InSession, Mark};
 use crate::InFlightBudget;
 use crate::clients::pending_reply::PendingReply;
+use crate::session::bulk_window::InFlight;
 
 /// A direct reply in flight to another node.
 #[derive(Debug)]
@@ -166,9 +167,12 @@ impl Confirms {
         mine.map(|p| p.tag - p.first + 1).sum()
     }
 
-    /// The bytes in flight.
-    pub(crate) fn bytes(&self) -> usize {
-        self.bytes
+    /// The bytes and batches in flight.
+    pub(in crate::session) fn in_flight(&self) -> InFlight {
+        InFlight {
+            bytes: self.bytes,
+            batches: self.queue.len(),
+        }
     }
 
     /// Whether nothing is in flight.

@@ -23,7 +23,7 @@ pub use crate::clients::submission::{Receipt, Submission};
 pub use batch::{Batch, Confirmed, ENTRY_BYTES_MAX, GroupBatch, InSession, Mark};
 pub use commit::SealedBatch;
 pub use confirms::{Confirms, Pending, SentReply};
-pub(crate) use pacing::Pacing;
+pub(crate) use pacing::{PAUSE_MS_MAX, Pacing};
 
 /// One connection's handle for publishing.
 #[derive(Debug)]

@@ -5,8 +5,9 @@ use leveret_queue::QueueId;
 use leveret_replication::session::BULK_BYTES;
 
 use super::{Confirms, Publisher, Submission};
-use crate::session::bulk_limit::PAUSE_MS_MAX;
 
+/// The longest pause between two reads, so that heartbeats and methods still get through.
+pub(crate) const PAUSE_MS_MAX: u64 = 500;
 /// How long after a settlement a connection counts as a consumer. A pause would delay its acks.
 const CONSUMER_MS: u64 = 1000;
 

@@ -55,9 +55,17 @@ pub(super) fn dispatch(
             session.pause_publishers(input.u64().or(Err(SHORT))?, input.u8().or(Err(SHORT))?);
         }
         kind::QUIET_DELAY => {
-            let delay_ms = input.u64().or(Err(SHORT))?;
-            let mut limit = parts.sessions.bulk_limit.lock();
-            limit.receive(from, delay_ms, base.now_ms());
+            if input.u64().or(Err(SHORT))? > 0 {
+                parts.sessions.bulk.note_quiet_peer(base.now_ms());
+            } else if base.scheduler().has_quiet_clients(base.now_ms()) {
+                rpc.push(
+                    from,
+                    kind::QUIET_DELAY,
+                    0,
+                    1_u64.to_le_bytes().to_vec(),
+                    None,
+                );
+            }
         }
         kind::PROPOSE => groups.propose_metadata(input.u64().or(Err(SHORT))?, body.slice(8..)),
         kind::APPLIED => groups
