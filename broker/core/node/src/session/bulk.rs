@@ -32,11 +32,11 @@ struct ClusterLoad {
 
 impl ClusterLoad {
     /// The time of a commit that meets no queue. It takes up to two round trips, to the leader and
-    /// to a follower, and two syncs, the one in progress and its own. A quarter more lets the window
-    /// grow, and 1 ms is for the workers.
+    /// to a follower, and two syncs, the one in progress and its own. A third one lets the window
+    /// grow, and 2 ms are for the workers.
     fn allowed_ms(&self, is_durable: bool) -> f64 {
         let step = self.round_trip + self.sync * u32::from(is_durable);
-        1.0 + 2.5 * step.as_secs_f64() * 1000.0
+        2.0 + 3.0 * step.as_secs_f64() * 1000.0
     }
 }
 
