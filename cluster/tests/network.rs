@@ -218,20 +218,25 @@ async fn entries_arrive_in_order_whole_and_once() {
     }
 }
 
-/// One of two followers is enough for a majority. The other gets the entries of 10 ms in one batch.
-///
+/// One of two followers is enough for a majority. The other gets its entries in batches.
 #[tokio::test]
 async fn spare_follower_gets_lone_entries_in_batches() {
-    assert_spare_follower_batches(Duration::from_micros(500)).await;
+    assert_spare_follower_batches(Duration::from_micros(500), 2).await;
 }
 
 #[tokio::test]
 async fn spare_follower_gets_sparse_entries_in_rounds() {
-    assert_spare_follower_batches(Duration::from_millis(15)).await;
+    assert_spare_follower_batches(Duration::from_millis(15), 2).await;
 }
 
+#[tokio::test]
+async fn spare_follower_gets_large_batches_at_a_moderate_rate() {
+    assert_spare_follower_batches(Duration::from_millis(3), 5).await;
+}
+
+/// The spare follower must have `saving` times fewer disk operations than the needed one.
 /// Drives the nodes' clock, so that entries are `gap` apart however busy the machine is.
-async fn assert_spare_follower_batches(gap: Duration) {
+async fn assert_spare_follower_batches(gap: Duration, saving: u64) {
     const ENTRIES: usize = 200;
     const STEP: Duration = Duration::from_micros(500);
     let mut clock = Clock::start();
@@ -269,7 +274,7 @@ async fn assert_spare_follower_batches(gap: Duration) {
     let after = operations();
     let (one, other) = (after[0] - before[0], after[1] - before[1]);
     assert!(
-        one.min(other) * 2 < one.max(other),
+        one.min(other) * saving < one.max(other),
         "disk operations of the followers: {one}, {other}"
     );
     for node in cluster.nodes {
