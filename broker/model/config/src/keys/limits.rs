@@ -26,7 +26,7 @@ const LEADER_LOCATOR: Kind = Kind::Choice(&[
     }),
 ]);
 
-const LEADER_LOCATOR_MEANING: &str = "In a cluster. `client-local`: a client's new queue goes to a group that its node leads then, so that messages need not pass through another node. Other values spread queues over all groups. Without this key, only temporary non-durable queues and those named `reply_*` are client-local.";
+const LEADER_LOCATOR_MEANING: &str = "In a cluster. `client-local`: a client's new queue goes to a group that its node leads then, so that messages need not pass through another node. Other values spread queues over all groups. Without this key, only temporary queues and those named `reply_*` are client-local.";
 
 pub(super) const KEYS: &[KeySpec] = &[
     KeySpec::used(
