@@ -84,6 +84,13 @@ def durable(window: int, headline: str = "") -> Load:
     return Load(f"durable, 1 KiB, window {window:,}", probe, MESSAGES, 3, headline=headline)
 
 
+def bulk(headline: str) -> Load:
+    """The headline rate. A real broker always has a quiet client too."""
+    probe = timed(f"run --size 1024 {DURABLE} --confirm-window 1000 --quiet-client 20", 5)
+    quiet = Figure("quiet client, p99, ms", "quiet_client.confirm.p99_us", 1e-3)
+    return Load("durable, 1 KiB, window 1,000", probe, [*MESSAGES, quiet], 3, headline=headline)
+
+
 def calls(durability: str, flags: str = "", mixed_headline: str = "") -> list[Load]:
     return [
         Load(f"{durability} calls, 1 caller", timed(f"rpc {flags}"), CALLS, 3),
@@ -109,7 +116,7 @@ ONE_NODE = [
         [rate("rate_per_s", "deliveries/s")],
     ),
     durable(1, "one node, waiting for each confirm, msg/s"),
-    durable(1000, "one node, 1,000 unconfirmed messages, msg/s"),
+    bulk("one node, 1,000 unconfirmed messages, msg/s"),
     Load("durable, 1 KiB, 2,000 msg/s", timed(f"run --size 1024 {DURABLE} --confirm-window 1000 --rate 2000", 4), [P50, P99]),
     Load("durable, 1 MiB, window 4", timed(f"run --size 1Mi {DURABLE} --confirm-window 4", 3), [rate("rate_per_s")]),
 ]
@@ -117,7 +124,7 @@ THREE_NODES = [
     Load("idle", idle, IDLE[::-1], headline="three idle nodes, % of a core"),
     *calls("durable", QUORUM, "three nodes, p99 of calls beside a bulk load, ms"),
     durable(1),
-    durable(1000, "three nodes, 1,000 unconfirmed messages, msg/s"),
+    bulk("three nodes, 1,000 unconfirmed messages, msg/s"),
     Load(
         "durable, 100 B, window 10, 30 queues",
         timed(f"run --size 100 {DURABLE} --confirm-window 10 --producers 30 --consumers 30 --queues 30", 4),

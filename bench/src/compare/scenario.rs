@@ -108,7 +108,7 @@ fn parse_line(line: &str) -> Option<Scenario> {
 mod tests {
     use super::*;
     use crate::compare::{SINGLE_NODE, THREE_NODES};
-    use crate::load::Plan;
+    use crate::load::{Plan, QuietClient};
     use crate::rpc::RpcPlan;
 
     #[test]
@@ -138,12 +138,16 @@ mod tests {
     fn the_built_in_lines_are_valid_plans() {
         let cliffs = include_str!("../../scenarios/cliffs.txt");
         let generator = include_str!("../../scenarios/generator.txt");
-        let all = [SINGLE_NODE, THREE_NODES, cliffs, generator].concat();
+        let everyday = include_str!("../../scenarios/everyday.txt");
+        let all = [SINGLE_NODE, THREE_NODES, cliffs, generator, everyday].concat();
         for scenario in parse(&all, None).unwrap() {
             let words = scenario.words();
             let mut flags = Flags::new(words.iter().skip(1).cloned());
             match words.first().map(String::as_str) {
-                Some("run") => drop(Plan::take(&mut flags).unwrap()),
+                Some("run") => {
+                    let plan = Plan::take(&mut flags).unwrap();
+                    QuietClient::take(&mut flags, &plan).unwrap();
+                }
                 Some("rpc") => drop(RpcPlan::take(&mut flags).unwrap()),
                 _ => continue,
             }

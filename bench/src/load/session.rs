@@ -67,12 +67,24 @@ impl Ledger {
 /// # Errors
 /// The broker refuses connections or queues.
 pub fn run(plan: &Plan, broker: &Broker, ledger: &mut Ledger, progress: bool) -> Result<Outcome> {
+    run_after(|| {}, plan, broker, ledger, progress)
+}
+
+/// Like [`run`], but calls `wait` between connecting and publishing.
+pub(super) fn run_after(
+    wait: impl FnOnce(),
+    plan: &Plan,
+    broker: &Broker,
+    ledger: &mut Ledger,
+    progress: bool,
+) -> Result<Outcome> {
     let topology = Topology::new(plan);
     let mut control = Client::open(&plan.setup_uri)?;
     if !plan.reuse {
         topology.declare(&mut control)?;
     }
     let links = connect(plan, &topology)?;
+    wait();
     let peak_is_new = broker.reset_peaks();
     let start_ns = now_ns();
     let after = |s: f64| start_ns + (s * 1e9) as u64;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::thread;
 
 use super::plan::Plan;
+use super::quiet_client::QuietClient;
 use super::session::{Ledger, run};
 use super::watch::Outcome;
 use crate::flags::Flags;
@@ -232,4 +233,32 @@ fn a_broken_connection_ends_the_run_with_its_figures() {
 #[test]
 fn what_others_sent_is_not_judged() {
     assert_eq!(relayed("--producers 0 --drain 0.1", None).integrity, None);
+}
+
+/// Runs a load of at most 5 messages beside a quiet client of about 100.
+fn beside_quiet_client(fault: Option<(Fault, u64)>) -> Outcome {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    thread::spawn(move || Arc::new(Relay::new(fault)).serve(&listener));
+    let line = "--time 0.2 --rate 20 --quiet-client 500 --bulk-share";
+    let mut flags = Flags::new(Flags::from_line(&format!("--uri amqp://{address} {line}")));
+    let plan = Plan::take(&mut flags).unwrap();
+    let client = QuietClient::take(&mut flags, &plan).unwrap().unwrap();
+    client.beside(&plan, &Broker::default(), false).unwrap()
+}
+
+#[test]
+fn quiet_client_is_measured_apart_from_the_load() {
+    let outcome = beside_quiet_client(None);
+    assert_eq!(outcome.fault(), None);
+    assert!(outcome.totals.received <= 5);
+    let quiet = outcome.quiet_client.unwrap();
+    assert!((99..=101).contains(&quiet.confirm.unwrap().count));
+    assert!(quiet.bulk_share.unwrap() > 0.0);
+}
+
+#[test]
+fn fault_of_the_quiet_client_fails_the_run() {
+    let outcome = beside_quiet_client(Some((Fault::Duplicate, 11)));
+    assert!(outcome.failure.unwrap().starts_with("quiet client"));
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::counters::{Counts, Shared};
+use super::quiet_client::QuietOutcome;
 use crate::clock::{now_ns, seconds};
 use crate::error::{Error, Result};
 use crate::integrity::Verdict;
@@ -54,6 +55,8 @@ pub struct Outcome {
     pub consumed_percent: Option<f64>,
     /// The rate of the bulk load beside the calls.
     pub bulk_per_s: Option<f64>,
+    /// The figures of `--quiet-client`.
+    pub quiet_client: Option<QuietOutcome>,
     /// Publish to confirm.
     pub confirm: Option<LatencySummary>,
     /// Publish to delivery.
@@ -85,6 +88,14 @@ pub struct Outcome {
     pub interrupted: bool,
     /// What ended the load early: the figures are those until then.
     pub failure: Option<String>,
+}
+
+impl Outcome {
+    /// Describes the failure or the faulty verdict, if there is one.
+    pub(crate) fn fault(&self) -> Option<String> {
+        let faulty = self.integrity.as_ref().filter(|it| !it.is_clean());
+        self.failure.clone().or(faulty.map(|it| format!("{it:?}")))
+    }
 }
 
 /// Which counter says how many messages went the whole way.
@@ -370,6 +381,7 @@ impl Watched {
                 100.0 * publishing.received as f64 / (publishing.sent * self.copies) as f64
             }),
             bulk_per_s: None,
+            quiet_client: None,
             confirm: confirm.summary(),
             end_to_end: end_to_end.summary(),
             integrity,

@@ -46,13 +46,9 @@ pub fn run(plan: &RpcPlan, broker: &Broker, progress: bool) -> Result<Outcome> {
     let mut outcome = calls?;
     let bulk = bulk.ok_or_else(|| Error::Failed("the bulk load panicked".into()))??;
     outcome.bulk_per_s = Some(bulk.rate_per_s);
-    let faults = bulk.integrity.filter(|verdict| !verdict.is_clean());
-    let failure = bulk
-        .failure
-        .or(faults.map(|verdict| format!("{verdict:?}")));
     outcome.failure = outcome
         .failure
-        .or(failure.map(|why| format!("bulk load: {why}")));
+        .or(bulk.fault().map(|why| format!("bulk load: {why}")));
     Ok(outcome)
 }
 

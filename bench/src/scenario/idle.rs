@@ -1,4 +1,4 @@
-//! `idle`: what connections and queues cost a broker while nothing happens.
+//! `idle`: what connections, queues and consumers cost a broker while nothing happens.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -25,6 +25,8 @@ pub struct IdleReport {
     pub channels: usize,
     /// Queues declared: fewer than were wanted if that took too long, or a signal came.
     pub queues: usize,
+    /// Consumers, each on one of the connections.
+    pub consumers: usize,
     /// Seconds that opening and declaring took.
     pub setup_s: f64,
     /// Connections and queues in a second of that.
@@ -41,6 +43,8 @@ pub struct IdleReport {
     pub hold_cpu_s: f64,
     /// Length of the hold.
     pub hold_s: f64,
+    /// The broker's CPU during the hold, in percent of one core.
+    pub cpu_percent: f64,
     /// The verdict: queues and connections that were gone after it.
     pub lost: u64,
 }
@@ -54,6 +58,10 @@ pub fn idle(mut flags: Flags) -> Result<bool> {
     let connections = bounded(&mut flags, "connections", 0, 60_000)?;
     let channels = bounded(&mut flags, "channels", 1, 2047)?;
     let queues = bounded(&mut flags, "queues", 0, 1_000_000)?;
+    let consumers = bounded(&mut flags, "consumers", 0, 60_000)?;
+    if consumers > 0 && queues == 0 {
+        return Err(Error::Usage("--consumers needs --queues".into()));
+    }
     let options = QueueOptions {
         durable: flags.switch("durable"),
         arguments: take_arguments(&mut flags)?,
@@ -92,9 +100,16 @@ pub fn idle(mut flags: Flags) -> Result<bool> {
             declared += 1;
             done.fetch_add(1, Relaxed);
         }
+        for n in (0..consumers).take_while(|_| declared > 0 && !stop::asked()) {
+            let mut client = Client::open(&uris[n % uris.len()])?;
+            client.consume(&queue(n % declared), "idle", false)?;
+            open.push(client);
+            done.fetch_add(1, Relaxed);
+        }
         Ok((open, declared))
     };
     let (open, queues) = shown(common.quiet, "set up", done, set_up)?;
+    let consumers = open.len().saturating_sub(connections);
     let connections = open.len();
     let setup_s = seconds(now_ns() - start);
     let (after, hold_cpu_s, hold_s) = hold(&common.broker, hold_s);
@@ -119,6 +134,7 @@ pub fn idle(mut flags: Flags) -> Result<bool> {
         connections,
         channels,
         queues,
+        consumers,
         setup_s,
         setup_per_s: (connections + queues) as f64 / setup_s,
         before,
@@ -127,6 +143,7 @@ pub fn idle(mut flags: Flags) -> Result<bool> {
         anon_kib_each: each(before.anon_kib, after.anon_kib),
         hold_cpu_s,
         hold_s,
+        cpu_percent: 100.0 * hold_cpu_s / hold_s.max(1e-9),
         lost,
     };
     print!("{}", table(&report));
@@ -160,15 +177,16 @@ fn table(r: &IdleReport) -> String {
     };
     let each = |kib: Option<f64>| kib.map_or("-".into(), |kib| format!("{kib:.2} KiB"));
     format!(
-        "objects          {} connections of {} channels, {} queues, in {:.2} s\n\
+        "objects          {} connections of {} channels, {} queues, {} consumers, in {:.2} s\n\
          before           {}\n\
          after            {}\n\
          each             {} ({} anonymous)\n\
-         CPU              {:.2} s in {:.1} s of idling\n\
+         CPU              {:.2} s in {:.1} s of idling, {:.2} % of a core\n\
          integrity        {}: {} lost\n",
         r.connections,
         r.channels,
         r.queues,
+        r.consumers,
         r.setup_s,
         mib(r.before),
         mib(r.after),
@@ -176,6 +194,7 @@ fn table(r: &IdleReport) -> String {
         each(r.anon_kib_each),
         r.hold_cpu_s,
         r.hold_s,
+        r.cpu_percent,
         if r.lost == 0 { "CLEAN" } else { "FAULTY" },
         r.lost
     )

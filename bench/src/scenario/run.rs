@@ -9,7 +9,7 @@ use crate::compare::plot_report;
 use crate::error::{Context, Error, Result};
 use crate::flags::Flags;
 use crate::integrity::Verdict;
-use crate::load::{Ledger, Outcome, Plan, run as run_load};
+use crate::load::{Ledger, Outcome, Plan, QuietClient, run as run_load};
 use crate::stats::procfs::Broker;
 use crate::stop;
 use crate::uri::Uri;
@@ -20,10 +20,14 @@ use crate::uri::Uri;
 /// See [`Error`].
 pub fn run(mut flags: Flags) -> Result<bool> {
     let plan = Plan::take(&mut flags)?;
+    let quiet_client = QuietClient::take(&mut flags, &plan)?;
     let common = Common::take(&mut flags, &plan.uris)?;
     flags.finish()?;
-    let mut ledger = Ledger::new(&plan);
-    let outcome = run_load(&plan, &common.broker, &mut ledger, !common.quiet)?;
+    let (broker, progress) = (&common.broker, !common.quiet);
+    let outcome = match quiet_client {
+        Some(client) => client.beside(&plan, broker, progress)?,
+        None => run_load(&plan, broker, &mut Ledger::new(&plan), progress)?,
+    };
     let report = Report {
         scenario: "run".into(),
         plan: plan_json(&plan),
@@ -181,6 +185,21 @@ pub fn table(o: &Outcome) -> String {
     }
     if let Some(l) = &o.end_to_end {
         rows.push(("end to end", l.line()));
+    }
+    if let Some(quiet) = &o.quiet_client {
+        rows.extend(quiet.confirm.iter().map(|l| ("quiet confirm", l.line())));
+        rows.extend(
+            quiet
+                .end_to_end
+                .iter()
+                .map(|l| ("quiet delivery", l.line())),
+        );
+        if let (Some(share), Some(alone)) = (quiet.bulk_share, quiet.alone_per_s) {
+            rows.push((
+                "bulk share",
+                format!("{share:.2} of {alone:.0} msg/s alone"),
+            ));
+        }
     }
     if let (Some(cpu), Some(per)) = (o.broker_cpu, o.broker_cpu_per_million) {
         rows.push((

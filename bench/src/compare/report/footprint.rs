@@ -7,11 +7,12 @@ use crate::compare::spread::ratio;
 type Metric = (&'static str, &'static str, bool);
 
 /// Of idle, backlog, startup and churn lines.
-const OTHER: [Metric; 18] = [
+const OTHER: [Metric; 19] = [
     ("memory before, KiB", "before.rss_kib", false),
     ("memory after, KiB", "after.rss_kib", false),
     ("each, KiB", "rss_kib_each", false),
     ("each, anonymous KiB", "anon_kib_each", false),
+    ("CPU, % of a core", "cpu_percent", false),
     ("queues", "queues", true),
     ("set up, s", "setup_s", false),
     ("set up, each second", "setup_per_s", true),

@@ -129,28 +129,39 @@ impl Report<'_> {
             r.number("outcome.bulk_per_s").is_some()
                 || is_unbounded && r.number("outcome.consumed_percent").is_some()
         });
+        let columns = [
+            ("p95 µs", "outcome.end_to_end.p95_us"),
+            ("consumed while publishing, %", "outcome.consumed_percent"),
+            ("bulk msg/s", "outcome.bulk_per_s"),
+        ];
+        self.table("Fairness", &scenarios, columns);
+    }
+
+    /// The figures of `run --quiet-client`.
+    pub(super) fn quiet_clients(&mut self) {
+        let columns = [
+            ("confirm p99 µs", "outcome.quiet_client.confirm.p99_us"),
+            ("delivery p99 µs", "outcome.quiet_client.end_to_end.p99_us"),
+            ("bulk share", "outcome.quiet_client.bulk_share"),
+        ];
+        let scenarios = self.scenarios(|r| r.number(columns[0].1).is_some());
+        self.table("Quiet client", &scenarios, columns);
+    }
+
+    /// A row for each scenario and broker. A column is a title and a path in the reports.
+    fn table(&mut self, title: &str, scenarios: &[String], columns: [(&str, &str); 3]) {
         if scenarios.is_empty() {
             return;
         }
-        self.line("## Fairness\n");
-        self.line("| scenario | broker | p95 µs | consumed while publishing, % | bulk msg/s |");
+        let titles = columns.map(|(title, _)| title).join(" | ");
+        self.line(&format!("## {title}\n\n| scenario | broker | {titles} |"));
         self.line("|---|---|---|---|---|");
         for scenario in scenarios {
-            for broker in self
-                .brokers(&scenario)
-                .iter()
-                .filter(|b| !b.starts_with("limit"))
-            {
-                let paths = [
-                    "outcome.end_to_end.p95_us",
-                    "outcome.consumed_percent",
-                    "outcome.bulk_per_s",
-                ];
-                let cells = paths.map(|path| cell(self.spread(&scenario, broker, &[path])));
-                self.line(&format!(
-                    "| {scenario} | {broker} | {} |",
-                    cells.join(" | ")
-                ));
+            let brokers = self.brokers(scenario);
+            for broker in brokers.iter().filter(|b| !b.starts_with("limit")) {
+                let cells = columns.map(|(_, path)| cell(self.spread(scenario, broker, &[path])));
+                let cells = cells.join(" | ");
+                self.line(&format!("| {scenario} | {broker} | {cells} |"));
             }
         }
         self.line("");

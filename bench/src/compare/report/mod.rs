@@ -36,6 +36,7 @@ pub fn markdown(records: &[Record], plots: &[Plot], folder: &str) -> String {
     report.head();
     report.throughput();
     report.fairness();
+    report.quiet_clients();
     report.footprint();
     report.churn();
     report.failures();
