@@ -25,6 +25,8 @@ pub const HEADER_BYTES: usize = 20;
 pub const BODY_BYTES_MAX: usize = leveret_storage::record::PAYLOAD_BYTES_MAX + (2 << 20);
 /// The size of the read buffer for small frames.
 const CHUNK_BYTES: usize = 64 << 10;
+/// Limit on one read of a large body, so that its checksum finds the bytes in the processor's cache.
+const READ_BYTES_MAX: usize = 512 << 10;
 /// A body's buffer is allocated up front up to this size, and grows beyond it as data arrives.
 const RESERVE_BYTES: usize = 2 << 20;
 
@@ -268,8 +270,16 @@ impl OutFrame {
 struct Parsed {
     header: Header,
     length: usize,
-    head_crc: u32,
+    /// The checksum of the bytes that have arrived.
+    running_crc: u32,
     crc: u32,
+}
+
+impl Parsed {
+    /// Adds bytes of the body to the checksum, while they are still in the processor's cache.
+    fn add(&mut self, bytes: &[u8]) {
+        self.running_crc = crc32c::crc32c_append(self.running_crc, bytes);
+    }
 }
 
 fn parse(head: &[u8; HEADER_BYTES]) -> Result<Parsed, FrameError> {
@@ -290,7 +300,7 @@ fn parse(head: &[u8; HEADER_BYTES]) -> Result<Parsed, FrameError> {
     Ok(Parsed {
         header,
         length: length as usize,
-        head_crc: crc32c::crc32c(&head[..16]),
+        running_crc: crc32c::crc32c(&head[..16]),
         crc: u32::from_le_bytes([c0, c1, c2, c3]),
     })
 }
@@ -308,7 +318,7 @@ pub fn decode(bytes: &[u8]) -> Result<Option<(Frame, usize)>, FrameError> {
     let Some(body) = rest.get(..parsed.length) else {
         return Ok(None);
     };
-    if crc32c::crc32c_append(parsed.head_crc, body) != parsed.crc {
+    if crc32c::crc32c_append(parsed.running_crc, body) != parsed.crc {
         return Err(FrameError::Checksum);
     }
     let frame = Frame {
@@ -373,8 +383,9 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         let Some((head, rest)) = self.chunk.split_first_chunk() else {
             return Ok(None);
         };
-        let parsed = parse(head)?;
+        let mut parsed = parse(head)?;
         if let Some(body) = rest.get(..parsed.length) {
+            parsed.add(body);
             let body = Bytes::copy_from_slice(body);
             advance(&mut self.chunk, HEADER_BYTES + parsed.length);
             return finish(&parsed, body).map(Some);
@@ -382,6 +393,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         if HEADER_BYTES + parsed.length > CHUNK_BYTES / 2 {
             let mut body = BytesMut::with_capacity(parsed.length.min(RESERVE_BYTES));
             body.extend_from_slice(rest);
+            parsed.add(rest);
             self.chunk.clear();
             self.large = Some((parsed, body));
         }
@@ -399,8 +411,10 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                 let left = parsed.length - body.len();
                 let room = left.min(body.len().max(RESERVE_BYTES));
                 body.reserve(room);
-                let mut limited = bytes::BufMut::limit(&mut *body, left);
-                self.stream.read_buf(&mut limited).await?
+                let mut limited = bytes::BufMut::limit(&mut *body, left.min(READ_BYTES_MAX));
+                let read = self.stream.read_buf(&mut limited).await?;
+                parsed.add(&body[body.len() - read..]);
+                read
             }
             None => {
                 if self.chunk.is_empty() {
@@ -438,7 +452,7 @@ fn advance(buffer: &mut BytesMut, count: usize) {
 }
 
 fn finish(parsed: &Parsed, body: Bytes) -> Result<Frame, FrameError> {
-    if crc32c::crc32c_append(parsed.head_crc, &body) != parsed.crc {
+    if parsed.running_crc != parsed.crc {
         return Err(FrameError::Checksum);
     }
     let header = parsed.header;

@@ -352,7 +352,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: ProtocolConnection + ?Sized> Task<S, 
             let wanted = if is_watching && accepts_input {
                 self.missing_bytes()
             } else {
-                READ_BYTES
+                self.aligned_bytes()
             };
             let mut buf = ReadBuf::new(free.get_mut(..wanted).unwrap_or_default());
             let ready = if self.peer_closed {
@@ -425,6 +425,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: ProtocolConnection + ?Sized> Task<S, 
         match self.connection.frame_size(&self.partial) {
             Some(size) if size > read => READ_BYTES.min(size - read),
             None if read < FRAME_HEADER_BYTES_MAX => 1,
+            _ => READ_BYTES,
+        }
+    }
+
+    /// The size of the next read. Within a frame that nearly fills a read, it ends after the next
+    /// header. Otherwise each frame of a large body would be copied into `partial` and back.
+    fn aligned_bytes(&self) -> usize {
+        let read = self.partial.len();
+        match (read > 0).then(|| self.connection.frame_size(&self.partial)) {
+            Some(Some(size)) if size > read.max(READ_BYTES / 4 * 3) => {
+                READ_BYTES.min(size - read + FRAME_HEADER_BYTES_MAX)
+            }
             _ => READ_BYTES,
         }
     }

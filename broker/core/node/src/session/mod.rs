@@ -37,6 +37,7 @@ mod keeper;
 mod login;
 mod lookup;
 mod output;
+mod owned_body;
 mod parts;
 mod pauses;
 pub(crate) mod peers;
@@ -78,6 +79,7 @@ pub use encoder::{Content, Encoder, Outgoing, Recipient};
 pub use fault::{Fault, FaultCause};
 pub use holds::Holds;
 pub use leveret_queue::amendment::put_annotation;
+pub use leveret_queue::entry::BodyBuffer;
 pub use leveret_queue::memory::{Area, Charge};
 pub use leveret_queue::{Delivery, Message, NewMessage, Settle};
 pub use leveret_storage::Location;
@@ -150,6 +152,7 @@ pub struct ClientSession {
     pub tap: Option<Box<Tap>>,
     /// The large message that is being submitted in steps.
     spread: Option<Box<spread::Spread>>,
+    owned_body: owned_body::OwnedBody,
     /// The stored session that the client has asked for.
     claimed: Option<Box<stored::Claimed>>,
     /// The login state, if the node has external authentication backends.
@@ -232,6 +235,7 @@ impl ClientSession {
             base: Arc::clone(&parts.base),
             parts: Arc::clone(parts),
             spread: None,
+            owned_body: owned_body::OwnedBody::None,
             claimed: None,
             external: None,
             usage: None,

@@ -12,6 +12,7 @@ use leveret_queue::{EntryBuilder, Message, NewMessage};
 use leveret_topology::QueueInfo;
 
 use super::ClientSession;
+use super::owned_body::OwnedBody;
 use crate::session::publisher::ENTRY_BYTES_MAX;
 use crate::{DuplicateChecks, GroupId, groups_of, run_blocking};
 
@@ -46,6 +47,8 @@ impl ClientSession {
             spread.checks = checks;
             self.finish_spread();
             self.spread = Some(spread);
+        } else if let (OwnedBody::Offered, [queue], None) = (self.owned_body, queues, &checks) {
+            self.enqueue_without_body(queue, message, mark);
         } else {
             self.enqueue_checked(queues, checks.as_deref(), message, mark);
         }

@@ -83,7 +83,7 @@ impl ReplicatedGroup {
         }
         let mut builder = match entry.is_empty() || annotations.is_some() {
             true => EntryBuilder::with_capacity(0),
-            false => match EntryBuilder::reopen(entry.into()) {
+            false => match EntryBuilder::reopen_shared(entry) {
                 Ok(builder) => builder,
                 Err(error) => {
                     tracing::error!(
@@ -165,9 +165,8 @@ impl ReplicatedGroup {
             (0, _) => leading.propose_soon(now_ms),
             _ => leading.propose_now(),
         }
-        let entry = builder.finish(None);
-        leading.note_flow(session, &entry);
-        leading.batch.entry(session, number, &entry);
+        leading.note_flow(session, &builder);
+        leading.batch.admitted(session, number, builder);
         if leading.batch.len() >= BATCH_BYTES_MAX {
             let action = leading.take_batch(&self.gauge);
             self.actions.lock().push_back(action);

@@ -4,7 +4,7 @@
 use std::sync::atomic::Ordering;
 
 use leveret_queue::entry::EntryReader;
-use leveret_queue::{EntryBuf, Replica};
+use leveret_queue::{EntryBuf, EntryBuilder, Replica};
 
 use super::state::LeaderState;
 use super::{LeaderEpoch, ReplicatedGroup};
@@ -37,6 +37,7 @@ impl ReplicatedGroup {
             let mut msg = msg;
             if let ToLeader::Batch { entry, .. } = &mut msg
                 && bytes >= LONG_BYTES
+                && !EntryBuilder::is_one_large_message(entry)
             {
                 // Copy a large entry here, so that the copy is not made under the group lock.
                 *entry = entry.to_vec().into();

@@ -1,10 +1,7 @@
 //! A leader's part in the node's rounds of proposals: it keeps filling a small entry until the
 //! host releases it.
 
-use std::sync::Arc;
-
-use leveret_queue::entry::EntryReader;
-use leveret_queue::{EntryBuf, QueueId, SessionId};
+use leveret_queue::{EntryBuilder, QueueId, SessionId};
 
 use super::ReplicatedGroup;
 use super::state::LeaderState;
@@ -26,10 +23,9 @@ pub struct Flow {
 
 impl LeaderState {
     /// Records the flow of a session's entry, if it has publishes.
-    pub(super) fn note_flow(&mut self, session: SessionId, entry: &Arc<EntryBuf>) {
+    pub(super) fn note_flow(&mut self, session: SessionId, entry: &EntryBuilder) {
         if self.flows.len() < CONCURRENT_FLOWS
-            && let Ok(reader) = EntryReader::new(entry)
-            && let Some((queue, _)) = reader.queues().next()
+            && let Some(queue) = entry.queues().next()
         {
             let node = session.node;
             let flow = Flow { node, queue };

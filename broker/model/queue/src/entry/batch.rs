@@ -186,6 +186,15 @@ impl BatchBuilder {
         self.add(session, number, WHAT_ENTRY, 0, entry);
     }
 
+    /// Like [`BatchBuilder::entry`], and finishes the entry. That saves a copy of a large message.
+    pub fn admitted(&mut self, session: SessionId, number: u64, entry: super::EntryBuilder) {
+        self.add(session, number, WHAT_ENTRY, 0, &[]);
+        let start = self.buf.len();
+        entry.finish_into(&mut self.buf);
+        let length = (self.buf.len() - start) as u32;
+        self.buf[start - 8..start - 4].copy_from_slice(&length.to_le_bytes());
+    }
+
     /// Adds the leader's own settles ([`crate::Effects::journal`]), if there are any.
     pub fn own(&mut self, journal: super::EntryBuilder) {
         if !journal.is_empty() {

@@ -1,12 +1,15 @@
 //! Writing an entry.
 
 mod admission;
+mod large;
+mod omitted;
 
 use std::sync::Arc;
 
 use rustc_hash::FxHashMap;
 
 pub(crate) use self::admission::Verdict;
+pub use self::large::BodyBuffer;
 use super::keys::{KeyAction, KeyRecord, RECORD_BYTES};
 use super::{
     DUPLICATE, EntryBuf, FLAG_AGAIN, FLAG_PERSISTENT, HEADER, KIND_DELIVER, KIND_ENQUEUE,
@@ -67,6 +70,9 @@ pub struct EntryBuilder {
     open_settle: Option<(usize, u16, u8)>,
     /// The offset of this node's clock ahead of the one that timestamped the messages, if known.
     ahead_ms: Option<i64>,
+    /// The end of the first op, which is not in `buf` and does not count in the op's length yet. See
+    /// [`EntryBuilder::reopen_shared`].
+    omitted: Option<bytes::Bytes>,
 }
 
 /// The maximum number of queues in an entry. The caller splits a wider fanout across entries.
@@ -109,6 +115,7 @@ impl EntryBuilder {
             last: None,
             open_settle: None,
             ahead_ms: None,
+            omitted: None,
         }
     }
 
@@ -123,7 +130,7 @@ impl EntryBuilder {
     }
     /// Bytes so far.
     pub fn len(&self) -> usize {
-        self.buf.len() + self.keys.len() * RECORD_BYTES
+        self.buf.len() + self.keys.len() * RECORD_BYTES + self.omitted().len()
     }
 
     /// Whether an op in it must be journaled.
@@ -213,15 +220,17 @@ impl EntryBuilder {
         let body_len: usize = message.body.iter().map(|part| part.len()).sum();
         let exchange = &message.exchange[..message.exchange.len().min(255)];
         let routing_key = &message.routing_key[..message.routing_key.len().min(255)];
-        self.buf.reserve(
-            MESSAGE_HEADER
-                + queues.len() * 2
-                + exchange.len()
-                + routing_key.len()
-                + message.properties.len()
-                + body_len
-                + 8,
-        );
+        let bytes = MESSAGE_HEADER
+            + queues.len() * 2
+            + exchange.len()
+            + routing_key.len()
+            + message.properties.len()
+            + body_len
+            + 8;
+        match body_len < BodyBuffer::LARGE_BYTES {
+            true => self.buf.reserve(bytes),
+            false => self.reserve_large(bytes, queues.len()),
+        }
         let (expires, expiration) = super::expiration_field(message.expiration_ms);
         let flags = expires
             | if message.persistent {
@@ -501,10 +510,9 @@ impl EntryBuilder {
     /// The message of the op at `at`, before the entry is finished.
     pub(crate) fn copy_message(&self, at: usize) -> Option<super::Message> {
         let length = u32_at(&self.buf, at + 4)? as usize;
-        Some(super::Message::new(
-            EntryBuf::owned(self.buf.get(at..at + length)?.to_vec(), None),
-            0,
-        ))
+        let mut op = [self.buf.get(at..at + length)?, self.omitted()].concat();
+        omitted::lengthen(&mut op, 4, self.omitted());
+        Some(super::Message::new(EntryBuf::owned(op, None), 0))
     }
 
     /// The size of the queue table and the key records.
@@ -520,6 +528,7 @@ impl EntryBuilder {
 
     /// Writes header and queue table. The numbers of the table must have been given by `Machine::admit`.
     pub fn finish(mut self, gauge: Option<Arc<MemoryGauge>>) -> Arc<EntryBuf> {
+        self.insert_omitted();
         let table = self.buf.len();
         let tail = self.tail_bytes();
         // Every length, offset and count of 32 bits in the entry is below its size.

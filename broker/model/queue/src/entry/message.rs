@@ -325,6 +325,14 @@ impl Message {
         self.op().get(..self.encoded_len()).unwrap_or_default()
     }
 
+    /// The op in three parts. The middle one is the [content](Message::content), which is the same in
+    /// every copy of the message.
+    pub fn split_op(&self) -> [&[u8]; 3] {
+        let op = self.op_bytes();
+        let (start, end) = Self::parts(op).map_or((0, 0), |it| (it.exchange, it.end));
+        [&op[..start], &op[start..end], &op[end..]]
+    }
+
     /// The message whose op occupies this byte range; `None` if the range holds no valid message
     /// op.
     pub fn in_buffer(entry: &Arc<EntryBuf>, place: std::ops::Range<usize>) -> Option<Message> {
@@ -381,7 +389,8 @@ impl Message {
     }
 
     /// The number of queues that its op names.
-    pub(crate) fn slots(&self) -> usize {
+    #[inline]
+    pub fn slots(&self) -> usize {
         u16_at(self.op(), 2).map_or(0, usize::from)
     }
 

@@ -66,7 +66,7 @@ mod reader;
 
 pub use batch::{BatchBuilder, Part, SessionId};
 pub(crate) use builder::Verdict;
-pub use builder::{EntryBuilder, NewMessage};
+pub use builder::{BodyBuffer, EntryBuilder, NewMessage};
 pub use message::{EntryBuf, MemoryGauge, Message, WeakMessage};
 pub use overflowed::Overflowed;
 pub use reader::{EntryReader, Op, OpRef, SeqReturn, SettledRange};

@@ -1,6 +1,7 @@
 //! Assembles a message that arrives in several reads or several body frames.
 
 use leveret_node::Reservation;
+use leveret_node::session::BodyBuffer;
 use leveret_protocol::content::{ContentHeaderError, ContentHeaderRef};
 use leveret_protocol::frame::unknown_frame_text;
 use leveret_protocol::{BasicPublishRef, FrameKind, FrameRef, ReplyCode};
@@ -16,7 +17,7 @@ pub struct Incoming {
     mandatory: bool,
     immediate: bool,
     properties: Vec<u8>,
-    body: Vec<u8>,
+    body: BodyBuffer,
     /// The body size, once the content header has arrived.
     size: Option<usize>,
     /// The memory for a large body.
@@ -39,7 +40,7 @@ impl Channel {
             mandatory: publish.mandatory,
             immediate: publish.immediate,
             properties: Vec::new(),
-            body: Vec::new(),
+            body: BodyBuffer::default(),
             size: None,
             reservation: None,
         }));
@@ -97,10 +98,13 @@ impl Channel {
                 incoming.properties = header.properties.to_vec();
                 // A body whose memory is reserved gets it at once, because growing copies it.
                 let reserved = incoming.reservation.as_ref();
-                incoming.body = match reserved.is_some_and(Reservation::is_within_limit) {
-                    true => Vec::with_capacity(size),
-                    false => Vec::with_capacity(size.min(BODY_RESERVE_MAX)),
+                let capacity = match reserved.is_some_and(Reservation::is_within_limit) {
+                    true => size,
+                    false => size.min(BODY_RESERVE_MAX),
                 };
+                let head_bytes =
+                    incoming.exchange.len() + incoming.routing_key.len() + header.properties.len();
+                incoming.body = BodyBuffer::new(head_bytes, capacity);
                 incoming.size = Some(size);
             }
             (FrameKind::Body, Some(size)) => {
@@ -114,22 +118,28 @@ impl Channel {
         if incoming.size == Some(incoming.body.len())
             && let Some(mut incoming) = self.incoming.take()
         {
-            let published = self.publish(
-                core,
+            let (client, mut frames) = core.split();
+            let published = self.state.publish_owned(
+                client,
                 &Publish {
                     exchange: &incoming.exchange,
                     routing_key: &incoming.routing_key,
                     mandatory: incoming.mandatory,
                     immediate: incoming.immediate,
                     properties: &incoming.properties,
-                    body: &incoming.body,
+                    body: &[],
                 },
+                &mut incoming.body,
+                &mut frames,
             );
             if published.as_ref().is_err_and(|fault| fault.waits) {
                 // Undo this frame, because it will be handled again.
                 match frame.kind {
                     FrameKind::Header => incoming.size = None,
-                    _ => incoming.body.truncate(incoming.body.len() - payload.len()),
+                    _ => {
+                        let before = incoming.body.len() - payload.len();
+                        incoming.body.truncate(before);
+                    }
                 }
                 self.incoming = Some(incoming);
             }

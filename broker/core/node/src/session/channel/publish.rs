@@ -491,6 +491,8 @@ impl SessionChannel {
         out: &mut dyn Encoder,
     ) -> Result<(), Fault> {
         mode.is_mandatory = false;
+        // The message may be enqueued twice.
+        client.owned_body = crate::session::owned_body::OwnedBody::None;
         let waiting = delayed.message(message, client.base.now_ms());
         self.enqueue_routed(client, &delayed.queues, checks.clone(), &waiting, mode, out)?;
         if delayed.others.is_empty() {

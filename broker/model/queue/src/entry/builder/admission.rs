@@ -1,5 +1,7 @@
 //! Changes to the messages of an entry that is already filled: verdicts, times and marks.
 
+use std::sync::Arc;
+
 use rustc_hash::FxHashMap;
 
 use super::{EntryBuilder, SLOTS_MAX, Slot};
@@ -29,7 +31,14 @@ impl EntryBuilder {
     /// # Errors
     /// The entry is malformed, or has other ops.
     pub fn reopen(entry: Vec<u8>) -> Result<EntryBuilder, EntryError> {
-        let entry = EntryBuf::owned(entry, None);
+        Self::reopen_with(EntryBuf::owned(entry, None), EntryBuf::into_vec)
+    }
+
+    /// Checks the entry, and then gets the buffer from `take`.
+    pub(super) fn reopen_with(
+        entry: Arc<EntryBuf>,
+        take: impl FnOnce(Arc<EntryBuf>) -> Vec<u8>,
+    ) -> Result<EntryBuilder, EntryError> {
         let reader = EntryReader::new(&entry)?;
         let restores = entry[1] & RESTORES;
         let slots = reader.queues().map(|(queue, position)| Slot {
@@ -57,7 +66,7 @@ impl EntryBuilder {
         if keys.iter().any(|key| key.action != KeyAction::Check) {
             return Err(EntryError::Malformed(12));
         }
-        let mut buf = EntryBuf::into_vec(entry);
+        let mut buf = take(entry);
         buf.truncate(table);
         buf[..HEADER].fill(0);
         buf[1] = restores;
@@ -71,6 +80,7 @@ impl EntryBuilder {
             last: None,
             open_settle: None,
             ahead_ms: None,
+            omitted: None,
         })
     }
 
@@ -184,6 +194,7 @@ impl EntryBuilder {
     /// among them gets one more slot, a refused one, from which every release reads the nack.
     #[cold]
     pub(crate) fn record_passed_on(&mut self, passed_on: &[(u32, usize)]) {
+        self.insert_omitted();
         let is_passed_on = |op: u32| passed_on.binary_search_by_key(&op, |it| it.0).is_ok();
         let has_source = self.hand_on().is_some();
         let mut nacked = Vec::new();
