@@ -176,6 +176,11 @@ impl Link {
         }?)
     }
 
+    /// Whether both are the same connection.
+    pub fn is_same(&self, other: &Link) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+
     /// Queues a request and returns a future for its reply.
     ///
     /// # Errors

@@ -403,6 +403,26 @@ impl RaftLog {
         found
     }
 
+    /// The data entries of `term` that are in memory, oldest first, with their locations.
+    pub fn payloads_in_memory(&self, term: u64) -> Vec<(Location, bytes::Bytes)> {
+        let Inner { index, recent, .. } = &*self.inner.lock();
+        let entries = (1..).map_while(|from_end| {
+            let at = index.next_index().checked_sub(from_end)?;
+            Some((
+                index.id_of(at)?,
+                index.location_of(at)?,
+                recent.get(from_end)?,
+            ))
+        });
+        let payloads = entries.filter_map(|(id, location, body)| match body {
+            Body::Normal(it) if id.leader_id.term == term => Some((location, it.encoded().clone())),
+            _ => None,
+        });
+        let mut payloads: Vec<_> = payloads.collect();
+        payloads.reverse();
+        payloads
+    }
+
     fn read_payload(&self, log_id: LogId, location: Location) -> io::Result<bytes::Bytes> {
         let record = self.journal.read(location).map_err(io::Error::other)?;
         let header = &record.header;

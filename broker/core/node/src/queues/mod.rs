@@ -17,6 +17,7 @@ mod group_choice;
 mod handle;
 mod key_sweep;
 pub(crate) mod local;
+mod packed_sender;
 mod replicated;
 pub(crate) mod reports;
 mod requests;

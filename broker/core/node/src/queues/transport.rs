@@ -5,18 +5,21 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use leveret_cluster::raft::types::{Payload, raft_term};
-use leveret_cluster::version::V6;
+use leveret_cluster::version::{V6, V7};
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_host::Age;
 use leveret_queue::{DeadLetter, QueueId, SessionId};
 use leveret_replication::leader::{Flow, GroupHost};
+use leveret_replication::message::packed::Packing;
 use leveret_replication::message::{FromLeader, ToLeader};
 use leveret_replication::proposals::Carrier;
 use leveret_replication::session::{EARLY_ACKS, Leader, Transport};
 
+use crate::queues::packed_sender::PackedSenders;
 use crate::replicas::groups::member_ids::global_term;
 use crate::replicas::groups::{GroupTransport, Groups};
 use crate::replicas::peer_clocks::PeerClocks;
+use crate::replicas::rpc::sequence::{BATCHES, COMMITS, FLOW_CONTROL};
 use crate::replicas::rpc::{PeerRpc, encode_epoch, kind};
 use crate::{Base, Queues};
 
@@ -29,16 +32,10 @@ pub(crate) struct Endpoints {
     pub(crate) queues: Arc<Queues>,
 }
 
-// The sequences within a group. A small frame passes a large one of another sequence. A queue's
-// deliveries are the sequence of its id, and all other frames keep their order with every sequence.
-const BATCHES: u64 = u64::MAX;
-const FLOW_CONTROL: u64 = u64::MAX - 1;
-const COMMITS: u64 = u64::MAX - 2;
-
 /// Implements the replication crate's transport and host traits. The groups own it, so it is built
 /// before them, and refers to them weakly. The cell is empty until a node adopts the groups.
 #[derive(Default)]
-pub(crate) struct ClusterTransport(OnceLock<Weak<Endpoints>>);
+pub(crate) struct ClusterTransport(OnceLock<Weak<Endpoints>>, PackedSenders);
 
 impl ClusterTransport {
     /// Carries traffic for as long as the caller keeps `endpoints`.
@@ -91,6 +88,7 @@ impl ClusterTransport {
         (group, sequence): (GroupId, Option<u64>),
         from: Leader,
         down: FromLeader,
+        is_stream: bool,
     ) {
         let Some(ends) = self.ends() else { return };
         if to.node == ends.groups.id() {
@@ -103,6 +101,19 @@ impl ClusterTransport {
         }
         let mut head = encode_epoch(from);
         head.extend_from_slice(&to.incarnation.to_le_bytes());
+        let packing = Packing {
+            queue: sequence.unwrap_or(0),
+            is_stream,
+            has_replica: true,
+        };
+        if packing.pays_for(&down)
+            && ends.base.store().data_version() >= V7
+            && self
+                .1
+                .send(&ends.rpc, (to.node, group, sequence), &head, &down, packing)
+        {
+            return;
+        }
         let parts = down.encode_parts(head);
         ends.rpc
             .push_in_sequence(to.node, kind::FROM_LEADER, (group, sequence), parts, false);
@@ -208,7 +219,7 @@ impl GroupHost for ClusterTransport {
 
     fn tell(&self, to: SessionId, group: GroupId, from: Leader, down: FromLeader) {
         let sequence = matches!(down, FromLeader::Committed { .. }).then_some(COMMITS);
-        self.send_to_session(to, (group, sequence), from, down);
+        self.send_to_session(to, (group, sequence), from, down, false);
     }
 
     fn deliver(
@@ -219,7 +230,18 @@ impl GroupHost for ClusterTransport {
         queue: QueueId,
         down: FromLeader,
     ) {
-        self.send_to_session(to, (group, Some(queue)), from, down);
+        self.send_to_session(to, (group, Some(queue)), from, down, false);
+    }
+
+    fn deliver_stream(
+        &self,
+        to: SessionId,
+        group: GroupId,
+        from: Leader,
+        queue: QueueId,
+        down: FromLeader,
+    ) {
+        self.send_to_session(to, (group, Some(queue)), from, down, true);
     }
 
     fn pause_publishers(&self, node: u64, group: GroupId, queue: QueueId, pause_ms: u8) {

@@ -110,6 +110,7 @@ pub(super) struct DeliveryRun {
     pub(super) epoch: LeaderEpoch,
     pub(super) session: SessionId,
     pub(super) queue: QueueId,
+    pub(super) is_stream: bool,
     pub(super) items: Vec<(u64, ConsumerKey, Item)>,
 }
 
@@ -193,9 +194,13 @@ impl ReplicatedGroup {
                     }
                     Action::Deliver(run) => {
                         let (from, session) = (self.leader_of(run.epoch), run.session);
-                        let queue = run.queue;
+                        let (host, id, queue, is_stream) =
+                            (&self.host, self.id, run.queue, run.is_stream);
                         for reply in run.messages() {
-                            self.host.deliver(session, self.id, from, queue, reply);
+                            match is_stream {
+                                true => host.deliver_stream(session, id, from, queue, reply),
+                                false => host.deliver(session, id, from, queue, reply),
+                            }
                         }
                     }
                     Action::Propose(term, payload) => {

@@ -19,6 +19,7 @@ pub(super) struct ConsumerLink {
     pub(super) epoch: LeaderEpoch,
     pub(super) session: SessionId,
     pub(super) queue: QueueId,
+    pub(super) is_stream: bool,
     pub(super) key: ConsumerKey,
     pub(super) credit: AtomicI64,
     /// The credit that it shares with the other consumers of its connection.
@@ -68,6 +69,7 @@ impl Link for ConsumerLink {
             epoch: self.epoch,
             session: self.session,
             queue: self.queue,
+            is_stream: self.is_stream,
             items,
         }));
     }

@@ -30,6 +30,7 @@ mod dedup;
 mod handover;
 mod link;
 mod loading;
+mod lookup;
 mod memory;
 mod node_events;
 mod pending_delete;
@@ -50,6 +51,7 @@ mod window;
 
 pub use self::change::PendingChange;
 pub use handover::{DeadLetterPause, DeliveryPause};
+pub use lookup::{Lookup, LookupState};
 pub use repair::Copies;
 pub use rounds::{CONCURRENT_FLOWS, Flow};
 
@@ -108,6 +110,17 @@ pub trait GroupHost: Send + Sync {
         deliveries: FromLeader,
     ) {
         self.tell(to, group, from, deliveries);
+    }
+    /// Like `deliver`, for a stream, whose other consumers may get the same messages.
+    fn deliver_stream(
+        &self,
+        to: SessionId,
+        group: GroupId,
+        from: Leader,
+        queue: QueueId,
+        deliveries: FromLeader,
+    ) {
+        self.deliver(to, group, from, queue, deliveries);
     }
     /// Routes a dead letter to its target queues.
     fn dead_letter(&self, group: GroupId, dead: DeadLetter);
@@ -216,6 +229,7 @@ pub struct ReplicatedGroup {
     lost: Mutex<crate::transfer::LostBySegment>,
     /// Messages received from snapshots that are not installed.
     staging: Staging,
+    cursors: lookup::Cursors,
     /// The first sequence number of the group's current generation.
     first_seq: AtomicU64,
 }
@@ -265,6 +279,7 @@ impl ReplicatedGroup {
             unreadable: AtomicBool::new(false),
             lost: Mutex::default(),
             staging: Staging::default(),
+            cursors: lookup::Cursors::default(),
             first_seq: AtomicU64::new(1),
         }
     }

@@ -98,7 +98,7 @@ impl Copies {
 }
 
 /// The run with the lowest live number in `seqs`, cut to that range.
-fn first_run(state: &QueueState, seqs: Range<Seq>) -> Option<Run> {
+pub(super) fn first_run(state: &QueueState, seqs: Range<Seq>) -> Option<Run> {
     let levels = state.levels.iter();
     let runs = levels.filter_map(|level| level.first_in(seqs.start, seqs.end));
     runs.min_by_key(|run| run.first)

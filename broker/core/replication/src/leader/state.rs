@@ -360,6 +360,7 @@ impl LeaderState {
             epoch: self.epoch,
             session,
             queue: attach.queue,
+            is_stream: attach.start.is_some(),
             key: attach.key,
             credit: AtomicI64::new(i64::from(credit)),
             pool,

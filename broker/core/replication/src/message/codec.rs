@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use leveret_bytes::{ByteReader, Invalid};
-use leveret_queue::{DeadReason, EntryBuf, Message, Settle, Standing, Start};
+use leveret_queue::{DeadReason, EntryBuf, Message, Seq, Settle, Standing, Start};
 
 use super::{Attach, Item, Malformed, SettleSeqs};
 
@@ -74,16 +74,41 @@ impl Writer<'_> {
     }
 
     pub(super) fn item(&mut self, item: &Item) {
-        self.item_head(item);
-        self.0.extend_from_slice(item.message.op_bytes());
+        self.item_head(item).bytes(item.message.op_bytes());
     }
 
-    /// Writes an item up to the bytes of its message.
-    pub(super) fn item_head(&mut self, item: &Item) {
+    /// Writes bytes after their length.
+    pub(super) fn bytes(&mut self, bytes: &[u8]) -> &mut Self {
+        self.count(bytes.len()).0.extend_from_slice(bytes);
+        self
+    }
+
+    /// Writes an item up to its message.
+    pub(super) fn item_head(&mut self, item: &Item) -> &mut Self {
         let flags = u8::from(item.redelivered) | u8::from(item.delivery_count.is_some()) << 1;
         self.u64(item.number).u64(item.seq).u8(flags);
-        self.u32(item.delivery_count.unwrap_or(0));
-        self.count(item.message.op_bytes().len());
+        self.u32(item.delivery_count.unwrap_or(0))
+    }
+}
+
+/// An [`Item`] without its message.
+#[derive(Debug)]
+pub(super) struct ItemHead {
+    number: u64,
+    pub(super) seq: Seq,
+    redelivered: bool,
+    delivery_count: Option<u32>,
+}
+
+impl ItemHead {
+    pub(super) fn with(self, message: Message) -> Item {
+        Item {
+            number: self.number,
+            seq: self.seq,
+            redelivered: self.redelivered,
+            delivery_count: self.delivery_count,
+            message,
+        }
     }
 }
 
@@ -191,16 +216,25 @@ impl<'a> Reader<'a> {
     }
 
     pub(super) fn item(&mut self) -> Result<Item, Malformed> {
+        Ok(self.item_head()?.with(self.message()?))
+    }
+
+    /// Reads bytes after their length.
+    pub(super) fn slice(&mut self) -> Result<Bytes, Malformed> {
+        let length = self.count(1)?;
+        Ok(self.bytes.slice_ref(self.input.bytes(length)?))
+    }
+
+    pub(super) fn item_head(&mut self) -> Result<ItemHead, Malformed> {
         let (number, seq, flags, count) = (self.u64()?, self.u64()?, self.u8()?, self.u32()?);
         if flags > 3 {
             return Err(Malformed(self.offset() - 5));
         }
-        Ok(Item {
+        Ok(ItemHead {
             number,
             seq,
             redelivered: flags & 1 != 0,
             delivery_count: (flags & 2 != 0).then_some(count),
-            message: self.message()?,
         })
     }
 

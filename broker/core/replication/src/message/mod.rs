@@ -10,6 +10,7 @@
 //! reattach.
 
 mod codec;
+pub mod packed;
 mod sharing;
 #[cfg(test)]
 mod tests;

@@ -1,16 +1,16 @@
 //! Keeps a large message in memory once while a leader sends it to many consumers on another node.
 //!
-//! The sender's frames refer to the message instead of copying it. The receiver gets it once for
-//! each consumer, and replaces each copy by an identical one that it still holds. Reads from disk
-//! are shared in the same way.
+//! The sender's frames refer to the message instead of copying it. A receiver that gets it again
+//! replaces the copy by an identical one that it still holds. Reads from disk are shared in the same
+//! way.
 
 use std::hash::BuildHasher;
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use leveret_queue::Message;
 use leveret_queue::entry::WeakMessage;
 use leveret_queue::memory::{Area, Charge};
+use leveret_queue::{EntryBuf, Message};
 use parking_lot::Mutex;
 use rustc_hash::{FxBuildHasher, FxHashMap};
 
@@ -47,6 +47,53 @@ impl AsRef<[u8]> for Counted {
     }
 }
 
+/// A message's op, without a copy.
+pub(super) fn op_of(message: &Message) -> Bytes {
+    Bytes::from_owner(Op(message.clone()))
+}
+
+/// The message of an op, which counts in the memory breakdown. `None` if the op is malformed.
+pub(super) fn counted(op: Bytes) -> Option<Message> {
+    let _charge = Charge::new(Area::RemoteDeliveries, op.len());
+    let entry = EntryBuf::shared(Bytes::from_owner(Counted { frame: op, _charge }));
+    Message::in_buffer(&entry, 0..entry.len())
+}
+
+/// A hash of both ends of an op.
+pub(super) fn sample(op: &[u8]) -> u64 {
+    FxBuildHasher.hash_one((op.get(..SAMPLE_BYTES), op.rchunks(SAMPLE_BYTES).next()))
+}
+
+/// A frame that is being encoded, in which each large message is a part of its own.
+#[derive(Default)]
+pub(super) struct Parts {
+    done: Vec<Bytes>,
+    open: Vec<u8>,
+}
+
+impl Parts {
+    pub(super) fn writer(&mut self) -> Writer<'_> {
+        Writer(&mut self.open)
+    }
+
+    /// Appends a message's op after its length.
+    pub(super) fn put(&mut self, message: &Message) {
+        let op = message.op_bytes();
+        self.writer().count(op.len());
+        if op.len() < SHARED_BYTES_MIN {
+            return self.open.extend_from_slice(op);
+        }
+        self.done
+            .extend([std::mem::take(&mut self.open).into(), op_of(message)]);
+    }
+
+    pub(super) fn finish(mut self) -> Vec<Bytes> {
+        self.done
+            .extend((!self.open.is_empty()).then(|| self.open.into()));
+        self.done
+    }
+}
+
 impl FromLeader {
     /// Returns `head` followed by the bytes of [`FromLeader::encode`], in parts. Large delivered
     /// messages are parts of their own, and are not copied.
@@ -58,19 +105,16 @@ impl FromLeader {
                 return vec![head.into()];
             }
         };
-        let mut parts = Vec::new();
-        Writer(&mut head).u8(4).count(items.len());
+        let mut out = Parts {
+            done: Vec::new(),
+            open: head,
+        };
+        out.writer().u8(4).count(items.len());
         for (key, item) in items {
-            if is_large(item) {
-                Writer(&mut head).u64(*key).item_head(item);
-                parts.push(std::mem::take(&mut head).into());
-                parts.push(Bytes::from_owner(Op(item.message.clone())));
-            } else {
-                Writer(&mut head).u64(*key).item(item);
-            }
+            out.writer().u64(*key).item_head(item);
+            out.put(&item.message);
         }
-        parts.extend((!head.is_empty()).then(|| head.into()));
-        parts
+        out.finish()
     }
 }
 
@@ -97,17 +141,20 @@ impl ReceivedBodies {
         let _charge = Charge::new(Area::RemoteDeliveries, frame.len());
         let mut decoded = FromLeader::decode(&Bytes::from_owner(Counted { frame, _charge }))?;
         if let FromLeader::Deliver { items } = &mut decoded {
-            for (_, item) in items.iter_mut().filter(|(_, item)| is_large(item)) {
+            for (_, item) in items {
                 self.share(&mut item.message);
             }
         }
         Ok(decoded)
     }
 
-    fn share(&self, message: &mut Message) {
+    /// Replaces a large message by an identical one that is still in memory.
+    pub(super) fn share(&self, message: &mut Message) {
         let op = message.op_bytes();
-        let ends = (op.get(..SAMPLE_BYTES), op.rchunks(SAMPLE_BYTES).next());
-        let sample = FxBuildHasher.hash_one(ends);
+        if op.len() < SHARED_BYTES_MIN {
+            return;
+        }
+        let sample = sample(op);
         let earlier = self.0.lock().by_sample.get(&sample).cloned();
         match earlier.and_then(|earlier| earlier.upgrade()) {
             Some(earlier) if earlier.op_bytes() == op => *message = earlier,

@@ -177,6 +177,28 @@ impl Reader {
         read.map(|bytes| bytes as u64)
     }
 
+    /// Reads the first messages of a run, and returns the bytes examined. Unless it `may_block`, it
+    /// uses the page cache only. Unlike [`Reader::try_read`] it leaves no request behind.
+    pub fn read_run(
+        &self,
+        group: GroupId,
+        queue: QueueId,
+        run: Run,
+        may_block: bool,
+        out: &mut Vec<Stored>,
+    ) -> Result<usize, StoreError> {
+        let mode = if may_block {
+            Mode::Blocking
+        } else {
+            Mode::Cached
+        };
+        let limits = (run.count as usize, self.shared.result_bytes());
+        let walked = self
+            .shared
+            .walk(&Wanted::of(group, queue, run), mode, limits, out)?;
+        Ok(walked.examined)
+    }
+
     /// Makes results and the cache smaller while memory is tight.
     #[inline]
     pub fn set_tight(&self, is_tight: bool) {

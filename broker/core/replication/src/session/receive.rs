@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use crate::QueueReply;
 use leveret_cluster::Notify;
-use leveret_queue::{ConsumerSlot, Delivery, GetResult, Link, Seq};
+use leveret_queue::{ConsumerSlot, Delivery, GetResult, Link, QueueId, Seq};
 use parking_lot::MutexGuard;
 
 use super::consumer::{Consumer, State, Unacked};
@@ -25,6 +25,19 @@ fn flush_deliveries(links: &mut Vec<(Arc<dyn Link>, Vec<Delivery>)>) {
 }
 
 impl Session {
+    /// The queue of a consumer.
+    pub fn queue_of_consumer(&self, key: ConsumerKey) -> Option<QueueId> {
+        Some(self.inner.lock().consumer(key)?.queue)
+    }
+
+    /// The queue of a pending `basic.get`.
+    pub fn queue_of_get(&self, request: u64) -> Option<QueueId> {
+        match self.inner.lock().requests.get(&request)?.msg {
+            ToLeader::Get { queue, .. } => Some(queue),
+            _ => None,
+        }
+    }
+
     /// Handles a message from a leader. Ignores it unless `from` is the current leader.
     pub fn receive(&self, from: Leader, msg: FromLeader) {
         let mut inner = self.inner.lock();

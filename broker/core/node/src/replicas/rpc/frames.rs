@@ -52,6 +52,17 @@ fn abort_on_error(link: &Link, pushed: Result<(), RequestError>) -> bool {
     false
 }
 
+/// Like [`PeerRpc::push_in_sequence`], for a frame that is valid only on this connection.
+pub(crate) fn push_parts(
+    link: &Link,
+    kind: u8,
+    (group, sequence): (GroupId, Option<u64>),
+    parts: Vec<Bytes>,
+) {
+    let pushed = link.push_in_sequence(kind, (group as u16, sequence), parts, false);
+    abort_on_error(link, pushed);
+}
+
 impl PeerRpc {
     pub(crate) fn push(
         &self,

@@ -22,6 +22,14 @@ pub const LEADS_MAJORITY: u8 = 9;
 pub const IS_LAGGING: u8 = 10;
 /// The sender answers a lease poll of `node u64`, from cluster version 6 on.
 pub const POLLED: u8 = 11;
+/// Leader to session, from cluster version 7 on: `term u64, era u64, boot u64, id u64`, then packed
+/// deliveries. If they have references, `id` is that of a request, whose response is present if the
+/// receiver has found them all. Otherwise it is 0.
+pub(crate) const PACKED: u8 = 16;
+/// The messages of the references of a `PACKED` frame: `id u64`, then `length u32, op` for each.
+pub(crate) const BODIES: u8 = 17;
+/// Revokes the tokens of `PACKED` frames up to `token u64`.
+pub(crate) const REVOKE: u8 = 18;
 /// The sender's disk latency and what is slow on it, from cluster version 3 on: `sync_us u64,
 /// slow u64`. Bit 0 of `slow` is the disk, and bit 1 the link.
 pub const LATENCY: u8 = 24;

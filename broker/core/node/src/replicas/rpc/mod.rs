@@ -10,6 +10,7 @@ mod frames;
 pub(crate) mod kind;
 mod request_kind;
 mod requests;
+pub(crate) mod sequence;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,7 +26,7 @@ use crate::Base;
 use crate::replicas::ids::LinkId;
 
 pub(crate) use direct_reply::decode_reply;
-pub(crate) use frames::{decode_leader, encode_epoch};
+pub(crate) use frames::{decode_leader, encode_epoch, push_parts};
 pub use request_kind::RequestKind;
 pub use requests::{OnResponse, PendingRequests, REQUEST_TIMEOUT};
 

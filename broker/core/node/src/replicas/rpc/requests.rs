@@ -40,12 +40,26 @@ pub struct PendingRequests(Mutex<Inner>);
 
 impl PendingRequests {
     pub(crate) fn open(&self, node: NodeId, on_done: OnResponse) -> Result<RequestId, OnResponse> {
+        self.open_as(self.next_id(), node, on_done)
+    }
+
+    /// Allocates the id of a request whose callback needs it.
+    pub(crate) fn next_id(&self) -> RequestId {
+        let mut inner = self.0.lock();
+        inner.last.0 += 1;
+        inner.last
+    }
+
+    pub(crate) fn open_as(
+        &self,
+        id: RequestId,
+        node: NodeId,
+        on_done: OnResponse,
+    ) -> Result<RequestId, OnResponse> {
         let mut inner = self.0.lock();
         if inner.open.len() >= IN_FLIGHT_MAX {
             return Err(on_done);
         }
-        inner.last.0 += 1;
-        let id = inner.last;
         inner.open.insert(id, (node, on_done));
         Ok(id)
     }
@@ -202,6 +216,12 @@ impl PeerRpc {
         head.push(u8::from(answer.is_some()));
         let tail = answer.map(Bytes::from);
         self.push(to, kind::RESPONSE, METADATA_GROUP, head, tail);
+    }
+
+    /// Sends an empty response that may wait for another frame to share its write.
+    pub(crate) fn respond_later(&self, to: NodeId, id: RequestId) {
+        let body = vec![[&id.0.to_le_bytes()[..], &[1]].concat().into()];
+        self.push_in_sequence(to, kind::RESPONSE, (METADATA_GROUP, None), body, true);
     }
 
     /// Sends a response that follows the queued frames of all groups.

@@ -15,10 +15,11 @@ use crate::replicas::groups::log_reports::LogReport;
 use crate::replicas::ids::{HasBoot, LinkId, RequestId};
 use crate::replicas::rpc::{RequestKind, decode_leader, decode_reply, encode_epoch, kind};
 use crate::wiring::cluster_node::parts::Parts;
+use crate::wiring::cluster_node::receiver::Receiver;
 use crate::wiring::cluster_node::{ClusterNode, requests};
 use crate::{Counts, Taken};
 
-const SHORT: &str = "truncated frame";
+pub(super) const SHORT: &str = "truncated frame";
 
 /// Handles a frame that arrived on the inbound `session` connection numbered `connection`.
 pub(super) fn dispatch(
@@ -171,38 +172,42 @@ impl Handler for SessionService {
                 node,
                 incarnation: inbound.peer().boot,
             };
-            let connection = parts.rpc.next_connection();
+            let mut receiver = Receiver::new(parts, session);
             let mut is_first = true;
             loop {
-                match inbound.next().await {
-                    Ok(Some(frame)) => {
-                        if let Err(error) = dispatch(parts, session, connection, &frame) {
-                            tracing::error!(
-                                peer = %inbound.peer().name,
-                                error,
-                                "invalid frame from a peer; reconnecting and resending what was \
-                                 in flight. Check the network, and that all nodes run the same \
-                                 version"
-                            );
-                            return parts.failover.handle_inbound_closed(node);
-                        }
-                        if std::mem::take(&mut is_first) {
-                            // Responses that the peer sent while it had no connection to this node
-                            // are lost. Fail the requests that still wait for them.
-                            parts.rpc.fail_requests_to(node);
-                        }
-                    }
-                    Ok(None) => return parts.failover.handle_inbound_closed(node),
-                    Err(error) => {
+                let next = match receiver.retry_at() {
+                    Some(at) => tokio::time::timeout_at(at, inbound.next()).await.ok(),
+                    None => Some(inbound.next().await),
+                };
+                let frame = match next {
+                    None => None,
+                    Some(Ok(Some(frame))) => Some(frame),
+                    Some(Ok(None)) => break,
+                    Some(Err(error)) => {
                         tracing::debug!(
                             peer = %inbound.peer().name,
                             %error,
                             "session connection from a peer ended"
                         );
-                        return parts.failover.handle_inbound_closed(node);
+                        break;
                     }
+                };
+                if let Err(error) = receiver.advance(frame).await {
+                    tracing::error!(
+                        peer = %inbound.peer().name,
+                        error,
+                        "invalid frame from a peer; reconnecting and resending what was in \
+                         flight. Check the network, and that all nodes run the same version"
+                    );
+                    break;
+                }
+                if std::mem::take(&mut is_first) {
+                    // Responses that the peer sent while it had no connection to this node are
+                    // lost. Fail the requests that still wait for them.
+                    parts.rpc.fail_requests_to(node);
                 }
             }
+            parts.failover.handle_inbound_closed(node);
         })
     }
 

@@ -2,7 +2,9 @@
 //! and passes the frames of peers to them. The parts hold all state and logic.
 
 mod frames;
+mod held_frames;
 mod parts;
+mod receiver;
 mod requests;
 #[cfg(test)]
 mod tests;
