@@ -1,5 +1,6 @@
 """Class basic, publishing: returns, content frames, properties, CC/BCC, user-id."""
 
+import random
 import struct
 
 import pytest
@@ -352,3 +353,23 @@ def test_publishing_with_pika(pika_channel, names):
     with pytest.raises(pika.exceptions.UnroutableError) as caught:
         pika_channel.basic_publish("", name + "-none", b"y", mandatory=True)
     assert caught.value.messages[0].method.reply_text == "NO_ROUTE"
+
+
+# -- large bodies --------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("way", ["plain", "edited properties", "two queues", "transaction"])
+def test_large_bodies_between_small_ones_arrive_intact(ch, way):
+    queues = [ch.declare(exclusive=True).queue for _ in range(2 if way == "two queues" else 1)]
+    headers = {"edited properties": {"BCC": ["none"]}, "two queues": {"CC": queues[1:]}}.get(way, {})
+    sizes = (3, 262_144, 5, 300_001, 1_048_576, 100_000, 7)
+    sent = [random.Random(size).randbytes(size) for size in sizes]
+    if way == "transaction":
+        ch.call("tx.select")
+    for body in sent:
+        ch.publish("", queues[0], body, headers=headers)
+    if way == "transaction":
+        ch.call("tx.commit")
+    for queue in queues:
+        ch.consume(queue, no_ack=True)
+        assert all(ch.deliveries(1)[0].body == body for body in sent)
