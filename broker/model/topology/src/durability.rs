@@ -95,7 +95,8 @@ impl VHost {
             if self.is_durable_end(&destination) {
                 return true;
             }
-            for binding in self.incoming.get(&destination).into_iter().flatten() {
+            let incoming = self.incoming.get(&destination);
+            for binding in incoming.into_iter().flat_map(|it| it.iter()) {
                 let source = self.exchanges.get(&binding.id.source);
                 if source.is_some_and(|entry| entry.info.auto_delete)
                     && seen.insert(binding.id.source.clone())

@@ -27,6 +27,7 @@ mod defaults;
 mod definitions;
 mod delay;
 mod durability;
+mod incoming;
 mod limits;
 mod lookup;
 mod model;

@@ -260,13 +260,14 @@ impl VHost {
     /// The bindings that lead to a queue or exchange, in the order of their
     /// creation.
     pub fn bindings_to(&self, destination: &Destination) -> Vec<Arc<Binding>> {
-        in_order(
-            self.incoming
-                .get(destination)
-                .into_iter()
-                .flatten()
-                .cloned(),
-        )
+        let incoming = self.incoming.get(destination).into_iter();
+        in_order(incoming.flat_map(|it| it.iter()).cloned())
+    }
+
+    /// Like [`VHost::bindings_to`], for one routing key.
+    pub fn bindings_with_key(&self, destination: &Destination, key: &str) -> Vec<Arc<Binding>> {
+        let incoming = self.incoming.get(destination);
+        incoming.map_or_else(Vec::new, |it| it.with_key(&key.into()))
     }
 
     /// The permissions in this vhost, sorted by user name.
@@ -279,6 +280,14 @@ impl VHost {
         self.topic_permissions
             .iter()
             .map(|((user, exchange), entry)| (user, exchange, entry))
+    }
+
+    /// A policy, or an operator policy.
+    pub fn policy(&self, name: &str, operator: bool) -> Option<&Policy> {
+        match operator {
+            true => self.operator_policies.get(name),
+            false => self.policies.get(name),
+        }
     }
 
     /// The policies in the order of their names.

@@ -258,6 +258,7 @@ impl Topology {
                 }
             }
             topology.note(&mut outcome);
+            topology.stored.add(&vhost);
             let name = vhost.name.clone();
             if topology.vhosts.insert(name.clone(), vhost).is_some() {
                 return Err(contradiction(format!("two vhosts '{name}'")));

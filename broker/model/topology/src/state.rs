@@ -15,6 +15,7 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use serde_json::Value;
 
 use crate::access::{TopicPermissions, User, UserPermissions};
+use crate::incoming::Incoming;
 use crate::limits::VhostLimits;
 use crate::model::{
     Binding, BindingId, Destination, EffectiveQueueSettings, ExchangeInfo, ForgottenNode, Formed,
@@ -40,8 +41,9 @@ pub struct Topology {
     pub(crate) table: crate::placement::GroupTable,
     /// The queues of all vhosts, by id.
     pub(crate) queues_by_id: FxHashMap<QueueId, Arc<QueueInfo>>,
-    /// The exclusive queues of each connection.
+    /// The exclusive queues of each connection, in ascending order.
     pub(crate) queues_by_owner: FxHashMap<OwnerId, Vec<QueueId>>,
+    pub(crate) stored: crate::stored::StoredTotals,
     pub(crate) version: u64,
     pub(crate) access_version: u64,
 }
@@ -67,7 +69,7 @@ pub struct VHost {
     pub(crate) exchanges: Exchanges,
     pub(crate) queues: Queues,
     /// The bindings that lead to a queue or exchange.
-    pub(crate) incoming: FxHashMap<Destination, Vec<Arc<Binding>>>,
+    pub(crate) incoming: FxHashMap<Destination, Incoming>,
     /// The most recently computed settings, kept for sharing. Consecutive queues are usually alike.
     pub(crate) recent_settings: Arc<EffectiveQueueSettings>,
     pub(crate) dedup: crate::dedup::DedupIndex,
@@ -192,7 +194,7 @@ impl VHost {
         if self.incoming.capacity() > 4 * self.incoming.len().max(32) {
             self.incoming.shrink_to(2 * self.incoming.len());
         }
-        for binding in in_order(incoming.into_iter()) {
+        for binding in in_order(incoming.iter().cloned()) {
             self.detach(&binding, outcome);
             emptied.push(binding.id.source.clone());
         }
@@ -292,7 +294,7 @@ impl VHost {
         self.incoming
             .entry(binding.id.destination.clone())
             .or_default()
-            .push(binding.clone());
+            .insert(binding.clone());
         outcome.bindings_created.push(BindingChange {
             vhost: self.name.clone(),
             binding,
@@ -316,12 +318,7 @@ impl VHost {
             entry.matcher.remove(binding, target);
         }
         if let Some(incoming) = self.incoming.get_mut(destination) {
-            if let Some(at) = incoming
-                .iter()
-                .position(|other| Arc::ptr_eq(other, binding))
-            {
-                incoming.swap_remove(at);
-            }
+            incoming.remove(binding);
             if incoming.is_empty() {
                 self.incoming.remove(destination);
             }
@@ -352,17 +349,16 @@ impl Topology {
             self.queues_by_id.insert(queue.id, queue.clone());
             self.table.count_queue(queue.group, 1);
             if let Some(owner) = queue.exclusive_owner {
-                self.queues_by_owner
-                    .entry(owner)
-                    .or_default()
-                    .push(queue.id);
+                let owned = self.queues_by_owner.entry(owner).or_default();
+                owned.insert(owned.partition_point(|id| *id < queue.id), queue.id);
             }
         }
         for change in &outcome.queues_changed {
             self.queues_by_id
                 .insert(change.after.id, change.after.clone());
         }
-        for queue in &outcome.queues_deleted {
+        // In descending order, a connection's queues leave from the end of its list.
+        for queue in outcome.queues_deleted.iter().rev() {
             self.queues_by_id.remove(&queue.id);
             self.table.count_queue(queue.group, -1);
             self.forget_owned(queue);
@@ -380,7 +376,9 @@ impl Topology {
             return;
         };
         if let Some(owned) = self.queues_by_owner.get_mut(&owner) {
-            owned.retain(|id| *id != queue.id);
+            if let Ok(at) = owned.binary_search(&queue.id) {
+                owned.remove(at);
+            }
             if owned.is_empty() {
                 self.queues_by_owner.remove(&owner);
             }
@@ -393,6 +391,9 @@ impl Topology {
     /// If an invariant is violated.
     #[doc(hidden)]
     pub fn check_invariants(&self) {
+        let mut stored = crate::stored::StoredTotals::default();
+        self.vhosts().for_each(|vhost| stored.add(vhost));
+        assert_eq!(stored, self.stored);
         let mut queues = 0;
         for (name, vhost) in &self.vhosts {
             assert_eq!(name, &vhost.name);
@@ -403,7 +404,7 @@ impl Topology {
                 for ById(binding) in &entry.bindings {
                     assert_eq!(binding.id.source, entry.info.name);
                     let incoming = vhost.incoming.get(&binding.id.destination);
-                    let known = |all: &Vec<_>| all.iter().any(|b| Arc::ptr_eq(b, binding));
+                    let known = |all: &Incoming| all.iter().any(|b| Arc::ptr_eq(b, binding));
                     assert!(
                         incoming.is_some_and(known),
                         "{binding:?} is known at one end"
@@ -414,7 +415,7 @@ impl Topology {
                     );
                 }
             }
-            let incoming: usize = vhost.incoming.values().map(Vec::len).sum();
+            let incoming = vhost.incoming.values().flat_map(Incoming::iter).count();
             assert_eq!(bindings, incoming);
             for queue in vhost.queues.iter() {
                 let by_id = self.queues_by_id.get(&queue.id);

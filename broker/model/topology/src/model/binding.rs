@@ -49,14 +49,14 @@ pub struct BindingId {
 }
 
 impl Hash for BindingId {
-    /// Omits the argument values. Equal bindings still have equal hashes.
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.source.hash(state);
         self.destination.hash(state);
         self.routing_key.hash(state);
         self.arguments.len().hash(state);
-        for (name, _) in self.arguments.iter() {
+        for (name, value) in self.arguments.iter() {
             name.hash(state);
+            crate::routing::hash_value(value, state);
         }
     }
 }

@@ -66,6 +66,7 @@ impl Topology {
         let Some(vhost) = self.vhosts.remove(&delete.name) else {
             return Err(no_such_vhost(&delete.name));
         };
+        self.stored.subtract(&vhost);
         let mut outcome = Outcome {
             vhost_deleted: Some(vhost.name.clone()),
             access_changed: true,

@@ -137,7 +137,10 @@ struct Merge<'a> {
 
 impl Merge<'_> {
     fn argument(&self, key: &str) -> Option<&FieldValue> {
-        self.arguments.get(format!("x-{key}"))
+        let mut arguments = self.arguments.iter();
+        let found =
+            arguments.find(|it| it.0.as_bytes().strip_prefix(b"x-") == Some(key.as_bytes()));
+        found.map(|(_, value)| value)
     }
 
     /// The smaller of the argument and the policy value. A negative value is ignored: it means no

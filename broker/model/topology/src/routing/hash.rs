@@ -4,6 +4,8 @@
 //! The hash function differs from Erlang's. Equal keys reach the same queue, but not necessarily
 //! the one that RabbitMQ would select.
 
+use std::collections::VecDeque;
+
 use leveret_protocol::{FieldTable, FieldValue};
 
 use super::{MessageAttributes, Publication, Target};
@@ -40,7 +42,7 @@ fn rank(binding: &Binding) -> Rank {
 
 /// Selects a binding by a number modulo the binding count, for `x-modulus-hash` and `x-random`.
 #[derive(Debug, Default)]
-pub(crate) struct Choice(Vec<(Rank, Target)>);
+pub(crate) struct Choice(VecDeque<(Rank, Target)>);
 
 impl Choice {
     pub fn add(&mut self, binding: &Binding, target: Target) {
@@ -51,10 +53,9 @@ impl Choice {
 
     pub fn remove(&mut self, binding: &Binding, target: Target) {
         let rank = rank(binding);
-        if let Some(at) = self
+        if let Ok(at) = self
             .0
-            .iter()
-            .position(|entry| entry.0 == rank && entry.1 == target)
+            .binary_search_by(|it| (&it.0, it.1).cmp(&(&rank, target)))
         {
             self.0.remove(at);
         }
@@ -85,7 +86,7 @@ enum HashOn {
 #[derive(Debug)]
 pub(crate) struct ConsistentHash {
     hash_on: HashOn,
-    bindings: Vec<(Rank, Target, u32)>,
+    bindings: VecDeque<(Rank, Target, u32)>,
     /// The exclusive end of each destination's bucket range, in rank order. The first message after
     /// a change computes it, so that many changes in a row cost one pass.
     ends: std::sync::OnceLock<Vec<(u64, Target)>>,
@@ -104,7 +105,7 @@ impl ConsistentHash {
         };
         ConsistentHash {
             hash_on,
-            bindings: Vec::new(),
+            bindings: VecDeque::new(),
             ends: Default::default(),
         }
     }
@@ -121,9 +122,8 @@ impl ConsistentHash {
         let rank = rank(binding);
         let found = self
             .bindings
-            .iter()
-            .position(|entry| entry.0 == rank && entry.1 == target);
-        if let Some(at) = found {
+            .binary_search_by(|it| (&it.0, it.1).cmp(&(&rank, target)));
+        if let Ok(at) = found {
             self.bindings.remove(at);
             self.ends.take();
         }

@@ -46,18 +46,25 @@ impl Match {
 #[derive(Debug, Default)]
 pub(crate) struct Headers {
     /// Bindings by the [`key`] of a field. An `any` binding is indexed under each of its fields,
-    /// and an `all` binding under only one.
-    by_field: FxHashMap<u64, Vec<Arc<Spec>>>,
+    /// and an `all` binding under only one. Bindings that match alike are counted.
+    by_field: FxHashMap<u64, FxHashMap<Arc<Spec>, u32>>,
     /// The targets of `all` bindings without fields, which match every message.
     always: Targets,
 }
 
-#[derive(Debug, PartialEq)]
+#[derive(Debug, PartialEq, Eq)]
 struct Spec {
     target: Target,
     mode: Match,
     /// The fields to match, sorted by name.
     fields: Box<[(ShortStr, FieldValue)]>,
+}
+
+impl Hash for Spec {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.target.hash(state);
+        self.keys().for_each(|key| key.hash(state));
+    }
 }
 
 impl Spec {
@@ -100,23 +107,31 @@ impl Spec {
     }
 }
 
-/// Hashes a field's name and value, consistently with [`same_value`]. The contents of tables and
-/// arrays are not hashed.
+/// Hashes a field's name and value.
 fn key(name: &ShortStr, value: &FieldValue) -> u64 {
     let mut hasher = FxHasher::default();
     name.as_bytes().hash(&mut hasher);
+    hash_value(value, &mut hasher);
+    hasher.finish()
+}
+
+/// Hashes a value consistently with `==` and with [`same_value`].
+pub(crate) fn hash_value(value: &FieldValue, hasher: &mut impl Hasher) {
     match value {
-        FieldValue::LongStr(text) | FieldValue::Binary(text) => text.hash(&mut hasher),
-        FieldValue::Bool(value) => value.hash(&mut hasher),
-        FieldValue::Decimal { scale, value } => (scale, value).hash(&mut hasher),
+        FieldValue::LongStr(text) | FieldValue::Binary(text) => text.hash(hasher),
+        FieldValue::Bool(value) => value.hash(hasher),
+        FieldValue::Decimal { scale, value } => (scale, value).hash(hasher),
+        FieldValue::Array(values) => values.iter().for_each(|value| hash_value(value, hasher)),
+        FieldValue::Table(table) => table
+            .iter()
+            .for_each(|(name, value)| key(name, value).hash(hasher)),
         value => match Number::of(value) {
-            Some(Number::Integer(value)) => value.hash(&mut hasher),
-            Some(Number::Float(value)) if value.fract() == 0.0 => (value as i128).hash(&mut hasher),
-            Some(Number::Float(value)) => value.to_bits().hash(&mut hasher),
+            Some(Number::Integer(value)) => value.hash(hasher),
+            Some(Number::Float(value)) if value.fract() == 0.0 => (value as i128).hash(hasher),
+            Some(Number::Float(value)) => value.to_bits().hash(hasher),
             None => {}
         },
     }
-    hasher.finish()
 }
 
 /// Whether RabbitMQ considers two values equal. Numbers compare across numeric types, and strings
@@ -189,16 +204,21 @@ impl Headers {
         let spec = Arc::new(Spec::new(arguments, target));
         if spec.mode.is_any() {
             for key in spec.keys() {
-                self.by_field.entry(key).or_default().push(spec.clone());
+                self.index(key, spec.clone());
             }
             return;
         }
         // A matching message has all fields, so index only the one with the fewest bindings.
-        let found_by = |key: &u64| self.by_field.get(key).map_or(0, Vec::len);
+        let found_by = |key: &u64| self.by_field.get(key).map_or(0, FxHashMap::len);
         match spec.keys().min_by_key(found_by) {
-            Some(key) => self.by_field.entry(key).or_default().push(spec),
+            Some(key) => self.index(key, spec),
             None => self.always.add(target),
         }
+    }
+
+    fn index(&mut self, key: u64, spec: Arc<Spec>) {
+        let specs = self.by_field.entry(key).or_default();
+        *specs.entry(spec).or_default() += 1;
     }
 
     pub fn remove(&mut self, arguments: &FieldTable, target: Target) {
@@ -208,12 +228,16 @@ impl Headers {
             let Some(specs) = self.by_field.get_mut(&key) else {
                 continue;
             };
-            let Some(at) = specs.iter().position(|other| **other == spec) else {
-                continue;
-            };
-            specs.swap_remove(at);
+            match specs.get_mut(&spec) {
+                None => continue,
+                Some(1) => drop(specs.remove(&spec)),
+                Some(count) => *count -= 1,
+            }
             if specs.is_empty() {
                 self.by_field.remove(&key);
+            } else if specs.capacity() > 8 * specs.len() {
+                // Routing iterates over the capacity.
+                specs.shrink_to_fit();
             }
             if !any {
                 return;
@@ -234,7 +258,7 @@ impl Headers {
                 let specs = self.by_field.get(&key(name, value));
                 specs
                     .into_iter()
-                    .flatten()
+                    .flat_map(FxHashMap::keys)
                     .filter(|spec| spec.matches(&sorted))
                     .for_each(|spec| found(spec.target));
             }

@@ -18,11 +18,12 @@ use crate::model::{Arguments, Binding, ExchangePlugin, ExchangeType};
 use crate::registry::Slot;
 
 pub(crate) use hash::weight as binding_weight;
+pub(crate) use headers::hash_value;
 pub use hops::{HopLimit, RECEIVED_FROM, has_visited};
 pub(crate) use walk::{Exchanges, Queues, walk, walk_edges};
 
 /// The destination of a binding, by slot in the vhost.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Target {
     Queue(Slot),
     Exchange(Slot),

@@ -46,9 +46,7 @@ impl Topology {
         let Some(stored) = self.vhost(vhost).map(VHost::stored) else {
             return limits;
         };
-        let sizes = || self.vhosts().map(|it| it.stored.retained_size());
-        let mut count: u64 = sizes().map(|it| it.messages).sum();
-        let mut bytes: u64 = sizes().map(|it| it.bytes).sum();
+        let (mut count, mut bytes) = (self.stored.retained_messages, self.stored.retained_bytes);
         let [share, widest] = [tenant, tenant.without_neighbours()].map(|tenant| {
             let part = |limit, used, own| tenant.ceiling(limit, used, own).max(used).min(limit);
             let own = stored.retained_size();
@@ -178,27 +176,27 @@ impl Topology {
     /// A displaced connection is reported as [`Outcome::connection_closed`].
     pub(crate) fn apply_session_change(&mut self, set: &SetParameter) -> Result<Outcome, Refusal> {
         let (now_ms, change) = SessionChange::decode(set)?;
-        let others = self
-            .vhosts()
-            .filter(|it| it.name != set.vhost)
-            .map(VHost::stored);
-        let retained_elsewhere = others.fold((0, 0), |(count, bytes), it| {
-            (count + it.retained.len() as u64, bytes + it.retained_bytes)
-        });
+        let (has_ending_queues, session_bytes) = (self.has_ending_queues(), self.session_bytes());
+        if let Some(vhost) = self.vhosts.get(&set.vhost) {
+            self.stored.subtract(vhost);
+        }
         let mut applying = Applying {
             id: &set.name,
             now_ms,
-            has_ending_queues: self.has_ending_queues(),
-            session_bytes: self.vhosts().map(|it| it.stored.session_bytes).sum(),
-            retained_elsewhere,
+            has_ending_queues,
+            session_bytes,
+            retained_elsewhere: (self.stored.retained_messages, self.stored.retained_bytes),
             vhost: self.expect_vhost_mut(&set.vhost)?,
             outcome: Outcome {
                 changed: true,
                 ..Outcome::default()
             },
         };
-        applying.apply(change)?;
-        Ok(applying.outcome)
+        let result = applying.apply(change).map(|()| applying.outcome);
+        if let Some(vhost) = self.vhosts.get(&set.vhost) {
+            self.stored.add(vhost);
+        }
+        result
     }
 }
 

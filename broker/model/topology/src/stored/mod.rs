@@ -4,6 +4,7 @@
 mod change;
 #[cfg(test)]
 mod tests;
+mod totals;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -12,6 +13,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 pub use self::change::{RetainedLimits, SESSION_BYTES_MAX, SessionChange};
+pub(crate) use self::totals::StoredTotals;
 use crate::model::{Name, OwnerId};
 use crate::state::{Topology, VHost};
 
