@@ -1,14 +1,17 @@
 //! A queue's consumers and their unacked messages.
 
 mod room;
+mod rounds;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use smallvec::SmallVec;
 
 pub(crate) use self::room::STALL_MS;
 use self::room::{Awaiting, Pace};
+use self::rounds::{Neighbours, Rounds};
 use crate::account::Reason;
 use crate::queue::Place;
 use crate::ready::Hot;
@@ -186,7 +189,10 @@ pub(crate) struct Consumer {
     pub turn_left: Option<u32>,
     /// It leaves in order, so its unacked deliveries have not failed.
     pub is_detached: bool,
+    /// Some of its messages have been requeued in slices.
+    pub has_sliced_requeue: bool,
     pace: Pace,
+    neighbours: Neighbours,
 }
 
 /// Beyond this many unacked messages, a consumer drops further bodies from memory if they are on
@@ -361,19 +367,41 @@ impl Consumer {
         }
     }
 
+    /// A snapshot, if the consumer is attached.
+    pub fn view(&self, index: u32) -> Option<ConsumerView> {
+        (self.state != State::Holding).then_some(ConsumerView {
+            slot: ConsumerSlot {
+                index,
+                generation: self.generation,
+            },
+            priority: self.spec.priority,
+            prefetch: self.spec.prefetch,
+            exclusive: self.spec.exclusive,
+            active: self.state != State::Standby,
+        })
+    }
+
+    fn rank(&self) -> Rank {
+        (Reverse(self.spec.priority), self.arrival, self.generation)
+    }
+
     pub fn window_full(&self) -> bool {
         let taken = self.unacked_len + self.promised;
         !self.spec.no_ack && self.spec.prefetch > 0 && taken >= self.spec.prefetch
     }
 }
 
+/// A consumer's priority, arrival and generation. The lowest is the next single active consumer.
+type Rank = (Reverse<i32>, u64, u32);
+
 /// The consumers of one queue.
 #[derive(Debug, Default)]
 pub(crate) struct Consumers {
     slots: SmallVec<[Option<Box<Consumer>>; 1]>,
     generation: u32,
-    /// One round-robin of active consumers per priority, highest first.
-    rounds: SmallVec<[(i32, VecDeque<u32>); 1]>,
+    /// The indexes of the empty `slots`.
+    free: BTreeSet<u32>,
+    rounds: Rounds,
     awaiting: Awaiting,
     /// The sum of all consumers' `promised`.
     pub promised: u64,
@@ -385,8 +413,8 @@ pub(crate) struct Consumers {
     /// The single active consumer, if any.
     pub single: Option<u32>,
     pub exclusive: bool,
-    /// Attached consumers in order of arrival, kept only with single active consumer.
-    pub order: VecDeque<u32>,
+    /// The indexes of the attached consumers, kept only with single active consumer.
+    succession: BTreeMap<Rank, u32>,
     /// The highest arrival number so far.
     pub arrivals: u64,
     /// The single active consumer was active under the previous leader too, or was chosen by this
@@ -424,12 +452,14 @@ impl Consumers {
             turn: Turn::default(),
             turn_left: None,
             is_detached: false,
+            has_sliced_requeue: false,
             pace: Pace::UNKNOWN,
+            neighbours: Neighbours::default(),
         });
-        let index = match self.slots.iter().position(Option::is_none) {
+        let index = match self.free.pop_first() {
             Some(free) => {
-                self.slots[free] = Some(consumer);
-                free as u32
+                self.slots[free as usize] = Some(consumer);
+                free
             }
             None => {
                 self.slots.push(Some(consumer));
@@ -462,23 +492,13 @@ impl Consumers {
 
     /// Snapshots of the attached consumers.
     pub fn views(&self) -> impl Iterator<Item = ConsumerView> {
-        let attached = self.iter().filter(|(_, c)| c.state != State::Holding);
-        attached.map(|(index, consumer)| ConsumerView {
-            slot: ConsumerSlot {
-                index,
-                generation: consumer.generation,
-            },
-            priority: consumer.spec.priority,
-            prefetch: consumer.spec.prefetch,
-            exclusive: consumer.spec.exclusive,
-            active: consumer.state != State::Standby,
-        })
+        self.iter().filter_map(|(index, it)| it.view(index))
     }
 
     /// Whether a consumer of priority 0 or higher could take a message now.
     pub fn is_any_ready(&self) -> bool {
-        let mut active = self.iter().filter(|(_, c)| c.state == State::Active);
-        active.any(|(_, consumer)| consumer.spec.priority >= 0 && !consumer.window_full())
+        let mut active = self.active().take_while(|it| it.spec.priority >= 0);
+        active.any(|consumer| !consumer.window_full())
     }
 
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Consumer> {
@@ -488,11 +508,13 @@ impl Consumers {
     pub fn remove(&mut self, index: u32) -> Option<Box<Consumer>> {
         let consumer = self.slots.get_mut(index as usize)?.take()?;
         self.promised -= u64::from(consumer.promised);
+        self.free.insert(index);
         while let Some(None) = self.slots.last() {
             self.slots.pop();
+            self.free.pop_last();
         }
         if self.slots.is_empty() {
-            (self.slots, self.awaiting) = Default::default();
+            (self.slots, self.free, self.awaiting) = Default::default();
         }
         Some(consumer)
     }
@@ -510,13 +532,7 @@ impl Consumers {
         if let State::Awaiting(until_ms) = was {
             self.awaiting.remove(until_ms, index);
         }
-        match self.rounds.iter_mut().find(|(p, _)| *p == priority) {
-            Some((_, round)) => round.push_back(index),
-            None => {
-                let at = self.rounds.partition_point(|(p, _)| *p > priority);
-                self.rounds.insert(at, (priority, VecDeque::from([index])));
-            }
-        }
+        self.join_round(index, priority);
     }
 
     /// Reactivates the consumers at the end of a stream after it has grown.
@@ -542,19 +558,8 @@ impl Consumers {
         if let State::Awaiting(until_ms) = state {
             self.awaiting.insert(until_ms, index);
         }
-        if was != State::Active {
-            return;
-        }
-        if let Some(at) = self.rounds.iter().position(|(p, _)| *p == priority) {
-            let round = &mut self.rounds[at].1;
-            if round.front() == Some(&index) {
-                round.pop_front();
-            } else {
-                round.retain(|i| *i != index);
-            }
-            if round.is_empty() {
-                self.rounds.remove(at);
-            }
+        if was == State::Active {
+            self.leave_round(index, priority);
         }
     }
 
@@ -563,7 +568,7 @@ impl Consumers {
     pub fn next(&self) -> Option<u32> {
         match self.served {
             Some((index, _)) => Some(index),
-            None => self.rounds.first()?.1.front().copied(),
+            None => self.rounds.first(),
         }
     }
 
@@ -601,10 +606,8 @@ impl Consumers {
             if *left == 0 {
                 self.served = None;
             }
-        } else if let Some((_, round)) = self.rounds.first_mut()
-            && round.len() > 1
-        {
-            round.rotate_left(1);
+        } else {
+            self.rotate_round();
         }
     }
 
@@ -641,26 +644,25 @@ impl Consumers {
     pub fn arrive(&mut self, index: u32, arrival: Option<u64>) {
         let arrival = arrival.unwrap_or(self.arrivals + 1);
         self.arrivals = self.arrivals.max(arrival);
-        let before = |at: &u32| {
-            let consumer = self.slots.get(*at as usize).and_then(|c| c.as_deref());
-            consumer.is_some_and(|c| c.arrival <= arrival)
-        };
-        let at = self.order.partition_point(before);
         self.has_newcomer = true;
-        self.order.insert(at, index);
         if let Some(consumer) = self.get(index) {
             consumer.arrival = arrival;
+            let rank = consumer.rank();
+            self.succession.insert(rank, index);
+        }
+    }
+
+    /// Undoes [`Consumers::arrive`].
+    pub fn depart(&mut self, index: u32) {
+        if let Some(rank) = self.at(index).map(Consumer::rank) {
+            self.succession.remove(&rank);
         }
     }
 
     /// The next single active consumer: the earliest with the highest priority, as in RabbitMQ's
     /// classic queues.
     pub fn next_single(&self) -> Option<u32> {
-        let priority = |index: &u32| {
-            let consumer = self.slots.get(*index as usize)?.as_deref();
-            consumer.map(|c| c.spec.priority)
-        };
-        self.order.iter().rev().copied().max_by_key(priority)
+        self.succession.values().next().copied()
     }
 
     /// Turns single active consumer on or off for the attached consumers.
@@ -668,7 +670,7 @@ impl Consumers {
         let attached = self.iter().filter(|(_, c)| c.state != State::Holding);
         let mut attached: Vec<(u32, u32)> = attached.map(|(i, c)| (c.generation, i)).collect();
         attached.sort_unstable();
-        self.order.clear();
+        self.succession.clear();
         self.single = None;
         if single {
             for (_, index) in &attached {
@@ -691,15 +693,10 @@ impl Consumers {
         }
     }
 
-    /// The free slots in the active consumers' own prefetch windows.
-    pub fn takes(&self) -> u64 {
-        self.iter()
-            .filter(|(_, c)| c.state == State::Active)
-            .map(|(_, c)| match (c.spec.no_ack, c.spec.prefetch) {
-                (true, _) | (_, 0) => u64::MAX,
-                (_, n) => u64::from(n.saturating_sub(c.unacked_len)),
-            })
-            .fold(0, u64::saturating_add)
+    /// Whether an active consumer has a free slot in its own prefetch window.
+    pub fn has_free_window(&self) -> bool {
+        self.active()
+            .any(|it| it.spec.no_ack || it.window_left() > 0)
     }
 }
 

@@ -120,13 +120,19 @@ impl Consumer {
 }
 
 impl Consumers {
+    #[inline]
     pub fn at(&self, index: u32) -> Option<&Consumer> {
         self.slots.get(index as usize)?.as_deref()
     }
 
-    fn active(&self) -> impl Iterator<Item = &Consumer> {
-        let indexes = self.rounds.iter().flat_map(|(_, round)| round);
-        indexes.filter_map(|index| self.at(*index))
+    /// The next consumer, if its own prefetch window or its link credit is used up.
+    pub fn next_exhausted(&self) -> Option<u32> {
+        let is_exhausted = |it: &Consumer| {
+            let credit = it.spec.limiter.as_ref().filter(|it| it.is_credit());
+            it.window_full() || credit.is_some_and(|it| it.credit() <= 0)
+        };
+        self.next()
+            .filter(|it| self.at(*it).is_some_and(is_exhausted))
     }
 
     /// Whether a consumer is ready. One on standby is ready while the channel of the single active
@@ -141,15 +147,22 @@ impl Consumers {
     }
 
     /// The messages that consumers can be expected to take. An accepted message cannot be refused
-    /// later, so a consumer whose connection is full takes none.
-    pub fn room(&self) -> u64 {
+    /// later, so a consumer whose connection is full takes none. Counting stops at `enough`.
+    pub fn room(&self, enough: u64) -> u64 {
         let awaiting = self.awaiting.indexes().filter_map(|index| self.at(index));
         let room = |it: &Consumer| {
             let free = |window: u32| window.saturating_sub(it.unacked_len).into();
             it.room(it.pace.window.map_or(u64::MAX, free))
         };
         let consumers = self.active().chain(awaiting.filter(|it| it.promised > 0));
-        consumers.map(room).fold(0, u64::saturating_add)
+        let mut sum = 0_u64;
+        for consumer in consumers {
+            sum = sum.saturating_add(room(consumer));
+            if sum >= enough {
+                break;
+            }
+        }
+        sum
     }
 
     /// Stops waiting for full connections, because their consumers do not catch up.

@@ -174,7 +174,7 @@ impl Machine {
                 (queue.settings.overflow != Overflow::DropHead).then(|| {
                     let passes_on = queue.passes_on(hand_on, has_deaths, store);
                     let marks = passes_on.then(|| (queue.next_seq, Vec::new()));
-                    (queue.capacity(armed, now_ms), marks)
+                    (queue.capacity(entry.ops(), armed, now_ms), marks)
                 })
             })
             .collect();

@@ -499,6 +499,7 @@ impl Machine {
     /// slice of messages, so that the lock is released.
     pub fn tick(&mut self, now_ms: u64, max: usize, store: &dyn Store, effects: &mut Effects) {
         let mut moved = 0;
+        effects.requeues = Default::default();
         for _ in 0..if self.lead == Lead::Armed { 0 } else { max } {
             match self.timers.peek() {
                 Some(Reverse((at, _))) if *at <= now_ms => {}
@@ -514,7 +515,10 @@ impl Machine {
                 }
             });
             moved += here.unwrap_or(0);
-            if moved >= MOVED_AT_ONCE || effects.reads.is_spent(now_ms) {
+            if moved >= MOVED_AT_ONCE
+                || effects.reads.is_spent(now_ms)
+                || effects.requeues.left(now_ms) == 0
+            {
                 return;
             }
         }

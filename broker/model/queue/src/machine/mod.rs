@@ -33,7 +33,7 @@ use crate::account::{Account, Reason, Tally};
 use crate::amendment::Amendments;
 use crate::dedup::SeenKeys;
 use crate::entry::EntryBuilder;
-use crate::queue::{Ahead, Ctx, Queue, REQUEUE_MAX, ReadBudget, Staging};
+use crate::queue::{Ahead, Ctx, Queue, REQUEUE_MAX, ReadBudget, RequeueBudget, Staging};
 use crate::{
     ConsumerView, DeadReason, Depth, Link, Message, QueueId, QueueState, QueueView, Seq, Settings,
     Share, Store, StoreError, Waiter,
@@ -100,6 +100,7 @@ pub struct Effects {
     pub gone: Vec<Gone>,
     pub(crate) timers: Vec<(u64, QueueId)>,
     pub(crate) reads: ReadBudget,
+    pub(crate) requeues: RequeueBudget,
     pub(crate) discards: Option<Box<crate::Discards>>,
     /// See [`Effects::pause_dead_letters`].
     pub(crate) dead_letter_pause: std::sync::Weak<()>,
@@ -255,6 +256,16 @@ impl QueueRef<'_> {
     /// Its consumers, for listings.
     pub fn consumers(&self) -> impl Iterator<Item = ConsumerView> {
         self.0.consumers.views()
+    }
+
+    /// One attached consumer.
+    pub fn consumer(&self, slot: crate::ConsumerSlot) -> Option<ConsumerView> {
+        self.0.consumers.peek(slot)?.view(slot.index)
+    }
+
+    /// The handles of all its consumers, including passive and cancelled ones.
+    pub fn consumer_handles(&self) -> impl Iterator<Item = u64> {
+        self.0.consumers.iter().map(|(_, it)| it.spec.handle)
     }
 
     /// Its settings.

@@ -78,7 +78,7 @@ impl Queue {
     /// delivery then needs no entry of its own.
     pub fn foresee(&mut self, now_ms: u64, effects: &mut Effects) {
         let last = self.next_seq.saturating_sub(1);
-        if self.ready.is_empty() && self.consumers.takes() > 0 {
+        if self.ready.is_empty() && self.consumers.has_free_window() {
             self.keep_ahead(last, now_ms, effects);
         }
     }

@@ -82,7 +82,7 @@ impl Queue {
             if exclusive {
                 self.consumers.exclusive = false;
             }
-            self.consumers.order.retain(|i| *i != slot.index);
+            self.consumers.depart(slot.index);
             self.last_used_ms = ctx.now_ms;
             if !ctx.is_armed && self.is_left() {
                 ctx.effects.unused.push(self.id);
@@ -100,7 +100,7 @@ impl Queue {
     pub fn release(&mut self, slot: ConsumerSlot, claimable: bool, ctx: &mut Ctx<'_>) {
         let unsent = self.take_unsent(slot, ctx);
         let count = self.consumers.find(slot).map_or(0, |c| c.unacked_len);
-        if self.requeues_in_slices(count, ctx) {
+        if self.releases_in_slices(count, ctx) {
             self.come_back_from(unsent, true, true, ctx);
             self.requeue_all(slot, count, claimable);
             return self.detach(slot, ctx);

@@ -2,12 +2,17 @@
 
 use std::sync::Arc;
 
+use rustc_hash::FxHashMap;
+
 use super::expiry::{Expire, Quota};
 use super::{Ctx, Queue};
 use crate::consumer::{STALL_MS, State};
 use crate::history::{Event, report};
 use crate::ready::Hot;
 use crate::{ConsumerSlot, DELIVERIES_KEPT, Delivery, Link, Overflow, StoreError, Waiter};
+
+/// The number of stages or consumers up to which a linear search is cheap.
+const SEARCH_MAX: usize = 16;
 
 /// The staged deliveries of one connection.
 struct Stage {
@@ -21,6 +26,8 @@ struct Stage {
 #[derive(Default)]
 pub(crate) struct Staging {
     stages: Vec<Stage>,
+    /// The positions of the stages beyond the first [`SEARCH_MAX`], by the address of their link.
+    further: FxHashMap<usize, usize>,
     /// Incremented by each flush.
     round: u64,
     /// Emptied buffers of deliveries.
@@ -55,8 +62,16 @@ impl Staging {
     }
 
     fn find(&mut self, link: &Arc<dyn Link>) -> usize {
-        if let Some(at) = self.stages.iter().position(|s| Arc::ptr_eq(&s.link, link)) {
+        let mut first = self.stages.iter().take(SEARCH_MAX);
+        if let Some(at) = first.position(|s| Arc::ptr_eq(&s.link, link)) {
             return at;
+        }
+        if self.stages.len() >= SEARCH_MAX {
+            let known = self.further.entry(Arc::as_ptr(link).addr());
+            let at = *known.or_insert(self.stages.len());
+            if at < self.stages.len() {
+                return at;
+            }
         }
         self.stages.push(Stage {
             link: Arc::clone(link),
@@ -71,6 +86,9 @@ impl Staging {
         /// The number of buffers kept for reuse.
         const SPARES: usize = 4;
         self.round += 1;
+        if !self.further.is_empty() {
+            self.further = FxHashMap::default();
+        }
         for mut stage in self.stages.drain(..) {
             if !stage.deliveries.is_empty() {
                 stage.link.deliver(&mut stage.deliveries);
@@ -84,8 +102,7 @@ impl Staging {
 
     /// Calls [`Self::flush`] once there are enough stages to make the linear search costly.
     pub fn flush_if_many(&mut self) {
-        const STAGES_MAX: usize = 16;
-        if self.stages.len() > STAGES_MAX {
+        if self.stages.len() >= SEARCH_MAX {
             self.flush();
         }
     }
@@ -111,7 +128,20 @@ impl Queue {
         if self.turn != turn {
             self.keep_ahead(self.delivered_end, ctx.now_ms, ctx.effects);
         }
+        if self.consumers.attached as usize > SEARCH_MAX {
+            self.skip_exhausted(ctx);
+        }
         finished
+    }
+
+    /// Deactivates the leading consumers that can take nothing, as the next message would. Each
+    /// search for a ready consumer would otherwise pass them again.
+    fn skip_exhausted(&mut self, ctx: &mut Ctx<'_>) {
+        while let Some(index) = self.consumers.next_exhausted() {
+            if self.may_take(index, ctx) {
+                return self.give_back_place(index);
+            }
+        }
     }
 
     fn hand_out(&mut self, ctx: &mut Ctx<'_>) -> Result<bool, StoreError> {

@@ -113,10 +113,10 @@ impl Queue {
         }
     }
 
-    /// The capacity for new messages. Admitted messages count, and those that consumers have room
+    /// The capacity for `new` messages. Admitted messages count, and those that consumers have room
     /// for do not. While a new leader `is_armed`, neither do those that consumers may reclaim.
     /// Restored dead letters that are not read yet never cause a refusal.
-    pub fn capacity(&self, is_armed: bool, now_ms: u64) -> Capacity {
+    pub fn capacity(&self, new: u32, is_armed: bool, now_ms: u64) -> Capacity {
         let (claimable, claimable_end) = match is_armed {
             true => (
                 self.ready.claimable(self.redelivered_below),
@@ -129,7 +129,7 @@ impl Queue {
         let admitted = Length::of(self.admitted);
         let next = self.deliverable().minus(exempt).plus(admitted);
         let room = match self.serves_consumers() && !self.waiting.is_overdue(now_ms) {
-            true => self.consumers.room(),
+            true => self.consumers.room(next.messages + u64::from(new)),
             false => 0,
         };
         let taken = next.part(room);

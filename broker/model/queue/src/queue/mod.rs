@@ -38,8 +38,8 @@ use self::expiry::{Expire, Quota, Ttls};
 use self::parked::Parked;
 pub(crate) use self::reading::ReadBudget;
 use self::reading::Reading;
-pub(crate) use self::requeue::REQUEUE_MAX;
 use self::requeue::Returning;
+pub(crate) use self::requeue::{REQUEUE_MAX, RequeueBudget};
 pub(crate) use self::stream::Stream;
 pub use self::usage::Measurements;
 use self::usage::Usage;
@@ -160,6 +160,8 @@ pub(crate) struct Queue {
     pub reserved: Option<Box<reserved::Reserved>>,
     /// Unacked messages that are being requeued in slices.
     returning: Vec<Returning>,
+    /// The number of those messages.
+    returning_count: u64,
     ttls: Ttls,
     waiting: Waiting,
     /// The time of the last run.
@@ -228,6 +230,7 @@ impl Queue {
             journal_writes: 0,
             usage: None,
             returning: Vec::new(),
+            returning_count: 0,
             next_seq: 1,
             admitted: (0, 0),
             announced: false,
@@ -528,7 +531,8 @@ impl Queue {
             };
         if !is_at_front || self.pauses_for_handover(ctx) {
             ctx.effects.is_unfinished = true;
-            // Send pending dead letters meanwhile.
+            // Continue a requeue, and send pending dead letters meanwhile.
+            ctx.effects.requeues = RequeueBudget::default();
             self.run(ctx);
             return Ok(None);
         }
@@ -652,12 +656,7 @@ impl Queue {
             depth: self.depth(),
             counters: self.counters,
             idle_since_ms: (self.consumers.attached == 0).then_some(self.last_used_ms),
-            active_consumer: single.and_then(|i| {
-                self.consumers
-                    .iter()
-                    .find(|(at, _)| *at == i)
-                    .map(|(_, c)| c.spec.handle)
-            }),
+            active_consumer: single.and_then(|i| Some(self.consumers.at(i)?.spec.handle)),
             hot_messages: self
                 .ready
                 .parts()

@@ -213,6 +213,26 @@ fn large_requeue_runs_in_slices_and_keeps_the_order() {
 }
 
 #[test]
+fn consumers_that_are_released_together_share_one_slice() {
+    const COUNT: u64 = 70_000;
+    let mut node = node(durable());
+    let link = FakeLink::new(usize::MAX);
+    let slots = Vec::from_iter((0..200).map(|handle| attach(&mut node, spec(&link, handle))));
+    publish(&mut node, COUNT, |_| 0);
+    run_timers(&mut node);
+    assert_eq!(link.take().len() as u64, COUNT);
+    node.call(|m, now, s, e| {
+        slots.iter().for_each(|it| m.silence(Q, *it, now, s, e));
+        slots.iter().for_each(|it| m.release(Q, *it, now, s, e));
+    });
+    let view = node.machine.queue(Q).expect("declared").view();
+    assert_eq!((view.hot_messages, view.depth.ready), (32_768, COUNT));
+    attach(&mut node, spec(&link, 200));
+    run_timers(&mut node);
+    assert_eq!(ids(&link), Vec::from_iter(0..COUNT));
+}
+
+#[test]
 fn purge_logs_one_range_between_unacked_messages() {
     let mut node = node(Settings {
         max_priority: 9,

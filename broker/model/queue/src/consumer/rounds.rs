@@ -1,0 +1,111 @@
+//! The round-robins of a queue's active consumers, one for each priority.
+//!
+//! A round is a circular doubly linked list through the consumers, so that any of them leaves it in
+//! constant time.
+
+use std::collections::BTreeMap;
+
+use super::{Consumer, Consumers};
+
+/// The indexes of an active consumer's neighbours in its round.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Neighbours {
+    previous: u32,
+    next: u32,
+}
+
+/// The index of the first consumer of each round, by priority.
+#[derive(Debug, Default)]
+pub(super) struct Rounds {
+    /// Kept apart, so that a queue with one priority allocates nothing.
+    highest: Option<(i32, u32)>,
+    lower: BTreeMap<i32, u32>,
+}
+
+impl Rounds {
+    /// The first consumer of the highest priority.
+    #[inline]
+    pub(super) fn first(&self) -> Option<u32> {
+        self.highest.map(|(_, first)| first)
+    }
+
+    fn first_mut(&mut self, priority: i32) -> Option<&mut u32> {
+        match &mut self.highest {
+            Some((highest, first)) if *highest == priority => Some(first),
+            _ => self.lower.get_mut(&priority),
+        }
+    }
+
+    fn insert(&mut self, priority: i32, first: u32) {
+        let new = Some((priority, first));
+        self.lower.extend(new.min(self.highest));
+        self.highest = new.max(self.highest);
+    }
+
+    fn remove(&mut self, priority: i32) {
+        if self.lower.remove(&priority).is_none() {
+            self.highest = self.lower.pop_last();
+        }
+    }
+}
+
+impl Consumers {
+    #[inline]
+    fn neighbours(&self, index: u32) -> Neighbours {
+        self.at(index).map(|it| it.neighbours).unwrap_or_default()
+    }
+
+    fn connect(&mut self, previous: u32, next: u32) {
+        if let Some(consumer) = self.get(previous) {
+            consumer.neighbours.next = next;
+        }
+        if let Some(consumer) = self.get(next) {
+            consumer.neighbours.previous = previous;
+        }
+    }
+
+    /// Appends a consumer to the round of its priority.
+    pub(super) fn join_round(&mut self, index: u32, priority: i32) {
+        let Some(&mut first) = self.rounds.first_mut(priority) else {
+            self.rounds.insert(priority, index);
+            return self.connect(index, index);
+        };
+        self.connect(self.neighbours(first).previous, index);
+        self.connect(index, first);
+    }
+
+    pub(super) fn leave_round(&mut self, index: u32, priority: i32) {
+        let Neighbours { previous, next } = self.neighbours(index);
+        if next == index {
+            return self.rounds.remove(priority);
+        }
+        self.connect(previous, next);
+        if let Some(first) = self.rounds.first_mut(priority).filter(|it| **it == index) {
+            *first = next;
+        }
+    }
+
+    /// Makes the first consumer of the highest priority the last.
+    #[inline]
+    pub(super) fn rotate_round(&mut self) {
+        if let Some((priority, first)) = self.rounds.highest {
+            self.rounds.highest = Some((priority, self.neighbours(first).next));
+        }
+    }
+
+    /// The active consumers, in the order in which they get messages.
+    #[inline]
+    pub(super) fn active(&self) -> impl Iterator<Item = &Consumer> {
+        let mut lower = self.rounds.lower.values().rev().copied();
+        let (mut first, mut next) = (self.rounds.first(), self.rounds.first());
+        std::iter::from_fn(move || {
+            let consumer = self.at(next?)?;
+            next = Some(consumer.neighbours.next);
+            if next == first {
+                first = lower.next();
+                next = first;
+            }
+            Some(consumer)
+        })
+    }
+}
