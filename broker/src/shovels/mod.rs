@@ -16,7 +16,7 @@ mod unverified;
 pub use check::check;
 pub use leveret_shovel::registry::{COMPONENT, Shovels};
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -121,52 +121,56 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Supervisor, String> {
     })
 }
 
-/// The parameters of all shovels, except in virtual hosts that are being restored.
-fn all(node: &Node) -> BTreeMap<Key, Value> {
+/// The shovels of all virtual hosts.
+fn all(node: &Node) -> BTreeSet<Key> {
     let topology = node.topology();
-    let released = topology.vhosts().filter(|vhost| !is_held(vhost));
-    let all = released.flat_map(|vhost| {
+    let all = topology.vhosts().flat_map(|vhost| {
         let shovels = vhost.parameters_of(COMPONENT);
-        shovels.map(|(name, value)| {
-            let key = (vhost.name().clone(), name.clone());
-            (key, value.clone())
-        })
+        shovels.map(|(name, _)| (vhost.name().clone(), name.clone()))
     });
     all.collect()
+}
+
+/// The parameter of a shovel, unless its virtual host is being restored.
+fn parameter(node: &Node, (vhost, name): &Key) -> Option<Value> {
+    let topology = node.topology();
+    let vhost = topology.vhost(vhost).filter(|vhost| !is_held(vhost))?;
+    vhost.parameter(COMPONENT, name).cloned()
 }
 
 async fn supervise(node: Arc<Node>, host: Arc<InProcess>) {
     let mut seen = None;
     let mut mine: BTreeMap<Key, Value> = BTreeMap::new();
-    // The metadata index at which the cluster had no shovel to assign.
-    let mut empty_at = None;
+    // The shovels of the whole cluster.
+    let mut known = BTreeSet::new();
+    let start = |(vhost, name): Key, value| spawn_shovel(&node, &host, vhost, name, value);
     loop {
-        let now = (node.assignment(), node.base().metadata_index());
-        if seen.as_ref() != Some(&now) {
-            let mut wanted = all(&node);
-            empty_at = wanted.is_empty().then_some(now.1);
-            for (key, old) in mine {
-                if wanted.get(&key) != Some(&old) {
-                    leveret_host::spawn(clean_up(node.clone(), host.clone(), key, old));
-                }
+        let (assignment, index) = (node.assignment(), node.base().metadata_index());
+        let changes = node.base().take_shovel_changes();
+        let changes = changes.filter(|_| seen.as_ref() == Some(&assignment));
+        for key in changes.unwrap_or_else(|| &all(&node) | &known) {
+            let value = parameter(&node, &key);
+            match value {
+                Some(_) => known.insert(key.clone()),
+                None => known.remove(&key),
+            };
+            if let Some(old) = mine.remove(&key).filter(|old| Some(old) != value.as_ref()) {
+                leveret_host::spawn(clean_up(node.clone(), host.clone(), key.clone(), old));
             }
-            wanted.retain(|(vhost, name), _| now.0.is_mine(&[vhost, name]));
-            seen = Some(now);
-            mine = wanted.clone();
+            let wanted = value.filter(|_| assignment.is_mine(&[&key.0, &key.1]));
+            mine.extend(wanted.clone().map(|value| (key.clone(), value)));
+            of(&node).reconcile_one(key, wanted, start);
+        }
+        if seen.replace(assignment).is_none() {
             // As in RabbitMQ, a static shovel runs on each node that has it in its configuration.
             for (name, term) in &node.base().behaviour().static_shovels {
-                wanted.insert(
-                    (configured::VHOST.into(), name.as_str().into()),
-                    term.as_str().into(),
-                );
+                let key = (configured::VHOST.into(), name.as_str().into());
+                of(&node).reconcile_one(key, Some(term.as_str().into()), start);
             }
-            of(&node).reconcile(wanted, |(vhost, name), value| {
-                spawn_shovel(&node, &host, vhost, name, value)
-            });
         }
         let due = async {
             tokio::time::sleep(POLL_INTERVAL).await;
-            if let Some(index) = empty_at {
+            if known.is_empty() {
                 node.base().metadata_changed(index).await;
             }
         };

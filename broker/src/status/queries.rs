@@ -179,14 +179,10 @@ pub fn nodes(node: &Node) -> Vec<NodeReport> {
 }
 
 fn close_local(node: &Node, id: OwnerId, reason: &str) -> bool {
-    let mut found = false;
-    for connection in node.connections().list() {
-        if connection.id == id {
-            connection.outbox.push(Event::Close(reason.to_owned()));
-            found = true;
-        }
-    }
+    let found = node.connections().get(id);
     found
+        .inspect(|it| it.outbox.push(Event::Close(reason.to_owned())))
+        .is_some()
 }
 
 /// Closes a connection on whichever node has it.

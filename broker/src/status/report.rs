@@ -12,7 +12,7 @@ use leveret_node::{ConnectionInfo, Node, process_memory};
 use leveret_queue::QueueView;
 use leveret_stats::{ChannelDetails, DetailedChannel, idle_since};
 use leveret_topology::arguments_to_json;
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
 
 /// Converts a queue's stats snapshot to a report.
 pub fn queue(view: &QueueView) -> QueueReport {
@@ -112,11 +112,16 @@ pub(crate) fn detailed_channels(
     which: &Channels,
     window: Option<Window>,
 ) -> Vec<DetailedChannel> {
-    let states = node.connections().channels_where(|c| match which {
-        Channels::OfConnections(names) => names.contains(&c.name),
-        Channels::ToExchange(vhost, _) => *c.vhost == **vhost,
-        Channels::All | Channels::FromQueue(_) => true,
-    });
+    let connections = node.connections();
+    let states = match which {
+        Channels::All => connections.channels(),
+        Channels::OfConnections(names) => {
+            let names: FxHashSet<_> = names.iter().collect();
+            connections.channels_where(|c| names.contains(&c.name))
+        }
+        Channels::ToExchange(vhost, _) => connections.channels_where(|c| *c.vhost == **vhost),
+        Channels::FromQueue(id) => connections.channels_of_readers(*id),
+    };
     let view_of = node.admin().overview().consumer_views();
     let exchanges = |channel: &ChannelState| {
         let mut all = channel.flow.exchanges();

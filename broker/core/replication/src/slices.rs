@@ -145,6 +145,8 @@ impl<T> TimedMutex<T> {
 
 impl<T> TimedGuard<'_, T> {
     /// Lets a waiting thread take the lock, then starts a new slice.
+    // The growth sweep finds this function by its symbol.
+    #[inline(never)]
     pub fn yield_lock(guard: &mut Self) {
         let took = guard.slice.started.age();
         if took > LONG_SLICE {

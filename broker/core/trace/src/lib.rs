@@ -114,6 +114,11 @@ impl Tracing {
         self.epoch.fetch_add(1, Ordering::Relaxed);
     }
 
+    /// Whether a virtual host has the firehose on.
+    pub fn has_firehose(&self, vhost: &Name) -> bool {
+        self.inner.lock().firehose.contains(vhost)
+    }
+
     /// Updates from the topology which virtual hosts have the firehose on.
     pub fn sync_firehose(&self, topology: &Topology) {
         let mut inner = self.inner.lock();

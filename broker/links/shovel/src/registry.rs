@@ -64,6 +64,20 @@ impl Shovels {
         }
     }
 
+    /// Like [`Shovels::reconcile`], for one shovel.
+    pub fn reconcile_one(
+        &self,
+        key: Key,
+        wanted: Option<Value>,
+        start: impl FnOnce(Key, Value) -> Running,
+    ) {
+        let mut running = self.running.lock();
+        if running.get(&key).map(|it| &it.value) != wanted.as_ref() {
+            running.remove(&key);
+            running.extend(wanted.map(|value| (key.clone(), start(key, value))));
+        }
+    }
+
     /// Stops all shovels.
     pub fn stop_all(&self) {
         self.running.lock().clear();

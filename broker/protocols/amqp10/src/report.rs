@@ -1,5 +1,7 @@
 //! Describes a session and its links for the HTTP API, under the names of RabbitMQ's fields.
 
+use std::collections::BTreeMap;
+
 use leveret_amqp10_codec::Value as Amqp;
 use leveret_node::outbox::ChannelReport;
 use serde_json::{Value, json};
@@ -42,6 +44,7 @@ impl Session {
     /// Describes the session. `channel` is the report of its channel.
     pub fn describe(&self, channel: &ChannelReport, link_max: u32) -> Value {
         let (mut incoming, mut outgoing) = (Vec::new(), Vec::new());
+        let consumers: BTreeMap<_, _> = channel.consumers.iter().map(|it| (&*it.tag, it)).collect();
         for (handle, link) in &self.links {
             let Some(label) = self.labels.get(handle) else {
                 continue;
@@ -55,7 +58,7 @@ impl Session {
                 })),
                 Link::Outgoing(link) => {
                     let tag = consumer_tag(*handle);
-                    let consumer = channel.consumers.iter().find(|it| *it.tag == *tag);
+                    let consumer = consumers.get(&*tag);
                     let size_max = match link.size_max {
                         0 => json!("unlimited"),
                         bytes => json!(bytes),

@@ -18,6 +18,9 @@ pub struct Wire {
     pub output: Output,
     /// The sessions, by channel.
     pub sessions: Vec<Option<Box<Session>>>,
+    /// The sorted channels of the sessions that may have work left or hold transfers. A poll visits
+    /// only these.
+    pub active: Vec<u16>,
     /// The start of the message that is being delivered.
     pub scratch: Vec<u8>,
     /// The queues count failed deliveries. Below cluster version 7 they count only all returns.
@@ -31,11 +34,45 @@ fn returns((_, _, properties, _): Content<'_>) -> u32 {
     count.and_then(|it| it.try_into().ok()).unwrap_or(0)
 }
 
+#[inline]
+fn activate(active: &mut Vec<u16>, channel: u16) {
+    if let Err(at) = active.binary_search(&channel) {
+        active.insert(at, channel);
+    }
+}
+
 impl Wire {
+    /// Removes the sessions from `active` that have nothing left to do.
+    pub fn deactivate_idle(&mut self) {
+        self.active
+            .retain(|channel| match self.sessions.get(usize::from(*channel)) {
+                Some(Some(it)) => {
+                    it.has_link_work
+                        || it.backlog.has_changed
+                        || it.held_bytes > 0
+                        || !it.presettled.is_empty()
+                }
+                _ => false,
+            });
+    }
+
+    /// The memory of the transfers that the sessions hold.
+    pub fn held_bytes(&self) -> usize {
+        let session = |channel: &u16| self.sessions.get(usize::from(*channel))?.as_ref();
+        self.active
+            .iter()
+            .filter_map(session)
+            .map(|it| it.held_bytes)
+            .sum()
+    }
+
     #[inline]
     pub fn session(&mut self, channel: u16) -> Result<(&mut Session, &mut Output)> {
         match self.sessions.get_mut(usize::from(channel)) {
-            Some(Some(session)) => Ok((session, &mut self.output)),
+            Some(Some(session)) => {
+                activate(&mut self.active, channel);
+                Ok((session, &mut self.output))
+            }
             _ => Err(Error::connection(
                 ILLEGAL_STATE,
                 format!("channel {channel} has no session"),
@@ -60,6 +97,7 @@ impl Encoder for Wire {
         else {
             return;
         };
+        activate(&mut self.active, session.channel);
         self.scratch.clear();
         let mut stored = amended_properties(outgoing.message);
         if outgoing.redelivered && !self.counts_failures && outgoing.message.amendment().is_none() {

@@ -121,7 +121,10 @@ pub(crate) struct Subscriptions {
     pub client_id: Name,
     /// By binding key.
     exact: BTreeMap<Name, Options>,
-    wildcards: Vec<(Name, Options)>,
+    /// By a number that rises with each subscription.
+    wildcards: BTreeMap<u64, (Name, Options)>,
+    /// Those numbers by binding key.
+    wildcard_numbers: BTreeMap<Name, u64>,
     /// The binding keys and options by queue.
     shared: BTreeMap<Name, (Name, Options)>,
     /// The subscriptions of each of the session's own queues.
@@ -151,12 +154,7 @@ impl Subscriptions {
 
     /// The index of the queue of a subscription that is not shared.
     pub fn queue_of(&self, key: &Name) -> Option<usize> {
-        let wildcard = || {
-            self.wildcards
-                .iter()
-                .find(|it| it.0 == *key)
-                .map(|it| &it.1)
-        };
+        let wildcard = || Some(&self.wildcards.get(self.wildcard_numbers.get(key)?)?.1);
         self.exact.get(key).or_else(wildcard).map(Options::queue)
     }
 
@@ -178,8 +176,14 @@ impl Subscriptions {
             self.shared
                 .extend(entry.map(|entry| (queue.clone(), entry)));
         } else if topic::wildcard_prefix(&filter.key).is_some() {
-            self.wildcards.retain(|(key, _)| *key != filter.key);
-            self.wildcards.extend(entry);
+            if let Some(number) = self.wildcard_numbers.remove(&filter.key) {
+                self.wildcards.remove(&number);
+            }
+            if let Some(entry) = entry {
+                let number = self.wildcards.last_key_value().map_or(0, |it| it.0 + 1);
+                self.wildcard_numbers.insert(filter.key.clone(), number);
+                self.wildcards.insert(number, entry);
+            }
         } else {
             self.exact.remove(&filter.key);
             self.exact.extend(entry);
@@ -225,7 +229,11 @@ impl Subscriptions {
                 let exact = std::str::from_utf8(message.key)
                     .ok()
                     .and_then(|key| self.exact.get_key_value(key));
-                let all = self.wildcards.iter().map(|it| (&it.0, &it.1)).chain(exact);
+                let all = self
+                    .wildcards
+                    .values()
+                    .map(|it| (&it.0, &it.1))
+                    .chain(exact);
                 all.filter(|it| it.1.queue() == *queue)
                     .for_each(|(key, options)| add(key, options));
             }

@@ -1,7 +1,7 @@
 //! This node's view of the cluster. A standalone node is a cluster of one that always has a
 //! majority. A node that waits for its cluster reports only itself. No method sends a request.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use base64::Engine;
@@ -157,13 +157,12 @@ impl Overview {
     /// Returns a lookup of the state that the queues have of this node's consumers. It yields
     /// `None` for a consumer that has just been cancelled.
     pub fn consumer_views(&self) -> impl Fn(&ConsumerReport) -> Option<ConsumerView> {
-        let local = self.queues.groups().iter().flat_map(|it| it.consumers());
-        let local: HashMap<_, _> = local
-            .map(|(queue, view)| ((queue, view.slot.key()), view))
-            .collect();
         move |it| match self.queues.session(it.queue.group) {
             Some(session) => session.consumer_view(it.slot),
-            None => local.get(&(it.queue.id.0, it.slot.key())).copied(),
+            None => self
+                .queues
+                .group(it.queue.group)?
+                .with_machine(|machine| machine.queue(it.queue.id.0)?.consumer(it.slot)),
         }
     }
 }

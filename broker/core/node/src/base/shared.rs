@@ -125,6 +125,14 @@ impl Base {
         self.topology.metadata_index()
     }
 
+    /// The shovels that have changed since the last call, by virtual host and name. `None` says that
+    /// any may have. Only the shovel supervisor calls this.
+    pub fn take_shovel_changes(
+        &self,
+    ) -> Option<std::collections::BTreeSet<(leveret_topology::Name, leveret_topology::Name)>> {
+        self.topology.shovel_changes.lock().take()
+    }
+
     /// Waits until the topology may differ from that at [`Base::metadata_index`] `index`.
     pub async fn metadata_changed(&self, index: u64) {
         let changed = self.topology.changed.notified();

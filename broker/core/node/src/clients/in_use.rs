@@ -3,11 +3,11 @@
 //! Each node counts its own. The limits apply to the whole cluster, so a connection that is subject
 //! to one asks the peers for their counts (`RequestKind::InUse`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Add;
 
 use leveret_config::Protocol;
-use leveret_topology::Name;
+use leveret_topology::{Name, OwnerId};
 use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
 
@@ -70,6 +70,8 @@ pub(crate) struct Tally {
     pub sockets: BTreeMap<Protocol, Counts>,
     /// The channels of all users.
     pub all_channels: u64,
+    /// The peer ports that a new in-process connection must not take, each with its connection.
+    pub low_ports: BTreeSet<(u16, OwnerId)>,
 }
 
 impl Tally {

@@ -4,7 +4,8 @@
 
 use leveret_queue::history;
 use leveret_topology::{
-    Command, Destination, HOLD_POLICY, Outcome, OwnerId, SESSION_TAKEN_OVER, Topology,
+    Command, DeleteVhost, Destination, HOLD_POLICY, Outcome, OwnerId, PutVhost, SESSION_TAKEN_OVER,
+    Topology,
 };
 
 use crate::base::topology::settings;
@@ -18,7 +19,7 @@ impl MetadataLog {
         self.base.events.follow(topology);
     }
 
-    /// Like [`Self::set_version`], but visits the virtual hosts only if `command` changed one.
+    /// Like [`Self::set_version`], but visits the virtual hosts only if a firehose has changed.
     pub(super) fn set_version_after(
         &self,
         command: &Command,
@@ -30,8 +31,17 @@ impl MetadataLog {
             .record_changes(command, outcome, topology);
         self.update_retries(command, topology);
         match command {
-            Command::PutVhost(_) | Command::DeleteVhost(_) => self.set_version(topology),
-            Command::DeclareExchange(_) | Command::DeleteExchange(_) => {
+            Command::PutVhost(PutVhost { name, .. })
+            | Command::DeleteVhost(DeleteVhost { name, .. })
+                if topology.vhost(name).is_some_and(|it| it.tracing())
+                    != self.base.tracing().has_firehose(name) =>
+            {
+                self.set_version(topology)
+            }
+            Command::PutVhost(_)
+            | Command::DeleteVhost(_)
+            | Command::DeclareExchange(_)
+            | Command::DeleteExchange(_) => {
                 self.base.topology.store_version(topology);
                 self.base.events.follow(topology);
             }
@@ -73,6 +83,11 @@ impl MetadataLog {
         }
         for queue in &outcome.queues_deleted {
             history::report(queue.id.0, || history::Event::Deleted);
+            self.base
+                .connections
+                .readers
+                .lock()
+                .remove_queue(queue.id.0);
             self.base.tracing().queue_deleted(queue.id.0, now_ms);
             self.base.bodies.retries().set(queue.id.0, None);
             self.base.bodies.retries().set_resending(queue.id.0, false);
@@ -144,7 +159,9 @@ impl MetadataLog {
                 &format!("vhost '{}' is being restored from a backup", set.vhost),
             );
         }
-        if let Some(vhost) = &outcome.vhost_deleted {
+        if let Some(vhost) = &outcome.vhost_deleted
+            && self.base.connections.in_use("", vhost).in_vhost > 0
+        {
             self.base.connections.close_where(
                 |c| c.vhost == *vhost,
                 &format!(
@@ -153,7 +170,9 @@ impl MetadataLog {
                 ),
             );
         }
-        if let Some(user) = &outcome.user_deleted {
+        if let Some(user) = &outcome.user_deleted
+            && self.base.connections.in_use(user, "").of_user > 0
+        {
             self.base
                 .connections
                 .close_where(|c| c.user == *user, &format!("user '{user}' is deleted"));

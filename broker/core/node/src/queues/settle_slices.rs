@@ -25,10 +25,10 @@ pub(super) fn join(settles: &mut Vec<SettleRange>) {
     });
 }
 
-/// Whether `settles` are too many for one slice.
+/// Whether `settles` are too many for one poll. A range costs as much as several messages.
 #[inline]
 pub(super) fn are_many(settles: &[SettleRange]) -> bool {
-    count(settles) > u64::from(MESSAGES_MAX)
+    count(settles).max(4 * settles.len() as u64) > u64::from(MESSAGES_MAX)
 }
 
 /// Splits `settles` into slices, in order. A range for which `stays_whole` holds is not divided.

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::Sender;
 
 use leveret_protocol::ReplyCode;
+use leveret_replication::blocking::run_blocking;
 use leveret_topology::{OwnerId, QueueId};
 
 use super::{ClientSession, Fault, SessionChannel, events};
@@ -85,6 +86,7 @@ impl ClientSession {
         events::channel_created(&self.base, &info, number);
         self.base.connections().set_channels(&info, open + 1);
         self.counts.channels_opened += 1;
+        self.places += super::REQUEST_FAN_OUT;
         Ok(channel)
     }
 
@@ -196,13 +198,18 @@ impl ClientSession {
         self.now_ms = self.base.now_ms();
         self.outbox.close();
         self.driver.release();
-        // Pause all consumers first, so that requeued messages do not go to another consumer of
-        // this connection.
-        each(channels).for_each(|channel| channel.pause_consumers(self));
-        for mut channel in channels.iter_mut().filter_map(Option::take) {
-            C::borrow_mut(&mut channel).release(self);
-            self.counts.channels_closed += 1;
-        }
+        run_blocking(
+            each(channels).map(SessionChannel::release_bytes).sum(),
+            || {
+                // Pause all consumers first, so that requeued messages do not go to another consumer of
+                // this connection.
+                each(channels).for_each(|channel| channel.pause_consumers(self));
+                for mut channel in channels.iter_mut().filter_map(Option::take) {
+                    C::borrow_mut(&mut channel).release(self);
+                    self.counts.channels_closed += 1;
+                }
+            },
+        );
         self.flush(|_| 0);
         self.release_stored();
         let info = self.info.take();

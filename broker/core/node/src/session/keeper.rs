@@ -75,8 +75,9 @@ impl Sessions {
             if self
                 .base
                 .topology()
-                .vhosts()
-                .all(|it| it.stored().bytes() == 0)
+                .vhosts_with_stored_state()
+                .next()
+                .is_none()
             {
                 changed.await;
             } else if !may_act || keeper.is_idle() {
@@ -138,7 +139,10 @@ impl Keeper {
             true => base.connections().get(owner).is_none() && !self.parts.releases.contains(owner),
             false => leads && topology.has_lost_node(owner),
         };
-        for vhost in topology.vhosts().filter(|it| !is_held(it)) {
+        for vhost in topology
+            .vhosts_with_stored_state()
+            .filter(|it| !is_held(it))
+        {
             let mut retained = vhost.stored().retained_from(Bound::Unbounded);
             if scans_retained && retained.any(|it| it.remaining_ms(reached_ms) == Some(0)) {
                 changes.push((
@@ -176,7 +180,7 @@ impl Keeper {
     fn publish_wills(&mut self) {
         let topology = self.parts.base.topology();
         let due = topology
-            .vhosts()
+            .vhosts_with_due_wills()
             .filter(|it| !is_held(it))
             .flat_map(|vhost| {
                 // The wills of one virtual host may wait for a backend or a queue group.

@@ -96,6 +96,8 @@ pub use write_progress::WriteProgress;
 /// Fan-out of one read at which the remaining input waits for the next poll: a few milliseconds of
 /// work. A read can hold 2,000 small messages, and a fanout exchange can have 10,000 queues.
 const FAN_OUT_MAX: usize = 16 * 1024;
+/// The fan-out that costs about as much as a declare. A read can hold thousands of requests.
+const REQUEST_FAN_OUT: usize = 64;
 /// The same bound while quiet clients are active on this node, or wait too long on any.
 const LIMITED_FAN_OUT_MAX: usize = 2048;
 
@@ -131,9 +133,11 @@ pub struct ClientSession {
     /// What the targets of fanouts add to the bytes in flight at the next submit.
     fanout_bytes: usize,
     /// Fan-out of the current read: the sum of the destination queues of its messages. Messages
-    /// with a single destination are not counted.
+    /// with a single destination are not counted. A request counts as `REQUEST_FAN_OUT`.
     pub places: usize,
     bulk: Option<Box<bulk_window::BulkPublisher>>,
+    /// The queue of the latest consume or get.
+    last_read_queue: Option<u64>,
     /// The node's uptime at the current poll, in seconds.
     pub uptime_s: u32,
     /// Counter increments, added to the node's counters at the end of the poll.
@@ -254,6 +258,7 @@ impl ClientSession {
             fanout_bytes: 0,
             places: 0,
             bulk: None,
+            last_read_queue: None,
             uptime_s: 0,
             counts: Counts::default(),
             deliveries: Vec::new(),

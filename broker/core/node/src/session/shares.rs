@@ -205,10 +205,17 @@ impl ClientSession {
         if more == 0 {
             return Ok(());
         }
+        let topology = self.base.topology();
+        let own = topology.vhost(&self.session.vhost).map(VHost::stored);
+        let counts = (
+            topology.session_bytes(),
+            own.map_or(0, |it| it.session_bytes()),
+        );
+        drop(topology);
         self.check_share(&Use {
             name: "the bytes of stored sessions",
             limit: SESSION_BYTES_MAX,
-            counts: self.count_in_vhosts(|it| it.stored().session_bytes()),
+            counts,
             more,
             code: ReplyCode::ResourceError,
         })

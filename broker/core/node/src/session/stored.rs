@@ -468,6 +468,13 @@ impl ClientSession {
             .unwrap_or_default()
     }
 
+    /// Like [`ClientSession::known_bindings`], for one routing key.
+    pub fn known_bindings_with_key(&self, queue: &Name, key: &str) -> Vec<Arc<Binding>> {
+        let (topology, queue) = (self.base.topology(), Destination::Queue(queue.clone()));
+        let vhost = topology.vhost(&self.session.vhost);
+        vhost.map_or_else(Vec::new, |it| it.bindings_with_key(&queue, key))
+    }
+
     /// The virtual host to which the global parameter `mapping` assigns `key`.
     pub fn mapped_vhost(&self, mapping: &str, key: &str) -> Option<Name> {
         Some(

@@ -42,10 +42,15 @@ impl ReplicatedGroup {
         let state = &mut *guard;
         state.accounts.remove(id);
         if let Some(leading) = state.leading.as_mut() {
-            let removed = leading.machine.remove(id, &*self.store);
-            for peer in leading.peers.values_mut() {
-                peer.consumers.retain(|_, c| c.queue != id);
+            let queue = leading.machine.queue(id);
+            for key in queue.iter().flat_map(|it| it.consumer_handles()) {
+                for peer in leading.peers.values_mut() {
+                    if peer.consumers.get(&key).is_some_and(|it| it.queue == id) {
+                        peer.consumers.remove(&key);
+                    }
+                }
             }
+            let removed = leading.machine.remove(id, &*self.store);
             if removed.is_some() || state.replica.queue(id).is_some() {
                 // Collect first, so that the queue's earlier settles and publishes precede the
                 // removal in the log.

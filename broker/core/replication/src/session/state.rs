@@ -145,7 +145,10 @@ pub(super) fn add_auto_ack(
     key: ConsumerKey,
     held: Unacked,
 ) {
-    match settles.iter_mut().find(|s| s.consumer == Some(key)) {
+    /// With more consumers than this, a further settle costs less than the search.
+    const SEARCH_MAX: usize = 256;
+    let mut latest = settles.iter_mut().rev().take(SEARCH_MAX);
+    match latest.find(|s| s.consumer == Some(key)) {
         Some(settle) => add(&mut settle.items, held),
         None => settles.push(SettleSeqs {
             queue,

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use leveret_topology::{
-    ClearGlobalParameter, ClearParameter, Command, Name, Refusal, SetGlobalParameter, SetParameter,
-    SetVhostLimits, Tenant, VHost,
+    ClearGlobalParameter, ClearParameter, Command, Name, Policy, Refusal, SetGlobalParameter,
+    SetParameter, SetVhostLimits, Tenant, VHost,
 };
 use serde_json::{Map, Value, json};
 
@@ -28,14 +28,19 @@ fn of_vhost(vhost: &VHost) -> Vec<Value> {
     if !vhost.limits().is_empty() {
         all.push(item(vhost, VHOST_LIMITS, "limits", json!(vhost.limits())));
     }
-    all.extend(vhost.operator_policies().map(|policy| {
-        let value = json!({
-            "pattern": policy.pattern.source(), "definition": policy.definition,
-            "priority": policy.priority, "apply-to": policy.apply_to.as_str(),
-        });
-        item(vhost, OPERATOR_POLICY, &policy.name, value)
-    }));
+    all.extend(
+        vhost
+            .operator_policies()
+            .map(|policy| item(vhost, OPERATOR_POLICY, &policy.name, policy_value(policy))),
+    );
     all
+}
+
+fn policy_value(policy: &Policy) -> Value {
+    json!({
+        "pattern": policy.pattern.source(), "definition": policy.definition,
+        "priority": policy.priority, "apply-to": policy.apply_to.as_str(),
+    })
 }
 
 pub fn list(call: &Call) -> Result {
@@ -52,11 +57,14 @@ pub fn list(call: &Call) -> Result {
 fn find(call: &Call) -> Result<Value> {
     let topology = call.topology();
     let vhost = topology.vhost(call.vhost()).ok_or_else(Failure::missing)?;
-    let is_it = |item: &Value| {
-        let is = |field: &str, value: &str| item.get(field).and_then(Value::as_str) == Some(value);
-        is("component", call.param("component")) && is("name", call.param("name"))
-    };
-    let found = of_vhost(vhost).into_iter().find(is_it);
+    let (component, name) = (call.param("component"), call.param("name"));
+    let stored = vhost.parameter(component, name).cloned();
+    let value = stored.or_else(|| match (component, name) {
+        (VHOST_LIMITS, "limits") if !vhost.limits().is_empty() => Some(json!(vhost.limits())),
+        (OPERATOR_POLICY, _) => vhost.policy(name, true).map(policy_value),
+        _ => None,
+    });
+    let found = value.map(|value| item(vhost, component, name, value));
     found.ok_or_else(Failure::missing)
 }
 

@@ -34,9 +34,10 @@ fn list_of(call: &Call, operator: bool) -> Result {
 fn find(call: &Call, operator: bool) -> Result<Value> {
     let topology = call.topology();
     let vhost = topology.vhost(call.vhost()).ok_or_else(Failure::missing)?;
-    let mut all = of_vhost(vhost, operator).into_iter();
-    let found = all.find(|item| item.get("name").and_then(Value::as_str) == call.optional("name"));
-    found.ok_or_else(Failure::missing)
+    let found = vhost.policy(call.param("name"), operator);
+    found
+        .map(|it| value(vhost, it))
+        .ok_or_else(Failure::missing)
 }
 
 fn put_of(call: &Call, operator: bool) -> Result {

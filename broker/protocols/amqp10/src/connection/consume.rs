@@ -160,14 +160,13 @@ impl Connection {
     /// Adds the acks of sent pre-settled deliveries to the batch. Returns whether there were any.
     pub(super) fn acknowledge_presettled(&mut self) -> bool {
         let mut has_any = false;
-        for session in self
-            .wire
-            .sessions
-            .iter_mut()
-            .flatten()
-            .filter(|it| !it.presettled.is_empty())
-        {
-            if let Ok(open) = channel_of(&mut self.channels, session.channel) {
+        for channel in &self.wire.active {
+            let Some(Some(session)) = self.wire.sessions.get_mut(usize::from(*channel)) else {
+                continue;
+            };
+            if !session.presettled.is_empty()
+                && let Ok(open) = channel_of(&mut self.channels, session.channel)
+            {
                 for tag in session.presettled.drain(..) {
                     has_any |= open
                         .settle(&mut self.client, tag, false, Settle::Ack)
@@ -175,13 +174,17 @@ impl Connection {
                 }
             }
         }
+        self.wire.deactivate_idle();
         has_any
     }
 
     /// Follows the sessions' windows, answers drains and echoes, and detaches failed links.
     pub(super) fn serve_links(&mut self) {
         let mut failed = Vec::new();
-        for session in self.wire.sessions.iter_mut().flatten() {
+        for channel in &self.wire.active {
+            let Some(Some(session)) = self.wire.sessions.get_mut(usize::from(*channel)) else {
+                continue;
+            };
             if !session.has_link_work && !session.backlog.has_changed {
                 continue;
             }

@@ -236,8 +236,7 @@ impl ClientProtocol for Connection {
     }
 
     fn own_bytes(&self) -> usize {
-        let sessions = self.wire.sessions.iter().flatten();
-        sessions.map(|session| session.held_bytes).sum::<usize>() + self.intake.partial_bytes()
+        self.wire.held_bytes() + self.intake.partial_bytes()
     }
 
     fn withholds_credit(&self) -> bool {

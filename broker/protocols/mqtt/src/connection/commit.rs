@@ -2,8 +2,6 @@
 
 use leveret_node::session::{BindingSpec, SubscriptionChanges};
 use leveret_protocol::FieldTable;
-use leveret_topology::Name;
-use rustc_hash::FxHashMap;
 
 use super::steps::Ran;
 use super::subscribe::{Change, Request};
@@ -114,10 +112,7 @@ impl Connection {
                 set_notes(&mut changes, index, summary);
             }
         }
-        let mut bindings = match own().any(|it| old_queue(it).is_some()) {
-            true => self.own_bindings(),
-            false => FxHashMap::default(),
-        };
+        let replaces = own().any(|it| old_queue(it).is_some());
         for Request {
             filter, options, ..
         } in &commit.requests
@@ -131,7 +126,10 @@ impl Connection {
                 }
                 continue;
             }
-            let mut old = bindings.remove(&filter.key).unwrap_or_default();
+            let mut old = match replaces {
+                true => self.own_bindings(&filter.key),
+                false => Vec::new(),
+            };
             if let Some(options) = options {
                 let queue = &self.subscribing.queues[options.queue()];
                 let arguments = options.to_arguments(self.sender.is_v5());
@@ -157,19 +155,17 @@ impl Connection {
         commit.changes = Some(changes);
     }
 
-    /// The bindings of the session's queues to the exchange of MQTT, by key.
-    fn own_bindings(&self) -> FxHashMap<Name, Vec<BindingSpec>> {
-        let mut by_key = FxHashMap::<Name, Vec<_>>::default();
+    /// The bindings of the session's queues to the exchange of MQTT that have this key.
+    fn own_bindings(&self, key: &str) -> Vec<BindingSpec> {
+        let mut found = Vec::new();
         for queue in &self.subscribing.queues {
-            for it in self.client.known_bindings(queue) {
+            for it in self.client.known_bindings_with_key(queue, key) {
                 if it.id.source == *self.settings.mqtt.exchange {
-                    let key = it.id.routing_key.to_string_lossy();
-                    let binding = self.binding(queue, &key, it.id.arguments.as_table().clone());
-                    by_key.entry((*key).into()).or_default().push(binding);
+                    found.push(self.binding(queue, key, it.id.arguments.as_table().clone()));
                 }
             }
         }
-        by_key
+        found
     }
 
     /// The steps of one request that follow its commit.

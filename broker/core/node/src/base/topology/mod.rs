@@ -4,6 +4,7 @@
 pub(crate) mod changes;
 pub(crate) mod log;
 mod settings;
+mod shovels;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -11,7 +12,7 @@ use leveret_cluster::GroupId;
 use leveret_host::sync::WaitMutex;
 use leveret_queue::{SessionId, Settings};
 use leveret_topology::{Command, NodeInfo, Outcome, Topology};
-use parking_lot::{MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use self::changes::RouteChanges;
 use self::log::Metadata;
@@ -51,6 +52,7 @@ pub(crate) struct SharedTopology {
     topology: RwLock<Topology>,
     /// No other lock is taken while this one is held.
     route_changes: RwLock<RouteChanges>,
+    pub(crate) shovel_changes: Mutex<shovels::ShovelChanges>,
     version: AtomicU64,
     /// Added to the topology's version, so that versions never repeat after the whole topology is
     /// replaced by a snapshot.
@@ -65,6 +67,7 @@ impl SharedTopology {
         SharedTopology {
             metadata: WaitMutex::new(metadata),
             route_changes: RwLock::new(RouteChanges::new(&topology)),
+            shovel_changes: Mutex::default(),
             topology: RwLock::new(topology),
             version: AtomicU64::new(1),
             version_epoch: AtomicU64::new(0),
@@ -95,6 +98,7 @@ impl SharedTopology {
     /// Makes the next stored version invalidate every cached route and permission.
     pub(crate) fn begin_epoch(&self, topology: &Topology) {
         *self.route_changes.write() = RouteChanges::new(topology);
+        *self.shovel_changes.lock() = Default::default();
         self.version_epoch.fetch_add(1 << 40, Ordering::AcqRel);
     }
 
@@ -152,12 +156,14 @@ impl SharedTopology {
         self.version_epoch.load(Ordering::Acquire) + topology.version() + topology.access_version()
     }
 
-    /// Records which routes a command has changed. Call it before [`Self::store_version`].
+    /// Records which routes and shovels a command has changed. Call it before
+    /// [`Self::store_version`].
     pub(crate) fn record_changes(&self, command: &Command, outcome: &Outcome, topology: &Topology) {
         let version = self.version_of(topology);
         self.route_changes
             .write()
             .record(version, command, outcome, topology);
+        self.shovel_changes.lock().record(command);
     }
 
     pub(crate) fn route_changes(&self) -> RwLockReadGuard<'_, RouteChanges> {

@@ -1,5 +1,6 @@
 //! The registry of this node's open connections, and their traffic counters.
 
+mod readers;
 pub(crate) mod unacked;
 mod vhost;
 
@@ -107,6 +108,13 @@ impl ConnectionInfo {
 
     fn count_in(&self, tally: &mut Tally, change: i64) {
         tally.connections(&self.user, &self.vhost, change);
+        if self.peer.ip() == Ipv4Addr::LOCALHOST && self.peer.port() <= IN_PROCESS_PORT_MAX {
+            let pair = (self.peer.port(), self.id);
+            match change > 0 {
+                true => tally.low_ports.insert(pair),
+                false => tally.low_ports.remove(&pair),
+            };
+        }
         if !self.traffic.is_in_process {
             let sockets = tally.sockets.entry(self.listener()).or_default();
             sockets.add(&self.vhost, change);
@@ -231,6 +239,7 @@ pub struct Connections {
     closing: AtomicBool,
     /// Counts in-process connections, to give each a port number.
     in_process: AtomicU16,
+    pub(crate) readers: Mutex<readers::Readers>,
     pub(crate) unacked: unacked::UnackedQueries,
 }
 
@@ -298,6 +307,7 @@ impl Connections {
 
     /// Removes a closed connection. Its virtual host keeps its counters.
     pub fn remove(&self, id: OwnerId) {
+        self.readers.lock().remove_connection(id);
         let mut vhosts = self.vhosts.lock();
         let removed = self.all.lock().remove(&id);
         if let Some(info) = removed {
@@ -342,8 +352,11 @@ impl Connections {
             let port = self.in_process.fetch_add(1, Ordering::Relaxed) % IN_PROCESS_PORT_MAX + 1;
             SocketAddr::from((Ipv4Addr::LOCALHOST, port))
         };
-        let all = self.all.lock();
-        let is_taken = |address| all.values().any(|connection| connection.peer == address);
+        let tally = self.tally.lock();
+        let is_taken = |address: SocketAddr| {
+            let mut from = tally.low_ports.range((address.port(), OwnerId(0))..);
+            from.next().is_some_and(|it| it.0 == address.port())
+        };
         let mut tried = (0..IN_PROCESS_PORT_MAX).map(|_| next());
         let free = tried.find(|address| !is_taken(*address));
         free.unwrap_or_else(next)
@@ -396,6 +409,21 @@ impl Connections {
     ) -> Vec<(Arc<ConnectionInfo>, Vec<ChannelReport>)> {
         let mut connections = self.sorted();
         connections.retain(|connection| wanted(connection));
+        Self::ask_for_channels(connections)
+    }
+
+    /// Like [`Connections::channels`], for the connections that have consumed or got from a queue.
+    pub fn channels_of_readers(
+        &self,
+        queue: u64,
+    ) -> Vec<(Arc<ConnectionInfo>, Vec<ChannelReport>)> {
+        let readers = self.readers.lock().of(queue);
+        Self::ask_for_channels(readers.iter().filter_map(|id| self.get(*id)).collect())
+    }
+
+    fn ask_for_channels(
+        connections: Vec<Arc<ConnectionInfo>>,
+    ) -> Vec<(Arc<ConnectionInfo>, Vec<ChannelReport>)> {
         let (sender, receiver) = channel();
         for connection in &connections {
             connection.outbox.push(Event::Report(sender.clone()));

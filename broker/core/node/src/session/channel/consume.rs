@@ -1,5 +1,6 @@
 //! Subscribes, cancels and gets, and keeps the channel's consumer table.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use leveret_protocol::field_table::{decode_table, encode_table_body};
@@ -66,6 +67,8 @@ impl Consumer {
 #[derive(Debug, Default)]
 pub struct Consumers {
     entries: Vec<Option<Consumer>>,
+    /// The indexes of the empty `entries`.
+    free: BTreeSet<u32>,
     by_tag: FxHashMap<Box<[u8]>, u32>,
     /// The filters of stream consumers, by index.
     filters: FxHashMap<u32, stream::Filter>,
@@ -76,22 +79,19 @@ pub struct Consumers {
 }
 
 impl Consumers {
-    fn reserve(&mut self) -> u32 {
+    fn next_index(&self) -> u32 {
         // An index is reused only after its consumer has left the queue and no delivery to it is in
         // flight.
-        match self.entries.iter().position(Option::is_none) {
-            Some(free) => free as u32,
-            None => {
-                self.entries.push(None);
-                (self.entries.len() - 1) as u32
-            }
-        }
+        let free = self.free.first().copied();
+        free.unwrap_or(self.entries.len() as u32)
     }
 
     fn put(&mut self, index: u32, consumer: Consumer) {
         self.by_tag.insert(consumer.tag.clone(), index);
-        if let Some(entry) = self.entries.get_mut(index as usize) {
-            *entry = Some(consumer);
+        self.free.remove(&index);
+        match self.entries.get_mut(index as usize) {
+            Some(entry) => *entry = Some(consumer),
+            None => self.entries.push(Some(consumer)),
         }
     }
 
@@ -115,6 +115,7 @@ impl Consumers {
     pub fn remove(&mut self, index: u32) -> Option<Consumer> {
         let consumer = self.entries.get_mut(index as usize)?.take()?;
         self.by_tag.remove(&consumer.tag);
+        self.free.insert(index);
         self.filters.remove(&index);
         self.arguments.remove(&index);
         self.credits.remove(&index);
@@ -124,6 +125,7 @@ impl Consumers {
     /// Removes all consumers.
     pub fn drain(&mut self) -> Vec<Consumer> {
         self.by_tag.clear();
+        self.free.clear();
         self.filters.clear();
         self.arguments.clear();
         self.credits.clear();
@@ -145,6 +147,10 @@ impl Consumers {
         let all = self.arguments.iter();
         all.filter_map(|(at, bytes)| Some((self.get(*at)?.tag.clone(), decode_table(bytes).ok()?)))
             .collect()
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.by_tag.len()
     }
 
     /// Iterates over the consumers.
@@ -213,7 +219,7 @@ impl SessionChannel {
                 let queue = client.authorized(|client| {
                     queue_to_consume(&client.base, &client.session, client.id, name)
                 })?;
-                (self.consumers.reserve(), queue)
+                (self.consumers.next_index(), queue)
             }
         };
         leveret_topology::check_consume_arguments(&queue, request.arguments)?;
@@ -275,6 +281,7 @@ impl SessionChannel {
         if (1..=ARGUMENTS_BYTES_MAX).contains(&arguments.len()) {
             self.consumers.arguments.insert(index, arguments.into());
         }
+        client.note_reader(&queue);
         let subscription = Subscription { queue, slot };
         self.consumers.put(
             index,
@@ -366,6 +373,7 @@ impl SessionChannel {
             other => return Err(Fault::unexpected_answer(&other)),
         };
         self.fetching = None;
+        client.note_reader(&queue);
         let Some(got) = got else {
             client.counts.get_empty();
             let first = self.flow.got_nothing(&queue);
@@ -471,6 +479,19 @@ impl SessionChannel {
             subscription::set_limiter(&client.parts.queues, &consumer.subscription, &limiter);
         }
         self.limiter = Some(limiter);
+    }
+}
+
+impl ClientSession {
+    /// Records that the connection reads from `queue`, for the listing of that queue.
+    fn note_reader(&mut self, queue: &QueueInfo) {
+        if self.last_read_queue.replace(queue.id.0) != Some(queue.id.0) {
+            self.base
+                .connections()
+                .readers
+                .lock()
+                .add(queue.id.0, self.id);
+        }
     }
 }
 

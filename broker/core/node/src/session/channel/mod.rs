@@ -17,6 +17,7 @@ mod tx;
 use std::sync::Arc;
 
 use leveret_queue::{ConsumerSlot, Limiter, QueueId, Tags};
+use leveret_replication::blocking::run_blocking;
 use leveret_topology::QueueInfo;
 use rustc_hash::FxHashMap;
 
@@ -31,6 +32,11 @@ pub use publish::Publish;
 pub(super) use publish::stored_key;
 pub use reply_to::PSEUDO_QUEUE;
 pub use settle::Modified;
+
+/// The size of a copy that takes about as long as settling one delivery.
+const DELIVERY_BYTES: usize = 128;
+/// The same for releasing one consumer, which may delete its queue.
+const CONSUMER_BYTES: usize = 16 << 10;
 
 /// The passive consumer that holds a channel's basic.get deliveries from one queue.
 #[derive(Clone, Copy, Debug)]
@@ -137,7 +143,7 @@ impl SessionChannel {
     /// Whether the channel has a consumer or an unacknowledged delivery that other clients may be
     /// waiting for.
     pub fn has_consumers_or_unacked(&self) -> bool {
-        self.consumers.iter().next().is_some() || self.tags.oldest().is_some()
+        self.consumers.count() > 0 || self.tags.oldest().is_some()
     }
 
     /// The queue of each consumer.
@@ -204,6 +210,12 @@ impl SessionChannel {
         }
     }
 
+    /// The size of a copy that takes about as long as [`SessionChannel::release`].
+    pub(super) fn release_bytes(&self) -> usize {
+        (1 + self.consumers.count() + self.getters.len()) * CONSUMER_BYTES
+            + self.tags.len() * DELIVERY_BYTES
+    }
+
     /// Ends the channel: removes its consumers and requeues all unacknowledged deliveries.
     pub fn release(&mut self, client: &mut ClientSession) {
         self.closing = true;
@@ -211,6 +223,10 @@ impl SessionChannel {
             // Uncommitted acknowledgements have no effect.
             tx.restore_settled(&mut self.tags);
         }
+        run_blocking(self.release_bytes(), || self.release_consumers(client));
+    }
+
+    fn release_consumers(&mut self, client: &mut ClientSession) {
         let counters = client.counters.as_deref().unwrap_or(client.base.counters());
         self.flow.flush_to(counters, client.now_ms);
         for reply_to in self.reply_to.drain(..) {
@@ -219,18 +235,19 @@ impl SessionChannel {
         self.pause_consumers(client);
         let now_ms = client.now_ms;
         // The last unacknowledged delivery of each consumer.
-        let sent: rustc_hash::FxHashMap<_, _> = self
-            .tags
-            .iter()
-            .map(|(_, it)| ((it.queue, it.slot), it.number))
-            .collect();
+        let mut sent = FxHashMap::default();
+        for (_, it) in self.tags.iter() {
+            sent.insert((it.group, it.queue, it.slot), it.number);
+        }
         for consumer in self.consumers.drain() {
             consumer.emit_deleted(client, self.number);
             let own = &consumer.subscription;
-            let unsent = sent.get(&(own.queue.id.0, own.slot)).map_or(0, |n| n + 1);
+            let last = sent.remove(&(own.queue.group, own.queue.id.0, own.slot));
+            let unsent = last.map_or(0, |n| n + 1);
             crate::queues::subscription::release(&client.parts.queues, own, unsent, now_ms);
         }
         for ((queue, _), getter) in self.getters.drain() {
+            sent.remove(&(getter.group, queue, getter.slot));
             client
                 .parts
                 .queues
@@ -242,13 +259,8 @@ impl SessionChannel {
             }
         }
         // Cancelled consumers still hold their unacknowledged deliveries.
-        let mut holders: Vec<_> = self
-            .tags
-            .iter()
-            .map(|(_, u)| (u.group, u.queue, u.slot))
-            .collect();
+        let mut holders: Vec<_> = sent.into_keys().collect();
         holders.sort_unstable_by_key(|(g, q, s)| (*g, *q, s.key()));
-        holders.dedup();
         for (group, queue, slot) in holders {
             client.parts.queues.release(group, queue, slot, now_ms);
         }

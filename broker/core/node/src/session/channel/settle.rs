@@ -2,8 +2,9 @@
 
 use leveret_queue::amendment::NOT_FAILED;
 use leveret_queue::{ConsumerSlot, FAILED, QueueId, Settle, Store, UnackedRange};
+use leveret_replication::blocking::run_blocking;
 
-use super::{SessionChannel, tap};
+use super::{DELIVERY_BYTES, SessionChannel, tap};
 use crate::GroupId;
 use crate::clients::traffic::channel::Flow;
 use crate::session::{ClientSession, Fault};
@@ -54,11 +55,28 @@ impl SessionChannel {
             add_to_batch(client, &mut self.flow, self.number, how, &unacked);
             return Ok(());
         }
-        // Tag 0 means all deliveries, even if there are none. As in RabbitMQ, any other tag must
-        // itself be unacknowledged.
+        self.settle_up_to(client, tag, how)
+    }
+
+    /// Tag 0 means all deliveries, even if there are none. As in RabbitMQ, any other tag must
+    /// itself be unacknowledged.
+    fn settle_up_to(
+        &mut self,
+        client: &mut ClientSession,
+        tag: u64,
+        how: Settle,
+    ) -> Result<(), Fault> {
+        let most = match self.tags.oldest() {
+            Some((oldest, _)) if tag > 0 => {
+                self.tags.len().min(tag.saturating_sub(oldest) as usize)
+            }
+            _ => self.tags.len(),
+        };
         let (number, flow) = (self.number, &mut self.flow);
-        let known = self.tags.take_up_to(tag, |_, unacked| {
-            add_to_batch(client, flow, number, how, &unacked)
+        let known = run_blocking(most * DELIVERY_BYTES, || {
+            self.tags.take_up_to(tag, |_, unacked| {
+                add_to_batch(client, flow, number, how, &unacked)
+            })
         });
         if known { Ok(()) } else { Err(unknown_tag(tag)) }
     }
@@ -115,11 +133,7 @@ impl SessionChannel {
 
     /// Requeues all unacknowledged deliveries, at once even in a transaction.
     pub fn recover(&mut self, client: &mut ClientSession) -> Result<(), Fault> {
-        let (number, flow) = (self.number, &mut self.flow);
-        self.tags.take_up_to(0, |_, unacked| {
-            add_to_batch(client, flow, number, Settle::Requeue, &unacked)
-        });
-        Ok(())
+        self.settle_up_to(client, 0, Settle::Requeue)
     }
 }
 

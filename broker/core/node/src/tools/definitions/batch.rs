@@ -4,10 +4,12 @@
 //! each step were proposed alone. A batch holds steps of one kind, which makes the checks of a step
 //! independent of the steps that wait in the batch.
 
+use std::hash::BuildHasher;
 use std::mem::discriminant;
 
 use leveret_replication::proposals::BATCH_COMMANDS_MAX;
 use leveret_topology::{Command, ImportStep, PutUser, Refusal};
+use rustc_hash::{FxBuildHasher, FxHashSet};
 
 use super::{ImportError, Imported};
 use crate::clients::pending_reply::Proposed;
@@ -31,6 +33,12 @@ pub(super) struct Import<'a> {
     batch: Vec<ImportStep>,
     /// The estimated pattern matches of `batch`.
     matches: usize,
+    /// The hashes of the objects that `batch` replaces. A collision only ends the batch early.
+    replaced: FxHashSet<u64>,
+}
+
+fn replaced_hash(step: &ImportStep) -> Option<u64> {
+    step.replaced_object().map(|it| FxBuildHasher.hash_one(it))
 }
 
 fn is_same_kind(a: &Command, b: &Command) -> bool {
@@ -65,6 +73,7 @@ impl<'a> Import<'a> {
             unbound: Vec::new(),
             batch: Vec::new(),
             matches: 0,
+            replaced: FxHashSet::default(),
         }
     }
 
@@ -74,14 +83,10 @@ impl<'a> Import<'a> {
         let Some(last) = self.batch.last() else {
             return Ok(());
         };
-        let is_repeated = |object| {
-            let mut waiting = self.batch.iter();
-            waiting.any(|other| other.replaced_object() == Some(object))
-        };
         let must_end = self.batch.len() >= BATCH_COMMANDS_MAX
             || self.matches >= BATCH_MATCHES_MAX
             || !is_same_kind(&last.command, &step.command)
-            || step.replaced_object().is_some_and(is_repeated);
+            || replaced_hash(step).is_some_and(|it| self.replaced.contains(&it));
         if must_end { self.flush() } else { Ok(()) }
     }
 
@@ -114,6 +119,7 @@ impl<'a> Import<'a> {
             return self.record(step, proposed);
         }
         self.matches += matches;
+        self.replaced.extend(replaced_hash(&step));
         self.batch.push(step);
         Ok(())
     }
@@ -122,6 +128,7 @@ impl<'a> Import<'a> {
     /// after it are dropped.
     pub(super) fn flush(&mut self) -> Result<(), ImportError> {
         self.matches = 0;
+        self.replaced.clear();
         let mut steps = std::mem::take(&mut self.batch).into_iter();
         while !steps.as_slice().is_empty() {
             let commands: Vec<_> = steps.as_slice().iter().map(|step| &step.command).collect();
