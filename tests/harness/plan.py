@@ -26,7 +26,7 @@ CHECKS = {
     "docs": [["env", "RUSTDOCFLAGS=-D warnings", "cargo", "doc", *WORKSPACE, "--no-deps", "--lib", "--bin", "leveret-bench", "--examples"]],
 }
 # Parts that start brokers, in the order in which they run. `cargo` is last, because the gate builds its tests beside the others.
-BROKER_PARTS = ("crash", "spec", "settings", "interop", "protocols", "judge", "compat", "cluster", "http", "mirrored", "partition", "abuse", "cargo")
+BROKER_PARTS = ("crash", "spec", "settings", "interop", "protocols", "judge", "compat", "cluster", "http", "mirrored", "partition", "abuse", "growth", "cargo")
 PARTS = (*CHECKS, "runner", *BROKER_PARTS)
 # The gate builds the Rust tests, and runs these checks and test binaries, at idle priority beside the other parts, which mostly wait.
 # The binaries only compute: they have no timeout that a busy machine could expire.
@@ -49,6 +49,7 @@ GATE_PROGRAMS = {
     "cluster": ["openssl", "ip", "curl", "faketime", "haproxy"],
     "http": ["openssl", "chromium", "curl", "slapd"],
     "partition": ["ip"],
+    "growth": ["valgrind", "pkg-config"],
 }
 FULL_PROGRAMS = {
     "interop": ["epmd"],

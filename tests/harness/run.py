@@ -251,6 +251,9 @@ class Run:
             count.add(self.pytest("soak", TESTS / "abuse", [*options, "-k", "test_soak"], workers=1))
         return count
 
+    def growth(self):
+        return self.pytest("growth", TESTS / "growth", self.server_options(), workers=1)
+
     def chosen(self, part):
         """The tests of a part that the command line names, whether or not the gate has them."""
         tests = [test for test in self.options.tests if plan.part_of(test) == part]

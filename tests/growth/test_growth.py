@@ -1,0 +1,79 @@
+"""No operation's work grows faster than its job, and none holds other clients for long."""
+
+import contextlib
+import platform
+from pathlib import Path
+
+import pytest
+from harness.servers import have
+from harness.switches import missing_tool
+
+from growth import dimensions, meter, verdict
+from growth.broker import Broker
+from growth.operations import REPORTS
+from growth.sweep import Sweep
+
+pytestmark = [pytest.mark.leveret_only, pytest.mark.timeout(3600)]
+IN_GATE = [dimensions.HeaderBindings, dimensions.ExclusiveQueues, dimensions.Channels]
+GATE_SIZE = 500
+
+
+@pytest.fixture(scope="module")
+def metered(pytestconfig, tmp_path_factory):
+    if pytestconfig.getoption("--broker") or platform.machine() != "x86_64":
+        pytest.skip("the sweep starts its own nodes, on x86-64")
+    if not all(map(have, ("valgrind", "pkg-config", "cc"))):
+        missing_tool("the sweep needs Valgrind, pkg-config and a C compiler")
+    tool = tmp_path_factory.mktemp("tool")
+    meter.build_tool(tool)
+    return lambda members: contextlib.closing(Broker(pytestconfig.getoption("--binary"), tool, tmp_path_factory.mktemp("nodes"), members))
+
+
+@pytest.fixture(scope="module")
+def standalone(metered):
+    with metered(0) as broker:
+        broker.start()
+        yield broker
+
+
+@pytest.fixture(scope="module")
+def cluster(metered):
+    with metered(3) as broker:
+        broker.start()
+        yield broker
+
+
+@pytest.fixture
+def limits(pytestconfig):
+    return verdict.UNOPTIMISED if Path(pytestconfig.getoption("--binary")).parent.name == "debug" else verdict.OPTIMISED
+
+
+def check(sweep):
+    if faults := list(sweep.run()):
+        pytest.fail("\n".join(faults), pytrace=False)
+
+
+@pytest.mark.parametrize("kind", IN_GATE)
+def test_sample(standalone, limits, kind):
+    check(Sweep(standalone, kind, GATE_SIZE, limits, {}))
+
+
+def test_meter_sees_scans_polls_and_lock_holds(standalone, limits):
+    """A policy visits each exchange under the topology's lock, and a worker deletes a queue's bindings in one poll."""
+    sweep = Sweep(standalone, dimensions.Exchanges, 2000 if limits == verdict.OPTIMISED else GATE_SIZE, limits, {})
+    works = [sweep.afresh("set_policy", size) for size in (sweep.size // 10, sweep.size)]
+    assert verdict.excess(*works, sweep.size, True, limits)
+    deletion = Sweep(standalone, dimensions.DirectBindings, sweep.size, limits, {}).afresh("delete_queue", sweep.size)
+    assert any(it.kind == "poll" for it in deletion.slices)
+    assert any(it.kind == "lock" and "metadata" in "".join(it.stack) for it in works[1].slices)
+
+
+@pytest.mark.parametrize("kind", dimensions.DIMENSIONS)
+def test_standalone(standalone, limits, kind):
+    check(Sweep(standalone, kind, kind.size, limits, REPORTS))
+
+
+@pytest.mark.parametrize("kind", dimensions.DIMENSIONS)
+def test_cluster(cluster, limits, kind):
+    """Each request waits for three metered nodes, so the sizes are smaller."""
+    check(Sweep(cluster, kind, kind.size // 5, limits, REPORTS))
