@@ -79,6 +79,11 @@ impl Facts {
         voters.iter().eq([&self.own])
     }
 
+    /// An older log can name voters that have left the group since. They return nothing.
+    fn names_other_holder(&self, voters: &Nodes) -> bool {
+        !voters.is_disjoint(&self.others)
+    }
+
     /// The holder of the most recent log, from which a group continues if it went back.
     fn heir(&self) -> u64 {
         let ahead = self.ahead.filter(|_| !self.is_only_replica);
@@ -91,7 +96,7 @@ impl Facts {
         };
         // Recovery asks the voters of the latest log that it knows, so that log must be current.
         let is_current =
-            |voters: &Nodes| voters.is_superset(&self.voters) && !self.is_alone(voters);
+            |voters: &Nodes| voters.is_superset(&self.voters) && self.names_other_holder(voters);
         let has_all = self.others.iter().all(|id| reported.contains_key(id));
         if !has_all && !reported.values().chain([&self.logged]).any(is_current) {
             return Reports::NoCurrentLog;
@@ -100,8 +105,7 @@ impl Facts {
         let latest = self
             .ahead
             .map_or(Some(&self.logged), |peer| reported.get(&peer));
-        let names_no_other =
-            latest.is_some_and(|voters| voters.is_empty() || self.is_alone(voters));
+        let names_no_other = latest.is_some_and(|voters| !self.names_other_holder(voters));
         let is_only_voter = has_all && self.is_alone(&self.voters) && names_no_other;
         let has_lost = self.may_lack_entries || self.ahead.is_some() || self.logged.is_empty();
         if !(is_only_voter && has_lost && self.started.contains(&self.own)) {
@@ -302,6 +306,16 @@ mod tests {
         assert_eq!(empty.action(), Action::Follow);
         empty.reported = Some([(2, Nodes::new())].into());
         assert_inherits(&empty, 1);
+    }
+
+    #[test]
+    fn only_voter_whose_copy_names_a_removed_node_continues_beside_a_learner() {
+        let mut copy = facts(&[1, 2], &[1, 3]);
+        (copy.voters, copy.started) = ([1].into(), [1, 3].into());
+        (copy.may_lack_entries, copy.reported) = (true, Some(BTreeMap::new()));
+        assert_eq!(copy.action(), Action::Follow);
+        copy.reported = Some([(3, Nodes::new())].into());
+        assert_inherits(&copy, 1);
     }
 
     #[test]
