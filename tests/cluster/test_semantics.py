@@ -502,7 +502,7 @@ def test_a_node_that_stands_still_for_a_moment_takes_no_queue_along(nodes, open_
     publisher.basic_publish("", single, b"held", PERSISTENT)
     first.wait(1, "message")
     names = {kind: [f"{name}-{kind}-{at}" for at in range(8)] for kind in ("durable", "transient", "exclusive", "expiring")}
-    declare(mine, names["durable"], auto_delete=True)
+    declare(publisher, names["durable"], auto_delete=True)
     declare(mine, names["transient"], auto_delete=True, durable=False)
     declare(mine, names["exclusive"], auto_delete=True, durable=False, exclusive=True)
     declare(mine, names["expiring"])
@@ -582,7 +582,7 @@ def test_broken_connections_between_nodes_are_nothing_to_clients(nodes, open_cha
     channels = [open_channel(node) for node in nodes]
     short = [f"{name}-short-{at}" for at in range(24)]
     single = [f"{name}-single-{at}" for at in range(24)]
-    declare(channels[2], short, auto_delete=True)
+    declare(channels[0], short, auto_delete=True)
     declare(channels[2], single[:12], arguments={**MIRRORED, "x-single-active-consumer": True})
     declare(channels[2], single[12:])
     consumer = Collector(channels[2], short + single, auto_ack=True)

@@ -219,7 +219,7 @@ impl ClientSession {
         if let Some(address) = self.find_reply_address(&name)? {
             return Ok(address);
         }
-        let declare = self.placed_declare(&name, spec.clone());
+        let declare = self.placed_declare(&name, spec.clone(), false);
         let mut result = self.find_or_declare(&declare);
         while self.lost_durability_race(&result) {
             self.asked.clear();
@@ -244,15 +244,22 @@ impl ClientSession {
         Ok(declared)
     }
 
-    /// The command that declares the queue `name`, in the group that suits it.
-    pub(super) fn placed_declare(&self, name: &Name, spec: QueueSpec) -> DeclareQueue {
+    /// The command that declares the queue `name`, in the group that suits it. The durable queues
+    /// of stored sessions are spread like others, because they outlive their client's connection.
+    pub(super) fn placed_declare(
+        &self,
+        name: &Name,
+        spec: QueueSpec,
+        is_of_session: bool,
+    ) -> DeclareQueue {
         let server_named = spec.name.is_none();
         let (queues, vhost) = (&self.parts.queues, &self.session.vhost);
         let durable = spec.durable && !spec.exclusive;
         let is_temporary =
             spec.exclusive || spec.auto_delete || spec.arguments.get("x-expires").is_some();
         // Reply queues are durable if they are quorum queues. oslo.messaging's may lack `x-expires`.
-        let is_for_replies = is_temporary || server_named || name.starts_with("reply_");
+        let is_for_replies = (is_temporary || server_named) && !(durable && is_of_session)
+            || name.starts_with("reply_");
         let group = is_for_replies.then(|| queues.own_group(name, durable));
         let group = group
             .flatten()

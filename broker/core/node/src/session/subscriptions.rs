@@ -43,7 +43,7 @@ impl SubscriptionChanges {
 
     /// Adds the declare of the queue `name`.
     pub fn declare(&mut self, client: &ClientSession, name: &Name, spec: QueueSpec) {
-        let declare = client.placed_declare(name, spec);
+        let declare = client.placed_declare(name, spec, true);
         let as_existing = client.as_existing_queue(&client.base.topology(), &declare);
         self.push(Command::DeclareQueue(as_existing.unwrap_or(declare)));
     }
