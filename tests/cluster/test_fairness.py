@@ -96,6 +96,7 @@ def test_bulk_publishers_queue_little_ahead_of_a_quiet_client_of_another_node(cl
     quiet.confirm()
     with flood(cluster.nodes[0], 32):
         for _ in range(100):
+            quiet.call("queue.purge", queue="bulk")
             before = quiet.declare("bulk", passive=True).message_count
             quiet.publish("", "bulk", b"quiet")
             quiet.settled()

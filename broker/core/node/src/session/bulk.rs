@@ -15,6 +15,26 @@ use super::bulk_window::{BulkPublisher, BulkWindow};
 const POLL_INTERVAL_MS: u64 = 200;
 /// How long a peer's answer holds.
 const ANSWER_MS: u64 = 1000;
+/// A connection is busy once it has published [`BURST_BYTES`] more than this rate allows.
+const QUIET_BYTES_PER_MS: u64 = 256;
+const BURST_BYTES: u64 = 256 << 10;
+
+/// A leaky bucket of a connection's publishes, as the time at which it is empty. It keeps a quiet
+/// client that sends one large message from waiting behind the bulk publishers.
+#[derive(Debug, Default)]
+pub(super) struct PublishMeter {
+    empty_ms: u64,
+}
+
+impl PublishMeter {
+    /// Adds a batch, and returns whether the connection was busy before it.
+    fn add(&mut self, bytes: usize, now_ms: u64) -> bool {
+        let level = self.empty_ms.saturating_sub(now_ms) * QUIET_BYTES_PER_MS;
+        let raised = (level + bytes as u64).min(4 * BURST_BYTES);
+        self.empty_ms = now_ms + raised.div_ceil(QUIET_BYTES_PER_MS);
+        level > BURST_BYTES
+    }
+}
 
 /// A node's state for its bulk publishers.
 pub(crate) struct Bulk {
@@ -60,7 +80,7 @@ impl ClientSession {
         let (mut in_flight, now_ms) = (self.confirms.in_flight(), self.now_ms);
         in_flight.bytes += self.batch.bytes;
         in_flight.batches += 1;
-        if in_flight.bytes < BULK_BYTES {
+        if in_flight.bytes < BULK_BYTES || !self.publish_meter.add(self.batch.bytes, now_ms) {
             return;
         }
         let load = self.cluster_load();
@@ -108,5 +128,21 @@ impl ClientSession {
             }
         }
         *load
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn occasional_large_messages_do_not_make_a_connection_busy() {
+        let busy_batches = |apart_ms: u64| {
+            let mut meter = PublishMeter::default();
+            (0..100)
+                .filter(|at| meter.add(100_000, at * apart_ms))
+                .count()
+        };
+        assert_eq!((busy_batches(500), busy_batches(1)), (0, 97));
     }
 }

@@ -98,7 +98,7 @@ pub use write_progress::WriteProgress;
 const FAN_OUT_MAX: usize = 16 * 1024;
 /// The fan-out that costs about as much as a declare. A read can hold thousands of requests.
 const REQUEST_FAN_OUT: usize = 64;
-/// The same bound while quiet clients are active on this node, or wait too long on any.
+/// The same bound while quiet clients are active on this node, or the connection uses the bulk window.
 const LIMITED_FAN_OUT_MAX: usize = 2048;
 
 /// One client's connection to the node, in any protocol. See the [module](self) for its use.
@@ -138,6 +138,7 @@ pub struct ClientSession {
     bulk: Option<Box<bulk_window::BulkPublisher>>,
     /// The queue of the latest consume or get.
     last_read_queue: Option<u64>,
+    publish_meter: bulk::PublishMeter,
     /// The node's uptime at the current poll, in seconds.
     pub uptime_s: u32,
     /// Counter increments, added to the node's counters at the end of the poll.
@@ -259,6 +260,7 @@ impl ClientSession {
             places: 0,
             bulk: None,
             last_read_queue: None,
+            publish_meter: Default::default(),
             uptime_s: 0,
             counts: Counts::default(),
             deliveries: Vec::new(),
