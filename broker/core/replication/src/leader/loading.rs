@@ -1,4 +1,5 @@
-//! Reads the messages that a reattach names, in slices and without waiting for the disk.
+//! Reads the messages that a reattach names, and restores them to their consumers, in slices and
+//! without waiting for the disk.
 //!
 //! A new leader has only the positions of its messages. It needs their sizes to restore a consumer's
 //! unacked messages, and to apply a resent settle. Until it has read them, the session's later
@@ -6,11 +7,56 @@
 
 use leveret_queue::{Replica, Seq};
 
-use super::state::LeaderState;
+use super::state::{LeaderState, PeerSession};
 use super::{REATTACH_TIMEOUT_MS, ReplicatedGroup};
-use crate::message::{SessionId, ToLeader};
+use crate::message::{Claim, SessionId, ToLeader};
+
+/// The unacked messages after which a slice reattaches no further consumer.
+const CLAIMED_MAX: usize = 8192;
+/// The same in the simulation, whose consumers hold few messages.
+const SIMULATED_CLAIMED_MAX: usize = 4;
+
+impl PeerSession {
+    /// Whether the group's timer continues the reattach. Further messages are held back meanwhile.
+    pub(super) fn awaits_slice(&self) -> bool {
+        self.is_attaching || !self.loading.is_empty()
+    }
+}
 
 impl ReplicatedGroup {
+    /// Reattaches the next consumers of a session, and returns whether none is left. A session for
+    /// which the deliveries do not wait takes one slice, or its messages would go to others.
+    pub(super) fn reattach_slice(
+        &self,
+        leading: &mut LeaderState,
+        session: SessionId,
+        mut claims: Vec<Claim>,
+        now_ms: u64,
+    ) -> bool {
+        let is_awaited = leading.machine.is_armed() && leading.awaited.contains(&session.node);
+        let mut budget = if leveret_host::is_simulated() {
+            SIMULATED_CLAIMED_MAX
+        } else {
+            CLAIMED_MAX
+        };
+        let last = claims.iter().position(|claim| {
+            budget = budget.saturating_sub(claim.held.len());
+            is_awaited && budget == 0
+        });
+        let rest = claims.split_off(last.map_or(claims.len(), |at| at + 1));
+        self.reattach_consumers(leading, session, claims, now_ms);
+        let is_done = rest.is_empty();
+        if let Some(peer) = leading.peers.get_mut(&session) {
+            (peer.is_attaching, peer.claims) = (!is_done, (!is_done).then_some(rest));
+        }
+        if !is_done {
+            leveret_host::reached("consumers reattach in slices");
+            leading.load_due_ms = now_ms + 1;
+            leading.until_ms = leading.until_ms.max(now_ms + REATTACH_TIMEOUT_MS);
+        }
+        is_done
+    }
+
     /// Starts to load the unacked messages of a session whose reattach has just arrived. Returns
     /// whether all are loaded.
     pub(super) fn load_unacked(
@@ -88,7 +134,7 @@ impl ReplicatedGroup {
         if std::mem::replace(&mut leading.load_due_ms, u64::MAX) == u64::MAX {
             return true;
         }
-        let loading = leading.peers.iter().filter(|(_, p)| !p.loading.is_empty());
+        let loading = leading.peers.iter().filter(|(_, p)| p.awaits_slice());
         let sessions: Vec<SessionId> = loading.map(|(session, _)| *session).collect();
         let mut has_finished = false;
         for session in sessions {

@@ -114,7 +114,7 @@ impl ReplicatedGroup {
             }
         }
         match leading.peers.get_mut(&session) {
-            Some(peer) if !peer.held_back.is_empty() || !peer.loading.is_empty() => {
+            Some(peer) if !peer.held_back.is_empty() || peer.awaits_slice() => {
                 peer.held_back.push_back(msg);
                 return true;
             }
@@ -176,10 +176,13 @@ impl ReplicatedGroup {
         // The resent requests must arrive too, or a queue that a client is about to consume from
         // would count as unused.
         let has_all_requests = peer.asked == 0;
-        let is_new = has_all_requests && !std::mem::replace(&mut peer.is_reattached, true);
-        if let Some(claims) = peer.claims.take() {
-            self.reattach_consumers(leading, session, claims, now_ms);
+        if let Some(claims) = peer.claims.take()
+            && !self.reattach_slice(leading, session, claims, now_ms)
+        {
+            return;
         }
+        let peer = leading.peers.get_mut(&session).filter(|_| has_all_requests);
+        let is_new = peer.is_some_and(|peer| !std::mem::replace(&mut peer.is_reattached, true));
         if is_new {
             leading.dropped_consumers.remove(&session);
             leading.find_unused_queues();

@@ -34,6 +34,8 @@ pub(super) struct PeerSession {
     /// The consumers to reattach once batch `last` has arrived. Attached earlier, they could
     /// receive messages that the resent batches settle or requeue.
     pub(super) claims: Option<Vec<Claim>>,
+    /// Some of the consumers are reattached, and the group's timer continues with `claims`.
+    pub(super) is_attaching: bool,
     /// Resent requests of the reattach that have not arrived yet.
     pub(super) asked: u32,
     /// The reattach is complete: the leader knows all consumers of the session, including those
