@@ -98,7 +98,7 @@ pub use write_progress::WriteProgress;
 const FAN_OUT_MAX: usize = 16 * 1024;
 /// The fan-out that costs about as much as a declare. A read can hold thousands of requests.
 const REQUEST_FAN_OUT: usize = 64;
-/// The same bound while quiet clients are active on this node, or the connection uses the bulk window.
+/// The fan-out of one read while this node has quiet clients, or the connection uses the bulk window.
 const LIMITED_FAN_OUT_MAX: usize = 2048;
 
 /// One client's connection to the node, in any protocol. See the [module](self) for its use.
