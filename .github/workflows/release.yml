@@ -22,6 +22,10 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+      - if: matrix.kinds != 'static'
+        uses: actions/setup-python@v5
+        with:
+          python-version: "3.11"
       - if: matrix.kinds == 'static'
         run: sudo apt-get update && sudo apt-get install -y musl-tools python3-venv
       - run: .ci/release ${{ matrix.kinds }}
