@@ -400,7 +400,8 @@ pub(crate) struct Consumers {
     slots: SmallVec<[Option<Box<Consumer>>; 1]>,
     generation: u32,
     /// The indexes of the empty `slots`.
-    free: BTreeSet<u32>,
+    #[allow(clippy::box_collection, reason = "keeps an idle queue small")]
+    free: Option<Box<BTreeSet<u32>>>,
     rounds: Rounds,
     awaiting: Awaiting,
     /// The sum of all consumers' `promised`.
@@ -456,7 +457,7 @@ impl Consumers {
             pace: Pace::UNKNOWN,
             neighbours: Neighbours::default(),
         });
-        let index = match self.free.pop_first() {
+        let index = match self.free.as_mut().and_then(|free| free.pop_first()) {
             Some(free) => {
                 self.slots[free as usize] = Some(consumer);
                 free
@@ -508,10 +509,11 @@ impl Consumers {
     pub fn remove(&mut self, index: u32) -> Option<Box<Consumer>> {
         let consumer = self.slots.get_mut(index as usize)?.take()?;
         self.promised -= u64::from(consumer.promised);
-        self.free.insert(index);
+        let free = self.free.get_or_insert_default();
+        free.insert(index);
         while let Some(None) = self.slots.last() {
             self.slots.pop();
-            self.free.pop_last();
+            free.pop_last();
         }
         if self.slots.is_empty() {
             (self.slots, self.free, self.awaiting) = Default::default();
