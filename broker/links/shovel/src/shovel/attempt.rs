@@ -1,0 +1,223 @@
+//! One attempt of a shovel: connects both ends, and moves messages until it finishes or fails.
+
+use leveret_client::amqp::uri::VHOST;
+use leveret_client::amqp::{CloseCause, short};
+use leveret_protocol::method::QueueBind;
+
+use super::progress::Watching;
+use super::queues::{bind, binding, declare};
+use super::{Shovel, State};
+use crate::connect::Connector;
+use crate::declared::Declared;
+use crate::definition::{Definition, DeleteAfter, Source, Target};
+use crate::position::{Offsets, Position};
+use crate::renewal::{Renewal, put_unless_behind};
+use crate::transfer::{CONSUMER_TAG, Failure, Plan, Transfer};
+
+/// The interval at which a changed position is stored, and bindings are made again.
+const TICK: std::time::Duration = std::time::Duration::from_secs(1);
+
+impl Shovel {
+    pub(super) async fn once(&self, attempt: usize) -> Result<(), Failure> {
+        let definition = &self.definition;
+        let connector = Connector {
+            host: &*self.host,
+            vhost: VHOST,
+            name: &format!("Shovel {}", definition.name),
+        };
+        let (dest_uri, mut destination) = connector
+            .first_with(&definition.dest_uris, attempt, definition.dest_link())
+            .await
+            .map_err(Failure::Destination)?;
+        let (src_uri, mut source) = connector
+            .first_with(&definition.src_uris, attempt, definition.src_link())
+            .await
+            .map_err(Failure::Source)?;
+        if src_uri.host.is_none() {
+            source.carry_originals();
+        }
+        if dest_uri.host.is_none() && self.host.stores_originals() {
+            destination.carry_originals();
+        }
+        let at_source = Declared::run(&mut source, &definition.src_declarations).await;
+        let mut at_source = at_source.map_err(Failure::Source)?;
+        let at_destination = Declared::run(&mut destination, &definition.dest_declarations).await;
+        let at_destination = at_destination.map_err(Failure::Destination)?;
+        if let Target::Queue(queue) = &definition.target {
+            let declared = declare(&mut destination, queue).await;
+            declared.map_err(Failure::Destination)?;
+        }
+        let stored = self.host.position(&definition.vhost, &definition.name);
+        let (queue, length) = match &definition.source {
+            Source::Queue(queue) if definition.src_link().is_some() => (queue.name.clone(), 0),
+            Source::Queue(queue) => {
+                let mut queue = queue.clone();
+                if queue.name.is_empty() {
+                    queue.name = at_source.last_queue.to_string_lossy().into_owned();
+                }
+                let length = declare(&mut source, &queue).await;
+                (queue.name, length.map_err(Failure::Source)?)
+            }
+            Source::Exchange(exchange, key) => {
+                let name = bind(
+                    &mut source,
+                    self.buffer_name().filter(|_| stored.is_some()),
+                    exchange,
+                    key,
+                )
+                .await;
+                (name.map_err(Failure::Source)?, 0)
+            }
+        };
+        let limit = match definition.delete_after {
+            DeleteAfter::Never => None,
+            DeleteAfter::QueueLength => Some(length),
+            DeleteAfter::Count(count) => {
+                let moved = self.status.lock().moved;
+                Some(count.saturating_sub(moved))
+            }
+        };
+        let (mut position, arguments) = self.start_position(stored, src_uri, &queue).await?;
+        self.set(State::Running, "", Some((src_uri, dest_uri)));
+        let Definition { vhost, name, .. } = definition;
+        tracing::info!(
+            vhost,
+            name,
+            source = src_uri.shown,
+            destination = dest_uri.shown,
+            "shovel started"
+        );
+        let plan = Plan {
+            queue: &queue,
+            arguments: &arguments,
+            ack_mode: definition.effective_ack_mode(),
+            prefetch: definition.prefetch,
+            limit,
+            refusal_fails: false,
+            patience: None,
+        };
+        let mut watching = Watching {
+            shovel: self,
+            offsets: Offsets::default(),
+            cluster: self.host.cluster_name(),
+            src_uri: &src_uri.shown,
+            dest_uri: &dest_uri.shown,
+        };
+        let mut transfer =
+            Transfer::open(&mut source, &mut destination, &plan, &mut watching).await?;
+        let mut consume = transfer.consume(&definition.consumer_tag)?;
+        while !transfer.is_done()
+            && let Err(closed) = transfer.source().call(consume.clone()).await
+        {
+            if closed.cause() != Some(CloseCause::OffsetRefused)
+                || consume.arguments == definition.consumer_arguments
+            {
+                return Err(Failure::Source(closed));
+            }
+            // Only a stream takes an offset.
+            position.is_queue = true;
+            self.store(&position).await?;
+            consume.arguments = definition.consumer_arguments.clone();
+            transfer
+                .source()
+                .open_again()
+                .await
+                .map_err(Failure::Source)?;
+            let qos = leveret_protocol::method::BasicQos {
+                prefetch_count: plan.prefetch,
+                ..Default::default()
+            };
+            transfer.source().call(qos).await.map_err(Failure::Source)?;
+        }
+        if let Source::Exchange(exchange, key) = &definition.source {
+            let bind = binding(&queue, exchange, key).map_err(Failure::Source)?;
+            at_source.binds.push(
+                QueueBind {
+                    no_wait: true,
+                    ..bind
+                }
+                .into(),
+            );
+        }
+        let renewal = Renewal::new(connector, src_uri);
+        let declared = [at_source, at_destination];
+        if let Err(failure) = self.drive(transfer, position, renewal, &declared).await {
+            // A clean close makes the acknowledgements count, so no message comes twice.
+            let _ = source.close_within(TICK).await;
+            return Err(failure);
+        }
+        // Close the source first, so that its acks take effect.
+        source.close().await.map_err(Failure::Source)?;
+        destination.close().await.map_err(Failure::Destination)
+    }
+
+    async fn drive(
+        &self,
+        mut transfer: Transfer<'_, Watching<'_>>,
+        mut position: Position,
+        mut renewal: Renewal<'_>,
+        [at_source, at_destination]: &[Declared; 2],
+    ) -> Result<(), Failure> {
+        transfer.watch().offsets.expected = position.last.filter(|_| !position.is_queue);
+        let mut ticks = tokio::time::interval(TICK);
+        let (mut tag, mut passed) = (self.definition.consumer_tag.clone(), 0);
+        while !transfer.is_done() {
+            let is_tick = tokio::select! {
+                stepped = transfer.step() => stepped.map(|()| false),
+                _ = ticks.tick() => Ok(true),
+            };
+            if transfer.watch().offsets.is_replaced {
+                (position.next, position.last) = (Some(0), None);
+                self.store(&position).await?;
+            }
+            let is_tick = is_tick?;
+            let is_queue = position.is_queue || transfer.watch().offsets.next.is_none();
+            if is_queue
+                && transfer.set_aside_count() - passed > usize::from(self.definition.prefetch / 2)
+            {
+                // Messages that were set aside fill the prefetch window, and a new consumer has an
+                // empty one. It starts first, or an auto-delete queue would be deleted.
+                passed = transfer.set_aside_count();
+                let old = std::mem::replace(&mut tag, format!("{CONSUMER_TAG}-{passed}"));
+                let mut consume = transfer.consume(&tag)?;
+                consume.arguments = self.definition.consumer_arguments.clone();
+                transfer.source().put(consume);
+                transfer
+                    .source()
+                    .put(leveret_protocol::method::BasicCancel {
+                        consumer_tag: short(&old).map_err(Failure::Source)?,
+                        no_wait: false,
+                    });
+            }
+            if is_tick {
+                for (name, count) in transfer.figures() {
+                    let text = count.map_or("unlimited".to_owned(), |it| it.to_string());
+                    *self.status.lock().figure(name) = text;
+                }
+                renewal.send(&mut transfer, &at_source.binds).await?;
+                // A slow renewal must not use up the time until the next one.
+                ticks.reset();
+                if !transfer.destination().is_blocked() {
+                    put_unless_behind(transfer.destination(), &at_destination.binds);
+                }
+            }
+            if let Some(next) = transfer.watch().offsets.next.filter(|_| !position.is_queue) {
+                let step = if is_tick {
+                    0
+                } else {
+                    self.definition.prefetch / 2
+                };
+                if position
+                    .next
+                    .is_none_or(|stored| stored.abs_diff(next) > step.into())
+                {
+                    position.next = Some(next);
+                    let last = transfer.watch().offsets.last;
+                    position.last = last.filter(|_| position.stream_id.is_none());
+                    self.store(&position).await?;
+                }
+            }
+        }
+        transfer.finish().await
+    }
+}

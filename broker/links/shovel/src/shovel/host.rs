@@ -1,0 +1,42 @@
+//! The interface through which a shovel reaches its broker.
+
+use tokio::io::DuplexStream;
+
+/// The broker that shovels run in.
+pub trait Host: Send + Sync + 'static {
+    /// Opens an in-process connection. If `trusted`, the login needs no password.
+    fn dial(&self, trusted: bool) -> DuplexStream;
+    /// The cluster's name.
+    fn cluster_name(&self) -> String;
+    /// Milliseconds since 1970.
+    fn now_ms(&self) -> u64;
+    /// The stored position of a shovel, or null. `None` if the host stores no positions.
+    fn position(&self, _vhost: &str, _name: &str) -> Option<serde_json::Value> {
+        None
+    }
+    /// Stores the position of a shovel, and returns whether that worked. Blocks.
+    fn store_position(&self, _vhost: &str, _name: &str, _value: serde_json::Value) -> bool {
+        true
+    }
+    /// The id of a local queue, if it is a stream.
+    fn stream_id(&self, _vhost: &str, _queue: &str) -> Option<u64> {
+        None
+    }
+    /// The offset after the last committed message of the local stream with this id, or 0 if it is
+    /// empty. `None` if the host does not report offsets. Blocks.
+    ///
+    /// # Errors
+    /// The stream was deleted, or has no leader.
+    fn stream_end(&self, _id: u64) -> Result<Option<i64>, String> {
+        Ok(None)
+    }
+    /// Whether a server is verified if its URI has neither `verify` nor `cacertfile`. It is false
+    /// while such a URI can only be from a release that did not verify.
+    fn verifies_bare_uris(&self) -> bool {
+        true
+    }
+    /// Whether every node can store the originals of AMQP 1.0 messages.
+    fn stores_originals(&self) -> bool {
+        false
+    }
+}

@@ -1,0 +1,86 @@
+//! The callbacks of a shovel's transfer, which keep its status and stream offsets current.
+
+use leveret_client::amqp::{Closed, Delivery};
+
+use super::Shovel;
+use crate::definition::{Forward, Way};
+use crate::position::Offsets;
+use crate::transfer::Watch;
+
+/// The entry of [`super::Status::ends`] that counts the messages which the destination routed nowhere.
+const DROPPED: &str = "messages_dropped";
+
+pub(super) struct Watching<'a> {
+    pub shovel: &'a Shovel,
+    pub cluster: String,
+    pub offsets: Offsets,
+    pub src_uri: &'a str,
+    pub dest_uri: &'a str,
+}
+
+impl Watch for Watching<'_> {
+    fn forward(&mut self, delivery: &Delivery) -> Result<Forward, Closed> {
+        if self.offsets.is_replaced {
+            let reason = "the stream was declared again, so the shovel starts at its beginning";
+            return Err(Closed::Lost(reason.to_owned()));
+        }
+        self.offsets.delivered(delivery);
+        let way = Way {
+            cluster: &self.cluster,
+            src_uri: self.src_uri,
+            dest_uri: self.dest_uri,
+            now_ms: self.shovel.host.now_ms(),
+        };
+        self.shovel.definition.forward(delivery, &way)
+    }
+
+    fn skips(&mut self, delivery: &Delivery) -> bool {
+        self.offsets.is_repeat(delivery)
+    }
+
+    fn waits_for_routes(&self) -> bool {
+        true
+    }
+
+    fn moved(&mut self, messages: u64) {
+        self.shovel.status.lock().moved += messages;
+    }
+
+    fn blocked(&mut self, blocked: bool) {
+        let mut status = self.shovel.status.lock();
+        status.blocked = blocked || !status.reason.is_empty();
+    }
+
+    fn acknowledged(&mut self, tag: u64) {
+        self.offsets.acknowledged(tag);
+    }
+
+    fn stalled(&mut self, reason: Option<&str>) {
+        let mut status = self.shovel.status.lock();
+        if reason.is_some() && !status.blocked {
+            tracing::warn!(
+                vhost = status.vhost,
+                name = status.name,
+                reason,
+                "shovel is blocked; its source keeps the messages. Check the destination"
+            );
+        }
+        status.blocked = reason.is_some();
+        status.reason = reason.unwrap_or_default().to_owned();
+    }
+
+    fn dropped(&mut self) {
+        let mut status = self.shovel.status.lock();
+        let figure = status.figure(DROPPED);
+        let count = figure.parse().unwrap_or(0_u64) + 1;
+        *figure = count.to_string();
+        if count.is_power_of_two() {
+            tracing::warn!(
+                vhost = status.vhost,
+                name = status.name,
+                count,
+                "shovel dropped unroutable messages. Bind a queue to its destination to keep them"
+            );
+        }
+    }
+}
