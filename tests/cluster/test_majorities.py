@@ -105,10 +105,10 @@ def test_status_and_check_mirrors_cover_groups_that_a_node_is_not_in(five):
 def test_drain_and_safe_to_stop_judge_each_group(five):
     a, b, c, d, e = five.nodes
     until(lambda: [critical_queues(node) for node in (c, d)] == [[], ["single"]], "only the single replica is critical")
-    ctl(a, "drain")
+    assert "only replica" not in ctl(a, "drain")
     assert f"{name_of(a)} is drained too" in ctl(b, "drain", code=69)
     # The queue with one replica does not prevent maintenance.
-    ctl(d, "drain")
+    assert ctl(d, "drain").endswith("are unavailable while it is stopped:\nqueue 'single' in vhost '/'\n")
     for node in (a, d):
         ctl(node, "revive")
 

@@ -6,18 +6,46 @@ use serde_json::json;
 
 use super::{Result, failure, node as this_node, reply_timeout};
 
-/// `drain`: on success the node is safe to stop.
+/// Maximum queues that `drain` names.
+const LISTED_QUEUES_MAX: usize = 20;
+
+/// `drain`: on success the node is safe to stop. Names the queues that need it nevertheless.
 pub fn drain(node: &Node, request: &Request) -> Result {
     // Give up before the client does: after a timeout the operator does not expect a late drain.
     node.admin()
         .drain(reply_timeout(request))
         .map_err(failure)?;
-    let text = match node.admin().peers().own_id() {
-        Some(_) => "it serves no clients and leads nothing, and is safe to stop",
-        None => "it serves no clients, and is safe to stop",
+    let own_id = node.admin().peers().own_id();
+    let text = match own_id.map(|id| unreplicated_queues(node, id)) {
+        Some(queues) if !queues.is_empty() => format!(
+            "it serves no clients, and is safe to stop, but these queues have their only replica \
+             on it and are unavailable while it is stopped:\n{}",
+            queues.join("\n")
+        ),
+        Some(_) => "it serves no clients and leads nothing, and is safe to stop".to_owned(),
+        None => "it serves no clients, and is safe to stop".to_owned(),
     };
     let text = format!("Node {} is drained: {text}", node.name());
     Ok(Output::Message(text).into())
+}
+
+/// The lines that list the queues whose only voting replica is on the node `id`.
+fn unreplicated_queues(node: &Node, id: u64) -> Vec<String> {
+    let topology = node.topology();
+    // An exclusive queue is deleted with its connection, which the drain has closed.
+    let mut queues = topology.queues().filter(|queue| {
+        let placed = topology.placed_group(queue.group);
+        queue.exclusive_owner.is_none() && placed.is_some_and(|it| it.voters().eq([id]))
+    });
+    let listed = queues.by_ref().take(LISTED_QUEUES_MAX).map(|queue| {
+        let (name, vhost) = (queue.name.escape_debug(), queue.vhost.escape_debug());
+        format!("queue '{name}' in vhost '{vhost}'")
+    });
+    let mut lines: Vec<String> = listed.collect();
+    lines.sort();
+    let more = queues.count();
+    lines.extend((more > 0).then(|| format!("and {more} more")));
+    lines
 }
 
 /// Whether the node has started, reaches a majority and is not stopped. Under `pause_minority`
