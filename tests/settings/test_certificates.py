@@ -1,5 +1,6 @@
 """A listener's certificates, keys and revocation lists, and their reload."""
 
+import json
 import signal
 import ssl
 import time
@@ -134,3 +135,10 @@ def test_revocation_lists(tls_server, authority, tmp_path, check, numbered):
     replace(tmp_path / "b.crl", "<html>Not Found</html>")
     until(lambda: "is not a usable revocation list" in port.server.log(), "the damaged list is refused")
     assert admits(port, authority, kept) and not admits(port, authority, revoked)
+
+
+def test_expiry_is_a_date_in_text_and_seconds_in_json(tls_server, authority):
+    node, check = tls_server(authority.server()).server, ("check_certificate_expiration", "--within", "5")
+    first = json.loads(ctl(node, *check, "--formatter", "json", code=69))["expired"][0]
+    date = time.strftime("%Y-%m-%d %H:%M:%S", time.gmtime(first["ends"]))
+    assert f"{first['certfile']} is valid until {date} UTC" in ctl(node, *check, code=69)

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
 use std::time::Duration;
 
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
-use leveret_management::{ListenerReport, checks};
+use leveret_management::{ListenerReport, checks, plain_time};
 use leveret_node::Node;
 use leveret_node::admin::StopRisk;
 use serde_json::{Value, json};
@@ -306,7 +306,7 @@ pub fn certificates(node: &Node, request: &Request) -> Result {
             port => format!("port {port}"),
         };
         match ends_ms {
-            Some(ends_ms) => format!("{user}: {file} ends {} s after 1970", ends_ms / 1000),
+            Some(ends_ms) => format!("{user}: {file} is valid until {} UTC", plain_time(*ends_ms)),
             None => format!("{user}: {file} cannot be read"),
         }
     };
