@@ -9,6 +9,7 @@ import urllib.request
 
 import pika
 import pytest
+from harness.cluster import ctl
 from harness.servers import Leveret, free_port
 
 pytestmark = pytest.mark.leveret_only
@@ -201,6 +202,23 @@ def test_binary_body_passes_through_an_exchange_unchanged(amqp, channel, name):
     _, properties, _ = channel.basic_get(name, auto_ack=True)
     assert (properties.headers, properties.content_type) == ({"n": 1}, "x/y")
     assert "no queue is bound" in amqp("publish", "-e", name, "b", "lost", code=1)
+
+
+def test_refused_duplicate_is_explained(amqp, name):
+    amqp("declare", name, "--arg", "x-message-deduplication=true")
+    refusal = amqp("publish", name, "x", "-n", 2, "--header", "x-deduplication-header=a", code=1)
+    assert "a queue already holds one with the same x-deduplication-header" in refusal
+
+
+def test_export_warns_of_a_world_readable_file(server, tmp_path):
+    path = tmp_path / "definitions.json"
+    command = [server.binary, "ctl", "--data-dir", server.data_dir, "export_definitions", path]
+    assert b"world-readable" in subprocess.run(command, capture_output=True, umask=0o022, check=True, timeout=60).stderr
+    assert path.stat().st_mode & 0o777 == 0o644
+    assert ctl(server, "export_definitions", "-q", path) == ""
+    path.chmod(0o600)
+    assert "world-readable" not in ctl(server, "export_definitions", path)
+    assert path.stat().st_mode & 0o777 == 0o600
 
 
 def test_failures_are_explained(amqp, run, server, name):

@@ -84,6 +84,20 @@ pub(crate) fn write_definitions(request: &Request, output: &Output) -> Result<()
     })
 }
 
+/// Warns if all users may read an export. Its mode follows the umask, because scripts export as one
+/// user and read the file as another.
+pub(crate) fn warn_if_world_readable(request: &Request, console: &mut Console<'_>) {
+    let path = request.arg(0).unwrap_or_default();
+    if std::fs::metadata(path).is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o004 != 0)
+    {
+        let _ = writeln!(
+            console.err,
+            "Warning: {path} is world-readable, and an export contains the users' password \
+             hashes. Restrict it with `chmod 600`; later exports keep the file's mode."
+        );
+    }
+}
+
 /// Writes a file. If `is_secret`, its mode becomes 0600 even if it already existed.
 fn write_file(path: &str, text: &str, is_secret: bool) -> std::io::Result<()> {
     let mode = if is_secret { 0o600 } else { 0o666 };

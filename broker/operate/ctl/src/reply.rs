@@ -7,7 +7,7 @@ use crate::banner::banner;
 use crate::commands::{Property, describe};
 use crate::console::{Console, print};
 use crate::enabled_plugins::change_offline;
-use crate::files::write_definitions;
+use crate::files::{warn_if_world_readable, write_definitions};
 use crate::format::{Format, Style, render};
 use crate::offline::check_plugins_exist;
 use crate::protocol::{Answer, Failure, Output, Reply, Request, exit};
@@ -51,6 +51,9 @@ pub(crate) fn show(
     match request.verb.as_str() {
         "export_definitions" if request.arg(0) != Some("-") => {
             write_definitions(request, &output)?;
+            if !quiet {
+                warn_if_world_readable(request, console);
+            }
             output = Output::Done;
         }
         "add_user" if !quiet && output == Output::Done => {

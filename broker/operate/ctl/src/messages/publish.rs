@@ -104,7 +104,7 @@ pub(super) async fn run(matches: &ArgMatches) -> Result {
                 }
                 Ok(Some(Event::Method(Method::BasicNack(nack)))) => {
                     confirms.settle(nack.delivery_tag, nack.multiple);
-                    failure.get_or_insert_with(|| REJECTED.to_owned());
+                    failure.get_or_insert_with(|| rejected(matches));
                 }
                 Ok(Some(Event::Returned(..))) => {
                     confirms.returned += 1;
@@ -131,7 +131,14 @@ pub(super) async fn run(matches: &ArgMatches) -> Result {
     Ok(())
 }
 
-const REJECTED: &str = "the broker rejected a message, because a queue or the disk is full";
+/// The possible causes of a nack, which carries no reason.
+fn rejected(matches: &ArgMatches) -> String {
+    let duplicate = match table(matches, "header").get("x-deduplication-header") {
+        Some(_) => "a queue already holds one with the same x-deduplication-header, or because ",
+        None => "",
+    };
+    format!("the broker rejected a message, because {duplicate}a queue or the disk is full")
+}
 
 fn unroutable(publish: &BasicPublish) -> String {
     let (exchange, key) = (&publish.exchange, &publish.routing_key);
