@@ -443,7 +443,8 @@ def test_a_minority_says_so(three):
     nodes = api.eventually("/nodes", lambda all: sum(node["running"] for node in all) == 1)
     (own,) = [node for node in nodes if node["running"]]
     assert own["being_in_minority"] is True
-    assert api.get("/health/checks/is-in-service").status == 503
+    check = api.get("/health/checks/is-in-service")
+    assert (check.status, check.json["reason"]) == (503, "the node cannot reach a majority of its cluster")
     for check in ("check_running", "node_health_check"):
         ctl(three.nodes[0], check, code=69)
     # It sends clients away, and says that it does not listen for them.

@@ -244,7 +244,7 @@ impl Proposals {
         let mut inner = self.inner.lock();
         if inner.in_flight.len() + chain.len() > IN_FLIGHT_MAX {
             drop(inner);
-            let text = "too many changes of the metadata are under way";
+            let text = "too many changes of the metadata are in flight";
             for (_, (_, on_done)) in chain {
                 on_done(Err(Refusal::new(ReplyCode::ResourceError, text)));
             }

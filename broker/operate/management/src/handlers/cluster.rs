@@ -213,7 +213,9 @@ pub fn overview(call: &Call) -> Result {
 /// The reason why a running node is unsafe to stop, if any.
 fn why_not_stopped(call: &Call, node: &NodeReport) -> Option<String> {
     if call.broker().member_names().len() <= 1 {
-        return Some("it is alone: what it serves pauses while it is stopped".to_owned());
+        return Some(
+            "it is the only node, so its queues are unavailable while it is stopped".to_owned(),
+        );
     }
     let general = || "without this node some groups would have no majority".to_owned();
     let critical = checks::is_needed(&call.topology(), node);

@@ -202,7 +202,10 @@ pub fn in_service(call: &Call) -> Result {
 
 fn is_in_service(node: &NodeReport) -> Result {
     if node.alarms.minority {
-        return failed("the node hears no majority of its cluster", Value::Null);
+        return failed(
+            "the node cannot reach a majority of its cluster",
+            Value::Null,
+        );
     }
     match node.maintenance {
         false => ok(),
@@ -318,7 +321,7 @@ pub fn node(call: &Call) -> Result {
         on.push(json!("the node is not running"));
     }
     if node.alarms.minority {
-        on.push(json!("the node hears no majority of its cluster"));
+        on.push(json!("the node cannot reach a majority of its cluster"));
     }
     match on.is_empty() {
         true => ok(),

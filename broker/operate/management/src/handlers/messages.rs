@@ -248,7 +248,7 @@ pub fn peek(call: &Call) -> Result {
         None => Err(Failure::new(
             503,
             "service_unavailable",
-            "nobody leads the queue",
+            "the queue has no leader",
         )),
     }
 }

@@ -30,7 +30,7 @@ pub(super) fn whole(text: &mut Text, api: &Api, node: &NodeReport, queues: &[Nam
         ),
         (
             "leveret_alarms_minority",
-            "is 1 while the node hears no majority of its cluster",
+            "is 1 while the node cannot reach a majority of its cluster",
             node.alarms.minority,
         ),
         (

@@ -37,7 +37,7 @@ pub enum MembershipError {
     )]
     RemovalUnfinished(String),
     #[error(
-        "without {0} the cluster would have {1} nodes and no majority of them is there: start {2} first"
+        "without {0} the cluster would have {1} nodes and no majority of them is reachable: start {2} first"
     )]
     NeededForMajority(String, usize, String),
     #[error("the node was told to stop")]
