@@ -124,6 +124,17 @@ def test_blocked_link_and_shovel_restore_their_bindings(managed, api, site, laun
         bound(api, up, "fed", ["k"])
 
 
+def test_stalled_link_is_logged_as_blocked(managed, api, site):
+    (up, upstream), (down, downstream) = site("up"), site("down")
+    build_backlog(api, up, upstream, down, downstream)
+
+    def warnings():
+        return [line for line in managed.server.log().splitlines() if down in line and "stay on the upstream" in line]
+
+    until(warnings, "the stall is logged")
+    assert all("federation link is blocked" in line for line in warnings()), warnings()
+
+
 def test_deleted_exchange_takes_its_backlog_with_it(api, site):
     (up, upstream), (down, downstream) = site("up"), site("down")
     build_backlog(api, up, upstream, down, downstream)

@@ -157,10 +157,23 @@ impl Link {
 
     /// Reports why a connected link moves nothing, or that it moves again.
     pub fn set_stalled(&self, reason: Option<&str>) {
-        match reason {
-            Some(reason) => self.set_failed(reason.to_owned()),
-            None => self.set_state(LinkState::Running, None),
+        let Some(reason) = reason else {
+            return self.set_state(LinkState::Running, None);
+        };
+        if self.report.lock().error.as_deref() == Some(reason) {
+            return;
         }
+        let key = &self.spec.key;
+        tracing::warn!(
+            vhost = key.vhost.as_str(),
+            kind = key.kind,
+            name = key.name.as_str(),
+            upstream = key.upstream,
+            reason,
+            "federation link is blocked; it stays connected, and unacknowledged messages stay on \
+             the upstream. Check the local queues and alarms"
+        );
+        self.set_state(LinkState::Error, Some(reason.to_owned()));
     }
 
     pub fn count_drop(&self) {
