@@ -56,7 +56,7 @@ pub enum Action {
 
 /// Defines [`decide`] and, for the test, the same rows as data.
 macro_rules! table {
-    ($($situation:literal $(, operator: $advice:literal)?; $pattern:pat => $action:ident,)+) => {
+    ($($situation:literal $(, operator: $case:literal, $effect:literal, $advice:literal)?; $pattern:pat => $action:ident,)+) => {
         /// The action for a finding.
         #[inline]
         pub fn decide(finding: Finding) -> Action {
@@ -68,7 +68,7 @@ macro_rules! table {
         #[cfg(test)]
         const ROWS: &[tests::Row] = &[$(tests::Row {
             situation: $situation,
-            advice: &[$($advice)?],
+            operator: &[$([$case, $effect, $advice])?],
             matches: |finding| matches!(finding, $pattern),
             action: Action::$action,
         },)+];
@@ -79,12 +79,16 @@ table! {
     "A leader with a majority has a log that is at least as recent.";
     Finding::Gap(Gap { cover: Cover::Leader, .. }) => Cut,
     "No such leader answers, and a peer that may have the only good copy is down.",
-    operator: "Start the other nodes.";
+    operator: "A starting node finds part of its journal damaged or missing. A node that is down may have the only good copy.",
+        "Waits, and changes nothing.",
+        "Start the other nodes.";
     Finding::Gap(Gap { cover: Cover::Peers | Cover::None, all_answered: false, .. }) => Wait,
     "All peers have answered, and their logs have every committed entry.";
     Finding::Gap(Gap { cover: Cover::Peers, all_answered: true, .. }) => Cut,
     "All peers have answered, and the missing entry may be committed.",
-    operator: "Run `leveret check --repair` on the node, or restore a backup.";
+    operator: "A starting node finds part of its journal damaged or missing. No other node has that part, and it may hold confirmed messages.",
+        "Waits, and changes nothing.",
+        "Run `leveret check --repair` on the node, or restore a backup.";
     Finding::Gap(Gap { cover: Cover::None, all_answered: true, may_lose: false }) => Wait,
     "The missing entry may be committed, and the operator has run `leveret check --repair`.";
     Finding::Gap(Gap { cover: Cover::None, all_answered: true, may_lose: true }) => GiveUp,
@@ -94,7 +98,9 @@ table! {
     "The entry is not applied here, and a peer has purged it or no other voter has received it.";
     Finding::UnreadableEntry(UnreadableEntry { is_supplied: false, is_applied: false, can_cut: true, .. }) => Restart,
     "The entry is not applied here, and a peer that is down may have it.",
-    operator: "Start the other nodes.";
+    operator: "A running node cannot read a change that it has yet to apply. A node that is down may have a good copy.",
+        "Waits, and changes nothing.",
+        "Start the other nodes.";
     Finding::UnreadableEntry(UnreadableEntry { is_supplied: false, is_applied: false, can_cut: false, .. }) => Wait,
     "The entry is applied here, and a current voter has purged it.";
     Finding::UnreadableEntry(UnreadableEntry { is_supplied: false, is_applied: true, has_successor: true, .. }) => HandOver,
@@ -104,10 +110,14 @@ table! {
     "A holder has supplied a copy.";
     Finding::Message(Message { is_supplied: true, .. }) => Continue,
     "A holder that may have the only good copy is down.",
-    operator: "Start that node, or remove it with `forget_cluster_node`.";
+    operator: "A message cannot be read. A node that is down may have the only good copy.",
+        "Waits, and changes nothing.",
+        "Start that node, or remove it with `forget_cluster_node`.";
     Finding::Message(Message { is_supplied: false, all_answered: false }) => Wait,
     "All holders have answered, and none has a copy that is intact and known to be committed.",
-    operator: "Check the disks, then run `leveret ctl acknowledge_damage`.";
+    operator: "A message cannot be read. All nodes with a replica of its queue have answered, and none has a usable copy.",
+        "Removes the message from its queue, and reports it as lost.",
+        "Check the disks, then run `leveret ctl acknowledge_damage`.";
     Finding::Message(Message { is_supplied: false, all_answered: true }) => SetAside,
 
     "The peer has not said yet what it remembers of this node's disk.";
@@ -115,7 +125,9 @@ table! {
     "The peer lacks a committed membership, or this node has forked from it.";
     Finding::Member(Member { peer: Peer::Outdated, .. }) => Refuse,
     "The node may have lost data, and too few voters have reported their logs.",
-    operator: "Start the other nodes. If one is lost for good, run `force_standalone_boot` on an intact node.";
+    operator: "The node may have lost data, and too few other nodes have answered to tell how much.",
+        "Waits, and does not count towards a majority.",
+        "Start the other nodes. If one is lost for good, run `force_standalone_boot` on an intact node.";
     Finding::Member(Member { peer: Peer::Trusted, log: Log::AwaitsReports, .. }) => Refuse,
     "The log may name outdated voters.";
     Finding::Member(Member { peer: Peer::Trusted, log: Log::BelowFloor | Log::Whole, hold: Some(Hold::Votes), .. }) => Follow,
@@ -129,7 +141,9 @@ table! {
     Finding::Member(Member { peer: Peer::Trusted, log: Log::Whole, hold: None, is_confirmed: true }) => Campaign,
 
     "This is the group's only replica, and it is an older copy or has lost its last entries.",
-    operator: "Check the disk, then run `leveret ctl acknowledge_damage`.";
+    operator: "The node has a queue's only replica, which is an older copy or has lost its last records.",
+        "Reports the loss. The queue continues with the messages that remain.",
+        "Check the disk, then run `leveret ctl acknowledge_damage`.";
     Finding::Voters(Voters { only_replica_went_back: true, .. }) => Inherit,
     "The node recovers, not all holders have reported, and no known log names the current voters.";
     Finding::Voters(Voters { only_replica_went_back: false, reports: Reports::NoCurrentLog, .. }) => Follow,
@@ -149,7 +163,9 @@ table! {
     "The roster's membership is not later than this node's.";
     Finding::Roster(Roster { is_later: false, .. }) => Continue,
     "This node can have committed entries without the cluster, and the sender can restore it.",
-    operator: "Recover the messages in the folder `set-aside`, if you need them.";
+    operator: "The node started from a copy that is older than a change of the cluster's members, and may have confirmed messages without the cluster.",
+        "Moves its data to the folder `set-aside`, and gets the cluster's data.",
+        "Recover the messages in the folder `set-aside`, if you need them.";
     Finding::Roster(Roster { is_later: true, has_forked: true, can_restore: true, .. }) => Rejoin,
     "This node can have committed entries without the cluster, and the sender cannot restore it.";
     Finding::Roster(Roster { is_later: true, has_forked: true, can_restore: false, .. }) => Wait,

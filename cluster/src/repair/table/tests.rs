@@ -5,8 +5,8 @@ use super::{Action, Finding, ROWS, decide};
 
 pub(super) struct Row {
     pub(super) situation: &'static str,
-    /// What an operator does, if the row needs one.
-    pub(super) advice: &'static [&'static str],
+    /// If the row needs an operator: the situation, the action and the advice, in the manual's terms.
+    pub(super) operator: &'static [[&'static str; 3]],
     pub(super) matches: fn(Finding) -> bool,
     pub(super) action: Action,
 }
@@ -80,17 +80,16 @@ fn docs_show_the_table() {
     let (mut all, mut with_operator) = (String::new(), String::new());
     for row in ROWS {
         let (finding, action) = (finding_of(row), words_of(row.action));
-        let cells = format!("| {finding} | {} | {action} |", row.situation);
-        writeln!(all, "{cells}").unwrap();
-        for advice in row.advice {
-            writeln!(with_operator, "{cells} {advice} |").unwrap();
+        writeln!(all, "| {finding} | {} | {action} |", row.situation).unwrap();
+        for cells in row.operator {
+            writeln!(with_operator, "| {} |", cells.join(" | ")).unwrap();
         }
     }
     let head = "| finding | situation | what the node does |";
     check_page("internals/repair.md", head, &all);
     check_page(
         "operate/damage.md",
-        &format!("{head} what you do |"),
+        "| situation | what the node does | what you do |",
         &with_operator,
     );
 }
