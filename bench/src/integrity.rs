@@ -7,6 +7,8 @@
 //! Order is judged per subscription: on a queue with several consumers each of them must see a
 //! rising sequence. What the broker marks as redelivered is neither late nor a duplicate.
 
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
 use rustc_hash::{FxHashMap, FxHashSet};
 use serde::{Deserialize, Serialize};
 
@@ -147,6 +149,38 @@ impl SubscriptionLog {
         self.last = Some((stream, slot));
         slot
     }
+}
+
+/// The logs of one consumer's subscriptions, each with its queue. The consumer locks them once for
+/// each read from its socket, and other threads read them only while the run is idle.
+#[derive(Debug, Clone)]
+pub struct ConsumerLogs(Arc<Mutex<Vec<(usize, SubscriptionLog)>>>);
+
+impl ConsumerLogs {
+    /// An empty log for each of `queues`.
+    pub fn new(queues: impl Iterator<Item = usize>) -> Self {
+        let logs = queues.map(|queue| (queue, SubscriptionLog::default()));
+        ConsumerLogs(Arc::new(Mutex::new(logs.collect())))
+    }
+
+    /// The logs, in the order of the subscriptions.
+    pub fn lock(&self) -> MutexGuard<'_, Vec<(usize, SubscriptionLog)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Counts the delivered messages of each queue once, however many consumers have received them.
+pub fn distinct_messages(consumers: &[ConsumerLogs]) -> u64 {
+    let mut all: FxHashMap<(usize, u32), Seen> = FxHashMap::default();
+    for logs in consumers {
+        for (queue, log) in logs.lock().iter() {
+            for (&stream, &slot) in &log.slots {
+                let seen = all.entry((*queue, stream)).or_default();
+                seen.merge(&log.streams[slot].seen);
+            }
+        }
+    }
+    all.values().map(|seen| seen.count).sum()
 }
 
 /// What was sent on one stream.

@@ -8,7 +8,7 @@ use super::driver::{LinkEnd, Local};
 use super::plan::Plan;
 use crate::clock::now_ns;
 use crate::error::{Error, Result};
-use crate::integrity::SubscriptionLog;
+use crate::integrity::{ConsumerLogs, SubscriptionLog};
 use crate::net::{Client, Other, ReadOutcome, Socket, other_method};
 use crate::wire::{
     Cursor, Frame, FrameKind, STAMP_BYTES, Stamp, WireError, id, method_id, pattern_matches,
@@ -23,13 +23,12 @@ const UNSENT_BYTES_MAX: usize = 4 << 20;
 /// One connection that consumes.
 pub struct Consumer {
     socket: Socket,
+    logs: ConsumerLogs,
     intake: Intake,
 }
 
 /// Everything but the socket, so that frames can be borrowed from it meanwhile.
 struct Intake {
-    queues: Vec<usize>,
-    logs: Vec<SubscriptionLog>,
     size: u64,
     stamped: bool,
     verify_body: bool,
@@ -69,9 +68,8 @@ impl Consumer {
         }
         Ok(Consumer {
             socket: Socket::new(client)?,
+            logs: ConsumerLogs::new(queues.iter().map(|(number, _)| *number)),
             intake: Intake {
-                queues: queues.iter().map(|(number, _)| *number).collect(),
-                logs: queues.iter().map(|_| SubscriptionLog::default()).collect(),
                 size: plan.size as u64,
                 stamped: plan.size >= STAMP_BYTES,
                 verify_body: plan.verify_body,
@@ -83,6 +81,11 @@ impl Consumer {
                 now: 0,
             },
         })
+    }
+
+    /// The logs of the subscriptions.
+    pub fn logs(&self) -> ConsumerLogs {
+        self.logs.clone()
     }
 
     /// The connection.
@@ -118,10 +121,10 @@ impl Consumer {
     /// # Errors
     /// As [`Consumer::turn`].
     pub fn take_in(&mut self, shared: &Shared, local: &mut Local) -> Result<()> {
-        let intake = &mut self.intake;
+        let (intake, mut logs) = (&mut self.intake, self.logs.lock());
         intake.now = now_ns();
         self.socket
-            .frames(|frame, out| intake.frame(frame, out, shared, local))?;
+            .frames(|frame, out| intake.frame(frame, out, &mut logs, shared, local))?;
         self.socket.flush().map(drop)
     }
 
@@ -139,13 +142,7 @@ impl Consumer {
 
     /// What each subscription saw.
     pub fn end(self) -> LinkEnd {
-        LinkEnd::Consumer(
-            self.intake
-                .queues
-                .into_iter()
-                .zip(self.intake.logs)
-                .collect(),
-        )
+        LinkEnd::Consumer(std::mem::take(&mut *self.logs.lock()))
     }
 }
 
@@ -155,6 +152,7 @@ impl Intake {
         &mut self,
         frame: Frame<'_>,
         out: &mut Vec<u8>,
+        logs: &mut [(usize, SubscriptionLog)],
         shared: &Shared,
         local: &mut Local,
     ) -> Result<()> {
@@ -167,12 +165,12 @@ impl Intake {
                 let size = header.u64()?;
                 delivery.size = Some(size);
                 if size == 0 {
-                    self.complete(out, shared, local)?;
+                    self.complete(out, logs, shared, local)?;
                 }
             }
             FrameKind::Body => {
                 if self.body(frame.payload)? {
-                    self.complete(out, shared, local)?;
+                    self.complete(out, logs, shared, local)?;
                 }
             }
             FrameKind::Heartbeat => {}
@@ -189,7 +187,6 @@ impl Intake {
             };
         }
         let subscription = number(arguments.short()?)
-            .filter(|&n| n < self.logs.len())
             .ok_or_else(|| Error::Failed("a delivery for an unknown consumer tag".into()))?;
         self.delivery = Some(Delivery {
             tag: arguments.u64()?,
@@ -229,12 +226,17 @@ impl Intake {
     }
 
     #[inline]
-    fn complete(&mut self, out: &mut Vec<u8>, shared: &Shared, local: &mut Local) -> Result<()> {
+    fn complete(
+        &mut self,
+        out: &mut Vec<u8>,
+        logs: &mut [(usize, SubscriptionLog)],
+        shared: &Shared,
+        local: &mut Local,
+    ) -> Result<()> {
         let delivery = self.delivery.take().ok_or(WireError::ContentOutOfPlace)?;
         local.counts.received += 1;
         local.progress_last_ns = self.now;
-        let log = self
-            .logs
+        let (_, log) = logs
             .get_mut(delivery.subscription)
             .ok_or_else(|| Error::Failed("a delivery for an unknown consumer tag".into()))?;
         let mut fresh = !delivery.redelivered;

@@ -84,6 +84,11 @@ pub(super) fn run_after(
         topology.declare(&mut control)?;
     }
     let links = connect(plan, &topology)?;
+    let logs = links.iter().filter_map(|link| match link {
+        Link::Consumer(consumer) => Some(consumer.logs()),
+        Link::Producer(_) => None,
+    });
+    let logs: Vec<_> = logs.collect();
     wait();
     let peak_is_new = broker.reset_peaks();
     let start_ns = now_ns();
@@ -108,6 +113,7 @@ pub(super) fn run_after(
         publishes: plan.producers > 0,
         copies: topology.copies(),
         prior: ledger.expected(),
+        logs: &logs,
         drain_s: plan.drain_s,
         progress,
     };

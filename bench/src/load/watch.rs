@@ -13,7 +13,7 @@ use super::counters::{Counts, Shared};
 use super::quiet_client::QuietOutcome;
 use crate::clock::{now_ns, seconds};
 use crate::error::{Error, Result};
-use crate::integrity::Verdict;
+use crate::integrity::{ConsumerLogs, Verdict, distinct_messages};
 use crate::stats::procfs::{Broker, Cpu, Memory, own_cpu, stolen_s};
 use crate::stats::{Latency, LatencySummary};
 use crate::stop;
@@ -123,6 +123,8 @@ pub struct Watch<'a> {
     pub copies: u64,
     /// Deliveries that are due from earlier scenarios.
     pub prior: u64,
+    /// The logs of the consumers.
+    pub logs: &'a [ConsumerLogs],
     /// Seconds without progress, after publishing, that end the run.
     pub drain_s: f64,
     /// A line each second on stderr.
@@ -261,7 +263,13 @@ impl Watch<'_> {
         let refused = counts.nacked + counts.returned;
         let wanted = self.prior + (counts.sent * self.copies).saturating_sub(refused);
         let arrived = counts.received.saturating_sub(counts.repeated);
-        let drained = self.goal != Goal::Received || arrived >= wanted;
+        // A consumer of a shared queue counts each delivery with the redelivered flag as repeated,
+        // but a failover also flags first deliveries. Only all logs together tell them apart.
+        let drained = || {
+            self.goal != Goal::Received
+                || arrived >= wanted
+                || (counts.received >= wanted && distinct_messages(self.logs) >= wanted)
+        };
         let idle_s = idle_s(shared, now);
         // What was refused may have been delivered all the same, and a duplicate may be under way
         // instead of a loss: both get a moment.
@@ -270,7 +278,7 @@ impl Watch<'_> {
         } else {
             idle_s > 0.05
         };
-        (!waiting_for_confirms && drained && quiet) || idle_s > self.drain_s
+        (!waiting_for_confirms && quiet && drained()) || idle_s > self.drain_s
     }
 }
 
@@ -408,6 +416,7 @@ impl Watched {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::wire::Stamp;
 
     fn watch(broker: &Broker) -> Watch<'_> {
         Watch {
@@ -417,6 +426,7 @@ mod tests {
             publishes: true,
             copies: 1,
             prior: 0,
+            logs: &[],
             drain_s: 30.0,
             progress: false,
         }
@@ -457,5 +467,34 @@ mod tests {
         assert!(is_over(100, 0));
         assert!(!is_over(105, 10));
         assert!(is_over(110, 10));
+    }
+
+    #[test]
+    fn flagged_first_delivery_from_a_shared_queue_ends_the_drain() {
+        let (broker, shared) = (Broker::default(), Shared::new(1, 0, 0, 0));
+        let logs = [0, 0].map(|queue| ConsumerLogs::new([queue].into_iter()));
+        let watch = Watch {
+            logs: &logs,
+            ..watch(&broker)
+        };
+        let mut counts = Counts {
+            sent: 2,
+            ..Counts::default()
+        };
+        let mut is_over_after = |consumer: usize, seq, redelivered| {
+            let stamp = Stamp {
+                stream: 0,
+                seq,
+                time_ns: 0,
+            };
+            logs[consumer].lock()[0].1.record(stamp, redelivered);
+            counts.received += 1;
+            counts.repeated += u64::from(redelivered);
+            shared.thread(0).store(&counts, 1, 0, 0);
+            watch.is_over(&shared, false, 1_000_000_000)
+        };
+        assert!(!is_over_after(0, 0, false));
+        assert!(!is_over_after(1, 0, true), "the other consumer had it");
+        assert!(is_over_after(1, 1, true));
     }
 }

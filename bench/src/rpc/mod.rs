@@ -101,6 +101,7 @@ fn call(
         publishes: true,
         copies: 1,
         prior: 0,
+        logs: &[],
         drain_s: plan.timeout_s + 1.0,
         progress,
     };
