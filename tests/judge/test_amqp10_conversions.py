@@ -158,6 +158,11 @@ def test_messages_through_shovels(both, peers, seed):
     options = [{"ack-mode": random.choice(["on-confirm", "on-publish", "no-ack"])} for _ in ways]
     # RabbitMQ's local source has no prefetch count.
     options = [it | ({} if way[0] == "local" else {"src-prefetch-count": random.choice([3, 1000])}) for way, it in zip(ways, options, strict=True)]
+    # These destinations confirm transient messages ahead of durable ones. RabbitMQ's AMQP 1.0 source then settles a range that ends before it
+    # begins, its session crashes, and the shovel stalls in the state `running`.
+    for way, it in zip(ways, options, strict=True):
+        if way in (("amqp10", "amqp091"), ("amqp10", "local")) and it["ack-mode"] == "on-confirm":
+            it["ack-mode"] = "on-publish"
 
     def move(peer, way, more):
         side, name = peer.side, "-".join(way)
