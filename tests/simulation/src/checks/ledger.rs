@@ -132,6 +132,8 @@ pub(crate) struct Ledger {
     machines: BTreeMap<(NodeId, u64), Machine>,
     last_begun_ms: BTreeMap<Stage, u64>,
     repeated_deletions: Vec<(Stage, u64)>,
+    /// The numbers that a node on a lone copy has used again: the cluster's copy, and its own.
+    reused_alone: Vec<(Seq, CopyId, CopyId)>,
     machines_begun: usize,
     newest_machines: BTreeMap<Stage, usize>,
     is_closed: bool,
@@ -152,7 +154,7 @@ pub(crate) fn install() {
 /// Call when a node starts as a member. If it ran on a lone copy before, it has set that aside.
 pub(crate) fn note_member_start(node: NodeId) {
     if super::raft::is_lone_copy(node) {
-        LEDGER.with_borrow_mut(|ledger| ledger.undo_removals_of(node));
+        LEDGER.with_borrow_mut(|ledger| ledger.set_lone_copy_aside(node));
     }
 }
 
@@ -250,8 +252,14 @@ impl Ledger {
     }
 
     /// Counts the copies that `node` removed on its lone copy as stored again, if the newest leader
-    /// among the other nodes still has them.
-    fn undo_removals_of(&mut self, node: NodeId) {
+    /// among the other nodes still has them. The numbers that it used again name the cluster's copies.
+    pub(super) fn set_lone_copy_aside(&mut self, node: NodeId) {
+        for (seq, of_cluster, own) in self.reused_alone.drain(..).rev() {
+            let numbers = &mut self.lifetimes[self.copies[own].lifetime].copies;
+            if numbers.get(&seq) == Some(&own) {
+                numbers.insert(seq, of_cluster);
+            }
+        }
         for removal in self.removals.iter().filter(|it| it.is_on_lone_copy) {
             let Step::Left(id) = removal.step else {
                 continue;
@@ -407,10 +415,14 @@ impl Change<'_> {
             return;
         }
         let Ledger {
-            lifetimes, copies, ..
+            lifetimes,
+            copies,
+            reused_alone,
+            ..
         } = &mut *self.ledger;
         let known = lifetimes[self.lifetime].copies.entry(seq).or_insert(id);
         if copies[*known].machine <= self.machine.number {
+            reused_alone.extend(super::raft::is_lone_copy(self.node).then_some((seq, *known, id)));
             *known = id;
         }
         let state = match is_passed_on {

@@ -225,6 +225,20 @@ fn ack_needs_a_client_whose_transaction_was_not_refused() {
 }
 
 #[test]
+fn number_that_a_lone_copy_used_again_names_the_message_of_the_cluster() {
+    let mut run = Run::filled(&[], 1, Rules::default());
+    crate::checks::raft::set_lone_copy(Some(1));
+    run.event(100, 0, Event::Began);
+    run.event(100, 0, Event::Admitted(1, &stored(7)));
+    run.ledger.set_lone_copy_aside(1);
+    crate::checks::raft::set_lone_copy(None);
+    run.event(200, 0, Event::Began);
+    run.event(200, 0, Event::Restored(1..2));
+    run.leave(300, 0, Reason::Acknowledged);
+    assert_eq!(run.ledger.removals[0].message, Some(0));
+}
+
+#[test]
 fn purge_needs_a_request_in_flight() {
     let mut run = Run::filled(&[], 1, Rules::default());
     run.history.purges.push(period(Stage::Queue(0), 0, 10));
