@@ -1,6 +1,9 @@
 """A step of a host's clock expires and releases nothing early, and holds nothing up."""
 
 import json
+import os
+import shutil
+import signal
 import subprocess
 import time
 
@@ -154,6 +157,31 @@ def test_only_member_saves_the_time_before_it_dates_a_message(nodes):
     start(nodes, 0, boot_id="third")
     channel = channel_of(node)
     until(lambda: channel.get("end"), "the dead letter has expired")
+
+
+def test_stream_offsets_rise_after_two_crashes_and_a_step_back(node, tmp_path):
+    def next_offset():
+        publisher, reader = channel_of(node), channel_of(node)
+        reader.qos(1)
+        reader.consume("stream")
+        publisher.put("stream", b"m")
+        return reader.deliveries(1)[0].headers["x-stream-offset"]
+
+    start([node], 0)
+    channel_of(node).declare("stream", durable=True, arguments={"x-queue-type": "stream"})
+    node.kill()
+    start([node], 0)
+    # The copy is the disk after a power cut that loses the message which the reader has seen.
+    node.process.send_signal(signal.SIGSTOP)
+    os.waitpid(node.process.pid, os.WUNTRACED)
+    shutil.copytree(node.data_dir, tmp_path / "disk", ignore=shutil.ignore_patterns("*.sock"))
+    node.process.send_signal(signal.SIGCONT)
+    seen = next_offset()
+    node.kill()
+    shutil.rmtree(node.data_dir)
+    shutil.move(tmp_path / "disk", node.data_dir)
+    start([node], -2, boot_id="second")
+    assert next_offset() > seen
 
 
 def test_stream_timestamps_and_backups_follow_the_corrected_clock(node, launch, tmp_path):

@@ -84,6 +84,20 @@ impl Storage {
         self.reclaim(RELOCATE_BYTES_MAX)
     }
 
+    /// Stores the offsets to which streams have jumped after a crash. Another crash would otherwise
+    /// forget the jump, and a clock that was set back would then give lower offsets.
+    pub(crate) fn save_stream_offsets(&self) {
+        let is_stream = |kind| kind == leveret_topology::QueueType::Stream;
+        let has_streams = self.base.topology().queues().any(|it| is_stream(it.kind));
+        if has_streams && let Err(error) = self.reclaim(0) {
+            tracing::warn!(
+                %error,
+                "cannot store the next offsets of the streams; they may go back if the node \
+                 crashes again before a checkpoint. Check the free disk space"
+            );
+        }
+    }
+
     /// Like [`Self::checkpoint`], but relocates at most about `relocate_bytes_max` bytes of
     /// messages.
     fn reclaim(&self, relocate_bytes_max: u64) -> Result<reclaim::Round, reclaim::ReclaimError> {

@@ -73,6 +73,9 @@ impl Node {
             node.storage.checkpoint_and_close_store();
             return Err(error);
         }
+        if !report.recovery.clean {
+            node.storage.save_stream_offsets();
+        }
         Ok((node, report))
     }
 
