@@ -26,6 +26,7 @@ from typing import Any
 import methods
 import stored_amqp10
 import stored_delays
+import stored_message_keys
 import stored_mqtt
 import stored_pause
 import stored_rabbitmq_4
@@ -353,6 +354,7 @@ class Writer:
         self.federation(1)
         ctl(self.nodes.nodes[0], "enable", "rabbitmq_event_exchange")
         write_keys(self.nodes, KEYS[0])
+        stored_message_keys.write(self.nodes, KEYS[0])
         stored_delays.write(self.nodes)
         stored_amqp10.write(self.nodes)
         stored_amqp10.write_amended(self.nodes, KEYS[0])
@@ -379,6 +381,7 @@ class Writer:
         self.second_definitions()
         self.federation(2)
         write_keys(self.nodes, KEYS[1])
+        stored_message_keys.write(self.nodes, KEYS[1])
         stored_rabbitmq_4.write(self.nodes, KEYS[1])
         stored_pause.write(self.nodes, KEYS[1])
         stored_mqtt.write(self.nodes, KEYS[1])
@@ -418,6 +421,7 @@ class Writer:
             "deduplication_keys": KEYS,
             "rabbitmq_4_queues": KEYS,
             "paused_queues": KEYS,
+            "keyed_queues": KEYS,
             "mqtt_sessions": KEYS,
             "amqp10": stored_amqp10.BARE.hex(),
             "amended_queues": KEYS,
