@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use crate::workload::rules::KEY_HEADERS;
 use crate::workload::topology::{QueueId, Stage};
 use crate::world::NodeId;
 
@@ -27,6 +28,8 @@ pub(crate) struct ConnectionRecord {
     /// The queue that it reads, by a subscription or with `basic.get`.
     pub(crate) reads: Option<QueueId>,
     pub(crate) has_automatic_acks: bool,
+    /// The broker has refused its automatic acks.
+    pub(crate) is_refused: bool,
     pub(crate) subscription: Option<Subscription>,
     /// When its consumer began to leave, or learned that it was cancelled.
     pub(crate) left_ms: Option<u64>,
@@ -94,6 +97,8 @@ pub(crate) struct Message {
     pub(crate) has_large_header: bool,
     pub(crate) is_transient: bool,
     pub(crate) priority: u8,
+    /// The value of each of [`KEY_HEADERS`].
+    pub(crate) keys: [Option<u8>; KEY_HEADERS.len()],
     pub(crate) delay_ms: Option<u64>,
     pub(crate) expiration_ms: Option<u64>,
     /// The first message of its transaction.
@@ -248,7 +253,10 @@ pub(crate) struct History {
 type Occurred = fn(&History) -> bool;
 
 /// Coverage names, each with the test that shows that clients saw it.
-pub(crate) const OUTCOMES: [(&str, Occurred); 8] = [
+pub(crate) const OUTCOMES: [(&str, Occurred); 9] = [
+    ("client: refused automatic acks", |it| {
+        it.connections.iter().any(|it| it.is_refused)
+    }),
     ("client: confirm", |it| it.has_outcome(Outcome::Confirmed)),
     ("client: nack", |it| it.has_outcome(Outcome::Refused)),
     ("client: redelivery", |it| {

@@ -39,6 +39,8 @@ pub(super) struct MessageCopy {
     machine: usize,
     /// When it was sent to a consumer.
     pub(super) deliveries: Vec<u64>,
+    /// When it was requeued.
+    pub(super) returns: Vec<u64>,
     /// When and why a rule first removed it.
     pub(super) discard: Option<(u64, Reason)>,
     pub(super) left_ms: Option<u64>,
@@ -111,6 +113,28 @@ pub(super) struct Removal {
     pub(super) is_on_lone_copy: bool,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    Stored,
+    Delivered,
+    Reclaimed,
+    Returned,
+    Acked,
+    Removed,
+}
+
+/// One leader's action on a copy. The checks of keys and rates replay these.
+#[derive(Debug)]
+pub(super) struct Transition {
+    pub(super) at_ms: u64,
+    /// The number of the leader's machine.
+    pub(super) machine: usize,
+    pub(super) seq: Seq,
+    pub(super) copy: CopyId,
+    pub(super) action: Action,
+    pub(super) is_on_lone_copy: bool,
+}
+
 /// One leader's view of one queue.
 #[derive(Default)]
 struct Machine {
@@ -125,6 +149,9 @@ pub(crate) struct Ledger {
     pub(super) lifetimes: Vec<Lifetime>,
     pub(super) copies: Vec<MessageCopy>,
     pub(super) removals: Vec<Removal>,
+    pub(super) transitions: Vec<Transition>,
+    /// When each machine took over its queue.
+    pub(super) takeovers: Vec<(Stage, u64)>,
     copies_by_message: BTreeMap<(MessageId, Stage), Vec<CopyId>>,
     removals_by_message: BTreeMap<(MessageId, Stage), Vec<usize>>,
     /// The lifetime of each of the broker's queue ids.
@@ -340,6 +367,7 @@ impl Change<'_> {
                 let number = self.ledger.machines_begun;
                 self.ledger.newest_machines.insert(self.stage, number);
                 self.ledger.last_begun_ms.insert(self.stage, at_ms);
+                self.ledger.takeovers.push((self.stage, at_ms));
                 self.machine = Machine {
                     number,
                     ..Machine::default()
@@ -353,12 +381,21 @@ impl Change<'_> {
                 self.admit(seq, message, true);
             }
             Event::Delivered(seq) => {
+                self.note(seq, Action::Delivered);
                 if let Some(copy) = self.set(seq, Some(State::Unacked)) {
                     copy.deliveries.push(at_ms);
                 }
             }
-            Event::Reclaimed(seq) => drop(self.set(seq, Some(State::Unacked))),
-            Event::Returned(seq) => drop(self.set(seq, Some(State::Waiting))),
+            Event::Reclaimed(seq) => {
+                self.note(seq, Action::Reclaimed);
+                self.set(seq, Some(State::Unacked));
+            }
+            Event::Returned(seq) => {
+                self.note(seq, Action::Returned);
+                if let Some(copy) = self.set(seq, Some(State::Waiting)) {
+                    copy.returns.push(at_ms);
+                }
+            }
             Event::Discarded(seq, reason) => {
                 self.remove(seq, reason, Step::Discarded);
                 if let Some(copy) = self.set(seq, Some(State::DeadLetter)) {
@@ -374,6 +411,19 @@ impl Change<'_> {
                     }
                 }
             }
+        }
+    }
+
+    fn note(&mut self, seq: Seq, action: Action) {
+        if let Some(&(copy, _)) = self.machine.live.get(&seq) {
+            self.ledger.transitions.push(Transition {
+                at_ms: self.at_ms,
+                machine: self.machine.number,
+                seq,
+                copy,
+                action,
+                is_on_lone_copy: super::raft::is_lone_copy(self.node),
+            });
         }
     }
 
@@ -401,6 +451,7 @@ impl Change<'_> {
             stored_ms: None,
             machine: self.machine.number,
             deliveries: Vec::new(),
+            returns: Vec::new(),
             discard: is_passed_on.then_some((self.at_ms, Reason::MaxLen)),
             is_passed_on,
             left_ms: None,
@@ -450,6 +501,7 @@ impl Change<'_> {
             false => State::Waiting,
         };
         self.machine.set(seq, id, copy.body_bytes, Some(state));
+        self.note(seq, Action::Stored);
     }
 
     fn removal(&self, id: Option<MessageId>, bytes: u64, reason: Reason, step: Step) -> Removal {
@@ -488,6 +540,10 @@ impl Change<'_> {
             ..self.removal(copy.message, copy.body_bytes, reason, step(id))
         };
         self.add(removal);
+        match reason {
+            Reason::Acknowledged => self.note(seq, Action::Acked),
+            _ => self.note(seq, Action::Removed),
+        }
     }
 
     fn add(&mut self, removal: Removal) {

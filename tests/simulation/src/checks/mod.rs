@@ -7,10 +7,13 @@ mod catalog;
 mod faults;
 mod handover;
 mod history;
+mod key_holders;
+mod keys;
 pub(crate) mod ledger;
 mod loss;
 mod order;
 pub(crate) mod raft;
+mod rates;
 mod readiness;
 mod removals;
 mod repeats;
@@ -19,6 +22,7 @@ mod settings;
 mod streams;
 #[cfg(test)]
 mod tests;
+mod timeouts;
 mod timing;
 
 pub(crate) use catalog::{Check, End, Excuse};
@@ -76,6 +80,10 @@ impl Checker<'_> {
         self.check_streams()?;
         self.check_repeats()?;
         self.check_order()?;
+        self.check_keys()?;
+        self.check_key_holders()?;
+        self.check_rates()?;
+        self.check_timeouts()?;
         self.check_service()
     }
 
@@ -138,6 +146,12 @@ impl Checker<'_> {
                 ));
             }
         }
+        let changes = self
+            .history
+            .policy_changes
+            .iter()
+            .filter(|it| it.queue == queue);
+        lines.extend(changes.map(|it| format!("{it:?}")));
         let absences = self.history.absences.iter();
         let absences = absences.filter(|it| self.topology.route_of(it.stage) == route);
         lines.extend(absences.map(|it| format!("absent: {it:?}")));

@@ -1,8 +1,10 @@
 //! The first deliveries of one publisher's messages keep their order, within a priority.
+//! Behind a queue whose keys can pass each other, they keep it within a key.
 
 use std::collections::BTreeMap;
 
 use super::{Check, Checked, Checker, Delivery};
+use crate::workload::rules::KeyRules;
 use crate::workload::topology::{Entry, Inlet, Outlet, Queue, Stage};
 
 impl Checker<'_> {
@@ -21,10 +23,19 @@ impl Checker<'_> {
                 .iter()
                 .any(|it| it.has_priorities);
             let priority = has_priorities.then_some(message.priority);
+            let mut keys = message.keys;
+            for (header, key) in keys.iter_mut().enumerate() {
+                let reorders = |it: KeyRules| it.header == header && it.reorders();
+                let mut path = self.topology.path_to(delivery.queue).iter();
+                if !path.any(|it| it.may(|it| it.by_key.is_some_and(reorders))) {
+                    *key = None;
+                }
+            }
             let flow = (
                 message.publishes[0].connection,
                 delivery.connection,
                 priority,
+                keys,
             );
             if let Some(before) = latest.insert(flow, delivery.message) {
                 let ids = [delivery.message, before];
@@ -42,7 +53,8 @@ impl Checker<'_> {
         let spares_movers = self
             .faults
             .spares_movers(message.published_ms(), delivery.at_ms)
-            && !self.is_rewired(delivery.queue);
+            && !self.is_rewired(delivery.queue)
+            && !self.may_mover_time_out(delivery.queue, message.published_ms(), delivery.at_ms);
         // A link sends a refused message through the exchange again, after later ones.
         let link_keeps_order = self.topology.routes[message.route].entry != Entry::Federated
             || (spares_movers && !self.topology.heads(message.route).any(Queue::may_refuse));

@@ -4,11 +4,13 @@
 //! ready": it counts every delivery that may have been in flight, and no recent ack.
 
 use super::faults::TRANSIT_MS;
+use super::ledger::MessageCopy;
 use super::{Checker, ConnectionId, ConnectionRecord, Subscription};
+use crate::workload::rules::{KeyRules, Rate};
 use crate::workload::topology::QueueId;
 
 /// The time that a change of leader may add to a delivery's way.
-const FAILOVER_MS: u64 = 3000;
+pub(super) const FAILOVER_MS: u64 = 3000;
 /// The bytes of deliveries from which a consumer's socket, and not the broker, may be the limit.
 const SOCKET_BYTES: usize = 64 << 10;
 
@@ -22,6 +24,49 @@ impl Checker<'_> {
         connections.filter_map(move |(id, connection)| {
             let subscription = connection.subscription.as_ref()?;
             (subscription.queue == queue).then_some((id, connection, subscription))
+        })
+    }
+
+    /// Whether `copy` may have waited for its key or for a rate at some time in this period. A ready
+    /// consumer does not protect it then.
+    pub(super) fn may_be_held_back(
+        &self,
+        queue: QueueId,
+        copy: &MessageCopy,
+        from_ms: u64,
+        until_ms: u64,
+    ) -> bool {
+        // The copies of the queue, or those with the same key in a header.
+        let rivals = |header: Option<usize>| {
+            Vec::from_iter(self.ledger.copies.iter().filter(|it| {
+                it.lifetime == copy.lifetime
+                    && header.is_none_or(|at| self.key_of(it, at) == self.key_of(copy, at))
+            }))
+        };
+        let lacks_token = |rate: Rate, header: Option<usize>| {
+            let since_ms = from_ms.saturating_sub(Rate::PERIOD_MS / rate.0 + TRANSIT_MS);
+            let mut deliveries = rivals(header).into_iter().flat_map(|it| &it.deliveries);
+            deliveries.any(|ms| (since_ms..=until_ms).contains(ms))
+                || self.may_have_reset(queue, since_ms, until_ms)
+        };
+        let may_take_slot = |it: &&MessageCopy| {
+            let is_delivered = it.deliveries.first().is_some_and(|ms| *ms <= until_ms);
+            (is_delivered || self.history.reserved.contains(&queue))
+                && it.admitted_ms <= until_ms
+                && it
+                    .left_ms
+                    .is_none_or(|ms| !self.faults.is_over(ms, from_ms))
+        };
+        let is_blocked = |rules: KeyRules| {
+            let header = Some(rules.header);
+            let slots = rivals(header).into_iter().filter(may_take_slot).count() as u64;
+            self.key_of(copy, rules.header).is_some()
+                && (rules.concurrency.is_some_and(|limit| slots >= limit)
+                    || rules.rate.is_some_and(|it| lacks_token(it, header)))
+        };
+        let mut rules = self.rules(queue, from_ms, until_ms).into_iter();
+        rules.any(|it| {
+            it.rate.is_some_and(|it| lacks_token(it, None)) || it.by_key.is_some_and(is_blocked)
         })
     }
 
@@ -51,6 +96,7 @@ impl Checker<'_> {
                     .faults
                     .spares(connection.node, connection.opened_ms, until_ms)
                 && !may_stand_by(*id)
+                && !self.may_be_cancelled(connection, until_ms)
         });
         let free = |(_, connection, it): (_, &ConnectionRecord, &Subscription)| {
             let (mut used, mut bytes) = (0, 0);

@@ -172,7 +172,8 @@ impl Checker<'_> {
             && !self.faults.may_have_wrong_time
             && let Some(free) = self.free_slots(queue, since_ms, at_ms)
         {
-            Check::ExpiryBesideConsumer.judge(free == 0)?;
+            Check::ExpiryBesideConsumer
+                .judge(free == 0 || self.may_be_held_back(queue, copy, since_ms, at_ms))?;
         }
         Ok(())
     }
@@ -225,9 +226,8 @@ impl Checker<'_> {
             Check::DropOfOldest.judge(!removal.passes_older)?;
         }
         match self.free_slots(queue, at_ms, at_ms) {
-            Some(free) if at_ms < copy.admitted_ms + PROTECTED_MS => {
-                Check::DropBesideConsumer.judge(free == 0)
-            }
+            Some(free) if at_ms < copy.admitted_ms + PROTECTED_MS => Check::DropBesideConsumer
+                .judge(free == 0 || self.may_be_held_back(queue, copy, at_ms, at_ms)),
             _ => Ok(()),
         }
     }
@@ -246,6 +246,7 @@ impl Checker<'_> {
         let is_blocked = |it: &Rules| is_full(it, removal.length.of(&[State::DeadLetter]));
         if let Some(queue) = self.consumed_queue(removal.stage)
             && !rules.iter().any(is_blocked)
+            && !rules.iter().any(Rules::limits_deliveries)
             && !self.topology.queues[queue].may(|it| it.retry_ms.is_some())
             && !self.history.reserved.contains(&queue)
             && let Some(free) = self.free_slots(queue, at_ms, at_ms)
@@ -266,7 +267,11 @@ impl Checker<'_> {
             return Ok(());
         };
         let seen = self.history.deliveries_of(id);
-        let seen = seen.filter(|it| it.queue == queue).count() as u64;
+        let mut seen = seen.filter(|it| it.queue == queue).count() as u64;
+        if self.topology.has_mover(queue) {
+            // The history lacks the deliveries that a shovel or link has held for too long.
+            seen += self.timeouts_ms(queue, copy).len() as u64;
+        }
         // A delivery in flight to a consumer that goes away counts, as in RabbitMQ.
         let readers = self.history.connections.iter().filter(|it| {
             it.reads == Some(queue)
@@ -304,7 +309,13 @@ impl Checker<'_> {
                     .faults
                     .spares(connection.node, connection.opened_ms, until_ms)
         });
-        let stops_ms = consumers.map(|(_, connection, _)| connection.earliest_stop_ms());
+        let stops_ms = consumers.map(|(_, connection, _)| {
+            // A rule cancels a consumer before its client learns of that.
+            let is_cancelled = self.may_be_cancelled(connection, at_ms);
+            connection
+                .earliest_stop_ms()
+                .saturating_sub(if is_cancelled { TRANSIT_MS } else { 0 })
+        });
         let unused_ms = stops_ms.max().unwrap_or(lifetime.declared_ms);
         let rules = self.rules(queue, unused_ms.min(at_ms), at_ms);
         let idle_ms = rules.iter().filter_map(|it| it.expires_ms).min();

@@ -142,8 +142,10 @@ impl Checker<'_> {
             Duplicates::Never => true,
             Duplicates::Flagged => self.faults.is_planned(from_ms, until_ms),
             Duplicates::AfterDisturbance => {
-                let until_ms = if circulates { until_ms } else { moved_ms };
-                self.faults.spares_movers(from_ms, until_ms) && !self.is_rewired(id)
+                let moved_ms = if circulates { until_ms } else { moved_ms };
+                self.faults.spares_movers(from_ms, moved_ms)
+                    && !self.is_rewired(id)
+                    && !self.may_mover_time_out(id, from_ms, until_ms)
             }
             Duplicates::Always => false,
         };
@@ -166,15 +168,49 @@ impl Checker<'_> {
         let rules = self.rules(id, from_ms, until_ms);
         let limits = rules.iter().map(|it| it.delivery_limit.unwrap_or(u64::MAX));
         if let Some(limit) = limits.max().filter(|limit| *limit < u64::MAX)
-            && rules.iter().all(|it| it.retry_ms.is_none())
+            && rules
+                .iter()
+                .all(|it| it.retry_ms.is_none() || it.is_exponential)
             && !circulates
             && self.faults.is_planned(from_ms, until_ms)
         {
             Check::DeliveryLimitHolds.judge(deliveries.len() as u64 <= limit + 1)?;
         }
+        if !circulates {
+            self.judge_backoff(deliveries)?;
+        }
         deliveries
             .windows(2)
             .try_for_each(|pair| self.judge_repeat(pair[0], pair[1], circulates))
+    }
+
+    /// Each requeue of the only copy of a message doubles an exponential backoff.
+    fn judge_backoff(&self, deliveries: &[&Delivery]) -> Result<(), Check> {
+        let (from_ms, mut earlier) = (deliveries[0].at_ms, 0);
+        for pair in deliveries.windows(2) {
+            let (first, at_ms) = (pair[0], pair[1].at_ms);
+            let holder = &self.history.connections[first.connection];
+            let rules = self.rules(first.queue, from_ms, at_ms);
+            if let Some(delay_ms) = rules
+                .iter()
+                .map(|it| it.backoff_ms(earlier))
+                .min()
+                .flatten()
+                && let Some(settled) = first.settlement.filter(|it| it.verdict == Verdict::Requeue)
+                && holder
+                    .ended_ms
+                    .is_none_or(|ms| ms > settled.at_ms + TRANSIT_MS)
+                && !holder.is_cancelled
+                && self.faults.is_calm(from_ms, at_ms)
+                && !self.may_have_timed_out(first, at_ms)
+            {
+                if earlier > 0 {
+                    Check::BackoffGrows.judge(!self.is_early(settled.at_ms, delay_ms, at_ms))?;
+                }
+                earlier += 1;
+            }
+        }
+        Ok(())
     }
 
     /// Judges two consecutive deliveries of the only copy of a message.
@@ -189,6 +225,10 @@ impl Checker<'_> {
             && !self.faults.delays_clients(receiver, second.at_ms);
         if !circulates && is_sent_later {
             Check::FlagStays.judge(second.is_redelivered)?;
+        }
+        // A timeout requeues the message, and a late settlement has no effect.
+        if self.may_have_timed_out(first, second.at_ms) {
+            return Ok(());
         }
         let holder = &self.history.connections[first.connection];
         // Leader balancing is no fault, but triggers `x-cancel-on-ha-failover`, which requeues.

@@ -45,7 +45,9 @@ impl Checker<'_> {
                 (self.ledger.deletions_ms(Stage::Queue(queue))).any(|ms| period.contains(&ms))
             };
             if self.faults.is_calm(connection.opened_ms, until_ms) {
-                let has_cause = connection.is_cancelled && connection.reads.is_some_and(is_deleted);
+                let has_cause = (connection.is_cancelled
+                    && connection.reads.is_some_and(is_deleted))
+                    || failure.is_some_and(|ms| self.may_be_cancelled(connection, ms));
                 let judged = Check::ConnectionStays.judge(failure.is_none() || has_cause);
                 judged.map_err(|check| Violation {
                     check: check.text(),
@@ -99,18 +101,30 @@ impl Checker<'_> {
             {
                 continue;
             }
-            // A message that its queue has lost takes no prefetch slot.
+            // A message that its queue has lost, or that has timed out, takes no prefetch slot.
             let is_held_and_lost = |it: &&Delivery| {
                 it.connection == delivery.connection
                     && it.at_ms < delivery.at_ms
                     && it
                         .settlement
                         .is_none_or(|settled| settled.at_ms >= delivery.at_ms)
-                    && self.may_have_lost(&self.history.messages[it.message], it.queue)
+                    && (self.may_have_lost(&self.history.messages[it.message], it.queue)
+                        || self.may_have_timed_out(it, delivery.at_ms))
             };
             let lost = self.history.deliveries.iter().filter(is_held_and_lost);
             let excess = delivery.unsettled.checked_sub(subscription.prefetch);
-            let fits = excess.is_none_or(|excess| excess < lost.count());
+            let fits = excess.is_none_or(|excess| {
+                let are_probes_late = !self
+                    .exceeded_by_probes(connection, delivery.at_ms)
+                    .is_empty();
+                excess
+                    < lost.count()
+                        + if are_probes_late {
+                            connection.probes
+                        } else {
+                            0
+                        }
+            });
             Check::Prefetch.judge(fits).map_err(fail)?;
             if self.topology.queues[subscription.queue].has_single_active_consumer {
                 // The last deliveries of a cancelled consumer can overlap the next one's first.

@@ -27,6 +27,23 @@ impl Checker<'_> {
             .collect()
     }
 
+    /// The setting that `read` selects, if `queue` had the same one throughout this period.
+    pub(super) fn constant<T: PartialEq>(
+        &self,
+        queue: QueueId,
+        from_ms: u64,
+        until_ms: u64,
+        read: impl Fn(Rules) -> Option<T>,
+    ) -> Option<T> {
+        let mut values = self.rules(queue, from_ms, until_ms).into_iter().map(read);
+        let first = values.next()?;
+        if values.all(|it| it == first) {
+            first
+        } else {
+            None
+        }
+    }
+
     /// Whether `new` has taken the place of `old` on every node by `at_ms`.
     fn replaces(&self, new: &PolicyChange, old: &PolicyChange, at_ms: u64) -> bool {
         let (Some((replied_ms, true)), Some((old_ms, has_succeeded))) = (new.reply, old.reply)

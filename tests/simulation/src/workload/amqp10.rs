@@ -294,6 +294,8 @@ impl Amqp10 {
                 }
                 // The echo of a cancel, after which no delivery may come.
                 (FLOW, [.., Uint(0), _, Bool(false)]) if self.prefetch == 0 => Some(reply()),
+                // The consumer ignores that a delivery has timed out, and settles it late.
+                (DISPOSITION, _) if self.is_consumer => None,
                 (DISPOSITION, [_, first, last, _, state, ..]) => {
                     let (delivery_tag, multiple) = (
                         u64::from(number(if last.is_null() { first } else { last })) + 1,

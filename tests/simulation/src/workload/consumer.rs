@@ -76,6 +76,7 @@ impl Habits {
                 cx.skewed(1, 60) as u16
             },
             hold_ms: match cx.uses(Feature::SlowConsumers, 4) {
+                true if queue.may(|it| it.timeout.is_some()) => 5000,
                 true => 3000,
                 false => cx.skewed(20, 3000),
             },
@@ -111,8 +112,12 @@ pub(super) async fn run(cx: Context, id: QueueId, drains: bool) {
 async fn use_connection(cx: &Context, id: QueueId, drains: bool) -> Result<()> {
     let queue = &cx.topology().queues[id];
     let habits = Habits::draw(cx, id, drains);
-    let needs_amqp =
-        drains || habits.gets || habits.cancels_on_failover || queue.outlet == Some(Outlet::Worker);
+    let may_be_refused = habits.auto_ack && queue.may(|it| it.key_concurrency().is_some());
+    let needs_amqp = drains
+        || may_be_refused
+        || habits.gets
+        || habits.cancels_on_failover
+        || queue.outlet == Some(Outlet::Worker);
     let dialect = (!needs_amqp && cx.uses(Feature::Stomp, 3)).then(|| Box::<Stomp>::default() as _);
     let is_amqp10 = || !needs_amqp && !habits.transactional && cx.uses(Feature::Amqp10, 2);
     let is_amqp10 = dialect.is_none() && is_amqp10();
@@ -140,7 +145,13 @@ async fn use_connection(cx: &Context, id: QueueId, drains: bool) -> Result<()> {
     if result.is_err() && consumer.habits.auto_ack && consumer.expects_deliveries {
         consumer.record_break();
     }
-    result
+    match result {
+        Err(error) if may_be_refused && error.is(ReplyCode::PreconditionFailed) => {
+            cx.history().connections[consumer.connection.id].is_refused = true;
+            Ok(())
+        }
+        result => result,
+    }
 }
 
 impl Consumer<'_> {

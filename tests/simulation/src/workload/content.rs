@@ -4,6 +4,7 @@ use leveret_client::amqp::Content;
 use leveret_protocol::{BasicProperties, FieldTable, FieldValue};
 
 use super::methods::short;
+use super::rules::KEY_HEADERS;
 use super::topology::QueueId;
 use crate::checks::{Message, MessageId};
 use crate::random::Random;
@@ -25,6 +26,11 @@ fn body(id: MessageId, bytes: usize) -> Vec<u8> {
 fn properties(id: MessageId, message: &Message) -> BasicProperties {
     let mut headers = FieldTable::new();
     headers.insert("x-deduplication-header", id.to_string());
+    for (name, key) in KEY_HEADERS.into_iter().zip(message.keys) {
+        if let Some(key) = key {
+            headers.insert(name, format!("k{key}"));
+        }
+    }
     if let Some(ms) = message.delay_ms {
         headers.insert("x-delay", ms as i64);
     }
@@ -113,6 +119,7 @@ pub(super) fn decode(content: &Content, messages: &[Message]) -> Result<Option<D
     if (got.delivery_mode.or(Some(1)), got.priority) != (sent.delivery_mode, sent.priority)
         || !is_kept(PADDING)
         || !is_kept("x-deduplication-header")
+        || !KEY_HEADERS.into_iter().all(is_kept)
     {
         return Err(format!("message {id} has other properties"));
     }

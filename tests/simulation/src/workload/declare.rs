@@ -199,10 +199,11 @@ fn table(prefix: &str, keys: &Value) -> FieldTable {
         let value = value
             .as_str()
             .map(FieldValue::from)
-            .or(value.as_i64().map(FieldValue::from));
+            .or(value.as_i64().map(FieldValue::from))
+            .or(value.as_f64().map(FieldValue::Double));
         (
             short(&format!("{prefix}{key}")),
-            value.expect("a text or an integer"),
+            value.expect("a text or a number"),
         )
     };
     keys.as_object().into_iter().flatten().map(field).collect()

@@ -3,13 +3,15 @@
 //! Features combine freely. `docs/internals/simulation.md` lists the exceptions, with their reasons.
 
 use super::features::{Feature, Features};
-use super::rules::{Overflow, Precedence, Rules};
+use super::rules::{KeyRules, Overflow, Precedence, Rate, Rules, Timeout};
 use super::topology::{Chain, Entry, Inlet, Kind, LONG_MS, Outlet, Queue, Route, Topology};
 use crate::random::Random;
 
 const CHAIN_LENGTH_MAX: usize = 4;
 /// No further route is added to a topology with this many queues.
 const QUEUES_ENOUGH: usize = 5;
+/// The lowest rate after the faults. A backlog would take too long to drain at a lower one.
+const DRAIN_RATE: Rate = Rate(200);
 const EXCHANGE_TYPES: [&str; 7] = [
     "direct",
     "fanout",
@@ -69,13 +71,25 @@ fn is_upstream(fed_by: Option<Outlet>, outlet: Option<Outlet>) -> bool {
 }
 
 /// Ensures that each message fits into the queue under its last policy, which applies once the
-/// faults have ended. A message that never fits would stay in its source for ever.
-fn add_last_policy(queue: &mut Queue) {
+/// faults have ended. A message that never fits would stay in its source for ever. Rates and
+/// timeouts must let the backlog drain too.
+fn add_last_policy(queue: &mut Queue, has_link_or_shovel: bool) {
     let make_room = |rules: &mut Rules| {
         rules.max_bytes = None;
         rules.max_length = rules.max_length.map(|max| max.max(1));
     };
     let mut last = queue.policies[0];
+    for rules in [&mut queue.arguments, &mut last] {
+        rules.rate = rules.rate.map(|it| it.max(DRAIN_RATE));
+        if let Some(by_key) = &mut rules.by_key {
+            by_key.rate = by_key.rate.map(|it| it.max(DRAIN_RATE));
+        }
+    }
+    if has_link_or_shovel {
+        // A shovel or link that waits for a full queue might never ack within the timeout.
+        queue.policies[0].timeout = last.timeout.take().or(queue.arguments.timeout);
+        queue.arguments.timeout = None;
+    }
     if queue.may(|it| it.refuses()) {
         queue.policies[0].max_bytes = last.max_bytes.or(queue.arguments.max_bytes);
         make_room(&mut queue.arguments);
@@ -207,7 +221,9 @@ impl Draw<'_> {
             }
         }
         self.split(queue, versions);
-        add_last_policy(queue);
+        let has_shovel = matches!(queue.outlet, Some(Outlet::Shovel { .. }));
+        let has_link = is_upstream(fed_by, queue.outlet);
+        add_last_policy(queue, has_link || has_shovel);
         if self.uses(Feature::ReplicaCounts, 2) {
             queue.replicas = Some(self.pick(&[1, 1, 2, 3, 3, 3, 4, 5, 7]));
         }
@@ -296,11 +312,34 @@ impl Draw<'_> {
         }
         if self.uses(Feature::DelayedRetry, 4) {
             rules.retry_ms = Some(self.random.skewed(50, 1500));
+            rules.is_exponential = self.uses(Feature::ExponentialBackoff, 2);
         }
         if may_end && self.uses(Feature::QueueExpiry, 5) {
             rules.expires_ms = Some(self.random.skewed(800, 5000));
         }
+        rules.by_key = self.uses(Feature::MessageKeys, 2).then(|| self.key_rules());
+        rules.rate = self.uses(Feature::DeliveryRates, 6).then(|| self.rate());
+        rules.timeout = self.uses(Feature::ConsumerTimeouts, 5).then(|| Timeout {
+            ms: self.random.skewed(500, 2500),
+            cancels: self.random.one_in(3),
+        });
         rules
+    }
+
+    fn key_rules(&mut self) -> KeyRules {
+        let has_limit = !self.random.one_in(4) && self.uses(Feature::KeyConcurrency, 1);
+        KeyRules {
+            header: self.pick(&[0, 0, 0, 1]),
+            concurrency: has_limit.then(|| self.pick(&[1, 1, 1, 2, 3])),
+            is_fair: self
+                .uses(Feature::KeyOrder, 2)
+                .then(|| !self.random.one_in(4)),
+            rate: self.uses(Feature::KeyRates, 4).then(|| self.rate()),
+        }
+    }
+
+    fn rate(&mut self) -> Rate {
+        Rate(self.pick(&[5, 10, 25, 50, 100, 200, 333, 1000]))
     }
 
     /// Makes each setting of the first version an argument, a policy key or both.
@@ -319,6 +358,7 @@ impl Draw<'_> {
         }
         split!(ttl_ms, max_length, max_bytes, overflow, has_dead_letters);
         split!(is_at_least_once, delivery_limit, retry_ms, expires_ms);
+        split!(is_exponential, by_key, rate, timeout);
         // A policy with a dead-letter strategy is meant for quorum queues.
         for policy in versions.iter_mut().filter(|_| !is_quorum) {
             queue.arguments.is_at_least_once |= std::mem::take(&mut policy.is_at_least_once);

@@ -184,6 +184,13 @@ impl Publisher {
             priority: cx.between(0, 3) as u8,
             ..Message::default()
         };
+        if route
+            .queues()
+            .any(|id| topology.queues[id].may(|it| it.by_key.is_some()))
+        {
+            // The lowest key is the most frequent one.
+            message.keys = [6, 3].map(|end| (!cx.one_in(5)).then(|| cx.skewed(1, end) as u8));
+        }
         let delays = |queue: &Queue| queue.inlet == Inlet::Delayed && !cx.one_in(8);
         if route.queues().any(|id| delays(&topology.queues[id])) {
             message.delay_ms = Some(if cx.uses(Feature::LongTimers, 8) {

@@ -1,5 +1,6 @@
 //! Each check rejects a bad history, and accepts it once a fault or a setting explains it.
 
+mod keys;
 mod model;
 
 use super::*;

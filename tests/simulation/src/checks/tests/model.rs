@@ -39,7 +39,7 @@ fn stored(id: MessageId) -> leveret_queue::Message {
 
 impl Run {
     /// A chain whose first queue has `rules` and all messages, since time 0.
-    fn filled(outlets: &[Outlet], messages: usize, rules: Rules) -> Run {
+    pub(super) fn filled(outlets: &[Outlet], messages: usize, rules: Rules) -> Run {
         let mut run = Run::new(outlets, messages);
         run.topology.queues[0].arguments = rules;
         for queue in 0..=outlets.len() {
@@ -49,7 +49,7 @@ impl Run {
         run
     }
 
-    fn event(&mut self, at_ms: u64, queue: QueueId, event: Event<'_>) {
+    pub(super) fn event(&mut self, at_ms: u64, queue: QueueId, event: Event<'_>) {
         self.ledger.record(at_ms, 1, queue as u64, event);
     }
 
@@ -65,18 +65,18 @@ impl Run {
         self.event(at_ms, queue, Event::Enqueued(seq..seq + 1));
     }
 
-    fn leave(&mut self, at_ms: u64, id: MessageId, reason: Reason) {
+    pub(super) fn leave(&mut self, at_ms: u64, id: MessageId, reason: Reason) {
         let seq = id as u64 + 1;
         self.event(at_ms, 0, Event::Left(seq..seq + 1, reason));
     }
 
-    fn discard(&mut self, at_ms: u64, id: MessageId, reason: Reason) {
+    pub(super) fn discard(&mut self, at_ms: u64, id: MessageId, reason: Reason) {
         self.event(at_ms, 0, Event::Discarded(id as u64 + 1, reason));
         self.leave(at_ms, id, reason);
     }
 
     /// Makes connection 2 a consumer of q0 that has had five free slots since `started_ms`.
-    fn subscribe(&mut self, started_ms: u64) {
+    pub(super) fn subscribe(&mut self, started_ms: u64) {
         let subscription = self.history.connections[2].subscription.as_mut().unwrap();
         (subscription.started_ms, subscription.is_steady) = (Some(started_ms), true);
     }
