@@ -79,6 +79,8 @@ pub struct Outgoing {
     pub credit: u32,
     /// The link's queue has none of the credit, because the session has a backlog.
     pub is_stalled: bool,
+    /// The numbers of the late deliveries that suspend the link until the client settles them.
+    pub late: Vec<u64>,
     /// The drain flag of the client's last flow.
     pub drains: bool,
     /// The client has asked for a drain or an echo.
@@ -98,10 +100,20 @@ impl Outgoing {
             delivery_count: 0,
             credit: 0,
             is_stalled: false,
+            late: Vec::new(),
             drains: false,
             owes_flow: false,
             waiting: VecDeque::new(),
             failure: None,
+        }
+    }
+
+    /// The credit that the link's queue may use.
+    pub fn queue_credit(&self) -> u32 {
+        if self.is_stalled || !self.late.is_empty() {
+            0
+        } else {
+            self.credit
         }
     }
 

@@ -61,6 +61,8 @@ pub struct Session {
     pub next_turn: u32,
     /// A link may owe a flow, or have failed.
     pub has_link_work: bool,
+    /// A link may be suspended, because it has late deliveries.
+    pub has_suspended: bool,
 }
 
 /// The number of a session's `SessionChannel`, and its index among the channels.

@@ -192,5 +192,8 @@ pub(crate) fn consumer_arguments(frame: &Frame) -> Result<FieldTable> {
     if let Some(priority) = frame.number::<i32>("x-priority")? {
         arguments.insert("x-priority", priority);
     }
+    if let Some(digits) = frame.get("x-consumer-timeout") {
+        arguments.insert("x-consumer-timeout", FieldValue::LongStr(digits.to_vec()));
+    }
     Ok(arguments)
 }

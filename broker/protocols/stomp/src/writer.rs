@@ -165,6 +165,16 @@ impl Writer {
         }
     }
 
+    /// Forgets deliveries of one subscription that the broker has requeued.
+    pub fn forget(&mut self, tags: &[u64]) {
+        self.subscriptions.retain(|_, it| {
+            if tags.first().is_some_and(|tag| it.unacked.contains(tag)) {
+                it.unacked.retain(|tag| tags.binary_search(tag).is_err());
+            }
+            !(it.has_ended && it.unacked.is_empty())
+        });
+    }
+
     /// The header in which an ACK or NACK names its message.
     pub fn ack_header(&self) -> &'static str {
         match self.version {

@@ -83,6 +83,8 @@ pub struct Outbox {
     /// [`Link::mark_redelivered`] was called, and the connection has not yet marked what it took.
     marked: AtomicBool,
     is_mover: AtomicBool,
+    /// See [`Outbox::request_consumer_check`].
+    consumer_check: AtomicBool,
     waker: AtomicWaker,
     /// Says whether the memory budget is exceeded.
     budget: Option<Arc<MemoryBudget>>,
@@ -151,6 +153,21 @@ impl Outbox {
     #[inline]
     pub fn take_marked(&self) -> bool {
         self.marked.load(Ordering::Acquire) && self.marked.swap(false, Ordering::AcqRel)
+    }
+
+    /// Has the connection check its consumers, because of a deadline or a policy change.
+    pub(crate) fn request_consumer_check(&self) {
+        self.consumer_check.store(true, Ordering::Release);
+        self.wake();
+    }
+
+    #[inline]
+    pub(crate) fn has_consumer_check(&self) -> bool {
+        self.consumer_check.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn take_consumer_check(&self) -> bool {
+        self.consumer_check.swap(false, Ordering::AcqRel)
     }
 
     /// Queues an event and wakes the task.

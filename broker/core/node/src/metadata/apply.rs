@@ -30,6 +30,7 @@ impl MetadataLog {
             .topology
             .record_changes(command, outcome, topology);
         self.update_retries(command, topology);
+        super::dispatch::update(self.base.bodies.dispatch(), outcome, topology);
         match command {
             Command::PutVhost(PutVhost { name, .. })
             | Command::DeleteVhost(DeleteVhost { name, .. })
@@ -69,8 +70,9 @@ impl MetadataLog {
             }
         }
         for change in &outcome.queues_changed {
+            self.base.connections.check_consumers_of(change.after.id.0);
             let (old, new) = (settings(&change.before), settings(&change.after));
-            if old == new {
+            if old == new && !self.base.bodies.dispatch().was_used() {
                 continue;
             }
             if let Some(group) = self.queues.group_handle(change.after.group) {

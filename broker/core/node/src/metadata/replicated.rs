@@ -155,7 +155,12 @@ impl MetadataLog {
         self.base.topology.set_latest_command(index);
         self.base.topology.begin_epoch(&current);
         self.load_retries(&current);
+        super::dispatch::load(self.base.bodies.dispatch(), &current);
         self.sessions_changed.notify_one();
         self.set_version(&current);
+        drop(current);
+        for connection in self.base.connections.list() {
+            connection.outbox.request_consumer_check();
+        }
     }
 }

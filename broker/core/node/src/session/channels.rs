@@ -130,17 +130,14 @@ impl ClientSession {
         let _ = requester.send((self.id, reports));
     }
 
-    /// Returns the channels that the protocol must close, because they have exceeded the consumer
-    /// timeout. Checks at most once a second.
+    /// Returns the channels whose oldest delivery has exceeded its queue's timeout. This keeps a
+    /// released interface; the driver has its own check.
     #[doc(hidden)]
     pub fn timed_out_channels<C: BorrowMut<SessionChannel>>(
         &mut self,
         channels: &Channels<C>,
     ) -> Vec<(u16, Fault)> {
         let now_s = self.base.uptime_s();
-        if std::mem::replace(&mut self.checked_s, now_s) == now_s {
-            return Vec::new();
-        }
         // The queue's setting overrides the configuration, even if it is longer (RabbitMQ 3.12).
         let timeout_of = |queue| {
             let topology = self.base.topology();
@@ -151,13 +148,7 @@ impl ClientSession {
         let timed_out = |channel: &SessionChannel| {
             let (tag, timeout_ms) = channel.timed_out_delivery(now_s, timeout_of)?;
             let number = channel.number();
-            let text = format!(
-                "delivery acknowledgement on channel {number} timed out. Timeout value used: \
-                 {timeout_ms} ms. This timeout value can be configured, see consumers doc guide \
-                 to learn more"
-            );
-            tracing::warn!(connection = self.log_name(), tag, "{text}");
-            Some((number, Fault::precondition(text)))
+            Some((number, self.timeout_fault(number, tag, timeout_ms)))
         };
         each(channels).filter_map(timed_out).collect()
     }
@@ -198,6 +189,7 @@ impl ClientSession {
         self.now_ms = self.base.now_ms();
         self.outbox.close();
         self.driver.release();
+        self.checks = Default::default();
         run_blocking(
             each(channels).map(SessionChannel::release_bytes).sum(),
             || {

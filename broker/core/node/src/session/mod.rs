@@ -23,6 +23,7 @@ mod bulk_window;
 mod channel;
 mod channels;
 mod connection;
+mod consumer_checks;
 mod declare;
 mod deliveries;
 pub mod driver;
@@ -193,8 +194,7 @@ pub struct ClientSession {
     discarding: Option<Box<leveret_audit::Pending>>,
     /// The journal record for which a wakeup was last registered.
     wakeup_at: Location,
-    /// The node's uptime, in seconds, at the last check of the consumer timeout.
-    checked_s: u32,
+    checks: consumer_checks::ConsumerChecks,
     /// A pause of the deliveries for lack of memory has been logged.
     is_pause_logged: bool,
     /// All publishes of the latest batch were nacked.
@@ -282,7 +282,7 @@ impl ClientSession {
             warned_not_durable: false,
             discarding: None,
             wakeup_at: Location::ZERO,
-            checked_s: 0,
+            checks: Default::default(),
             is_pause_logged: false,
             is_nacked: false,
             waits: Default::default(),

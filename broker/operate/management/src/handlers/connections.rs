@@ -352,7 +352,9 @@ fn consumer_value(
     };
     let queue = broker.topology().queue_by_id(QueueId(c.queue_id)).cloned();
     let settings = queue.as_ref().map(|queue| &queue.settings);
-    let timeout_ms = settings.and_then(|it| it.consumer_timeout_ms);
+    let own = arguments.get("x-consumer-timeout");
+    let own_ms = own.and_then(|it| it.as_u64().or_else(|| it.as_str()?.parse().ok()));
+    let timeout_ms = own_ms.or(settings.and_then(|it| it.consumer_timeout_ms));
     let is_single = settings.is_some_and(|it| it.single_active_consumer);
     let mut details = channel_details(channel);
     names.put(&mut details, channel);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use leveret_protocol::method::{
-    BasicGet, BasicNack, BasicPublish, BasicReject, ConfirmSelect, Method,
+    BasicAck, BasicGet, BasicNack, BasicPublish, BasicReject, ConfirmSelect, Method,
 };
 use leveret_protocol::{BasicProperties, ShortStr};
 use leveret_topology::{Actor, Permission, Resource};
@@ -46,6 +46,9 @@ pub fn publish(call: &Call) -> Result {
         mandatory: true,
         ..Default::default()
     };
+    if let Some(reason) = call.broker().vhost_blocked_reason(call.vhost()) {
+        return Err(Failure::new(429, "publishers_blocked", reason));
+    }
     let routed = call.channel(async |channel| {
         let routed = confirmed(channel, publish, &properties, &payload).await;
         routed.map_err(|closed| match closed {
@@ -125,18 +128,20 @@ pub fn get(call: &Call) -> Result {
     if !(0..=COUNT_MAX).contains(&count) {
         return Err(Failure::bad_request(json!(["count_out_of_range", count])));
     }
-    {
+    let no_ack = {
         let topology = call.topology();
         if topology.vhost(call.vhost()).is_none() {
             return Err(Failure::not_found("vhost_not_found"));
         }
-        if topology.queue(call.vhost(), call.param("queue")).is_none() {
+        let Some(queue) = topology.queue(call.vhost(), call.param("queue")) else {
             return Err(Failure::not_found("queue_not_found"));
-        }
-    }
+        };
+        // With `key-concurrency`, the request holds the keys of its messages until it ends.
+        mode == AckMode::AckRequeueFalse && topology.dispatch(queue).key_concurrency.is_none()
+    };
     let queue = short(call.param("queue"))?;
     let messages = call.channel(async |channel| {
-        let fetched = fetch(channel, queue, mode, count as usize).await;
+        let fetched = fetch(channel, queue, mode, no_ack, count as usize).await;
         fetched.map_err(refused_in_full)
     })?;
     let value = |(method, content): &(Method, Content)| message(method, content, auto, truncate);
@@ -147,11 +152,12 @@ async fn fetch(
     channel: &mut Channel,
     queue: ShortStr,
     mode: AckMode,
+    no_ack: bool,
     count: usize,
 ) -> Result<Vec<(Method, Content)>, Closed> {
     let get = BasicGet {
         queue,
-        no_ack: mode == AckMode::AckRequeueFalse,
+        no_ack,
         ..Default::default()
     };
     let mut messages = Vec::new();
@@ -172,7 +178,14 @@ async fn fetch(
         };
         let delivery_tag = got.delivery_tag;
         match mode {
-            AckMode::AckRequeueFalse => {}
+            AckMode::AckRequeueFalse if no_ack => {}
+            AckMode::AckRequeueFalse => {
+                let ack = BasicAck {
+                    delivery_tag,
+                    multiple: false,
+                };
+                channel.send(ack).await?;
+            }
             AckMode::AckRequeueTrue => {
                 let nack = BasicNack {
                     delivery_tag,

@@ -1,6 +1,6 @@
 //! Presents a [`Connection`] to the driver.
 
-use leveret_node::session::driver::{ClientProtocol, Notice, OutputRef, Parsed, Status};
+use leveret_node::session::driver::{ClientProtocol, Notice, OutputRef, Parsed, Reaction, Status};
 use leveret_node::session::{
     Channels, ClientSession, Encoder, Heartbeats, Lifecycle, WriteProgress,
 };
@@ -65,7 +65,9 @@ impl ClientProtocol for Connection {
     fn notify(&mut self, notice: Notice) {
         match notice {
             Notice::Alarm => self.alarm_changed(),
-            Notice::ConsumerCancelled(handle) => self.consumer_cancelled(handle),
+            Notice::ConsumerCancelled(handle) | Notice::ConsumerFailed(handle, _) => {
+                self.consumer_cancelled(handle)
+            }
             Notice::ChannelFailed(number, fault) => self.close_channel(number, &fault, 0, 0),
             Notice::Close(fault) => self.close(fault, 0, 0),
             Notice::NoQuorum => self.finish_close(),
@@ -79,6 +81,15 @@ impl ClientProtocol for Connection {
         let (client, frames) = self.core.split();
         if client.take_lost_deliveries(frames.progress.has_first_deliveries()) {
             (frames.progress).mark_first_deliveries(frames.out, set_redelivered);
+        }
+    }
+
+    fn timeout_reaction(&self, cancels: bool, _: &[u8]) -> Reaction {
+        match (cancels, self.core.client.principal().cancel_notify) {
+            (false, _) => Reaction::Requeue,
+            (true, true) => Reaction::Cancel,
+            // The client would not learn that its consumer has ended.
+            (true, false) => Reaction::Close,
         }
     }
 

@@ -76,6 +76,10 @@ impl Consumer<'_> {
         if let Some(priority) = priority.filter(|_| !is_stream) {
             arguments.insert("x-priority", priority.number::<i64>()?);
         }
+        if let Some(timeout) = self.attach.properties.get("rabbitmq:consumer-timeout") {
+            // The session ignores an invalid timeout, with a warning.
+            arguments.insert("x-consumer-timeout", timeout.number::<i64>().unwrap_or(-1));
+        }
         Ok(arguments)
     }
 }
@@ -506,6 +510,7 @@ impl Connection {
         let (tag, arguments) = (consumer_tag(attach.handle), consumer.arguments(is_stream)?);
         let request = request(queue, &tag, &arguments);
         let open = channel_of(&mut self.channels, attach.channel)?;
+        open.set_automatic_acks(attach.is_presettled);
         open.subscribe_with_credit(&mut self.client, &request, filters.conditions.take())?;
         Ok(is_stream)
     }

@@ -83,7 +83,7 @@ impl Connection {
                 channel_of(&mut self.channels, channel)?.set_credit(
                     &self.client,
                     &consumer_tag(handle),
-                    if is_stalled { 0 } else { link.credit },
+                    link.queue_credit(),
                 );
                 for held in Vec::from_iter(link.waiting.drain(..ready)) {
                     session.backlog.push(held);
@@ -145,6 +145,9 @@ impl Connection {
                 Some(outcome) => open.modify(&mut self.client, tag, outcome)?,
                 None => open.settle(&mut self.client, tag, false, how)?,
             }
+        }
+        if session.has_suspended {
+            super::late::resume(session, open, &self.client);
         }
         if !is_settled {
             state.check()?;
@@ -221,7 +224,7 @@ fn follow_window(session: &mut Session, open: &mut SessionChannel, client: &Clie
             && link.is_stalled != session.backlog.stalls(handle)
         {
             link.is_stalled = !link.is_stalled;
-            changed.push((handle, if link.is_stalled { 0 } else { link.credit }));
+            changed.push((handle, link.queue_credit()));
         }
     }
     // The first link can fill the backlog again, so another one begins each time.

@@ -178,16 +178,16 @@ impl Connection {
         self.end_step(None)
     }
 
-    pub(super) fn consumer_cancelled(&mut self, consumer: u64) {
+    pub(super) fn consumer_cancelled(&mut self, consumer: u64, reason: Option<Error>) {
         let (number, generation, index) = SessionChannel::split_handle(consumer);
         if let Ok(open) = channel_of(&mut self.channels, number - 1)
             && open.generation() as u16 == generation
             && let Some(handle) = open.consumer_tag(index).map(handle_of)
         {
-            let error = Error::link(
-                RESOURCE_DELETED,
-                "the link's queue was deleted or has cancelled it",
-            );
+            let text = "the link's queue was deleted or has cancelled it";
+            let error = reason.unwrap_or_else(|| Error::link(RESOURCE_DELETED, text));
+            // The detach would requeue the pre-settled deliveries that were just sent.
+            self.acknowledge_presettled();
             self.detach_link(number - 1, handle, &error);
         }
     }

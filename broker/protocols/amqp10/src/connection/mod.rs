@@ -8,13 +8,14 @@ mod consume;
 mod dispatch;
 mod endpoints;
 mod handshake;
+mod late;
 mod publish;
 
 use std::sync::Arc;
 
 use leveret_amqp10_codec::message::outbound::FALSE;
 use leveret_amqp10_codec::{Frame, HEARTBEAT};
-use leveret_node::session::driver::{ClientProtocol, Notice, OutputRef, Parsed, Status};
+use leveret_node::session::driver::{ClientProtocol, Notice, OutputRef, Parsed, Reaction, Status};
 use leveret_node::session::{
     Channels, ClientSession, Encoder, Heartbeats, Lifecycle, Location, Peer, SessionChannel,
     Sessions, WriteProgress, generations,
@@ -207,13 +208,33 @@ impl ClientProtocol for Connection {
     fn notify(&mut self, notice: Notice) {
         match notice {
             Notice::Alarm => self.alarm_changed(),
-            Notice::ConsumerCancelled(handle) => self.consumer_cancelled(handle),
+            Notice::ConsumerCancelled(handle) => self.consumer_cancelled(handle, None),
+            Notice::ConsumerFailed(handle, fault) => {
+                self.consumer_cancelled(handle, Some(fault.into()))
+            }
             Notice::ChannelFailed(number, fault) => self.end_session(number - 1, &fault.into()),
             Notice::Close(fault) => self.close(&fault.into()),
             Notice::NoQuorum => self.finish_close(),
             Notice::HeartbeatDue => self.wire.output.buffer().extend_from_slice(&HEARTBEAT),
             Notice::FreeBuffers => (self.wire.scratch, self.intake.properties) = Default::default(),
             Notice::HungUp(_) | Notice::TimedOut(_) | Notice::Tick => {}
+        }
+    }
+
+    fn timeout_reaction(&self, cancels: bool, _: &[u8]) -> Reaction {
+        if cancels {
+            Reaction::Suspend
+        } else {
+            Reaction::Requeue
+        }
+    }
+
+    fn forget_late(&mut self, number: u16, tags: &[u64], reaction: Reaction) {
+        if let Ok((session, out)) = self.wire.session(number - 1)
+            && let Ok(open) = channel_of(&mut self.channels, number - 1)
+        {
+            let suspends = reaction == Reaction::Suspend;
+            late::release(session, open, &self.client, out, tags, suspends);
         }
     }
 

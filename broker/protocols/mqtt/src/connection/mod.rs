@@ -16,7 +16,7 @@ use std::sync::Arc;
 use leveret_config::{Protocol, Protocols};
 use leveret_node::Reservation;
 use leveret_node::session::driver::{
-    ClientProtocol, Notice, OutputRef, Parsed, RESERVED_BYTES_MIN, Status,
+    ClientProtocol, Notice, OutputRef, Parsed, RESERVED_BYTES_MIN, Reaction, Status,
 };
 use leveret_node::session::{
     Channels, ClientSession, Encoder, Heartbeats, Lifecycle, Location, Peer, SessionChannel,
@@ -419,7 +419,9 @@ impl ClientProtocol for Connection {
             Notice::FreeBuffers => self.sender.free(),
             _ if self.lifecycle == Lifecycle::Closed => {}
             Notice::ConsumerCancelled(handle) => self.consumer_cancelled(handle),
-            Notice::ChannelFailed(_, fault) | Notice::Close(fault) => self.fail(&fault.into()),
+            Notice::ConsumerFailed(_, fault)
+            | Notice::ChannelFailed(_, fault)
+            | Notice::Close(fault) => self.fail(&fault.into()),
             Notice::NoQuorum => {
                 self.fail(&Reason::ShuttingDown.because("the node has no majority"))
             }
@@ -431,6 +433,19 @@ impl ClientProtocol for Connection {
             }
             Notice::Alarm | Notice::HeartbeatDue | Notice::Tick => {}
         }
+    }
+
+    /// A server cannot end one subscription, and resends a packet id only after a reconnect
+    /// (section 4.4). A message from a shared queue gets a new id with each delivery.
+    fn timeout_reaction(&self, cancels: bool, consumer_tag: &[u8]) -> Reaction {
+        match !cancels && matches!(Source::of_tag(consumer_tag), Source::Shared(_)) {
+            true => Reaction::Requeue,
+            false => Reaction::Close,
+        }
+    }
+
+    fn forget_late(&mut self, _: u16, tags: &[u64], _: Reaction) {
+        self.sender.deliveries.forget_waiting(tags);
     }
 
     fn mark_redeliveries(&mut self) {

@@ -246,9 +246,22 @@ impl Connection {
             );
             let queue = binding.destination.name();
             (self.client).check_subscription(queue, declare.as_ref(), Some(&binding))?;
+            self.check_qos(request)?;
         }
         self.subscribing.checked.push_back(request.clone());
         Ok(())
+    }
+
+    /// Refuses QoS 0 on a shared queue with `key-concurrency`. A resumed subscription passes,
+    /// because its refusal would lock the client out of its session.
+    fn check_qos(&self, request: &Request) -> Result<(), Failure> {
+        let has_reply = request.at < self.subscribing.codes.len();
+        match (&request.filter.shared, request.options) {
+            (Some(queue), Some(options)) if options.qos == 0 && has_reply => {
+                Ok(self.client.check_automatic_acks(queue)?)
+            }
+            _ => Ok(()),
+        }
     }
 
     fn plan_commit(&mut self) {
@@ -366,7 +379,14 @@ impl Connection {
             exclusive: false,
             arguments: &FieldTable::new(),
         };
-        channel(&mut self.channels)?.subscribe(&mut self.client, &request)?;
+        // The queue of a shared subscription may not have existed when its request was checked.
+        if let Some(Step::Subscription(Change::Finish(request))) = self.steps.front() {
+            self.check_qos(request)?;
+        }
+        let channel = channel(&mut self.channels)?;
+        // A session's own queue has one consumer, so its keys stay in order with QoS 0 too.
+        channel.set_automatic_acks(false);
+        channel.subscribe(&mut self.client, &request)?;
         if let Source::Own(index) = source {
             self.subscribing.is_consuming[*index] = true;
         }

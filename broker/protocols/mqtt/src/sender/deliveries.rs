@@ -116,6 +116,14 @@ impl Deliveries {
         }
     }
 
+    /// Drops the unsent deliveries among the ascending `tags`. A sent one keeps its packet id until
+    /// the client acknowledges it.
+    pub fn forget_waiting(&mut self, tags: &[u64]) {
+        self.waiting
+            .retain(|(it, _)| tags.binary_search(&it.tag).is_err());
+        self.waiting_bytes = self.waiting.iter().map(|it| it.1.encoded_len()).sum();
+    }
+
     pub(super) fn free(&mut self) {
         (self.topic, self.properties) = Default::default();
         self.settles.shrink_to_fit();

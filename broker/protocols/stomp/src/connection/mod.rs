@@ -10,10 +10,10 @@ use std::sync::Arc;
 use leveret_config::Protocol;
 use leveret_node::Reservation;
 use leveret_node::session::driver::{
-    ClientProtocol, Notice, OutputRef, Parsed, RESERVED_BYTES_MIN, Status,
+    ClientProtocol, Notice, OutputRef, Parsed, RESERVED_BYTES_MIN, Reaction, Status,
 };
 use leveret_node::session::{
-    Channels, ClientSession, Encoder, Heartbeats, Lifecycle, Peer, SessionChannel, Sessions,
+    Channels, ClientSession, Encoder, Fault, Heartbeats, Lifecycle, Peer, SessionChannel, Sessions,
     WriteProgress, generations,
 };
 use leveret_protocol::ReplyCode;
@@ -139,14 +139,20 @@ impl Connection {
     }
 
     /// As in RabbitMQ, this ERROR leaves the connection and its other subscriptions open.
-    fn consumer_cancelled(&mut self, handle: u64) {
+    fn consumer_cancelled(&mut self, handle: u64, reason: Option<Fault>) {
         let (_, _, index) = SessionChannel::split_handle(handle);
         if let [_, Some(channel)] = &mut self.channels
             && let Some(tag) = channel.cancel_by_broker(&self.client, index)
         {
             self.writer.end_subscription(&tag);
             let id = tag.get(ID_TAG.len()..).unwrap_or_default();
-            let detail = format!("The broker has ended the subscription '{}'.\n", shown(id));
+            let reason = reason
+                .map(|it| format!(": {}", it.text))
+                .unwrap_or_default();
+            let detail = format!(
+                "The broker has ended the subscription '{}'{reason}.\n",
+                shown(id)
+            );
             self.writer.error(
                 "Server cancelled subscription",
                 &detail,
@@ -265,7 +271,8 @@ impl ClientProtocol for Connection {
 
     fn notify(&mut self, notice: Notice) {
         match notice {
-            Notice::ConsumerCancelled(handle) => self.consumer_cancelled(handle),
+            Notice::ConsumerCancelled(handle) => self.consumer_cancelled(handle, None),
+            Notice::ConsumerFailed(handle, fault) => self.consumer_cancelled(handle, Some(fault)),
             Notice::ChannelFailed(_, fault) | Notice::Close(fault) => {
                 // No frame has caused this ERROR.
                 self.receipt = None;
@@ -280,6 +287,10 @@ impl ClientProtocol for Connection {
             Notice::FreeBuffers => self.steps.shrink_to_fit(),
             Notice::Alarm | Notice::HungUp(_) | Notice::TimedOut(_) | Notice::Tick => {}
         }
+    }
+
+    fn forget_late(&mut self, _: u16, tags: &[u64], _: Reaction) {
+        self.writer.forget(tags);
     }
 
     fn mark_redeliveries(&mut self) {

@@ -64,9 +64,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: ProtocolConnection + ?Sized> Task<S, 
                 interval = interval.min(Duration::from_millis(ms.max(CHECK_INTERVAL_MIN_MS)));
             }
         }
-        if let Some(ms) = self.node.config().queues.consumer_timeout_ms {
-            interval = interval.min(Duration::from_millis((ms / 2).max(500)));
-        }
         interval
     }
 

@@ -421,6 +421,14 @@ impl Connections {
         Self::ask_for_channels(readers.iter().filter_map(|id| self.get(*id)).collect())
     }
 
+    /// Has the connections that read from a queue apply its new policy to their consumers.
+    pub(crate) fn check_consumers_of(&self, queue: u64) {
+        let readers = self.readers.lock().of(queue);
+        for reader in readers.into_iter().filter_map(|id| self.get(id)) {
+            reader.outbox.request_consumer_check();
+        }
+    }
+
     fn ask_for_channels(
         connections: Vec<Arc<ConnectionInfo>>,
     ) -> Vec<(Arc<ConnectionInfo>, Vec<ChannelReport>)> {

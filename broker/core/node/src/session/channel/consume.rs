@@ -1,6 +1,6 @@
 //! Subscribes, cancels and gets, and keeps the channel's consumer table.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use leveret_protocol::field_table::{decode_table, encode_table_body};
@@ -10,10 +10,12 @@ use leveret_queue::{ConsumerSlot, ConsumerSpec, Limiter, Link};
 use leveret_topology::{Name, QueueInfo, Refusal};
 use rustc_hash::FxHashMap;
 
+use super::cancelling::Cancelling;
 use super::credit::Credit;
+use super::deadlines::{Holder, own_timeout_ms};
 use super::settle::Unacked;
 use super::tap::{self, SentMessage};
-use super::{Getter, SessionChannel, stream};
+use super::{Getter, SessionChannel, automatic_acks, stream};
 use crate::clients::pending_reply::{Answer, Question};
 use crate::queues::subscription::{self, Subscription};
 use crate::session::routing::queue_to_consume;
@@ -50,9 +52,15 @@ pub struct Consumer {
     pub no_ack: bool,
     /// The queue is a stream.
     pub is_stream: bool,
+    /// The client sends no acks, so `key-concurrency` forbids the consumer.
+    pub(super) is_automatic: bool,
 }
 
 impl Consumer {
+    pub(super) fn holder(&self) -> Holder {
+        (self.subscription.queue.id.0, self.subscription.slot.key())
+    }
+
     pub(super) fn emit_deleted(&self, client: &ClientSession, channel: u16) {
         crate::session::events::consumer_deleted(
             client,
@@ -76,6 +84,8 @@ pub struct Consumers {
     arguments: FxHashMap<u32, Box<[u8]>>,
     /// The link credit of the consumers that have one, by index.
     pub(super) credits: FxHashMap<u32, Credit>,
+    /// The consumers that the session is cancelling, by index.
+    pub(super) cancelling: BTreeMap<u32, Cancelling>,
 }
 
 impl Consumers {
@@ -119,6 +129,7 @@ impl Consumers {
         self.filters.remove(&index);
         self.arguments.remove(&index);
         self.credits.remove(&index);
+        self.cancelling.remove(&index);
         Some(consumer)
     }
 
@@ -129,6 +140,7 @@ impl Consumers {
         self.filters.clear();
         self.arguments.clear();
         self.credits.clear();
+        self.cancelling.clear();
         self.entries.drain(..).flatten().collect()
     }
 
@@ -151,6 +163,13 @@ impl Consumers {
 
     pub(super) fn count(&self) -> usize {
         self.by_tag.len()
+    }
+
+    /// Iterates over the consumers and their indexes.
+    pub(super) fn indexed(&self) -> impl Iterator<Item = (u32, &Consumer)> {
+        (0..)
+            .zip(&self.entries)
+            .filter_map(|(index, it)| Some((index, it.as_ref()?)))
     }
 
     /// Iterates over the consumers.
@@ -211,6 +230,7 @@ impl SessionChannel {
         credit: Option<&Arc<Limiter>>,
     ) -> Result<Box<[u8]>, Fault> {
         let (tag, name) = (self.admit_consumer(client, request.tag)?, &request.queue);
+        let is_automatic = self.automatic_acks.unwrap_or(request.no_ack);
         // A rerun keeps the index and the queue of the first run, because the name may refer to
         // another queue by now.
         let (index, queue) = match self.attaching.take() {
@@ -219,6 +239,9 @@ impl SessionChannel {
                 let queue = client.authorized(|client| {
                     queue_to_consume(&client.base, &client.session, client.id, name)
                 })?;
+                if is_automatic && let Some(fault) = automatic_acks::refusal(client, &queue) {
+                    return Err(fault);
+                }
                 (self.consumers.next_index(), queue)
             }
         };
@@ -282,6 +305,14 @@ impl SessionChannel {
             self.consumers.arguments.insert(index, arguments.into());
         }
         client.note_reader(&queue);
+        if is_automatic && automatic_acks::refusal(client, &queue).is_some() {
+            // The policy arrived while the consumer was attaching.
+            client.outbox.request_consumer_check();
+        }
+        if !request.no_ack {
+            let own_ms = own_timeout_ms(client, request.arguments);
+            self.watch(client, (queue.id.0, slot.key()), own_ms);
+        }
         let subscription = Subscription { queue, slot };
         self.consumers.put(
             index,
@@ -290,6 +321,7 @@ impl SessionChannel {
                 subscription: subscription.clone(),
                 no_ack: request.no_ack,
                 is_stream: start.is_some(),
+                is_automatic,
             },
         );
         subscription::start(&client.parts.queues, &subscription, now_ms);
@@ -354,6 +386,12 @@ impl SessionChannel {
             })?,
         };
         stream::refuse("basic.get", &queue)?;
+        if no_ack
+            && self.fetching.is_none()
+            && let Some(fault) = automatic_acks::refusal(client, &queue)
+        {
+            return Err(fault);
+        }
         self.fetching = Some(Arc::clone(&queue));
         let now_ms = client.now_ms;
         let holder = match subscription::get_needs_holder(&client.parts.queues, no_ack) {
@@ -470,6 +508,10 @@ impl SessionChannel {
                 slot,
             },
         );
+        if !no_ack {
+            client.note_reader(queue);
+            self.watch(client, (queue.id.0, slot.key()), None);
+        }
         Ok(Some(slot))
     }
 
@@ -483,7 +525,7 @@ impl SessionChannel {
 }
 
 impl ClientSession {
-    /// Records that the connection reads from `queue`, for the listing of that queue.
+    /// Records that the connection reads from `queue`, for its listing and its policy changes.
     fn note_reader(&mut self, queue: &QueueInfo) {
         if self.last_read_queue.replace(queue.id.0) != Some(queue.id.0) {
             self.base

@@ -1,7 +1,10 @@
 //! A session's channel: the scope of consumers, delivery tags, prefetch, confirms and a transaction.
 
+mod automatic_acks;
+mod cancelling;
 mod consume;
 mod credit;
+pub(super) mod deadlines;
 mod deliver;
 mod inspect;
 mod intercept;
@@ -58,6 +61,9 @@ pub struct SessionChannel {
     tx: Option<Box<tx::Tx>>,
     consumers: Consumers,
     tags: Tags<Unacked>,
+    deadlines: deadlines::Deadlines,
+    /// See [`SessionChannel::set_automatic_acks`].
+    automatic_acks: Option<bool>,
     /// Keyed by queue and the `no_ack` flag.
     getters: FxHashMap<(QueueId, bool), Getter>,
     /// The prefetch count for consumers created from now on.
@@ -89,6 +95,8 @@ impl SessionChannel {
             tx: None,
             consumers: Consumers::default(),
             tags: Tags::default(),
+            deadlines: Default::default(),
+            automatic_acks: None,
             getters: FxHashMap::default(),
             prefetch: 0,
             limiter: None,
@@ -144,6 +152,11 @@ impl SessionChannel {
     /// waiting for.
     pub fn has_consumers_or_unacked(&self) -> bool {
         self.consumers.count() > 0 || self.tags.oldest().is_some()
+    }
+
+    /// Whether a delivery awaits its acknowledgement.
+    pub(crate) fn has_unacked(&self) -> bool {
+        self.tags.oldest().is_some()
     }
 
     /// The queue of each consumer.

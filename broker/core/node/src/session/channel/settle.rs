@@ -4,6 +4,7 @@ use leveret_queue::amendment::NOT_FAILED;
 use leveret_queue::{ConsumerSlot, FAILED, QueueId, Settle, Store, UnackedRange};
 use leveret_replication::blocking::run_blocking;
 
+use super::deadlines::Holder;
 use super::{DELIVERY_BYTES, SessionChannel, tap};
 use crate::GroupId;
 use crate::clients::traffic::channel::Flow;
@@ -22,6 +23,12 @@ pub(super) struct Unacked {
     pub group: GroupId,
     /// The time of delivery, in seconds of the node's uptime.
     pub at_s: u32,
+}
+
+impl Unacked {
+    pub fn holder(&self) -> Holder {
+        (self.queue, self.slot.key())
+    }
 }
 
 /// The `modified` outcome of AMQP 1.0.
@@ -46,11 +53,12 @@ impl SessionChannel {
         how: Settle,
     ) -> Result<(), Fault> {
         if let Some(tx) = &mut self.tx {
-            return tx.settle(&mut self.tags, tag, multiple, how);
+            let settled = tx.settle(&mut self.tags, tag, multiple, how);
+            return settled.or_else(|_| self.settle_late(client, tag, multiple, how));
         }
         if !multiple {
             let Some(unacked) = self.tags.take(tag) else {
-                return Err(unknown_tag(tag));
+                return self.check_late(tag);
             };
             add_to_batch(client, &mut self.flow, self.number, how, &unacked);
             return Ok(());
@@ -59,7 +67,7 @@ impl SessionChannel {
     }
 
     /// Tag 0 means all deliveries, even if there are none. As in RabbitMQ, any other tag must
-    /// itself be unacknowledged.
+    /// itself be unacknowledged, or have timed out.
     fn settle_up_to(
         &mut self,
         client: &mut ClientSession,
@@ -78,7 +86,11 @@ impl SessionChannel {
                 add_to_batch(client, flow, number, how, &unacked)
             })
         });
-        if known { Ok(()) } else { Err(unknown_tag(tag)) }
+        if known {
+            Ok(())
+        } else {
+            self.settle_late(client, tag, true, how)
+        }
     }
 
     /// Requeues a delivery that the client could not process. A queue with delayed retry learns
@@ -87,7 +99,9 @@ impl SessionChannel {
         if !client.base.bodies().retries().was_used() {
             return self.settle(client, tag, false, Settle::Requeue);
         }
-        let mut unacked = self.tags.take(tag).ok_or_else(|| unknown_tag(tag))?;
+        let Some(mut unacked) = self.tags.take(tag) else {
+            return self.check_late(tag);
+        };
         if client.base.bodies().retry(unacked.queue).is_some() {
             unacked.number |= FAILED;
         }
@@ -112,7 +126,9 @@ impl SessionChannel {
         tag: u64,
         outcome: Modified<'_>,
     ) -> Result<(), Fault> {
-        let mut unacked = self.tags.take(tag).ok_or_else(|| unknown_tag(tag))?;
+        let Some(mut unacked) = self.tags.take(tag) else {
+            return self.check_late(tag);
+        };
         if !outcome.annotations.is_empty()
             && client.keeps_amendments()
             && let Some(group) = client.parts.queues.group_handle(unacked.group)
@@ -138,7 +154,7 @@ impl SessionChannel {
 }
 
 #[inline]
-fn add_to_batch(
+pub(super) fn add_to_batch(
     client: &mut ClientSession,
     flow: &mut Flow,
     channel: u16,

@@ -9,6 +9,7 @@ use leveret_queue::memory::{Area, Charge};
 use leveret_queue::{FAILED, NewMessage, Settle, Tags, UnackedRange};
 use leveret_topology::QueueInfo;
 
+use super::deadlines::Holder;
 use super::settle::{Unacked, count_ack, unknown_tag};
 use super::{SessionChannel, tap};
 use crate::clients::pending_reply::{Answer, Question};
@@ -142,6 +143,11 @@ impl Tx {
     /// Returns the numbers of uncommitted publishes and settlements.
     pub fn uncommitted(&self) -> (u64, u64) {
         (self.published, self.settled.len() as u64)
+    }
+
+    /// The holder of each delivery that the transaction settles.
+    pub(super) fn holders(&self) -> impl Iterator<Item = Holder> {
+        self.settled.iter().map(|(_, _, unacked)| unacked.holder())
     }
 
     /// Adds a settlement. Its delivery tags become invalid at once.

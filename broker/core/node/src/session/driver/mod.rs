@@ -6,11 +6,13 @@
 //! | call | order |
 //! |---|---|
 //! | `input` | `parse` for each frame until one must wait; `after_input`; submit the batch; confirms |
-//! | `poll` | confirms; `resume`; revoked permissions; deliveries; `after_deliveries`; events; journal wakeup |
-//! | `tick` | a close without a quorum; the consumer timeout; empty buffers |
+//! | `poll` | confirms; `resume`; the check of consumers; revoked permissions; deliveries; `after_deliveries`; `max-bytes`; events; journal wakeup |
+//! | `tick` | a close without a quorum; the timer for the check of consumers; empty buffers |
 
 mod backpressure;
+mod consumers;
 mod protocol;
+mod vhost_block;
 
 use std::io::IoSlice;
 
@@ -25,13 +27,17 @@ use super::{
 use crate::clients::outbox::Event;
 
 pub use backpressure::RESERVED_BYTES_MIN;
-pub use protocol::{ClientProtocol, Notice, OutputRef, Parsed, Status};
+pub use protocol::{ClientProtocol, Notice, OutputRef, Parsed, Reaction, Status};
 
 /// The driver's state of one connection. The session stores it.
 #[derive(Debug)]
 pub(super) struct DriverState {
     /// The reason for the current resource alarm.
     alarm: Option<String>,
+    /// Present while the virtual host is above `max-bytes`.
+    vhost_block: Option<Box<vhost_block::BlockState>>,
+    /// The version of the node's blocks at which `vhost_block` was looked up.
+    vhost_blocks_version: u64,
     /// The next frame is a publish that the alarm blocks.
     is_blocked: bool,
     /// The alarm has changed, so the blocked publish is judged again.
@@ -45,8 +51,8 @@ pub(super) struct DriverState {
     has_skipped_outbox: bool,
     /// It did so although the output was empty, so the deliveries may wait for acks.
     awaits_acks: bool,
-    /// A tick could not check the consumer timeout, because a frame was unfinished.
-    is_timeout_check_due: bool,
+    /// The consumers must be checked as soon as no frame is unfinished.
+    is_consumer_check_due: bool,
     /// Counts the connection's buffers in the memory breakdown.
     charge: Charge,
 }
@@ -55,6 +61,8 @@ impl DriverState {
     pub(super) fn new() -> DriverState {
         DriverState {
             alarm: None,
+            vhost_block: None,
+            vhost_blocks_version: 0,
             is_blocked: false,
             retries_blocked: false,
             body: None,
@@ -62,7 +70,7 @@ impl DriverState {
             has_confirmed_rpc: false,
             has_skipped_outbox: false,
             awaits_acks: false,
-            is_timeout_check_due: false,
+            is_consumer_check_due: false,
             charge: Charge::new(Area::Connections, 0),
         }
     }
@@ -127,7 +135,7 @@ impl<P: ClientProtocol> ProtocolConnection for P {
                 break;
             };
             rest = rest.get(size..).unwrap_or_default();
-            check_timeouts_if_due(self);
+            check_consumers_if_due(self);
         }
         self.after_input();
         let (client, channels, mut encoder) = self.split();
@@ -153,15 +161,19 @@ impl<P: ClientProtocol> ProtocolConnection for P {
         // Resumed steps publish as input does.
         self.client_mut().begin_read();
         self.client_mut().retry_awaited_body();
+        let client = self.client_mut();
+        client.driver.is_consumer_check_due |=
+            client.outbox.has_consumer_check() || client.checks.is_cancelling;
         loop {
             advance(self);
             let may_deliver = self.resume();
-            check_timeouts_if_due(self);
+            check_consumers_if_due(self);
             if self.client().has_rechecks() {
                 recheck_permissions(self);
             }
             deliver(self, may_deliver);
             self.after_deliveries();
+            vhost_block::follow(self);
             if self.client().has_events() {
                 handle_events(self);
             }
@@ -238,6 +250,7 @@ impl<P: ClientProtocol> ProtocolConnection for P {
     fn advance_output(&mut self, count: usize) {
         let (buffer, progress) = self.output();
         progress.advance(buffer, count);
+        self.client_mut().checks.stalled_since_ms = None;
     }
 
     fn discard_output(&mut self) {
@@ -258,8 +271,7 @@ impl<P: ClientProtocol> ProtocolConnection for P {
             self.notify(Notice::NoQuorum);
         }
         self.notify(Notice::Tick);
-        self.client_mut().driver.is_timeout_check_due = true;
-        check_timeouts_if_due(self);
+        self.client_mut().start_check_timer();
         free_buffers(self);
         self.has_output() || self.lifecycle() != Lifecycle::Open
     }
@@ -351,19 +363,9 @@ fn recheck_permissions(protocol: &mut impl ClientProtocol) {
 
 /// Runs after each frame too, because a client that pipelines requests is suspended at every poll.
 #[inline]
-fn check_timeouts_if_due(protocol: &mut impl ClientProtocol) {
-    if protocol.client().driver.is_timeout_check_due {
-        check_timeouts(protocol);
-    }
-}
-
-#[cold]
-fn check_timeouts(protocol: &mut impl ClientProtocol) {
-    if !is_suspended(protocol) {
-        let (client, channels, _) = protocol.split();
-        client.driver.is_timeout_check_due = false;
-        let timed_out = client.timed_out_channels(channels);
-        fail_channels(protocol, timed_out);
+fn check_consumers_if_due(protocol: &mut impl ClientProtocol) {
+    if protocol.client().driver.is_consumer_check_due {
+        consumers::check(protocol);
     }
 }
 

@@ -64,6 +64,20 @@ pub trait ClientProtocol: Send {
     /// Does the work that the deliveries and confirms of a poll have caused.
     fn after_deliveries(&mut self) {}
 
+    /// How the protocol expresses `consumer-timeout-action` for the consumer with this tag: `cancel`
+    /// if `cancels`, or else `requeue`.
+    fn timeout_reaction(&self, cancels: bool, _consumer_tag: &[u8]) -> Reaction {
+        if cancels {
+            Reaction::Cancel
+        } else {
+            Reaction::Requeue
+        }
+    }
+
+    /// Updates the protocol's state for late deliveries that are about to be requeued. Their tags
+    /// ascend. The channel ignores a later settlement of them.
+    fn forget_late(&mut self, _channel: u16, _tags: &[u64], _reaction: Reaction) {}
+
     /// Adds the protocol's own state to the notes of its channels, before they report.
     fn before_report(&self) {}
 
@@ -76,6 +90,19 @@ pub trait ClientProtocol: Send {
     fn withholds_credit(&self) -> bool {
         false
     }
+}
+
+/// What happens to a consumer that has exceeded its timeout. Its late deliveries are requeued.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Reaction {
+    /// Its channel is closed with [`Notice::ChannelFailed`].
+    Close,
+    /// It is cancelled with [`Notice::ConsumerFailed`].
+    Cancel,
+    /// The protocol withholds its credit until the client has settled the late deliveries.
+    Suspend,
+    /// It continues.
+    Requeue,
 }
 
 /// The two parts of an [`Output`](crate::session::Output).
@@ -126,6 +153,8 @@ pub enum Notice {
     /// The broker has cancelled the consumer with this [handle](SessionChannel::split_handle). All
     /// its deliveries are encoded.
     ConsumerCancelled(u64),
+    /// Like `ConsumerCancelled`, for a consumer timeout or for forbidden automatic acks.
+    ConsumerFailed(u64, Fault),
     /// The channel with this number must be closed: it has exceeded the consumer timeout, or lost
     /// the permission to read a queue.
     ChannelFailed(u16, Fault),

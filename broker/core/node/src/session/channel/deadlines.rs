@@ -1,0 +1,207 @@
+//! The consumer timeout: finds a channel's late deliveries, and takes them from their consumers.
+//!
+//! The client's node keeps the deadlines, so a change of leader does not move them. The queue sees
+//! an ordinary requeue. A redelivery has a new tag, which a late settlement therefore cannot name.
+
+use std::collections::BTreeMap;
+
+use leveret_protocol::{FieldTable, FieldValue};
+use leveret_queue::{FAILED, QueueId, Settle};
+use leveret_replication::blocking::run_blocking;
+use leveret_topology::{Name, TimeoutAction};
+use rustc_hash::FxHashMap;
+
+use super::settle::{add_to_batch, unknown_tag};
+use super::{DELIVERY_BYTES, SessionChannel};
+use crate::session::{ClientSession, Fault};
+
+/// Added to each deadline. A delivery has only the whole second in which its poll began.
+const MARGIN_MS: u64 = 1100;
+/// The number of timeouts of ended consumers at which a check is scheduled to drop them.
+const ENDED_MAX: usize = 1024;
+
+/// A queue, and the key of the consumer slot that holds deliveries there.
+pub(super) type Holder = (QueueId, u64);
+
+/// A channel's state for the consumer timeout.
+#[derive(Debug, Default)]
+pub(super) struct Deadlines {
+    /// Each `x-consumer-timeout`. It outlives its consumer while that has unacked deliveries.
+    own_ms: FxHashMap<Holder, u64>,
+    /// The highest tag that has timed out, or 0. The settlement of an unknown tag up to this one is
+    /// ignored, so a late delivery takes no memory.
+    last_late_tag: u64,
+    /// The timeout of the latest delivery that was requeued.
+    exceeded_ms: Option<u64>,
+}
+
+/// The late deliveries of one consumer or getter.
+#[derive(Debug)]
+pub(in crate::session) struct Late {
+    /// The consumer's index; `None` for a get, or if the consumer has ended.
+    pub consumer: Option<u32>,
+    pub queue: Name,
+    pub action: TimeoutAction,
+    pub timeout_ms: u64,
+    /// The delivery tags, in ascending order.
+    pub tags: Vec<u64>,
+}
+
+/// Reads a consumer's `x-consumer-timeout`. An invalid one is no error, because earlier releases
+/// accepted any value.
+pub(super) fn own_timeout_ms(client: &ClientSession, arguments: &FieldTable) -> Option<u64> {
+    let timeout_ms = match arguments.get("x-consumer-timeout")? {
+        FieldValue::LongStr(digits) => str::from_utf8(digits).ok().and_then(|it| it.parse().ok()),
+        value => value.as_integer().and_then(|it| it.try_into().ok()),
+    };
+    if timeout_ms.is_none() {
+        tracing::warn!(
+            connection = client.log_name(),
+            "ignored a consumer's invalid x-consumer-timeout; the queue's timeout applies. Set a \
+             whole number of milliseconds"
+        );
+    }
+    timeout_ms
+}
+
+impl Deadlines {
+    /// The consumer's timeout overrides the queue's, and that the configured one, even if it is
+    /// longer (RabbitMQ 4.3). Only the configured one applies after the queue is deleted.
+    fn timeout_ms(&self, client: &ClientSession, holder: Holder) -> Option<u64> {
+        let (topology, own_ms) = (client.base.topology(), self.own_ms.get(&holder).copied());
+        let queue = topology.queue_by_id(leveret_topology::QueueId(holder.0));
+        let timeout_ms = queue.and_then(|queue| own_ms.or(queue.settings.consumer_timeout_ms));
+        timeout_ms.or(client.config().queues.consumer_timeout_ms)
+    }
+}
+
+/// The uptime from which a delivery is late. `None` means no timeout.
+fn deadline_ms(delivered_s: u32, timeout_ms: Option<u64>) -> u64 {
+    (u64::from(delivered_s) * 1000 + MARGIN_MS).saturating_add(timeout_ms.unwrap_or(u64::MAX))
+}
+
+impl SessionChannel {
+    /// Starts the checks for a new consumer or getter with manual acks.
+    pub(super) fn watch(
+        &mut self,
+        client: &mut ClientSession,
+        holder: Holder,
+        own_ms: Option<u64>,
+    ) {
+        self.deadlines.own_ms.extend(own_ms.map(|ms| (holder, ms)));
+        let timeout_ms = match self.deadlines.own_ms.len() > self.consumers.count() + ENDED_MAX {
+            true => Some(0),
+            false => self.deadlines.timeout_ms(client, holder),
+        };
+        client.schedule_check(deadline_ms(client.uptime_s, timeout_ms));
+    }
+
+    /// Returns the late deliveries, and schedules the next check.
+    pub(in crate::session) fn find_late(&mut self, client: &mut ClientSession) -> Vec<Late> {
+        let manual = self.consumers.indexed().filter(|(_, it)| !it.no_ack);
+        let consumers: FxHashMap<_, _> = manual.map(|(index, it)| (it.holder(), index)).collect();
+        let getters = self.getters.iter().filter(|((_, no_ack), _)| !no_ack);
+        let getters = getters.map(|((queue, _), it)| (*queue, it.slot.key()));
+        // A rollback makes these deliveries unacked again.
+        let uncommitted = self.tx.iter().flat_map(|tx| tx.holders());
+
+        let mut timeouts = FxHashMap::default();
+        let mut timeout_of = |holder| {
+            let known = timeouts.entry(holder);
+            *known.or_insert_with(|| self.deadlines.timeout_ms(client, holder))
+        };
+        let holders = consumers.keys().copied().chain(getters).chain(uncommitted);
+        let mut next_ms = deadline_ms(client.uptime_s, holders.filter_map(&mut timeout_of).min());
+        let (now_ms, mut late) = (client.uptime_ms(), BTreeMap::<Holder, Vec<u64>>::new());
+        run_blocking(self.tags.len() * DELIVERY_BYTES, || {
+            for (tag, unacked) in self.tags.iter() {
+                match deadline_ms(unacked.at_s, timeout_of(unacked.holder())) {
+                    ms if ms > now_ms => next_ms = next_ms.min(ms),
+                    _ => late.entry(unacked.holder()).or_default().push(tag),
+                }
+            }
+        });
+        (self.deadlines.own_ms).retain(|holder, _| timeouts.contains_key(holder));
+        client.schedule_check(next_ms);
+
+        let describe = |(holder, tags): (Holder, _)| {
+            let topology = client.base.topology();
+            let queue = topology.queue_by_id(leveret_topology::QueueId(holder.0));
+            Late {
+                consumer: consumers.get(&holder).copied(),
+                queue: queue.map(|it| it.name.clone()).unwrap_or_default(),
+                action: queue.map_or(TimeoutAction::Close, |it| {
+                    topology.dispatch(it).timeout_action
+                }),
+                timeout_ms: timeouts.get(&holder).copied().flatten().unwrap_or_default(),
+                tags,
+            }
+        };
+        late.into_iter().map(describe).collect()
+    }
+
+    /// Adds the requeue of late deliveries to the batch, even in a transaction.
+    pub(in crate::session) fn requeue_late(&mut self, client: &mut ClientSession, late: &Late) {
+        self.deadlines.exceeded_ms = Some(late.timeout_ms);
+        // As in RabbitMQ 4.3, `cancel` counts no failed delivery.
+        let flag = if late.action == TimeoutAction::Requeue {
+            FAILED
+        } else {
+            0
+        };
+        run_blocking(late.tags.len() * DELIVERY_BYTES, || {
+            for &tag in &late.tags {
+                if let Some(mut unacked) = self.tags.take(tag) {
+                    unacked.number |= flag;
+                    add_to_batch(
+                        client,
+                        &mut self.flow,
+                        self.number,
+                        Settle::Requeue,
+                        &unacked,
+                    );
+                    self.deadlines.last_late_tag = self.deadlines.last_late_tag.max(tag);
+                }
+            }
+        });
+    }
+
+    /// Fails if a client with late deliveries has read nothing for another timeout. Redeliveries
+    /// would otherwise stay in its outbox, where they have no deadline.
+    pub(in crate::session) fn check_stall(&self, client: &ClientSession) -> Result<(), Fault> {
+        match (client.checks.stalled_since_ms, self.deadlines.exceeded_ms) {
+            (Some(since_ms), Some(ms))
+                if client.now_ms.saturating_sub(since_ms) > ms.max(MARGIN_MS) =>
+            {
+                Err(client.timeout_fault(self.number, self.deadlines.last_late_tag, ms))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Accepts the settlement of an unknown tag only if its delivery may have timed out.
+    #[cold]
+    pub(super) fn check_late(&self, tag: u64) -> Result<(), Fault> {
+        match (1..=self.deadlines.last_late_tag).contains(&tag) {
+            true => Ok(()),
+            false => Err(unknown_tag(tag)),
+        }
+    }
+
+    /// Settles an unknown tag. With `multiple`, a late one still covers the earlier deliveries.
+    #[cold]
+    pub(super) fn settle_late(
+        &mut self,
+        client: &mut ClientSession,
+        tag: u64,
+        multiple: bool,
+        how: Settle,
+    ) -> Result<(), Fault> {
+        self.check_late(tag)?;
+        let earlier = self.tags.iter().take_while(|it| multiple && it.0 < tag);
+        match earlier.last().map(|it| it.0) {
+            Some(last) => self.settle(client, last, true, how),
+            None => Ok(()),
+        }
+    }
+}

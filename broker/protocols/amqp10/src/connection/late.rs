@@ -1,0 +1,56 @@
+//! Deliveries that have exceeded the consumer timeout, and that the broker has requeued.
+
+use leveret_amqp10_codec::Value::{Bool, Encoded, Null, Uint};
+use leveret_amqp10_codec::descriptor::DISPOSITION;
+use leveret_amqp10_codec::put_frame;
+use leveret_node::session::{ClientSession, Output, SessionChannel};
+
+use crate::link::{Link, consumer_tag};
+use crate::session::{RELEASED, Session};
+
+/// Gives the deliveries with the ascending `tags` the outcome `released`. With `suspends` they stay
+/// unsettled, and their link gets no messages until the client settles them (RabbitMQ 4.3).
+pub(super) fn release(
+    session: &mut Session,
+    open: &mut SessionChannel,
+    client: &ClientSession,
+    out: &mut Output,
+    tags: &[u64],
+    suspends: bool,
+) {
+    session.unsettled.retain(|&number, (handle, tag)| {
+        if tags.binary_search(tag).is_err() {
+            return true;
+        }
+        let fields = [
+            Bool(false),
+            Uint(number as u32),
+            Null,
+            Bool(!suspends),
+            Encoded(RELEASED),
+        ];
+        put_frame(out.buffer(), session.channel, DISPOSITION, &fields);
+        if suspends && let Some(Link::Outgoing(link)) = session.links.get_mut(handle) {
+            link.late.push(number);
+            session.has_suspended = true;
+            open.set_credit(client, &consumer_tag(*handle), 0);
+        }
+        suspends
+    });
+}
+
+/// Returns the credit to the suspended links whose late deliveries are all settled.
+#[cold]
+pub(super) fn resume(session: &mut Session, open: &mut SessionChannel, client: &ClientSession) {
+    session.has_suspended = false;
+    let is_settled = |number: &mut u64| !session.unsettled.contains_key(number);
+    for (&handle, link) in &mut session.links {
+        if let Link::Outgoing(link) = link
+            && !link.late.is_empty()
+        {
+            while link.late.pop_if(is_settled).is_some() {}
+            session.has_suspended |= !link.late.is_empty();
+            open.set_credit(client, &consumer_tag(handle), link.queue_credit());
+        }
+    }
+}
