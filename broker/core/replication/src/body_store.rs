@@ -26,6 +26,7 @@ use parking_lot::Mutex;
 use crate::Pins;
 use crate::budget::MemoryBudget;
 use crate::damage::ReadFailures;
+use crate::dispatch_rules::DispatchRules;
 use crate::index::IndexStore;
 use crate::reader::Reader;
 use crate::retries::Retries;
@@ -61,6 +62,7 @@ pub struct BodyStore {
     /// How often a queue has dropped the annotations of a consumer.
     annotations_dropped: AtomicU64,
     retries: Retries,
+    dispatch: DispatchRules,
     discards: Mutex<leveret_queue::Discards>,
 }
 
@@ -124,6 +126,7 @@ impl BodyStore {
             counts_ahead: AtomicBool::new(false),
             annotations_dropped: AtomicU64::new(0),
             retries: Retries::default(),
+            dispatch: DispatchRules::default(),
             discards: Mutex::default(),
             fatal,
             read_failures: ReadFailures::default(),
@@ -159,6 +162,11 @@ impl BodyStore {
     /// The queues' settings of delayed retry.
     pub fn retries(&self) -> &Retries {
         &self.retries
+    }
+
+    /// The queues' rules for message keys, rates and backoff.
+    pub fn dispatch(&self) -> &DispatchRules {
+        &self.dispatch
     }
 
     /// Adds the messages that a group's queues have discarded to the node's counts.
@@ -422,6 +430,14 @@ impl Store for BodyStore {
         store
             .is_none_or(|it| it.data_version() >= V5)
             .then_some(retry)
+    }
+
+    fn dispatch_rules(&self, queue: QueueId) -> leveret_queue::dispatch::Rules {
+        self.dispatch.get(queue)
+    }
+
+    fn key_indexes_are_full(&self) -> bool {
+        self.budget.key_indexes_are_full()
     }
 
     fn resends_expired(&self, queue: QueueId) -> bool {

@@ -52,6 +52,11 @@ impl MemoryBudget {
         Area::Deduplication.bytes() as u64 >= limit
     }
 
+    /// Whether the indexes of message keys, which cannot move to disk, use a third of the watermark.
+    pub(crate) fn key_indexes_are_full(&self) -> bool {
+        Area::MessageKeys.bytes() as u64 >= (self.watermark() / 3).max(16 << 20)
+    }
+
     /// Whether the process uses more memory than the budget.
     #[inline]
     pub fn is_exceeded(&self) -> bool {

@@ -73,6 +73,7 @@ mod compat;
 mod credit;
 pub mod damage;
 pub mod digests;
+pub mod dispatch_rules;
 pub mod index;
 pub mod leader;
 mod live;

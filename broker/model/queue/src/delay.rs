@@ -86,6 +86,19 @@ impl Retry {
         let delay_ms = self.min_ms.saturating_mul(failures.max(1).into());
         delay_ms.min(self.max_ms)
     }
+
+    /// The delay of message `seq` after `requeues` requeues, with exponential backoff. The jitter
+    /// adds up to half, and spreads messages that failed together even at the longest delay.
+    pub(crate) fn exponential_ms(&self, requeues: u32, seq: Seq) -> u64 {
+        let doubled_ms = self
+            .min_ms
+            .saturating_mul(2_u64.saturating_pow(requeues.max(1) - 1));
+        let high_ms = doubled_ms.saturating_add(doubled_ms / 2).min(self.max_ms);
+        let low_ms = (high_ms - high_ms / 3).max(self.min_ms).min(high_ms);
+        // Fibonacci hashing spreads consecutive numbers evenly.
+        let fraction = (seq ^ u64::from(requeues) << 32).wrapping_mul(0x9E37_79B9_7F4A_7C15);
+        low_ms + ((u128::from(high_ms - low_ms) * u128::from(fraction)) >> 64) as u64
+    }
 }
 
 #[cfg(test)]

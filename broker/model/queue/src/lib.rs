@@ -22,6 +22,7 @@ mod consumer;
 pub mod dedup;
 mod delay;
 mod discards;
+pub mod dispatch;
 pub mod entry;
 #[doc(hidden)]
 pub mod fuzzing;

@@ -233,6 +233,16 @@ pub trait Store: Send + Sync {
         None
     }
 
+    /// The rules of a queue. It asks before its first run, and after [`crate::Machine::update`].
+    fn dispatch_rules(&self, _queue: QueueId) -> crate::dispatch::Rules {
+        crate::dispatch::Rules::default()
+    }
+
+    /// Whether the indexes of message keys use all the memory that they may.
+    fn key_indexes_are_full(&self) -> bool {
+        false
+    }
+
     /// Whether a message that a consumer has returned to this queue outlives its own expiration.
     /// The queue's `message-ttl` still applies.
     fn resends_expired(&self, _queue: QueueId) -> bool {

@@ -21,9 +21,11 @@ pub enum Area {
     Transactions,
     /// The keys that queues have seen, and the leaders' indexes of them.
     Deduplication,
+    /// The leaders' indexes of message keys.
+    MessageKeys,
 }
 
-static BYTES: [AtomicUsize; 6] = [const { AtomicUsize::new(0) }; 6];
+static BYTES: [AtomicUsize; 7] = [const { AtomicUsize::new(0) }; 7];
 
 impl Area {
     /// The sum of this area's charges, in bytes.

@@ -5,11 +5,13 @@
 //! `beside` to `late`. Deliveries come only from the head, so they precede the tail. The exception
 //! is a message that a reattaching consumer reclaims from the tail; if requeued, it goes to
 //! `beside`.
+//! In a queue with message keys, any message can be delivered next; see `keyed`.
 //!
 //! A stream is entirely in the tail, except for the oldest messages, which are loaded for retention
 //! checks.
 
 mod hot;
+mod keyed;
 mod level;
 mod lost;
 mod order;
@@ -32,6 +34,7 @@ use self::refill::{REFILL_GROWTH, REFILL_MESSAGES};
 pub(crate) use self::seek::Seek;
 pub(crate) use self::shed::shrink;
 pub(crate) use self::slice::{ByTime, read_run};
+use crate::dispatch::Dispatch;
 use crate::{Location, QueueId, RunSet, Seq, Store, StoreError};
 
 /// All ready messages of a queue, by priority level.
@@ -46,6 +49,8 @@ pub(crate) struct Ready {
     barrier: Location,
     /// Set in a queue that behaves as in RabbitMQ 4.
     order: Option<Box<order::Order>>,
+    /// Set in a queue with [rules](crate::dispatch::Rules). Its key index overrides `order`.
+    pub dispatch: Option<Box<Dispatch>>,
 }
 
 impl Ready {
@@ -57,6 +62,7 @@ impl Ready {
             bytes: 0,
             barrier: Location::START,
             order: None,
+            dispatch: None,
         }
     }
 
@@ -124,7 +130,7 @@ impl Ready {
             claimable,
             level: priority,
         };
-        level.push_behind(queue, hot, store, barrier)
+        level.push_behind(queue, hot, store, |_| barrier)
     }
 
     /// Whether the next transient message of this level goes straight to the pager.
@@ -132,9 +138,13 @@ impl Ready {
     pub fn pages_next(&self, level: u8, store: &dyn Store) -> bool {
         let level = self.levels.get(usize::from(level));
         level.is_some_and(|level| !level.takes(false, store) && level.late.is_empty())
+            && self.key_index().is_none()
     }
 
     pub fn put_back(&mut self, hot: Hot) {
+        if let Some(index) = self.key_index_mut() {
+            index.put_back(&hot);
+        }
         self.messages += 1;
         self.bytes += u64::from(hot.size);
         self.level_mut(hot.level).put_back(hot);
@@ -149,6 +159,9 @@ impl Ready {
                 false => back.extract_if(.., |hot| is_here(hot)).collect(),
             };
             self.messages += here.len() as u64;
+            if let Some(index) = self.dispatch.as_mut().and_then(|it| it.index.as_mut()) {
+                here.iter().rev().for_each(|hot| index.put_back(hot));
+            }
             self.bytes += here.iter().map(|hot| u64::from(hot.size)).sum::<u64>();
             level.put_all_back(here);
         }
@@ -159,6 +172,9 @@ impl Ready {
     /// The sequence number of [`Ready::front`], without a disk read.
     #[inline]
     pub fn next_seq(&self) -> Option<Seq> {
+        if let Some(index) = self.key_index() {
+            return index.next();
+        }
         if self.is_rabbitmq_4() {
             return self.choose().map(|(seq, _)| seq);
         }
@@ -169,6 +185,15 @@ impl Ready {
     /// The next message, with its body.
     #[inline]
     pub fn front(&mut self, ctx: &Refill<'_>) -> Result<Option<&Hot>, StoreError> {
+        match self.key_index() {
+            Some(_) => self.front_keyed(ctx),
+            None => self.first(ctx),
+        }
+    }
+
+    /// The message that would be next without keys, with its body.
+    #[inline]
+    pub fn first(&mut self, ctx: &Refill<'_>) -> Result<Option<&Hot>, StoreError> {
         if self.is_rabbitmq_4() {
             return self.front_chosen(ctx);
         }
@@ -185,6 +210,15 @@ impl Ready {
     /// stack costs a stall per message.
     #[inline(always)]
     pub fn pop(&mut self) -> Option<Hot> {
+        match self.dispatch {
+            Some(_) => self.pop_by_rules(),
+            None => self.pop_first(),
+        }
+    }
+
+    /// Removes the message that [`Ready::first`] returned. It does not count towards a rate.
+    #[inline(always)]
+    pub fn pop_first(&mut self) -> Option<Hot> {
         if self.is_rabbitmq_4() {
             return self.pop_chosen();
         }
@@ -242,6 +276,9 @@ impl Ready {
                 self.bytes = self.bytes.saturating_sub(u64::from(hot.size));
                 return Ok(Some(hot));
             }
+        }
+        if self.key_index().is_some() && self.front_keyed(ctx)?.is_some_and(&mut expired) {
+            return Ok(self.pop_keyed());
         }
         Ok(None)
     }

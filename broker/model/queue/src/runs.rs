@@ -33,7 +33,7 @@ pub struct Run {
 
 impl Run {
     /// The run of one message.
-    fn single(seq: Seq, location: Location) -> Run {
+    pub(crate) fn single(seq: Seq, location: Location) -> Run {
         Run {
             first: seq,
             location,
@@ -351,6 +351,11 @@ impl RunSet {
                 plain::remove(runs, seq, seq + 1);
                 plain::insert(runs, seq, to, barrier)
             })
+    }
+
+    /// Makes a run begin with message `seq`, whose record is at `location`.
+    pub(crate) fn split_run(&mut self, seq: Seq, location: Location) {
+        self.edit(seq, |runs| plain::split(runs, seq, location));
     }
 
     /// Applies `change` to the runs among which `seq` belongs.

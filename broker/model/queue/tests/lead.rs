@@ -1285,3 +1285,37 @@ fn dead_letters_of_the_previous_leader_do_not_fill_the_queue() {
         );
     }
 }
+
+#[test]
+fn next_message_of_a_key_waits_until_the_settle_is_committed() {
+    for how in [Settle::Ack, Settle::Drop] {
+        let mut group = Group::new(Settings {
+            dead_letter: true,
+            ..Settings::default()
+        });
+        let rules = crate::common::by_routing_key(|it| it.concurrency = Some(1));
+        *group.store.rules.lock().unwrap() = rules;
+        group.machine.update(Q, group.settings, 0);
+        let link = FakeLink::new(1 << 20);
+        let slot = group.machine.consume(Q, spec(&link, 1), 0);
+        group.publish(0..2);
+        assert_eq!(link.take().len(), 1);
+        group.call(|m, now, s, e| {
+            m.settle_seqs(
+                Q,
+                slot,
+                &[SeqRange {
+                    number: 1,
+                    first: 1,
+                    count: 1,
+                }],
+                how,
+                now,
+                s,
+                e,
+            );
+            assert!(link.take().is_empty() && e.is_awaited);
+        });
+        assert_eq!(link.take().len(), 1);
+    }
+}

@@ -4,6 +4,7 @@ mod common;
 mod dead_letters;
 mod entry_format;
 mod failover;
+mod keys;
 mod lead;
 mod picks;
 mod random_commands;

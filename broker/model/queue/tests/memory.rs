@@ -139,6 +139,53 @@ fn a_deep_backlog_costs_runs() {
     assert!(bytes < 100_000, "{bytes} bytes for a million messages");
 }
 
+#[test]
+fn key_index_takes_32_bytes_a_message_and_150_a_key() {
+    const MESSAGES: u64 = 100_000;
+    let bytes = |keys: u64| {
+        let store = common::FakeStore::default();
+        store.tight.store(true, std::sync::atomic::Ordering::SeqCst);
+        *store.rules.lock().unwrap() = common::by_routing_key(|it| it.concurrency = Some(1));
+        let (mut machine, mut effects) = (Machine::new(0), Effects::default());
+        machine.create(Q, durable(), 0);
+        machine.run(Q, 0, &store, &mut effects);
+        let before = heap();
+        for first in (0..MESSAGES).step_by(500) {
+            let mut builder = EntryBuilder::default();
+            for number in first..first + 500 {
+                let key = format!("customer-{:07}", number % keys);
+                let routing_key = key.as_bytes();
+                builder.enqueue(
+                    &[Q],
+                    &leveret_queue::NewMessage {
+                        routing_key,
+                        ..message(&[])
+                    },
+                    true,
+                );
+            }
+            machine.admit(&mut builder, 0, &store, &mut effects);
+            let applied = machine.apply(
+                &builder.finish(None),
+                Location(first * 100),
+                0,
+                &store,
+                &mut effects,
+            );
+            assert_eq!(applied, Ok(()));
+        }
+        let summary = machine.queue(Q).unwrap().key_summary().unwrap();
+        assert_eq!((summary.keys, summary.unindexed), (keys, 0));
+        (heap() - before) as u64 / MESSAGES
+    };
+    let each_message = bytes(1);
+    let each_key = bytes(MESSAGES) - each_message;
+    assert!(
+        each_message <= 32 && each_key <= 150,
+        "{each_message} and {each_key} bytes"
+    );
+}
+
 /// Publishes in turn to `queues` queues, so far apart that each message is a run of its own.
 fn interleave(machine: &mut Machine, replica: &mut Replica, queues: u64, turns: u64) {
     for turn in 0..turns {

@@ -322,7 +322,7 @@ pub struct DeleteVhost {
 pub struct SetVhostLimits {
     /// The vhost.
     pub vhost: Name,
-    /// `max-connections` and `max-queues`. A missing or negative value means no limit.
+    /// `max-connections`, `max-queues` and `max-bytes`. A missing or negative value means no limit.
     pub limits: Map<String, Value>,
 }
 

@@ -26,6 +26,7 @@ mod dedup;
 mod defaults;
 mod definitions;
 mod delay;
+mod dispatch;
 mod durability;
 mod incoming;
 mod limits;
@@ -65,7 +66,8 @@ pub use definitions::{
     hide_passwords, keep_passwords, plan_import, table_from_json,
 };
 pub use delay::{DELAY_HEADER, DelayedRetry, delay_ms};
-pub use limits::VhostLimits;
+pub use dispatch::{Dispatch, MessageKey, TimeoutAction};
+pub use limits::{AllVhostLimits, VhostLimits};
 pub use model::{
     Arguments, Binding, BindingId, DeadLetterStrategy, Destination, EffectiveQueueSettings,
     ExchangeInfo, ExchangePlugin, ExchangeType, ForgottenNode, Formed, HaMode, Key, Name, NodeInfo,

@@ -4,12 +4,16 @@ use leveret_protocol::ReplyCode;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
+use crate::command::Command;
+use crate::ops::VHOST_LIMITS;
 use crate::ops::ending::is_ownerless;
 use crate::refusal::Refusal;
 use crate::state::{Topology, VHost};
 use crate::term;
 
-/// The limits of a vhost. `None` or a negative number means no limit.
+const MAX_BYTES: &str = "max-bytes";
+
+/// The limits that a vhost also has in RabbitMQ. `None` or a negative number means no limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct VhostLimits {
     /// The maximum number of open connections.
@@ -33,14 +37,36 @@ impl VhostLimits {
     pub fn is_empty(&self) -> bool {
         *self == VhostLimits::default()
     }
+}
+
+/// All limits of a vhost. They serialize as the value of the parameter `vhost-limits`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct AllVhostLimits {
+    #[serde(flatten)]
+    pub(crate) counts: VhostLimits,
+    #[serde(rename = "max-bytes", default, skip_serializing_if = "Option::is_none")]
+    max_bytes: Option<i64>,
+}
+
+impl AllVhostLimits {
+    /// Whether there is no limit at all.
+    pub fn is_empty(&self) -> bool {
+        *self == AllVhostLimits::default()
+    }
+
+    /// The body bytes in all queues of the vhost above which its publishers are blocked.
+    pub fn max_bytes(&self) -> Option<u64> {
+        u64::try_from(self.max_bytes?).ok()
+    }
 
     /// Parses limits from a JSON object. Fails on an unknown key or a value that is not an integer.
-    pub(crate) fn from_json(limits: &Map<String, Value>) -> Result<VhostLimits, String> {
-        let mut out = VhostLimits::default();
+    pub(crate) fn from_json(limits: &Map<String, Value>) -> Result<AllVhostLimits, String> {
+        let mut out = AllVhostLimits::default();
         for (name, value) in limits {
             let slot = match name.as_str() {
-                "max-connections" => &mut out.max_connections,
-                "max-queues" => &mut out.max_queues,
+                "max-connections" => &mut out.counts.max_connections,
+                "max-queues" => &mut out.counts.max_queues,
+                MAX_BYTES => &mut out.max_bytes,
                 _ => {
                     let pair = format!(
                         "{{{},{}}}",
@@ -62,6 +88,19 @@ impl VhostLimits {
     }
 }
 
+impl Command {
+    /// Whether the command names the vhost limit `max-bytes`, which needs cluster version 7.
+    pub(crate) fn sets_max_bytes(&self) -> bool {
+        match self {
+            Command::SetVhostLimits(set) => set.limits.contains_key(MAX_BYTES),
+            Command::SetParameter(set) => {
+                set.component == VHOST_LIMITS && set.value.get(MAX_BYTES).is_some()
+            }
+            _ => false,
+        }
+    }
+}
+
 /// Returns the limit if `in_use` has reached it.
 fn reached(limit: Option<i64>, in_use: u64) -> Option<i64> {
     limit.filter(|limit| u64::try_from(*limit).is_ok_and(|limit| in_use >= limit))
@@ -73,7 +112,7 @@ impl Topology {
         let of_vhost = self
             .vhosts
             .get(vhost)
-            .and_then(|v| v.limits.max_connections);
+            .and_then(|v| v.limits().max_connections);
         let of_user = self.users.get(user).and_then(|u| u.limits.max_connections);
         // A limit of zero refuses every connection, so it needs no count.
         of_vhost.max(of_user).is_some_and(|limit| limit > 0)
@@ -95,7 +134,7 @@ impl Topology {
             .vhosts
             .get(vhost)
             .ok_or_else(|| Refusal::no_vhost(vhost))?
-            .limits;
+            .limits();
         if let Some(limit) = reached(limits.max_connections, in_vhost) {
             let text = format!(
                 "access to vhost '{vhost}' refused for user '{user}': connection limit ({limit}) \
@@ -141,6 +180,11 @@ impl Topology {
 }
 
 impl VHost {
+    /// Its limits, including `max-bytes`.
+    pub fn all_limits(&self) -> AllVhostLimits {
+        self.limits
+    }
+
     /// The number of exchanges, including the predeclared ones.
     pub fn exchange_count(&self) -> usize {
         self.exchanges.len()
@@ -155,8 +199,8 @@ impl VHost {
                 .filter(|it| !is_ownerless(&it.name))
                 .count()
         };
-        let limit = reached(self.limits.max_queues, self.queues.len() as u64);
-        match limit.and_then(|_| reached(self.limits.max_queues, declared() as u64)) {
+        let limit = reached(self.limits().max_queues, self.queues.len() as u64);
+        match limit.and_then(|_| reached(self.limits().max_queues, declared() as u64)) {
             None => Ok(()),
             Some(limit) => Err(Refusal::precondition(format!(
                 "cannot declare queue '{queue}': queue limit in vhost '{}' ({limit}) is reached",

@@ -192,9 +192,9 @@ impl VHost {
         self.protected_from_deletion
     }
 
-    /// Its limits.
+    /// Its limits on connections and queues.
     pub fn limits(&self) -> VhostLimits {
-        self.limits
+        self.limits.counts
     }
 
     /// Number of queues.

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::access::{TopicPermissions, User, UserPermissions};
-use crate::limits::VhostLimits;
+use crate::limits::AllVhostLimits;
 use crate::model::{
     Arguments, Binding, Destination, ExchangeInfo, ExchangeType, ForgottenNode, Formed, Marks,
     Name, NodeInfo, OwnerId, PluginRecord, QueueId, QueueInfo, QueueType,
@@ -69,7 +69,7 @@ struct VhostRecord {
     #[serde(default)]
     protected_from_deletion: bool,
     #[serde(default)]
-    limits: VhostLimits,
+    limits: AllVhostLimits,
     #[serde(default)]
     permissions: BTreeMap<Name, UserPermissions>,
     #[serde(default)]

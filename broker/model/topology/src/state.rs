@@ -16,7 +16,7 @@ use serde_json::Value;
 
 use crate::access::{TopicPermissions, User, UserPermissions};
 use crate::incoming::Incoming;
-use crate::limits::VhostLimits;
+use crate::limits::AllVhostLimits;
 use crate::model::{
     Binding, BindingId, Destination, EffectiveQueueSettings, ExchangeInfo, ForgottenNode, Formed,
     Name, NodeInfo, OwnerId, QueueId, QueueInfo, QueueType,
@@ -57,7 +57,7 @@ pub struct VHost {
     pub(crate) default_queue_type: Option<QueueType>,
     pub(crate) tracing: bool,
     pub(crate) protected_from_deletion: bool,
-    pub(crate) limits: VhostLimits,
+    pub(crate) limits: AllVhostLimits,
     /// By user.
     pub(crate) permissions: BTreeMap<Name, UserPermissions>,
     /// By user and exchange.
@@ -120,7 +120,7 @@ impl VHost {
             default_queue_type: None,
             tracing: false,
             protected_from_deletion: false,
-            limits: VhostLimits::default(),
+            limits: AllVhostLimits::default(),
             permissions: BTreeMap::new(),
             topic_permissions: BTreeMap::new(),
             policies: BTreeMap::new(),

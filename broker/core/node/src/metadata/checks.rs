@@ -18,7 +18,7 @@ impl MetadataLog {
     /// the number of objects that may be created before the command is applied.
     pub(crate) fn check_proposal(&self, command: &Command, pending: usize) -> Result<(), Refusal> {
         command.check_keeps_cluster_version()?;
-        command.check_plugin_version(self.base.cluster_version())?;
+        self.check_features(command)?;
         if self.base.cluster_version() < V2
             && let Some(pattern) = command.pcre_pattern()
         {
@@ -29,6 +29,13 @@ impl MetadataLog {
             self.try_pattern(set, PATTERN_TIMEOUT)?;
         }
         self.rules.check_count_limits(&self.base, command, pending)
+    }
+
+    /// Checks the exchange types, policy keys and queue arguments that earlier releases lack.
+    pub(super) fn check_features(&self, command: &Command) -> Result<(), Refusal> {
+        let version = self.base.cluster_version();
+        command.check_plugin_version(version)?;
+        self.base.topology().check_dispatch(command, version)
     }
 
     /// The virtual host that a command would create.

@@ -11,6 +11,7 @@
 mod apply;
 mod checks;
 mod delete;
+pub(crate) mod dispatch;
 pub mod link_tls;
 mod local;
 mod proposer;
@@ -83,7 +84,7 @@ impl MetadataLog {
 
     /// Proposes a client's command. The answer is `Proposed`, at once or later through `reply`.
     pub fn propose_for(&self, command: &Command, reply: &Arc<PendingReply>) -> Option<Answer> {
-        let allowed = command.check_plugin_version(self.base.cluster_version());
+        let allowed = self.check_features(command);
         if let Err(refusal) =
             allowed.and_then(|()| self.rules.check_count_limits(&self.base, command, 0))
         {
@@ -106,7 +107,7 @@ impl MetadataLog {
     ) -> (usize, Option<Answer>) {
         let mut queues = 0;
         for command in commands {
-            let allowed = command.check_plugin_version(self.base.cluster_version());
+            let allowed = self.check_features(command);
             let counted = || self.rules.check_count_limits(&self.base, command, queues);
             if let Err(refusal) = allowed.and_then(|()| counted()) {
                 return (0, Some(Answer::Proposed(Err(refusal))));

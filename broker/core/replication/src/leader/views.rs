@@ -1,6 +1,6 @@
 //! Read-only views of the group's queues, for the CLI and the management API.
 
-use leveret_queue::{GetResult, PEEK_BYTES_MAX, QueueId, QueueView, StoreError};
+use leveret_queue::{ConsumerSlot, GetResult, PEEK_BYTES_MAX, QueueId, QueueView, StoreError};
 
 use super::ReplicatedGroup;
 
@@ -18,6 +18,22 @@ impl ReplicatedGroup {
         let state = self.state.lock();
         let machine = &state.leading.as_ref()?.machine;
         machine.queue(queue).map(|queue| queue.view())
+    }
+
+    /// The node of the consumer that has `slot` and `handle` in this leader's queue machine, and the
+    /// consumer's slot in that node's session. `None` if the consumer has left.
+    pub fn locate_consumer(
+        &self,
+        queue: QueueId,
+        slot: ConsumerSlot,
+        handle: u64,
+    ) -> Option<(u64, ConsumerSlot)> {
+        let state = self.state.lock();
+        let (session, _) = state.leading.as_ref()?.peers.iter().find(|(_, peer)| {
+            let consumer = peer.consumers.get(&handle);
+            consumer.is_some_and(|it| it.queue == queue && it.slot == slot)
+        })?;
+        Some((session.node, ConsumerSlot::from_key(handle)))
     }
 
     /// Reads up to `count` ready messages after the first `skip`, without removing them. Returns

@@ -10,9 +10,9 @@ use std::collections::hash_map::Entry;
 use std::ops::Range;
 
 use super::{Effects, Lead, Machine};
-use crate::entry::{EntryError, EntryReader, Op, Part, SessionId};
+use crate::entry::{EntryError, EntryReader, Op, Part, SETTLED_PURGED, SessionId};
 use crate::history::{Event, is_observed, report};
-use crate::queue::{Ahead, Queue, Stream};
+use crate::queue::{Ahead, Queue, Stream, marked};
 use crate::{
     Applied, ConsumerSlot, Location, PartOutcome, QueueId, QueueState, Replica, Seq, Settings,
     Store,
@@ -185,8 +185,8 @@ impl Machine {
         Ok(())
     }
 
-    /// Applies the Deliver ops of the leader's own part. Returns whether the part also has
-    /// enqueues.
+    /// Applies the Deliver ops of the leader's own part, and frees the keys of its settles. Returns
+    /// whether the part also has enqueues.
     fn let_out(
         &mut self,
         reader: &EntryReader<'_>,
@@ -205,7 +205,26 @@ impl Machine {
                         });
                     }
                 }
-                Op::Settle(..) | Op::Return(_) | Op::Ttl(_) | Op::Relocated => {}
+                // A purge holds no key, and its ranges can be very long.
+                Op::Settle(_, SETTLED_PURGED) | Op::Ttl(_) | Op::Relocated => {}
+                Op::Settle(slot, _) | Op::Return(slot) => {
+                    let Some(id) = reader.queue(slot) else {
+                        continue;
+                    };
+                    self.with(id, now_ms, store, effects, |queue, ctx| match op.op {
+                        Op::Return(_) => {
+                            let letters =
+                                op.seqs().filter(|it| marked(it.delivery_count).is_some());
+                            queue.commit_keys(letters.map(|it| it.seq), ctx);
+                        }
+                        _ => {
+                            let seqs = op
+                                .ranges()
+                                .flat_map(|it| (it.first..).take(it.count as usize));
+                            queue.commit_keys(seqs, ctx);
+                        }
+                    });
+                }
             }
         }
         self.staging.flush();

@@ -211,6 +211,12 @@ impl QueueRef<'_> {
         self.0.depth()
     }
 
+    /// The body bytes of all messages of the queue: ready, unacknowledged, reserved by a job,
+    /// waiting for a retry or a delay, and dead letters that have not reached their targets.
+    pub fn body_bytes(&self) -> u64 {
+        self.0.body_bytes()
+    }
+
     /// The messages and the body bytes that count towards the queue's length limits.
     pub fn length(&self) -> (u64, u64) {
         let length = self.0.length();
@@ -315,6 +321,17 @@ impl QueueRef<'_> {
     /// The number of deliveries to consumers, or `None` for a stream, which keeps its messages.
     pub fn consumed(&self) -> Option<u64> {
         self.0.stream.is_none().then_some(self.0.turn)
+    }
+
+    /// The totals of its message keys, if it has `message-key`.
+    pub fn key_summary(&self) -> Option<crate::dispatch::KeySummary> {
+        self.0.key_summary()
+    }
+
+    /// Up to `max` of its largest keys, and of its blocked ones. This visits every key, and every
+    /// message that is unacked or waits for a retry.
+    pub fn key_report(&self, max: usize, now_ms: u64) -> Option<crate::dispatch::KeyReport> {
+        self.0.key_report(max, now_ms)
     }
 
     /// Messages that were admitted and wait to be committed.
@@ -552,6 +569,14 @@ impl Machine {
                     "queue {}: empty with {} bytes",
                     q.id,
                     q.ready.bytes()
+                ));
+            }
+            if let Some(index) = q.ready.key_index()
+                && !index.is_consistent(q.ready.messages(), q.key_holders())
+            {
+                return Err(format!(
+                    "queue {}: the key index differs from the messages",
+                    q.id
                 ));
             }
             let journaled = q.count_journaled();

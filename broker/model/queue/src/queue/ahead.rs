@@ -78,7 +78,12 @@ impl Queue {
     /// delivery then needs no entry of its own.
     pub fn foresee(&mut self, now_ms: u64, effects: &mut Effects) {
         let last = self.next_seq.saturating_sub(1);
-        if self.ready.is_empty() && self.consumers.has_free_window() {
+        let is_next = self.ready.is_empty()
+            || self
+                .ready
+                .key_index()
+                .is_some_and(|it| it.is_complete() && it.next().is_none());
+        if is_next && self.consumers.has_free_window() {
             self.keep_ahead(last, now_ms, effects);
         }
     }

@@ -165,6 +165,7 @@ impl Queue {
         if self.stream.is_some() {
             return self.let_go(&held);
         }
+        let is_exponential = || ctx.store.dispatch_rules(self.id).is_backoff_exponential;
         let limit = self.settings.delivery_limit;
         // The consumer of a claimable message may still have it, so that one does not wait.
         let may_wait = held
@@ -173,6 +174,7 @@ impl Queue {
         let retry = may_wait.then(|| ctx.store.retry(self.id)).flatten();
         let counts = match retry {
             _ if is_uncounted => false,
+            Some(retry) if retry.applies(has_failed) && is_exponential() => true,
             // As in RabbitMQ 4.3, only failed deliveries count.
             Some(_) => has_failed,
             None => self.settings.count_deliveries || limit.is_some(),
@@ -390,7 +392,7 @@ impl Queue {
             State::Standby | State::Holding => 0,
             _ if is_yielding || self.is_paused || self.settings.is_held() => 0,
             _ if self.stream.is_some() => self.unread(slot.index),
-            _ => self.ready.messages() + self.returning_messages(),
+            _ => self.ready.available() + self.returning_messages(),
         })
     }
 

@@ -365,6 +365,8 @@ impl Queue {
     /// `place` is that of a restored letter, which waits for [`Queue::send_waiting`].
     fn discard_at(&mut self, place: Option<u64>, hot: Hot, reason: DeadReason, ctx: &mut Ctx<'_>) {
         report(self.id, || Event::Discarded(hot.seq, reason.into()));
+        let is_settled = matches!(reason, DeadReason::Rejected | DeadReason::DeliveryLimit);
+        let holds_key = self.release_key(hot.seq, is_settled && marked(hot.returns).is_none(), ctx);
         if !self.settings.dead_letter {
             return self.leave(&hot, reason.into(), ctx);
         }
@@ -381,6 +383,10 @@ impl Queue {
             stuck: None,
             done: Vec::new(),
         };
+        if holds_key {
+            // The mark frees the key, even if the letter's target is unavailable.
+            self.note(&mut letter, TargetFilter::default(), ctx);
+        }
         let dead = self.dead.get_or_insert_default();
         dead.last += 1;
         dead.bodies += u64::from(letter.hot.size);

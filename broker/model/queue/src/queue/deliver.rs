@@ -163,7 +163,7 @@ impl Queue {
                 true => 0,
                 false => self.consumers.promised_elsewhere(),
             };
-            if self.ready.messages() <= promised {
+            if self.ready.available() <= promised {
                 break;
             }
             // Check the watermark before requesting a prefetch slot, which would otherwise be

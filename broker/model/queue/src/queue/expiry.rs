@@ -243,10 +243,10 @@ impl Queue {
                 return Ok(true);
             }
             let (ready, refill, _) = self.refill(ctx.store);
-            if ready.front(&refill)?.is_none() {
+            if ready.first(&refill)?.is_none() {
                 break;
             }
-            let Some(hot) = ready.pop() else { break };
+            let Some(hot) = ready.pop_first() else { break };
             quota.take(&hot);
             self.counters.dropped += 1;
             self.discard(hot, DeadReason::MaxLen, ctx);
@@ -264,6 +264,7 @@ impl Queue {
         let soon = ctx.now_ms.saturating_add(1);
         let mut at = if unfinished { soon } else { u64::MAX };
         at = at.min(self.held_until_ms(ctx.now_ms));
+        at = at.min(self.rules_timer_ms(ctx.now_ms).unwrap_or(u64::MAX));
         let (holds, now) = (self.is_held_back(), ctx.now_ms);
         let waiting = self.waiting.readiness();
         if self.expires() && !self.ready.is_empty() {

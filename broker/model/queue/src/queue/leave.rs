@@ -21,6 +21,11 @@ impl Queue {
             Reason::Expired if self.settings.is_delay_queue() => Reason::Moved,
             reason => reason,
         };
+        self.release_key(
+            hot.seq,
+            matches!(reason, Reason::Acknowledged | Reason::Moved),
+            ctx,
+        );
         self.depart(hot.seq..hot.seq.saturating_add(1), counted);
         let reason = reason.logged();
         ctx.effects.note_gone(Gone {

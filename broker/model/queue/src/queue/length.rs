@@ -128,7 +128,12 @@ impl Queue {
         let exempt = self.deliverable().part(claimable).plus(marked);
         let admitted = Length::of(self.admitted);
         let next = self.deliverable().minus(exempt).plus(admitted);
-        let room = match self.serves_consumers() && !self.waiting.is_overdue(now_ms) {
+        let may_wait = self
+            .ready
+            .dispatch
+            .as_ref()
+            .is_some_and(|it| it.has_limits());
+        let room = match self.serves_consumers() && !may_wait && !self.waiting.is_overdue(now_ms) {
             true => self.consumers.room(next.messages + u64::from(new)),
             false => 0,
         };

@@ -6,7 +6,8 @@
 //! in slices; `purge`: dropping all ready messages; `parked`: messages that wait for a time, in a
 //! `delay_queue` or for a `retry`; `reserved`: messages that an operator moves; `length`: what
 //! counts towards a length limit; `waiting`: messages that wait for the broker; `usage`:
-//! measurements for operators; `amend`: failed deliveries and annotations.
+//! measurements for operators; `amend`: failed deliveries and annotations; `rules`: message keys
+//! and rates.
 
 mod ahead;
 mod amend;
@@ -24,6 +25,7 @@ mod reading;
 mod requeue;
 mod reserved;
 mod retry;
+mod rules;
 mod stream;
 mod usage;
 mod waiting;
@@ -32,13 +34,14 @@ use rustc_hash::FxHashMap;
 
 pub(crate) use self::ahead::Ahead;
 use self::dead::Dead;
+pub(crate) use self::dead::marked;
 pub use self::dead::{Obstacle, Share, TargetFilter, UnderWay};
 pub(crate) use self::deliver::{Place, Staging};
 use self::expiry::{Expire, Quota, Ttls};
 use self::parked::Parked;
 pub(crate) use self::reading::ReadBudget;
 use self::reading::Reading;
-use self::requeue::Returning;
+use self::requeue::Requeues;
 pub(crate) use self::requeue::{REQUEUE_MAX, RequeueBudget};
 pub(crate) use self::stream::Stream;
 pub use self::usage::Measurements;
@@ -145,6 +148,9 @@ pub(crate) struct Queue {
     pub is_paused: bool,
     /// After the last run, messages waited while no consumer could take one.
     is_blocked: bool,
+    /// The store may have other rules for the queue than it last loaded.
+    has_stale_rules: bool,
+    has_loaded_rules: bool,
     /// `x-expires` has elapsed, and the queue has not been used since.
     pub expired: bool,
     /// The additional state of a stream.
@@ -159,9 +165,7 @@ pub(crate) struct Queue {
     pub parked: Option<Box<Parked>>,
     pub reserved: Option<Box<reserved::Reserved>>,
     /// Unacked messages that are being requeued in slices.
-    returning: Vec<Returning>,
-    /// The number of those messages.
-    returning_count: u64,
+    returning: Option<Box<Requeues>>,
     ttls: Ttls,
     waiting: Waiting,
     /// The time of the last run.
@@ -226,11 +230,12 @@ impl Queue {
             reserved: None,
             is_paused,
             is_blocked: false,
+            has_stale_rules: true,
+            has_loaded_rules: false,
             active_ms: now_ms,
             journal_writes: 0,
             usage: None,
-            returning: Vec::new(),
-            returning_count: 0,
+            returning: None,
             next_seq: 1,
             admitted: (0, 0),
             announced: false,
@@ -294,7 +299,11 @@ impl Queue {
             self.journal_writes += 1;
             self.journaled_bytes += u64::from(hot.size);
         }
-        if let paged @ 1.. = self.ready.push(self.id, hot, store) {
+        let paged = match self.ready.key_index() {
+            Some(_) => self.ready.push_keyed(self.id, hot, store),
+            None => self.ready.push(self.id, hot, store),
+        };
+        if paged > 0 {
             self.usage.get_or_insert_default().paged += paged;
         }
     }
@@ -307,7 +316,7 @@ impl Queue {
         const BYTES: u64 = 16 << 20;
         const MESSAGES: u64 = 64 * 1024;
         let is_short = self.ready.bytes() < BYTES && self.ready.messages() < MESSAGES;
-        if is_short || self.stream.is_some() {
+        if is_short || self.stream.is_some() || self.ready.is_limited() {
             return false;
         }
         std::mem::replace(&mut self.congested_turn, self.turn) != self.turn
@@ -329,6 +338,7 @@ impl Queue {
         let (settings, _) = settings.unmarked();
         let (settings, is_paused) = settings.split_pause();
         self.is_paused = is_paused;
+        self.has_stale_rules = true;
         if settings.expires_ms != self.settings.expires_ms {
             self.used(now_ms);
         }
@@ -354,8 +364,9 @@ impl Queue {
         if ctx.is_armed {
             return false;
         }
+        self.follow_rules(ctx);
         self.observe_consumers(ctx.now_ms);
-        if !self.returning.is_empty() && !self.requeue_slice(ctx) {
+        if self.returning.is_some() && !self.requeue_slice(ctx) {
             self.ring(ctx.now_ms.saturating_add(1), ctx);
             return true;
         }
@@ -389,6 +400,7 @@ impl Queue {
             return Ok(());
         }
         let mut finished = match self.stream {
+            _ if self.ready.dispatch.is_some() => self.deliver_by_rules(ctx)?,
             _ if self.is_paused => true,
             Some(_) => self.read_out(ctx)?,
             None => self.deliver(ctx)?,
@@ -406,12 +418,15 @@ impl Queue {
         self.set_timer(ctx, !finished)
     }
 
-    /// Runs `f` and returns the number of messages that it delivered, expired or dropped.
+    /// Runs `f` and returns the number of messages that it delivered, expired, dropped or indexed.
     pub fn moved_by(&mut self, f: impl FnOnce(&mut Queue)) -> u64 {
-        let moved = |of: &Queue| of.turn + of.counters.expired + of.counters.dropped;
+        let moved = |of: &Queue| {
+            let indexed = of.ready.key_index().map_or(0, |it| it.scanned);
+            of.turn + of.counters.expired + of.counters.dropped + indexed
+        };
         let before = moved(self);
         f(self);
-        moved(self) - before
+        moved(self).saturating_sub(before)
     }
 
     /// Whether an earlier leader, or this node before a restart, may already have sent a dead
@@ -506,8 +521,15 @@ impl Queue {
         if self.parked.is_some() && !self.run_retries(ctx)? {
             return Ok(false);
         }
+        if self.ready.dispatch.is_some() && !self.index_for_get(ctx)? {
+            return Ok(false);
+        }
         if self.expires() && !self.expire(ctx, Expire::ForGet, &mut Quota::expired())? {
             return Ok(false);
+        }
+        if self.ready.available() == 0 {
+            // All indexed messages may have expired.
+            return Ok(self.ready.is_empty() || self.ready.is_limited());
         }
         let (ready, refill, _) = self.refill(ctx.store);
         ready.front(&refill)?;
@@ -524,7 +546,8 @@ impl Queue {
             self.counters.got_empty += 1;
             return Ok(None);
         }
-        let is_at_front = self.returning.is_empty()
+        self.follow_rules(ctx);
+        let is_at_front = self.returning.is_none()
             && match self.bounded(ctx, Queue::load_front).0 {
                 Err(error) if error.is_deferred() => false,
                 loaded => loaded?,
@@ -536,7 +559,7 @@ impl Queue {
             self.run(ctx);
             return Ok(None);
         }
-        if self.ready.is_empty() {
+        if self.ready.available() == 0 {
             self.counters.got_empty += 1;
             return Ok(None);
         }

@@ -69,6 +69,9 @@ impl Queue {
         self.unpark_all();
         let count = self.ready.messages();
         let (hot, tails) = self.ready.drain();
+        if count > 0 {
+            self.reset_key_index(true, ctx);
+        }
         let on_disk: u64 = tails.iter().map(RunSet::len).sum();
         let seqs = || {
             let in_memory = hot.iter().map(|hot| hot.seq..hot.seq + 1);

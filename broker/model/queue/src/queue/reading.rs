@@ -148,6 +148,10 @@ impl Store for Bounded<'_> {
         self.store.retry(queue)
     }
 
+    fn dispatch_rules(&self, queue: QueueId) -> crate::dispatch::Rules {
+        self.store.dispatch_rules(queue)
+    }
+
     fn resends_expired(&self, queue: QueueId) -> bool {
         self.store.resends_expired(queue)
     }
@@ -191,6 +195,14 @@ impl Queue {
             bytes: *store.bytes.get_mut(),
         };
         if let reads @ 1.. = *store.messages.get_mut() {
+            if let Some(reading) = self
+                .reading
+                .as_mut()
+                .filter(|_| self.ready.key_index().is_some())
+            {
+                // Indexing makes progress although no message leaves.
+                reading.waits_since_ms = None;
+            }
             self.usage.get_or_insert_default().reads += reads;
         }
         let (is_spent, is_cold) = (*store.is_spent.get_mut(), *store.is_cold.get_mut());

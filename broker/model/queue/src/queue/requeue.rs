@@ -39,7 +39,7 @@ impl RequeueBudget {
 
 /// Deliveries of one consumer that are being requeued.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Returning {
+struct Returning {
     slot: ConsumerSlot,
     /// The delivery numbers are `first..end`.
     first: u64,
@@ -50,6 +50,13 @@ pub(crate) struct Returning {
     is_released: bool,
     /// The consumer's node may come back and claim the messages.
     claimable: bool,
+}
+
+/// The requeues of a queue that are in progress. There is at least one.
+#[derive(Debug, Default)]
+pub(super) struct Requeues {
+    ranges: Vec<Returning>,
+    messages: u64,
 }
 
 impl Queue {
@@ -74,8 +81,9 @@ impl Queue {
         if let Some(consumer) = self.consumers.find(range.slot) {
             consumer.has_sliced_requeue = true;
         }
-        self.returning_count += u64::from(range.count);
-        self.returning.push(range);
+        let requeues = self.returning.get_or_insert_default();
+        requeues.messages += u64::from(range.count);
+        requeues.ranges.push(range);
     }
 
     /// Starts to requeue `count` deliveries of a consumer, from number `first` on.
@@ -96,9 +104,10 @@ impl Queue {
             .consumers
             .peek(slot)
             .is_some_and(|it| it.has_sliced_requeue)
+            && let Some(requeues) = &mut self.returning
         {
-            for range in self.returning.extract_if(.., |it| it.slot == slot) {
-                self.returning_count -= u64::from(range.count);
+            for range in requeues.ranges.extract_if(.., |it| it.slot == slot) {
+                requeues.messages -= u64::from(range.count);
             }
         }
         self.push_returning(Returning {
@@ -113,25 +122,29 @@ impl Queue {
 
     /// The number of unacked messages that are being requeued.
     pub(super) fn returning_messages(&self) -> u64 {
-        self.returning_count.min(self.unacked)
+        self.returning
+            .as_ref()
+            .map_or(0, |it| it.messages.min(self.unacked))
     }
 
     /// Requeues as much as the group's budget allows. Returns `true` if nothing is left.
     pub(super) fn requeue_slice(&mut self, ctx: &mut Ctx<'_>) -> bool {
         while let max @ 1.. = ctx.effects.requeues.left(ctx.now_ms)
-            && !self.returning.is_empty()
+            && self.returning.is_some()
         {
             self.requeue_last(max, ctx);
         }
-        self.returning.is_empty()
+        self.returning.is_none()
     }
 
     /// Requeues up to `max` messages from the end of the last range.
     fn requeue_last(&mut self, max: u32, ctx: &mut Ctx<'_>) {
-        let Some(mut range) = self.returning.pop() else {
+        let mut requeues = self.returning.take().unwrap_or_default();
+        let Some(mut range) = requeues.ranges.pop() else {
             return;
         };
-        self.returning_count -= u64::from(range.count);
+        requeues.messages -= u64::from(range.count);
+        self.returning = (!requeues.ranges.is_empty()).then_some(requeues);
         let Some(consumer) = self.consumers.find(range.slot) else {
             return;
         };
@@ -162,7 +175,7 @@ impl Queue {
     /// Requeues all that is left, for an operation that must find it in the ready list.
     #[inline]
     pub(super) fn finish_requeue(&mut self, ctx: &mut Ctx<'_>) {
-        while !self.returning.is_empty() {
+        while self.returning.is_some() {
             self.requeue_last(REQUEUE_MAX, ctx);
         }
     }

@@ -63,7 +63,7 @@ impl Queue {
             .parked
             .as_ref()
             .is_some_and(|it| !it.restored.is_empty());
-        is_parking || !self.returning.is_empty() || self.has_marks()
+        is_parking || self.returning.is_some() || self.has_marks()
     }
 
     /// Adds the messages that no consumer has.

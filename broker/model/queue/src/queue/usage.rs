@@ -115,6 +115,13 @@ impl Queue {
         (reads, self.journal_writes + paged)
     }
 
+    /// The body bytes of all messages that the queue holds, in any state.
+    pub fn body_bytes(&self) -> u64 {
+        let parked = self.parked.as_ref().map_or(0, |it| it.body_bytes());
+        let dead = self.dead.as_ref().map_or(0, |it| it.body_bytes());
+        self.ready.bytes() + self.depth().unacked_bytes + self.reserved_depth().1 + parked + dead
+    }
+
     /// The memory of the queue, its consumers and its lists, without bodies.
     pub fn memory_bytes(&self) -> usize {
         let consumers = self.consumers.iter().map(|(_, it)| it.memory_bytes());
@@ -144,7 +151,9 @@ impl Queue {
                 0 => 0.0,
                 _ => 1.0 - blocked,
             },
-            memory: self.memory_bytes() as u64 + bodies,
+            memory: (self.memory_bytes() + self.ready.key_index().map_or(0, |it| it.memory_bytes()))
+                as u64
+                + bodies,
             ready_in_memory,
             unacked_in_memory,
             journaled_bytes: self.journaled_bytes,

@@ -118,6 +118,7 @@ impl Queue {
         self.consumers.attached > 0
             && !self.is_paused
             && self.stream.is_none()
+            && !self.ready.is_limited()
             && !(self.ready.is_rabbitmq_4() && self.consumers.is_yielding())
     }
 

@@ -64,21 +64,22 @@ impl Level {
             && !self.spills(journaled, store)
     }
 
-    /// Adds a message that the head does not take. `barrier`: no run that begins before it is
-    /// extended. Returns the number of messages that were paged out.
+    /// Adds a message that the head does not take. No run that begins before the `barrier` of its
+    /// location is extended. Returns the number of messages that were paged out.
     pub fn push_behind(
         &mut self,
         queue: QueueId,
         mut hot: Hot,
         store: &dyn Store,
-        barrier: Location,
+        barrier: impl Fn(Location) -> Location,
     ) -> u64 {
         let (paged, is_stored) = (
-            self.page_late(queue, store, barrier),
+            self.page_late(queue, store, &barrier),
             hot.location.is_some(),
         );
         if self.late.is_empty() && is_on_disk(queue, &mut hot, store) {
-            self.tail.insert_behind(hot.seq, hot.location, barrier);
+            self.tail
+                .insert_behind(hot.seq, hot.location, barrier(hot.location));
             return paged + u64::from(!is_stored);
         }
         if self.tail.is_empty() && self.beside.is_empty() && self.late.is_empty() {
@@ -92,7 +93,12 @@ impl Level {
 
     /// Retries paging out the `late` messages. Until they are gone, all newer messages stay in
     /// memory too. Returns the number that it paged out.
-    fn page_late(&mut self, queue: QueueId, store: &dyn Store, barrier: Location) -> u64 {
+    fn page_late(
+        &mut self,
+        queue: QueueId,
+        store: &dyn Store,
+        barrier: impl Fn(Location) -> Location,
+    ) -> u64 {
         let mut paged = 0;
         for _ in 0..LATE_AT_ONCE {
             let Some(hot) = self.late.front_mut() else {
@@ -103,7 +109,8 @@ impl Level {
                 break;
             }
             paged += u64::from(!is_stored);
-            self.tail.insert_behind(hot.seq, hot.location, barrier);
+            self.tail
+                .insert_behind(hot.seq, hot.location, barrier(hot.location));
             self.late.pop_front();
         }
         paged

@@ -21,6 +21,9 @@ impl Ready {
 
     /// Removes a run of [`Ready::tail_runs_in`] without reading it.
     pub fn remove_unread(&mut self, run: &Run, bytes: u64) {
+        if let Some(index) = self.key_index_mut() {
+            (run.first..run.end()).for_each(|seq| index.remove(seq));
+        }
         for level in &mut self.levels {
             self.messages -= level.tail.remove(run.first, run.count);
         }

@@ -32,16 +32,22 @@ impl Order {
 
 impl Level {
     fn position(&self, seq: Seq) -> Option<usize> {
+        // The numbers behind a message usually have no gaps.
+        let behind = self.head.back()?.seq.checked_sub(seq)?;
+        let at = (self.head.len() as u64 - 1).saturating_sub(behind) as usize;
+        if self.head[at].seq == seq {
+            return Some(at);
+        }
         self.head.binary_search_by_key(&seq, |hot| hot.seq).ok()
     }
 
     /// Whether the message is where [`Level::put_back`] puts one.
-    fn has_requeued(&self, seq: Seq) -> bool {
+    pub(super) fn has_requeued(&self, seq: Seq) -> bool {
         self.position(seq).is_some() || self.beside.contains_key(&seq)
     }
 
     /// The first message or a requeued one, with its body.
-    fn load_one(
+    pub(super) fn load_one(
         &mut self,
         seq: Seq,
         level: u8,
@@ -70,7 +76,7 @@ impl Level {
     }
 
     /// Removes the message that [`Level::load_one`] returned.
-    fn remove_one(&mut self, seq: Seq) -> Option<Hot> {
+    pub(super) fn remove_one(&mut self, seq: Seq) -> Option<Hot> {
         match self.position(seq) {
             Some(0) => return self.pop(),
             Some(at) if at.min(self.head.len() - at) <= SHIFT_MAX => {
@@ -109,9 +115,19 @@ impl Ready {
         self.order.is_some()
     }
 
+    /// The number of levels, from the lowest, whose messages all have the same priority.
+    pub fn normal_levels(&self) -> u8 {
+        match self.order.as_ref().map(|it| it.priorities) {
+            Some(Priorities::Two) => HIGH_PRIORITY,
+            _ => 1,
+        }
+    }
+
     /// Records the order of messages that are about to be put back.
     pub fn note_requeued(&mut self, back: &[Hot]) {
-        if let Some(order) = &mut self.order {
+        if self.key_index().is_none()
+            && let Some(order) = &mut self.order
+        {
             order
                 .requeued
                 .extend(back.iter().map(|hot| (hot.seq, hot.level)));

@@ -1,5 +1,6 @@
 //! Reduces the memory of a ready list's index.
 
+use super::keyed::short_run_barrier;
 use super::{Hot, Ready};
 use crate::{RunSet, Seq};
 
@@ -12,7 +13,7 @@ impl Ready {
     pub fn pack_heads(&mut self, redelivered_below: Seq) -> usize {
         /// Bounds the work of one call. The rest follows with the next call.
         const MESSAGES_MAX: usize = 16 * 1024;
-        let mut packed = 0;
+        let (mut packed, has_keys) = (0, self.key_index().is_some());
         for level in &mut self.levels {
             let fits_run = |hot: &Hot| {
                 let is_restored = hot.seq < redelivered_below;
@@ -27,7 +28,11 @@ impl Ready {
             let mut runs = RunSet::default();
             for hot in level.head.drain(level.head.len() - count..) {
                 level.head_bytes -= u64::from(hot.size);
-                runs.insert_behind(hot.seq, hot.location, self.barrier);
+                let barrier = match has_keys {
+                    true => short_run_barrier(self.barrier, hot.location),
+                    false => self.barrier,
+                };
+                runs.insert_behind(hot.seq, hot.location, barrier);
             }
             runs.append(std::mem::take(&mut level.tail));
             level.tail = runs;
@@ -39,6 +44,10 @@ impl Ready {
 
     /// Shares the blocks of a replica's `levels` with the tails; see [`RunSet::share`].
     pub fn share(&mut self, levels: &[RunSet], budget: &mut usize) {
+        if self.key_index().is_some() {
+            // The replica's runs are too long for it.
+            return;
+        }
         for (level, replicated) in self.levels.iter_mut().zip(levels) {
             level.tail.share(replicated, budget);
         }

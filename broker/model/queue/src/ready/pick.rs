@@ -113,6 +113,7 @@ impl Ready {
                     .filter_map(|pick| level.beside.remove(&pick.seq)),
             );
         }
+        self.note_taken(&taken);
         self.messages -= taken.len() as u64;
         self.bytes = self.bytes.saturating_sub(bytes(&taken));
         taken

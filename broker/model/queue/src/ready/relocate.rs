@@ -1,12 +1,16 @@
 //! Points ready messages to their new copies.
 
+use super::keyed::short_run_barrier;
 use super::{REFILL_MESSAGES, Ready};
 use crate::{Location, QueueId, Run, Seq, Store};
 
 impl Ready {
     /// Sets the location of a message. Returns `false` if the message is not ready.
     pub fn relocate(&mut self, seq: Seq, to: Location) -> bool {
-        let barrier = self.barrier;
+        let barrier = match self.key_index() {
+            Some(_) => short_run_barrier(self.barrier, to),
+            None => self.barrier,
+        };
         for level in &mut self.levels {
             if let Some(hot) = level.beside.get_mut(&seq) {
                 hot.moved(to);

@@ -61,7 +61,7 @@ impl Ready {
         self.bytes += u64::from(hot.size);
         let barrier = self.barrier;
         let level = self.level_mut(hot.level);
-        level.push_behind(queue, hot, store, barrier);
+        level.push_behind(queue, hot, store, |_| barrier);
     }
 
     /// Reads up to `max` messages that are stored together, ascending from the first numbered

@@ -118,6 +118,7 @@ impl Ready {
             result = result.and_then(|()| level.take(ctx, i as u8, first, end, may_take, out));
         }
         let taken = out.get(before..).unwrap_or_default();
+        self.note_taken(taken);
         self.messages -= taken.len() as u64;
         let bytes: u64 = taken.iter().map(|hot| u64::from(hot.size)).sum();
         self.bytes = self.bytes.saturating_sub(bytes);

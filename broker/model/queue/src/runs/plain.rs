@@ -40,6 +40,29 @@ pub(super) fn insert(
     true
 }
 
+/// Makes a run begin with message `seq`, whose record is at `location`.
+pub(super) fn split(runs: &mut VecDeque<Run>, seq: Seq, location: Location) {
+    let at = position(runs, seq);
+    let Some(run) = runs
+        .get_mut(at)
+        .filter(|it| it.first <= seq && it.passes(location))
+    else {
+        return;
+    };
+    let distance = location.offset() - run.location.offset();
+    let rest = Run {
+        first: seq,
+        location,
+        count: (run.end() - seq) as u32,
+        span: run.span - distance,
+    };
+    (run.count, run.span) = (run.count - rest.count, distance);
+    match run.count {
+        0 => *run = rest,
+        _ => runs.insert(at + 1, rest),
+    }
+}
+
 /// Removes the messages in `first..end`, and returns how many there were.
 #[inline]
 pub(super) fn remove(runs: &mut VecDeque<Run>, first: Seq, end: Seq) -> u64 {

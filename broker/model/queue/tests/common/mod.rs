@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
+use leveret_queue::dispatch::{KeyRules, KeySource, Rules};
 use leveret_queue::entry::{EntryReader, MemoryGauge, Op, SETTLED_PURGED, batch};
 use leveret_queue::{
     ConsumerSpec, Delivery, Effects, EntryBuf, EntryBuilder, Limiter, Link, Location, Machine,
@@ -59,6 +60,29 @@ pub struct FakeStore {
     pub read_ahead: AtomicUsize,
     /// The delayed retry of all queues.
     pub retry: std::sync::OnceLock<leveret_queue::Retry>,
+    /// The rules of all queues.
+    pub rules: Mutex<Rules>,
+    pub has_full_indexes: AtomicBool,
+}
+
+#[derive(Debug)]
+struct RoutingKey;
+
+impl KeySource for RoutingKey {
+    fn key<'a>(&self, message: &'a Message) -> std::borrow::Cow<'a, [u8]> {
+        message.routing_key().into()
+    }
+
+    fn name(&self) -> String {
+        "routing-key".to_owned()
+    }
+}
+
+/// The rules of a queue whose messages have their routing keys as keys.
+pub fn by_routing_key(change: impl FnOnce(&mut KeyRules)) -> Rules {
+    let mut rules = Rules::default();
+    change(rules.keys.insert(KeyRules::new(Arc::new(RoutingKey))));
+    rules
 }
 
 fn reserve(next: &mut u64, bytes: usize) -> u64 {
@@ -257,6 +281,14 @@ impl Store for FakeStore {
 
     fn retry(&self, _: QueueId) -> Option<leveret_queue::Retry> {
         self.retry.get().copied()
+    }
+
+    fn dispatch_rules(&self, _: QueueId) -> Rules {
+        lock(&self.rules).clone()
+    }
+
+    fn key_indexes_are_full(&self) -> bool {
+        self.has_full_indexes.load(Ordering::SeqCst)
     }
 
     fn counts_deliveries_ahead(&self) -> bool {

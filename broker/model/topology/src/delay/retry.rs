@@ -10,6 +10,8 @@ use crate::term;
 const TYPE: &str = "delayed-retry-type";
 const MIN: &str = "delayed-retry-min";
 const MAX: &str = "delayed-retry-max";
+/// The default of [`MAX`] with exponential backoff.
+const EXPONENTIAL_MAX_MS: u64 = 3_600_000;
 
 /// A queue's delayed retry, after the merge of its arguments and policies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,7 +71,12 @@ impl Topology {
             delays_failed,
             delays_returned,
             min_ms,
-            max_ms: smallest(MAX).unwrap_or(min_ms),
+            max_ms: smallest(MAX).unwrap_or_else(|| {
+                match self.dispatch(queue).is_backoff_exponential {
+                    true => min_ms.max(EXPONENTIAL_MAX_MS),
+                    false => min_ms,
+                }
+            }),
         })
     }
 }

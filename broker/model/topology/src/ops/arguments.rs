@@ -93,7 +93,10 @@ const ALSO: &[&str] = &[
 
 /// Whether a classic or quorum queue supports this argument, or can safely ignore it.
 pub fn takes_queue_argument(name: &str) -> bool {
-    NOT_STREAM.contains(&name) || ALSO.contains(&name)
+    let is_dispatch = name
+        .strip_prefix("x-")
+        .is_some_and(|it| crate::dispatch::KEYS.contains(&it));
+    is_dispatch || NOT_STREAM.contains(&name) || ALSO.contains(&name)
 }
 
 /// Arguments that must match in a redeclaration, for any combination of classic and quorum.

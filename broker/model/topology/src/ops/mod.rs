@@ -9,7 +9,7 @@ pub(crate) mod nodes;
 mod parameters;
 mod pattern_version;
 mod pause;
-mod plugin_version;
+pub(crate) mod plugin_version;
 mod policies;
 pub(crate) mod queues;
 mod rabbitmq_4;

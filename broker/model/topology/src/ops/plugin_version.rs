@@ -1,4 +1,4 @@
-//! Keeps the exchange types and policy keys of cluster versions 5 and 6 out of older metadata.
+//! Keeps the exchange types and policy keys of cluster versions 5 to 7 out of older metadata.
 
 use leveret_protocol::ReplyCode;
 
@@ -34,8 +34,17 @@ fn version_of_key(key: &str, value: Option<&str>, operator: bool) -> u16 {
             6
         }
         _ if POLICY_KEYS.contains(&key) => PLUGIN_VERSION,
+        _ if crate::dispatch::KEYS.contains(&key) => crate::dispatch::VERSION,
         _ => 0,
     }
+}
+
+/// The end of a refusal in a cluster at `version`.
+pub(crate) fn needs_version(needed: u16, version: u16) -> String {
+    format!(
+        "needs cluster version {needed}, and the cluster is at version {version}. \
+         Upgrade all nodes, then run `leveret ctl finalize_upgrade`"
+    )
 }
 
 impl Command {
@@ -44,12 +53,7 @@ impl Command {
     /// # Errors
     /// Refuses with the reply code of earlier releases: 503 for a type, and 406 for a key.
     pub fn check_plugin_version(&self, version: u16) -> Result<(), Refusal> {
-        let needs = |needed: u16| {
-            format!(
-                "needs cluster version {needed}, and the cluster is at version {version}. \
-                 Upgrade all nodes, then run `leveret ctl finalize_upgrade`"
-            )
-        };
+        let needs = |needed| needs_version(needed, version);
         match self {
             Command::DeclareExchange(it)
                 if version < PLUGIN_VERSION && ExchangePlugin::from_name(&it.kind).is_some() =>
@@ -61,6 +65,10 @@ impl Command {
                 );
                 Err(Refusal::new(ReplyCode::CommandInvalid, text))
             }
+            _ if version < 7 && self.sets_max_bytes() => Err(validation_failed(&format!(
+                "the limit max-bytes {}",
+                needs(7)
+            ))),
             _ if version < 6 && self.is_session_change() => {
                 Err(Refusal::precondition(format!("MQTT {}", needs(6))))
             }

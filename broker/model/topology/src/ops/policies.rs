@@ -5,16 +5,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::command::{DeletePolicy, SetPolicy};
-use crate::dedup;
 use crate::model::{Arguments, EffectiveQueueSettings, ExchangeInfo, Name, QueueInfo, QueueType};
 use crate::ops::parameters::{no_such_parameter, validation_failed};
 use crate::ops::queues::is_mirrored;
 use crate::ops::vhosts::no_such_vhost;
 use crate::outcome::Outcome;
 use crate::pattern::Pattern;
-use crate::policy::{Effective, Policy, best, validate_definition};
+use crate::policy::{ApplyTo, Effective, Policy, best, validate_definition};
 use crate::refusal::Refusal;
 use crate::state::{Topology, VHost};
+use crate::{dedup, dispatch};
 
 /// The maximum number of policies in a vhost, and of operator policies. Every new queue is matched
 /// against them.
@@ -32,6 +32,9 @@ impl Topology {
             validation_failed(&text)
         })?;
         validate_definition(&set.definition, set.operator)
+            .and_then(|()| {
+                dispatch::validate(&set.definition, "", set.apply_to == ApplyTo::Streams)
+            })
             .map_err(|error| validation_failed(&error))?;
         let policy = Policy {
             name: set.name.clone(),
@@ -239,6 +242,11 @@ impl VHost {
             return;
         }
         let deduplicates = policy.into_iter().chain(previous).any(dedup::has_keys);
+        // A queue's record does not hold these keys, so an equal record hides their change.
+        let dispatches = policy
+            .into_iter()
+            .chain(previous)
+            .any(|it| dispatch::has_keys(&it.definition));
         let priority = |policy: &Policy| policy.priority;
         let change = PolicyChange {
             name,
@@ -256,7 +264,7 @@ impl VHost {
             let mut after = self.queue_under(before, change.effective(policy, operator, matches)?);
             let declared = before.settings.max_priority.unwrap_or(0);
             after.keep_priority(keeps_priorities.then_some(declared));
-            (after != **before).then(|| (before.clone(), after))
+            (dispatches || after != **before).then(|| (before.clone(), after))
         });
         let queues: Vec<_> = queues.collect();
         let exchanges = self.exchanges.iter().filter_map(|entry| {

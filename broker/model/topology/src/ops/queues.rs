@@ -53,6 +53,8 @@ impl Topology {
         if let Some(queue) = vhost.queues.get(&declare.name) {
             if !declare.keep_existing {
                 check_equivalent_queue(queue, declare, kind)?;
+                // The state machine has no actor, and decides as in earlier releases.
+                actor.map_or(Ok(()), |_| crate::dispatch::check_redeclare(queue, declare))?;
             }
             return Ok(Some(queue));
         }

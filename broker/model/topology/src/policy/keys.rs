@@ -76,6 +76,8 @@ const OPERATOR_KEYS: &[&str] = &[
     "delayed-retry-type",
     "delayed-retry-min",
     "delayed-retry-max",
+    "delayed-retry-backoff",
+    "delivery-rate",
 ];
 
 /// The keys that none of the lists above has.
@@ -96,6 +98,7 @@ pub fn policy_keys() -> impl Iterator<Item = &'static str> {
         CLASSIC_UNSUPPORTED,
         OPERATOR_KEYS,
         OTHER_KEYS,
+        crate::dispatch::KEYS,
     ]
     .into_iter()
     .flatten()
@@ -211,6 +214,7 @@ fn validate_key(key: &str, value: &Value) -> Result<(), String> {
         | "ha-sync-batch-size"
         | "ha-promote-on-shutdown"
         | "ha-promote-on-failure" => return Ok(()),
+        _ if crate::dispatch::KEYS.contains(&key) => return Ok(()),
         _ => {
             let checked = crate::dedup::validate_key(key, value);
             return checked.unwrap_or_else(|| Err(unknown(key, value)));

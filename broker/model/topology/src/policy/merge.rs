@@ -233,6 +233,7 @@ fn merge_value<'a>(key: &str, value: &'a Value, limit: &'a Value) -> &'a Value {
         }
         "delayed-retry-min" if value.as_u64() > limit.as_u64() => value,
         "delayed-retry-max" if value.as_u64() < limit.as_u64() => value,
+        "delivery-rate" if value.as_f64() < limit.as_f64() => value,
         "ha-mode" => stronger_ha_mode(value, limit),
         "ha-params" => larger_ha_params(value, limit),
         _ => limit,

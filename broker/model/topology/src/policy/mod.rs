@@ -95,6 +95,7 @@ impl Policy {
         let unsupported: &[&str] = match kind {
             QueueType::Classic => &["delivery-limit"],
             QueueType::Quorum => &[],
+            QueueType::Stream if crate::dispatch::has_keys(&self.definition) => return false,
             QueueType::Stream => STREAM_UNSUPPORTED,
         };
         let is_exempt =

@@ -1,0 +1,411 @@
+//! The key index: follows each message of a queue, and keeps the keys in the order of their turns.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use super::keys::{KeyId, Keys, Status};
+use super::lanes::Lanes;
+use super::slots::{Slot, State};
+use super::{Bucket, KeyRules};
+use crate::memory::{Area, Charge};
+use crate::ready::Hot;
+use crate::{Message, Seq};
+
+/// The ready messages of each priority that are indexed even if the node's indexes are full.
+const INDEXED_MIN: u64 = 4096;
+/// The throttled keys that one call wakes.
+const WOKEN_MAX: usize = 8192;
+
+/// How much of one priority is indexed.
+#[derive(Clone, Copy, Debug, Default)]
+struct Coverage {
+    /// Its ready messages below this number are indexed. With `Seq::MAX`, new ones are too.
+    end: Seq,
+    ready: u64,
+}
+
+#[derive(Debug)]
+pub(crate) struct KeyIndex {
+    rules: KeyRules,
+    pub(super) keys: Keys,
+    pub(super) lanes: Lanes,
+    /// Priority, rank and id of the keys whose next message may be delivered.
+    eligible: BTreeSet<(Reverse<u8>, u64, KeyId)>,
+    throttled: BTreeSet<(u64, KeyId)>,
+    pub(super) blocked_keys: u64,
+    /// The last rank in fair order.
+    turn: u64,
+    /// The bucket of a new key.
+    first_bucket: Bucket,
+    /// The levels below this one all have priority 0.
+    normal_levels: u8,
+    coverage: Vec<Coverage>,
+    /// The highest priority that is not wholly indexed.
+    incomplete: Option<u8>,
+    /// The ready messages, and those of them that have no key.
+    pub ready: u64,
+    ready_without_key: u64,
+    /// The messages in [`State::Out`] and in [`State::Settling`].
+    pub out: u64,
+    pub settling: u64,
+    /// The keys of all messages that are out are known. Nothing is delivered otherwise.
+    pub knows_holders: bool,
+    /// The node's indexes use all the memory that they may.
+    pub is_full: bool,
+    /// The messages that slices of indexing have examined, and the time of the last slice.
+    pub scanned: u64,
+    pub scanned_ms: Option<u64>,
+    now_ms: u64,
+    charge: Charge,
+}
+
+impl KeyIndex {
+    /// An index that covers no message yet.
+    pub fn new(
+        rules: KeyRules,
+        max_level: u8,
+        normal_levels: u8,
+        first_bucket: Bucket,
+    ) -> KeyIndex {
+        KeyIndex {
+            rules,
+            keys: Keys::default(),
+            lanes: Lanes::default(),
+            eligible: BTreeSet::new(),
+            throttled: BTreeSet::new(),
+            blocked_keys: 0,
+            turn: 0,
+            first_bucket,
+            normal_levels,
+            coverage: vec![Coverage::default(); usize::from(max_level) + 1],
+            incomplete: Some(max_level),
+            ready: 0,
+            ready_without_key: 0,
+            out: 0,
+            settling: 0,
+            knows_holders: false,
+            is_full: false,
+            scanned: 0,
+            scanned_ms: None,
+            now_ms: 0,
+            charge: Charge::new(Area::MessageKeys, 0),
+        }
+    }
+
+    pub fn priority_of(&self, level: u8) -> u8 {
+        match level < self.normal_levels {
+            true => 0,
+            false => level.min((self.coverage.len() - 1) as u8),
+        }
+    }
+
+    pub fn key_of(&self, seq: Seq) -> Option<KeyId> {
+        self.lanes.slots.get(seq).map(|slot| slot.key)
+    }
+
+    fn covered(&self, priority: u8) -> Coverage {
+        self.coverage[usize::from(priority)]
+    }
+
+    /// Records that the ready messages of `priority` are indexed below `end`.
+    pub fn set_coverage(&mut self, priority: u8, end: Seq) {
+        self.coverage[usize::from(priority)].end = end;
+        let last = self.coverage.iter().rposition(|it| it.end != Seq::MAX);
+        self.incomplete = last.map(|priority| priority as u8);
+    }
+
+    /// Leaves a ready message, and those behind it, to a later slice of indexing.
+    fn uncover(&mut self, hot: &Hot) {
+        let priority = self.priority_of(hot.level);
+        if hot.seq < self.covered(priority).end {
+            self.set_coverage(priority, hot.seq);
+        }
+    }
+
+    fn has_room(&self, priority: u8) -> bool {
+        let is_full = self.is_full && self.covered(priority).ready >= INDEXED_MIN;
+        // A key counts its messages in 32 bits.
+        !is_full && self.ready + self.out < 1 << 31
+    }
+
+    pub fn is_complete(&self) -> bool {
+        self.incomplete.is_none()
+    }
+
+    /// The priority and the number at which indexing continues, unless it is complete or has no
+    /// memory. A requeued message that waits for it would otherwise wait for good.
+    pub fn scan_from(&self) -> Option<(u8, Seq)> {
+        let priority = self.incomplete?;
+        let is_awaited = self.eligible.first().is_some_and(|(first, _, id)| {
+            let is_requeued = first.0 == priority || self.keys[*id].requeued_priority.is_some();
+            is_requeued && self.next().is_none()
+        });
+        (is_awaited || self.has_room(priority)).then(|| (priority, self.covered(priority).end))
+    }
+
+    /// Whether a slice of indexing has work.
+    pub fn is_indexing(&self) -> bool {
+        !self.knows_holders || self.scan_from().is_some()
+    }
+
+    fn new_slot(&mut self, level: u8, message: &Message) -> Slot {
+        let name = self.rules.source.key(message);
+        Slot {
+            previous: 0,
+            next: 0,
+            key: self.keys.id_of(&name, self.first_bucket),
+            level,
+            priority: self.priority_of(level),
+            state: State::Out,
+        }
+    }
+
+    /// Takes a new message. Returns the ready messages of its key, unless it is indexed later.
+    pub fn arrive(&mut self, hot: &Hot) -> Option<u32> {
+        let priority = self.priority_of(hot.level);
+        let is_indexed = self.covered(priority).end == Seq::MAX && self.has_room(priority);
+        let Some(message) = hot.message.as_ref().filter(|_| is_indexed) else {
+            self.uncover(hot);
+            return None;
+        };
+        let slot = self.new_slot(hot.level, message);
+        self.make_ready(hot.seq, slot);
+        Some(self.keys[slot.key].ready)
+    }
+
+    /// Takes a ready message that indexing has found, unless it is known.
+    pub fn add_ready(&mut self, seq: Seq, level: u8, message: &Message) {
+        if self.key_of(seq).is_none() {
+            let slot = self.new_slot(level, message);
+            self.make_ready(seq, slot);
+        }
+    }
+
+    /// Takes an unknown message that is out.
+    pub fn add_out(&mut self, seq: Seq, level: u8, message: &Message) {
+        let slot = self.new_slot(level, message);
+        self.make_out(seq, slot);
+    }
+
+    fn make_ready(&mut self, seq: Seq, slot: Slot) {
+        let key = &mut self.keys[slot.key];
+        self.lanes.insert(key, seq, slot);
+        key.ready += 1;
+        self.ready += 1;
+        self.ready_without_key += u64::from(key.name.is_empty());
+        self.coverage[usize::from(slot.priority)].ready += 1;
+        self.schedule(slot.key);
+    }
+
+    fn make_out(&mut self, seq: Seq, slot: Slot) {
+        self.lanes.slots.set(
+            seq,
+            Slot {
+                state: State::Out,
+                ..slot
+            },
+        );
+        let key = &mut self.keys[slot.key];
+        key.unsettled += 1;
+        if key.held_since_ms == 0 {
+            key.held_since_ms = self.now_ms;
+        }
+        self.out += 1;
+        self.schedule(slot.key);
+    }
+
+    /// Ends a message's state. The caller replaces or removes its slot, and schedules its key.
+    fn end_state(&mut self, seq: Seq, slot: &Slot) {
+        let key = &mut self.keys[slot.key];
+        match slot.state {
+            State::Out => self.out -= 1,
+            State::Settling => self.settling -= 1,
+            State::Linked | State::Unlinked => {
+                self.lanes.remove(key, seq, slot);
+                key.requeued_priority.take_if(|it| *it == slot.priority);
+                key.ready -= 1;
+                self.ready -= 1;
+                self.ready_without_key -= u64::from(key.name.is_empty());
+                self.coverage[usize::from(slot.priority)].ready -= 1;
+                return;
+            }
+        }
+        key.unsettled -= 1;
+    }
+
+    /// Records that a message has left the ready list. A delivery also uses its key's turn and token.
+    pub fn take(&mut self, seq: Seq, is_delivery: bool) {
+        let Some(&slot) = self.lanes.slots.get(seq) else {
+            return;
+        };
+        self.end_state(seq, &slot);
+        if is_delivery {
+            self.set_status(slot.key, Status::Idle, 0);
+            if let Some(rate) = self.rules.rate {
+                rate.spend(&mut self.keys[slot.key].bucket, self.now_ms);
+            }
+        }
+        self.make_out(seq, slot);
+    }
+
+    /// Records that a message is in the ready list again.
+    pub fn put_back(&mut self, hot: &Hot) {
+        let Some(&slot) = self.lanes.slots.get(hot.seq) else {
+            return self.uncover(hot);
+        };
+        self.end_state(hot.seq, &slot);
+        let key = &mut self.keys[slot.key];
+        if hot.redelivered && self.rules.concurrency.is_some() && !key.name.is_empty() {
+            key.requeued_priority = Some(slot.priority);
+            key.requeues = key.requeues.saturating_add(1);
+        }
+        self.make_ready(hot.seq, slot);
+    }
+
+    /// Keeps the key of a settled message until [`KeyIndex::commit`], if its messages go strictly in
+    /// order. Returns the ready messages of that key.
+    pub fn hold_until_commit(&mut self, seq: Seq) -> Option<u32> {
+        let slot = self.lanes.slots.get_mut(seq)?;
+        let key = &self.keys[slot.key];
+        if self.rules.concurrency != Some(1) || slot.state != State::Out || key.name.is_empty() {
+            return None;
+        }
+        slot.state = State::Settling;
+        (self.out, self.settling) = (self.out - 1, self.settling + 1);
+        Some(key.ready)
+    }
+
+    /// Records that no later leader will deliver this message.
+    pub fn commit(&mut self, seq: Seq) {
+        self.remove_if(seq, |state| state == State::Settling);
+    }
+
+    /// Records that a message has left the queue, or has become a dead letter.
+    pub fn remove(&mut self, seq: Seq) {
+        self.remove_if(seq, |state| state != State::Settling);
+    }
+
+    fn remove_if(&mut self, seq: Seq, is_meant: impl Fn(State) -> bool) {
+        let Some(&slot) = self.lanes.slots.get(seq).filter(|it| is_meant(it.state)) else {
+            return;
+        };
+        self.end_state(seq, &slot);
+        self.lanes.slots.remove(seq);
+        let key = &mut self.keys[slot.key];
+        if key.unsettled == 0 {
+            (key.requeues, key.held_since_ms) = (0, 0);
+        } else if matches!(slot.state, State::Out | State::Settling) {
+            (key.requeues, key.held_since_ms) = (0, self.now_ms);
+        }
+        self.schedule(slot.key);
+    }
+
+    /// Puts a key into the list that its state calls for, or forgets it.
+    fn schedule(&mut self, id: KeyId) {
+        let key = &self.keys[id];
+        let (concurrency, rate) = match key.name.is_empty() {
+            true => (None, None),
+            false => (self.rules.concurrency, self.rules.rate),
+        };
+        let token_ms = rate.map_or(0, |rate| rate.next_ms(key.bucket));
+        let (status, rank) = match self.lanes.next(id, key) {
+            None if key.unsettled > 0 => (Status::Idle, 0),
+            // Forgetting the key would fill its bucket.
+            None if rate.is_some() && key.bucket.full_ms() > self.now_ms => {
+                (Status::Throttled, key.bucket.full_ms())
+            }
+            None => {
+                self.set_status(id, Status::Idle, 0);
+                return self.keys.remove(id);
+            }
+            Some(_) if concurrency.is_some_and(|max| key.unsettled >= max) => (Status::Blocked, 0),
+            Some(_) if token_ms > self.now_ms => (Status::Throttled, token_ms),
+            Some((priority, seq)) => {
+                self.turn += 1;
+                let rank = match key.status {
+                    _ if !self.rules.is_fair => seq,
+                    Status::Eligible(_) => key.rank,
+                    _ => self.turn,
+                };
+                (Status::Eligible(priority), rank)
+            }
+        };
+        self.set_status(id, status, rank);
+    }
+
+    fn set_status(&mut self, id: KeyId, status: Status, rank: u64) {
+        let key = &mut self.keys[id];
+        if (key.status, key.rank) == (status, rank) {
+            return;
+        }
+        match key.status {
+            Status::Idle => {}
+            Status::Blocked => self.blocked_keys -= 1,
+            Status::Throttled => _ = self.throttled.remove(&(key.rank, id)),
+            Status::Eligible(it) => _ = self.eligible.remove(&(Reverse(it), key.rank, id)),
+        }
+        (key.status, key.rank) = (status, rank);
+        match status {
+            Status::Idle => {}
+            Status::Blocked => self.blocked_keys += 1,
+            Status::Throttled => _ = self.throttled.insert((rank, id)),
+            Status::Eligible(it) => _ = self.eligible.insert((Reverse(it), rank, id)),
+        }
+    }
+
+    /// The message that goes next. There is none while an unindexed one may have to precede it.
+    #[inline]
+    pub fn next(&self) -> Option<Seq> {
+        let &(_, _, id) = self.eligible.first().filter(|_| self.knows_holders)?;
+        let (priority, seq) = self.lanes.next(id, &self.keys[id])?;
+        (self.incomplete <= Some(priority) && seq < self.covered(priority).end).then_some(seq)
+    }
+
+    /// [`KeyIndex::next`] with its level in the ready list.
+    pub fn next_with_level(&self) -> Option<(Seq, u8)> {
+        let seq = self.next()?;
+        match self.coverage.len() {
+            1 => Some((seq, 0)),
+            _ => Some((seq, self.lanes.slots.get(seq)?.level)),
+        }
+    }
+
+    pub(super) fn available(&self) -> u64 {
+        let each = u64::from(self.rules.concurrency.unwrap_or(u32::MAX));
+        let all = self.eligible.len() as u64 * each + self.ready_without_key;
+        self.next().map_or(0, |_| all.min(self.ready))
+    }
+
+    pub(super) fn advance(&mut self, now_ms: u64) {
+        self.now_ms = now_ms;
+        for _ in 0..WOKEN_MAX {
+            match self.throttled.first() {
+                Some(&(at_ms, id)) if at_ms <= now_ms => self.schedule(id),
+                _ => break,
+            }
+        }
+        self.charge.set(self.memory_bytes());
+    }
+
+    /// When the next throttled key is due.
+    pub fn timer_ms(&self) -> Option<u64> {
+        self.throttled.first().map(|(at_ms, _)| *at_ms)
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        self.keys.memory_bytes() + self.lanes.memory_bytes()
+    }
+
+    /// Whether the index agrees with itself, and with the queue's counts of messages.
+    pub fn is_consistent(&self, ready: u64, out: u64) -> bool {
+        let of_keys = self
+            .keys
+            .iter()
+            .map(|(_, it)| u64::from(it.ready + it.unsettled));
+        let all = self.ready + self.out + self.settling;
+        of_keys.sum::<u64>() == all
+            && self.lanes.slots.iter().count() as u64 == all
+            && self.out <= out
+            && (self.ready == ready || self.ready < ready && !self.is_complete())
+    }
+}

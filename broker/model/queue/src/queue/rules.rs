@@ -1,0 +1,247 @@
+//! Connects a queue to its [`Dispatch`](crate::dispatch::Dispatch): follows the rules, builds the
+//! key index, releases keys and sets the timer.
+
+use super::{Ahead, Ctx, Queue};
+use crate::dispatch::{Bucket, KeyIndex, Rate, Rules};
+use crate::ready::{Hot, read_run};
+use crate::{Location, Run, Seq, StoreError};
+
+/// The messages outside the ready list that one slice indexes.
+const SLICE_MESSAGES: usize = 8192;
+/// The messages that are read ahead for an index that waits for the disk.
+const AHEAD_MESSAGES: u64 = 16 * 1024;
+/// How often a full index checks whether another queue has freed memory.
+const FULL_POLL_MS: u64 = 1000;
+
+impl Queue {
+    /// Brings the rules and their clock up to date. Call it before anything is delivered.
+    #[inline]
+    pub(super) fn follow_rules(&mut self, ctx: &Ctx<'_>) {
+        if self.has_stale_rules {
+            self.load_rules(ctx);
+        }
+        if let Some(dispatch) = &mut self.ready.dispatch {
+            dispatch.advance(ctx.now_ms);
+            if let Some(index) = &mut dispatch.index {
+                index.is_full = ctx.store.key_indexes_are_full();
+            }
+        }
+    }
+
+    #[cold]
+    fn load_rules(&mut self, ctx: &Ctx<'_>) {
+        self.has_stale_rules = false;
+        // The previous leader or process may have used up the burst of each rate.
+        let is_taking_over =
+            !std::mem::replace(&mut self.has_loaded_rules, true) && self.delivered_end > 0;
+        let rules = ctx.store.dispatch_rules(self.id);
+        if rules == Rules::default() || self.stream.is_some() || self.settings.is_delay_queue() {
+            if let Some(unused) = self.ready.dispatch.take() {
+                ctx.store.dispose(unused);
+            }
+            return;
+        }
+        let is_ordered = rules
+            .keys
+            .as_ref()
+            .is_some_and(|it| it.concurrency == Some(1));
+        if is_taking_over && is_ordered && ctx.is_mirrored {
+            // Resent settles hold no key. They commit before the watermark that is now needed.
+            self.ahead = Ahead::from(0);
+        }
+        let dispatch = self.ready.dispatch.get_or_insert_default();
+        let before = std::mem::replace(&mut dispatch.rules, rules);
+        if let Some(empty) = dispatch.rules.rate.map(|rate| rate.empty(ctx.now_ms)) {
+            dispatch.bucket = if is_taking_over {
+                empty
+            } else {
+                dispatch.bucket.min(empty)
+            };
+        }
+        if before.keys != dispatch.rules.keys {
+            let had_rate = before.keys.is_some_and(|it| it.rate.is_some());
+            self.reset_key_index(is_taking_over || had_rate, ctx);
+        }
+    }
+
+    /// Starts the index again, if the queue has keys. `empties_buckets` is for rates that were in use.
+    pub(super) fn reset_key_index(&mut self, empties_buckets: bool, ctx: &Ctx<'_>) {
+        let (max_level, normal_levels) = (self.settings.max_priority, self.ready.normal_levels());
+        let Some(dispatch) = &mut self.ready.dispatch else {
+            return;
+        };
+        let index = dispatch.rules.keys.clone().map(|rules| {
+            let used = rules
+                .rate
+                .filter(|_| empties_buckets && self.delivered_end > 0);
+            let bucket = used.map_or(Bucket::default(), |it: Rate| it.empty(ctx.now_ms));
+            Box::new(KeyIndex::new(rules, max_level, normal_levels, bucket))
+        });
+        if let Some(unused) = std::mem::replace(&mut dispatch.index, index) {
+            ctx.store.dispose(unused);
+        }
+    }
+
+    /// The messages outside the ready list that hold their keys.
+    pub fn key_holders(&self) -> u64 {
+        self.unacked + self.retrying().0 + self.reserved_depth().0
+    }
+
+    /// Does one slice of indexing.
+    pub(super) fn index_keys(&mut self, ctx: &mut Ctx<'_>) -> Result<(), StoreError> {
+        if !self.index_holders(ctx)? {
+            return Ok(());
+        }
+        let (ready, refill, _) = self.refill(ctx.store);
+        let result = ready.index_slice(&refill);
+        if result.as_ref().is_err_and(StoreError::is_deferred)
+            && let Some((_, from)) = ready.key_index().and_then(KeyIndex::scan_from)
+        {
+            let runs = ready.runs_to_load(&(from..from.saturating_add(AHEAD_MESSAGES)));
+            ctx.store.read_ahead(ctx.group, self.id, runs);
+        }
+        result
+    }
+
+    /// Indexes messages that left the ready list before the index reached them. Returns `true` if
+    /// none is left.
+    fn index_holders(&mut self, ctx: &Ctx<'_>) -> Result<bool, StoreError> {
+        let Some(index) = self.ready.key_index().filter(|it| !it.knows_holders) else {
+            return Ok(true);
+        };
+        let held = self.consumers.iter().flat_map(|(_, it)| it.held());
+        let unknown = held
+            .chain(self.parked_hot())
+            .filter(|it| index.key_of(it.seq).is_none());
+        let mut unknown: Vec<Hot> = unknown.take(SLICE_MESSAGES).cloned().collect();
+        unknown.sort_unstable_by_key(|hot| hot.seq);
+        let Some(index) = self.ready.key_index_mut() else {
+            return Ok(true);
+        };
+        let run_of = |hot: &Hot| Run::single(hot.seq, hot.location);
+        for (at, hot) in unknown.iter().enumerate() {
+            index.scanned += 1;
+            if let Some(message) = &hot.message {
+                index.add_out(hot.seq, hot.level, message);
+                continue;
+            }
+            let read = read_run(ctx.store, self.id, &run_of(hot), Location::NONE, 1);
+            if read.as_ref().is_err_and(StoreError::is_deferred) {
+                let rest = unknown[at..].iter().filter(|it| it.message.is_none());
+                ctx.store
+                    .read_ahead(ctx.group, self.id, rest.map(run_of).collect());
+            }
+            read?
+                .iter()
+                .for_each(|it| index.add_out(hot.seq, hot.level, &it.message));
+        }
+        index.knows_holders = unknown.len() < SLICE_MESSAGES;
+        Ok(index.knows_holders)
+    }
+
+    /// Stops deliveries if the index lacks a message that holds a key.
+    fn count_holders(&mut self) {
+        let holders = self.key_holders();
+        if let Some(index) = self.ready.key_index_mut() {
+            index.knows_holders = index.out == holders;
+        }
+    }
+
+    /// Indexes one slice for each point in time. A read that waits or fails stops no delivery.
+    fn index_in_background(&mut self, ctx: &mut Ctx<'_>) {
+        let Some(index) = self.ready.key_index_mut().filter(|it| it.is_indexing()) else {
+            return;
+        };
+        let is_due = index.scanned_ms.replace(ctx.now_ms) != Some(ctx.now_ms);
+        match if is_due { self.index_keys(ctx) } else { Ok(()) } {
+            Ok(()) => self.ring(ctx.now_ms.saturating_add(1), ctx),
+            Err(error) if error.is_deferred() => {}
+            Err(error) => _ = ctx.effects.failure.get_or_insert(error),
+        }
+    }
+
+    /// [`Queue::deliver`] in a queue with rules.
+    pub(super) fn deliver_by_rules(&mut self, ctx: &mut Ctx<'_>) -> Result<bool, StoreError> {
+        self.count_holders();
+        // Both share the slice's reads, so indexing goes first only if nothing can be delivered.
+        let indexes_first = self.ready.available() == 0;
+        if indexes_first {
+            self.index_in_background(ctx);
+        }
+        let finished = if self.is_paused {
+            Ok(true)
+        } else {
+            self.deliver(ctx)
+        };
+        if !indexes_first {
+            self.index_in_background(ctx);
+        }
+        finished
+    }
+
+    /// When the rules next allow something. Call it at the end of a run.
+    pub(super) fn rules_timer_ms(&self, now_ms: u64) -> Option<u64> {
+        let dispatch = self.ready.dispatch.as_ref()?;
+        let is_wanted = !self.ready.is_empty() && self.consumers.attached > 0;
+        let rate = dispatch
+            .rules
+            .rate
+            .filter(|_| is_wanted && dispatch.tokens() == 0);
+        let index = self.ready.key_index();
+        let is_full = index.is_some_and(|it| it.is_full && !it.is_complete());
+        let times = [
+            rate.map(|it| it.next_ms(dispatch.bucket)),
+            index.and_then(KeyIndex::timer_ms),
+            is_full.then(|| now_ms.saturating_add(FULL_POLL_MS)),
+        ];
+        Some(
+            times
+                .into_iter()
+                .flatten()
+                .min()?
+                .max(now_ms.saturating_add(1)),
+        )
+    }
+
+    /// Prepares a `basic.get`. Returns `false` if it has to wait for indexing, or for the commit of
+    /// a settle that may be the caller's own.
+    pub(super) fn index_for_get(&mut self, ctx: &mut Ctx<'_>) -> Result<bool, StoreError> {
+        self.count_holders();
+        if self.ready.key_index().is_some_and(|it| it.next().is_none()) {
+            self.index_keys(ctx)?;
+        }
+        let Some(index) = self.ready.key_index().filter(|it| it.next().is_none()) else {
+            return Ok(true);
+        };
+        // A consumer would take each message that a commit frees.
+        let awaits_commit = index.settling > 0 && self.consumers.attached == 0;
+        Ok(self.ready.is_empty() || !(index.is_indexing() || awaits_commit))
+    }
+
+    /// Frees the key of a message that leaves or becomes a dead letter. Returns `true` if that waits
+    /// for [`Queue::commit_keys`]: the next leader could otherwise deliver a message that
+    /// `is_settled` again, after the next one of its key.
+    #[inline]
+    pub(super) fn release_key(&mut self, seq: Seq, is_settled: bool, ctx: &mut Ctx<'_>) -> bool {
+        let Some(index) = self.ready.key_index_mut() else {
+            return false;
+        };
+        if is_settled
+            && ctx.is_mirrored
+            && let Some(waiting) = index.hold_until_commit(seq)
+        {
+            ctx.effects.is_awaited |= waiting > 0 || self.admitted.0 > 0;
+            return true;
+        }
+        index.remove(seq);
+        false
+    }
+
+    /// Frees the keys of messages whose settles or dead-letter marks are committed.
+    pub fn commit_keys(&mut self, seqs: impl Iterator<Item = Seq>, ctx: &mut Ctx<'_>) {
+        if let Some(index) = self.ready.key_index_mut().filter(|it| it.settling > 0) {
+            seqs.for_each(|seq| index.commit(seq));
+            self.run_staged(ctx);
+        }
+    }
+}

@@ -1,0 +1,376 @@
+//! Message keys, rates and backoff in one machine.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+
+use leveret_queue::dispatch::{Rate, Rules};
+use leveret_queue::{
+    ConsumerSlot, ConsumerSpec, EntryBuilder, NewMessage, QueueId, QueueRef, Retry, Seq, Settings,
+    Settle, Shed, UnackedRange,
+};
+
+use crate::common::rng::Rng;
+use crate::common::{FakeLink, Node, by_routing_key, durable, message, spec};
+
+const Q: QueueId = 5;
+
+struct Keyed {
+    node: Node,
+    link: Arc<FakeLink>,
+    held: BTreeMap<Seq, UnackedRange>,
+    slots: Vec<ConsumerSlot>,
+}
+
+impl Keyed {
+    fn new(settings: Settings, rules: Rules) -> Keyed {
+        let mut it = Keyed {
+            node: Node::default(),
+            link: FakeLink::new(1 << 60),
+            held: BTreeMap::new(),
+            slots: Vec::new(),
+        };
+        it.node.create(Q, settings);
+        it.set(rules);
+        it
+    }
+
+    fn queue(&self) -> QueueRef<'_> {
+        self.node.machine.queue(Q).unwrap()
+    }
+
+    fn set(&mut self, rules: Rules) {
+        *self.node.store.rules.lock().unwrap() = rules;
+        self.node
+            .machine
+            .update(Q, self.node.queues[&Q], self.node.now);
+    }
+
+    /// Publishes one message for each letter, which is its key. A dot stands for no key.
+    fn put(&mut self, keys: &str) {
+        self.put_as(keys, message(&[]));
+    }
+
+    fn put_as(&mut self, keys: &str, like: NewMessage<'_>) {
+        let mut entry = EntryBuilder::default();
+        for key in keys.as_bytes().chunks(1) {
+            let routing_key = key.strip_prefix(b".").unwrap_or(key);
+            let new = NewMessage {
+                routing_key,
+                time_ms: self.node.now,
+                ..like
+            };
+            entry.enqueue(&[Q], &new, like.persistent);
+        }
+        assert_eq!(self.node.submit(entry).1.failure, None);
+    }
+
+    fn consume(&mut self, prefetch: u32) {
+        let spec = ConsumerSpec {
+            prefetch,
+            ..spec(&self.link, self.slots.len() as u64)
+        };
+        self.slots
+            .extend(self.node.machine.consume(Q, spec, self.node.now));
+        self.node.call(|m, now, s, e| m.run(Q, now, s, e));
+    }
+
+    /// Lets `ms` pass, and returns the deliveries since the last call.
+    fn after(&mut self, ms: u64) -> Vec<Seq> {
+        let end = self.node.now + ms;
+        while let Some(at) = self.node.machine.next_timer_ms().filter(|at| *at <= end) {
+            self.node.now = self.node.now.max(at);
+            assert_eq!(
+                self.node
+                    .call(|m, now, s, e| m.tick(now, 9, s, e))
+                    .1
+                    .failure,
+                None
+            );
+        }
+        self.node.now = end;
+        assert_eq!(self.node.machine.check(), Ok(()));
+        let deliveries = self.link.take();
+        for it in &deliveries {
+            let slot = self.slots[it.handle as usize];
+            self.held.insert(
+                it.seq,
+                UnackedRange {
+                    slot,
+                    first: it.number,
+                    count: 1,
+                },
+            );
+        }
+        deliveries.iter().map(|it| it.seq).collect()
+    }
+
+    fn settle(&mut self, seq: Seq, how: Settle) {
+        let range = self.held.remove(&seq).unwrap();
+        assert_eq!(
+            self.node
+                .call(|m, now, s, e| m.settle(Q, &[range], how, now, s, e))
+                .1
+                .failure,
+            None
+        );
+    }
+
+    fn restart(&mut self) {
+        self.node.take_checkpoint();
+        self.node.crash(true, false);
+        (self.held, self.slots) = Default::default();
+    }
+}
+
+fn ordered() -> Rules {
+    by_routing_key(|it| it.concurrency = Some(1))
+}
+
+#[test]
+fn fair_keys_take_turns_and_messages_without_a_key_share_one() {
+    let mut it = Keyed::new(durable(), by_routing_key(|it| it.is_fair = true));
+    it.put("aaa..bb");
+    it.consume(0);
+    assert_eq!(it.after(0), [1, 4, 6, 2, 5, 7, 3]);
+}
+
+#[test]
+fn message_behind_a_blocked_backlog_goes_without_a_read() {
+    let mut it = Keyed::new(durable(), ordered());
+    it.consume(0);
+    (0..100).for_each(|_| it.put(&"a".repeat(1000)));
+    it.put("b");
+    assert_eq!(it.after(0), [1, 100_001]);
+    assert_eq!(it.node.store.walked.load(SeqCst), 0);
+    let report = it.queue().key_report(1, it.node.now + 7).unwrap();
+    let key = &report.blocked[0];
+    assert_eq!(
+        (&key.key[..], key.ready, key.held_for_ms),
+        (&b"a"[..], 99_999, Some(7))
+    );
+    assert_eq!(key.holders, [(it.slots[0], 0)]);
+
+    it.restart();
+    it.consume(0);
+    assert_eq!(
+        it.after(0),
+        [1],
+        "the front is served while the rest is indexed"
+    );
+    assert!(it.queue().key_summary().unwrap().unindexed > 0);
+    assert_eq!(it.after(100), [100_001]);
+}
+
+#[test]
+fn full_index_stops_growing_and_still_serves_every_message() {
+    let mut it = Keyed::new(durable(), by_routing_key(|it| it.concurrency = Some(2000)));
+    it.node.store.has_full_indexes.store(true, SeqCst);
+    (0..10).for_each(|_| it.put(&"a".repeat(1000)));
+    it.after(100);
+    let summary = it.queue().key_summary().unwrap();
+    assert!(
+        summary.is_index_full && summary.unindexed > 5000,
+        "{summary:?}"
+    );
+    it.consume(0);
+    for first in (1..10_000).step_by(2000) {
+        assert_eq!(it.after(100), Vec::from_iter(first..first + 2000));
+        (first..first + 2000).for_each(|seq| it.settle(seq, Settle::Ack));
+    }
+    assert_eq!(it.queue().key_summary().unwrap().keys, 0);
+}
+
+#[test]
+fn rate_allows_a_burst_of_one_second_and_none_after_a_restart() {
+    let mut rules = Rules::default();
+    rules.rate = Some(Rate::per_second(2.5));
+    let mut it = Keyed::new(durable(), rules);
+    it.put("......");
+    it.after(60_000);
+    it.consume(0);
+    assert_eq!([399, 1, 800].map(|ms| it.after(ms).len()), [2, 1, 2]);
+    it.restart();
+    it.consume(0);
+    assert_eq!([399, 1].map(|ms| it.after(ms).len()), [0, 1]);
+}
+
+#[test]
+fn key_keeps_its_bucket_until_that_is_full() {
+    let mut it = Keyed::new(
+        durable(),
+        by_routing_key(|it| it.rate = Some(Rate::per_second(0.5))),
+    );
+    it.consume(0);
+    it.put("a");
+    assert_eq!(it.after(0), [1]);
+    it.settle(1, Settle::Ack);
+    it.put("ab..");
+    assert_eq!((it.after(1999), it.after(1)), (vec![3, 4, 5], vec![2]));
+    (2..6).for_each(|seq| it.settle(seq, Settle::Ack));
+    it.after(2000);
+    assert_eq!(it.queue().key_summary().unwrap().keys, 0);
+}
+
+#[test]
+fn retry_holds_its_key_and_backs_off_with_jitter() {
+    let mut rules = ordered();
+    rules.is_backoff_exponential = true;
+    let mut it = Keyed::new(durable(), rules);
+    let retry = Retry {
+        delays_failed: true,
+        delays_returned: true,
+        min_ms: 100,
+        max_ms: 900,
+    };
+    it.node.store.retry.set(retry).unwrap();
+    it.put("abcdefghabcdefgh");
+    it.consume(0);
+    it.after(0);
+    for least_ms in [100, 200, 400, 600, 600] {
+        (1..=8).for_each(|seq| it.settle(seq, Settle::Requeue));
+        let counts = [least_ms, least_ms / 4, least_ms / 4 + 1].map(|ms| it.after(ms).len());
+        assert!(matches!(counts, [0, 1..8, 1..8]), "{counts:?}");
+        assert!(it.held.keys().copied().eq(1..=8));
+    }
+}
+
+#[test]
+fn blocked_messages_expire_and_overflow_beside_a_ready_consumer() {
+    let mut it = Keyed::new(
+        Settings {
+            max_length: Some(3),
+            ..durable()
+        },
+        ordered(),
+    );
+    it.consume(0);
+    it.put("abaa");
+    it.put_as(
+        "b",
+        NewMessage {
+            expiration_ms: Some(10),
+            ..message(&[])
+        },
+    );
+    it.put("b");
+    assert_eq!(it.after(11), [1, 2]);
+    it.settle(2, Settle::Ack);
+    it.settle(1, Settle::Ack);
+    assert_eq!(it.after(0), [6, 4]);
+}
+
+/// The live messages with their keys and priorities, and the key of each that was requeued.
+#[derive(Default)]
+struct Model {
+    live: BTreeMap<Seq, (u8, u8, bool)>,
+    held: BTreeSet<Seq>,
+    requeued: BTreeMap<u8, u8>,
+    limit: Option<usize>,
+}
+
+impl Model {
+    /// Delivers the message that `fifo` prescribes.
+    fn deliver(&mut self) -> Option<Seq> {
+        let may_go = |key: u8, priority: u8| {
+            let held = self.held.iter().filter(|it| self.live[it].0 == key).count();
+            let is_first = self.requeued.get(&key).is_none_or(|it| *it == priority);
+            key == b'.' || self.limit.is_none_or(|max| held < max && is_first)
+        };
+        let ready = self
+            .live
+            .iter()
+            .filter(|(seq, it)| !self.held.contains(seq) && may_go(it.0, it.1));
+        let (&seq, message) = ready.min_by_key(|(seq, it)| (!it.1, **seq))?;
+        self.held.insert(seq);
+        self.requeued.remove(&message.0);
+        Some(seq)
+    }
+}
+
+#[test]
+fn random_steps_deliver_as_the_model_does() {
+    const PREFETCH: usize = 5;
+    for seed in 0..24 {
+        let (mut rng, mut model) = (Rng(seed), Model::default());
+        let max_priority = seed as u8 % 3;
+        let mut it = Keyed::new(
+            Settings {
+                max_priority,
+                ..durable()
+            },
+            Rules::default(),
+        );
+        let store = Arc::clone(&it.node.store);
+        it.consume(PREFETCH as u32);
+        for step in 0..400 {
+            let held = model
+                .held
+                .iter()
+                .nth(rng.below(model.held.len().max(1)))
+                .copied();
+            match (rng.below(40), held) {
+                (0..4, _) => {
+                    let keys: String = (0..=rng.below(30))
+                        .map(|_| b"aaaaabbcde."[rng.below(11)] as char)
+                        .collect();
+                    let (priority, persistent) = (rng.below(3) as u8, rng.once_in(2));
+                    let new = keys
+                        .bytes()
+                        .map(|key| (key, priority.min(max_priority), persistent));
+                    model.live.extend((it.queue().next_seq()..).zip(new));
+                    it.put_as(
+                        &keys,
+                        NewMessage {
+                            priority,
+                            persistent,
+                            ..message(&[])
+                        },
+                    );
+                }
+                (4, _) => {
+                    let limit = [None, Some(1), Some(1), Some(3)][rng.below(4)];
+                    model.requeued.retain(|_, _| limit == model.limit);
+                    model.limit = limit;
+                    let rules =
+                        limit.map(|max| by_routing_key(|it| it.concurrency = Some(max as u32)));
+                    it.set(rules.unwrap_or_default());
+                }
+                (5, _) => _ = it.node.machine.shed(&mut vec![Q], Shed::Messages, &*store),
+                (6, _) => {
+                    for flag in [&store.cold, &store.tight, &store.fail_page] {
+                        flag.store(rng.once_in(2), SeqCst);
+                    }
+                }
+                (7, _) => it.node.relocate(store.current_segment().wrapping_sub(1), 7),
+                (8, _) if rng.once_in(3) => {
+                    it.restart();
+                    it.consume(PREFETCH as u32);
+                    model.live.retain(|_, it| it.2);
+                    (model.held, model.requeued) = Default::default();
+                }
+                (9, _) if rng.once_in(8) => {
+                    it.node.call(|m, now, s, e| m.purge(Q, now, s, e));
+                    model.live.retain(|seq, _| model.held.contains(seq));
+                    model.requeued.clear();
+                }
+                (10..16, Some(seq)) => {
+                    it.settle(seq, Settle::Requeue);
+                    model.held.remove(&seq);
+                    model
+                        .requeued
+                        .insert(model.live[&seq].0, model.live[&seq].1);
+                }
+                (_, Some(seq)) => {
+                    it.settle(seq, Settle::Ack);
+                    model.held.remove(&seq);
+                    model.live.remove(&seq);
+                }
+                _ => {}
+            }
+            let expected =
+                Vec::from_iter((model.held.len()..PREFETCH).map_while(|_| model.deliver()));
+            assert_eq!(it.after(2000), expected, "seed {seed}, step {step}");
+        }
+    }
+}
