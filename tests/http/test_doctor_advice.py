@@ -186,6 +186,33 @@ def test_full_queue_and_stuck_dead_letters(node):
     until(lambda: client.declare("dead", passive=True).message_count == 3, "the dead letter arrives")
 
 
+def test_key_that_a_failing_message_blocks(node):
+    client = connect(node)
+    fill(client, "orders", 2, **QUORUM, **{"x-message-key": "routing-key", "x-key-concurrency": 1, "x-delivery-limit": 1000})
+
+    def fail():
+        if message := client.get("orders", no_ack=False):
+            client.reject(message.delivery_tag)
+
+    cure(node, "key_blocked", "Key 'orders'", meanwhile=fail, last_resort=True, client=client)
+
+
+def test_full_key_index(node):
+    client = connect(node)
+    client.declare("orders", durable=True)
+    # The indexes may always take 16 MiB.
+    for key in range(70_000):
+        client.publish("", "orders", b"x", correlation_id=f"{key:0255}")
+    waiting = 70_000
+    while waiting:
+        waiting -= client.settled()
+    ctl(node, "set_vm_memory_high_watermark", "absolute", "30000")
+    find(node, "publishers_blocked")
+    ctl(node, "set_policy", "keys", "^orders$", '{"message-key":"correlation-id","key-order":"fair"}')
+    assert "The index is full" in paste(node, find(node, "key_index_full")["command"])
+    cure(node, "key_index_full", by_hand=lambda: ctl(node, "set_vm_memory_high_watermark", "0.6"), client=client)
+
+
 def test_growth_loops_and_unroutable_publishes(node):
     client = connect(node)
     fill(client, "notifications.info")

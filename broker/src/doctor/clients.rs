@@ -21,7 +21,7 @@ pub(super) fn gather(node: &Node, scope: &Scope, facts: &mut Facts, more: &mut M
     facts.unroutable = unroutable(node, scope, window);
     let own = report::connections(node, None);
     let reports = queries::gather(node, &Ask::Connections(None), own);
-    super::settings::gather(&node.topology(), &reports, more);
+    super::settings::gather(node, &reports, more);
     let mut clients: Clients = reports.iter().map(client).collect();
     if !facts.unroutable.is_empty() {
         let own = report::channels(node, &Channels::All, None);

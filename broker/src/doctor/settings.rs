@@ -5,9 +5,11 @@ use std::collections::HashMap;
 use leveret_doctor::facts::MoreFacts;
 use leveret_doctor::service::{Limit, Limited, Policy, Tier};
 use leveret_management::ConnectionReport;
+use leveret_node::Node;
 use leveret_topology::{Overflow, Topology};
 
-pub(super) fn gather(topology: &Topology, connections: &[ConnectionReport], more: &mut MoreFacts) {
+pub(super) fn gather(node: &Node, connections: &[ConnectionReport], more: &mut MoreFacts) {
+    let topology: &Topology = &node.topology();
     let mut used: HashMap<(Limited, &str), u64> = HashMap::new();
     for it in connections {
         *used
@@ -23,6 +25,8 @@ pub(super) fn gather(topology: &Topology, connections: &[ConnectionReport], more
             (Limited::VhostQueues, vhost.name()),
             vhost.queue_count() as u64,
         );
+        let bytes = node.vhost_bytes().used(vhost.name());
+        used.extend(bytes.map(|bytes| ((Limited::VhostBytes, vhost.name().as_str()), bytes)));
     }
     let mut add_limit = |what, owner: &str, max: Option<i64>| {
         if let Some(max) = max.and_then(|max| u64::try_from(max).ok()) {
@@ -42,6 +46,8 @@ pub(super) fn gather(topology: &Topology, connections: &[ConnectionReport], more
         let (name, limits) = (vhost.name(), vhost.limits());
         add_limit(Limited::VhostConnections, name, limits.max_connections);
         add_limit(Limited::VhostQueues, name, limits.max_queues);
+        let max_bytes = vhost.all_limits().max_bytes().map(u64::cast_signed);
+        add_limit(Limited::VhostBytes, name, max_bytes);
         if leveret_node::backup::is_held(vhost) {
             more.held_vhosts.push(name.to_string());
         }

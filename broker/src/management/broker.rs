@@ -70,6 +70,14 @@ impl Broker for NodeBroker {
         self.node.base().behaviour().defaults_to_quorum
     }
 
+    fn vhost_bytes(&self, vhost: &str) -> Option<u64> {
+        self.node.vhost_bytes().used(vhost)
+    }
+
+    fn vhost_blocked_reason(&self, vhost: &str) -> Option<String> {
+        self.node.vhost_bytes().blocked_reason(vhost)
+    }
+
     fn cluster_name(&self) -> String {
         self.node.base().cluster_name()
     }
@@ -299,6 +307,10 @@ impl Broker for NodeBroker {
             Reach::Here => self.node.queue_reports().stuck_reports(),
             Reach::Everywhere => self.node.queue_reports().stuck_reports_everywhere(),
         })
+    }
+
+    fn key_totals(&self) -> FxHashMap<u64, leveret_stats::KeyTotals> {
+        FxHashMap::from_iter(self.node.queue_reports().key_totals())
     }
 
     fn place(&self, queue: &QueueInfo) -> Place {

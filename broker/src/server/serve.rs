@@ -72,6 +72,7 @@ pub(super) async fn serve(
 ) -> Result<(), String> {
     leveret_topology::wording::choose(node.config().behaviour().rabbitmq_4);
     let started = bind(&node).await;
+    let vhost_bytes = Arc::clone(node.vhost_bytes()).start();
     let started = started.and_then(|listeners| start_services(&node, listeners, ctl, frontend));
     let (listeners, services) = match started {
         Ok(started) => started,
@@ -88,6 +89,7 @@ pub(super) async fn serve(
     let timers = leveret_host::spawn(Arc::clone(node.queues()).run_timers());
     let keeper = leveret_host::spawn(Arc::clone(node.sessions()).keep_stored());
     let events = leveret_host::spawn(Arc::clone(node.event_exchange()).publish());
+    let vhost_bytes = leveret_host::spawn(vhost_bytes);
     // Accept clients last, so that they find all services running. A node that was reset waits for
     // `start_app`.
     let accepts_clients = node.serving_state().presence() != Presence::Stopped;
@@ -183,6 +185,7 @@ pub(super) async fn serve(
     events.abort();
     let _ = events.await;
     sampler.abort();
+    vhost_bytes.abort();
     timers.abort();
     // Wait, so that a dead letter that has reached its target is settled before the journal closes.
     let _ = timers.await;

@@ -100,6 +100,7 @@ pub use queues::reports::QueueReports;
 pub use queues::route_entries::{EntrySink, enqueue_route, groups_of};
 pub use queues::subscription::Subscription;
 pub use queues::transaction::Transaction;
+pub use queues::vhost_bytes::VhostBytes;
 pub use session::in_flight::InFlightBudget;
 pub use session::peers::OwnerStatus;
 pub use session::publisher::Publisher;

@@ -144,6 +144,8 @@ pub enum Limited {
     UserConnections,
     /// The channels of a user.
     UserChannels,
+    /// The body bytes in the queues of a virtual host.
+    VhostBytes,
 }
 
 /// A limit of a virtual host or a user.

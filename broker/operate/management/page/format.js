@@ -61,3 +61,10 @@ export function rateOf(stats, name) {
 export function oneLine(value) {
   return Object.entries(value || {}).map(([key, v]) => `${key}: ${typeof v === "string" ? v : JSON.stringify(v)}`).join(", ");
 }
+
+/** One limit of a virtual host or a user. `max-bytes` also shows the usage. */
+export function limitValue(limits, name) {
+  const value = count(limits.value[name]);
+  if (name !== "max-bytes" || limits.message_bytes === undefined) return value;
+  return `${value} (${count(limits.message_bytes)} in use${limits.publishers_blocked ? ", publishers are blocked" : ""})`;
+}

@@ -63,6 +63,14 @@ pub trait Broker: Send + Sync + 'static {
     fn defaults_to_quorum(&self) -> bool {
         false
     }
+    /// The body bytes in the queues of a virtual host that has the limit `max-bytes`.
+    fn vhost_bytes(&self, _vhost: &str) -> Option<u64> {
+        None
+    }
+    /// Why the limit `max-bytes` blocks the publishers of a virtual host, if it does.
+    fn vhost_blocked_reason(&self, _vhost: &str) -> Option<String> {
+        None
+    }
     /// The names of all nodes of the cluster, this one among them.
     fn member_names(&self) -> Vec<String>;
     /// Whether the node with this id is currently reachable.
@@ -229,6 +237,10 @@ pub trait Broker: Send + Sync + 'static {
     }
     /// The stuck dead letters or due messages of each queue that has any. The default knows of none.
     fn stuck_reports(&self, _reach: Reach) -> FxHashMap<u64, leveret_stats::StuckReport> {
+        FxHashMap::default()
+    }
+    /// The totals of each queue with a `message-key` that this node leads. The default knows of none.
+    fn key_totals(&self) -> FxHashMap<u64, leveret_stats::KeyTotals> {
         FxHashMap::default()
     }
     /// A queue's leader and replicas.

@@ -71,8 +71,8 @@ pub fn list(node: &Node, request: &Request) -> Result {
             vec![json!(component), json!(name), json!(shown(request, value))]
         })
         .collect();
-    if !vhost.limits().is_empty() {
-        let limits = json!(vhost.limits()).to_string();
+    if !vhost.all_limits().is_empty() {
+        let limits = json!(vhost.all_limits()).to_string();
         all.push(vec![json!("vhost-limits"), json!("limits"), json!(limits)]);
     }
     rows(&["component", "name", "value"], all)

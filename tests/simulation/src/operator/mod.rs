@@ -7,6 +7,7 @@
 mod archive;
 mod backup;
 mod commands;
+mod max_bytes;
 mod messages;
 mod migration;
 mod nodes;
@@ -44,6 +45,7 @@ enum Operation {
     Replicas,
     Finalize,
     Messages,
+    MaxBytes,
 }
 
 use Operation::*;
@@ -52,7 +54,7 @@ use Operation::*;
 const LANES: [&[Operation]; 4] = [
     &[Join, Forget, Drain, RollingRestart],
     &[Backup, Restore, Reclaim, Scrub],
-    &[Replicas, Finalize],
+    &[Replicas, Finalize, MaxBytes],
     &[Messages],
 ];
 
@@ -62,6 +64,7 @@ pub(crate) fn expected() -> Vec<String> {
         &nodes::OUTCOMES[..],
         &backup::OUTCOMES,
         &upkeep::OUTCOMES,
+        &max_bytes::OUTCOMES,
         &messages::OUTCOMES,
         &migration::OUTCOMES,
     ]
@@ -202,6 +205,7 @@ impl Procedure {
                 Scrub => self.scrub().await,
                 Replicas => self.change_replicas().await,
                 Finalize => self.finalize().await,
+                MaxBytes => self.limit_bytes().await,
                 Messages => Box::pin(self.sort_letters()).await,
             }
         }

@@ -28,6 +28,7 @@ pub(crate) mod subscription;
 mod timers;
 pub(crate) mod transaction;
 pub(crate) mod transport;
+pub(crate) mod vhost_bytes;
 mod x_death;
 
 use std::sync::{Arc, Weak};

@@ -384,6 +384,7 @@ impl ClientSession {
         self.session.blocked_notify = negotiated.blocked_notify;
         self.session.ignores_alarms = info.for_http;
         self.set_alarm(self.alarms().reason());
+        self.load_vhost_block();
         if protocol != ProtocolName::AMQP_0_9_1 {
             self.counters = Some(self.base.counters().of_protocol(protocol.label()));
         }

@@ -143,6 +143,14 @@ pub(super) const KEYS: &[KeySpec] = &[
         }),
         "The queue limit of the new virtual host.",
     ),
+    KeySpec::used(
+        "default_limits.vhosts.$id.max_bytes",
+        "",
+        Kind::Int(0, STORED_MAX, "bytes", |c, n| {
+            c.default_limits().limits.insert("max-bytes", n);
+        }),
+        "Leveret's own: the body bytes in the queues of the new virtual host above which its publishers are blocked.",
+    ),
     text(
         "default_policies.operator.$id.vhost_pattern",
         |c, text| c.default_policy().vhost_pattern = Some(text),

@@ -11,7 +11,7 @@ use crate::offline::BUILT_IN_PLUGINS;
 use crate::protocol::Request;
 use crate::tools::Tool;
 
-const LIMITS: [&str; 3] = ["max-connections", "max-queues", "max-channels"];
+const LIMITS: [&str; 4] = ["max-connections", "max-queues", "max-bytes", "max-channels"];
 const COMPONENTS: [&str; 4] = [
     "shovel",
     "federation-upstream",

@@ -1,4 +1,4 @@
-//! Findings about virtual hosts and users that take no more clients or queues.
+//! Findings about virtual hosts and users that take no more clients, queues or messages.
 
 use leveret_topology::RefusalCause;
 
@@ -21,7 +21,7 @@ pub(super) fn check(more: &MoreFacts, scope: &Scope, findings: &mut Vec<Finding>
         .limits
         .iter()
         .filter(is_visible)
-        .filter(|it| it.used >= it.max);
+        .filter(|it| it.used > it.max || it.used == it.max && it.what != Limited::VhostBytes);
     findings.extend(reached.map(|limit| at_limit(more, limit)));
     for vhost in more.held_vhosts.iter().filter(|it| scope.has(it)) {
         let subject = format!("Virtual host {}", quoted(vhost));
@@ -43,13 +43,17 @@ pub(super) fn check(more: &MoreFacts, scope: &Scope, findings: &mut Vec<Finding>
 
 impl Limit {
     fn is_of_vhost(&self) -> bool {
-        matches!(self.what, Limited::VhostConnections | Limited::VhostQueues)
+        matches!(
+            self.what,
+            Limited::VhostConnections | Limited::VhostQueues | Limited::VhostBytes
+        )
     }
 
     fn key(&self) -> &'static str {
         match self.what {
             Limited::VhostConnections | Limited::UserConnections => "max-connections",
             Limited::VhostQueues => "max-queues",
+            Limited::VhostBytes => "max-bytes",
             Limited::UserChannels => "max-channels",
         }
     }
@@ -61,6 +65,7 @@ impl Limit {
             Limited::VhostQueues => (&refusal.vhost, RefusalCause::VhostQueueLimit),
             Limited::UserConnections => (&refusal.user, RefusalCause::UserConnectionLimit),
             Limited::UserChannels => (&refusal.user, RefusalCause::UserChannelLimit),
+            Limited::VhostBytes => return false,
         };
         *owner == self.owner && RefusalCause::of(&refusal.reason) == Some(cause)
     }
@@ -100,19 +105,25 @@ fn at_limit(more: &MoreFacts, limit: &Limit) -> Finding {
         ),
         false => ("User", ctl("set_user_limits", None, &[owner, &definition])),
     };
-    let severity = if refused > 0 { Serious } else { Warning };
+    let (severity, effect, advice) = match limit.what {
+        Limited::VhostBytes => (
+            Serious,
+            "Its publishers are blocked.".to_owned(),
+            "Consume or purge its queues, or raise the limit.",
+        ),
+        _ => (
+            if refused > 0 { Serious } else { Warning },
+            format!("Recent refusals: {refused}."),
+            "Look for a client that leaks them. Unless the limit is intended, raise it.",
+        ),
+    };
     let (subject, predicate) = (
         format!("{noun} {}", quoted(owner)),
         format!("has reached its limit {}", limit.key()),
     );
     let mut finding = Finding::new(Kind::LimitReached, severity, subject, &predicate)
-        .because(format!(
-            "In use: {used} of {max}. Recent refusals: {refused}."
-        ))
-        .fix(
-            "Look for a client that leaks them. Unless the limit is intended, raise it.",
-            command,
-        );
+        .because(format!("In use: {used} of {max}. {effect}"))
+        .fix(advice, command);
     finding.vhost = limit.is_of_vhost().then(|| owner.clone());
     finding.weighing(refused)
 }

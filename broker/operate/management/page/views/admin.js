@@ -3,7 +3,7 @@ import { get, put, del, path, view } from "../api.js";
 import { plainTable } from "../table.js";
 import { form } from "../form.js";
 import { chart, points } from "../chart.js";
-import { count, countOrUnknown, duration, rate, rateOf, staleness } from "../format.js";
+import { count, countOrUnknown, duration, limitValue, rate, rateOf, staleness } from "../format.js";
 import { administers, refresh as again, seeVhosts, session } from "../main.js";
 import { rangeBar, samplesOf } from "../range.js";
 
@@ -195,7 +195,7 @@ export function vhost(name) {
     ], permissions));
     fill(limited, plainTable("Limits", [
       { name: "Limit", cell: ([limit]) => limit },
-      { name: "Value", number: true, cell: ([, value]) => count(value) },
+      { name: "Value", number: true, cell: ([limit]) => limitValue(limits[0], limit) },
     ], limits.flatMap((l) => Object.entries(l.value))));
   }
   return { title: `Virtual host ${name}`, element, refresh };

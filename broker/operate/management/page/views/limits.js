@@ -2,7 +2,7 @@ import { h, fill, attempt } from "../dom.js";
 import { get, put, del, path } from "../api.js";
 import { plainTable } from "../table.js";
 import { form } from "../form.js";
-import { count } from "../format.js";
+import { limitValue } from "../format.js";
 import { refresh as again, session } from "../main.js";
 
 /** Limits of virtual hosts, or of users. */
@@ -27,11 +27,11 @@ function section({ kind, title, of, owner, names }) {
   };
   async function refresh() {
     const all = (await get(kind)).flatMap((item) =>
-      Object.entries(item.value).map(([name, value]) => ({ owner: item[owner.name], name, value })));
+      Object.keys(item.value).map((name) => ({ owner: item[owner.name], name, item })));
     fill(list, plainTable(title, [
       { name: owner.label, cell: (l) => l.owner },
       { name: "Limit", cell: (l) => l.name },
-      { name: "Value", number: true, cell: (l) => count(l.value) },
+      { name: "Value", number: true, cell: (l) => limitValue(l.item, l.name) },
       { name: "", cell: (l) => h("button.danger", { type: "button", "data-key": `clear-${kind}-${l.owner}-${l.name}`, onclick: () => clear(l) }, "Clear") },
     ], all));
   }
@@ -40,7 +40,7 @@ function section({ kind, title, of, owner, names }) {
 
 export function limits() {
   const hosts = section({
-    kind: "vhost-limits", title: "Limits of virtual hosts", of: "virtual host", names: ["max-connections", "max-queues"],
+    kind: "vhost-limits", title: "Limits of virtual hosts", of: "virtual host", names: ["max-connections", "max-queues", "max-bytes"],
     owner: { name: "vhost", label: "Virtual host", type: "select", options: session.vhosts },
   });
   const users = section({

@@ -1,6 +1,6 @@
 //! Limits of virtual hosts and users.
 
-use leveret_topology::{Command, Name, SetUserLimits, SetVhostLimits};
+use leveret_topology::{Command, Name, SetUserLimits, SetVhostLimits, VHost};
 use serde_json::{Map, Value, json};
 
 use crate::call::Call;
@@ -14,6 +14,16 @@ fn fields(limits: impl serde::Serialize) -> Map<String, Value> {
     }
 }
 
+fn vhost_item(call: &Call, vhost: &VHost) -> Value {
+    let (broker, name) = (call.broker(), vhost.name());
+    let mut item = json!({"vhost": name, "value": vhost.all_limits()});
+    if let Some(bytes) = vhost.all_limits().max_bytes().and(broker.vhost_bytes(name)) {
+        item["message_bytes"] = json!(bytes);
+        item["publishers_blocked"] = json!(broker.vhost_blocked_reason(name).is_some());
+    }
+    item
+}
+
 pub fn list_of_vhosts(call: &Call) -> Result {
     let topology = call.topology();
     let one = call.optional("vhost");
@@ -23,8 +33,8 @@ pub fn list_of_vhosts(call: &Call) -> Result {
     let items = topology
         .vhosts()
         .filter(|vhost| one.is_none_or(|name| *vhost.name() == *name))
-        .filter(|vhost| !vhost.limits().is_empty() && call.caller.sees(&topology, vhost.name()))
-        .map(|vhost| json!({"vhost": vhost.name(), "value": vhost.limits()}))
+        .filter(|vhost| !vhost.all_limits().is_empty() && call.caller.sees(&topology, vhost.name()))
+        .map(|vhost| vhost_item(call, vhost))
         .collect();
     drop(topology);
     call.list(items, &["vhost"])
@@ -55,7 +65,7 @@ fn of_vhost(call: &Call) -> Result<Map<String, Value>> {
     let topology = call.topology();
     let vhost = topology.vhost(call.vhost());
     let vhost = vhost.ok_or_else(|| Failure::not_found("vhost_not_found"))?;
-    Ok(fields(vhost.limits()))
+    Ok(fields(vhost.all_limits()))
 }
 
 fn set_of_vhost(call: &Call, limits: Map<String, Value>) -> Result {

@@ -25,8 +25,13 @@ fn of_vhost(vhost: &VHost) -> Vec<Value> {
     let mut all: Vec<Value> = parameters
         .map(|(component, name, value)| item(vhost, component, name, value.clone()))
         .collect();
-    if !vhost.limits().is_empty() {
-        all.push(item(vhost, VHOST_LIMITS, "limits", json!(vhost.limits())));
+    if !vhost.all_limits().is_empty() {
+        all.push(item(
+            vhost,
+            VHOST_LIMITS,
+            "limits",
+            json!(vhost.all_limits()),
+        ));
     }
     all.extend(
         vhost
@@ -60,7 +65,9 @@ fn find(call: &Call) -> Result<Value> {
     let (component, name) = (call.param("component"), call.param("name"));
     let stored = vhost.parameter(component, name).cloned();
     let value = stored.or_else(|| match (component, name) {
-        (VHOST_LIMITS, "limits") if !vhost.limits().is_empty() => Some(json!(vhost.limits())),
+        (VHOST_LIMITS, "limits") if !vhost.all_limits().is_empty() => {
+            Some(json!(vhost.all_limits()))
+        }
         (OPERATOR_POLICY, _) => vhost.policy(name, true).map(policy_value),
         _ => None,
     });

@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Weak};
 
+use super::vhosts::VhostBlocks;
 use super::{Alarms, Limits, Quorum};
 use crate::base::event_backlog::Events;
 use crate::clients::outbox::Event;
@@ -25,6 +26,7 @@ pub(crate) struct Blocker {
     peers: Weak<dyn AlarmPeers>,
     /// Notified when an alarm of this node or of a peer changes.
     pub(crate) changed: tokio::sync::Notify,
+    pub(crate) vhosts: VhostBlocks,
 }
 
 impl Blocker {
@@ -44,6 +46,7 @@ impl Blocker {
             readiness: Arc::clone(readiness),
             peers,
             changed: Default::default(),
+            vhosts: Default::default(),
         }
     }
 

@@ -6,6 +6,7 @@
 
 mod blocker;
 mod groups;
+pub(crate) mod vhosts;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -60,6 +60,8 @@ pub(crate) struct SharedTopology {
     latest_command: AtomicU64,
     /// Notifies all waiters of each command, under the metadata lock.
     pub(crate) changed: tokio::sync::Notify,
+    /// Notifies one waiter that a virtual host may have got the limit `max-bytes`.
+    pub(crate) vhost_limits_changed: tokio::sync::Notify,
 }
 
 impl SharedTopology {
@@ -73,6 +75,7 @@ impl SharedTopology {
             version_epoch: AtomicU64::new(0),
             latest_command: AtomicU64::new(0),
             changed: Default::default(),
+            vhost_limits_changed: Default::default(),
         }
     }
 
@@ -100,6 +103,7 @@ impl SharedTopology {
         *self.route_changes.write() = RouteChanges::new(topology);
         *self.shovel_changes.lock() = Default::default();
         self.version_epoch.fetch_add(1 << 40, Ordering::AcqRel);
+        self.vhost_limits_changed.notify_one();
     }
 
     pub(crate) fn set_latest_command(&self, index: u64) {
@@ -164,6 +168,13 @@ impl SharedTopology {
             .write()
             .record(version, command, outcome, topology);
         self.shovel_changes.lock().record(command);
+        let may_set_limits = matches!(
+            command,
+            Command::SetVhostLimits(_) | Command::SetParameter(_)
+        );
+        if may_set_limits && outcome.access_changed {
+            self.vhost_limits_changed.notify_one();
+        }
     }
 
     pub(crate) fn route_changes(&self) -> RwLockReadGuard<'_, RouteChanges> {

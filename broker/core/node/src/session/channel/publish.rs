@@ -175,6 +175,7 @@ impl SessionChannel {
         if publish.immediate {
             return Err(Fault::new(ReplyCode::NotImplemented, "immediate=true"));
         }
+        client.spend_allowance(publish.body.len());
         let (edited, intercepted);
         let mut publish = publish;
         if intercept::is_on(&client.base)

@@ -17,10 +17,12 @@ pub(super) enum AwaitedBody {
 }
 
 impl ClientSession {
-    /// The reason for the resource alarm that applies to this client's publishes.
+    /// The reason for the resource alarm, or the virtual host's limit `max-bytes`, that applies to
+    /// this client's publishes.
     #[inline]
     pub fn alarm(&self) -> Option<&str> {
-        self.driver.alarm.as_deref()
+        let of_vhost = || self.driver.vhost_block.as_ref()?.reason();
+        self.driver.alarm.as_deref().or_else(of_vhost)
     }
 
     /// Whether a publish must wait for the end of an alarm. `reserved` is the memory of a body that
@@ -28,7 +30,7 @@ impl ClientSession {
     /// disk is full.
     #[inline]
     pub fn blocks_publish(&self, reserved: Option<&Reservation>) -> bool {
-        self.driver.alarm.is_some()
+        self.alarm().is_some()
             && !reserved.is_some_and(|body| body.is_within_limit() && !self.alarms().disk())
     }
 
@@ -57,7 +59,11 @@ impl ClientSession {
     /// because the alarm may be of another kind.
     pub(in crate::session) fn set_alarm(&mut self, reason: Option<String>) {
         self.driver.alarm = reason.filter(|_| !self.session.ignores_alarms);
-        self.driver.is_blocked &= self.driver.alarm.is_some();
+        self.retry_blocked_publish();
+    }
+
+    pub(super) fn retry_blocked_publish(&mut self) {
+        self.driver.is_blocked &= self.alarm().is_some();
         self.driver.retries_blocked = self.driver.is_blocked;
     }
 }

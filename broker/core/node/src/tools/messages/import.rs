@@ -40,6 +40,7 @@ impl Messages {
             caller,
             source: queue,
             destination: &destination,
+            is_move: false,
         };
         publisher.check_destination()?;
         let (mut numbers, mut contents) = (Vec::new(), Vec::new());

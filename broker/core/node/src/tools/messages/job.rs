@@ -51,6 +51,7 @@ impl Job {
             caller: &self.caller,
             source: &self.queue,
             destination,
+            is_move: self.removes(),
         })
     }
 

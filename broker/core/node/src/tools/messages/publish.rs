@@ -45,6 +45,8 @@ pub(super) struct Publisher<'a> {
     pub caller: &'a Caller,
     pub source: &'a QueueInfo,
     pub destination: &'a Destination,
+    /// The originals are removed, so the virtual host's limit `max-bytes` does not apply.
+    pub is_move: bool,
 }
 
 /// The entries of a batch, each with the position of the message of each of its operations.
@@ -277,6 +279,14 @@ impl Publisher<'_> {
         };
         if !finder.wait(ALARM_TIMEOUT, || !is_blocked()) {
             return Err(unavailable("a memory or disk alarm blocks publishes"));
+        }
+        if !self.is_move {
+            let block = || base.blocker.vhosts.get(&self.source.vhost);
+            if !finder.wait(ALARM_TIMEOUT, || block().is_none())
+                && let Some(block) = block()
+            {
+                return Err(unavailable(&block.reason));
+            }
         }
         // A submission to an unknown group would be confirmed and dropped.
         if batch

@@ -135,6 +135,7 @@ pub(super) fn dispatch(
             };
             base.blocker.set_peer_alarms(from, memory == 1, disk == 1);
         }
+        kind::VHOST_BYTES => parts.vhost_bytes.receive(body).ok_or(SHORT)?,
         kind::REPLY => {
             let (token, message) = decode_reply(body)?;
             if parts.sessions.reply_routes.take_reply(token, message) != Taken::Yes {

@@ -39,6 +39,7 @@ pub(crate) struct Parts {
     pub(crate) received_bodies: ReceivedBodies,
     pub(crate) sessions: Arc<Sessions>,
     pub(crate) reports: Arc<QueueReports>,
+    pub(crate) vhost_bytes: Arc<crate::VhostBytes>,
 }
 
 impl std::ops::Deref for Parts {

@@ -114,6 +114,7 @@ impl Node {
             received_bodies: ReceivedBodies::default(),
             sessions: Arc::clone(&self.sessions),
             reports: Arc::clone(&self.queue_reports),
+            vhost_bytes: Arc::clone(&self.vhost_bytes),
         }
     }
 }

@@ -40,6 +40,7 @@ pub struct Node {
     pub(crate) queues: Arc<Queues>,
     pub(crate) metadata: Arc<MetadataLog>,
     pub(crate) queue_reports: Arc<QueueReports>,
+    pub(crate) vhost_bytes: Arc<crate::VhostBytes>,
     pub(crate) definitions: Arc<Definitions>,
     pub(crate) backup: Arc<Backup>,
     pub(crate) messages: Arc<crate::tools::messages::Messages>,
@@ -100,6 +101,11 @@ impl Node {
     #[inline]
     pub fn queue_reports(&self) -> &Arc<QueueReports> {
         &self.queue_reports
+    }
+
+    /// The limit `max-bytes` of virtual hosts.
+    pub fn vhost_bytes(&self) -> &Arc<crate::VhostBytes> {
+        &self.vhost_bytes
     }
 
     /// The import of definitions.

@@ -15,7 +15,7 @@ use crate::tools::messages::Messages;
 use crate::wiring::cluster_node::ClusterNode;
 use crate::{
     AdminLock, Backup, Base, Definitions, EventExchange, MetadataLog, Node, QueueReports,
-    ResourceMonitor, Rules, Storage, Upgrade,
+    ResourceMonitor, Rules, Storage, Upgrade, VhostBytes,
 };
 
 /// Looks up the part that `pick` chooses, once `cluster` is set.
@@ -50,6 +50,7 @@ impl Node {
         });
         let (metadata, queues) = lower.expect("new_cyclic runs its closure");
         let definitions = Arc::new(Definitions::new(&base, &rules, &queues, &metadata));
+        let queue_reports = Arc::new(QueueReports::new(&base, &queues));
         let incoming = Arc::default();
         let storage = Storage::new(base.clone(), mode.clone(), queues.clone(), metadata.clone());
         let admin_lock = Arc::new(AdminLock::default());
@@ -62,8 +63,15 @@ impl Node {
             membership(),
         );
         Node {
-            queue_reports: Arc::new(QueueReports::new(&base, &queues)),
-            messages: Arc::new(Messages::new(&base, &rules, &queues, &metadata)),
+            messages: Arc::new(Messages::new(
+                &base,
+                &rules,
+                &queues,
+                &metadata,
+                &queue_reports,
+            )),
+            queue_reports,
+            vhost_bytes: Arc::new(VhostBytes::new(&base, &queues)),
             backup: Arc::new(Backup::new(&base, &queues, &metadata)),
             event_exchange: Arc::new(EventExchange::new(&base, &queues, &metadata, &definitions)),
             sessions: Arc::new(Sessions::new(

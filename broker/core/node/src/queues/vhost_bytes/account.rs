@@ -1,0 +1,167 @@
+//! The bytes of one virtual host that has the limit, and the decision to block its publishers.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use leveret_cluster::GroupId;
+use leveret_topology::Name;
+
+use crate::base::alarms::Blocker;
+use crate::base::alarms::vhosts::{ALLOWANCE_BYTES, VhostBlock};
+
+/// Unchanged figures are sent again after this time, for a peer that has missed them.
+const REPORT_INTERVAL_MS: u64 = 500;
+/// The time that the publishes in flight at the start of a block get to reach their queues.
+const IN_FLIGHT_MS: u64 = 1000;
+/// The shortest time between two warnings. A slow consumer ends and starts blocks more often.
+const WARNING_INTERVAL_MS: u64 = 60_000;
+
+/// The body bytes of a virtual host in some groups.
+pub(super) type Figures = Vec<(GroupId, u64)>;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cause {
+    /// The virtual host is above this limit.
+    Above(u64),
+    /// The node has just started, and lacks the figure of a group.
+    Unmeasured,
+}
+
+struct Blocked {
+    cause: Cause,
+    block: Arc<VhostBlock>,
+    since_ms: u64,
+    round: u64,
+    /// The usage up to which consumers' connections get new allowances.
+    ceiling: u64,
+    is_logged: bool,
+}
+
+pub(super) struct Account {
+    vhost: Name,
+    max_bytes: u64,
+    /// The latest figure of each group in which the virtual host has a queue.
+    groups: BTreeMap<GroupId, Option<u64>>,
+    /// Until this time, a missing figure blocks the publishers.
+    await_until_ms: u64,
+    blocked: Option<Blocked>,
+    reported: Figures,
+    next_report_ms: u64,
+    next_warning_ms: u64,
+}
+
+impl Account {
+    pub(super) fn new(vhost: Name, await_until_ms: u64) -> Account {
+        Account {
+            vhost,
+            max_bytes: u64::MAX,
+            groups: BTreeMap::new(),
+            await_until_ms,
+            blocked: None,
+            reported: Figures::new(),
+            next_report_ms: 0,
+            next_warning_ms: 0,
+        }
+    }
+
+    pub(super) fn used(&self) -> u64 {
+        let figures = self.groups.values().flatten();
+        figures.fold(0, |sum, bytes| sum.saturating_add(*bytes))
+    }
+
+    /// Sets the limit, and the groups that count.
+    pub(super) fn configure(&mut self, max_bytes: u64, groups: impl Iterator<Item = GroupId>) {
+        self.max_bytes = max_bytes;
+        let with_figure = |group| (group, self.groups.get(&group).copied().flatten());
+        self.groups = groups.map(with_figure).collect();
+    }
+
+    /// Takes new figures, and starts or ends the block.
+    pub(super) fn record(&mut self, figures: &Figures, blocker: &Blocker, now_ms: u64) {
+        for (group, bytes) in figures {
+            if let Some(figure) = self.groups.get_mut(group) {
+                *figure = Some(*bytes);
+            }
+        }
+        if self.groups.values().all(Option::is_some) {
+            self.await_until_ms = 0;
+        }
+        let cause = match self.used() > self.max_bytes {
+            true => Some(Cause::Above(self.max_bytes)),
+            false => (now_ms < self.await_until_ms).then_some(Cause::Unmeasured),
+        };
+        match cause {
+            Some(cause) => self.block(cause, blocker, now_ms),
+            None => self.unblock(blocker),
+        }
+    }
+
+    fn block(&mut self, cause: Cause, blocker: &Blocker, now_ms: u64) {
+        let (vhost, used) = (&self.vhost, self.used());
+        let is_logged = self.blocked.as_ref().is_some_and(|it| it.is_logged);
+        self.blocked.take_if(|it| it.cause != cause);
+        let blocked = self.blocked.get_or_insert_with(|| {
+            let block = VhostBlock::new(match cause {
+                Cause::Above(max) => format!("vhost is above its limit max-bytes ({max})"),
+                Cause::Unmeasured => "vhost has the limit max-bytes and is not measured yet".into(),
+            });
+            blocker.set_vhost_block(vhost, Some(Arc::clone(&block)));
+            Blocked {
+                cause,
+                round: block.round(),
+                block,
+                since_ms: now_ms,
+                ceiling: used,
+                is_logged,
+            }
+        });
+        if !is_logged && cause != Cause::Unmeasured && now_ms >= self.next_warning_ms {
+            blocked.is_logged = true;
+            self.next_warning_ms = now_ms + WARNING_INTERVAL_MS;
+            tracing::warn!(
+                %vhost,
+                bytes = used,
+                max_bytes = self.max_bytes,
+                "a virtual host is above its limit max-bytes; its publishers are blocked and its \
+                 messages are kept. Consume or purge its queues, or raise the limit"
+            );
+        }
+    }
+
+    /// Ends the block, if there is one.
+    pub(super) fn unblock(&mut self, blocker: &Blocker) {
+        let Some(blocked) = self.blocked.take() else {
+            return;
+        };
+        blocker.set_vhost_block(&self.vhost, None);
+        if blocked.is_logged {
+            tracing::info!(vhost = %self.vhost, "max-bytes no longer blocks a virtual host");
+        }
+    }
+
+    /// Renews the allowances of consumers' connections, unless the usage has grown during the block.
+    pub(super) fn next_round(&mut self, now_ms: u64) {
+        let used = self.used();
+        let Some(blocked) = &mut self.blocked else {
+            return;
+        };
+        if now_ms < blocked.since_ms + IN_FLIGHT_MS {
+            blocked.ceiling = blocked.ceiling.max(used);
+        } else if used.saturating_sub(blocked.ceiling) < ALLOWANCE_BYTES as u64 {
+            blocked.round += 1;
+            blocked.block.open_round(blocked.round);
+        } else {
+            blocked.block.close_round();
+        }
+    }
+
+    /// Whether the peers must be sent this node's figures now.
+    pub(super) fn take_report_due(&mut self, own: &Figures, now_ms: u64) -> bool {
+        let is_due = *own != self.reported || now_ms >= self.next_report_ms;
+        if is_due {
+            self.reported.clone_from(own);
+            self.next_report_ms = now_ms + REPORT_INTERVAL_MS;
+        }
+        is_due && !own.is_empty()
+    }
+}

@@ -1,0 +1,314 @@
+"""The limit `max-bytes` blocks the publishers of one virtual host, and nothing else."""
+
+import json
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+
+import pika
+import pytest
+from harness.any_client import Amqp10, Amqp091, Mqtt, Stomp
+from harness.cluster import ctl, name_of
+from harness.federation import until
+from harness.management import DEADLINE_S, Three
+from harness.page import opened
+from harness.protocols import enable, start_with_protocols
+from playwright.sync_api import expect
+
+pytestmark = pytest.mark.leveret_only
+BODY = bytes(1000)
+HOUR_MS = 3_600_000
+
+
+class Host:
+    """A virtual host, as one node shows it. Its queue `q` gets the routing key `q` of `amq.topic`."""
+
+    def __init__(self, node, name):
+        self.node, self.api, self.name = node, node.api, name
+
+    def create(self):
+        self.api.put(f"/vhosts/{self.name}")
+        self.declare("q")
+        return self
+
+    def declare(self, queue, arguments=None):
+        assert self.api.put(f"/queues/{self.name}/{queue}", {"durable": True, "arguments": arguments or {}}).status == 201
+        self.api.post(f"/bindings/{self.name}/e/amq.topic/q/{queue}", {"routing_key": queue})
+
+    def client(self, kind=Amqp091):
+        return kind(self.node, vhost=self.name)
+
+    def fill(self, count, queue="q", body=BODY):
+        with self.client() as client:
+            for _ in range(count):
+                client.publish(queue, body)
+
+    def limit(self, value):
+        assert self.api.put(f"/vhost-limits/{self.name}/max-bytes", {"value": value}).status == 204
+
+    def state(self):
+        (limits,) = self.api.get(f"/vhost-limits/{self.name}").json or [{}]
+        return limits.get("message_bytes"), limits.get("publishers_blocked")
+
+    def reaches(self, used, is_blocked):
+        until(lambda: self.state() == (used, is_blocked), f"the state is {used, is_blocked}")
+
+    def has_connection(self, *states):
+        until(lambda: any(it["state"] in states for it in self.api.get(f"/vhosts/{self.name}/connections").json), f"a connection is {states}")
+
+    def post(self):
+        return self.api.post(f"/exchanges/{self.name}/amq.topic/publish", {"routing_key": "q", "properties": {}, "payload": "", "payload_encoding": "string"})
+
+
+class Notified:
+    """A publisher without confirms. `notices` has the reason of each connection.blocked, and None for each connection.unblocked."""
+
+    def __init__(self, host):
+        self.connection, self.notices = host.client().connection, []
+        self.connection.add_on_connection_blocked_callback(lambda _, frame: self.notices.append(frame.method.reason))
+        self.connection.add_on_connection_unblocked_callback(lambda *_: self.notices.append(None))
+        self.connection.channel().basic_publish("", "q", b"x")
+
+    def next(self):
+        until(lambda: self.connection.process_data_events(0) or self.notices, "a notice arrives")
+        return self.notices.pop(0)
+
+
+def leveret(node, tool, *words):
+    return subprocess.run([node.server.binary, tool, *words, "--data-dir", node.server.data_dir], capture_output=True, text=True, timeout=150, check=False)
+
+
+@pytest.fixture(scope="module")
+def node(launch):
+    settings = {"default_limits.vhosts.a.pattern": "^tenant$", "default_limits.vhosts.a.max_bytes": 77}
+    with (node := start_with_protocols(launch, settings)).server:
+        yield node
+
+
+@pytest.fixture
+def pool():
+    with ThreadPoolExecutor() as threads:
+        yield threads
+
+
+@pytest.fixture
+def host(node, name, pool):
+    """Its deletion ends the clients that still wait in `pool`."""
+    yield Host(node, name[-8:]).create()
+    node.api.delete(f"/vhosts/{name[-8:]}")
+
+
+@pytest.fixture
+def full(host):
+    host.fill(3)
+    host.limit(2000)
+    host.reaches(3000, True)
+    return host
+
+
+def test_limit_is_set_listed_and_cleared(node, host):
+    limits = {"max-bytes": 5 << 40, "max-queues": 1}
+    ctl(node.server, "set_vhost_limits", "-p", host.name, json.dumps(limits))
+    assert json.loads(ctl(node.server, "-q", "list_vhost_limits", "-p", host.name)) == limits
+    # The advice for the other limit keeps this one.
+    assert f'"max-bytes":{5 << 40}' in ctl(node.server, "doctor", code=None)
+    assert "max-bytes should be a number" in node.api.put(f"/vhost-limits/{host.name}/max-bytes", {"value": "1G"}).json["reason"]
+    node.api.delete(f"/vhost-limits/{host.name}/max-queues")
+    definitions = node.api.get("/definitions").json
+    ctl(node.server, "clear_vhost_limits", "-p", host.name)
+    assert node.api.get(f"/vhost-limits/{host.name}").json == []
+    node.api.post("/definitions", definitions)
+    assert node.api.get(f"/vhost-limits/{host.name}").json[0]["value"] == {"max-bytes": 5 << 40}
+    host.reaches(0, False)
+    node.api.put("/vhosts/tenant")
+    assert node.api.get("/vhost-limits/tenant").json[0]["value"] == {"max-bytes": 77}
+    node.api.delete("/vhosts/tenant")
+
+
+@pytest.mark.parametrize("kind", [Amqp091, Amqp10, Mqtt, Stomp])
+def test_publisher_waits_until_a_consumer_makes_room(node, host, kind, pool):
+    host.limit(2000)
+    sender = host.client(kind)
+    for _ in range(3):
+        sender.publish("q", BODY)
+    host.has_connection("blocking", "blocked")
+    if kind is Amqp10:
+        sender.connection.wait(lambda: sender.sender.credit == 0)
+    sent = pool.submit(sender.publish, "q", b"late")
+    host.has_connection("blocked")
+    with kind(node) as other:
+        other.publish("elsewhere", BODY)
+    with host.client() as consumer:
+        tags = [consumer.channel.basic_get("q")[0].delivery_tag for _ in range(3)]
+        assert consumer.channel.basic_get("q")[0] is None and not sent.done()
+        consumer.channel.basic_ack(tags[-1], multiple=True)
+        sent.result(DEADLINE_S)
+        assert consumer.channel.basic_get("q")[2] == b"late"
+    sender.close()
+
+
+@pytest.mark.parametrize("command", ['set_vhost_limits {"max-bytes":4000}', 'set_vhost_limits {"max-bytes":-1}', "clear_vhost_limits", "purge_queue q", "delete_queue q"])
+def test_block_has_a_reason_and_an_operator_ends_it(node, full, command):
+    publisher, reason = Notified(full), "vhost is above its limit max-bytes (2000)"
+    assert publisher.next() == reason
+    assert full.post().refusal == (429, "publishers_blocked", reason)
+    ctl(node.server, *command.split(), "-p", full.name)
+    assert publisher.next() is None
+    assert full.post().status == 200
+
+
+def test_operator_sees_the_block(node, full, chromium):
+    until(lambda: any("above its limit max-bytes" in line and full.name in line for line in node.server.log().splitlines()), "the block is logged")
+    assert "In use: 3000 of 2000. Its publishers are blocked." in ctl(node.server, "doctor", code=None)
+    with opened(chromium, node.api.port) as page:
+        page.log_in()
+        for view in "limits", f"vhosts/{full.name}":
+            page.open(view)
+            expect(page.row("max-bytes")).to_contain_text("2,000 (3,000 in use, publishers are blocked)")
+
+
+def test_end_of_an_alarm_does_not_end_the_block(node, full):
+    ctl(node.server, "set_vm_memory_high_watermark", "0")
+    try:
+        publisher = Notified(full)
+        assert publisher.next() == "low on memory"
+    finally:
+        ctl(node.server, "set_vm_memory_high_watermark", "0.6")
+    with full.client() as client:
+        assert client.channel.queue_declare("q", passive=True).method.message_count == 3
+    full.limit(3001)
+    assert publisher.next() is None
+    full.reaches(3001, False)
+
+
+def test_messages_count_in_every_state(host):
+    host.declare("retry", {"x-delayed-retry-type": "all", "x-delayed-retry-min": HOUR_MS})
+    host.declare("stuck", {"x-queue-type": "quorum", "x-overflow": "reject-publish", "x-dead-letter-strategy": "at-least-once", "x-dead-letter-exchange": "missing"})
+    host.declare("stream", {"x-queue-type": "stream"})
+    host.declare("keyed", {"x-message-key": "routing-key"})
+    for power, queue in enumerate(["q", "retry", "stuck", "stream", "keyed"]):
+        host.fill(2, queue, bytes(10**power))
+    with host.client() as client:
+        channel = client.channel
+        channel.basic_get("q")
+        channel.basic_reject(channel.basic_get("retry")[0].delivery_tag, requeue=True)
+        channel.basic_reject(channel.basic_get("stuck")[0].delivery_tag, requeue=False)
+        channel.exchange_declare("later", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
+        channel.basic_publish("later", "", bytes(200_000), pika.BasicProperties(headers={"x-delay": HOUR_MS}))
+        host.limit(222_221)
+        host.reaches(222_222, True)
+
+
+def test_worker_that_publishes_before_each_ack_drains_the_host(host, pool):
+    """Its results take several allowances."""
+    host.declare("results")
+    host.fill(40, body=bytes(50_000))
+    host.limit(1000)
+    host.reaches(2_000_000, True)
+
+    def work():
+        with host.client() as worker:
+            worker.channel.basic_qos(prefetch_count=1)
+            for _, (method, _, body) in zip(range(40), worker.channel.consume("q"), strict=False):
+                worker.publish("results", body[:25_000])
+                worker.channel.basic_ack(method.delivery_tag)
+
+    pool.submit(work).result(DEADLINE_S)
+    host.reaches(1_000_000, True)
+
+
+@pytest.mark.parametrize("kind", [Amqp10, Mqtt, Stomp])
+def test_consumer_of_another_protocol_may_publish(host, kind, pool):
+    worker = host.client(kind)
+    if kind is Mqtt:
+        worker.client.manual_ack_set(True)
+    worker.subscribe("jobs")
+    host.fill(1, "jobs")
+    if kind is Amqp10:
+        worker.connection.wait(lambda: worker.receiver.fetcher.has_message)
+    host.limit(0)
+    host.reaches(1000, True)
+    pool.submit(worker.publish, "q", b"result").result(DEADLINE_S)
+    host.reaches(1006, True)
+
+
+def test_unacked_message_does_not_lift_the_limit(full, pool):
+    def flood():
+        client = full.client()
+        client.channel.basic_get("q")
+        while True:
+            client.publish("q", bytes(64 << 10))
+
+    flooding = pool.submit(flood)
+    until(lambda: full.state()[0] > 256 << 10, "the allowance is used")
+    # Twenty rounds, in which the usage must not keep growing.
+    with pytest.raises(TimeoutError):
+        flooding.result(3)
+    assert full.state()[0] < 5 * (256 << 10)
+
+
+def test_shovel_waits(node, full):
+    source = Host(node, f"{full.name}-source").create()
+    source.fill(2)
+    shovel = {"src-uri": f"amqp:///{source.name}", "src-queue": "q", "dest-uri": f"amqp:///{full.name}", "dest-queue": "q"}
+    assert node.api.put(f"/parameters/shovel/{full.name}/in", {"value": shovel}).status == 201
+    full.has_connection("blocked")
+    assert full.state() == (3000, True)
+    full.limit(5000)
+    full.reaches(5000, False)
+
+
+def test_job_may_move_and_not_copy(node, full):
+    full.declare("other")
+    assert leveret(node, "messages", "move", "q", "--to", "other", "-p", full.name).returncode == 0
+    assert "max-bytes" in leveret(node, "messages", "copy", "other", "--to", "q", "-p", full.name).stderr
+    full.reaches(3000, True)
+
+
+def test_block_holds_after_a_restart_and_a_restore(node, full, tmp_path):
+    node.server.restart()
+    assert "(2000)" in Notified(full).next()
+    assert leveret(node, "backup", tmp_path / "backup", "--vhost", full.name).returncode == 0
+    node.api.delete(f"/vhosts/{full.name}")
+    assert leveret(node, "restore", tmp_path / "backup").returncode == 0
+    full.reaches(3000, True)
+
+
+def test_cluster_counts_all_nodes_through_a_failover_and_a_restart(pytestconfig, tmp_path):
+    cluster = Three(pytestconfig.getoption("--binary"), tmp_path)
+    with ExitStack() as stack:
+        stack.callback(cluster.close)
+        for member in cluster.nodes:
+            enable(member)
+            member.settings |= {"default_limits.vhosts.a.max_bytes": 7999, "cluster_partition_handling": "ignore"}
+        cluster.start()
+        cluster.whole()
+        hosts = [Host(cluster.managed(at), "shop") for at in range(3)]
+        hosts[0].create()
+        queues = [f"q{at}" for at in range(8)]
+        for at, queue in enumerate(queues):
+            hosts[at % 3].declare(queue)
+            hosts[at % 3].fill(1, queue)
+        for host in hosts:
+            host.reaches(8000, True)
+        leader = until(lambda: hosts[0].api.get("/queues/shop/q0").json.get("node"), "the queue has a leader")
+        lost, *others = sorted(hosts, key=lambda it: name_of(it.node.server) != leader)
+        publishers = [Notified(host) for host in others]
+        assert all("(7999)" in it.next() for it in publishers)
+
+        lost.node.server.kill()
+        with Amqp091(others[0].node) as elsewhere:
+            elsewhere.bound_queue("free")
+            elsewhere.publish("free", BODY)
+        lost.node.server.start()
+        publishers.append(Notified(lost))
+        assert "max-bytes" in publishers[-1].next()
+        # A gap in the block would have let a waiting message in.
+        for host in hosts:
+            host.reaches(8000, True)
+        with lost.client() as consumer:
+            assert consumer.channel.basic_get("q")[0] is None
+            consumer.channel.basic_ack(consumer.channel.basic_get("q0")[0].delivery_tag)
+        assert [it.next() for it in publishers] == [None] * 3
+        for host in hosts:
+            host.reaches(7003, False)
