@@ -247,6 +247,7 @@ def test_delays_and_deduplication_wait_for_the_finalize(unpack, stored):  # noqa
     below_version_5.check_ignored(node)
     below_version_5.check_refused(node)
     assert rows(node, "list_deduplication") == []
+    assert "needs cluster version" in ctl(node, "list_keys", next(iter(below_version_5.QUEUES)), code=65)
     channel = below_version_5.confirming(node)
     assert all(below_version_5.is_acked(channel, queue) for queue in below_version_5.QUEUES)
     nodes.apis[0].eventually("/cluster-version", lambda versions: versions["finalize_due"])

@@ -1,9 +1,10 @@
 //! Gathers the facts that `leveret_doctor` diagnoses, from all nodes that answer.
 //!
-//! Everything but `probe` and `service` uses requests that release 0.1.0 has too.
+//! Everything but `message_keys`, `probe` and `service` uses requests that release 0.1.0 has too.
 
 mod clients;
 mod deployment;
+mod message_keys;
 mod probe;
 mod service;
 mod settings;
@@ -26,8 +27,14 @@ use crate::status::{queries, report};
 const CLOCK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Diagnoses the cluster over the last `window_s` seconds. Blocks. With `is_remote`, the commands
-/// of the advice have no paths of this host.
-pub(crate) fn diagnose(node: &Node, scope: &Scope, window_s: u64, is_remote: bool) -> Diagnosis {
+/// of the advice have no paths of this host. With `shows_keys`, findings name message keys.
+pub(crate) fn diagnose(
+    node: &Node,
+    scope: &Scope,
+    window_s: u64,
+    is_remote: bool,
+    shows_keys: bool,
+) -> Diagnosis {
     let api = node.extension::<ApiSlot>().get();
     let past = |age_ms| api.as_ref().map(|api| api.past(age_ms)).unwrap_or_default();
     let (start, middle) = (past(window_s * 1000), past(window_s * 500));
@@ -69,6 +76,7 @@ pub(crate) fn diagnose(node: &Node, scope: &Scope, window_s: u64, is_remote: boo
     more.deployment = deployment::detect((!is_remote).then_some(&node.config().node.data_dir));
     more.services = service::ask_all(node, window_s);
     clients::gather(node, scope, &mut facts, &mut more);
+    message_keys::gather(node, window_s, shows_keys, &mut more);
     let shovels = queries::shovels(node)
         .into_iter()
         .filter(|it| it.state == "terminated");

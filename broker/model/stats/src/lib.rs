@@ -16,6 +16,7 @@ mod federation;
 mod groups;
 mod login_throttle;
 mod logins;
+mod message_keys;
 mod protocol;
 mod reports;
 mod retries;
@@ -37,6 +38,7 @@ pub use federation::{LinkReport, LinkState};
 pub use groups::GroupCondition;
 pub use login_throttle::Guesses;
 pub use logins::{Attempts, LoginReport, Logins};
+pub use message_keys::KeyTotals;
 pub use protocol::ProtocolName;
 pub use reports::{
     AlarmReport, ChannelReport, Channels, ConnectionReport, ConsumerReport, ExchangeReport,

@@ -112,6 +112,10 @@ pub enum Kind {
     ClientsWaiting,
     /// A page of any site can log in as `guest` over a WebSocket.
     WebsocketOpen,
+    /// A failing message blocks the other messages of its key.
+    KeyBlocked,
+    /// A queue's index of message keys is at its memory limit.
+    KeyIndexFull,
 }
 
 /// A command that ends a finding by destroying something. It is never the first advice.

@@ -334,6 +334,22 @@ pub struct Unroutable {
     pub returned: u64,
 }
 
+/// The key of a queue that a failing message has blocked for the longest time.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct FailingKey {
+    /// The key, unless the user may not see it.
+    pub name: Option<String>,
+    /// Its ready messages.
+    pub ready: u64,
+    /// The requeues since its last settle.
+    pub requeues: u64,
+    /// The seconds for which it has been blocked.
+    pub held_s: u64,
+    /// The number of such keys in the queue.
+    pub count: u64,
+}
+
 /// Facts that were added after 0.2.0. [`Facts`] cannot gain fields without breaking its users.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
@@ -342,6 +358,12 @@ pub struct MoreFacts {
     pub tls: crate::TlsFacts,
     /// By queue id: the number of stuck dead letters or due messages, and the cause.
     pub stuck_dead_letters: BTreeMap<u64, (u64, String)>,
+    /// The keys that failing messages block, by queue id.
+    pub failing_keys: BTreeMap<u64, FailingKey>,
+    /// By queue id: the keys in a full index, and the messages that it lacks.
+    pub full_key_indexes: BTreeMap<u64, (u64, u64)>,
+    /// By queue id: the lower of `delivery-rate` and `key-delivery-rate`.
+    pub delivery_rates: BTreeMap<u64, f64>,
     /// How each node that answered serves its clients, by node name.
     pub services: BTreeMap<String, Service>,
     /// The limits of virtual hosts and users.

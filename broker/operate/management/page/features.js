@@ -17,10 +17,17 @@ const NAMES = new Map([
   ["delayed-retry-type", "delayed retry"],
   ["delayed-retry-min", "delayed retry"],
   ["delayed-retry-max", "delayed retry"],
+  ["delayed-retry-backoff", "delayed retry"],
   ["delayed-type", "delayed"],
   ["max-priority", "priority"],
   ["single-active-consumer", "single active"],
   ["consumer-timeout", "consumer timeout"],
+  ["consumer-timeout-action", "consumer timeout"],
+  ["message-key", "keys"],
+  ["key-concurrency", "keys"],
+  ["key-order", "keys"],
+  ["delivery-rate", "rate limit"],
+  ["key-delivery-rate", "rate limit"],
   ["message-deduplication", "deduplication"],
   ["x-message-deduplication", "deduplication"],
   ["deduplication-window", "deduplication"],
@@ -28,6 +35,18 @@ const NAMES = new Map([
   ["ha-policy", "mirrored"],
   ["ha-mode", "mirrored"],
 ]);
+
+/**
+ * The settings of deliveries that the forms offer, with a value where there are few.
+ * @param {string} prefix `x-` for arguments, and empty for policies.
+ */
+export function deliverySettings(prefix) {
+  return Object.entries({
+    "Message keys": { "message-key": "routing-key", "key-concurrency": "", "key-order": "fair", "key-delivery-rate": "" },
+    Deliveries: { "delivery-rate": "", "consumer-timeout": "", "consumer-timeout-action": "requeue" },
+    "Delayed retry": { "delayed-retry-type": "all", "delayed-retry-min": "", "delayed-retry-max": "", "delayed-retry-backoff": "exponential" },
+  }).map(([title, keys]) => [title, Object.fromEntries(Object.entries(keys).map(([key, value]) => [prefix + key, value]))]);
+}
 
 /**
  * A badge for each argument, and for each known key of the policies. Its tooltip has the values.

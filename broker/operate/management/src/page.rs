@@ -67,6 +67,7 @@ pub const FILES: &[File] = files![
     "views/exchanges.js" SCRIPT "views/exchanges.js",
     "views/federation.js" SCRIPT "views/federation.js",
     "views/files.js" SCRIPT "views/files.js",
+    "views/keys.js" SCRIPT "views/keys.js",
     "views/limits.js" SCRIPT "views/limits.js",
     "views/message.js" SCRIPT "views/message.js",
     "views/overview.js" SCRIPT "views/overview.js",

@@ -271,9 +271,11 @@ fn is_read_only(route: &Route, method: &str) -> bool {
 
 /// Whether a route reads messages, which can take seconds.
 fn reads_messages(route: &Route) -> bool {
-    ["/search", "/summary", "/export", "/unacked", "/peek"]
-        .iter()
-        .any(|end| route.path.ends_with(end))
+    [
+        "/search", "/summary", "/export", "/unacked", "/keys", "/peek",
+    ]
+    .iter()
+    .any(|end| route.path.ends_with(end))
 }
 
 /// Whether a route lists objects of which there may be very many.

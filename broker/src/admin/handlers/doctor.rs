@@ -26,7 +26,9 @@ pub fn run(node: &Node, request: &Request) -> Result {
         Failure::new(exit::DATA_ERROR, text)
     })?;
     let is_remote = request.flag("remote");
-    let diagnosis = crate::doctor::diagnose(node, &scope(node, request)?, window_s, is_remote);
+    // Only an administrator's request has no scope.
+    let (scope, shows_keys) = (scope(node, request)?, request.option("scope").is_none());
+    let diagnosis = crate::doctor::diagnose(node, &scope, window_s, is_remote, shows_keys);
     let value = serde_json::to_value(&diagnosis);
     let value = value.map_err(|error| Failure::new(exit::SOFTWARE, error.to_string()))?;
     let text = diagnosis.to_string();

@@ -8,24 +8,30 @@ use leveret_protocol::ReplyCode;
 use super::{Result, arg};
 
 pub fn run(node: &Node, request: &Request) -> Result {
-    let (queue, operation) = ((request.vhost(), arg(request, 0)?), arg(request, 1)?);
+    let operation = arg(request, 1)?;
     if request.verb == "messages_read" && !Messages::is_query(operation) {
         return Err(Failure::new(exit::USAGE, "the operation is not read-only"));
     }
-    let data = request.option("data").unwrap_or_default().as_bytes();
-    let value = node
-        .messages()
-        .run(&Caller::operator(), queue, operation, data)
+    let data = request.option("data").unwrap_or_default();
+    let (text, value) = (String::new(), call(node, request, operation, data)?);
+    Ok(Output::Report { text, value }.into())
+}
+
+/// Runs an operation on the queue in the request's first argument.
+pub(super) fn call(
+    node: &Node,
+    request: &Request,
+    operation: &str,
+    data: &str,
+) -> Result<serde_json::Value> {
+    let queue = (request.vhost(), arg(request, 0)?);
+    node.messages()
+        .run(&Caller::operator(), queue, operation, data.as_bytes())
         .map_err(|refusal| {
             let code = match refusal.reply_code {
                 ReplyCode::InternalError => exit::TEMPORARY,
                 _ => exit::DATA_ERROR,
             };
             Failure::new(code, refusal.text)
-        })?;
-    Ok(Output::Report {
-        text: String::new(),
-        value,
-    }
-    .into())
+        })
 }

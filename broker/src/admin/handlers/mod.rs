@@ -21,6 +21,7 @@ mod environment;
 mod events;
 mod federation;
 mod listing;
+mod message_keys;
 mod messages;
 pub(crate) mod node;
 pub(crate) mod node_details;

@@ -18,6 +18,7 @@ impl Storage {
             ("queues", machines.sum()),
             ("queue_index", Area::Index.bytes()),
             ("deduplication", Area::Deduplication.bytes()),
+            ("message_keys", Area::MessageKeys.bytes()),
             ("message_bodies", bodies),
             ("read_ahead", Area::ReadAhead.bytes()),
             ("remote_deliveries", Area::RemoteDeliveries.bytes()),

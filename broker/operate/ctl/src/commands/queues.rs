@@ -97,6 +97,15 @@ pub(super) const QUEUES: &[Command] = &[
         .tools(&[Ctl, Diagnostics])
         .properties(&[Monitoring, OfVhost])
         .banner("Listing deduplication keys in vhost {vhost} ..."),
+    command("list_keys")
+        .about("Lists the blocked and the largest message keys of a queue")
+        .usage("[--vhost <vhost>] <queue> [--limit <count>] [--timeout <timeout>]")
+        .args(1, 1)
+        .switches(&[integer("limit")])
+        .tools(&[Ctl, Diagnostics])
+        .properties(&[ReadOnly])
+        .banner("Listing message keys of queue '{0}' in vhost '{vhost}' ...")
+        .examples(&["orders --limit 5"]),
     command("quorum_status")
         .about("Displays the members of a queue's Raft group")
         .usage("[--vhost <vhost>] <queue>")

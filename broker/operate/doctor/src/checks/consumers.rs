@@ -33,6 +33,7 @@ pub(super) fn check(facts: &Facts, more: &MoreFacts, findings: &mut Vec<Finding>
         if more.paused_queues.contains(&queue.id) {
             findings.push(paused(queue));
         } else if !explained.contains(&queue.id)
+            && !super::message_keys::explains_stall(facts, more, queue)
             && let Some(finding) = stalled(facts, queue)
         {
             findings.push(match not_reading.get(&queue.id) {

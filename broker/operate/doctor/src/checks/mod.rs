@@ -7,6 +7,7 @@ mod dead_letters;
 mod federation;
 mod groups;
 mod limits;
+mod message_keys;
 mod nodes;
 mod policy;
 mod queues;
@@ -30,6 +31,7 @@ pub(crate) fn run(facts: &Facts, more: &MoreFacts, scope: &Scope) -> Vec<Finding
     clients::check(facts, more, scope, &mut findings);
     consumers::check(facts, more, &mut findings);
     dead_letters::check(facts, more, &mut findings);
+    message_keys::check(facts, more, &mut findings);
     federation::check_shovels(more, scope, &mut findings);
     limits::check(more, scope, &mut findings);
     refusals::check(facts, more, scope, &mut findings);

@@ -350,12 +350,14 @@ fn looping(facts: &Facts, more: &MoreFacts, queue: &Queue, now: &Sample) -> Opti
         ))
         .weighing(redelivered);
     let advice = "Fix its consumer, or make it reject such a message without requeueing it.";
+    let finding = finding.fix(advice, within(queue, "list_consumers", &[]));
+    Some(or_limit_deliveries(finding, more, queue))
+}
+
+/// Adds the last resort against a failing message, which only a quorum queue has.
+pub(super) fn or_limit_deliveries(finding: Finding, more: &MoreFacts, queue: &Queue) -> Finding {
     let loss =
         "discards a message after 20 deliveries, unless the queue has a dead-letter exchange";
     let limit = policy::set(more, queue, Tier::Operator, "delivery-limit", 20);
-    Some(
-        finding
-            .fix(advice, within(queue, "list_consumers", &[]))
-            .or_destroy(loss, limit.filter(|_| queue.quorum)),
-    )
+    finding.or_destroy(loss, limit.filter(|_| queue.quorum))
 }

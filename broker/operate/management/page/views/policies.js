@@ -1,6 +1,7 @@
 import { h, fill, sure, attempt } from "../dom.js";
 import { get, put, del, path } from "../api.js";
 import { plainTable } from "../table.js";
+import { deliverySettings } from "../features.js";
 import { form } from "../form.js";
 import { oneLine } from "../format.js";
 import { administers, inVhost, refresh as again } from "../main.js";
@@ -12,13 +13,14 @@ const KNOWN = [
   ["Classic queues", { "ha-mode": "all", "queue-mode": "lazy" }],
   ["Quorum queues", { "delivery-limit": "", "dead-letter-strategy": "at-least-once" }],
   ["Deduplication", { "deduplication-window": "", "deduplication-size": "", "x-message-deduplication": "true", "x-cache-size": "", "x-cache-ttl": "" }],
-  ["Delayed retry", { "delayed-retry-type": "all", "delayed-retry-min": "", "delayed-retry-max": "" }],
+  ...deliverySettings(""),
   ["Exchanges", { "alternate-exchange": "" }],
   ["Federation", { "federation-upstream-set": "all", "federation-upstream": "" }],
 ];
 const KNOWN_TO_OPERATORS = [
   ["Queues", { "max-length": "", "max-length-bytes": "", overflow: "reject-publish", "message-ttl": "", expires: "" }],
   ["Quorum queues", { "delivery-limit": "" }],
+  ["Deliveries", { "delivery-rate": "", "delayed-retry-backoff": "exponential" }],
 ];
 
 function section(kind, title, note) {

@@ -2,6 +2,7 @@ import { h, facts, fill, sure, attempt, tell } from "../dom.js";
 import { get, put, post, del, path, view } from "../api.js";
 import { chart, points } from "../chart.js";
 import { pagedTable, plainTable } from "../table.js";
+import { deliverySettings } from "../features.js";
 import { form } from "../form.js";
 import { bytes, count, counted, countOrUnknown, duration, oneLine, rate, rateOf, when } from "../format.js";
 import { inVhost, refresh as again, session } from "../main.js";
@@ -9,6 +10,7 @@ import { rangeBar, samplesOf } from "../range.js";
 import { localTable } from "../list.js";
 import { tabs } from "../tabs.js";
 import { bulkActions, columnMenu } from "./bulk.js";
+import { keysPanel } from "./keys.js";
 import { messageDetails, unackedPanel } from "./message.js";
 import { messagesPanel } from "./search.js";
 import { accountView } from "./account.js";
@@ -60,7 +62,7 @@ export function queues() {
       { name: "type", label: "Type", type: "select", options: [["classic", "classic"], ["quorum", "quorum"]] },
       { name: "durable", label: "Durable", type: "checkbox", value: true },
       { name: "auto_delete", label: "Auto-delete", type: "checkbox" },
-      { name: "arguments", label: "Arguments", type: "json", hint: "JSON, or one key = value per line: x-message-ttl, x-expires, x-max-length, x-max-priority, x-dead-letter-exchange, x-single-active-consumer, …" },
+      { name: "arguments", label: "Arguments", type: "json", hint: "JSON, or one key = value per line: x-message-ttl, x-expires, x-max-length, x-max-priority, x-dead-letter-exchange, x-single-active-consumer, …", known: deliverySettings("x-") },
     ],
     submit: async ({ vhost, name, type, ...rest }) => {
       if (type === "quorum") rest.arguments["x-queue-type"] = "quorum";
@@ -100,6 +102,7 @@ function getForm(where) {
       const q = await get(where);
       if (q.messages === 0) return "The queue is empty.";
       if (q.paused && ackmode !== "peek") return "The queue is paused. Peek at its messages, or resume it.";
+      if (q.messages_ready && ackmode !== "peek") return "No message can be delivered now. A key limit or a delivery rate may hold them back; peek to see them.";
       return `There is no message at position ${count(first)}. The queue has ${counted(q.messages_ready, "ready message")}.`;
     },
   });
@@ -177,6 +180,7 @@ export function queue(vhost, name) {
     Messages: messagesPanel(where),
     Unacknowledged: unackedPanel(where),
     Consumers: consumers,
+    Keys: keysPanel(where),
     Bindings: { element: h(".dense", {}, bind, bound.element), refresh: bound.refresh },
     "Publish and get": { element: h("div", {}, publishForm(vhost, "", name), getForm(where)) },
   }, again);

@@ -46,7 +46,7 @@ const CATEGORIES: [(&str, &[&str]); 6] = [
             "transactions",
         ],
     ),
-    ("queue_procs", &["queues", "deduplication"]),
+    ("queue_procs", &["queues", "deduplication", "message_keys"]),
     ("msg_index", &["queue_index"]),
     ("connection_other", &["connections"]),
     ("other_system", &["other"]),

@@ -53,6 +53,11 @@ pub fn unacked(call: &Call) -> Result {
     run(call, "unacked", query.to_string().as_bytes()).map(Reply::Json)
 }
 
+pub fn keys(call: &Call) -> Result {
+    let query = json!({"limit": number(call, "limit", 20, 1)?});
+    run(call, "keys", query.to_string().as_bytes()).map(Reply::Json)
+}
+
 pub fn start(call: &Call) -> Result {
     run(call, "start", &call.body).map(|job| Reply::Status(202, job))
 }

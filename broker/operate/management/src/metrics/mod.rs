@@ -14,6 +14,7 @@ mod federation;
 mod global;
 mod groups;
 mod logs;
+mod message_keys;
 mod node;
 mod objects;
 mod queues;
@@ -146,6 +147,7 @@ fn of_node(
     slices::write(text, api.broker());
     backends::write(text, api.broker());
     delays::write(text, api.broker(), queues);
+    message_keys::write(text, api.broker(), queues);
     federation::write(text, api.broker());
 }
 

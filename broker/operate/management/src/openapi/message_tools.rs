@@ -62,3 +62,9 @@ pub(super) fn unacked_parameters() -> [Value; 2] {
         json!({"name": name, "in": "query", "description": about, "schema": integer(minimum)})
     })
 }
+
+/// The query parameter of the list of message keys.
+pub(super) fn keys_parameter() -> Value {
+    let about = "The most keys in each list; 20 by default. More than 1,000 count as 1,000.";
+    json!({"name": "limit", "in": "query", "description": about, "schema": integer(1)})
+}

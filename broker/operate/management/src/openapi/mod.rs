@@ -418,6 +418,9 @@ fn operation(path: &str, op: &Op) -> Value {
     if path.ends_with("/messages/unacked") {
         parameters.extend(message_tools::unacked_parameters());
     }
+    if path == "/queues/{vhost}/{queue}/keys" {
+        parameters.push(message_tools::keys_parameter());
+    }
     if path == "/queues/{vhost}/{queue}/peek" {
         parameters.extend(peeking());
     }

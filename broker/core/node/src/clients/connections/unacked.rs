@@ -1,6 +1,6 @@
 //! Collects a queue's unacknowledged deliveries from the connections that hold them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 
 use leveret_queue::{ConsumerSlot, QueueId};
@@ -24,6 +24,8 @@ pub(crate) struct UnackedDelivery {
 pub(crate) struct UnackedQuery {
     pub queue: QueueId,
     limit: usize,
+    /// If set, only the first delivery of each of these slots counts.
+    slots: Option<BTreeSet<u64>>,
     answers: Mutex<Answers>,
 }
 
@@ -35,7 +37,12 @@ struct Answers {
 
 impl UnackedQuery {
     /// Adds the deliveries of one channel, oldest first, unless it has answered before.
-    pub fn add(&self, mut deliveries: impl Iterator<Item = UnackedDelivery>) {
+    pub fn add(&self, deliveries: impl Iterator<Item = UnackedDelivery>) {
+        let mut seen = BTreeSet::new();
+        let mut deliveries = deliveries.filter(|it| {
+            let (slots, slot) = (self.slots.as_ref(), it.slot.key());
+            slots.is_none_or(|slots| slots.contains(&slot) && seen.insert(slot))
+        });
         let oldest: Vec<_> = deliveries.by_ref().take(self.limit).collect();
         let Some(first) = oldest.first() else { return };
         let count = oldest.len() + deliveries.count();
@@ -65,9 +72,19 @@ pub(crate) struct UnackedQueries(Mutex<Vec<Weak<UnackedQuery>>>);
 impl UnackedQueries {
     /// Opens a question, until the result is dropped.
     pub fn ask(&self, queue: QueueId, limit: usize) -> Arc<UnackedQuery> {
+        self.add(queue, limit, None)
+    }
+
+    /// Like [`Self::ask`], for one delivery of each [`ConsumerSlot::key`] in `slots`.
+    pub fn ask_for_slots(&self, queue: QueueId, slots: BTreeSet<u64>) -> Arc<UnackedQuery> {
+        self.add(queue, slots.len(), Some(slots))
+    }
+
+    fn add(&self, queue: QueueId, limit: usize, slots: Option<BTreeSet<u64>>) -> Arc<UnackedQuery> {
         let query = Arc::new(UnackedQuery {
             queue,
             limit,
+            slots,
             answers: Mutex::default(),
         });
         let mut all = self.0.lock();

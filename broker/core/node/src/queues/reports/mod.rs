@@ -5,6 +5,7 @@ mod codec;
 mod dedup;
 mod details;
 mod length;
+pub(crate) mod message_keys;
 mod retries;
 
 use std::collections::BTreeMap;
@@ -241,6 +242,9 @@ impl QueueReports {
         match request {
             retries::RETRY_REPORTS_REQUEST => self.encode_retry_reports(),
             _ if request.starts_with(ages::AGES_REQUEST) => self.answer_ages(request),
+            _ if request.starts_with(message_keys::KEYS_REQUEST) => {
+                self.answer_keys(request).unwrap_or_default()
+            }
             STUCK_REQUEST => serde_json::to_vec(&self.stuck_reports()).unwrap_or_default(),
             _ => self.encode_views(),
         }

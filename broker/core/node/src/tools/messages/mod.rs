@@ -9,13 +9,14 @@ mod access;
 mod import;
 mod job;
 mod jobs;
+mod keys;
 mod lines;
 mod publish;
 mod read;
 mod show;
 mod unacked;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,9 +30,10 @@ use serde_json::Value;
 
 pub use self::access::Caller;
 use crate::clients::pending_reply::{PendingReply, Question};
+use crate::queues::reports::message_keys::Holder;
 use crate::queues::search::{Filter, Finder, Scan, unavailable};
 use crate::replicas::rpc::RequestKind;
-use crate::{Base, MetadataLog, Queues, Rules};
+use crate::{Base, MetadataLog, QueueReports, Queues, Rules};
 
 type Result<T = Value> = std::result::Result<T, Refusal>;
 
@@ -45,8 +47,14 @@ const METADATA_TIMEOUT: Duration = Duration::from_secs(10);
 /// A question about one queue that every node answers for itself.
 #[derive(Serialize, Deserialize)]
 enum PeerQuery {
-    Jobs { cancel: Option<String> },
-    Unacked { limit: usize },
+    Jobs {
+        cancel: Option<String>,
+    },
+    Unacked {
+        limit: usize,
+    },
+    /// Needs cluster version 7.
+    Holders(BTreeSet<Holder>),
 }
 
 /// The message tools of a node.
@@ -55,6 +63,7 @@ pub struct Messages {
     rules: Arc<Rules>,
     queues: Arc<Queues>,
     metadata: Arc<MetadataLog>,
+    reports: Arc<QueueReports>,
     finder: Finder,
     jobs: jobs::Jobs,
 }
@@ -65,12 +74,14 @@ impl Messages {
         rules: &Arc<Rules>,
         queues: &Arc<Queues>,
         metadata: &Arc<MetadataLog>,
+        reports: &Arc<QueueReports>,
     ) -> Messages {
         Messages {
             base: Arc::clone(base),
             rules: Arc::clone(rules),
             queues: Arc::clone(queues),
             metadata: Arc::clone(metadata),
+            reports: Arc::clone(reports),
             finder: Finder::new(base, queues),
             jobs: jobs::Jobs::default(),
         }
@@ -78,7 +89,10 @@ impl Messages {
 
     /// Whether an operation is left out of the audit trail. None of these changes anything.
     pub fn is_query(operation: &str) -> bool {
-        matches!(operation, "search" | "summary" | "unacked" | "jobs" | "job")
+        matches!(
+            operation,
+            "search" | "summary" | "unacked" | "keys" | "jobs" | "job"
+        )
     }
 
     /// Runs an operation on a queue. `request` and the result are the JSON of the HTTP API.
@@ -104,6 +118,7 @@ impl Messages {
                 "summary" => self.summarize(&queue, &parse(request)?),
                 "export" => self.export(&queue, &parse(request)?),
                 "unacked" => self.list_unacked(&queue, &parse(request)?),
+                "keys" => self.list_keys(&queue, &parse(request)?),
                 "start" => self.start_job(caller, queue, parse(request)?),
                 "jobs" => Ok(self.list_jobs(&queue, None).into()),
                 "job" | "cancel" => {
@@ -184,7 +199,10 @@ impl Messages {
         crate::tools::backup::check_not_held(&topology, vhost)
             .map_err(|it| unavailable(it.text))?;
         let queue = topology.expect_queue(vhost, name)?;
-        let reads = matches!(operation, "search" | "summary" | "export" | "unacked");
+        let reads = matches!(
+            operation,
+            "search" | "summary" | "export" | "unacked" | "keys"
+        );
         if reads && !caller.is_administrator {
             caller.check_not_exclusive(queue)?;
         }
@@ -265,6 +283,7 @@ impl Messages {
         match query {
             PeerQuery::Jobs { cancel } => self.jobs.report(queue.id, cancel.as_deref()).into(),
             PeerQuery::Unacked { limit } => self.unacked_here(queue, *limit),
+            PeerQuery::Holders(holders) => self.holders_here(queue, holders),
         }
     }
 
