@@ -92,6 +92,8 @@ struct StreamLog {
     seen: Seen,
     /// One past the highest number delivered for the first time.
     next: u64,
+    /// The same for each key, if messages have keys.
+    next_of_key: FxHashMap<u32, u64>,
     duplicated: u64,
     reordered: u64,
     redelivered: u64,
@@ -102,6 +104,8 @@ struct StreamLog {
 /// What one subscription saw. Lives in the consumer that owns the subscription.
 #[derive(Debug, Default)]
 pub struct SubscriptionLog {
+    /// The number of keys, within each of which the order is judged; or 0.
+    pub keys: u32,
     slots: FxHashMap<u32, usize>,
     streams: Vec<StreamLog>,
     last: Option<(u32, usize)>,
@@ -122,15 +126,19 @@ impl SubscriptionLog {
         };
         let log = &mut self.streams[slot];
         let fresh = log.seen.insert(stamp.seq);
+        let next = match self.keys {
+            0 => &mut log.next,
+            keys => log.next_of_key.entry(stamp.key(keys)).or_default(),
+        };
         if redelivered {
             log.redelivered += 1;
             log.redelivered_fresh += u64::from(fresh);
         } else if !fresh {
             log.duplicated += 1;
-        } else if stamp.seq < log.next {
+        } else if stamp.seq < *next {
             log.reordered += 1;
         } else {
-            log.next = stamp.seq + 1;
+            *next = stamp.seq + 1;
         }
         fresh
     }
@@ -158,8 +166,16 @@ pub struct ConsumerLogs(Arc<Mutex<Vec<(usize, SubscriptionLog)>>>);
 
 impl ConsumerLogs {
     /// An empty log for each of `queues`.
-    pub fn new(queues: impl Iterator<Item = usize>) -> Self {
-        let logs = queues.map(|queue| (queue, SubscriptionLog::default()));
+    pub fn new(queues: impl Iterator<Item = usize>, keys: u32) -> Self {
+        let logs = queues.map(|queue| {
+            (
+                queue,
+                SubscriptionLog {
+                    keys,
+                    ..SubscriptionLog::default()
+                },
+            )
+        });
         ConsumerLogs(Arc::new(Mutex::new(logs.collect())))
     }
 

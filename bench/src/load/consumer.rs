@@ -68,7 +68,7 @@ impl Consumer {
         }
         Ok(Consumer {
             socket: Socket::new(client)?,
-            logs: ConsumerLogs::new(queues.iter().map(|(number, _)| *number)),
+            logs: ConsumerLogs::new(queues.iter().map(|(number, _)| *number), plan.keys),
             intake: Intake {
                 size: plan.size as u64,
                 stamped: plan.size >= STAMP_BYTES,

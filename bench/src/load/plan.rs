@@ -72,6 +72,8 @@ pub struct Plan {
     pub mandatory: bool,
     /// Ordinary properties instead of none.
     pub typical_properties: bool,
+    /// The number of different correlation ids, or 0 for none.
+    pub keys: u32,
     /// Consumers compare every octet of the body.
     pub verify_body: bool,
     /// Seconds without any delivery after which the drain gives up.
@@ -121,6 +123,7 @@ impl Plan {
             threads: bounded(flags, "threads", 2, 64)?,
             mandatory: flags.switch("mandatory"),
             typical_properties: take_properties(flags)?,
+            keys: bounded(flags, "keys", 0, 10_000_000)? as u32,
             verify_body: flags.switch("verify-body"),
             drain_s: flags.seconds("drain", 30.0)?,
             prefix: flags.text("prefix")?.unwrap_or_else(|| Plan::PREFIX.into()),
@@ -177,6 +180,7 @@ impl Plan {
         };
         Properties {
             delivery_mode: self.persistent.then_some(2),
+            correlation_id: (self.keys > 0).then(|| Stamp::KEY_PLACEHOLDER.to_owned()),
             ..base
         }
     }

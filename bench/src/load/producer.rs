@@ -48,6 +48,8 @@ pub struct Producer {
     /// Position of the next message: its route, and its number on that route.
     route: usize,
     seq: u64,
+    /// The number of keys, and the position of the key in a slot.
+    keys: Option<(u32, usize)>,
     total: u64,
     limit: u64,
     pace: Option<Pace>,
@@ -141,6 +143,10 @@ impl Producer {
             block.extend_from_within(..round);
         }
         let slot_bytes = round / routes.len();
+        let placeholder = Stamp::KEY_PLACEHOLDER.as_bytes();
+        let key_at = block[..body_at.min(slot_bytes)]
+            .windows(8)
+            .rposition(|it| it == placeholder);
         Ok(Producer {
             socket: Socket::new(client)?,
             slots: block.len() / slot_bytes,
@@ -153,6 +159,7 @@ impl Producer {
             written: 0,
             route: 0,
             seq: 0,
+            keys: key_at.map(|at| (plan.keys, at)),
             total: 0,
             limit: if plan.messages > 0 {
                 share(plan.messages, n, plan.producers)
@@ -363,6 +370,12 @@ impl Producer {
             };
             let at = self.filled * self.slot_bytes + self.body_at;
             self.block[at..at + STAMP_BYTES].copy_from_slice(&stamp.encode());
+            if let Some((keys, at)) = self.keys {
+                let (key, at) = (stamp.key(keys), self.filled * self.slot_bytes + at);
+                for (digit, byte) in self.block[at..at + 8].iter_mut().enumerate() {
+                    *byte = b'a' + (key >> (4 * digit) & 15) as u8;
+                }
+            }
         }
         self.filled += 1;
         self.total += 1;

@@ -472,7 +472,7 @@ mod tests {
     #[test]
     fn flagged_first_delivery_from_a_shared_queue_ends_the_drain() {
         let (broker, shared) = (Broker::default(), Shared::new(1, 0, 0, 0));
-        let logs = [0, 0].map(|queue| ConsumerLogs::new([queue].into_iter()));
+        let logs = [0, 0].map(|queue| ConsumerLogs::new([queue].into_iter(), 0));
         let watch = Watch {
             logs: &logs,
             ..watch(&broker)

@@ -34,6 +34,16 @@ impl Stamp {
     /// Streams are numbered below this.
     pub const STREAMS_MAX: usize = 1 << 24;
 
+    /// The correlation id in a template, which each message's key replaces.
+    pub const KEY_PLACEHOLDER: &str = "<my key>";
+
+    /// The message's key, drawn evenly from `0..keys`.
+    #[inline]
+    pub fn key(self, keys: u32) -> u32 {
+        let mix = |it: u64| (it ^ it >> 32).wrapping_mul(0x9E37_79B9_7F4A_7C15);
+        (((mix(mix(mix(self.seq))) >> 32) * u64::from(keys)) >> 32) as u32
+    }
+
     /// The two words as they stand in the body.
     #[inline]
     pub fn encode(self) -> [u8; STAMP_BYTES] {
