@@ -399,10 +399,11 @@ def test_policy_for_all_queues_does_not_limit_a_stream(queue):
 
 def test_blocked_message_expires_beside_a_ready_consumer(queue, target):
     queue.declare(ORDERED, dead_letters_to(target))
-    queue.publish("a1 a2")
+    queue.publish("a1")
     consumer = Consumer(queue)
     consumer.expect("a1")
     queue.set_policy({**ORDERED, "message-ttl": 20})
+    queue.publish("a2")
     Consumer(target).expect("a2")
     queue.set_policy(ORDERED)
     queue.publish("a3")

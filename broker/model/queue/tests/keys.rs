@@ -151,6 +151,11 @@ fn message_behind_a_blocked_backlog_goes_without_a_read() {
     );
     assert_eq!(key.holders, [(it.slots[0], 0)]);
 
+    it.set(by_routing_key(|it| it.concurrency = Some(2)));
+    it.put("b");
+    assert_eq!(it.after(0), [2, 100_002], "a new limit keeps the index");
+
+    it.set(ordered());
     it.restart();
     it.consume(0);
     assert_eq!(
@@ -210,6 +215,32 @@ fn key_keeps_its_bucket_until_that_is_full() {
     (2..6).for_each(|seq| it.settle(seq, Settle::Ack));
     it.after(2000);
     assert_eq!(it.queue().key_summary().unwrap().keys, 0);
+}
+
+#[test]
+fn full_index_forgets_idle_keys_and_keeps_their_rate() {
+    let mut it = Keyed::new(
+        durable(),
+        by_routing_key(|it| it.rate = Some(Rate::per_second(0.5))),
+    );
+    it.node.store.has_full_indexes.store(true, SeqCst);
+    it.consume(0);
+    it.put("a");
+    it.after(0);
+    it.settle(1, Settle::Ack);
+    assert_eq!(it.queue().key_summary().unwrap().keys, 0);
+    it.put("a");
+    assert_eq!((it.after(1999), it.after(1)), (vec![], vec![2]));
+}
+
+#[test]
+fn blocked_key_leaves_a_bounded_demand_for_a_federation_link() {
+    let mut it = Keyed::new(durable(), ordered());
+    it.consume(0);
+    it.put("aa");
+    assert!(it.queue().has_demand());
+    it.put(&"a".repeat(10_000));
+    assert!(!it.queue().has_demand());
 }
 
 #[test]
@@ -330,7 +361,9 @@ fn random_steps_deliver_as_the_model_does() {
                 }
                 (4, _) => {
                     let limit = [None, Some(1), Some(1), Some(3)][rng.below(4)];
-                    model.requeued.retain(|_, _| limit == model.limit);
+                    model
+                        .requeued
+                        .retain(|_, _| limit.and(model.limit).is_some());
                     model.limit = limit;
                     let rules =
                         limit.map(|max| by_routing_key(|it| it.concurrency = Some(max as u32)));

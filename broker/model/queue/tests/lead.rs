@@ -1315,6 +1315,11 @@ fn next_message_of_a_key_waits_until_the_settle_is_committed() {
                 e,
             );
             assert!(link.take().is_empty() && e.is_awaited);
+            assert_eq!(
+                m.queue(Q).unwrap().backlog(slot.unwrap()),
+                Some(1),
+                "a drain waits too"
+            );
         });
         assert_eq!(link.take().len(), 1);
     }

@@ -247,7 +247,8 @@ impl Topology {
     }
 
     /// The settings of a queue. Of several numbers the smallest counts. For a text, the argument
-    /// comes first, then the operator policy. An invalid argument from an earlier release is ignored.
+    /// comes first, then the operator policy. An invalid argument from an earlier release has
+    /// no effect of its own.
     pub fn dispatch(&self, queue: &QueueInfo) -> Dispatch {
         let Some(vhost) = self
             .vhost(&queue.vhost)

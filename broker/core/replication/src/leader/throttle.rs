@@ -110,7 +110,8 @@ impl Throttle {
         mut announce: impl FnMut(Action),
     ) {
         self.0.retain_mut(|watched| {
-            let queue = machine.queue(watched.queue);
+            // A backlog of blocked keys does not show that consumers are slow.
+            let queue = machine.queue(watched.queue).filter(|it| !it.is_limited());
             let Some((depth, Some(consumed))) = queue.map(|it| (it.depth(), it.consumed())) else {
                 return false;
             };

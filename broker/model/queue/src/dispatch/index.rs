@@ -15,6 +15,10 @@ use crate::{Message, Seq};
 const INDEXED_MIN: u64 = 4096;
 /// The throttled keys that one call wakes.
 const WOKEN_MAX: usize = 8192;
+/// With more keys, new rules start a new index instead of visiting them all at once.
+const RESCHEDULED_MAX: usize = 32 * 1024;
+/// A client that polls waits for indexing until it has found this many messages that cannot go.
+const AWAITED_MAX: u64 = 64 * 1024;
 
 /// How much of one priority is indexed.
 #[derive(Clone, Copy, Debug, Default)]
@@ -92,6 +96,26 @@ impl KeyIndex {
         }
     }
 
+    /// Takes other limits or another order. Returns `false` if that needs a new index.
+    pub fn change_rules(&mut self, rules: &KeyRules, now_ms: u64) -> bool {
+        if rules.source.name() != self.rules.source.name() || self.keys.len() > RESCHEDULED_MAX {
+            return false;
+        }
+        self.rules = rules.clone();
+        let emptiest = rules.rate.map_or(Bucket::default(), |it| it.empty(now_ms));
+        self.first_bucket = self.first_bucket.min(emptiest);
+        for id in self.keys.ids() {
+            let key = &mut self.keys[id];
+            key.bucket = key.bucket.min(emptiest);
+            if rules.concurrency.is_none() {
+                (key.requeued_priority, key.requeues) = (None, 0);
+            }
+            self.set_status(id, Status::Idle, 0);
+            self.schedule(id);
+        }
+        true
+    }
+
     pub fn priority_of(&self, level: u8) -> u8 {
         match level < self.normal_levels {
             true => 0,
@@ -148,8 +172,15 @@ impl KeyIndex {
         !self.knows_holders || self.scan_from().is_some()
     }
 
-    fn new_slot(&mut self, level: u8, message: &Message) -> Slot {
-        let name = self.rules.source.key(message);
+    /// Whether indexing will probably find a message soon.
+    pub fn is_worth_awaiting(&self) -> bool {
+        !self.knows_holders || self.ready < AWAITED_MAX && self.is_indexing()
+    }
+
+    fn new_slot(&mut self, level: u8, message: Option<&Message>) -> Slot {
+        let name = message
+            .map(|it| self.rules.source.key(it))
+            .unwrap_or_default();
         Slot {
             previous: 0,
             next: 0,
@@ -168,7 +199,7 @@ impl KeyIndex {
             self.uncover(hot);
             return None;
         };
-        let slot = self.new_slot(hot.level, message);
+        let slot = self.new_slot(hot.level, Some(message));
         self.make_ready(hot.seq, slot);
         Some(self.keys[slot.key].ready)
     }
@@ -176,13 +207,13 @@ impl KeyIndex {
     /// Takes a ready message that indexing has found, unless it is known.
     pub fn add_ready(&mut self, seq: Seq, level: u8, message: &Message) {
         if self.key_of(seq).is_none() {
-            let slot = self.new_slot(level, message);
+            let slot = self.new_slot(level, Some(message));
             self.make_ready(seq, slot);
         }
     }
 
-    /// Takes an unknown message that is out.
-    pub fn add_out(&mut self, seq: Seq, level: u8, message: &Message) {
+    /// Takes an unknown message that is out. An unreadable one has no key.
+    pub fn add_out(&mut self, seq: Seq, level: u8, message: Option<&Message>) {
         let slot = self.new_slot(level, message);
         self.make_out(seq, slot);
     }
@@ -311,10 +342,14 @@ impl KeyIndex {
         let (status, rank) = match self.lanes.next(id, key) {
             None if key.unsettled > 0 => (Status::Idle, 0),
             // Forgetting the key would fill its bucket.
-            None if rate.is_some() && key.bucket.full_ms() > self.now_ms => {
+            None if rate.is_some() && key.bucket.full_ms() > self.now_ms && !self.is_full => {
                 (Status::Throttled, key.bucket.full_ms())
             }
             None => {
+                if rate.is_some() {
+                    // Without memory for this key, every new one inherits its bucket.
+                    self.first_bucket = self.first_bucket.max(key.bucket);
+                }
                 self.set_status(id, Status::Idle, 0);
                 return self.keys.remove(id);
             }

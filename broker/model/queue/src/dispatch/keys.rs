@@ -131,6 +131,13 @@ impl Keys {
         }
     }
 
+    /// The ids of all keys, in ascending order.
+    pub fn ids(&self) -> Vec<KeyId> {
+        let mut ids = Vec::from_iter(self.ids.iter().copied());
+        ids.sort_unstable();
+        ids
+    }
+
     /// The keys that have messages.
     pub fn iter(&self) -> impl Iterator<Item = (KeyId, &Key)> {
         let all = (0..).zip(self.pages.iter().flatten());

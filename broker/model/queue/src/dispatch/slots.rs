@@ -89,6 +89,8 @@ impl Slots {
     }
 
     pub fn remove(&mut self, seq: Seq) {
+        // A chunk shrinks when this many quarters are left. Only a backlog is worth the copies.
+        let quarters = if self.chunks.len() > 1024 { 3 } else { 1 };
         let Entry::Occupied(mut entry) = self.chunks.entry(seq / 64) else {
             return;
         };
@@ -101,7 +103,7 @@ impl Slots {
         chunk.present &= !bit(seq);
         self.capacity -= chunk.slots.capacity();
         if chunk.present != 0 {
-            if chunk.slots.len() * 4 <= chunk.slots.capacity() {
+            if chunk.slots.len() * 4 <= chunk.slots.capacity() * quarters {
                 chunk.slots.shrink_to_fit();
             }
             self.capacity += chunk.slots.capacity();

@@ -10,7 +10,7 @@ use crate::entry::keys::{KeyAction, KeyRecord};
 use crate::entry::{EntryBuilder, Verdict};
 use crate::history::is_observed;
 use crate::queue::Queue;
-use crate::{QueueClock, QueueId, Seq, Store};
+use crate::{HandOn, QueueClock, QueueId, Seq, Store};
 
 /// The most keys that one call of [`Machine::sweep_keys`] removes or indexes.
 const SWEPT_MAX: usize = 8192;
@@ -98,6 +98,7 @@ impl Machine {
         // Each slot's queue, and the messages that it has taken of this entry.
         let mut slots: Vec<(QueueId, u64)> = entry.slots.iter().map(|s| (s.queue, 0)).collect();
         let mut refused = Vec::new();
+        let is_due = entry.hand_on() == Some(HandOn::WhenRoom);
         entry.judge(|op, at, slot, body| {
             let Some((id, taken)) = slots.get_mut(slot) else {
                 return Verdict::Take;
@@ -109,7 +110,11 @@ impl Machine {
             let first = checks.partition_point(|check| place(check) < (op.into(), slot));
             let end = checks.partition_point(|check| place(check) <= (op.into(), slot));
             let own = &checks[first..end];
-            if !is_restore && let Some(verdict) = admission.find_duplicate(queue, own) {
+            if !is_restore && let Some(mut verdict) = admission.find_duplicate(queue, own) {
+                if is_due && !queue.refuses_at_limit() {
+                    // The delay queue would retry after a refusal.
+                    verdict = Verdict::Duplicate;
+                }
                 refused.extend((verdict == Verdict::Refuse).then_some(op));
                 queue.tally.refuse(Reason::Duplicate, 1);
                 self.duplicates.extend(is_observed().then_some((op, slot)));

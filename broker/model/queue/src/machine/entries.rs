@@ -147,9 +147,10 @@ impl Machine {
     pub fn may_overflow(&self, entry: &EntryBuilder) -> bool {
         entry.slots.iter().any(|slot| {
             slot.enqueues > 0
-                && self.queues.get(&slot.queue).is_some_and(|q| {
-                    q.settings.overflow != Overflow::DropHead && q.has_length_limit()
-                })
+                && self
+                    .queues
+                    .get(&slot.queue)
+                    .is_some_and(|q| q.refuses_at_limit())
         })
     }
 

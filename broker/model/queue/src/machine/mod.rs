@@ -254,9 +254,12 @@ impl QueueRef<'_> {
         self.0.disk_messages()
     }
 
-    /// Whether the queue is empty and a consumer of priority 0 or higher could take a message.
+    /// Whether the queue is empty or has only blocked keys, and a consumer of priority 0 or higher
+    /// could take a message.
     pub fn has_demand(&self) -> bool {
-        self.depth().ready == 0 && !self.0.is_paused && self.0.consumers.is_any_ready()
+        (self.depth().ready == 0 || self.0.wants_other_keys())
+            && !self.0.is_paused
+            && self.0.consumers.is_any_ready()
     }
 
     /// Its consumers, for listings.
@@ -321,6 +324,11 @@ impl QueueRef<'_> {
     /// The number of deliveries to consumers, or `None` for a stream, which keeps its messages.
     pub fn consumed(&self) -> Option<u64> {
         self.0.stream.is_none().then_some(self.0.turn)
+    }
+
+    /// Whether it has ready messages, and all wait for their keys or for a rate.
+    pub fn is_limited(&self) -> bool {
+        self.0.ready.is_limited()
     }
 
     /// The totals of its message keys, if it has `message-key`.

@@ -392,6 +392,7 @@ impl Queue {
             State::Standby | State::Holding => 0,
             _ if is_yielding || self.is_paused || self.settings.is_held() => 0,
             _ if self.stream.is_some() => self.unread(slot.index),
+            _ if self.expects_delivery(true) => 1,
             _ => self.ready.available() + self.returning_messages(),
         })
     }

@@ -1,6 +1,7 @@
 //! A queue's length, which every check of `max-length` and `max-length-bytes` uses.
 
 use super::{Ctx, Queue};
+use crate::Overflow;
 
 /// A number of messages, and the bytes of their bodies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -66,6 +67,11 @@ impl Queue {
     #[inline]
     pub fn has_length_limit(&self) -> bool {
         self.settings.max_length.is_some() || self.settings.max_length_bytes.is_some()
+    }
+
+    /// Whether the queue has a length limit at which it refuses messages.
+    pub fn refuses_at_limit(&self) -> bool {
+        self.settings.overflow != Overflow::DropHead && self.has_length_limit()
     }
 
     fn limit(&self) -> Length {

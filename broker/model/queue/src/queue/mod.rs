@@ -521,15 +521,13 @@ impl Queue {
         if self.parked.is_some() && !self.run_retries(ctx)? {
             return Ok(false);
         }
-        if self.ready.dispatch.is_some() && !self.index_for_get(ctx)? {
-            return Ok(false);
-        }
+        self.index_for_get(ctx)?;
         if self.expires() && !self.expire(ctx, Expire::ForGet, &mut Quota::expired())? {
             return Ok(false);
         }
         if self.ready.available() == 0 {
-            // All indexed messages may have expired.
-            return Ok(self.ready.is_empty() || self.ready.is_limited());
+            // A consumer would take each message that a commit frees.
+            return Ok(!self.expects_delivery(self.consumers.attached == 0));
         }
         let (ready, refill, _) = self.refill(ctx.store);
         ready.front(&refill)?;

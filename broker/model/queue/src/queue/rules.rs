@@ -41,14 +41,6 @@ impl Queue {
             }
             return;
         }
-        let is_ordered = rules
-            .keys
-            .as_ref()
-            .is_some_and(|it| it.concurrency == Some(1));
-        if is_taking_over && is_ordered && ctx.is_mirrored {
-            // Resent settles hold no key. They commit before the watermark that is now needed.
-            self.ahead = Ahead::from(0);
-        }
         let dispatch = self.ready.dispatch.get_or_insert_default();
         let before = std::mem::replace(&mut dispatch.rules, rules);
         if let Some(empty) = dispatch.rules.rate.map(|rate| rate.empty(ctx.now_ms)) {
@@ -58,7 +50,19 @@ impl Queue {
                 dispatch.bucket.min(empty)
             };
         }
-        if before.keys != dispatch.rules.keys {
+        let keys = dispatch.rules.keys.as_ref();
+        if before.keys.as_ref() == keys {
+            return;
+        }
+        if ctx.is_mirrored
+            && self.delivered_end > 0
+            && keys.is_some_and(|it| it.concurrency == Some(1))
+        {
+            // Earlier settles may hold no key. They commit before the watermark that is now needed.
+            self.ahead = Ahead::from(0);
+        }
+        let kept = dispatch.index.as_mut().zip(keys);
+        if !kept.is_some_and(|(index, keys)| index.change_rules(keys, ctx.now_ms)) {
             let had_rate = before.keys.is_some_and(|it| it.rate.is_some());
             self.reset_key_index(is_taking_over || had_rate, ctx);
         }
@@ -121,19 +125,21 @@ impl Queue {
         let run_of = |hot: &Hot| Run::single(hot.seq, hot.location);
         for (at, hot) in unknown.iter().enumerate() {
             index.scanned += 1;
-            if let Some(message) = &hot.message {
-                index.add_out(hot.seq, hot.level, message);
-                continue;
-            }
-            let read = read_run(ctx.store, self.id, &run_of(hot), Location::NONE, 1);
-            if read.as_ref().is_err_and(StoreError::is_deferred) {
-                let rest = unknown[at..].iter().filter(|it| it.message.is_none());
-                ctx.store
-                    .read_ahead(ctx.group, self.id, rest.map(run_of).collect());
-            }
-            read?
-                .iter()
-                .for_each(|it| index.add_out(hot.seq, hot.level, &it.message));
+            let read = || read_run(ctx.store, self.id, &run_of(hot), Location::NONE, 1);
+            let message = match hot.message.is_none().then(read) {
+                None => hot.message.clone(),
+                Some(Ok(mut stored)) => stored.pop().map(|it| it.message),
+                Some(Err(error)) if error.is_deferred() => {
+                    let rest = unknown[at..].iter().filter(|it| it.message.is_none());
+                    ctx.store
+                        .read_ahead(ctx.group, self.id, rest.map(run_of).collect());
+                    return Err(error);
+                }
+                Some(Err(error)) if ctx.is_mirrored => return Err(error),
+                // A standalone node has no other copy, and would wait until the message is settled.
+                Some(Err(_)) => None,
+            };
+            index.add_out(hot.seq, hot.level, message.as_ref());
         }
         index.knows_holders = unknown.len() < SLICE_MESSAGES;
         Ok(index.knows_holders)
@@ -203,19 +209,34 @@ impl Queue {
         )
     }
 
-    /// Prepares a `basic.get`. Returns `false` if it has to wait for indexing, or for the commit of
-    /// a settle that may be the caller's own.
-    pub(super) fn index_for_get(&mut self, ctx: &mut Ctx<'_>) -> Result<bool, StoreError> {
+    /// Indexes a slice for a `basic.get` that would find nothing.
+    pub(super) fn index_for_get(&mut self, ctx: &mut Ctx<'_>) -> Result<(), StoreError> {
         self.count_holders();
-        if self.ready.key_index().is_some_and(|it| it.next().is_none()) {
-            self.index_keys(ctx)?;
+        match self.ready.key_index() {
+            Some(index) if index.next().is_none() && index.is_worth_awaiting() => {
+                self.ring(ctx.now_ms.saturating_add(1), ctx);
+                self.index_keys(ctx)
+            }
+            _ => Ok(()),
         }
-        let Some(index) = self.ready.key_index().filter(|it| it.next().is_none()) else {
-            return Ok(true);
-        };
-        // A consumer would take each message that a commit frees.
-        let awaits_commit = index.settling > 0 && self.consumers.attached == 0;
-        Ok(self.ready.is_empty() || !(index.is_indexing() || awaits_commit))
+    }
+
+    /// Whether a client that polls should wait although nothing can be delivered: for indexing, or
+    /// `with_commits` also for the commit of a settle that may be its own.
+    pub(super) fn expects_delivery(&self, with_commits: bool) -> bool {
+        let index = self
+            .ready
+            .key_index()
+            .filter(|it| it.next().is_none() && !self.ready.is_empty());
+        index.is_some_and(|it| it.is_worth_awaiting() || with_commits && it.settling > 0)
+    }
+
+    /// Whether idle consumers could use messages of other keys from a federation link.
+    pub fn wants_other_keys(&self) -> bool {
+        /// Bounds what a link fetches for keys that stay blocked.
+        const BLOCKED_MAX: u64 = 10_000;
+        let is_blocked = |it: &KeyIndex| it.is_complete() && it.next().is_none();
+        self.ready.messages() < BLOCKED_MAX && self.ready.key_index().is_some_and(is_blocked)
     }
 
     /// Frees the key of a message that leaves or becomes a dead letter. Returns `true` if that waits
