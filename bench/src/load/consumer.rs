@@ -24,6 +24,7 @@ const UNSENT_BYTES_MAX: usize = 4 << 20;
 pub struct Consumer {
     socket: Socket,
     logs: ConsumerLogs,
+    has_keys: bool,
     intake: Intake,
 }
 
@@ -69,6 +70,7 @@ impl Consumer {
         Ok(Consumer {
             socket: Socket::new(client)?,
             logs: ConsumerLogs::new(queues.iter().map(|(number, _)| *number), plan.keys),
+            has_keys: plan.keys > 0,
             intake: Intake {
                 size: plan.size as u64,
                 stamped: plan.size >= STAMP_BYTES,
@@ -112,6 +114,10 @@ impl Consumer {
                 more = outcome == ReadOutcome::More;
                 self.take_in(shared, local)?;
             }
+        }
+        if self.has_keys && !more {
+            // The rest of a batch may wait for the keys of these deliveries.
+            self.settle()?;
         }
         Ok(more)
     }
