@@ -50,9 +50,9 @@ def keys_of(node: Any) -> Any:
     return Api(node.settings["management.tcp.port"]).get(f"/queues/%2F/{QUEUE}/keys").json
 
 
-def measure_backlog(broker: Broker, name: str, messages: int) -> None:
-    """Fills a queue with ten messages a key, and kills its leader while a consumer on another node works."""
-    load(broker, f"backlog --messages {messages} --keys {messages // 10} --settle 2 --keep {VARIANTS[name]}")
+def measure_backlog(broker: Broker, name: str, messages: int, keys: int) -> None:
+    """Fills a queue, and kills its leader while a consumer on another node works."""
+    load(broker, f"backlog --messages {messages} --keys {keys} --settle 2 --keep {VARIANTS[name]}")
     nodes: list[Any] = broker.nodes
     leader_name = rows(nodes[0], "list_queues", "name", "leader")[0]["leader"]
     other, _, leader = sorted(nodes, key=lambda node: name_of(node) == leader_name)
@@ -61,15 +61,21 @@ def measure_backlog(broker: Broker, name: str, messages: int) -> None:
     channel.qos(1)
     channel.consume(QUEUE)
     held = channel.expect("basic.deliver")
+    if keys == 1:
+        channel.consume(QUEUE)
+        start = time.monotonic()
+        channel.publish("", QUEUE, correlation_id="other")
+        channel.expect("basic.deliver")
+        print(f"a message behind the blocked key took {(time.monotonic() - start) * 1000:.0f} ms")
     start = time.monotonic()
     leader.kill()
     channel.ack(held.delivery_tag)
     channel.expect("basic.deliver", timeout=60)
-    print(f"{name}: the leader had {memory_kib >> 10} MiB; deliveries paused for {(time.monotonic() - start) * 1000:.0f} ms")
+    print(f"{name}, {keys} keys: the leader had {memory_kib >> 10} MiB; deliveries paused for {(time.monotonic() - start) * 1000:.0f} ms")
     if VARIANTS[name]:
         while keys_of(other)["messages_unindexed"]:
             time.sleep(0.5)
-        print(f"{name}: indexed again after {time.monotonic() - start:.1f} s")
+        print(f"{name}, {keys} keys: indexed again after {time.monotonic() - start:.1f} s")
 
 
 def main() -> None:
@@ -83,10 +89,11 @@ def main() -> None:
             broker.start()
             for size in (16, 1024):
                 measure_rates(broker, size, options.rounds)
-    for name in ("plain", "ordered") if options.messages else ():
+    many = options.messages // 10
+    for name, keys in (("plain", many), ("ordered", many), ("ordered", 1)) if options.messages else ():
         with closing(Broker(LEVERET, options.binary, ROOT / "target", 3)) as broker:
             broker.start()
-            measure_backlog(broker, name, options.messages)
+            measure_backlog(broker, name, options.messages, keys)
 
 
 if __name__ == "__main__":

@@ -294,16 +294,18 @@ impl KeyIndex {
     }
 
     /// Keeps the key of a settled message until [`KeyIndex::commit`], if its messages go strictly in
-    /// order. Returns the ready messages of that key.
-    pub fn hold_until_commit(&mut self, seq: Seq) -> Option<u32> {
-        let slot = self.lanes.slots.get_mut(seq)?;
+    /// order. Returns whether it does.
+    pub fn hold_until_commit(&mut self, seq: Seq) -> bool {
+        let Some(slot) = self.lanes.slots.get_mut(seq) else {
+            return false;
+        };
         let key = &self.keys[slot.key];
         if self.rules.concurrency != Some(1) || slot.state != State::Out || key.name.is_empty() {
-            return None;
+            return false;
         }
         slot.state = State::Settling;
         (self.out, self.settling) = (self.out - 1, self.settling + 1);
-        Some(key.ready)
+        true
     }
 
     /// Records that no later leader will deliver this message.

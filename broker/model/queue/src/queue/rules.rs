@@ -182,6 +182,12 @@ impl Queue {
         if !indexes_first {
             self.index_in_background(ctx);
         }
+        // Settles need an entry of their own only if the queue has no other work.
+        ctx.effects.is_awaited |= self.admitted.0 == 0
+            && self
+                .ready
+                .key_index()
+                .is_some_and(|it| it.settling > 0 && it.ready > 0 && it.next().is_none());
         finished
     }
 
@@ -243,15 +249,11 @@ impl Queue {
     /// for [`Queue::commit_keys`]: the next leader could otherwise deliver a message that
     /// `is_settled` again, after the next one of its key.
     #[inline]
-    pub(super) fn release_key(&mut self, seq: Seq, is_settled: bool, ctx: &mut Ctx<'_>) -> bool {
+    pub(super) fn release_key(&mut self, seq: Seq, is_settled: bool, ctx: &Ctx<'_>) -> bool {
         let Some(index) = self.ready.key_index_mut() else {
             return false;
         };
-        if is_settled
-            && ctx.is_mirrored
-            && let Some(waiting) = index.hold_until_commit(seq)
-        {
-            ctx.effects.is_awaited |= waiting > 0 || self.admitted.0 > 0;
+        if is_settled && ctx.is_mirrored && index.hold_until_commit(seq) {
             return true;
         }
         index.remove(seq);

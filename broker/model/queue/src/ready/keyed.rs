@@ -9,8 +9,9 @@ use crate::{Location, Message, QueueId, Run, Seq, Store, StoreError};
 
 /// The most bytes from the start of a run to the record of its last message.
 const RUN_SPAN_MAX: u32 = 32 << 10;
-/// One slice of indexing.
-const SLICE_MESSAGES: u64 = 8192;
+/// One slice of indexing. The first ones are short, because a failover is still in progress.
+const SLICE_MESSAGES_MIN: u64 = 512;
+const SLICE_MESSAGES_MAX: u64 = 4096;
 const SLICE_BYTES: usize = 4 << 20;
 /// A new message goes soon if its key has no more ready ones than this.
 const SHORT_KEY_MESSAGES: u32 = 16;
@@ -188,7 +189,8 @@ impl Ready {
         let Some(index) = self.dispatch.as_mut().and_then(|it| it.index.as_mut()) else {
             return Ok(());
         };
-        let (scanned_max, mut bytes) = (index.scanned + SLICE_MESSAGES, 0);
+        let messages = (index.scanned / 16).clamp(SLICE_MESSAGES_MIN, SLICE_MESSAGES_MAX);
+        let (scanned_max, mut bytes) = (index.scanned + messages, 0);
         while index.scanned < scanned_max
             && bytes < SLICE_BYTES
             && let Some((priority, from)) = index.scan_from()
