@@ -69,9 +69,11 @@ def measure_backlog(broker: Broker, name: str, messages: int, keys: int) -> None
         print(f"a message behind the blocked key took {(time.monotonic() - start) * 1000:.0f} ms")
     start = time.monotonic()
     leader.kill()
+    exit_ms = (time.monotonic() - start) * 1000
     channel.ack(held.delivery_tag)
     channel.expect("basic.deliver", timeout=60)
     print(f"{name}, {keys} keys: the leader had {memory_kib >> 10} MiB; deliveries paused for {(time.monotonic() - start) * 1000:.0f} ms")
+    print(f"{name}, {keys} keys: {exit_ms:.0f} ms of that passed until the process had exited")
     if VARIANTS[name]:
         while keys_of(other)["messages_unindexed"]:
             time.sleep(0.5)

@@ -29,6 +29,12 @@ pub struct QueueState {
     pub ttls: TtlHistory,
 }
 
+/// The barrier that also ends a run after 1 MiB. A new leader walks a run to each message that a
+/// consumer holds, and with message keys those can be anywhere in a backlog.
+fn bounding(barrier: Location, location: Location) -> Location {
+    barrier.max(Location(location.0.saturating_sub(1 << 20)))
+}
+
 impl QueueState {
     /// The state of a queue that never had a message.
     pub fn fresh() -> Self {
@@ -77,7 +83,7 @@ impl QueueState {
             self.levels.resize_with(level + 1, RunSet::default);
         }
         if let Some(level) = self.levels.get_mut(level) {
-            level.insert_behind(seq, location, barrier);
+            level.insert_behind(seq, location, bounding(barrier, location));
             self.bytes = self.bytes.saturating_add(u64::from(size));
         }
     }
@@ -114,7 +120,7 @@ impl QueueState {
     /// Updates a relocated message's location, if it is live.
     pub fn relocate(&mut self, seq: Seq, to: Location, barrier: Location) {
         for level in &mut self.levels {
-            if level.relocate(seq, to, barrier) {
+            if level.relocate(seq, to, bounding(barrier, to)) {
                 return;
             }
         }
@@ -272,5 +278,17 @@ fn each_number(op: &OpRef<'_>, table: &mut [(QueueId, Seq)], mut f: impl FnMut(Q
             f(*id, *seq);
             *seq = seq.saturating_add(1);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_message_is_far_from_the_start_of_its_run() {
+        let mut state = QueueState::fresh();
+        (1..=4096).for_each(|seq| state.keep(seq, 0, 0, Location(seq << 10), Location::START));
+        assert_eq!(state.levels[0].run_count(), 4);
     }
 }
