@@ -168,6 +168,41 @@ def test_unavailable_target_holds_back_only_its_own_dead_letters(cluster_of, fau
         assert [number for number in numbers if number % 5 == at] == list(range(at, 100, 5))
 
 
+def test_due_messages_wait_for_a_limit_that_arrives_while_they_are_in_flight(cluster_of):
+    cluster = cluster_of({"cluster.queue_groups": 1, "cluster.silence_ms": 5000})
+    nodes, single = cluster.nodes, {"x-queue-type": "quorum", "x-quorum-initial-group-size": 1}
+    balance_leaders(nodes)
+    channel_of(nodes[0]).exchange("later", "x-delayed-message", durable=True, arguments={"x-delayed-type": "fanout"})
+    node = leader_of(nodes, WAITING)
+    channel, held = channel_of(node), {}
+    for queue in (f"target{at}" for at in range(20)):
+        channel.declare(queue, durable=True, arguments=single)
+        holder = leader_of(nodes, queue)
+        held.setdefault(name_of(holder), []).append(queue)
+        if holder is not node and len(held[name_of(holder)]) == 2:
+            break
+    # The two queues share a group, and so one entry for each message.
+    free, full = held[name_of(holder)]
+    channel.declare("witness", durable=True)
+    for queue in free, full, "witness":
+        channel.bind(queue, "later")
+    holder.signal(signal.SIGSTOP)
+    send(channel, "later", "", range(10), headers={"x-delay": 1})
+    receive(node, "witness", 10)
+    holder.kill()
+    until(lambda: "node is gone" in node.log(), "the exit is noticed")
+    ctl(node, "set_policy", "limit", f"^{full}$", json.dumps({"max-length": 2, "overflow": "reject-publish"}))
+    cluster.start()
+    until(lambda: cell(node, full, "messages"), "the first messages arrive")
+    ctl(node, "clear_policy", "limit")
+    wait_for(node, WAITING, "messages_persistent", 0)
+    for queue in full, free:
+        got = list(iter(lambda queue=queue: channel.get(queue, no_ack=True), None))
+        assert {int(message.body) for message in got} == set(range(10))
+        unmarked = [message.body for message in got if not message.redelivered]
+        assert len(unmarked) == len(set(unmarked))
+
+
 def test_dead_letter_reaches_more_queues_than_one_entry_can_name(cluster_of, tmp_path):
     node = cluster_of({"cluster.queue_groups": 1, "cluster.silence_ms": 5000}).nodes[0]
     names, path = [f"q{at}" for at in range(66_000)], tmp_path / "definitions.json"

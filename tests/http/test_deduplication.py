@@ -137,6 +137,18 @@ def test_delayed_messages_are_checked_before_and_after_their_delay(own):
     assert sorted(channel.bodies("queue")) == [b"1", b"3"]
 
 
+def test_due_duplicate_is_dropped_and_reaches_other_queues_once(own):
+    channel = confirming(own.server)
+    channel.exchange("later", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
+    for queue, arguments in ("unique", {"x-message-deduplication": True}), ("plain", {}):
+        channel.declare(queue, durable=True, arguments=arguments)
+        channel.bind(queue, "later")
+    for key in "aab":
+        assert is_acked(channel, "later", "", key, {"x-delay": 1})
+    wait_until(lambda: "amq.delayed.later\t0" in ctl(own.server, "list_queues", "name", "messages"), "no message is stuck")
+    assert (count(channel, "unique"), count(channel, "plain")) == (2, 3)
+
+
 def test_dead_letter_that_is_moved_back_is_enqueued_once(own):
     channel = confirming(own.server)
     ctl(own.server, "set_policy", "once", "^work$", json.dumps({"deduplication-window": HOUR_MS}))

@@ -18,6 +18,10 @@ use crate::{DuplicateChecks, Queues, enqueue_route, groups_of};
 /// The bytes that one attempt copies for targets that need an entry of their own.
 const COPIES_BYTES_MAX: usize = 32 << 20;
 
+/// Stands among the targets that have a message for those that cannot be named: an entry for
+/// several queues was refused, and some of them may have taken it.
+const UNKNOWN_TARGETS: QueueId = QueueId::MAX;
+
 pub(crate) struct Attempt {
     pub(super) source: Arc<QueueInfo>,
     pub(super) seq: Seq,
@@ -104,6 +108,7 @@ impl Attempt {
         let (ahead, lacking) = state.unwrap_or_default();
         let mut done = std::mem::take(&mut dead.done);
         done.sort_unstable();
+        done.dedup();
         Attempt {
             hand_on: hand_on(&source, dead),
             marks_entries: groups.base.cluster_version() >= V7,
@@ -111,7 +116,7 @@ impl Attempt {
             seq: dead.seq,
             reason: dead.reason,
             is_admitted: false,
-            may_be_repeat: dead.again,
+            may_be_repeat: dead.again || done.last() == Some(&UNKNOWN_TARGETS),
             ahead,
             lacking,
             done,
@@ -198,7 +203,15 @@ impl Attempt {
         let mut limited: Vec<_> = route
             .extract_if(.., |it| self.waits_for(it, checks))
             .collect();
-        let must_accept = self.hand_on == HandOn::AtLeastOnce;
+        if self.hand_on == HandOn::WhenRoom && !self.marks_entries {
+            // Without the mark, these queues report a duplicate or a passed-on message as refused.
+            let ending = Vec::from_iter(route.extract_if(.., |it| {
+                passes_on(it) || checks.is_some_and(|checks| checks.may_refuse(it.id.0))
+            }));
+            self.build(&ending, checks, message, deaths, false);
+        }
+        // Any queue can get a length limit while the entry is in flight.
+        let must_accept = self.hand_on != HandOn::AtMostOnce;
         self.build(&route, checks, message, deaths, must_accept);
         let body_bytes: usize = message.body.iter().map(|part| part.len()).sum();
         let mut copies = 1 + COPIES_BYTES_MAX / (1 + body_bytes + message.properties.len());
@@ -280,7 +293,12 @@ impl Attempt {
             .first()
             .filter(|_| is_refused && target.must_accept)
         {
-            Some(queue) => self.postpone(Obstacle::Refused(*queue), &target.queues),
+            Some(queue) => {
+                self.postpone(Obstacle::Refused(*queue), &target.queues);
+                if target.queues.len() > 1 {
+                    self.done.push(UNKNOWN_TARGETS);
+                }
+            }
             None => self.done.extend(&target.queues),
         }
     }
