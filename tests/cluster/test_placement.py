@@ -201,6 +201,10 @@ def test_only_replica_of_a_forgotten_node_moves_or_is_given_up(cluster_of, is_ru
     expected = [b"single", b"after"] if is_running else [b"after"]
     assert bodies(channel, "single", len(expected)) == expected
     assert ("their messages are lost" in other.log_path.read_text()) != is_running
+    if not is_running:
+        # The node that runs the command can fail before it learns the outcome.
+        (third,) = (node for node in cluster.nodes if node not in (holder, other))
+        until(lambda: "their messages are lost" in third.log_path.read_text(), "each node reports the loss")
 
 
 def test_node_that_is_reset_hands_its_replicas_over_first(cluster_of):

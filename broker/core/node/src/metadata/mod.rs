@@ -14,6 +14,7 @@ mod delete;
 pub(crate) mod dispatch;
 pub mod link_tls;
 mod local;
+mod lost_groups;
 mod proposer;
 pub mod replicated;
 pub(crate) mod restore_hold;

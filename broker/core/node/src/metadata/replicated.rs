@@ -6,6 +6,7 @@ use leveret_replication::digests::{CheckId, ReplicaDigest};
 use leveret_replication::proposals::{Applied, NumberedCommand};
 use leveret_topology::{Refusal, Topology};
 
+use super::lost_groups::LostGroup;
 use crate::FollowUp;
 use crate::MetadataLog;
 pub use crate::replicas::state_machines::{MetadataHost, MetadataMachine, NowMs, QueueMachine};
@@ -101,7 +102,11 @@ impl MetadataLog {
             .cluster()
             .is_some_and(|it| it.groups.session_id() == numbered.session);
         let before = is_own.then(|| self.base.events.before(&numbered.command, &topology));
+        let lost = LostGroup::of(&numbered.command, &topology);
         let result = topology.apply(index, &numbered.command);
+        if let Some(lost) = lost.filter(|_| result.is_ok()) {
+            lost.log(&topology);
+        }
         metadata.next_index = index + 1;
         self.base.topology.set_latest_command(index);
         if let Ok(outcome) = &result

@@ -117,24 +117,11 @@ impl Placement {
             };
             let outcome = if let PlacementChange::Inherit { node: heir, .. } = change {
                 let heir = self.rpc.name_of(heir);
-                tracing::warn!(
-                    group,
-                    queues,
-                    peer = %heir,
-                    "the majority of a group was on forgotten nodes; it continues from the longest \
-                     remaining log. Messages that only the forgotten nodes had are lost"
-                );
                 format!(
                     "continues from the replica on {heir}. Messages that only the forgotten nodes \
                      had are lost"
                 )
             } else {
-                tracing::warn!(
-                    group,
-                    queues,
-                    "the nodes of a group were forgotten while they were down; its queues stay \
-                     declared, and their messages are lost"
-                );
                 "starts again empty. Its queues stay declared, and their messages are lost".into()
             };
             losses.push(format!("Group {group} (queues: {queues}) {outcome}."));
