@@ -291,12 +291,36 @@ fn blocked_messages_expire_and_overflow_beside_a_ready_consumer() {
     assert_eq!(it.after(0), [6, 4]);
 }
 
-/// The live messages with their keys and priorities, and the key of each that was requeued.
+#[test]
+fn all_requeued_messages_of_a_key_stay_ahead_of_higher_priorities() {
+    let settings = Settings {
+        max_priority: 2,
+        ..durable()
+    };
+    let mut it = Keyed::new(settings, by_routing_key(|it| it.concurrency = Some(3)));
+    it.consume(0);
+    for (keys, priority) in [("aa", 0), ("a", 1), ("aa", 2)] {
+        it.put_as(
+            keys,
+            NewMessage {
+                priority,
+                ..message(&[])
+            },
+        );
+    }
+    assert_eq!(it.after(0), [1, 2, 3]);
+    // One nack for all three.
+    it.held.get_mut(&1).unwrap().count = 3;
+    it.settle(1, Settle::Requeue);
+    assert_eq!(it.after(0), [3, 1, 2]);
+}
+
+/// The live messages with their keys and priorities, and those that were requeued under a limit.
 #[derive(Default)]
 struct Model {
     live: BTreeMap<Seq, (u8, u8, bool)>,
     held: BTreeSet<Seq>,
-    requeued: BTreeMap<u8, u8>,
+    requeued: BTreeSet<Seq>,
     limit: Option<usize>,
 }
 
@@ -305,16 +329,18 @@ impl Model {
     fn deliver(&mut self) -> Option<Seq> {
         let may_go = |key: u8, priority: u8| {
             let held = self.held.iter().filter(|it| self.live[it].0 == key).count();
-            let is_first = self.requeued.get(&key).is_none_or(|it| *it == priority);
+            let requeued = self.requeued.iter().map(|it| self.live[it]);
+            let first = requeued.filter(|it| it.0 == key).map(|it| it.1).max();
+            let is_first = first.is_none_or(|it| it == priority);
             key == b'.' || self.limit.is_none_or(|max| held < max && is_first)
         };
         let ready = self
             .live
             .iter()
             .filter(|(seq, it)| !self.held.contains(seq) && may_go(it.0, it.1));
-        let (&seq, message) = ready.min_by_key(|(seq, it)| (!it.1, **seq))?;
+        let (&seq, _) = ready.min_by_key(|(seq, it)| (!it.1, **seq))?;
         self.held.insert(seq);
-        self.requeued.remove(&message.0);
+        self.requeued.remove(&seq);
         Some(seq)
     }
 }
@@ -361,9 +387,7 @@ fn random_steps_deliver_as_the_model_does() {
                 }
                 (4, _) => {
                     let limit = [None, Some(1), Some(1), Some(3)][rng.below(4)];
-                    model
-                        .requeued
-                        .retain(|_, _| limit.and(model.limit).is_some());
+                    model.requeued.retain(|_| limit.and(model.limit).is_some());
                     model.limit = limit;
                     let rules =
                         limit.map(|max| by_routing_key(|it| it.concurrency = Some(max as u32)));
@@ -390,9 +414,7 @@ fn random_steps_deliver_as_the_model_does() {
                 (10..16, Some(seq)) => {
                     it.settle(seq, Settle::Requeue);
                     model.held.remove(&seq);
-                    model
-                        .requeued
-                        .insert(model.live[&seq].0, model.live[&seq].1);
+                    model.requeued.insert(seq);
                 }
                 (_, Some(seq)) => {
                     it.settle(seq, Settle::Ack);

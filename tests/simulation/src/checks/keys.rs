@@ -144,6 +144,7 @@ impl Checker<'_> {
     fn judge_under(&self, turn: &Turn<'_>, rules: KeyRules) -> Result<(), Conflict> {
         let (copies, delivery) = (&self.ledger.copies, turn.delivery);
         let key = self.key_of(&copies[delivery.copy], rules.header);
+        let limit = rules.concurrency.filter(|_| key.is_some());
         let is_first = !turn.delivered.contains(&delivery.copy);
         let has_retries = self.topology.queues[turn.queue].may(|it| it.retry_ms.is_some());
         let has_jobs = self.history.reserved.contains(&turn.queue);
@@ -169,7 +170,7 @@ impl Checker<'_> {
             let is_dead = copies[other.copy]
                 .discard
                 .is_some_and(|it| it.0 <= delivery.at_ms);
-            if !competes || is_dead || !self.goes_first(turn, other) {
+            if !competes || is_dead || !self.goes_first(turn, other, limit.is_some()) {
                 continue;
             }
             // A copy that waits for a retry or is reserved by a job can be passed, but takes a slot.
@@ -181,15 +182,16 @@ impl Checker<'_> {
         }
         let judged = Check::KeyOrder.judge(passed.is_empty());
         judged.map_err(|check| (check, passed))?;
-        let Some(limit) = rules.concurrency.filter(|_| key.is_some()) else {
+        let Some(limit) = limit else {
             return Ok(());
         };
         let judged = Check::KeyConcurrency.judge((slots.len() as u64) < limit);
         judged.map_err(|check| (check, slots))
     }
 
-    /// Whether the waiting copy `other` ranks before the delivered one.
-    fn goes_first(&self, turn: &Turn<'_>, other: &Transition) -> bool {
+    /// Whether the waiting copy `other` ranks before the delivered one. A requeued copy precedes
+    /// higher priorities only if its key `is_limited` in concurrency.
+    fn goes_first(&self, turn: &Turn<'_>, other: &Transition, is_limited: bool) -> bool {
         let (queue, delivery) = (&self.topology.queues[turn.queue], turn.delivery);
         let priority = |it: &Transition| {
             let id = self.ledger.copies[it.copy]
@@ -215,7 +217,7 @@ impl Checker<'_> {
             return is_older;
         }
         // A new index forgets the requeues, and may not have reached a higher priority yet.
-        let since_ms = match is_requeued(other) {
+        let since_ms = match is_limited && is_requeued(other) {
             true => other.at_ms,
             false if priority(other) > priority(delivery) => delivery.at_ms,
             false => return false,

@@ -36,6 +36,8 @@ pub(crate) struct KeyIndex {
     /// Priority, rank and id of the keys whose next message may be delivered.
     eligible: BTreeSet<(Reverse<u8>, u64, KeyId)>,
     throttled: BTreeSet<(u64, KeyId)>,
+    /// Key, priority and number of the requeued messages that stay ahead of higher priorities.
+    requeued: BTreeSet<(KeyId, u8, Seq)>,
     pub(super) blocked_keys: u64,
     /// The last rank in fair order.
     turn: u64,
@@ -77,6 +79,7 @@ impl KeyIndex {
             lanes: Lanes::default(),
             eligible: BTreeSet::new(),
             throttled: BTreeSet::new(),
+            requeued: BTreeSet::new(),
             blocked_keys: 0,
             turn: 0,
             first_bucket,
@@ -102,6 +105,9 @@ impl KeyIndex {
             return false;
         }
         self.rules = rules.clone();
+        if rules.concurrency.is_none() {
+            self.requeued.clear();
+        }
         let emptiest = rules.rate.map_or(Bucket::default(), |it| it.empty(now_ms));
         self.first_bucket = self.first_bucket.min(emptiest);
         for id in self.keys.ids() {
@@ -253,7 +259,11 @@ impl KeyIndex {
             State::Settling => self.settling -= 1,
             State::Linked | State::Unlinked => {
                 self.lanes.remove(key, seq, slot);
-                key.requeued_priority.take_if(|it| *it == slot.priority);
+                if key.requeued_priority.is_some() {
+                    self.requeued.remove(&(slot.key, slot.priority, seq));
+                    let of_key = (slot.key, 0, 0)..=(slot.key, u8::MAX, Seq::MAX);
+                    key.requeued_priority = self.requeued.range(of_key).next_back().map(|it| it.1);
+                }
                 key.ready -= 1;
                 self.ready -= 1;
                 self.ready_without_key -= u64::from(key.name.is_empty());
@@ -287,7 +297,10 @@ impl KeyIndex {
         self.end_state(hot.seq, &slot);
         let key = &mut self.keys[slot.key];
         if hot.redelivered && self.rules.concurrency.is_some() && !key.name.is_empty() {
-            key.requeued_priority = Some(slot.priority);
+            key.requeued_priority = key.requeued_priority.max(Some(slot.priority));
+            if self.coverage.len() > 1 {
+                self.requeued.insert((slot.key, slot.priority, hot.seq));
+            }
             key.requeues = key.requeues.saturating_add(1);
         }
         self.make_ready(hot.seq, slot);
@@ -430,7 +443,7 @@ impl KeyIndex {
     }
 
     pub fn memory_bytes(&self) -> usize {
-        self.keys.memory_bytes() + self.lanes.memory_bytes()
+        self.keys.memory_bytes() + self.lanes.memory_bytes() + 32 * self.requeued.len()
     }
 
     /// Whether the index agrees with itself, and with the queue's counts of messages.

@@ -42,7 +42,7 @@ pub(super) struct Key {
     pub status: Status,
     /// Its position in the list that `status` names.
     pub rank: u64,
-    /// The priority of a requeued message, which stays ahead of higher ones.
+    /// The highest priority of its requeued messages, which stay ahead of higher ones.
     pub requeued_priority: Option<u8>,
     /// The requeues since its last settle.
     pub requeues: u32,
