@@ -50,7 +50,7 @@ pub(crate) fn run(seed: u64, options: Options) -> ! {
     Process::new(0, None).spawn(async move {
         let mut plan = Plan::draw(&mut random);
         let operator = Operator::draw(&mut random.fork(), &mut plan);
-        let workload = Workload::draw(&mut random.fork(), &mut plan);
+        let workload = Workload::draw(&mut random.fork(), &mut plan, &options.features);
         let faults = Faults::draw(&mut random.fork(), &plan, options.faults.as_deref());
         trace::note(format_args!("{plan:?}, {faults:?}"));
         let world = World::new(plan, random);

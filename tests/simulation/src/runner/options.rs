@@ -6,6 +6,7 @@ use clap::{Command, arg, value_parser};
 use tracing::level_filters::LevelFilter;
 
 use crate::faults::Kind;
+use crate::workload::features::Feature;
 
 /// The default limit on a seed's processor time. Optimised seeds take about 2 s, and rarely 40 s.
 const SEED_CPU_SECONDS: u64 = if cfg!(debug_assertions) { 3600 } else { 600 };
@@ -17,6 +18,8 @@ pub(crate) struct Options {
     pub(crate) seed_cpu_seconds: u64,
     /// Limits the faults that a seed draws to these.
     pub(crate) faults: Option<Vec<Kind>>,
+    /// Each seed uses these often, beside those that it draws.
+    pub(crate) features: Vec<Feature>,
     pub(crate) trace: bool,
     pub(crate) log: LevelFilter,
     pub(crate) twice: bool,
@@ -39,6 +42,7 @@ impl Options {
                 .value_parser(value_parser!(u64)),
             arg!(--faults <LIST> "Inject only these of a seed's faults, or `none`")
                 .value_parser(faults),
+            arg!(--features <LIST> "Use these features often in every seed").value_parser(features),
             arg!(--trace "Print the faults, operations and actions of clients"),
             arg!(--log <LEVEL> "Print the nodes' logs: error, warn, info, debug or trace")
                 .value_parser(value_parser!(LevelFilter)),
@@ -63,6 +67,7 @@ impl Options {
                 .remove_one("seed-cpu-seconds")
                 .unwrap_or(SEED_CPU_SECONDS),
             faults: matches.remove_one("faults"),
+            features: matches.remove_one("features").unwrap_or_default(),
             trace: matches.get_flag("trace"),
             log: matches.remove_one("log").unwrap_or(LevelFilter::OFF),
             twice: matches.get_flag("twice"),
@@ -86,8 +91,12 @@ impl Options {
             Some([]) => " --faults none".to_owned(),
             Some(kinds) => format!(" --faults {}", names(kinds)),
         };
+        let features = match &self.features[..] {
+            [] => String::new(),
+            listed => format!(" --features {}", feature_names(listed)),
+        };
         format!(
-            "cargo run --profile {profile} -p leveret-simulation -- {seed}{faults} --trace --log info"
+            "cargo run --profile {profile} -p leveret-simulation -- {seed}{faults}{features} --trace --log info"
         )
     }
 }
@@ -117,4 +126,17 @@ fn faults(text: &str) -> Result<Vec<Kind>, String> {
     };
     let listed = text.split(',').filter(|name| *name != "none");
     listed.map(kind).collect()
+}
+
+fn feature_names(features: &[Feature]) -> String {
+    Vec::from_iter(features.iter().map(|it| format!("{it:?}"))).join(",")
+}
+
+fn features(text: &str) -> Result<Vec<Feature>, String> {
+    let feature = |name: &str| {
+        let found = Feature::ALL.iter().find(|it| format!("{it:?}") == name);
+        let unknown = || format!("the features are {}", feature_names(Feature::ALL));
+        found.copied().ok_or_else(unknown)
+    };
+    text.split(',').map(feature).collect()
 }

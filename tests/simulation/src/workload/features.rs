@@ -134,6 +134,13 @@ impl Features {
         Features(enabled.map(|it| (it, random.choose([1, 1, 3]))).collect())
     }
 
+    /// Enables those of `favoured` that `version` has, with the highest factor.
+    pub(crate) fn favour(&mut self, favoured: &[Feature], version: Version) {
+        self.0.retain(|(it, _)| !favoured.contains(it));
+        let possible = favoured.iter().filter(|it| it.version() <= version);
+        self.0.extend(possible.map(|it| (*it, 3)));
+    }
+
     /// Whether to use `feature` now: at least once in `of` times if it is enabled.
     pub(crate) fn uses(&self, feature: Feature, random: &mut Random, of: u64) -> bool {
         let enabled = self.0.iter().find(|(it, _)| *it == feature);

@@ -12,7 +12,7 @@ mod device;
 mod diagnosis;
 mod dialect;
 mod draw;
-mod features;
+pub(crate) mod features;
 mod jobs;
 mod lifetimes;
 mod metadata;
@@ -74,8 +74,9 @@ pub(crate) struct Workload {
 }
 
 impl Workload {
-    pub(crate) fn draw(random: &mut Random, plan: &mut Plan) -> Rc<Workload> {
-        let features = Features::draw(random, plan.version);
+    pub(crate) fn draw(random: &mut Random, plan: &mut Plan, favoured: &[Feature]) -> Rc<Workload> {
+        let mut features = Features::draw(random, plan.version);
+        features.favour(favoured, plan.version);
         crate::trace::note(format_args!("{features:?}"));
         let (mut topology, mut topology_features) =
             draw::topology(random, &features, rules::Precedence::of(plan));
