@@ -1188,6 +1188,32 @@ fn delivery_limit_counts_only_deliveries_that_were_lost_with_their_leader() {
 }
 
 #[test]
+fn held_delivery_counts_once_if_the_limit_comes_or_goes_before_a_failover() {
+    for (before, after) in [(Some(9), None), (None, Some(9))] {
+        let mut group = Group::new(Settings {
+            delivery_limit: before,
+            count_deliveries: true,
+            ..Settings::default()
+        });
+        group.publish(1..2);
+        let link = FakeLink::new(1 << 20);
+        let slot = group.consume(windowed(&link, 1, 1));
+        group.settle(Some(slot), (1, 1, 1), Settle::Requeue);
+        group.settings.delivery_limit = after;
+        group.machine.update(Q, group.settings, group.now);
+        group.call(|m, now, s, e| m.tick(now, 9, s, e));
+
+        group.next_leader();
+        let slot = group.consume(windowed(&link, 1, 1));
+        assert_eq!(group.claim(slot, &[1]), [Some(1)]);
+        group.go();
+        group.settle(Some(slot), (1, 1, 1), Settle::Requeue);
+        let counts = Vec::from_iter(link.take().iter().map(|d| d.delivery_count));
+        assert_eq!(counts, [None, Some(1), Some(2)]);
+    }
+}
+
+#[test]
 fn requeue_that_is_resent_to_a_new_leader_counts_once() {
     let mut group = Group::new(Settings {
         delivery_limit: Some(1),

@@ -50,6 +50,22 @@ impl Queue {
         }
     }
 
+    /// Logs the counts of the unacked messages again. The next leader takes a count back exactly if
+    /// the queue has a limit then.
+    #[cold]
+    pub(super) fn log_held_counts(&mut self, ctx: &mut Ctx<'_>) {
+        self.has_stale_counts = false;
+        if ctx.is_mirrored && self.stream.is_none() && ctx.store.counts_deliveries_ahead() {
+            let held = self.consumers.iter().flat_map(|(_, it)| it.held());
+            let held = held.filter(|hot| hot.location.is_journaled());
+            let unmarked = held.filter(|hot| marked(hot.returns).is_none());
+            let counts = Vec::from_iter(unmarked.map(|hot| (hot.seq, self.returns_if_lost(hot))));
+            ctx.effects.make_room();
+            ctx.effects.journal.returned(self.id, &counts);
+            ctx.effects.is_awaited |= !counts.is_empty();
+        }
+    }
+
     /// Takes back the logged count of a message whose consumer has reattached or resent its requeue.
     pub fn uncount_delivery(&self, hot: &mut Hot, ctx: &Ctx<'_>) {
         if self.counts_ahead(ctx) && marked(hot.returns).is_none() {

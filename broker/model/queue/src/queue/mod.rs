@@ -151,6 +151,8 @@ pub(crate) struct Queue {
     /// The store may have other rules for the queue than it last loaded.
     has_stale_rules: bool,
     has_loaded_rules: bool,
+    /// The delivery limit has come or gone since the counts of the unacked messages were logged.
+    has_stale_counts: bool,
     /// `x-expires` has elapsed, and the queue has not been used since.
     pub expired: bool,
     /// The additional state of a stream.
@@ -232,6 +234,7 @@ impl Queue {
             is_blocked: false,
             has_stale_rules: true,
             has_loaded_rules: false,
+            has_stale_counts: false,
             active_ms: now_ms,
             journal_writes: 0,
             usage: None,
@@ -339,6 +342,8 @@ impl Queue {
         let (settings, is_paused) = settings.split_pause();
         self.is_paused = is_paused;
         self.has_stale_rules = true;
+        self.has_stale_counts |=
+            settings.delivery_limit.is_some() != self.settings.delivery_limit.is_some();
         if settings.expires_ms != self.settings.expires_ms {
             self.used(now_ms);
         }
@@ -365,6 +370,9 @@ impl Queue {
             return false;
         }
         self.follow_rules(ctx);
+        if self.has_stale_counts {
+            self.log_held_counts(ctx);
+        }
         self.observe_consumers(ctx.now_ms);
         if self.returning.is_some() && !self.requeue_slice(ctx) {
             self.ring(ctx.now_ms.saturating_add(1), ctx);
