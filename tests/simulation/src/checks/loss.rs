@@ -91,6 +91,24 @@ impl Checker<'_> {
         self.ledger.copies.iter().filter(is_ahead).count()
     }
 
+    /// The deliveries that movers have brought from the queues of these messages into the next ones.
+    /// The backlog does not show them if the source is a stream, or has requeued them at a timeout.
+    pub(crate) fn moved(&self, missing: &[(MessageId, QueueId)]) -> usize {
+        let mut moved = 0;
+        for source in BTreeSet::from_iter(missing.iter().map(|it| it.1)) {
+            if !self.topology.has_mover(source) {
+                continue;
+            }
+            for id in 0..self.history.messages.len() {
+                let copies = |at| self.ledger.copies_of(id, Stage::Queue(at));
+                let sent = copies(source).map(|it| it.deliveries.len()).sum();
+                let accepted = copies(source + 1).filter(|it| !it.is_passed_on);
+                moved += accepted.count().min(sent);
+            }
+        }
+        moved
+    }
+
     /// The fate of each message in each chain that is known to have stored it.
     fn fates(&self) -> Vec<(MessageId, Fate)> {
         let (stored, mut fates) = (self.proven_stored(), Vec::new());

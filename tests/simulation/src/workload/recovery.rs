@@ -181,10 +181,11 @@ async fn await_confirm(cx: &Context, node: NodeId, route: usize) {
 /// Waits for the messages that the broker owes. The bound starts again with each one that arrives,
 /// because a shovel fills a short queue only once a second. It also starts again when another
 /// message first arrives from a queue or leaves one ahead of them, because owed messages can wait
-/// behind those that are not.
+/// behind those that are not. A shovel or link that works off its deliveries makes progress too.
 async fn await_messages(cx: &Context) {
     let (mut fewest, mut progress_ms) = (usize::MAX, cx.now());
     let (mut arrived, mut seen, mut last_backlog) = (BTreeSet::new(), 0, 0);
+    let mut last_moved = 0;
     loop {
         for delivery in cx.history().deliveries.iter().skip(seen) {
             if arrived.insert((delivery.message, delivery.queue)) {
@@ -195,6 +196,10 @@ async fn await_messages(cx: &Context) {
         let missing = with_checker(cx, |checker| checker.missing());
         let backlog = with_checker(cx, |checker| checker.backlog(&missing));
         if backlog < std::mem::replace(&mut last_backlog, backlog) {
+            progress_ms = cx.now();
+        }
+        let moved = with_checker(cx, |checker| checker.moved(&missing));
+        if moved > std::mem::replace(&mut last_moved, moved) {
             progress_ms = cx.now();
         }
         match missing.len() {

@@ -327,3 +327,14 @@ fn death_header_names_a_removal() {
     run.history.deliveries[0].deaths = vec![(0, "expired".to_owned())];
     run.passes();
 }
+
+#[test]
+fn shovel_makes_progress_once_for_each_delivery() {
+    let mut run = Run::filled(&[Outlet::Shovel { from_first: true }], 2, Rules::default());
+    run.event(100, 0, Event::Delivered(1));
+    assert_eq!(run.checker().moved(&[(1, 0)]), 0);
+    for at_ms in [1000, 2000] {
+        run.enqueue(at_ms, 1, 0);
+        assert_eq!(run.checker().moved(&[(1, 0)]), 1);
+    }
+}
