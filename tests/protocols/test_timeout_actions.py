@@ -343,3 +343,15 @@ def test_key_concurrency_refuses_qos_0_only_for_a_new_shared_subscription(node):
     for client in clients:
         assert client.bodies(2) == [b"a", b"b"]
         client.leave()
+
+
+def test_blocked_shovel_loses_its_channel_instead_of_collecting_copies(launch):
+    with (node := start_with_protocols(launch)).server, node.connect() as connection:
+        channel = connection.channel()
+        channel.queue_declare("source", durable=True)
+        channel.queue_declare("full", durable=True, arguments={"x-max-length": 0, "x-overflow": "reject-publish"})
+        channel.basic_publish("", "source", b"held")
+        shovel = {"src-uri": "amqp://", "src-queue": "source", "dest-uri": "amqp://", "dest-queue": "full"}
+        assert node.api.put("/parameters/shovel/%2F/blocked", {"value": shovel}).status < 300
+        expire(node, "source", "requeue")
+        until(lambda: "PRECONDITION_FAILED - delivery acknowledgement" in node.server.log(), "the channel is closed")

@@ -130,9 +130,11 @@ impl SessionChannel {
             Late {
                 consumer: consumers.get(&holder).copied(),
                 queue: queue.map(|it| it.name.clone()).unwrap_or_default(),
-                action: queue.map_or(TimeoutAction::Close, |it| {
-                    topology.dispatch(it).timeout_action
-                }),
+                // A blocked shovel or link would keep a further copy of a message at each requeue.
+                action: match queue {
+                    Some(it) if !client.is_mover => topology.dispatch(it).timeout_action,
+                    _ => TimeoutAction::Close,
+                },
                 timeout_ms: timeouts.get(&holder).copied().flatten().unwrap_or_default(),
                 tags,
             }
