@@ -84,6 +84,15 @@ def test_events_of_operators_alarms_and_shovels(node):
         assert listener.until("shovel.worker.removed")[-1][1]["name"] == "s"
 
 
+def test_deleted_vhost_clears_its_only_limit_max_bytes(node):
+    node.api.put("/vhosts/limited")
+    node.api.put("/vhost-limits/limited/max-bytes", {"value": 1})
+    with node.connect() as connection:
+        listener = Listener(connection, "vhost.limits.cleared", "vhost.deleted")
+        node.api.delete("/vhosts/limited")
+        assert [key for key, _ in listener.until("vhost.deleted")] == ["vhost.limits.cleared", "vhost.deleted"]
+
+
 def test_clients_cannot_forge_events_or_switch_them(node, api):
     with node.connect() as connection:
         channel = connection.channel()
