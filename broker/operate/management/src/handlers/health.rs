@@ -1,13 +1,15 @@
 //! Health checks: 200 while all is well, else 503 with the reason.
 
-use leveret_protocol::BasicProperties;
-use leveret_protocol::method::{BasicGet, BasicPublish, Method, QueueDeclare};
+use std::time::Duration;
+
+use leveret_protocol::method::{BasicAck, BasicGet, BasicPublish, Method, QueueDeclare};
+use leveret_protocol::{BasicProperties, ShortStr};
 use leveret_stats::{ListenerReport, NodeReport};
 use leveret_topology::{Actor, Permission, Resource};
 use serde_json::{Map, Value, json};
 
 use super::amqp::{refused_in_full, short};
-use crate::amqp::Closed;
+use crate::amqp::{Channel, Closed};
 use crate::broker::Broker;
 use crate::call::Call;
 use crate::checks;
@@ -369,24 +371,41 @@ pub fn aliveness(call: &Call) -> Result {
         routing_key: queue.clone(),
         ..Default::default()
     };
-    let get = BasicGet {
-        queue,
-        no_ack: true,
-        ..Default::default()
-    };
-    let fetched = call.channel(async |channel| {
+    let has_message = call.channel(async |channel| {
         let work = async {
             channel.call(declare).await?;
             let properties = BasicProperties::default();
             channel
                 .publish(publish, &properties, b"test_message")
                 .await?;
-            channel.call(get).await
+            take_message(channel, queue).await
         };
         work.await.map_err(refused_in_full)
     })?;
-    match fetched.0 {
-        Method::BasicGetOk(_) => ok(),
-        _ => failed("aliveness-test queue is empty", Value::Null),
+    match has_message {
+        true => ok(),
+        false => failed("aliveness-test queue is empty", Value::Null),
     }
+}
+
+/// Removes a message from `queue`, and returns whether it got one. A policy with `key-concurrency`
+/// needs the manual ack, and withholds the message while another test holds its key.
+async fn take_message(channel: &mut Channel, queue: ShortStr) -> Result<bool, Closed> {
+    const ATTEMPTS: usize = 50;
+    const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+    for _ in 0..ATTEMPTS {
+        let get = BasicGet {
+            queue: queue.clone(),
+            ..Default::default()
+        };
+        if let Method::BasicGetOk(got) = channel.call(get).await?.0 {
+            let ack = BasicAck {
+                delivery_tag: got.delivery_tag,
+                multiple: false,
+            };
+            return channel.send(ack).await.map(|()| true);
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+    Ok(false)
 }

@@ -19,7 +19,7 @@ use std::thread::JoinHandle;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use leveret_protocol::method::{BasicConsume, Method, QueueBind, QueueDeclare};
+use leveret_protocol::method::{BasicAck, BasicConsume, Method, QueueBind, QueueDeclare};
 use leveret_protocol::{BasicProperties, ShortStr};
 use leveret_topology::{Command, Destination, INTERNAL_USER, PutVhost};
 use parking_lot::Mutex;
@@ -116,9 +116,9 @@ async fn consume(broker: &dyn Broker, spec: &TraceSpec) -> Result<(Channel, Stri
     };
     channel.call(bind).await?;
     let queue = declared.queue.to_string_lossy().into_owned();
+    // The acks are manual, because a policy may give the queue `key-concurrency`.
     let consume = BasicConsume {
         queue: declared.queue,
-        no_ack: true,
         ..Default::default()
     };
     channel.call(consume).await?;
@@ -145,6 +145,12 @@ async fn write(broker: &dyn Broker, channel: &mut Channel, spec: &TraceSpec, mut
         else {
             continue;
         };
+        let ack = BasicAck {
+            delivery_tag: deliver.delivery_tag,
+            multiple: false,
+        };
+        // The next read reports a closed connection.
+        let _ = channel.send(ack).await;
         let BasicProperties { headers, .. } = properties;
         let key = deliver.routing_key.to_string_lossy();
         let body = body
