@@ -6,13 +6,14 @@ Most tests set the timeout by policy once their deliveries are in place, so no s
 import socket
 import time
 import uuid
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import pika
 import pytest
-from harness.amqp10 import Client
+from harness.amqp10 import BEGIN, END, FLOW, LOGIN, OPEN, TRANSFER, Client, Raw, attach, frame
 from harness.any_client import Stomp
-from harness.cluster import name_of
+from harness.cluster import ctl, name_of
 from harness.federation import until
 from harness.management import Three
 from harness.mqtt_wire import DISCONNECT, PUBACK, MqttWire
@@ -208,6 +209,32 @@ def test_channel_closes_by_default_and_without_cancel_notifications(node, worker
         plain.wait(lambda: plain.channel.is_closed)
 
 
+def test_own_timeout_of_0_is_ignored(node, worker):
+    worker.consume(queue := worker.queue(b"a", consumer_timeout=600_000), 1, consumer_timeout=0)
+    worker.channel.basic_get(later := worker.queue(b"b", consumer_timeout=1, consumer_timeout_action="requeue"))
+    worker.await_counts(later, 1)
+    worker.channel.basic_qos()
+    node.api.eventually("/consumers", lambda all: [it["consumer_timeout"] for it in all if it["queue"]["name"] == queue] == [600_000])
+
+
+def test_late_consumer_with_a_blocked_publish_is_closed(node, worker):
+    queue = worker.queue(b"a", delivery_limit=2)
+    with node.connect() as connection:
+        blocked, notices = Worker(connection), []
+        connection.add_on_connection_blocked_callback(lambda *it: notices.append(it))
+        got = blocked.consume(queue, 1)
+        ctl(node.server, "set_vm_memory_high_watermark", "0")
+        try:
+            blocked.wait(lambda: blocked.channel.basic_publish("", "nowhere", b"result") or notices)
+            blocked.channel.basic_ack(1)
+            expire(node, queue, "requeue")
+            blocked.wait(lambda: blocked.channel.is_closed or len(got) > 1)
+            assert len(got) == 1
+            worker.await_counts(queue, 1)
+        finally:
+            ctl(node.server, "set_vm_memory_high_watermark", "0.6")
+
+
 def test_client_that_stops_reading_loses_its_unsent_redelivery(node, worker):
     queue = worker.queue(consumer_timeout=1, consumer_timeout_action="requeue")
     with Stomp(node).wire as wire:
@@ -262,6 +289,20 @@ def test_amqp10_releases_the_delivery_and_keeps_the_link(node, worker, action):
     worker.await_counts(queue, 1)
 
 
+@pytest.mark.parametrize(("window", "action"), [(0, "requeue"), (1, "cancel")])
+def test_amqp10_session_ends_if_its_window_holds_back_a_late_delivery(node, worker, window, action):
+    queue = worker.queue(bytes(2000))
+    with Raw(node.server, LOGIN + frame(OPEN, "raw", None, 512) + frame(BEGIN, None, 0, window, 100)) as raw:
+        raw.send(attach(0, f"/queues/{queue}", True), frame(FLOW, 0, window, 0, 100, 0, 0, 1))
+        worker.await_counts(queue, 0, 1)
+        if window:
+            raw.next(TRANSFER)
+        expire(node, queue, action)
+        until(lambda: worker.other.queue_declare(queue, passive=True).method.message_count, "the message is requeued")
+        raw.send(frame(FLOW, window, 100, 0, 100))
+        assert raw.next(TRANSFER, END)[0] == END
+
+
 @pytest.mark.parametrize("action", ["requeue", "cancel"])
 def test_stomp_ignores_the_late_ack(node, worker, action):
     queue = worker.queue(b"a", consumer_timeout_action=action)
@@ -290,6 +331,37 @@ def test_mqtt_requeues_only_from_a_shared_subscription(node):
     expire(node, name, "cancel")
     member.await_close()
     single.await_close()
+
+
+def test_mqtt_member_whose_window_stays_full_is_disconnected(node):
+    name, receive_maximum_1 = uuid.uuid4().hex, b"\x21\0\1"
+    member = MqttWire(node.server, name, properties=receive_maximum_1).subscribe(f"$share/g/{name}")
+    member.publish(name, b"a")
+    member.receive(ack=False)
+    expire(node, name, "requeue")
+    assert b"timed out" in member.expect(DISCONNECT)
+    member.await_close()
+
+
+@pytest.fixture
+def keyed_vhost(node):
+    """A virtual host in which all queues have `key-concurrency`."""
+    node.api.put(f"/vhosts/{(vhost := uuid.uuid4().hex)}")
+    assert node.api.put(f"/policies/{vhost}/all", {"pattern": ".*", "definition": {"message-key": "routing-key", "key-concurrency": 1}}).status == 201
+    yield vhost
+    node.api.delete(f"/vhosts/{vhost}")
+
+
+def test_aliveness_test_works_under_key_concurrency(node, keyed_vhost):
+    with ThreadPoolExecutor(2) as pool:
+        assert list(pool.map(lambda _: node.api.get(f"/aliveness-test/{keyed_vhost}").json, range(6))) == [{"status": "ok"}] * 6
+
+
+def test_trace_works_under_key_concurrency(node, keyed_vhost):
+    assert node.api.put(f"/traces/{keyed_vhost}/keyed", {"format": "json", "pattern": "#"}).status == 201
+    for _ in range(3):
+        node.api.post(f"/exchanges/{keyed_vhost}/amq.topic/publish", {"routing_key": "k", "properties": {}, "payload": "", "payload_encoding": "string"})
+    until(lambda: node.api.get("/trace-files/keyed.log").body.count(b"\n") == 3, "the trace has all messages")
 
 
 def test_key_concurrency_refuses_automatic_acks(node, worker):

@@ -42,6 +42,10 @@ impl Backlog {
         }
     }
 
+    pub fn iter(&self) -> impl Iterator<Item = &HeldTransfer> {
+        self.links.iter().flat_map(|(_, waiting)| waiting)
+    }
+
     /// The delivery whose turn it is.
     pub fn front(&mut self) -> Option<&mut HeldTransfer> {
         self.links.front_mut()?.1.front_mut()

@@ -354,6 +354,7 @@ fn consumer_value(
     let settings = queue.as_ref().map(|queue| &queue.settings);
     let own = arguments.get("x-consumer-timeout");
     let own_ms = own.and_then(|it| it.as_u64().or_else(|| it.as_str()?.parse().ok()));
+    let own_ms = own_ms.filter(|ms| *ms > 0 && broker.versions().cluster_version >= 7);
     let timeout_ms = own_ms.or(settings.and_then(|it| it.consumer_timeout_ms));
     let is_single = settings.is_some_and(|it| it.single_active_consumer);
     let mut details = channel_details(channel);

@@ -8,6 +8,17 @@ use leveret_node::session::{ClientSession, Output, SessionChannel};
 use crate::link::{Link, consumer_tag};
 use crate::session::{RELEASED, Session};
 
+/// Whether the backlog has a delivery with one of the ascending `tags`.
+pub(super) fn has_unsent(session: &Session, tags: &[u64]) -> bool {
+    session.backlog.iter().any(|held| {
+        // A delivery that has begun is the session's latest, and has moved its tag to `unsettled`.
+        let begun = (held.progress.sent > 0).then(|| session.deliveries - 1);
+        let moved = begun.and_then(|number| session.unsettled.get(&number));
+        let tag = held.progress.tag.or(moved.map(|(_, tag)| *tag));
+        tag.is_some_and(|tag| tags.binary_search(&tag).is_ok())
+    })
+}
+
 /// Gives the deliveries with the ascending `tags` the outcome `released`. With `suspends` they stay
 /// unsettled, and their link gets no messages until the client settles them (RabbitMQ 4.3).
 pub(super) fn release(

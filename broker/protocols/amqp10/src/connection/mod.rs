@@ -229,6 +229,11 @@ impl ClientProtocol for Connection {
         }
     }
 
+    fn has_unsent(&self, number: u16, tags: &[u64]) -> bool {
+        let session = self.wire.sessions.get(usize::from(number - 1));
+        matches!(session, Some(Some(it)) if late::has_unsent(it, tags))
+    }
+
     fn forget_late(&mut self, number: u16, tags: &[u64], reaction: Reaction) {
         if let Ok((session, out)) = self.wire.session(number - 1)
             && let Ok(open) = channel_of(&mut self.channels, number - 1)

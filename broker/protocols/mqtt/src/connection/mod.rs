@@ -444,8 +444,8 @@ impl ClientProtocol for Connection {
         }
     }
 
-    fn forget_late(&mut self, _: u16, tags: &[u64], _: Reaction) {
-        self.sender.deliveries.forget_waiting(tags);
+    fn has_unsent(&self, _: u16, tags: &[u64]) -> bool {
+        self.sender.deliveries.is_any_waiting(tags)
     }
 
     fn mark_redeliveries(&mut self) {

@@ -116,12 +116,10 @@ impl Deliveries {
         }
     }
 
-    /// Drops the unsent deliveries among the ascending `tags`. A sent one keeps its packet id until
-    /// the client acknowledges it.
-    pub fn forget_waiting(&mut self, tags: &[u64]) {
-        self.waiting
-            .retain(|(it, _)| tags.binary_search(&it.tag).is_err());
-        self.waiting_bytes = self.waiting.iter().map(|it| it.1.encoded_len()).sum();
+    /// Whether a delivery with one of the ascending `tags` is unsent.
+    pub fn is_any_waiting(&self, tags: &[u64]) -> bool {
+        let mut waiting = self.waiting.iter();
+        waiting.any(|(it, _)| tags.binary_search(&it.tag).is_ok())
     }
 
     pub(super) fn free(&mut self) {

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use leveret_cluster::version::V7;
 use leveret_protocol::{FieldTable, FieldValue};
 use leveret_queue::{FAILED, QueueId, Settle};
 use leveret_replication::blocking::run_blocking;
@@ -19,6 +20,8 @@ use crate::session::{ClientSession, Fault};
 const MARGIN_MS: u64 = 1100;
 /// The number of timeouts of ended consumers at which a check is scheduled to drop them.
 const ENDED_MAX: usize = 1024;
+/// The interval of the checks while a consumer's own timeout waits for cluster version 7.
+const FINALIZE_POLL_MS: u64 = 5000;
 
 /// A queue, and the key of the consumer slot that holds deliveries there.
 pub(super) type Holder = (QueueId, u64);
@@ -54,11 +57,12 @@ pub(super) fn own_timeout_ms(client: &ClientSession, arguments: &FieldTable) -> 
         FieldValue::LongStr(digits) => str::from_utf8(digits).ok().and_then(|it| it.parse().ok()),
         value => value.as_integer().and_then(|it| it.try_into().ok()),
     };
+    let timeout_ms = timeout_ms.filter(|ms| *ms > 0);
     if timeout_ms.is_none() {
         tracing::warn!(
             connection = client.log_name(),
             "ignored a consumer's invalid x-consumer-timeout; the queue's timeout applies. Set a \
-             whole number of milliseconds"
+             whole number of milliseconds, at least 1"
         );
     }
     timeout_ms
@@ -68,10 +72,25 @@ impl Deadlines {
     /// The consumer's timeout overrides the queue's, and that the configured one, even if it is
     /// longer (RabbitMQ 4.3). Only the configured one applies after the queue is deleted.
     fn timeout_ms(&self, client: &ClientSession, holder: Holder) -> Option<u64> {
-        let (topology, own_ms) = (client.base.topology(), self.own_ms.get(&holder).copied());
+        let own_ms = self.own_ms.get(&holder).copied();
+        let own_ms = own_ms.filter(|_| !self.awaits_finalize(client));
+        let topology = client.base.topology();
         let queue = topology.queue_by_id(leveret_topology::QueueId(holder.0));
         let timeout_ms = queue.and_then(|queue| own_ms.or(queue.settings.consumer_timeout_ms));
         timeout_ms.or(client.config().queues.consumer_timeout_ms)
+    }
+
+    /// Whether there are consumers' own timeouts that do not apply yet.
+    fn awaits_finalize(&self, client: &ClientSession) -> bool {
+        !self.own_ms.is_empty() && client.base.cluster_version() < V7
+    }
+
+    /// Schedules a check for this uptime, or an earlier one that notices the finalize.
+    fn schedule_check(&self, client: &mut ClientSession, mut uptime_ms: u64) {
+        if self.awaits_finalize(client) {
+            uptime_ms = uptime_ms.min(client.uptime_ms() + FINALIZE_POLL_MS);
+        }
+        client.schedule_check(uptime_ms);
     }
 }
 
@@ -93,7 +112,8 @@ impl SessionChannel {
             true => Some(0),
             false => self.deadlines.timeout_ms(client, holder),
         };
-        client.schedule_check(deadline_ms(client.uptime_s, timeout_ms));
+        let next_ms = deadline_ms(client.uptime_s, timeout_ms);
+        self.deadlines.schedule_check(client, next_ms);
     }
 
     /// Returns the late deliveries, and schedules the next check.
@@ -122,7 +142,7 @@ impl SessionChannel {
             }
         });
         (self.deadlines.own_ms).retain(|holder, _| timeouts.contains_key(holder));
-        client.schedule_check(next_ms);
+        self.deadlines.schedule_check(client, next_ms);
 
         let describe = |(holder, tags): (Holder, _)| {
             let topology = client.base.topology();

@@ -2,7 +2,7 @@
 
 use leveret_topology::TimeoutAction;
 
-use super::backpressure::is_suspended;
+use super::backpressure::{is_blocked, is_suspended};
 use super::{ClientProtocol, Notice, Reaction, fail_channels};
 use crate::session::channel::deadlines::Late;
 use crate::session::channels::{each, find_mut};
@@ -76,7 +76,11 @@ fn take_back(protocol: &mut impl ClientProtocol, number: u16, late: Late) -> Res
     let tag = channel.and_then(|it| Some(it.consumer_tag(late.consumer?)?.to_vec()));
     let reaction = match (late.action, tag) {
         (TimeoutAction::Close, _) => Reaction::Close,
+        // The client takes no messages, and would get this one after its requeue.
+        _ if protocol.has_unsent(number, &late.tags) => Reaction::Close,
         (_, None) => Reaction::Requeue,
+        // The client's acks wait behind its publish, so each redelivery to it would fail too.
+        (TimeoutAction::Requeue, _) if is_blocked(protocol) => Reaction::Close,
         (action, Some(tag)) => protocol.timeout_reaction(action == TimeoutAction::Cancel, &tag),
     };
     let (client, channels, _) = protocol.split();

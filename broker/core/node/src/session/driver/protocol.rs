@@ -74,6 +74,12 @@ pub trait ClientProtocol: Send {
         }
     }
 
+    /// Whether a delivery with one of these ascending tags still waits for the client's window,
+    /// wholly or in part.
+    fn has_unsent(&self, _channel: u16, _tags: &[u64]) -> bool {
+        false
+    }
+
     /// Updates the protocol's state for late deliveries that are about to be requeued. Their tags
     /// ascend. The channel ignores a later settlement of them.
     fn forget_late(&mut self, _channel: u16, _tags: &[u64], _reaction: Reaction) {}
