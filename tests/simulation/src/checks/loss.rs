@@ -91,6 +91,13 @@ impl Checker<'_> {
         self.ledger.copies.iter().filter(is_ahead).count()
     }
 
+    /// The number of copies that the queues of `route` admitted before `before_ms`, and still store.
+    pub(crate) fn route_backlog(&self, route: usize, before_ms: u64) -> usize {
+        let old = (self.ledger.copies.iter()).filter(|it| it.admitted_ms < before_ms);
+        old.filter(|it| self.topology.route_of(it.stage) == route && self.ledger.is_stored(it))
+            .count()
+    }
+
     /// The deliveries that movers have brought from the queues of these messages into the next ones.
     /// The backlog does not show them if the source is a stream, or has requeued them at a timeout.
     pub(crate) fn moved(&self, missing: &[(MessageId, QueueId)]) -> usize {

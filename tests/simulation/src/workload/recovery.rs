@@ -162,12 +162,19 @@ async fn await_route(cx: &Context, route: usize) {
     }
 }
 
+/// A full queue refuses until the repeats of earlier messages have drained, so the bound starts
+/// again when a refusal finds fewer of them.
 async fn await_confirm(cx: &Context, node: NodeId, route: usize) {
-    let deadline = cx.deadline();
+    let since_ms = cx.now();
+    let backlog = || with_checker(cx, |checker| checker.route_backlog(route, since_ms));
+    let (mut deadline, mut fewest) = (cx.deadline(), backlog());
     loop {
         let result = Publisher::new(cx.clone(), route).publish_one(node).await;
         if result == Ok(true) {
             return;
+        }
+        if result == Ok(false) && backlog() < fewest {
+            (deadline, fewest) = (cx.deadline(), backlog());
         }
         deadline
             .pause(format!(
