@@ -70,7 +70,6 @@ impl MetadataLog {
             }
         }
         for change in &outcome.queues_changed {
-            self.base.connections.check_consumers_of(change.after.id.0);
             let (old, new) = (settings(&change.before), settings(&change.after));
             if old == new && !self.base.bodies.dispatch().was_used() {
                 continue;
@@ -132,10 +131,25 @@ impl MetadataLog {
         }
     }
 
+    /// Has connections check their consumers of the queues that have got another consumer timeout,
+    /// or that may now refuse automatic acks.
+    fn check_consumers(&self, outcome: &Outcome) {
+        for change in &outcome.queues_changed {
+            let (before, after) = (&change.before, &change.after);
+            let concurrency = self.base.topology().dispatch(after).key_concurrency;
+            if concurrency.is_some()
+                || before.settings.consumer_timeout_ms != after.settings.consumer_timeout_ms
+            {
+                self.base.connections.check_consumers_of(after.id.0);
+            }
+        }
+    }
+
     /// Closes the connections of a deleted virtual host or user, and of a virtual host that a
     /// restore holds. Held queues would drop their publishes. Also closes a connection whose stored
     /// session another one has claimed.
     pub(super) fn close_affected_connections(&self, command: &Command, outcome: &Outcome) {
+        self.check_consumers(outcome);
         if command.is_session_change() {
             self.sessions_changed.notify_one();
             if let Some(displaced) = outcome
