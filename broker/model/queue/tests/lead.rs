@@ -1350,3 +1350,33 @@ fn next_message_of_a_key_waits_until_the_settle_is_committed() {
         assert_eq!(link.take().len(), 1);
     }
 }
+
+#[test]
+fn purge_does_not_let_the_next_message_pass_an_uncommitted_ack() {
+    let mut group = Group::new(Settings::default());
+    *group.store.rules.lock().unwrap() =
+        crate::common::by_routing_key(|it| it.concurrency = Some(1));
+    group.machine.update(Q, group.settings, 0);
+    let link = FakeLink::new(1 << 20);
+    let slot = group.machine.consume(Q, spec(&link, 1), 0);
+    group.publish(0..2);
+    group.call(|m, now, s, e| {
+        m.settle_seqs(
+            Q,
+            slot,
+            &[SeqRange {
+                number: 1,
+                first: 1,
+                count: 1,
+            }],
+            Settle::Ack,
+            now,
+            s,
+            e,
+        );
+        m.purge(Q, now, s, e);
+        assert!(!m.queue(Q).unwrap().may_have_delivered(3));
+    });
+    group.publish(2..3);
+    assert_eq!(link.take().len(), 2);
+}

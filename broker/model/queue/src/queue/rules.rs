@@ -82,6 +82,10 @@ impl Queue {
             Box::new(KeyIndex::new(rules, max_level, normal_levels, bucket))
         });
         if let Some(unused) = std::mem::replace(&mut dispatch.index, index) {
+            if unused.settling > 0 {
+                // Its settles commit before the watermark that is now needed.
+                self.ahead = Ahead::from(0);
+            }
             ctx.store.dispose(unused);
         }
     }
