@@ -543,7 +543,8 @@ mod tests {
         (1..=40).for_each(|index| apply(&leader, index));
         // The follower has only the first ten entries.
         (1..=10).for_each(|index| apply(&late, index));
-        assert_eq!((runs(&leader), runs(&late)), (1, 1));
+        // A run ends after 1 MiB.
+        assert_eq!((runs(&leader), runs(&late)), (2, 1));
         send(&leader, &late);
         assert!(runs(&late) <= 8, "{}", runs(&late));
         let (theirs, ours) = (leader.pin_replica(), late.pin_replica());
