@@ -46,6 +46,13 @@ def measure_rates(broker: Broker, size: int, rounds: int) -> None:
         print(f"{broker.count} nodes, {size} B, {name}: ratio {ratio:.2f};", *(f"{rate:.0f}" for rate in found), "messages a second")
 
 
+def measure_drain(broker: Broker) -> None:
+    flags = "backlog --messages 500k --size 256 --keys 10k --settle 0 --drain-all --consumers 4 --prefetch 250 --ack-every 25"
+    for name, arguments in VARIANTS.items():
+        rate = load(broker, f"{flags} {arguments}")["drain"]["received_per_s"]
+        print(f"draining a backlog, {name}: {rate:.0f} messages a second")
+
+
 def keys_of(node: Any) -> Any:
     return Api(node.settings["management.tcp.port"]).get(f"/queues/%2F/{QUEUE}/keys").json
 
@@ -91,6 +98,8 @@ def main() -> None:
             broker.start()
             for size in (16, 1024):
                 measure_rates(broker, size, options.rounds)
+            if count == 1:
+                measure_drain(broker)
     many = options.messages // 10
     for name, keys in (("plain", many), ("ordered", many), ("ordered", 1)) if options.messages else ():
         with closing(Broker(LEVERET, options.binary, ROOT / "target", 3)) as broker:
