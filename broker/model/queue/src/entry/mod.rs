@@ -29,7 +29,7 @@
 //!        16  exchange_len u8, routing_key_len u8, priority u8, deaths u8
 //!            deaths: how many `x-death` entries the broker has written since a client published it; 0.1.0 ignores this
 //!        20  expiration u32             milliseconds, or seconds where those do not fit
-//!        24  time_ms u64              when it was published, the proposer's wall clock
+//!        24  time_ms u64                when it was published, in queue time (docs/internals/clocks.md)
 //!        32  slots × u16, exchange, routing key, properties, body, padding
 //!            its number in a slot's queue is seq_first + the count of earlier enqueues to that slot in this entry
 //!
