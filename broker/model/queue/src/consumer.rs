@@ -191,6 +191,8 @@ pub(crate) struct Consumer {
     pub is_detached: bool,
     /// Some of its messages have been requeued in slices.
     pub has_sliced_requeue: bool,
+    /// While its queue logs the delivery counts again: the deliveries below this number are left.
+    pub stale_counts_below: u64,
     pace: Pace,
     neighbours: Neighbours,
 }
@@ -454,6 +456,7 @@ impl Consumers {
             turn_left: None,
             is_detached: false,
             has_sliced_requeue: false,
+            stale_counts_below: u64::MAX,
             pace: Pace::UNKNOWN,
             neighbours: Neighbours::default(),
         });

@@ -1380,3 +1380,46 @@ fn purge_does_not_let_the_next_message_pass_an_uncommitted_ack() {
     group.publish(2..3);
     assert_eq!(link.take().len(), 2);
 }
+
+#[test]
+fn new_delivery_limit_logs_the_counts_of_many_held_messages_in_slices() {
+    const HELD: usize = 40_000;
+    let mut group = Group::new(Settings {
+        count_deliveries: true,
+        ..Settings::default()
+    });
+    let mut builder = EntryBuilder::default();
+    for _ in 0..HELD {
+        builder.enqueue(&[Q], &message(&[]), false);
+    }
+    let link = FakeLink::new(1 << 30);
+    group.consume(spec(&link, 1));
+    group.consume(spec(&link, 2));
+    group.admit(builder);
+    // Returns the bytes that each run of the timer logs.
+    let run_timers = |group: &mut Group| {
+        let mut logged = Vec::new();
+        while let Some(at_ms) = group.machine.next_timer_ms() {
+            group.now = at_ms;
+            group.call(|m, now, s, e| {
+                m.tick(now, 9, s, e);
+                logged.push(e.journal.len());
+            });
+        }
+        logged
+    };
+    run_timers(&mut group);
+    assert_eq!(link.take().len(), HELD);
+
+    group.settings.delivery_limit = Some(9);
+    group.machine.update(Q, group.settings, group.now);
+    let logged = run_timers(&mut group);
+    assert!(logged.iter().all(|it| *it < 16 * HELD), "{logged:?}");
+
+    group.change_leader();
+    group.consume(spec(&link, 1));
+    run_timers(&mut group);
+    let counted = link.take().into_iter();
+    let counted = counted.filter(|it| it.delivery_count == Some(1));
+    assert_eq!(counted.count(), HELD);
+}

@@ -50,19 +50,48 @@ impl Queue {
         }
     }
 
-    /// Logs the counts of the unacked messages again. The next leader takes a count back exactly if
-    /// the queue has a limit then.
+    /// Notes that the limit has come or gone. The next leader takes a count back exactly if the queue
+    /// has a limit then, so the counts of all unacked messages must be logged again.
+    pub(super) fn mark_counts_stale(&mut self) {
+        self.has_stale_counts = true;
+        for consumer in self.consumers.iter_mut() {
+            consumer.stale_counts_below = u64::MAX;
+        }
+    }
+
+    /// Logs as many stale counts as the group's budget for requeues allows, and sets the timer for
+    /// the rest.
     #[cold]
     pub(super) fn log_held_counts(&mut self, ctx: &mut Ctx<'_>) {
         self.has_stale_counts = false;
-        if ctx.is_mirrored && self.stream.is_none() && ctx.store.counts_deliveries_ahead() {
-            let held = self.consumers.iter().flat_map(|(_, it)| it.held());
-            let held = held.filter(|hot| hot.location.is_journaled());
-            let unmarked = held.filter(|hot| marked(hot.returns).is_none());
-            let counts = Vec::from_iter(unmarked.map(|hot| (hot.seq, self.returns_if_lost(hot))));
-            ctx.effects.make_room();
-            ctx.effects.journal.returned(self.id, &counts);
-            ctx.effects.is_awaited |= !counts.is_empty();
+        if !ctx.is_mirrored || self.stream.is_some() || !ctx.store.counts_deliveries_ahead() {
+            return;
+        }
+        let ahead = u32::from(self.settings.delivery_limit.is_some());
+        let (budget, mut counts) = (&mut ctx.effects.requeues, Vec::new());
+        for consumer in self.consumers.iter_mut() {
+            while let (end @ 1.., max @ 1..) =
+                (consumer.stale_counts_below, budget.left(ctx.now_ms))
+            {
+                let first = consumer.start_of_last(0..end, max);
+                for hot in consumer.held_in(first, end) {
+                    budget.spend(1, ctx.now_ms);
+                    if hot.location.is_journaled() && marked(hot.returns).is_none() {
+                        counts.push((hot.seq, hot.returns.saturating_add(ahead)));
+                    }
+                }
+                consumer.stale_counts_below = first;
+            }
+            if budget.left(ctx.now_ms) == 0 {
+                self.has_stale_counts = true;
+                break;
+            }
+        }
+        ctx.effects.make_room();
+        ctx.effects.journal.returned(self.id, &counts);
+        ctx.effects.is_awaited |= !counts.is_empty();
+        if self.has_stale_counts {
+            self.ring(ctx.now_ms.saturating_add(1), ctx);
         }
     }
 

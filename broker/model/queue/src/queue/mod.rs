@@ -342,8 +342,9 @@ impl Queue {
         let (settings, is_paused) = settings.split_pause();
         self.is_paused = is_paused;
         self.has_stale_rules = true;
-        self.has_stale_counts |=
-            settings.delivery_limit.is_some() != self.settings.delivery_limit.is_some();
+        if settings.delivery_limit.is_some() != self.settings.delivery_limit.is_some() {
+            self.mark_counts_stale();
+        }
         if settings.expires_ms != self.settings.expires_ms {
             self.used(now_ms);
         }

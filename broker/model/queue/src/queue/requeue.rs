@@ -31,7 +31,7 @@ impl RequeueBudget {
         }
     }
 
-    fn spend(&mut self, count: u32, now_ms: u64) {
+    pub(super) fn spend(&mut self, count: u32, now_ms: u64) {
         self.used = (REQUEUE_MAX - self.left(now_ms)).saturating_add(count);
         self.last_ms = now_ms;
     }
