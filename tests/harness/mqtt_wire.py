@@ -44,7 +44,7 @@ class Message(NamedTuple):
 
 
 def connect_packet(client_id: str, expiry_s: int = 0, *, will: Will | None = None, version: int = 5,
-                   login: tuple[str, str] = ("guest", "guest"), properties: bytes = b"") -> bytes:
+                   login: tuple[str, str] = ("guest", "guest"), properties: bytes = b"", keep_alive_s: int = 0) -> bytes:
     """A CONNECT, which asks for a clean start unless it has `expiry_s`."""
 
     def listed(data: bytes) -> bytes:
@@ -54,7 +54,7 @@ def connect_packet(client_id: str, expiry_s: int = 0, *, will: Will | None = Non
     if will:
         flags |= 0x0C | will.retain << 5
         payload += listed(b"\x18" + will.delay_s.to_bytes(4)) + text(will.topic) + text(client_id)
-    head = text("MQTT") + bytes([version, flags, 0, 0]) + listed(b"\x11" + expiry_s.to_bytes(4) + properties)
+    head = text("MQTT") + bytes([version, flags]) + keep_alive_s.to_bytes(2) + listed(b"\x11" + expiry_s.to_bytes(4) + properties)
     return b"\x10" + sized(head + payload + b"".join(map(text, login)))
 
 
@@ -62,12 +62,12 @@ class MqttWire:
     """Connects at once. With `expiry_s` it resumes its session; `code` and `is_resumed` are those of the CONNACK."""
 
     def __init__(self, node: Any, client_id: str, expiry_s: int = 0, *, will: Will | None = None, version: int = 5,
-                 login: tuple[str, str] = ("guest", "guest"), properties: bytes = b"") -> None:
+                 login: tuple[str, str] = ("guest", "guest"), properties: bytes = b"", keep_alive_s: int = 0) -> None:
         self.socket = socket.create_connection((node.host, node.ports["mqtt"]), DEADLINE_S)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.version = version
         self.inbox: list[tuple[int, bytes]] = []
-        self.socket.sendall(connect_packet(client_id, expiry_s, will=will, version=version, login=login, properties=properties))
+        self.socket.sendall(connect_packet(client_id, expiry_s, will=will, version=version, login=login, properties=properties, keep_alive_s=keep_alive_s))
         self.is_resumed, self.code = self.expect(CONNACK)[:2]
 
     def listed(self, properties: bytes = b"") -> bytes:

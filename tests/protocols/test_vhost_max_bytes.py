@@ -1,6 +1,7 @@
 """The limit `max-bytes` blocks the publishers of one virtual host, and nothing else."""
 
 import json
+import socket
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -11,6 +12,7 @@ from harness.any_client import Amqp10, Amqp091, Mqtt, Stomp
 from harness.cluster import ctl, name_of
 from harness.federation import until
 from harness.management import DEADLINE_S, Three
+from harness.mqtt_wire import MqttWire
 from harness.page import opened
 from harness.protocols import enable, start_with_protocols
 from playwright.sync_api import expect
@@ -245,6 +247,18 @@ def test_unacked_message_does_not_lift_the_limit(full, pool):
     with pytest.raises(TimeoutError):
         flooding.result(3)
     assert full.state()[0] < 5 * (256 << 10)
+
+
+def test_blocked_publisher_without_heartbeats_is_closed_after_it_has_given_up(node, full):
+    publisher = MqttWire(node.server, "gives-up", login=(f"{full.name}:guest", "guest"), keep_alive_s=2)
+    publisher.start("q", BODY, qos=0)
+    full.has_connection("blocked")
+    # The client's system drops the connection silently, as it does some minutes after a close with unsent data.
+    publisher.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 500)
+    with publisher.socket, pytest.raises(TimeoutError):
+        while True:
+            publisher.start("q", BODY, qos=0)
+    until(lambda: full.api.get(f"/vhosts/{full.name}/connections").json == [], "the connection is closed")
 
 
 def test_shovel_waits(node, full):

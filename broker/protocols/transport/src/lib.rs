@@ -7,6 +7,7 @@
 #![forbid(unsafe_code)]
 
 mod in_process;
+mod probe;
 mod protocols;
 mod task;
 mod websocket;

@@ -10,13 +10,14 @@ use leveret_node::Node;
 use leveret_node::session::{Peer, ProtocolConnection, Sessions};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 
+use super::probe::{OverTcp, Probe};
 use super::task::{Start, drive};
 use super::websocket;
 
 /// A socket or a WebSocket.
-trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
+trait ByteStream: AsyncRead + AsyncWrite + OverTcp + Send + Unpin {}
 
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for S {}
+impl<S: AsyncRead + AsyncWrite + OverTcp + Send + Unpin> ByteStream for S {}
 
 /// The size of AMQP's protocol header.
 const HEADER_BYTES: usize = 8;
@@ -71,7 +72,7 @@ async fn serve(node: Arc<Node>, accepted: Accepted<TcpStream>, protocol: Protoco
             ));
             connection.client_mut().set_slot(&slot);
             connection.client_mut().add_facts(facts);
-            return drive(node, stream, connection, start).await;
+            return drive(node, stream, Some(Probe::new()), connection, start).await;
         }
     }
     let mqtt = &node.sessions().protocols().mqtt;
@@ -101,7 +102,7 @@ async fn serve(node: Arc<Node>, accepted: Accepted<TcpStream>, protocol: Protoco
     client.set_certificate_client_id(client_id.flatten());
     client.set_slot(&slot);
     client.add_facts(facts);
-    drive(node, stream, connection, start).await;
+    drive(node, stream, Some(Probe::new()), connection, start).await;
 }
 
 /// Reads the protocol header.
@@ -127,5 +128,5 @@ where
         peer,
     ));
     let start = Start::now(&node, Protocol::Amqp);
-    drive(node, stream, connection, start).await;
+    drive(node, stream, None, connection, start).await;
 }

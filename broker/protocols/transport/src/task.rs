@@ -23,6 +23,8 @@ use leveret_node::session::{Flow, Lifecycle, ProtocolConnection, Reading};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 
+use crate::probe::Probe;
+
 /// Bytes read from a socket at a time.
 const READ_BYTES: usize = 128 << 10;
 /// A larger frame is assembled in place. Only clients that negotiated a larger `frame_max` send
@@ -72,6 +74,7 @@ enum Stage {
 struct Task<S, C: ProtocolConnection + ?Sized> {
     node: Arc<Node>,
     stream: S,
+    probe: Option<Probe<S>>,
     connection: Box<C>,
     /// An incomplete frame, or input that was read while the connection was waiting.
     partial: Vec<u8>,
@@ -128,6 +131,7 @@ impl Start {
 pub(super) fn drive<S, C>(
     node: Arc<Node>,
     stream: S,
+    probe: Option<Probe<S>>,
     connection: Box<C>,
     start: Start,
 ) -> impl Future<Output = ()>
@@ -139,6 +143,7 @@ where
     let mut task = Task {
         connection,
         stream,
+        probe,
         has_unprocessed: !start.input.is_empty(),
         received: (start.input.len() as u64, u64::from(!start.input.is_empty())),
         partial: start.input,

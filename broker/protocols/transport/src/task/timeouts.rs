@@ -4,7 +4,7 @@ use std::pin::Pin;
 use std::task::Context;
 use std::time::Duration;
 
-use leveret_node::session::{Lifecycle, ProtocolConnection, Reading};
+use leveret_node::session::{Flow, Lifecycle, ProtocolConnection, Reading};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
 
@@ -99,6 +99,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: ProtocolConnection + ?Sized> Task<S, 
         let progress = self.connection.tick();
         if self.stage != Stage::Open || self.connection.lifecycle() == Lifecycle::Closed {
             return progress;
+        }
+        if self.backlog_is_full()
+            && self.connection.flow() == Flow::Blocked
+            && let Some(probe) = &mut self.probe
+            && let Err(error) = probe.check(&self.stream)
+        {
+            self.hung_up(&format!("socket: {error}"));
+            return true;
         }
         let heartbeats = self.connection.heartbeats();
         // Under backpressure the client's heartbeats cannot be read. RabbitMQ also expects none

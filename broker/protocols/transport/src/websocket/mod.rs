@@ -14,6 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tungstenite::protocol::frame::FrameHeader;
 use tungstenite::protocol::frame::coding::{CloseCode, Control, Data, OpCode};
 
+use crate::probe::OverTcp;
 use decode::Decoder;
 pub(super) use handshake::accept;
 
@@ -29,6 +30,12 @@ pub(super) struct WebSocket<S> {
     /// The payload bytes that the current message still needs.
     owed: usize,
     has_sent_close: bool,
+}
+
+impl<S: OverTcp> OverTcp for WebSocket<S> {
+    fn socket(&self) -> &leveret_host::net::TcpStream {
+        self.stream.socket()
+    }
 }
 
 impl<S: AsyncWrite + Unpin> WebSocket<S> {
