@@ -31,7 +31,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         "cluster.listen",
         "",
         Kind::Listen(|c, addr| c.cluster.listen = Some(addr)),
-        "Leveret's own: where the other nodes reach this one. The port of its own entry in the list of nodes, on all interfaces, when not given.",
+        "Leveret's own: where the other nodes reach this one. By default, the node listens on all interfaces, on the port of its own entry in the list of nodes.",
     ),
     KeySpec::used(
         "cluster.cookie_file",

@@ -133,7 +133,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         Kind::IntOrInfinity(1, u64::MAX, "milliseconds", |c, ms| {
             c.queues.consumer_timeout_ms = ms.map(|ms| ms.min(CONSUMER_TIMEOUT_MS_MAX));
         }),
-        "How long a delivery may stay unacknowledged before its channel is closed. A queue's own time, `x-consumer-timeout` or a policy's `consumer-timeout`, overrides it.",
+        "How long a delivery may stay unacknowledged. Its channel is then closed, unless `consumer-timeout-action` chooses another action. A queue's own time, `x-consumer-timeout` or a policy's `consumer-timeout`, overrides it.",
     ),
     KeySpec::used(
         "default_queue_type",
