@@ -225,6 +225,9 @@ class Server:
 
     def signal(self, number):
         os.killpg(self.process.pid, number)
+        if number == signal.SIGSTOP:
+            # On a busy machine, other threads still answer until the one that got the signal has run.
+            os.waitid(os.P_PID, self.process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
 
     def wait(self, timeout=STOP_DEADLINE_S):
         """Waits for the end of the process; returns its exit code, negative for a signal."""
