@@ -176,10 +176,15 @@ impl ReplicatedGroup {
         // The resent requests must arrive too, or a queue that a client is about to consume from
         // would count as unused.
         let has_all_requests = peer.asked == 0;
-        if let Some(claims) = peer.claims.take()
-            && !self.reattach_slice(leading, session, claims, now_ms)
-        {
-            return;
+        if let Some(claims) = peer.claims.take() {
+            if !self.reattach_slice(leading, session, claims, now_ms) {
+                return;
+            }
+            let peer = leading.peers.get_mut(&session);
+            let credit = peer.map(|peer| std::mem::take(&mut peer.early_credit));
+            for (key, bytes) in credit.unwrap_or_default() {
+                self.run_request(leading, session, ToLeader::Credit { key, bytes }, now_ms);
+            }
         }
         let peer = leading.peers.get_mut(&session).filter(|_| has_all_requests);
         let is_new = peer.is_some_and(|peer| !std::mem::replace(&mut peer.is_reattached, true));

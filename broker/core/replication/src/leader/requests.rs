@@ -187,11 +187,13 @@ impl ReplicatedGroup {
                 }
             }
             ToLeader::Credit { key, bytes } => {
-                let found = leading
-                    .peers
-                    .get(&session)
-                    .and_then(|p| p.consumers.get(&key));
-                let Some(link) = found.map(|c| Arc::clone(&c.link)) else {
+                let Some(peer) = leading.peers.get_mut(&session) else {
+                    return;
+                };
+                let Some(link) = peer.consumers.get(&key).map(|c| Arc::clone(&c.link)) else {
+                    if peer.early_credit.len() < peer.claims.as_ref().map_or(0, Vec::len) {
+                        peer.early_credit.push((key, bytes));
+                    }
                     return;
                 };
                 link.credit.fetch_add(i64::from(bytes), Ordering::AcqRel);

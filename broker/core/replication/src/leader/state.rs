@@ -34,6 +34,9 @@ pub(super) struct PeerSession {
     /// The consumers to reattach once batch `last` has arrived. Attached earlier, they could
     /// receive messages that the resent batches settle or requeue.
     pub(super) claims: Option<Vec<Claim>>,
+    /// Credit for the consumers in `claims` that has overtaken the resent batches. A consumer gets
+    /// no deliveries before it is reattached, so it returns credit at most once.
+    pub(super) early_credit: Vec<(ConsumerKey, u32)>,
     /// Some of the consumers are reattached, and the group's timer continues with `claims`.
     pub(super) is_attaching: bool,
     /// Resent requests of the reattach that have not arrived yet.
