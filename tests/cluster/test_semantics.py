@@ -1,5 +1,6 @@
 """Every behaviour is the same through any node, and outlives the leader that it hangs on."""
 
+import contextlib
 import json
 import shutil
 import signal
@@ -586,8 +587,9 @@ def test_broken_connections_between_nodes_are_nothing_to_clients(nodes, open_cha
     declare(channels[2], single[:12], arguments={**MIRRORED, "x-single-active-consumer": True})
     declare(channels[2], single[12:])
     consumer = Collector(channels[2], short + single, auto_ack=True)
-    follows = Collector(channels[1], single, auto_ack=True)
     ctl(nodes[0], "set_policy", name, f"^{name}-single", '{"single-active-consumer": true}')
+    # Before the policy, a change of leader would put the consumers in the order in which they reattach.
+    follows = Collector(channels[1], single, auto_ack=True)
     stop = threading.Event()
 
     def load():
@@ -615,6 +617,8 @@ def test_broken_connections_between_nodes_are_nothing_to_clients(nodes, open_cha
 
     def arrived():
         turn(channels[2])
+        turn(follows.channel, 0)
+        assert (follows.got, consumer.cancelled, follows.cancelled) == ([], [], [])
         own = [(method.routing_key, body) for method, _, body in consumer.got if len(body) == 1]
         return len(set(own)) == 3 * len(short + single)
 
@@ -859,8 +863,12 @@ def test_a_fanout_to_many_queues_of_a_group_has_its_body_once_in_a_journal(nodes
     assert all(count(channel, queue) == 1 for queue in names)
 
     def copies(node):
-        segments = (node.data_dir / "journal").glob("*.journal")
-        return sum(path.read_bytes().count(mark) for path in segments)
+        found = 0
+        for path in (node.data_dir / "journal").glob("*.journal"):
+            # The node may delete a segment of an earlier test at any time.
+            with contextlib.suppress(FileNotFoundError):
+                found += path.read_bytes().count(mark)
+        return found
 
     # Eight groups have durable queues. The confirm waits for two journals, the third has it a little later.
     for node in nodes:
