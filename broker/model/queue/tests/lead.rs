@@ -785,6 +785,27 @@ fn consumers_of_a_queue_far_from_its_limit_take_turns() {
 }
 
 #[test]
+fn one_message_asks_one_consumer_for_a_grant_in_every_overflow_mode() {
+    use Overflow::{DropHead, RejectPublish, RejectPublishDlx};
+    for overflow in [DropHead, RejectPublish, RejectPublishDlx] {
+        let mut group = Group::new(Settings {
+            max_length: Some(100),
+            overflow,
+            ..Settings::default()
+        });
+        let (ask, asked) = std::sync::mpsc::channel();
+        for handle in 1..=3 {
+            let ask = ask.clone();
+            let window = Limiter::granted(Box::new(move || ask.send(handle).expect("open")));
+            let consumer = spec(&FakeLink::new(1 << 20), handle);
+            group.consume(limited(consumer, &Arc::new(window)));
+        }
+        group.publish(1..2);
+        assert_eq!(Vec::from_iter(asked.try_iter()), [1], "{overflow:?}");
+    }
+}
+
+#[test]
 fn limiter_grants_slots_up_to_its_limit_then_registers_a_waiter() {
     let limiter = Limiter::new(5);
     let mut group = Group::new(Settings::default());

@@ -9,7 +9,7 @@ use super::{Ctx, Queue};
 use crate::consumer::{STALL_MS, State};
 use crate::history::{Event, report};
 use crate::ready::Hot;
-use crate::{ConsumerSlot, DELIVERIES_KEPT, Delivery, Link, Overflow, StoreError, Waiter};
+use crate::{ConsumerSlot, DELIVERIES_KEPT, Delivery, Link, StoreError, Waiter};
 
 /// The number of stages or consumers up to which a linear search is cheap.
 const SEARCH_MAX: usize = 16;
@@ -202,9 +202,8 @@ impl Queue {
     /// exceed the limit while other consumers have free slots.
     #[inline]
     fn is_near_limit(&self) -> bool {
-        // Drop-head leaves half the limit for a burst. The reject modes never reserve.
-        self.has_length_limit()
-            && (self.settings.overflow != Overflow::DropHead || self.is_half_full())
+        // Half the limit is left for a burst.
+        self.has_length_limit() && self.is_half_full()
     }
 
     pub(super) fn give_back_place(&mut self, index: u32) {
