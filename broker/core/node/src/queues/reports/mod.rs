@@ -223,13 +223,7 @@ impl QueueReports {
     /// must not call it.
     pub fn stuck_reports_everywhere(&self) -> BTreeMap<QueueId, StuckReport> {
         let mut reports = self.stuck_reports();
-        let is_used = || {
-            self.base
-                .topology()
-                .queues()
-                .any(|queue| queue.passes_messages_on())
-        };
-        if self.queues.is_replicated() && self.base.cluster_version() >= V6 && is_used() {
+        if self.base.cluster_version() >= V6 {
             for (_, bytes) in self.ask_peers(RequestKind::Views, STUCK_REQUEST) {
                 reports.append(&mut serde_json::from_slice(&bytes).unwrap_or_default());
             }
