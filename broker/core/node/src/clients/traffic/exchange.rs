@@ -119,21 +119,34 @@ impl ExchangeFlow {
         }
     }
 
-    /// Reports the totals, and the counters of the queues that `wants` selects.
-    fn report(&self, wants: impl Fn(u64) -> bool, window: Option<Window>) -> ExchangeReport {
+    /// Reports the totals, and the counters of the `listed` queues.
+    fn report(&self, listed: Listed, window: Option<Window>) -> ExchangeReport {
         let [incoming, outgoing] = self.totals();
         let series = self.series.lock();
         let queues = self.queues.lock();
-        let wanted = queues.iter().filter(|(id, _)| wants(**id));
-        let of = |queue: &ToQueue| -> Counted { queue.series.counted(0, queue.count, window) };
+        let of = |(id, queue): (&u64, &ToQueue)| -> (u64, Counted) {
+            (*id, queue.series.counted(0, queue.count, window))
+        };
         ExchangeReport {
             vhost: self.vhost.to_string(),
             name: String::from_utf8_lossy(&self.name).into_owned(),
             incoming: series.counted(0, incoming, window),
             outgoing: series.counted(1, outgoing, window),
-            queues: wanted.map(|(id, queue)| (*id, of(queue))).collect(),
+            queues: match listed {
+                Listed::None => Vec::new(),
+                Listed::One(id) => Vec::from_iter(queues.get_key_value(&id).map(of)),
+                Listed::All => queues.iter().map(of).collect(),
+            },
         }
     }
+}
+
+/// The queues whose counters an exchange's report has.
+#[derive(Clone, Copy)]
+enum Listed {
+    None,
+    One(u64),
+    All,
 }
 
 /// Exchange counters by virtual host and exchange name.
@@ -200,7 +213,7 @@ impl ExchangeFlows {
                 return_unroutable: returned.load(Ordering::Relaxed),
                 ..MessageStats::default()
             };
-            (flow.report(|_| true, None), stats)
+            (flow.report(Listed::All, None), stats)
         };
         flows.iter().map(of).collect()
     }
@@ -210,14 +223,16 @@ impl ExchangeFlows {
         let flows: Vec<_> = self.0.lock().values().cloned().collect();
         let flows = flows.iter();
         match which {
-            Exchanges::All => flows.map(|flow| flow.report(|_| false, window)).collect(),
+            Exchanges::All => flows
+                .map(|flow| flow.report(Listed::None, window))
+                .collect(),
             Exchanges::Named(vhost, name) => flows
                 .filter(|flow| *flow.vhost == **vhost && *flow.name == *name.as_bytes())
-                .map(|flow| flow.report(|_| true, window))
+                .map(|flow| flow.report(Listed::All, window))
                 .collect(),
             Exchanges::ToQueue(queue) => flows
                 .filter(|flow| flow.queues.lock().contains_key(queue))
-                .map(|flow| flow.report(|id| id == *queue, window))
+                .map(|flow| flow.report(Listed::One(*queue), window))
                 .collect(),
         }
     }
