@@ -67,9 +67,10 @@ fn start_services(
 pub(super) async fn serve(
     node: Arc<Node>,
     ctl: Option<CtlServer>,
-    mut signals: Signals,
+    signals: Signals,
     frontend: &dyn Frontend,
 ) -> Result<(), String> {
+    let mut signals = super::signal::armed(signals).await;
     leveret_topology::wording::choose(node.config().behaviour().rabbitmq_4);
     let started = bind(&node).await;
     let vhost_bytes = Arc::clone(node.vhost_bytes()).start();
@@ -224,9 +225,10 @@ pub(super) async fn serve(
 pub(super) async fn serve_control_only(
     node: &Arc<Node>,
     why: String,
-    mut signals: Signals,
+    signals: Signals,
     frontend: &dyn Frontend,
 ) -> Result<(), String> {
+    let mut signals = super::signal::armed(signals).await;
     tracing::error!("clients are not served: {why}");
     node.base().readiness().set_not_ready_reason(Some(why));
     let ctl = frontend.control(node)?;

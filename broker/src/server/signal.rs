@@ -42,6 +42,16 @@ pub(super) fn listen(parent: Option<u32>) -> Result<Signals, String> {
     }))
 }
 
+/// Polls `signals` once, so that a signal no longer kills the process. A node calls this before it
+/// opens a port or reports that it has started.
+pub(super) async fn armed(mut signals: Signals) -> Signals {
+    tokio::select! {
+        biased;
+        signal = &mut signals => Box::pin(std::future::ready(signal)),
+        () = std::future::ready(()) => signals,
+    }
+}
+
 async fn exit_of(parent: Option<u32>) {
     let Some(parent) = parent else {
         return std::future::pending().await;
