@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
 use std::sync::mpsc::Sender;
 
 use atomic_waker::AtomicWaker;
@@ -68,6 +68,15 @@ struct Inner {
     closed: bool,
 }
 
+/// What a check of a connection's consumers looks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ConsumerCheck {
+    /// Automatic acks that a queue forbids.
+    AutomaticAcks = 1,
+    /// Also late deliveries, which takes a visit to each unacked one.
+    All = 2,
+}
+
 /// The queue of deliveries and events for one connection, with the waker of its task.
 #[derive(Debug, Default)]
 pub struct Outbox {
@@ -84,7 +93,7 @@ pub struct Outbox {
     marked: AtomicBool,
     is_mover: AtomicBool,
     /// See [`Outbox::request_consumer_check`].
-    consumer_check: AtomicBool,
+    consumer_check: AtomicU8,
     waker: AtomicWaker,
     /// Says whether the memory budget is exceeded.
     budget: Option<Arc<MemoryBudget>>,
@@ -156,18 +165,22 @@ impl Outbox {
     }
 
     /// Has the connection check its consumers, because of a deadline or a policy change.
-    pub(crate) fn request_consumer_check(&self) {
-        self.consumer_check.store(true, Ordering::Release);
+    pub(crate) fn request_consumer_check(&self, check: ConsumerCheck) {
+        self.consumer_check.fetch_max(check as u8, Ordering::AcqRel);
         self.wake();
     }
 
     #[inline]
     pub(crate) fn has_consumer_check(&self) -> bool {
-        self.consumer_check.load(Ordering::Acquire)
+        self.consumer_check.load(Ordering::Acquire) != 0
     }
 
-    pub(crate) fn take_consumer_check(&self) -> bool {
-        self.consumer_check.swap(false, Ordering::AcqRel)
+    pub(crate) fn take_consumer_check(&self) -> Option<ConsumerCheck> {
+        match self.consumer_check.swap(0, Ordering::AcqRel) {
+            0 => None,
+            1 => Some(ConsumerCheck::AutomaticAcks),
+            _ => Some(ConsumerCheck::All),
+        }
     }
 
     /// Queues an event and wakes the task.

@@ -9,6 +9,7 @@ use leveret_topology::{
 };
 
 use crate::base::topology::settings;
+use crate::clients::outbox::ConsumerCheck;
 use crate::clients::outbox::Event;
 use crate::{Counts, FollowUp, MetadataLog};
 
@@ -137,10 +138,11 @@ impl MetadataLog {
         for change in &outcome.queues_changed {
             let (before, after) = (&change.before, &change.after);
             let concurrency = self.base.topology().dispatch(after).key_concurrency;
-            if concurrency.is_some()
-                || before.settings.consumer_timeout_ms != after.settings.consumer_timeout_ms
-            {
-                self.base.connections.check_consumers_of(after.id.0);
+            let check = |check| self.base.connections.check_consumers_of(after.id.0, check);
+            if before.settings.consumer_timeout_ms != after.settings.consumer_timeout_ms {
+                check(ConsumerCheck::All);
+            } else if concurrency.is_some() {
+                check(ConsumerCheck::AutomaticAcks);
             }
         }
     }

@@ -9,6 +9,7 @@ use leveret_topology::{Refusal, Topology};
 use super::lost_groups::LostGroup;
 use crate::FollowUp;
 use crate::MetadataLog;
+use crate::clients::outbox::ConsumerCheck;
 pub use crate::replicas::state_machines::{MetadataHost, MetadataMachine, NowMs, QueueMachine};
 
 impl MetadataHost for MetadataLog {
@@ -165,7 +166,7 @@ impl MetadataLog {
         self.set_version(&current);
         drop(current);
         for connection in self.base.connections.list() {
-            connection.outbox.request_consumer_check();
+            connection.outbox.request_consumer_check(ConsumerCheck::All);
         }
     }
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 
 use super::{ClientSession, Fault};
+use crate::clients::outbox::ConsumerCheck;
 
 /// Checks are scheduled for multiples of this uptime, which bounds their rate.
 const INTERVAL_MS: u64 = 250;
@@ -67,18 +68,18 @@ impl ClientSession {
                 while let left_ms @ 1.. = due_ms.saturating_sub(base.now_ms()) {
                     tokio::time::sleep(Duration::from_millis(left_ms)).await;
                 }
-                outbox.request_consumer_check();
+                outbox.request_consumer_check(ConsumerCheck::All);
             })));
         }
     }
 
-    /// Whether the timer or a policy asks for a check. If so, the check must schedule the next one.
-    pub(super) fn begin_check(&mut self) -> bool {
-        let is_due = self.outbox.take_consumer_check();
-        if is_due {
+    /// The check that the timer or a policy asks for. A full one must schedule the next one.
+    pub(super) fn begin_check(&mut self) -> Option<ConsumerCheck> {
+        let check = self.outbox.take_consumer_check();
+        if check == Some(ConsumerCheck::All) {
             (self.checks.due_ms, self.checks.timer) = (None, None);
         }
-        is_due
+        check
     }
 
     /// Records whether deliveries wait in the outbox because the client does not read.

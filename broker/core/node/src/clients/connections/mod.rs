@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 
 use super::in_use::{InUse, Tally};
+use crate::clients::outbox::ConsumerCheck;
 use crate::clients::outbox::{ChannelReport, Event, Outbox};
 use crate::clients::traffic::channel::FlowTotals;
 use vhost::{VhostFlows, of_channel, of_connection};
@@ -422,10 +423,10 @@ impl Connections {
     }
 
     /// Has the connections that read from a queue apply its new policy to their consumers.
-    pub(crate) fn check_consumers_of(&self, queue: u64) {
+    pub(crate) fn check_consumers_of(&self, queue: u64, check: ConsumerCheck) {
         let readers = self.readers.lock().of(queue);
         for reader in readers.into_iter().filter_map(|id| self.get(id)) {
-            reader.outbox.request_consumer_check();
+            reader.outbox.request_consumer_check(check);
         }
     }
 

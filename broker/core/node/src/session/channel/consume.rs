@@ -16,6 +16,7 @@ use super::deadlines::{Holder, own_timeout_ms};
 use super::settle::Unacked;
 use super::tap::{self, SentMessage};
 use super::{Getter, SessionChannel, automatic_acks, stream};
+use crate::clients::outbox::ConsumerCheck;
 use crate::clients::pending_reply::{Answer, Question};
 use crate::queues::subscription::{self, Subscription};
 use crate::session::routing::queue_to_consume;
@@ -307,7 +308,7 @@ impl SessionChannel {
         client.note_reader(&queue);
         if is_automatic && automatic_acks::refusal(client, &queue).is_some() {
             // The policy arrived while the consumer was attaching.
-            client.outbox.request_consumer_check();
+            client.outbox.request_consumer_check(ConsumerCheck::All);
         }
         if !request.no_ack {
             let own_ms = own_timeout_ms(client, request.arguments);

@@ -4,6 +4,7 @@ use leveret_topology::TimeoutAction;
 
 use super::backpressure::{is_blocked, is_suspended};
 use super::{ClientProtocol, Notice, Reaction, fail_channels};
+use crate::clients::outbox::ConsumerCheck;
 use crate::session::channel::deadlines::Late;
 use crate::session::channels::{each, find_mut};
 use crate::session::{Encoder, Fault, SessionChannel, generations};
@@ -19,14 +20,16 @@ pub(super) fn check(protocol: &mut impl ClientProtocol) {
         client.driver.is_consumer_check_due,
         client.checks.is_cancelling,
     ) = (false, false);
-    let is_due = client.begin_check();
-    if is_due {
+    let check = client.begin_check();
+    if check.is_some() {
         client.begin_poll();
         client.note_stall(is_output_full);
     }
     let open = each(channels).filter(|channel| !channel.is_closing());
     for number in Vec::from_iter(open.map(SessionChannel::number)) {
-        if is_due && let Err(fault) = check_channel(protocol, number) {
+        if let Some(check) = check
+            && let Err(fault) = check_channel(protocol, number, check)
+        {
             fail_channels(protocol, vec![(number, fault)]);
         }
         let cancelled = {
@@ -40,7 +43,11 @@ pub(super) fn check(protocol: &mut impl ClientProtocol) {
 }
 
 /// An error must close the channel.
-fn check_channel(protocol: &mut impl ClientProtocol, number: u16) -> Result<(), Fault> {
+fn check_channel(
+    protocol: &mut impl ClientProtocol,
+    number: u16,
+    check: ConsumerCheck,
+) -> Result<(), Fault> {
     let can_cancel = protocol.timeout_reaction(true, &[]) != Reaction::Close;
     let (client, channels, _) = protocol.split();
     let Some(channel) = find_mut(channels, number) else {
@@ -57,6 +64,9 @@ fn check_channel(protocol: &mut impl ClientProtocol, number: u16) -> Result<(), 
             return Err(fault);
         }
         channel.begin_cancel(client, index, fault);
+    }
+    if check == ConsumerCheck::AutomaticAcks {
+        return Ok(());
     }
     channel.check_stall(client)?;
     let all = channel.find_late(client);
