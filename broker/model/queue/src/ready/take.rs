@@ -27,16 +27,14 @@ fn take_from(
 }
 
 impl Level {
-    /// Removes the messages in `first..end`. Those in memory must also pass `may_take`.
-    fn take(
+    /// Removes the messages in `first..end` that are in memory and pass `may_take`.
+    fn take_loaded(
         &mut self,
-        ctx: &Refill<'_>,
-        level: u8,
-        mut first: Seq,
+        first: Seq,
         end: Seq,
         may_take: &dyn Fn(&Hot) -> bool,
         out: &mut Vec<Hot>,
-    ) -> Result<(), StoreError> {
+    ) {
         let before = out.len();
         take_from(&mut self.head, first, end, may_take, out);
         let taken = out.iter().skip(before);
@@ -46,6 +44,17 @@ impl Level {
         let seqs: Vec<Seq> = beside.map(|(seq, _)| *seq).collect();
         out.extend(seqs.iter().filter_map(|seq| self.beside.remove(seq)));
         take_from(&mut self.late, first, end, may_take, out);
+    }
+
+    /// Reads and removes the messages in `first..end` that only a run has.
+    fn take_stored(
+        &mut self,
+        ctx: &Refill<'_>,
+        level: u8,
+        mut first: Seq,
+        end: Seq,
+        out: &mut Vec<Hot>,
+    ) -> Result<(), StoreError> {
         while let Some(run) = self.tail.first_in(first, end) {
             let stored = self.read_run(ctx, &run, REFILL_MESSAGES)?;
             self.tail.remove(run.first, stored.len() as u32);
@@ -115,7 +124,15 @@ impl Ready {
         let before = out.len();
         let mut result = Ok(());
         for (i, level) in self.levels.iter_mut().enumerate() {
-            result = result.and_then(|()| level.take(ctx, i as u8, first, end, may_take, out));
+            level.take_loaded(first, end, may_take, out);
+            // A search of the runs decodes a whole block, even if it finds nothing.
+            if (out.len() - before) as u64 >= end.saturating_sub(first) {
+                break;
+            }
+            result = level.take_stored(ctx, i as u8, first, end, out);
+            if result.is_err() {
+                break;
+            }
         }
         let taken = out.get(before..).unwrap_or_default();
         self.note_taken(taken);
