@@ -275,6 +275,25 @@ class UnackedOfManyQueues(Unacked):
         self.client.exchange(b"".join(messages[i % self.consumers] for i in ids), "basic.deliver", len(ids))
 
 
+class MessageKeys(Unacked):
+    """Keys of one queue. A consumer holds one message of each, and another message waits behind it."""
+
+    # A change of a packed block costs more until the block is full, so even the smallest size fills one.
+    size = 60_000
+    queue_arguments = {"x-message-key": "routing-key", "x-key-concurrency": 1, "x-key-order": "fair"}
+    bulk = "disconnect", "requeue_all", "delete_queue", "change_leaders"
+
+    def prepare(self) -> None:
+        super().prepare()
+        self.client.call("queue.bind", queue="q", exchange="amq.fanout")
+
+    def add(self, ids: range) -> None:
+        self.client.exchange(b"".join(message(f"k{i}", "amq.fanout") * 2 for i in ids), "basic.deliver", len(ids))
+
+    def remove(self, ids: range) -> None:
+        self.client.exchange(b"".join(method("basic.ack", delivery_tag=i + 1) for i in ids), "basic.deliver", len(ids))
+
+
 class Connections(Dimension):
     """Connections with an exclusive queue and a consumer each."""
 
@@ -451,7 +470,7 @@ class Shovels(Defined):
 DIMENSIONS: list[type[Dimension]] = [
     *(DirectBindings, TopicBindings, HeaderBindings, Exchanges, Queues, ExclusiveQueues),
     *(Consumers, StandbyConsumers, RankedConsumers, StreamConsumers, ConsumedQueues, Channels, Connections),
-    *(Unacked, UnackedOfManyConsumers, UnackedOfManyQueues),
+    *(Unacked, UnackedOfManyConsumers, UnackedOfManyQueues, MessageKeys),
     *(MqttSessions, MqttSubscriptions, StompSubscriptions, Amqp10Links, Amqp10Sessions),
     *(Policies, VirtualHosts, Users, Shovels),
 ]
