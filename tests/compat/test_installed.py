@@ -1,4 +1,4 @@
-"""`cargo install` and the Debian package each give a broker that serves from outside the checkout. Collected only with `--long`.
+"""`cargo install --git` and the Debian package each give a broker that serves from outside the checkout. Collected only with `--long`.
 
 `cargo install` builds the committed `HEAD` in release mode, in `target/install` or in `LEVERET_TEST_INSTALL_TARGET`. Name an
 existing target directory there to reuse its compiled dependencies; its `release/leveret` is then overwritten.
@@ -57,13 +57,14 @@ def outside_the_checkout(tmp_path, monkeypatch):
 
 def test_cargo_install(tmp_path):
     target = os.environ.get("LEVERET_TEST_INSTALL_TARGET", TARGET / "install")
-    source = tmp_path / "source"
-    output("git", "clone", "--quiet", ROOT, source)
-    output("cargo", "install", "--locked", "--path", source / "broker", "--root", tmp_path, "--target-dir", target)
-    shutil.rmtree(source)
+    commit = output("git", "-C", ROOT, "rev-parse", "HEAD").strip()
+    output("cargo", "install", "--locked", "--git", ROOT.as_uri(), "--rev", commit, "leveret", "--root", tmp_path, "--target-dir", target)
+    # The binary must not need the checkout that cargo has made.
+    checkouts = Path(os.environ.get("CARGO_HOME", Path.home() / ".cargo")).glob(f"git/checkouts/*/{commit[:7]}*")
+    shutil.rmtree(max(checkouts, key=os.path.getmtime))
     binary = tmp_path / "bin/leveret"
     assert list(binary.parent.iterdir()) == [binary]
-    assert output("git", "-C", ROOT, "rev-parse", "--short=7", "HEAD").strip() in output(binary, "--version")
+    assert commit[:7] in output(binary, "--version")
     check_serves(binary, tmp_path)
 
 
