@@ -35,7 +35,8 @@ impl<S: OverTcp + ?Sized> OverTcp for Box<S> {
 /// Watches the socket under a stream of type `S`.
 pub(crate) struct Probe<S> {
     socket: fn(&S) -> &TcpStream,
-    has_keepalive: bool,
+    /// While the socket is watched: whether it had keepalive probes before.
+    had_keepalive: Option<bool>,
 }
 
 impl<S> Probe<S> {
@@ -45,16 +46,23 @@ impl<S> Probe<S> {
     {
         Probe {
             socket: S::socket,
-            has_keepalive: false,
+            had_keepalive: None,
         }
     }
 
-    /// Fails if the socket has an error. The first call turns the keepalive probes on.
-    pub fn check(&mut self, stream: &S) -> io::Result<()> {
+    /// Keeps the probes on while the socket `is_unread`, and fails if it is then disconnected.
+    pub fn check(&mut self, stream: &S, is_unread: bool) -> io::Result<()> {
         let socket = (self.socket)(stream);
-        if !std::mem::replace(&mut self.has_keepalive, true) {
+        if !is_unread {
+            let restore = |was_on| socket.configure(|socket| socket.set_keepalive(was_on));
+            return self.had_keepalive.take().map_or(Ok(()), restore);
+        }
+        if self.had_keepalive.is_none() {
+            let was_on = self.had_keepalive.insert(false);
+            socket.configure(|socket| socket.keepalive().map(|is_on| *was_on = is_on))?;
             socket.set_keepalive(KEEPALIVE_INTERVAL)?;
         }
-        socket.configure(|socket| socket.take_error()?.map_or(Ok(()), Err))
+        // `SO_ERROR` would also report a passing ICMP error of a live connection.
+        socket.configure(|socket| socket.peer_addr().map(drop))
     }
 }

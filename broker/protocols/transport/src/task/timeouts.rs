@@ -100,10 +100,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: ProtocolConnection + ?Sized> Task<S, 
         if self.stage != Stage::Open || self.connection.lifecycle() == Lifecycle::Closed {
             return progress;
         }
-        if self.backlog_is_full()
-            && self.connection.flow() == Flow::Blocked
-            && let Some(probe) = &mut self.probe
-            && let Err(error) = probe.check(&self.stream)
+        let is_unread = self.backlog_is_full() && self.connection.flow() == Flow::Blocked;
+        if let Some(probe) = &mut self.probe
+            && let Err(error) = probe.check(&self.stream, is_unread)
         {
             self.hung_up(&format!("socket: {error}"));
             return true;
