@@ -202,8 +202,10 @@ impl Queue {
     /// exceed the limit while other consumers have free slots.
     #[inline]
     fn is_near_limit(&self) -> bool {
-        // Half the limit is left for a burst.
-        self.has_length_limit() && self.is_half_full()
+        // Half the limit is left for a burst. Admission counts a reserved message only if messages
+        // may wait for a rate or a key.
+        self.has_length_limit()
+            && (self.is_half_full() || self.refuses_at_limit() && self.may_wait())
     }
 
     pub(super) fn give_back_place(&mut self, index: u32) {

@@ -105,6 +105,12 @@ impl Queue {
         }
     }
 
+    /// Whether a rate or `key-concurrency` can keep a message from a consumer that has room.
+    pub(super) fn may_wait(&self) -> bool {
+        let dispatch = self.ready.dispatch.as_ref();
+        dispatch.is_some_and(|it| it.has_limits())
+    }
+
     /// Whether the length has reached half of a limit.
     pub(super) fn is_half_full(&self) -> bool {
         let (length, limit) = (self.length(), self.limit());
@@ -134,11 +140,7 @@ impl Queue {
         let exempt = self.deliverable().part(claimable).plus(marked);
         let admitted = Length::of(self.admitted);
         let next = self.deliverable().minus(exempt).plus(admitted);
-        let may_wait = self
-            .ready
-            .dispatch
-            .as_ref()
-            .is_some_and(|it| it.has_limits());
+        let may_wait = self.may_wait();
         let room = match self.serves_consumers() && !may_wait && !self.waiting.is_overdue(now_ms) {
             true => self.consumers.room(next.messages + u64::from(new)),
             false => 0,

@@ -16,7 +16,8 @@ pub(crate) const REQUEUE_MAX: u32 = 32 * 1024;
 /// The time without a requeue after which a budget is whole again.
 const PAUSE_MS: u64 = 100;
 
-/// The messages that a group has requeued in the current slice. Its timer starts the next one.
+/// The messages that a group has requeued in the current slice, or whose delivery counts it has
+/// logged again. Its timer starts the next slice.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct RequeueBudget {
     used: u32,
