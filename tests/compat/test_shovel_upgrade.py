@@ -4,7 +4,7 @@ from contextlib import closing
 
 import pika
 import pytest
-from harness.cluster import equal_mirrors, name_of, rows
+from harness.cluster import balance_leaders, equal_mirrors, name_of, rows
 from harness.federation import channel_to, until
 from previous_release import RELEASES
 from stored_data import BOOT_ID, Nodes
@@ -22,7 +22,9 @@ def test_requeues_and_moves_keep_mixed_replicas_equal(pytestconfig, tmp_path, ol
             node.stop()
             node.binary = pytestconfig.getoption("--binary")
             node.start()
-        if not old_node_leads:
+        if old_node_leads:
+            balance_leaders(nodes.nodes)
+        else:
             nodes.nodes[0].stop()
             nodes.nodes[0].start()
         api, channel = nodes.apis[0], channel_to(nodes.nodes[0].url())
