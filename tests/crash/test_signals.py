@@ -1,4 +1,4 @@
-"""SIGTERM stops a node cleanly from the moment at which it opens a port."""
+"""SIGTERM stops a node cleanly from the moment at which it opens a client port."""
 
 import pytest
 

@@ -43,7 +43,7 @@ pub(super) fn listen(parent: Option<u32>) -> Result<Signals, String> {
 }
 
 /// Polls `signals` once, so that a signal no longer kills the process. A node calls this before it
-/// opens a port or reports that it has started.
+/// opens a client port or reports that it has started.
 pub(super) async fn armed(mut signals: Signals) -> Signals {
     tokio::select! {
         biased;
