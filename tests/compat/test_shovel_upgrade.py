@@ -17,6 +17,9 @@ PAIRS = 8
 @pytest.mark.parametrize("old_node_leads", [True, False])
 def test_requeues_and_moves_keep_mixed_replicas_equal(pytestconfig, tmp_path, old_node_leads):
     with closing(Nodes(str(RELEASES[1].binary()), tmp_path / "nodes", 3, BOOT_ID)) as nodes:
+        for node in nodes.nodes:
+            # With fewer groups, the old node may lead no durable one.
+            node.settings["cluster.queue_groups"] = 3
         nodes.start()
         for node in nodes.nodes[1:]:
             node.stop()
