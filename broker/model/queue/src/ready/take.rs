@@ -6,6 +6,10 @@ use std::ops::Range;
 use super::{Hot, Level, REFILL_MESSAGES, Ready, Refill};
 use crate::{Run, Seq, StoreError};
 
+/// The least that one read takes from the budget of [`Ready::load`]. Finding a single message and
+/// splitting its run costs as much as loading many neighbours.
+const READ_COST_MIN: usize = 16;
+
 /// Takes messages out of an ascending list.
 fn take_from(
     list: &mut VecDeque<Hot>,
@@ -82,7 +86,7 @@ impl Ready {
                 }
                 let stored = level.read_run(refill, &run, REFILL_MESSAGES)?;
                 level.tail.remove(run.first, stored.len() as u32);
-                *budget = budget.saturating_sub(stored.len());
+                *budget = budget.saturating_sub(stored.len().max(READ_COST_MIN));
                 for stored in stored {
                     let mut hot = refill.hot(stored, at as u8);
                     hot.message.take_if(|_| hot.location.is_some());
