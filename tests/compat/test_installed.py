@@ -1,7 +1,6 @@
 """`cargo install --git` and the Debian package each give a broker that serves from outside the checkout. Collected only with `--long`.
 
-`cargo install` builds the committed `HEAD` in release mode, in `target/install` or in `LEVERET_TEST_INSTALL_TARGET`. Name an
-existing target directory there to reuse its compiled dependencies; its `release/leveret` is then overwritten.
+`cargo install` builds the committed `HEAD` in release mode, in a new target directory. In a used one, it can keep crates of another commit.
 """
 
 import gzip
@@ -15,7 +14,7 @@ from urllib.parse import urljoin
 
 import pytest
 from harness.markdown import dead_links
-from harness.paths import ROOT, TARGET
+from harness.paths import ROOT
 from harness.servers import Leveret, free_port, have
 from harness.switches import missing_tool
 
@@ -56,9 +55,8 @@ def outside_the_checkout(tmp_path, monkeypatch):
 
 
 def test_cargo_install(tmp_path):
-    target = os.environ.get("LEVERET_TEST_INSTALL_TARGET", TARGET / "install")
     commit = output("git", "-C", ROOT, "rev-parse", "HEAD").strip()
-    output("cargo", "install", "--locked", "--git", ROOT.as_uri(), "--rev", commit, "leveret", "--root", tmp_path, "--target-dir", target)
+    output("cargo", "install", "--locked", "--git", ROOT.as_uri(), "--rev", commit, "leveret", "--root", tmp_path, "--target-dir", tmp_path / "target")
     # The binary must not need the checkout that cargo has made.
     checkouts = Path(os.environ.get("CARGO_HOME", Path.home() / ".cargo")).glob(f"git/checkouts/*/{commit[:7]}*")
     shutil.rmtree(max(checkouts, key=os.path.getmtime))
