@@ -6,8 +6,9 @@
 use std::io;
 use std::path::Path;
 
+use leveret_cluster::address_book;
 use leveret_cluster::bootstrap::MEMBERS_MAX;
-use leveret_cluster::identity::Identity;
+use leveret_cluster::identity::{Identity, Phase};
 use leveret_cluster::name::{BadName, NAME_BYTES_MAX, NodeAddress};
 use leveret_config::Config;
 use leveret_storage::disk::{Disk, RealDisk, small};
@@ -29,7 +30,9 @@ pub(crate) fn note(data_dir: &Path, members: &[NodeAddress]) -> Result<(), DataD
 
 /// Whether `data_dir` has a readable record of the members to contact. Changes nothing.
 pub fn has_joined(data_dir: &Path) -> bool {
-    read(&RealDisk, &data_dir.join("cluster")).is_ok_and(|members| !members.is_empty())
+    let dir = data_dir.join("cluster");
+    let members = read(&RealDisk, &dir).ok().or_else(|| known_members(&dir));
+    members.is_some_and(|members| !members.is_empty())
 }
 
 pub(crate) fn write(disk: &dyn Disk, dir: &Path, members: &[NodeAddress]) -> io::Result<()> {
@@ -53,6 +56,14 @@ fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<NodeAddress>> {
         .map_err(|_: BadName| damaged())
 }
 
+/// The address book of a node that has become a member. It stands in for a damaged join file.
+fn known_members(dir: &Path) -> Option<Vec<NodeAddress>> {
+    let identity = Identity::read(&RealDisk, dir).ok()??;
+    let peers = address_book::read(&RealDisk, dir).ok()??;
+    let members = Vec::from_iter(peers.into_iter().map(|peer| peer.address));
+    (identity.phase == Phase::Member && !members.is_empty()).then_some(members)
+}
+
 /// Returns the members recorded in the join file, unless the configuration lists nodes. Removes the
 /// node's standalone data if it has no cluster identity yet.
 ///
@@ -63,7 +74,19 @@ pub fn apply(config: &Config) -> Result<Vec<NodeAddress>, DataDirError> {
         return Ok(Vec::new());
     }
     let dir = config.node.data_dir.join("cluster");
-    let members = read(&RealDisk, &dir).map_err(|e| DataDirError::io(&dir, e))?;
+    let members = match read(&RealDisk, &dir) {
+        Ok(members) => members,
+        Err(error) => {
+            let Some(members) = known_members(&dir) else {
+                return Err(DataDirError::io(&dir, error));
+            };
+            tracing::warn!(
+                %error,
+                "cannot read the file cluster/join; using the last known members instead. Check the disk"
+            );
+            members
+        }
+    };
     let [first, ..] = &members[..] else {
         return Ok(members);
     };
