@@ -357,9 +357,9 @@ fn is_in_minority(view: &impl ClusterView, reachable: &[u64]) -> bool {
 }
 
 /// Whether metadata changes may stop waiting for a lost node at once. A node that only timed out is
-/// left to [`AppliedHistory`].
+/// left to [`AppliedHistory`]. One that is up again by now may already hold a new lease.
 pub fn is_given_up(view: &impl ClusterView, node: u64) -> bool {
-    view.state(node) != PeerState::Silent
+    !matches!(view.state(node), PeerState::Silent | PeerState::Up)
         && !is_reachable_only_by_peers(view, node)
         && !view.other_lease_holders().contains(&node)
 }

@@ -188,6 +188,12 @@ impl ClusterView for Seen {
     }
 }
 
+#[test]
+fn late_report_of_an_exit_does_not_give_up_the_next_process() {
+    assert!(is_given_up(&Seen::new(3, PeerState::Gone), 2));
+    assert!(!is_given_up(&Seen::new(3, PeerState::Up), 2));
+}
+
 /// Simulation seed 2007. The last response of the exited node keeps the third node's lease
 /// valid for a while.
 #[test]
