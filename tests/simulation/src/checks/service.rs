@@ -42,7 +42,10 @@ impl Checker<'_> {
             let until_ms = failure.or(connection.ended_ms).unwrap_or(u64::MAX);
             let is_deleted = |queue| {
                 let period = connection.opened_ms..=until_ms.saturating_add(TRANSIT_MS);
-                (self.ledger.deletions_ms(Stage::Queue(queue))).any(|ms| period.contains(&ms))
+                // A node accepts consumers until it has applied the deletion itself.
+                let stage = Stage::Queue(queue);
+                let later = self.ledger.repeated_deletions_ms(stage);
+                (self.ledger.deletions_ms(stage).chain(later)).any(|ms| period.contains(&ms))
             };
             if self.faults.is_calm(connection.opened_ms, until_ms) {
                 let has_cause = (connection.is_cancelled

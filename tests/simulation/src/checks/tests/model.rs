@@ -338,3 +338,16 @@ fn shovel_makes_progress_once_for_each_delivery() {
         assert_eq!(run.checker().moved(&[(1, 0)]), 1);
     }
 }
+
+#[test]
+fn deletion_cancels_consumers_only_until_the_last_node_applies_it() {
+    let mut run = Run::filled(&[], 0, Rules::default());
+    run.history.deletes.push(period(Stage::Queue(0), 0, 2000));
+    run.event(1000, 0, Event::Deleted);
+    let consumer = &mut run.history.connections[1];
+    (consumer.opened_ms, consumer.reads, consumer.is_cancelled) = (1010, Some(0), true);
+    consumer.failure = Some((1020, "cancelled".to_owned()));
+    run.fails("without a fault");
+    run.event(1019, 0, Event::Deleted);
+    run.passes();
+}
