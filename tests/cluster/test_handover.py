@@ -1,8 +1,9 @@
-"""Delivery counts and queue listings while leaders move as planned."""
+"""Delivery counts, queue listings and elections while leaders move as planned."""
 
 from concurrent.futures import ThreadPoolExecutor
 
-from harness.cluster import ctl, rows
+from harness.cluster import balance_leaders, ctl, rows
+from harness.confirms import terms
 from test_nodes import connect
 from test_redelivery import fill
 
@@ -51,3 +52,16 @@ def test_listing_has_every_length_while_leaders_move(cluster_of):
         while not moves.done():
             assert [row["messages"] for row in rows(nodes[0], "list_queues", "messages")] == [1] * len(QUEUES)
         moves.result()
+
+
+def test_restarted_node_keeps_the_leaderships_that_it_is_given(cluster_of):
+    # The peers react to an exit for as long as this timeout, so the node is back well before they stop.
+    nodes = cluster_of({"cluster.queue_groups": 3, "cluster.silence_ms": 5000}).nodes
+    ctl(nodes[2], "drain")
+    balance_leaders(nodes[:2])
+    before = terms(nodes[0])
+    nodes[2].restart()
+    ctl(nodes[2], "revive")
+    balance_leaders(nodes)
+    elections = {group: term - before[group] for group, term in terms(nodes[0]).items()}
+    assert max(elections.values()) == 1, elections

@@ -87,6 +87,11 @@ impl Entry {
         *place = Some(Served { boot, task });
     }
 
+    /// The boot number of the latest process that has connected to this node.
+    pub(super) fn served_boot(&self) -> Option<u64> {
+        self.served.lock().iter().flatten().map(|it| it.boot).max()
+    }
+
     pub(super) fn links(&self) -> Vec<Link> {
         self.links.lock().iter().flatten().cloned().collect()
     }

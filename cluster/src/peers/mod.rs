@@ -315,6 +315,14 @@ impl Peers {
         self.0.board.state(node)
     }
 
+    /// Whether a lost peer is up again, or its next process has connected to this node. That
+    /// process can send requests before this node reaches it.
+    pub fn is_back(&self, node: NodeId) -> bool {
+        let served = self.0.entry(node).and_then(|it| it.served_boot());
+        let (state, known) = self.state(node);
+        state == PeerState::Up || served > known.map(|it| it.boot)
+    }
+
     /// Why handshakes keep failing with a peer that accepts connections.
     pub fn rejection(&self, node: NodeId) -> Option<String> {
         self.0.entry(node)?.rejection.lock().lasting_reason()

@@ -7,6 +7,7 @@ use openraft::ServerState;
 use openraft::raft::{TransferLeaderRequest, VoteProgress};
 use openraft::rt::{AsyncRuntime, Select2, Watch, WatchReceiver, WatchSender};
 
+use crate::peers::PeerState;
 use crate::raft::state_machine::Machine;
 use crate::raft::types::{LogId, MemberId, Term, Types, Vote, node_of, rank};
 
@@ -43,13 +44,6 @@ pub enum Role {
     Stopped,
 }
 
-/// Whether a failed leader's lease is revoked or left to expire.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Lease {
-    IsEnded,
-    RunsOut,
-}
-
 /// This member's slot in a failover election; see [`RaftGroup::leader_is_gone`].
 struct Turn {
     /// The failed leader's term.
@@ -84,7 +78,8 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
     /// # Errors
     /// The group has stopped.
     pub async fn leader_is_gone(&self, node: u64, alive: &BTreeSet<u64>) -> Result<(), GroupError> {
-        self.stand_in_turn(node, alive, Lease::IsEnded).await
+        self.replace_leader(node, PeerState::Gone, alive, || false)
+            .await
     }
 
     /// Like `leader_is_gone`, for a node that has been unreachable for longer than a lease but may
@@ -98,14 +93,22 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         node: u64,
         alive: &BTreeSet<u64>,
     ) -> Result<(), GroupError> {
-        self.stand_in_turn(node, alive, Lease::RunsOut).await
+        self.replace_leader(node, PeerState::Silent, alive, || false)
+            .await
     }
 
-    async fn stand_in_turn(
+    /// Does the work of [`Self::leader_is_gone`] or [`Self::leader_is_silent`], according to the
+    /// `state` of `node`. The caller need not drop the future: once the node `is_back`, an election
+    /// that has begun is completed, and the node keeps any leadership that it gets afterwards.
+    ///
+    /// # Errors
+    /// The group has stopped.
+    pub async fn replace_leader(
         &self,
         node: u64,
+        state: PeerState,
         alive: &BTreeSet<u64>,
-        lease: Lease,
+        is_back: impl Fn() -> bool,
     ) -> Result<(), GroupError> {
         // A candidate needs one round trip for the pre-vote and one for the vote.
         let travel = self.elections.timings().bounded_round_trip() * 2;
@@ -116,6 +119,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         let mut ahead = self.ahead.lock().subscribe();
         let mut waited = Duration::ZERO;
         let mut turn: Option<Turn> = None;
+        let mut is_first_pass = true;
         while waited < limit {
             let (vote, leads) = {
                 let metrics = self.raft.server_metrics();
@@ -127,7 +131,12 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
                 vote.committed && node_of(leader.voted_for) == node,
                 leader.term,
             );
-            if led && lease == Lease::IsEnded {
+            // A node that restarts quickly can be back before its exit is reported.
+            let is_new_term = turn.as_ref().is_none_or(|turn| turn.term < term);
+            if !std::mem::take(&mut is_first_pass) && led && is_new_term && is_back() {
+                return Ok(());
+            }
+            if led && state == PeerState::Gone {
                 // Revoke on every pass, because a late message from the dead node can renew the
                 // lease. A simulated transfer to another member ends the local lease and has no
                 // other effect.
@@ -137,7 +146,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
                 self.elections.leadership_ended(vote);
                 self.gone.lock().send_if_different(Some(vote));
             }
-            if led && turn.as_ref().is_none_or(|turn| turn.term < term) {
+            if led && is_new_term {
                 let place = self.place(node, term, alive);
                 let at = place.map(|place| waited + step * place);
                 turn = Some(Turn {

@@ -174,13 +174,10 @@ impl Leadership {
     /// nodes take turns as candidates.
     fn start_elections(&self, node: u64, state: PeerState, alive: &BTreeSet<u64>) {
         for raft in self.groups.rafts() {
-            let alive = alive.clone();
+            let (alive, peers) = (alive.clone(), self.rpc.peers().cloned());
             leveret_host::spawn(async move {
-                let started = match state {
-                    PeerState::Gone => raft.leader_is_gone(node, &alive).await,
-                    _ => raft.leader_is_silent(node, &alive).await,
-                };
-                if let Err(error) = started {
+                let is_back = || peers.as_ref().is_some_and(|it| it.is_back(node));
+                if let Err(error) = raft.replace_leader(node, state, &alive, is_back).await {
                     tracing::debug!(%error, "no election");
                 }
             });
