@@ -58,8 +58,7 @@ pub(super) fn end_absence(cx: &Context, id: QueueId, period: usize, from_ms: u64
     let (route, chain) = cx.topology().locate(id);
     if id == chain.start && cx.topology().routes[route].entry == Entry::Federated {
         let period = Period::open(&mut cx.history().absences, Stage::Link(route), from_ms);
-        let cx = cx.clone();
-        (cx.world.clone()).spawn(async move { await_link(&cx, route, period).await });
+        watch_link(cx, route, period);
     }
 }
 
@@ -134,7 +133,23 @@ async fn redeclare_upstream(cx: &Context, route: usize) {
     if connection.call(delete).await.is_err() {
         await_late_commands(cx).await;
     }
-    await_link(cx, route, period).await;
+    // A link binds nothing while the route's queues are missing. After the faults, only the final
+    // checks declare a forgotten queue again, and they wait for this client.
+    let needs_final_checks = || {
+        let mut queues = cx.topology().routes[route].queues();
+        cx.world.has_faults_ended() && queues.any(|id| declare::may_be_forgotten(cx, id))
+    };
+    tokio::select! {
+        biased;
+        () = await_link(cx, route, period) => {}
+        _ = cx.world.wait_until(u64::MAX, needs_final_checks) => watch_link(cx, route, period),
+    }
+}
+
+/// Runs [`await_link`] in the background.
+fn watch_link(cx: &Context, route: usize, period: usize) {
+    let cx = cx.clone();
+    (cx.world.clone()).spawn(async move { await_link(&cx, route, period).await });
 }
 
 /// Ends the absence with the index `period` once the route's link reads its upstream.
