@@ -161,6 +161,8 @@ pub(crate) struct Ledger {
     repeated_deletions: Vec<(Stage, u64)>,
     /// The numbers that a node on a lone copy has used again: the cluster's copy, and its own.
     reused_alone: Vec<(Seq, CopyId, CopyId)>,
+    /// The copies that a node found on its lone copy after they had left, and when they had left.
+    restored_alone: Vec<(CopyId, u64)>,
     machines_begun: usize,
     newest_machines: BTreeMap<Stage, usize>,
     is_closed: bool,
@@ -278,8 +280,8 @@ impl Ledger {
         copy.stored_ms.is_some() && !is_gone
     }
 
-    /// Counts the copies that `node` removed on its lone copy as stored again, if the newest leader
-    /// among the other nodes still has them. The numbers that it used again name the cluster's copies.
+    /// A copy that `node` removed or brought back on its lone copy is stored only if the newest leader
+    /// among the other nodes still has it. The numbers that `node` reused name the cluster's copies.
     pub(super) fn set_lone_copy_aside(&mut self, node: NodeId) {
         for (seq, of_cluster, own) in self.reused_alone.drain(..).rev() {
             let numbers = &mut self.lifetimes[self.copies[own].lifetime].copies;
@@ -287,10 +289,17 @@ impl Ledger {
                 numbers.insert(seq, of_cluster);
             }
         }
+        let mut changed = Vec::new();
+        for (id, left_ms) in self.restored_alone.drain(..) {
+            self.copies[id].left_ms.get_or_insert(left_ms);
+            changed.push(id);
+        }
         for removal in self.removals.iter().filter(|it| it.is_on_lone_copy) {
-            let Step::Left(id) = removal.step else {
-                continue;
-            };
+            if let Step::Left(id) = removal.step {
+                changed.push(id);
+            }
+        }
+        for id in changed {
             let copy = &mut self.copies[id];
             let others = self.machines.iter().filter(|((other, queue), _)| {
                 *other != node && self.ids.get(queue) == Some(&copy.lifetime)
@@ -494,7 +503,11 @@ impl Change<'_> {
         copy.machine = copy.machine.max(self.machine.number);
         if copy.machine == self.machine.number {
             // An earlier leader or process may not have committed the removal.
-            copy.left_ms = None;
+            if let Some(left_ms) = copy.left_ms.take()
+                && super::raft::is_lone_copy(self.node)
+            {
+                self.ledger.restored_alone.push((id, left_ms));
+            }
         }
         let state = match copy.is_passed_on {
             true => State::DeadLetter,

@@ -225,6 +225,19 @@ fn ack_needs_a_client_whose_transaction_was_not_refused() {
 }
 
 #[test]
+fn message_that_only_a_lone_copy_brought_back_is_not_stored() {
+    let mut run = Run::filled(&[], 1, Rules::default());
+    run.leave(50, 0, Reason::Acknowledged);
+    crate::checks::raft::set_lone_copy(Some(1));
+    run.event(100, 0, Event::Began);
+    run.event(100, 0, Event::Restored(1..2));
+    assert!(run.ledger.is_stored(&run.ledger.copies[0]));
+    run.ledger.set_lone_copy_aside(1);
+    crate::checks::raft::set_lone_copy(None);
+    assert_eq!(run.ledger.copies[0].left_ms, Some(50));
+}
+
+#[test]
 fn number_that_a_lone_copy_used_again_names_the_message_of_the_cluster() {
     let mut run = Run::filled(&[], 1, Rules::default());
     crate::checks::raft::set_lone_copy(Some(1));
