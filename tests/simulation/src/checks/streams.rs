@@ -1,8 +1,9 @@
 //! All readers of a stream see the same message at an offset, each once, in order and without gaps.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use super::{Check, Checked, Checker, Delivery};
+use super::ledger::Step;
+use super::{Check, Checked, Checker, Delivery, MessageId};
 use crate::workload::topology::{QueueId, Stage};
 
 impl Checker<'_> {
@@ -21,6 +22,21 @@ impl Checker<'_> {
         lifetimes.all(|it| Some(it) == first).then_some(first)
     }
 
+    /// Whether retention had removed `message` when a reader skipped it for `next`. A later leader
+    /// or process has the message again if the removal was not durable.
+    fn was_removed(&self, message: MessageId, next: &Delivery) -> bool {
+        let stage = Stage::Queue(next.queue);
+        let opened_ms = self.history.connections[next.connection].opened_ms;
+        let is_undone = |left_ms| {
+            let mut takeovers = self.ledger.takeovers.iter();
+            takeovers.any(|it| it.0 == stage && (left_ms..opened_ms).contains(&it.1))
+        };
+        let mut removals = self.ledger.removals_of(message, stage);
+        removals.any(|it| {
+            matches!(it.step, Step::Left(_)) && it.at_ms <= next.at_ms && !is_undone(it.at_ms)
+        })
+    }
+
     fn check_stream(&self, id: QueueId) -> Checked {
         let is_kept = |it: &&Delivery| {
             it.queue == id && !self.may_have_lost(&self.history.messages[it.message], id)
@@ -30,9 +46,9 @@ impl Checker<'_> {
             let offset = it.offset.expect("a stream's delivery has an offset");
             (self.lifetime_of(it), offset)
         };
-        // The last reader shows which offsets the stream has held ever since they were written.
+        // The last reader shows which offsets the stream holds in the end.
         let last = deliveries.iter().filter(|it| it.is_drained);
-        let kept = BTreeSet::from_iter(last.map(|it| place(it)));
+        let kept = BTreeMap::from_iter(last.map(|it| (place(it), it.message)));
         let (mut messages, mut positions) = (BTreeMap::new(), BTreeMap::new());
         for delivery in deliveries {
             let (lifetime, offset) = place(delivery);
@@ -53,7 +69,7 @@ impl Checker<'_> {
                     .or_insert(delivery.message);
                 Check::StreamOffset.judge(first == delivery.message)?;
                 let mut skipped = kept.range((lifetime, next.min(offset))..(lifetime, offset));
-                Check::StreamComplete.judge(skipped.next().is_none())
+                Check::StreamComplete.judge(skipped.all(|it| self.was_removed(*it.1, delivery)))
             };
             judge().map_err(|check| self.violation(check, id, &[delivery.message]))?;
         }

@@ -364,3 +364,20 @@ fn deletion_cancels_consumers_only_until_the_last_node_applies_it() {
     run.event(1019, 0, Event::Deleted);
     run.passes();
 }
+
+#[test]
+fn reader_skips_a_message_only_until_a_crash_undoes_its_removal() {
+    let mut run = Run::filled(&[], 2, Rules::default());
+    run.topology.queues[0].kind = Kind::Stream;
+    run.deliver(1, 2, None).offset = Some(1);
+    for id in 0..2 {
+        let last = run.ack(id);
+        (last.offset, last.is_drained) = (Some(id as u64), true);
+    }
+    assert!(run.checker().check_streams().is_err());
+    run.leave(10, 0, Reason::MaxLen);
+    assert!(run.checker().check_streams().is_ok());
+    run.event(20, 0, Event::Began);
+    run.history.connections[2].opened_ms = 30;
+    assert!(run.checker().check_streams().is_err());
+}
