@@ -31,6 +31,8 @@ def test_sparkplug_topic_crosses_to_amqp_and_back(own, topic):
             channel.basic_publish("amq.topic", method.routing_key, b"", properties)
             back = client.receive()
             client.leave()
+            # RabbitMQ deletes an exclusive queue after `close-ok`. A publish of the next test that meets it gets no PUBACK.
+            channel.queue_delete(queue)
             return method.routing_key, properties.headers, back
 
     assert own.same(topic, cross)[2]["topic"] == topic
