@@ -51,8 +51,17 @@ pub(crate) struct Attempt {
 pub(super) struct Target {
     pub group: GroupId,
     queues: Vec<QueueId>,
-    /// The message waits if the entry is refused.
-    pub must_accept: bool,
+    pub on_refusal: OnRefusal,
+}
+
+/// What becomes of a message whose entry is refused.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum OnRefusal {
+    End,
+    Wait,
+    /// The refusal means a duplicate or a passed-on message, unless a queue has begun to reject
+    /// publishes while the entry was in flight.
+    WaitIfRejecting,
 }
 
 /// The result of an attempt after which the message stays in its source.
@@ -83,6 +92,13 @@ fn passes_on(queue: &QueueInfo) -> bool {
     let settings = &queue.settings;
     settings.overflow == leveret_topology::Overflow::RejectPublishDlx
         && settings.dead_letter_exchange.is_some()
+}
+
+/// Whether the queue refuses messages at a length limit.
+fn refuses_at_limit(queue: &QueueInfo) -> bool {
+    let target = settings(queue);
+    let has_limit = target.max_length.is_some() || target.max_length_bytes.is_some();
+    has_limit && target.overflow != Overflow::DropHead
 }
 
 /// How long `source` keeps a letter. One that it passes on is kept as its previous queue kept it:
@@ -151,11 +167,7 @@ impl Attempt {
 
     /// Whether the message waits if `queue` refuses it, and the queue may do so.
     fn waits_for(&self, queue: &QueueInfo, checks: Option<&DuplicateChecks>) -> bool {
-        let refuses = || {
-            let target = settings(queue);
-            let has_limit = target.max_length.is_some() || target.max_length_bytes.is_some();
-            has_limit && target.overflow != Overflow::DropHead
-        };
+        let refuses = || refuses_at_limit(queue);
         match self.hand_on {
             HandOn::AtLeastOnce => {
                 refuses() || checks.is_some_and(|checks| checks.may_refuse(queue.id.0))
@@ -208,11 +220,14 @@ impl Attempt {
             let ending = Vec::from_iter(route.extract_if(.., |it| {
                 passes_on(it) || checks.is_some_and(|checks| checks.may_refuse(it.id.0))
             }));
-            self.build(&ending, checks, message, deaths, false);
+            self.build(&ending, checks, message, deaths, OnRefusal::WaitIfRejecting);
         }
         // Any queue can get a length limit while the entry is in flight.
-        let must_accept = self.hand_on != HandOn::AtMostOnce;
-        self.build(&route, checks, message, deaths, must_accept);
+        let on_refusal = match self.hand_on {
+            HandOn::AtMostOnce => OnRefusal::End,
+            HandOn::WhenRoom | HandOn::AtLeastOnce => OnRefusal::Wait,
+        };
+        self.build(&route, checks, message, deaths, on_refusal);
         let body_bytes: usize = message.body.iter().map(|part| part.len()).sum();
         let mut copies = 1 + COPIES_BYTES_MAX / (1 + body_bytes + message.properties.len());
         if limited.len() > copies {
@@ -233,7 +248,7 @@ impl Attempt {
                 self.postpone(Obstacle::Refused(id), &[id]);
             } else {
                 copies -= 1;
-                self.build(&[queue], checks, message, deaths, true);
+                self.build(&[queue], checks, message, deaths, OnRefusal::Wait);
             }
         }
     }
@@ -259,7 +274,7 @@ impl Attempt {
         checks: Option<&DuplicateChecks>,
         message: &NewMessage<'_>,
         deaths: u8,
-        must_accept: bool,
+        on_refusal: OnRefusal,
     ) {
         let mut entries = SeparateEntries::default();
         enqueue_route(&mut entries, route, checks, message);
@@ -275,7 +290,7 @@ impl Attempt {
                 Target {
                     group,
                     queues,
-                    must_accept,
+                    on_refusal,
                 },
                 entry,
             ));
@@ -287,12 +302,18 @@ impl Attempt {
     }
 
     /// Records that an entry was applied or committed.
-    pub(super) fn answered(&mut self, target: &Target, is_refused: bool) {
-        match target
-            .queues
-            .first()
-            .filter(|_| is_refused && target.must_accept)
-        {
+    pub(super) fn answered(&mut self, groups: &Queues, target: &Target, is_refused: bool) {
+        let is_rejecting = |id: &QueueId| {
+            let topology = groups.base.topology();
+            let queue = topology.queue_by_id(leveret_topology::QueueId(*id));
+            queue.is_some_and(|it| refuses_at_limit(it) && !passes_on(it))
+        };
+        let waits = || match target.on_refusal {
+            OnRefusal::End => false,
+            OnRefusal::Wait => true,
+            OnRefusal::WaitIfRejecting => target.queues.iter().any(is_rejecting),
+        };
+        match target.queues.first().filter(|_| is_refused && waits()) {
             Some(queue) => {
                 self.postpone(Obstacle::Refused(*queue), &target.queues);
                 if target.queues.len() > 1 {

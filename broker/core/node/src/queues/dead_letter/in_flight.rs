@@ -14,7 +14,7 @@ use leveret_queue::{Obstacle, Share};
 use leveret_replication::session::{Refused, Session};
 use parking_lot::Mutex;
 
-use super::attempt::{Attempt, Target};
+use super::attempt::{Attempt, OnRefusal, Target};
 use super::pacer::Charge;
 use crate::Queues;
 
@@ -92,7 +92,8 @@ impl InFlight {
                 attempt.failed(&target);
                 continue;
             };
-            let (bytes, refused) = (entry.len(), target.must_accept.then(Refused::default));
+            let may_wait = target.on_refusal != OnRefusal::End;
+            let (bytes, refused) = (entry.len(), may_wait.then(Refused::default));
             let waker: Arc<dyn Notify> = pending.clone();
             let number = session.submit(Some(entry), &[], Some(waker), refused.as_ref());
             let mut groups = self.groups.lock();
@@ -145,7 +146,7 @@ struct Sent {
     target: Target,
     /// The number that the session gave the submission.
     number: u64,
-    /// Collects the refusal of a target that must accept the message.
+    /// Collects the refusal of a target for which the message may wait.
     refused: Option<Refused>,
     /// The group had stalled before this entry.
     is_stalled: bool,
@@ -182,7 +183,7 @@ impl Notify for Pending {
         };
         for sent in sent {
             let is_refused = sent.refused.is_some_and(|ops| !ops.lock().is_empty());
-            attempt.answered(&sent.target, is_refused);
+            attempt.answered(&queues, &sent.target, is_refused);
         }
         let Some(source) = queues.replicated_group(attempt.source.group) else {
             return;
