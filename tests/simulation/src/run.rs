@@ -99,13 +99,13 @@ async fn await_members(world: &World, check: &str) {
 }
 
 /// Ends a run that waits forever. A backlog that has to expire through a short queue can take
-/// longer than [`RUN_TIMEOUT_MS`], so the run continues while further messages arrive.
+/// longer than [`RUN_TIMEOUT_MS`], so the run continues while messages arrive or the queues shrink.
 async fn limit_time(world: World, workload: Rc<Workload>) {
     kernel::sleep(RUN_TIMEOUT_MS - PROGRESS_TIMEOUT_MS).await;
     loop {
-        let before = workload.arrivals();
+        let before = workload.progress();
         kernel::sleep(PROGRESS_TIMEOUT_MS).await;
-        if !world.has_faults_ended() || workload.arrivals() == before {
+        if !world.has_faults_ended() || workload.progress() == before {
             trace::fail("the run does not end", "a task waits without a timeout");
         }
     }

@@ -26,7 +26,7 @@ pub(crate) mod rules;
 mod stomp;
 pub(crate) mod topology;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
@@ -71,6 +71,8 @@ pub(crate) struct Workload {
     temporary_queues: RefCell<Vec<(String, Option<Stored>)>>,
     /// When each route was last declared. A route is missing while a client declares it again.
     whole_routes: RefCell<BTreeMap<usize, u64>>,
+    /// The fewest messages that the final checks have found in the queues.
+    lowest_backlog: Cell<usize>,
 }
 
 impl Workload {
@@ -96,6 +98,7 @@ impl Workload {
         plan.has_single_replicas |= counts.any(|count| count == Some(1));
         Rc::new(Workload {
             features,
+            lowest_backlog: Cell::new(usize::MAX),
             whole_routes: RefCell::new((0..topology.routes.len()).map(|it| (it, 0)).collect()),
             topology,
             topology_features,
@@ -198,10 +201,12 @@ impl Workload {
         join_all(clients).await;
     }
 
-    /// The number of deliveries, without the repeats of a message from one queue.
-    pub(crate) fn arrivals(&self) -> usize {
+    /// The number of deliveries, without the repeats of a message from one queue, and the lowest
+    /// backlog. Neither can change forever.
+    pub(crate) fn progress(&self) -> (usize, usize) {
         let deliveries = &self.history.borrow().deliveries;
-        BTreeSet::from_iter(deliveries.iter().map(|it| (it.message, it.queue))).len()
+        let arrivals = BTreeSet::from_iter(deliveries.iter().map(|it| (it.message, it.queue)));
+        (arrivals.len(), self.lowest_backlog.get())
     }
 
     /// Empties the queues, and judges the history.

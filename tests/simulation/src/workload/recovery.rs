@@ -278,6 +278,8 @@ async fn await_empty_queues(cx: &Context) -> BTreeMap<String, usize> {
         let total = draining.map(|(_, length)| length).sum();
         if total < fewest {
             (deadline, fewest) = (cx.deadline(), total);
+            let lowest = &cx.workload.lowest_backlog;
+            lowest.set(lowest.get().min(total));
         }
         await_messages(cx).await;
         deadline
