@@ -181,10 +181,10 @@ def test_forecast_counts_the_messages_of_a_fanout_once(launch):
             channel.queue_bind(f"copy{number}", "amq.fanout")
 
         def publish():
-            channel.basic_publish("amq.fanout", "", bytes(30_000), pika.BasicProperties(delivery_mode=2))
+            channel.basic_publish("amq.fanout", "", bytes(10_000), pika.BasicProperties(delivery_mode=2))
 
         found = wait_for(node, {"queue_growing"}, "--window", "10", meanwhile=lambda: [publish() for _ in range(5)])
-        # At most 300 kB/s are published. The sum over the queues is a hundred times that.
+        # At most 100 kB/s are published, and four queue groups store them. The sum over the queues is 10 MB/s.
         assert re.match(r"At \S+ KiB/s .* is full in ", found["queue_growing"]["evidence"][1])
 
 
