@@ -325,6 +325,11 @@ async fn movers(cx: &Context, connection: &mut Connection, id: QueueId) -> Resul
         .await?;
         let deadline = cx.deadline();
         while queue.is_stream() && connection.counts(&name).await?.consumer_count == 0 {
+            // The shovel may still retry messages of a deleted stream, for which only the final
+            // checks make room. They also require every message of the new stream.
+            if queue.may_end() && cx.world.has_faults_ended() {
+                break;
+            }
             deadline
                 .pause(format!("the shovel from {name} does not start"))
                 .await;
