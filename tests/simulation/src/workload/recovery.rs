@@ -236,6 +236,7 @@ async fn await_delay_queues(cx: &Context) -> BTreeMap<String, usize> {
 /// Waits until the queues are empty and the temporary ones are deleted. Returns all queue lengths.
 async fn await_empty_queues(cx: &Context) -> BTreeMap<String, usize> {
     let (mut deadline, mut fewest) = (cx.deadline(), usize::MAX);
+    let mut earliest_fewest = vec![usize::MAX];
     loop {
         let args = ["list_queues", "name", "messages"];
         let table = match ctl(&cx.world, cx.any_node(), &args).await {
@@ -280,6 +281,17 @@ async fn await_empty_queues(cx: &Context) -> BTreeMap<String, usize> {
             (deadline, fewest) = (cx.deadline(), total);
             let lowest = &cx.workload.lowest_backlog;
             lowest.set(lowest.get().min(total));
+        }
+        // Each refused attempt of a shovel can add a dead letter further on, so the total can grow
+        // while an earlier queue drains.
+        let names = (0..cx.topology().queues.len()).map(queue_name);
+        let in_order = names
+            .filter(|it| !is_stream(it))
+            .map(|it| lengths.get(&it).copied());
+        if let Some(in_order) = in_order.collect::<Option<Vec<_>>>()
+            && in_order < earliest_fewest
+        {
+            (deadline, earliest_fewest) = (cx.deadline(), in_order);
         }
         await_messages(cx).await;
         deadline
