@@ -6,7 +6,7 @@ import time
 from pathlib import Path
 
 import pytest
-from harness.cluster import Cluster, equal_mirrors
+from harness.cluster import Cluster, ctl, equal_mirrors, name_of
 from harness.confirms import await_balance, confirm_waits, declare, terms
 from harness.options import kind
 from harness.switches import missing_tool, timing_is_checked
@@ -106,3 +106,14 @@ def test_busy_node_keeps_its_leaderships_and_a_stuck_one_is_given_up(start, tmp_
     assert terms(nodes[1]) != before
     (tmp_path / "busy-0").unlink()
     equal_mirrors(nodes)
+
+
+def test_removal_returns_only_when_the_new_members_are_saved(start, tmp_path):
+    first, _, third = start(200)
+    members, name = first.data_dir / "cluster/members", name_of(third)
+    until(lambda: members.exists() and name.encode() in members.read_bytes(), "the members are saved")
+    until(lambda: first.log().count("node is up") >= 2, "both peers are connected")
+    third.kill()
+    (tmp_path / "slow").touch()
+    ctl(first, "forget_cluster_node", name)
+    assert name.encode() not in members.read_bytes()

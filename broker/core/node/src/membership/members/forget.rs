@@ -57,6 +57,7 @@ impl Membership {
             }
             leveret_host::thread::sleep(leveret_cluster::ticks::BEAT / 4);
         }
+        self.await_address_book_without(known.id);
         Ok(())
     }
 

@@ -70,6 +70,8 @@ pub struct Membership {
     forgotten: AtomicBool,
     /// This node is leaving at its own request, so it does not stop as soon as it is forgotten.
     is_leaving: AtomicBool,
+    /// The nodes in the address book, once this process has written it.
+    saved_peers: Mutex<Option<BTreeSet<u64>>>,
     /// The nodes, possibly including this one, that are known to have been forced standalone.
     forced_standalone: Mutex<BTreeSet<u64>>,
 }
@@ -96,6 +98,7 @@ impl Membership {
             proposed: Default::default(),
             forgotten: Default::default(),
             is_leaving: Default::default(),
+            saved_peers: Mutex::default(),
             forced_standalone: Default::default(),
             base,
             metadata,
