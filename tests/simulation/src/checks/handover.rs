@@ -4,6 +4,8 @@
 //! Only an at-most-once dead letter ends at a refusal. A publish, a due message and such a letter
 //! end where nothing is bound. Every other source keeps the message.
 
+use std::cell::LazyCell;
+
 use leveret_queue::account::Reason;
 
 use super::ledger::{MessageCopy, Step};
@@ -109,6 +111,7 @@ impl Checker<'_> {
     }
 
     fn dead_letters(&self, id: MessageId, source: QueueId) -> Vec<Handover> {
+        let before = LazyCell::new(|| self.handovers(id, Stage::Queue(source)));
         let handover = |copy: &MessageCopy| {
             let (from_ms, until_ms) = (copy.discard?.0, self.gone_ms(copy));
             let rules = self.rules(source, from_ms, until_ms);
@@ -121,7 +124,6 @@ impl Checker<'_> {
                 ends_if_unroutable: ends,
             };
             // A message that is passed on keeps the rule of its source.
-            let before = self.handovers(id, Stage::Queue(source));
             if copy.is_passed_on && self.faults.starts_with_version_7 && !before.is_empty() {
                 let is_own = |it: &Handover| it.is_publish || it.ends_if_refused;
                 handover.ends_if_refused = before.iter().any(is_own);
