@@ -184,11 +184,22 @@ struct FrozenQueue {
     state: QueueState,
     /// The journaled messages of each level that are not in its tail, in any order.
     hot: Vec<Vec<(Seq, Location)>>,
+    /// The parts of [`QueueState::returns`], which takes too long to build under the lock. A later
+    /// entry of `counts` replaces an earlier one, and `hot_counts` only raise a count.
+    counts: Vec<(Seq, u32)>,
+    hot_counts: Vec<(Seq, u32)>,
+    retry_times: Vec<(Seq, u32)>,
 }
 
 impl FrozenQueue {
     fn into_state(self) -> QueueState {
-        let FrozenQueue { mut state, hot } = self;
+        let (mut state, hot) = (self.state, self.hot);
+        state.returns.extend(self.counts);
+        for (seq, returns) in self.hot_counts {
+            let count = state.returns.entry(seq).or_default();
+            *count = returns.max(*count);
+        }
+        state.returns.extend(self.retry_times);
         state.levels.resize_with(hot.len(), RunSet::default);
         for (level, mut hot) in state.levels.iter_mut().zip(hot) {
             let mut tail = std::mem::take(level).into_journaled();
@@ -211,10 +222,11 @@ fn freeze_queue(q: &Queue) -> FrozenQueue {
     let journaled = |h: &Hot| h.location.is_journaled();
     let mut levels: Vec<Vec<(Seq, Location)>> =
         vec![Vec::new(); usize::from(q.settings.max_priority) + 1];
-    let mut returns: BTreeMap<Seq, u32> = q.returns.iter().map(|(s, n)| (*s, *n)).collect();
+    let mut counts = Vec::from_iter(q.returns.iter().map(|(s, n)| (*s, *n)));
+    let mut hot_counts = Vec::new();
     if q.settings.delivery_limit.is_some() {
         let held = q.consumers.iter().flat_map(|(_, c)| c.held());
-        returns.extend(
+        counts.extend(
             held.filter(|h| journaled(h))
                 .map(|h| (h.seq, q.returns_if_lost(h))),
         );
@@ -230,19 +242,22 @@ fn freeze_queue(q: &Queue) -> FrozenQueue {
             level.push((hot.seq, hot.location));
         }
         if hot.returns > 0 {
-            // Keep the highest count for each message.
-            let count = returns.entry(hot.seq).or_default();
-            *count = hot.returns.max(*count);
+            hot_counts.push((hot.seq, hot.returns));
         }
     }
-    returns.extend(q.retry_times());
     let state = QueueState {
         next_seq: q.next_seq,
         delivered_end: q.delivered_end,
         bytes: q.journaled_bytes,
         levels: q.ready.parts().map(|(_, _, tail)| tail.clone()).collect(),
-        returns,
+        returns: BTreeMap::new(),
         ttls: q.ttl_history(),
     };
-    FrozenQueue { state, hot: levels }
+    FrozenQueue {
+        state,
+        hot: levels,
+        counts,
+        hot_counts,
+        retry_times: Vec::from_iter(q.retry_times()),
+    }
 }
