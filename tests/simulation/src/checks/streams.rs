@@ -27,13 +27,17 @@ impl Checker<'_> {
     fn was_removed(&self, message: MessageId, next: &Delivery) -> bool {
         let stage = Stage::Queue(next.queue);
         let opened_ms = self.history.connections[next.connection].opened_ms;
-        let is_undone = |left_ms| {
+        let undone_ms = |left_ms| {
             let mut takeovers = self.ledger.takeovers.iter();
-            takeovers.any(|it| it.0 == stage && (left_ms..opened_ms).contains(&it.1))
+            takeovers
+                .find(|it| it.0 == stage && it.1 >= left_ms)
+                .map(|it| it.1)
         };
         let mut removals = self.ledger.removals_of(message, stage);
         removals.any(|it| {
-            matches!(it.step, Step::Left(_)) && it.at_ms <= next.at_ms && !is_undone(it.at_ms)
+            matches!(it.step, Step::Left(_))
+                && it.at_ms <= next.at_ms
+                && undone_ms(it.at_ms) >= Some(opened_ms)
         })
     }
 

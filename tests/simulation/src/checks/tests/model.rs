@@ -376,8 +376,9 @@ fn reader_skips_a_message_only_until_a_crash_undoes_its_removal() {
     }
     assert!(run.checker().check_streams().is_err());
     run.leave(10, 0, Reason::MaxLen);
-    assert!(run.checker().check_streams().is_ok());
+    assert!(run.checker().check_streams().is_err());
     run.event(20, 0, Event::Began);
+    assert!(run.checker().check_streams().is_ok());
     run.history.connections[2].opened_ms = 30;
     assert!(run.checker().check_streams().is_err());
 }
