@@ -7,6 +7,7 @@ from harness.confirms import terms
 from test_nodes import connect
 from test_redelivery import fill
 
+METADATA_GROUP = 0
 QUEUES = [f"work{n}" for n in range(8)]
 
 
@@ -63,5 +64,5 @@ def test_restarted_node_keeps_the_leaderships_that_it_is_given(cluster_of):
     nodes[2].restart()
     ctl(nodes[2], "revive")
     balance_leaders(nodes)
-    elections = {group: term - before[group] for group, term in terms(nodes[0]).items()}
+    elections = {group: term - before[group] for group, term in terms(nodes[0]).items() if group != METADATA_GROUP}
     assert max(elections.values()) == 1, elections

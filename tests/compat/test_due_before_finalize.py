@@ -37,6 +37,7 @@ def test_refusal_for_a_new_limit_is_not_taken_for_a_duplicate(unpack):  # noqa: 
         channel.declare(target, durable=True, arguments=UNIQUE)
         if (holder := leader_of(nodes, target)) is not node:
             break
+    assert holder is not node
     channel.declare("witness", durable=True)
     for queue in target, "witness":
         channel.bind(queue, "due")
