@@ -1,6 +1,7 @@
 //! Leading a replicated group: consumer reattach, settles by sequence number, and work deferred
 //! until the leader resumes.
 
+mod movers;
 mod waiting;
 
 use std::sync::Arc;

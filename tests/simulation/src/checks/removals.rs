@@ -284,6 +284,10 @@ impl Checker<'_> {
         });
         let failures = self.faults.during(since_ms, at_ms);
         let failures = failures.filter(|it| it.kind != DisturbanceKind::Planned);
+        // No failure counts a delivery to a shovel or link.
+        let mut connections = self.history.connections.iter();
+        let has_client = connections.any(|it| it.reads == Some(queue));
+        let failures = failures.filter(|_| has_client || !self.topology.has_mover(queue));
         let unseen = (readers.count() + failures.count()) as u64;
         Check::DeliveryLimitUsedByClients
             .judge(seen > limit || Excuse::UnseenDelivery.covers(seen + unseen > limit))

@@ -370,7 +370,7 @@ impl Machine {
                     .then_some(hot.returns),
                 remaining: 0,
             };
-            queue.log_delivery(&hot, ctx);
+            queue.log_delivery(&hot, holder.map(|slot| slot.index), ctx);
             report(id, || Event::Delivered(hot.seq));
             match holder.and_then(|slot| queue.consumers.find(slot)) {
                 Some(holder) => {

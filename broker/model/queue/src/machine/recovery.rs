@@ -225,7 +225,8 @@ fn freeze_queue(q: &Queue) -> FrozenQueue {
     let mut counts = Vec::from_iter(q.returns.iter().map(|(s, n)| (*s, *n)));
     let mut hot_counts = Vec::new();
     if q.settings.delivery_limit.is_some() {
-        let held = q.consumers.iter().flat_map(|(_, c)| c.held());
+        let clients = q.consumers.iter().filter(|(_, c)| !c.spec.link.is_mover());
+        let held = clients.flat_map(|(_, c)| c.held());
         counts.extend(
             held.filter(|h| journaled(h))
                 .map(|h| (h.seq, q.returns_if_lost(h))),

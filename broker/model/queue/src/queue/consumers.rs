@@ -314,6 +314,7 @@ impl Queue {
         self.finish_requeue(ctx);
         let mut numbers = Vec::with_capacity(held.len());
         let mut got = Vec::new();
+        let is_mover = self.is_mover(slot);
         for stretch in held.chunk_by(|a, b| a.checked_add(1) == Some(*b)) {
             let Some(&first) = stretch.first() else {
                 continue;
@@ -333,8 +334,10 @@ impl Queue {
             let mut got = got.drain(..).peekable();
             for seq in stretch {
                 let mut hot = got.next_if(|hot| hot.seq == *seq);
-                if let Some(hot) = &mut hot {
-                    self.uncount_delivery(hot, ctx);
+                match &mut hot {
+                    Some(hot) if is_mover => self.cap_count(hot),
+                    Some(hot) => self.uncount_delivery(hot, ctx),
+                    None => {}
                 }
                 numbers.push(hot.and_then(|hot| self.hold_again(slot, hot)));
             }

@@ -296,7 +296,7 @@ impl Queue {
         if hot.redelivered {
             self.counters.redelivered += 1;
         }
-        self.log_delivery(&hot, ctx);
+        self.log_delivery(&hot, Some(index), ctx);
         let amendment = self.amendments.as_ref().and_then(|all| all.get(hot.seq));
         let Some(consumer) = self.consumers.get(index) else {
             self.ready.put_back(hot);

@@ -6,6 +6,8 @@
 //! message. The delivery does not wait for the log, so a crash right after it can miss its count.
 //! A planned change of leader misses none, because deliveries pause before it.
 //! A cluster does this only once its upgrade is finalized.
+//!
+//! A delivery to a mover is not logged, because the loss of a mover never counts.
 
 use super::dead::marked;
 use super::{Ctx, Queue};
@@ -39,10 +41,14 @@ impl Queue {
         pauses
     }
 
-    /// Logs a delivery in a queue with a limit.
+    /// Logs a delivery in a queue with a limit. `holder` is the index of its consumer.
     #[inline]
-    pub fn log_delivery(&self, hot: &Hot, ctx: &mut Ctx<'_>) {
-        if self.counts_ahead(ctx) && hot.location.is_journaled() {
+    pub fn log_delivery(&mut self, hot: &Hot, holder: Option<u32>, ctx: &mut Ctx<'_>) {
+        if !self.counts_ahead(ctx) || !hot.location.is_journaled() {
+            return;
+        }
+        let holder = holder.and_then(|index| self.consumers.get(index));
+        if !holder.is_some_and(|it| it.spec.link.is_mover()) {
             let count = (hot.seq, self.returns_if_lost(hot));
             ctx.effects.make_room();
             ctx.effects.journal.returned(self.id, &[count]);
@@ -67,9 +73,10 @@ impl Queue {
         if !ctx.is_mirrored || self.stream.is_some() || !ctx.store.counts_deliveries_ahead() {
             return;
         }
-        let ahead = u32::from(self.settings.delivery_limit.is_some());
+        let is_limited = self.settings.delivery_limit.is_some();
         let (budget, mut counts) = (&mut ctx.effects.requeues, Vec::new());
         for consumer in self.consumers.iter_mut() {
+            let ahead = u32::from(is_limited && !consumer.spec.link.is_mover());
             while let (end @ 1.., max @ 1..) =
                 (consumer.stale_counts_below, budget.left(ctx.now_ms))
             {
@@ -99,6 +106,14 @@ impl Queue {
     pub fn uncount_delivery(&self, hot: &mut Hot, ctx: &Ctx<'_>) {
         if self.counts_ahead(ctx) && marked(hot.returns).is_none() {
             hot.returns = hot.returns.saturating_sub(1);
+        }
+    }
+
+    /// Keeps a message that a mover has reclaimed within the limit. A leader of an earlier release
+    /// has counted its delivery.
+    pub(super) fn cap_count(&self, hot: &mut Hot) {
+        if let (Some(limit), None) = (self.settings.delivery_limit, marked(hot.returns)) {
+            hot.returns = hot.returns.min(limit);
         }
     }
 

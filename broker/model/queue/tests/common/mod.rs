@@ -341,6 +341,8 @@ pub struct FakeLink {
     pub batches: AtomicUsize,
     /// See [`Link::is_draining`].
     pub is_draining: AtomicBool,
+    /// See [`Link::is_mover`].
+    pub is_mover: AtomicBool,
 }
 
 impl FakeLink {
@@ -391,6 +393,10 @@ impl Link for FakeLink {
         }
         lock(&self.waiters).push(waiter);
         true
+    }
+
+    fn is_mover(&self) -> bool {
+        self.is_mover.load(Ordering::SeqCst)
     }
 
     fn is_draining(&self) -> bool {
