@@ -55,6 +55,8 @@ pub(super) struct Lifetime {
     pub(super) stage: Stage,
     pub(super) declared_ms: u64,
     pub(super) deleted_ms: Option<u64>,
+    /// A standalone node has started with the queue after its deletion.
+    is_back: bool,
     /// A leader may reuse the numbers of entries that an earlier one did not commit.
     copies: BTreeMap<Seq, CopyId>,
 }
@@ -159,6 +161,7 @@ pub(crate) struct Ledger {
     machines: BTreeMap<(NodeId, u64), Machine>,
     last_begun_ms: BTreeMap<Stage, u64>,
     repeated_deletions: Vec<(Stage, u64)>,
+    deletions_after_return: Vec<(Stage, u64)>,
     /// The numbers that a node on a lone copy has used again: the cluster's copy, and its own.
     reused_alone: Vec<(Seq, CopyId, CopyId)>,
     /// The copies that a node found on its lone copy after they had left, and when they had left.
@@ -262,8 +265,14 @@ impl Ledger {
     }
 
     /// The times at which a node reported a deletion that was already known.
-    pub(crate) fn repeated_deletions_ms(&self, stage: Stage) -> impl Iterator<Item = u64> {
+    pub(super) fn repeated_deletions_ms(&self, stage: Stage) -> impl Iterator<Item = u64> {
         let deletions = self.repeated_deletions.iter();
+        deletions.filter_map(move |it| (it.0 == stage).then_some(it.1))
+    }
+
+    /// The times at which the queue was deleted again after a crash had brought it back.
+    pub(crate) fn deletions_after_return_ms(&self, stage: Stage) -> impl Iterator<Item = u64> {
+        let deletions = self.deletions_after_return.iter();
         deletions.filter_map(move |it| (it.0 == stage).then_some(it.1))
     }
 
@@ -344,6 +353,7 @@ impl Ledger {
                 stage,
                 declared_ms,
                 deleted_ms: None,
+                is_back: false,
                 copies: BTreeMap::new(),
             });
         }
@@ -367,11 +377,17 @@ impl Change<'_> {
             Event::Declared { .. } => {}
             Event::Deleted => {
                 let lifetime = &mut self.ledger.lifetimes[self.lifetime];
+                if std::mem::take(&mut lifetime.is_back) {
+                    self.ledger.deletions_after_return.push((self.stage, at_ms));
+                }
                 if *lifetime.deleted_ms.get_or_insert(at_ms) < at_ms {
                     self.ledger.repeated_deletions.push((self.stage, at_ms));
                 }
             }
             Event::Began => {
+                let lifetime = &mut self.ledger.lifetimes[self.lifetime];
+                lifetime.is_back |=
+                    lifetime.deleted_ms.is_some() && at_ms < crate::logs::first_member_ms();
                 self.ledger.machines_begun += 1;
                 let number = self.ledger.machines_begun;
                 self.ledger.newest_machines.insert(self.stage, number);

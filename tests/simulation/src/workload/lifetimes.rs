@@ -41,9 +41,9 @@ pub(super) async fn keep(cx: Context, id: QueueId) {
 pub(super) async fn keep_after_crash(cx: Context, id: QueueId) {
     let stage = Stage::Queue(id);
     for count in 0.. {
-        let deleted_ms = || ledger::with(|it| it.repeated_deletions_ms(stage).nth(count));
+        let deleted_ms = || ledger::with(|it| it.deletions_after_return_ms(stage).nth(count));
         (cx.world.wait_until(u64::MAX, || deleted_ms().is_some())).await;
-        if let Some(from_ms) = deleted_ms().filter(|ms| *ms < first_member_ms()) {
+        if let Some(from_ms) = deleted_ms() {
             let period = Period::open(&mut cx.history().absences, stage, from_ms);
             restore(&cx, id).await;
             end_absence(&cx, id, period, from_ms);
