@@ -218,6 +218,36 @@ def test_a_message_that_the_destination_refuses_stays_at_the_source(api, vhost, 
 
 
 @pytest.mark.leveret_only
+def test_a_shovel_feeds_a_short_queue_with_few_refused_copies(api, vhost, channel):
+    count = 60
+    channel.queue_declare("refused")
+    dead_letters = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "refused"}
+    channel.queue_declare("small", arguments={"x-max-length": 1, "x-overflow": "reject-publish-dlx"} | dead_letters)
+    fill(channel, "from", count)
+    shovel(api, vhost, src_queue="from", dest_queue="small")
+    got = [until(lambda: channel.basic_get("small", auto_ack=True)[2]) for _ in range(count)]
+    assert sorted(map(int, got)) == list(range(count))
+    assert 0 < depth(channel, "refused") < 6 * count
+
+
+@pytest.mark.leveret_only
+def test_a_queue_that_drains_slowly_does_not_hold_up_other_routes(api, vhost, channel):
+    channel.queue_declare("from")
+    channel.queue_bind("from", "amq.fanout")
+    for queue, arguments in [("small", {"x-max-length": 1, "x-overflow": "reject-publish", "x-message-ttl": 200}), ("other", {})]:
+        channel.queue_declare(queue, arguments=arguments)
+        channel.queue_bind(queue, "amq.direct", queue)
+    for _ in range(900):
+        channel.basic_publish("amq.fanout", "small", b"slow")
+    shovel(api, vhost, src_queue="from", dest_exchange="amq.direct")
+    until(lambda: depth(channel, "small") == 1)
+    channel.basic_publish("amq.fanout", "other", b"larger than all before it")
+    until(lambda: depth(channel, "other") == 1)
+    api.delete(f"/parameters/shovel/{vhost}/s")
+    until(lambda: depth(channel, "from") > 450)
+
+
+@pytest.mark.leveret_only
 def test_a_deleted_destination_loses_nothing(api, vhost, channel):
     shovel(api, vhost, src_queue="from", dest_queue="to", reconnect_delay=0.1)
     until(lambda: [s["state"] for s in shovels(api, vhost)] == ["running"])

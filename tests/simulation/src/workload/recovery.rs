@@ -186,7 +186,7 @@ async fn await_confirm(cx: &Context, node: NodeId, route: usize) {
 }
 
 /// Waits for the messages that the broker owes. The bound starts again with each one that arrives,
-/// because a shovel fills a short queue only once a second. It also starts again when another
+/// because a short queue lets few messages through at a time. It also starts again when another
 /// message first arrives from a queue or leaves one ahead of them, because owed messages can wait
 /// behind those that are not. A shovel or link that works off its deliveries makes progress too.
 async fn await_messages(cx: &Context) {

@@ -1,14 +1,12 @@
 //! Turns the destination's confirms into acks at the source.
 
-use std::time::Duration;
-
 use leveret_client::amqp::Event;
 use leveret_protocol::Method;
 use leveret_protocol::method::BasicAck;
 use tokio::time::Instant;
 
 use super::in_flight::{InFlight, State};
-use super::{Failure, REFUSED_PAUSE, REFUSED_PAUSE_MAX, Transfer, Watch};
+use super::{Failure, REFUSED_PAUSE, Transfer, Watch};
 
 impl<W: Watch> Transfer<'_, W> {
     /// Acknowledges everything up to this message.
@@ -65,17 +63,16 @@ impl<W: Watch> Transfer<'_, W> {
                 kept.unsent
                     .insert(kept.unsent.partition_point(|it| *it < tag), tag);
                 if self.pause.is_none() {
-                    kept.backoff = match kept.messages.get(&tag) {
-                        Some((publish, _)) if publish.exchange.is_empty() => REFUSED_PAUSE,
-                        _ => (kept.backoff * 2).clamp(REFUSED_PAUSE, REFUSED_PAUSE_MAX),
-                    };
-                    self.pause = Some(Instant::now() + kept.backoff);
+                    let (now, message) = (Instant::now(), kept.messages.get(&tag));
+                    let is_for_queue = message.is_some_and(|it| it.0.exchange.is_empty());
+                    self.pause = Some(now + kept.pace.refused(now, is_for_queue));
                 }
                 kept.is_refused = true;
             } else if let Some((_, content)) = kept.messages.remove(&tag) {
                 kept.bytes -= content.properties.len() + content.body.len();
                 count += 1;
-                kept.backoff = Duration::ZERO;
+                let is_oldest = kept.unsent.front().is_none_or(|first| *first > tag);
+                kept.pace.confirmed(is_oldest);
                 match kept
                     .messages
                     .keys()

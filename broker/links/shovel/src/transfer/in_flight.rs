@@ -1,11 +1,12 @@
 //! The state of the messages that a transfer has taken and not yet acknowledged.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::time::Duration;
 
 use leveret_client::amqp::Content;
 use leveret_protocol::method::BasicPublish;
 use tokio::time::Instant;
+
+use super::pace::Pace;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum State {
@@ -29,11 +30,13 @@ pub(super) struct Kept {
     pub proven_bytes: usize,
     /// The message in flight went alone.
     pub is_alone: bool,
+    /// A larger message that goes next even during a pause. It would otherwise never find the channel
+    /// empty while earlier messages are refused.
+    pub next_alone: Option<u64>,
     /// A return is a failure, and not the work of a filter.
     pub needs_route: bool,
     pub is_refused: bool,
-    /// The last pause after a refusal; zero once a message has arrived.
-    pub backoff: Duration,
+    pub pace: Pace,
     /// The tags that found no route. Messages with other routes pass them.
     pub unrouted: BTreeSet<u64>,
     /// Why the last of them found none.
@@ -44,6 +47,25 @@ pub(super) struct Kept {
     pub set_aside: Option<String>,
     /// The messages that were set aside. Each fills a place in its consumer's prefetch window.
     pub set_aside_count: usize,
+}
+
+impl Kept {
+    /// The limit on messages in flight for the next publishes.
+    pub fn window(&mut self, in_flight: usize) -> usize {
+        let window = self.pace.window();
+        let is_lifted = in_flight + self.unsent.len() > window
+            && self.pace.is_route_check_due(Instant::now())
+            && self.has_different_routes();
+        if is_lifted { usize::MAX } else { window }
+    }
+
+    fn has_different_routes(&self) -> bool {
+        let unsent = self.unsent.iter().filter_map(|tag| self.messages.get(tag));
+        let mut routes = unsent.map(|(it, _)| (&it.exchange, &it.routing_key));
+        routes
+            .next()
+            .is_some_and(|first| routes.any(|it| it != first))
+    }
 }
 
 /// Tracks whether messages arrive.

@@ -6,10 +6,11 @@
 //! connection, and may be lost with that connection.
 //!
 //! Messages in flight are bounded by the prefetch count, [`UNCONFIRMED_MAX`], and the destination's
-//! write backlog.
+//! write backlog. After a refusal, `pace` bounds them further.
 
 mod confirms;
 mod in_flight;
+mod pace;
 mod plan;
 mod publish;
 mod retry;
@@ -27,10 +28,8 @@ use crate::definition::AckMode;
 
 /// The limit on unconfirmed messages.
 pub const UNCONFIRMED_MAX: usize = 65_536;
-/// The pause in consuming after the destination nacks a message.
+/// The pause between attempts at a message that the destination keeps refusing or returning.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
-/// The pause doubles up to this for an exchange, whose other queues get a copy with each retry.
-const REFUSED_PAUSE_MAX: Duration = Duration::from_secs(32);
 /// Bytes of unacknowledged messages from which no more are taken.
 const KEPT_BYTES_MAX: usize = 64 << 20;
 /// The time without progress after which a destination is reported as stalled.
@@ -153,20 +152,23 @@ impl<'a, W: Watch> Transfer<'a, W> {
 
     /// Whether the destination is blocked, or keeps messages waiting for another reason.
     pub fn is_stalled(&self) -> bool {
-        self.was_blocked || self.in_flight.stall.reported.is_some()
+        let is_full = self.in_flight.kept.is_refused && !self.takes();
+        self.was_blocked || is_full || self.in_flight.stall.reported.is_some()
     }
 
     /// Whether the transfer can accept another delivery.
     pub(crate) fn takes(&self) -> bool {
+        let kept = &self.in_flight.kept;
+        // Paced retries can last long, and the source may have a cancel or messages for other routes.
+        let is_paced = kept.is_refused && kept.pace.drains() && !self.plan.refusal_fails;
         self.to_take != Some(0)
-            && self.pause.is_none()
-            && self.in_flight.kept.unsent.is_empty()
-            && self.in_flight.kept.bytes < KEPT_BYTES_MAX
+            && (is_paced || self.pause.is_none() && kept.unsent.is_empty())
+            && kept.bytes < KEPT_BYTES_MAX
             && self.set_aside_count() < UNCONFIRMED_MAX
             && !self.destination.is_blocked()
             && self.destination.backlog() < BACKLOG_BYTES
             && self.source.backlog() < BACKLOG_BYTES
-            && self.in_flight.messages.len() < UNCONFIRMED_MAX
+            && self.in_flight.messages.len() + kept.unsent.len() < UNCONFIRMED_MAX
     }
 
     /// The deadline for the next delivery. There is none while messages are in flight, since they
@@ -247,7 +249,7 @@ impl<'a, W: Watch> Transfer<'a, W> {
         }
         let reason = if stall.is_overdue {
             Some("the destination does not answer: messages have waited for 10 s")
-        } else if kept.is_refused {
+        } else if kept.is_refused && !kept.pace.drains() {
             Some("the destination refuses messages: a queue is full or has a duplicate")
         } else if !kept.unrouted.is_empty() {
             Some(kept.no_route.as_str())

@@ -95,12 +95,29 @@ impl<W: Watch> Transfer<'_, W> {
     /// Publishes the kept messages that are due.
     pub(super) fn send_kept(&mut self) {
         let InFlight { messages, kept, .. } = &mut self.in_flight;
-        while self.pause.is_none()
+        if messages.is_empty()
+            && let Some(tag) = kept.next_alone.take()
+            && let Ok(at) = kept.unsent.binary_search(&tag)
+            && let Some((publish, content)) = kept.messages.get(&tag)
+        {
+            kept.unsent.remove(at);
+            kept.is_alone = true;
+            self.destination
+                .publish(publish.clone(), &content.properties, &content.body);
+            messages.push_back((tag, State::Waits));
+        }
+        if self.pause.is_some() {
+            return;
+        }
+        let window = kept.window(messages.len());
+        while messages.len() < window
             && let Some(&tag) = kept.unsent.front()
             && let Some((publish, content)) = kept.messages.get(&tag)
         {
             let is_alone = kept.suspects > 0 || content.body.len() > kept.proven_bytes;
             if (is_alone || kept.is_alone) && !messages.is_empty() {
+                let may_pass = kept.is_refused && kept.suspects == 0 && window == usize::MAX;
+                kept.next_alone = (is_alone && may_pass).then_some(tag).or(kept.next_alone);
                 return;
             }
             (kept.is_alone, kept.suspects) = (is_alone, kept.suspects.saturating_sub(1));

@@ -176,6 +176,7 @@ impl<W: Watch> Transfer<'_, W> {
     /// Queues messages for another publish. Suspects of a refusal go one at a time.
     fn send_again(&mut self, tags: &[u64], are_suspects: bool) {
         let kept = &mut self.in_flight.kept;
+        kept.next_alone = None;
         kept.unsent.extend(tags);
         kept.unsent.make_contiguous().sort_unstable();
         if are_suspects {

@@ -303,7 +303,8 @@ impl Machine {
                     let held = taken.len();
                     let result = queue.take_waiting(item.first, item.count, ctx, taken);
                     if how == Settle::Requeue {
-                        // The delivery of a claimable message was already counted as lost.
+                        // The delivery of a claimable message was already counted as lost. That of
+                        // a mover was not, so its count can end one too low.
                         for hot in taken.iter_mut().skip(held).filter(|hot| hot.claimable) {
                             queue.uncount_delivery(hot, ctx);
                         }

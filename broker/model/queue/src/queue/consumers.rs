@@ -194,7 +194,7 @@ impl Queue {
             report(self.id, || Event::Returned(hot.seq));
             if !counts {
                 if limit.is_some() && hot.location.is_journaled() {
-                    // The log counted this delivery in advance.
+                    // The log may have counted this delivery in advance.
                     counted.push((hot.seq, hot.returns));
                 }
                 return false;
