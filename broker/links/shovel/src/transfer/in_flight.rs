@@ -52,6 +52,14 @@ pub(super) struct Kept {
 impl Kept {
     /// The limit on messages in flight for the next publishes.
     pub fn window(&mut self, in_flight: usize) -> usize {
+        // Unroutable messages have their own timer, and their returns would never widen the window.
+        if self
+            .unsent
+            .front()
+            .is_some_and(|tag| self.unrouted.contains(tag))
+        {
+            return usize::MAX;
+        }
         let window = self.pace.window();
         let is_lifted = in_flight + self.unsent.len() > window
             && self.pace.is_route_check_due(Instant::now())

@@ -48,7 +48,7 @@ pub struct Transfer<'a, W> {
     published: Option<(u64, u64)>,
     /// Messages that may still be taken.
     to_take: Option<u64>,
-    /// Consuming is paused until this time.
+    /// Refused messages are not published again before this time.
     pause: Option<Instant>,
     last_activity: Instant,
     was_blocked: bool,

@@ -146,3 +146,14 @@ fn nacked_messages_are_separated_from_confirmed_ones() {
     way.settle(1, true, State::Refused);
     assert_eq!(way.take(), None);
 }
+
+#[test]
+fn earlier_refusal_does_not_slow_the_retries_of_unroutable_messages() {
+    let mut kept = Kept::default();
+    kept.pace.confirmed(true);
+    kept.pace.refused(Instant::now(), true);
+    kept.unsent.extend(1..500);
+    assert_eq!(kept.window(0), 1);
+    kept.unrouted.extend(1..500);
+    assert!(kept.window(0) >= 500);
+}
