@@ -146,8 +146,9 @@ struct Fact {
 #[derive(Default)]
 struct Facts {
     known: BTreeMap<(u64, u32, Subject), Fact>,
-    /// The last index that each holder of a group and generation has applied since it lost data.
-    applied: BTreeMap<(NodeId, u64, u32), Option<u64>>,
+    /// The term and index of the last entry that each holder of a group and generation has applied
+    /// since it lost data.
+    applied: BTreeMap<(NodeId, u64, u32), Option<(u64, u64)>>,
 }
 
 impl Facts {
@@ -173,7 +174,7 @@ impl Facts {
         };
         let key = (report.group, generation_of(report.member), subject);
         if let Subject::EntryAtIndex(index) = key.2 {
-            self.applied.insert(holder, Some(index));
+            self.applied.insert(holder, Some((term, index)));
         }
         let fact = self.known.entry(key).or_insert(Fact {
             term,
@@ -210,15 +211,20 @@ impl Facts {
         Ok(())
     }
 
-    /// Power cuts alone never change a fact. An entry without witnesses is gone only if a node also
-    /// loses data: later, or earlier without having caught up since.
+    /// Power cuts alone never change a fact. An entry or election without witnesses is gone only if
+    /// a node also loses data: later, or earlier without having caught up since.
     fn note_power_cut(&mut self, node: NodeId) {
         self.known.retain(|(group, generation, subject), fact| {
-            let (false, Subject::EntryAtIndex(index)) = (is_durable(*group as u32), subject) else {
-                return true;
+            let (term, index) = match subject {
+                _ if is_durable(*group as u32) => return true,
+                Subject::EntryAtIndex(index) => (0, *index),
+                Subject::LeaderOfTerm(term) => (*term, 0),
+                _ => return true,
             };
-            let has_caught_up =
-                |holder: &NodeId| self.applied[&(*holder, *group, *generation)] >= Some(*index);
+            let has_caught_up = |holder: &NodeId| {
+                let applied = self.applied[&(*holder, *group, *generation)];
+                applied.is_some_and(|it| it.0 >= term && it.1 >= index)
+            };
             fact.witnesses.remove(&node);
             !fact.witnesses.is_empty() || fact.damaged.iter().all(has_caught_up)
         });
@@ -309,6 +315,28 @@ mod tests {
             facts.note_power_cut(1);
             let is_replaced = facts.add(3, &entry(5, 8)).is_ok();
             assert_eq!(is_replaced, is_lost, "{group} {applied}");
+        }
+    }
+
+    #[test]
+    fn election_is_lost_only_if_the_leader_and_another_holder_lose_their_logs() {
+        for (group, is_damaged, is_lost) in
+            [(544, true, true), (544, false, false), (288, true, false)]
+        {
+            let leader = |term, node| Report {
+                group,
+                term,
+                member: member_of(0, node, 0),
+                ..Report::default()
+            };
+            let mut facts = Facts::default();
+            facts.add(1, &leader(5, 1)).unwrap();
+            facts.add(2, &leader(6, 2)).unwrap();
+            if is_damaged {
+                facts.forget(1);
+            }
+            facts.note_power_cut(2);
+            assert_eq!(facts.add(3, &leader(6, 3)).is_ok(), is_lost, "{group}");
         }
     }
 
