@@ -209,7 +209,8 @@ impl Checker<'_> {
     fn has_reached(&self, id: MessageId, queues: Chain) -> bool {
         let copies = |at| (self.stages(at)).flat_map(move |it| self.ledger.copies_of(id, it));
         let is_undone = |it: &MessageCopy| self.ledger.has_vanished(it);
-        if queues.is_empty() || copies(queues.start).all(is_undone) {
+        // A copy that the queue refused and dead-lettered leaves the message with its source.
+        if queues.is_empty() || copies(queues.start).all(|it| is_undone(it) || it.is_passed_on) {
             return false;
         }
         !(self.faults.is_standalone && queues.flat_map(copies).any(is_undone))
