@@ -3,7 +3,7 @@
 import json
 
 import pytest
-from harness.cluster import ctl, equal_mirrors, name_of, status
+from harness.cluster import balance_leaders, ctl, equal_mirrors, name_of, status
 from harness.servers import serves
 from test_membership import go_on_alone
 from test_nodes import PERSISTENT, bodies, connect, until
@@ -230,6 +230,10 @@ def test_only_replica_without_its_log_is_reported_as_lost_and_its_queue_works_ag
 def lose_last_entry(cluster_of, name):
     """Kills the only holder of two messages, and damages the second. Returns it and the other nodes."""
     cluster = cluster_of({**FEW_GROUPS, "journal.checkpoint_interval_ms": 3_600_000})
+    # A damaged header hides its group, so any group whose term changes across it needs a peer for the repair.
+    # The leaders therefore move first, and every node gets an entry of each new term.
+    balance_leaders(cluster.nodes)
+    equal_mirrors(cluster.nodes)
     connection, channel = opened(cluster.nodes[0])
     channel.queue_declare(name, durable=True, arguments=quorum(1))
     (holder,), outsiders = split(cluster, DURABLE, replicas=1)
