@@ -23,6 +23,9 @@ SETTINGS = {
 }
 # With one group of each class, an operation meets the same leader each time.
 CLUSTER_SETTINGS = {"cluster.queue_groups": 1, "cluster.silence_ms": 5000}
+# A follower restarts its election timer on the first beat after 1.5 leases without a lease offer.
+# A lease is a little shorter than the failure-detection timeout.
+WAKE_S = 1.5 * CLUSTER_SETTINGS["cluster.silence_ms"] / 1000 + 1
 
 
 def wait_until(condition: Callable[[], object]) -> None:
@@ -77,6 +80,16 @@ class Broker:
             self.http("POST", "/users/bulk-delete", {"users": users})
         self.http("PUT", "/vhosts/%2F", {})
         self.client = self.keep(Client(self.port))
+
+    def wake_followers(self) -> None:
+        """Writes to every group until its followers have left the quiet state (docs/internals/quiet.md)."""
+        deadline = time.monotonic() + WAKE_S
+        while self.cluster and time.monotonic() < deadline:
+            for durable in True, False:
+                self.client.call("queue.declare", queue="wake", durable=durable)
+                self.client.call("queue.delete", queue="wake")
+            # The pause lets deferred replication finish, and is too short for a lease offer.
+            time.sleep(0.2)
 
     def keep(self, client: Any) -> Any:
         """Registers a client's socket for `drop_sockets`."""

@@ -34,6 +34,15 @@ class Sweep:
         dimension, fill = self.filled(size)
         return fill if name == "fill" else self.once(name, dimension)
 
+    def control(self, name: str) -> Work:
+        """Measures the smaller size again, in the state that the nodes reach with time and not with size."""
+        dimension, fill = self.filled(self.size // 10)
+        if name in self.fixed:
+            # A follower resets its election timer for each entry, unless it is still quiet.
+            # The larger fill can last long enough to wake it, and that work would pass for a scan.
+            self.measure(self.broker.wake_followers)
+        return fill if name == "fill" else self.once(name, dimension)
+
     def is_excessive(self, name: str, small: Work, large: Work) -> bool:
         return bool(verdict.excess(small, large, self.size, name in self.fixed, self.limits))
 
@@ -67,7 +76,7 @@ class Sweep:
             control = small[name]
             if self.is_excessive(name, control, work):
                 # Work that grew with the node's age, such as its history of rates, is now there at the smaller size too.
-                control = control._replace(functions=control.functions | self.afresh(name, tenth).functions)
+                control = control._replace(functions=control.functions | self.control(name).functions)
             print(f"{name:24} {control.functions.total():15,} {work.functions.total():15,}   slice {work.longest.instructions:13,}")
             if lines := verdict.faults(control, work, self.size, name in self.fixed, self.limits):
                 yield f"{name} " + "\n".join(lines)
