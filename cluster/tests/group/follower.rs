@@ -7,7 +7,7 @@ use leveret_cluster::raft::rpc;
 use leveret_cluster::raft::types::{Body, Entry, LogId, SnapshotMeta, Types, Vote, log_id};
 use leveret_storage::Wait;
 use openraft::entry::RaftEntry;
-use openraft::raft::{AppendEntriesRequest, VoteRequest};
+use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
 
 use super::*;
 
@@ -217,6 +217,17 @@ async fn transfer_vote_from_the_network_overrides_the_lease() {
     let (_, request) = rpc::decode_vote(&bytes).expect("a request");
     let response = group(&cluster).vote(request).await.expect("a reply");
     assert!(response.vote_granted);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restarted_follower_accepts_a_transfer_before_its_first_heartbeat() {
+    let mut cluster = follower().await;
+    let disk = cluster.kill(1).await;
+    cluster.start(1, disk).await;
+    let request = TransferLeaderRequest::new(leader(), member_id(1, 0), Some(log_id(1, 1)));
+    let mut reply = Inbound::transfer_leader(&**group(&cluster), request);
+    let reply = until("a reply", || (&mut reply).now_or_never()).await;
+    reply.expect("the group runs").expect("accepted");
 }
 
 /// Only the old leader can win, as when the remaining follower has a shorter log.

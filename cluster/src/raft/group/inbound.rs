@@ -203,8 +203,27 @@ impl<R: AsyncRuntime, M: Machine> Inbound<R> for RaftGroup<R, M> {
             return refused::<R, _, _>();
         }
         self.elections.leadership_ended(*request.from_leader());
+        // After a restart, openraft counts no entry as flushed until a heartbeat names it, and a
+        // leader sends none during a transfer. The request proves as much as a heartbeat does.
+        let (vote, last) = (*request.from_leader(), request.last_log_id().copied());
+        let has_log = self.log.with_index(|log| (log.vote(), log.last())) == (Some(vote), last);
+        let heartbeat = (is_target && has_log).then(|| AppendEntriesRequest {
+            vote,
+            prev_log_id: last,
+            entries: Vec::new(),
+            leader_commit: None,
+        });
         let raft = self.raft.clone();
-        Box::pin(async move { raft.handle_transfer_leader(request).await })
+        Box::pin(async move {
+            let flushed = raft.watch_log_progress().get();
+            if let Some(heartbeat) = heartbeat
+                && flushed.is_none_or(|flushed| flushed.last_log_id.is_none())
+            {
+                // If it is refused, so is the transfer.
+                let _ = raft.append_entries(heartbeat).await;
+            }
+            raft.handle_transfer_leader(request).await
+        })
     }
 
     fn sink(&self) -> Asked<Box<dyn SnapshotSink>, Fatal<Types<R>>> {
