@@ -305,6 +305,19 @@ def test_copy_from_before_growth_serves_no_client_while_its_cluster_runs(make, o
     assert waiting(cluster.nodes[1]) == [b"before", b"between", b"after"]
 
 
+def test_damaged_only_voter_listens_for_its_cluster_before_it_elects_itself(make):
+    """Damage may have removed the other voters from its log."""
+    cluster = make(1)
+    cluster.start()
+    node = cluster.nodes[0]
+    node.stop()
+    (node.data_dir / "cluster" / "progress").write_bytes(b"damaged")
+    node.settings |= {"log.default.level": "debug", "log.console.level": "debug"}
+    node.start()
+    log = node.log().rpartition("starting Leveret")[2]
+    assert log.index("this node may lack data") < log.index("new candidate")
+
+
 def test_lone_copy_of_a_forgotten_node_stops_if_its_list_names_a_member(make):
     cluster = grow_after_a_copy(make, "listed", 2)
     first, second = cluster.nodes

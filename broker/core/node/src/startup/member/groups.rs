@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures_util::future::{join_all, try_join_all};
 use leveret_cluster::peers::Peers;
 use leveret_cluster::raft::network::{Network, NetworkConfig, RaftService};
-use leveret_cluster::raft::node::{NodeGroup, start_group};
+use leveret_cluster::raft::node::{NodeGroup, start_group_electing};
 use leveret_cluster::raft::types::generation_of;
 use leveret_cluster::{METADATA_GROUP, Recovered, is_placed};
 
@@ -53,7 +53,9 @@ pub(crate) async fn start(
 ) -> Result<(), String> {
     let groups = cluster.raft_groups();
     let me = groups.own_member(METADATA_GROUP, 0);
-    let metadata = start_group(
+    // An only voter would elect itself at once, even if damage has removed the others from its log.
+    let metadata = start_group_electing(
+        !cluster.repair().guards_elections(),
         group_config(node.base(), METADATA_GROUP, me),
         Arc::clone(node.store()),
         recovered.take_raft(METADATA_GROUP),
