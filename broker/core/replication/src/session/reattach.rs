@@ -37,6 +37,20 @@ impl Session {
         has_led
     }
 
+    /// Marks the consumers' unwritten deliveries as redelivered if the last leader was on the
+    /// unreachable `node`. That leader may still run and give the messages to other consumers,
+    /// while a majority renews this node's delivery lease. Its successor would not know of that.
+    pub fn mark_deliveries_from(&self, node: u64) {
+        let inner = self.inner.lock();
+        if inner.last_leader.is_some_and(|leader| leader.node == node) {
+            for consumer in inner.consumers.iter().flatten() {
+                if consumer.spec.no_ack || !consumer.held.is_empty() {
+                    consumer.spec.link.mark_redelivered();
+                }
+            }
+        }
+    }
+
     fn reattach<'a>(&'a self, mut inner: MutexGuard<'a, SessionState>, leader: Option<Leader>) {
         if inner.leader == leader {
             return;

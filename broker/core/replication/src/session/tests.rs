@@ -17,7 +17,11 @@ const LEADER: Leader = Leader {
 const QUEUE: QueueId = 7;
 
 /// A connection that always has credit, and discards its deliveries.
-struct Unlimited;
+#[derive(Default)]
+struct Unlimited {
+    /// How often its deliveries were marked as redelivered.
+    marks: AtomicU64,
+}
 
 impl leveret_queue::Link for Unlimited {
     fn room(&self) -> usize {
@@ -33,6 +37,10 @@ impl leveret_queue::Link for Unlimited {
     }
 
     fn cancelled(&self, _: u64) {}
+
+    fn mark_redelivered(&self) {
+        self.marks.fetch_add(1, Ordering::Relaxed);
+    }
 }
 
 /// Stores the first answer to a request.
@@ -362,7 +370,7 @@ fn oversized_delivery_does_not_inflate_credit_after_reattach() {
 fn credit_for_small_messages_is_batched() {
     const BYTES: u32 = CREDIT_MIN_BYTES / 4;
     let (session, sent) = with_leader();
-    let link = Arc::new(Unlimited);
+    let link = Arc::new(Unlimited::default());
     let slot = consumes_as(&session, &sent, ConsumerSpec::new(link, 1));
     for number in 1..=8 {
         delivers(&session, slot, (number, number), BYTES);
@@ -551,4 +559,17 @@ fn sending_thread_hands_over_after_its_limit() {
         session.resume_sending();
     }
     assert_eq!(session.inner.lock().send_queue.len(), 0);
+}
+
+#[test]
+fn deliveries_of_an_unreachable_leader_are_marked_as_redelivered() {
+    let (session, sent) = with_leader();
+    let link = Arc::new(Unlimited::default());
+    let slot = consumes_as(&session, &sent, ConsumerSpec::new(link.clone(), 1));
+    delivers(&session, slot, (1, 11), 10);
+    session.clear_leader_on(LEADER.node);
+    session.mark_deliveries_from(LEADER.node + 1);
+    assert_eq!(link.marks.load(Ordering::Relaxed), 0);
+    session.mark_deliveries_from(LEADER.node);
+    assert_eq!(link.marks.load(Ordering::Relaxed), 1);
 }

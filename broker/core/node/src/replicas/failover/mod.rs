@@ -109,6 +109,9 @@ impl Failover {
                     );
                     self.leadership.elect_after_timeout(&peers);
                     self.handle_peer_lost(node);
+                    for mirrored in self.groups.all_groups() {
+                        mirrored.session.mark_deliveries_from(node);
+                    }
                     self.log_failover_start(node, PeerState::Silent);
                 }
                 PeerEvent::Gone { node, .. } => {
