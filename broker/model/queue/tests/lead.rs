@@ -1256,6 +1256,25 @@ fn requeue_that_is_resent_to_a_new_leader_counts_once() {
 }
 
 #[test]
+fn late_requeue_of_a_message_that_has_returned_does_not_count() {
+    let mut group = Group::new(Settings {
+        delivery_limit: Some(2),
+        count_deliveries: true,
+        ..Settings::default()
+    });
+    group.publish(1..2);
+    let link = FakeLink::new(1 << 20);
+    for _ in 0..2 {
+        let slot = group.consume(windowed(&link, 1, 1));
+        group.call(|m, now, s, e| m.release(Q, slot, now, s, e));
+    }
+    group.settle(None, (1, 1, 1), Settle::Requeue);
+    group.consume(windowed(&link, 1, 1));
+    let counts = Vec::from_iter(link.take().iter().map(|d| d.delivery_count));
+    assert_eq!(counts, [None, Some(1), Some(2)]);
+}
+
+#[test]
 fn delivery_count_means_what_it_did_while_an_older_release_may_lead() {
     let mut group = Group::new(Settings {
         delivery_limit: Some(5),

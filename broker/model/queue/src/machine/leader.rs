@@ -300,12 +300,12 @@ impl Machine {
                     queue.take_held_seqs(slot, SeqRange { number, ..*item }, ctx, taken);
                 }
                 if taken.len() - before < item.count as usize {
-                    let held = taken.len();
-                    let result = queue.take_waiting(item.first, item.count, ctx, taken);
-                    if how == Settle::Requeue {
+                    let (held, is_requeue) = (taken.len(), how == Settle::Requeue);
+                    let result = queue.take_waiting(item.first, item.count, is_requeue, ctx, taken);
+                    if is_requeue {
                         // The delivery of a claimable message was already counted as lost. That of
                         // a mover was not, so its count can end one too low.
-                        for hot in taken.iter_mut().skip(held).filter(|hot| hot.claimable) {
+                        for hot in taken.iter_mut().skip(held) {
                             queue.uncount_delivery(hot, ctx);
                         }
                     }

@@ -272,10 +272,12 @@ impl Queue {
     }
 
     /// Takes ready messages by sequence number, regardless of which consumer had them before.
+    /// A requeue takes only claimable ones, because the return of any other was already counted.
     pub fn take_waiting(
         &mut self,
         first: Seq,
         count: u32,
+        is_requeue: bool,
         ctx: &mut Ctx<'_>,
         out: &mut Vec<Hot>,
     ) -> Result<(), StoreError> {
@@ -286,11 +288,17 @@ impl Queue {
         self.finish_requeue(ctx);
         let end = first.saturating_add(u64::from(count));
         let before = out.len();
-        if let Some(parked) = &mut self.parked {
+        if !is_requeue && let Some(parked) = &mut self.parked {
             parked.take(first..end, out);
         }
         let (ready, refill, _) = self.refill(ctx.store);
-        let result = ready.take(&refill, first, end, &|_| true, out);
+        let result = ready.take(
+            &refill,
+            first,
+            end,
+            &|hot| !is_requeue || hot.claimable,
+            out,
+        );
         for hot in out.iter().skip(before) {
             // Count the message as unacked, so that it is settled like a held one.
             self.unacked += 1;
