@@ -252,6 +252,12 @@ impl Ledger {
         self.lifetimes.iter().filter(move |it| it.stage == stage)
     }
 
+    /// The body bytes of all copies that were ever stored. A snapshot keeps those that leave later.
+    pub(crate) fn stored_bytes(&self) -> u64 {
+        let stored = self.copies.iter().filter(|it| it.stored_ms.is_some());
+        stored.map(|it| it.body_bytes).sum()
+    }
+
     /// Whether the queue was created again after its deletion at `deleted_ms`.
     pub(crate) fn is_declared_since(&self, stage: Stage, deleted_ms: u64) -> bool {
         let mut later =
