@@ -406,6 +406,11 @@ impl Store for BodyStore {
         counts
     }
 
+    fn marks_hand_on(&self) -> bool {
+        let store = self.index.store();
+        store.is_none_or(|it| it.data_version() >= V7)
+    }
+
     fn keeps_amendments(&self) -> bool {
         let store = self.index.store();
         store.is_none_or(|it| it.data_version() >= V7)

@@ -220,6 +220,11 @@ pub trait Store: Send + Sync {
         false
     }
 
+    /// Whether every node marks its dead letters and due messages with a [`crate::HandOn`].
+    fn marks_hand_on(&self) -> bool {
+        true
+    }
+
     /// Reports that a queue has dropped a consumer's annotations, because they exceed a limit.
     fn annotations_dropped(&self, _queue: QueueId) {}
 

@@ -136,6 +136,10 @@ impl Store for Bounded<'_> {
         self.store.counts_deliveries_ahead()
     }
 
+    fn marks_hand_on(&self) -> bool {
+        self.store.marks_hand_on()
+    }
+
     fn keeps_amendments(&self) -> bool {
         self.store.keeps_amendments()
     }

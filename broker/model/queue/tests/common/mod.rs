@@ -291,6 +291,10 @@ impl Store for FakeStore {
         self.has_full_indexes.load(Ordering::SeqCst)
     }
 
+    fn marks_hand_on(&self) -> bool {
+        !self.has_old_peers.load(Ordering::Relaxed)
+    }
+
     fn counts_deliveries_ahead(&self) -> bool {
         !self.has_old_peers.load(Ordering::SeqCst)
     }

@@ -95,6 +95,31 @@ fn unmarked_dead_letters_are_passed_on_up_to_the_bound() {
     assert_eq!(sender.node.machine.queue(Q).unwrap().dead_letters(), 32);
 }
 
+/// Below cluster version 7, a due message looks like a publish, and its source does not retry it.
+#[test]
+fn closed_queue_passes_on_only_below_version_7() {
+    for is_old in [false, true] {
+        let expiring = Settings {
+            expires_ms: Some(1000),
+            ..passing_on(0)
+        };
+        let mut sender = Sender::new([Q], expiring);
+        let store = &sender.node.store;
+        store.has_old_peers.store(is_old, Ordering::Relaxed);
+        sender.tick(1000);
+        assert!(sender.has_ended);
+        assert!(offer(&mut sender, Some(HandOn::WhenRoom)));
+        sender.publish(Q, 0..1, 8);
+        assert_eq!(sender.under_way.len(), usize::from(is_old));
+        let may_delete = |it: &mut Sender| it.node.call(|m, now, s, e| m.close(Q, now, s, e)).0;
+        if is_old {
+            assert!(!may_delete(&mut sender));
+            sender.arrive();
+        }
+        assert!(may_delete(&mut sender));
+    }
+}
+
 #[test]
 fn ending_queue_polls_rarely_and_ends_with_its_last_letter() {
     let expiring = Settings {

@@ -24,10 +24,13 @@ impl Queue {
         let has_source = hand_on.is_some() || has_deaths;
         let is_kept = matches!(hand_on, Some(HandOn::WhenRoom | HandOn::AtLeastOnce));
         let letters = self.dead.as_ref().map_or(0, |it| it.len() + it.admitted);
+        // Below cluster version 7, a source takes any refusal to mean that the message was passed
+        // on, and settles it. A closed queue must therefore still pass it on.
+        let may_refuse = || hand_on.is_some() || store.marks_hand_on();
         self.settings.overflow == Overflow::RejectPublishDlx
             && self.settings.dead_letter
             && (self.settings.durable || !is_kept)
-            && !self.is_closed()
+            && !(self.is_closed() && may_refuse())
             && !(has_source && letters >= BACKLOG_FACTOR * queue_max(store).0 as u64)
     }
 
