@@ -35,7 +35,8 @@ def trio(pytestconfig, tmp_path_factory):
     if kind(pytestconfig) != "leveret" or pytestconfig.getoption("--broker"):
         pytest.skip("a cluster is made of the leveret binary")
     # The tests of alarms here are those of the cluster-wide alarm; test_sick_node.py has the default.
-    settings = {"cluster.alarm_scope": "cluster"}
+    # By default, a node leads its own clients' temporary queues. These tests also need some that other nodes lead.
+    settings = {"cluster.alarm_scope": "cluster", "queue_leader_locator": "balanced"}
     made = Cluster(pytestconfig.getoption("--binary"), tmp_path_factory.mktemp("semantics") / "cluster", **settings)
     try:
         yield made.start()
