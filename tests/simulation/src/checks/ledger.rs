@@ -4,7 +4,7 @@
 //! removal. It reads no setting or counter of the broker. [`super::removals`] judges the reasons.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use leveret_protocol::PropertiesRef;
 use leveret_queue::account::Reason;
@@ -296,7 +296,8 @@ impl Ledger {
     }
 
     /// A copy that `node` removed or brought back on its lone copy is stored only if the newest leader
-    /// among the other nodes still has it. The numbers that `node` reused name the cluster's copies.
+    /// among the other nodes still has it. If none of them has led its queue, the removal is undone.
+    /// The numbers that `node` reused name the cluster's copies.
     pub(super) fn set_lone_copy_aside(&mut self, node: NodeId) {
         for (seq, of_cluster, own) in self.reused_alone.drain(..).rev() {
             let numbers = &mut self.lifetimes[self.copies[own].lifetime].copies;
@@ -309,6 +310,7 @@ impl Ledger {
             self.copies[id].left_ms.get_or_insert(left_ms);
             changed.push(id);
         }
+        let had_left = BTreeSet::from_iter(changed.iter().copied());
         for removal in self.removals.iter().filter(|it| it.is_on_lone_copy) {
             if let Step::Left(id) = removal.step {
                 changed.push(id);
@@ -320,7 +322,8 @@ impl Ledger {
                 *other != node && self.ids.get(queue) == Some(&copy.lifetime)
             });
             let newest = others.map(|it| it.1).max_by_key(|it| it.number);
-            if newest.is_some_and(|it| it.live.values().any(|it| it.0 == id)) {
+            let has_it = newest.map(|it| it.live.values().any(|it| it.0 == id));
+            if has_it.unwrap_or(!had_left.contains(&id)) {
                 copy.left_ms = None;
             }
         }

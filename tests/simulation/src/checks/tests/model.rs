@@ -238,6 +238,18 @@ fn message_that_only_a_lone_copy_brought_back_is_not_stored() {
 }
 
 #[test]
+fn removal_on_a_lone_copy_is_undone_if_no_other_node_has_led() {
+    let mut run = Run::filled(&[], 1, Rules::default());
+    crate::checks::raft::set_lone_copy(Some(1));
+    run.leave(100, 0, Reason::Moved);
+    run.ledger.set_lone_copy_aside(1);
+    crate::checks::raft::set_lone_copy(None);
+    assert!(run.ledger.is_stored(&run.ledger.copies[0]));
+    run.event(200, 0, Event::Began);
+    assert!(run.ledger.has_vanished(&run.ledger.copies[0]));
+}
+
+#[test]
 fn number_that_a_lone_copy_used_again_names_the_message_of_the_cluster() {
     let mut run = Run::filled(&[], 1, Rules::default());
     crate::checks::raft::set_lone_copy(Some(1));
