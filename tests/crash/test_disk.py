@@ -2,6 +2,7 @@
 
 import os
 import re
+import select
 import shutil
 import subprocess
 import threading
@@ -203,6 +204,37 @@ def test_each_commit_waits_for_its_own_sync(launch, tmp_path):
         channel.call("tx.commit")
     assert trace.read_text().count("fdatasync(") - before >= commits
     wire.close()
+    server.close()
+
+
+def test_repeated_change_waits_for_the_sync_of_the_first(launch, tmp_path):
+    """Two clients make the same change at once, so one of them finds it already made."""
+    if not have("strace"):
+        missing_tool("strace is not installed")
+    server, trace = launch("repeat"), tmp_path / "trace"
+    server.start(prefix=["strace", "-f", "-qq", "-o", str(trace), "-e", "trace=fdatasync", "-e", "inject=fdatasync:delay_enter=100000"])
+    channels = [Wire.opened(address(server)).channel() for _ in range(2)]
+    changes = {
+        "exchange.declare": {"exchange": "x", "type": "direct", "durable": True},
+        "queue.declare": {"queue": "q", "durable": True},
+        "queue.bind": {"queue": "q", "exchange": "x"},
+        "queue.unbind": {"queue": "q", "exchange": "x"},
+        "queue.delete": {"queue": "q"},
+        "exchange.delete": {"exchange": "x"},
+    }
+    early = []
+    for method, fields in changes.items():
+        syncs = trace.read_text().count("= 0")
+        for channel in channels:
+            channel.send(method, **fields)
+        select.select([channel.wire.sock for channel in channels], [], [], 60)
+        if trace.read_text().count("= 0") == syncs:
+            early.append(method)
+        for channel in channels:
+            channel.expect(f"{method}-ok")
+    assert not early
+    for channel in channels:
+        channel.wire.close()
     server.close()
 
 

@@ -227,7 +227,7 @@ impl Request {
         }
         match self.arguments.clone() {
             Some(arguments) => client.unbind(BindingSpec { arguments, ..spec }),
-            None => Ok(None),
+            None => Ok(client.unsynced_change()),
         }
     }
 }

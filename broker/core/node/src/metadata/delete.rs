@@ -37,7 +37,7 @@ impl MetadataLog {
         check: impl FnOnce(u64, u32) -> Result<(), Refusal>,
     ) -> Result<(u64, Option<Location>), Refusal> {
         let Some((_, command)) = self.queues.delete_command(queue.id.0) else {
-            return Ok((0, None));
+            return Ok((0, self.unsynced_change()));
         };
         let mut messages = 0;
         let (_, at) = self.propose_if(&command, || {

@@ -2,11 +2,13 @@
 //!
 //! A command is applied and journaled under the metadata lock. Queue machines are updated under the
 //! same lock, so they change in command order. A command on durable objects is answered once its
-//! record is durable.
+//! record is durable. One that finds its change already made waits for the earlier record.
 //!
 //! Commands on transient objects are journaled too, without an fsync, because later commands may
 //! depend on them. Startup drops transient objects and journals a restart marker, so that the next
 //! replay drops them at the same point.
+
+use std::sync::atomic::Ordering;
 
 use leveret_cluster::reclaim::{Live, Reclaim, ReclaimError, Snapshot};
 use leveret_cluster::{GroupId, METADATA_GROUP};
@@ -54,6 +56,8 @@ impl MetadataLog {
         let outcome = topology.apply(index, command)?;
         if outcome.changed {
             self.set_version_after(command, &outcome, &topology);
+            let may_be_unsynced = &self.base.topology.may_be_unsynced;
+            may_be_unsynced.fetch_or(durable, Ordering::Release);
         }
         // Keep the topology locked until new queues have their machines, so that no publish is
         // routed to them earlier.
@@ -63,6 +67,7 @@ impl MetadataLog {
             metadata.next_index += 1;
             let logged = metadata.log(index, command, durable)?;
             at = durable.then_some(logged);
+            metadata.last_durable_change = at.or(metadata.last_durable_change);
         }
         self.follow(&outcome, &mut follow_up, now_ms);
         drop(topology_guard);
@@ -71,7 +76,36 @@ impl MetadataLog {
         drop(metadata);
         self.queues.run_follow_up(follow_up, now_ms);
         self.close_affected_connections(command, &outcome);
+        if !outcome.changed {
+            at = self.unsynced_change_for(command);
+        }
         Ok((outcome, at))
+    }
+
+    /// The record of a standalone node's last durable change, if it still awaits its fsync. A reply
+    /// that changes nothing waits for it, because another client may just have made the same change.
+    /// The caller must not hold the topology's lock.
+    pub(crate) fn unsynced_change(&self) -> Option<Location> {
+        let may_be_unsynced = &self.base.topology.may_be_unsynced;
+        if !may_be_unsynced.load(Ordering::Acquire) {
+            return None;
+        }
+        let metadata = self.base.topology.lock_metadata();
+        let last = metadata.last_durable_change;
+        let unsynced = last.filter(|at| *at >= self.base.durable());
+        may_be_unsynced.store(unsynced.is_some(), Ordering::Release);
+        unsynced
+    }
+
+    /// Like [`Self::unsynced_change`], unless `command` concerns only transient objects. An object
+    /// that is already gone may have been durable.
+    pub(crate) fn unsynced_change_for(&self, command: &Command) -> Option<Location> {
+        let removes = matches!(
+            command,
+            Command::DeleteExchange(_) | Command::DeleteQueue(_) | Command::Unbind(_)
+        );
+        let unsynced = self.unsynced_change();
+        unsynced.filter(|_| removes || command.is_durable(&self.base.topology()))
     }
 
     /// Like [`Self::propose`], but refuses to create an object on a full disk. The journal's last

@@ -170,6 +170,11 @@ impl ClientSession {
         self.propose_if(exists, Command::Unbind(change))
     }
 
+    /// The journal record that a reply must wait for if its change was already made.
+    pub fn unsynced_change(&self) -> Option<Location> {
+        self.parts.metadata.unsynced_change()
+    }
+
     pub(super) fn binding(&self, spec: BindingSpec) -> ChangeBinding {
         ChangeBinding {
             vhost: self.session.vhost.clone(),
@@ -308,7 +313,9 @@ impl ClientSession {
                     self.warn_not_durable(found.resource());
                 }
                 self.await_propagation(Some(found.id.0))?;
-                return Ok((Some(found), None));
+                let survives = found.durable && declare.exclusive_owner.is_none();
+                let at = survives.then(|| self.parts.metadata.unsynced_change());
+                return Ok((Some(found), at.flatten()));
             }
             self.check_queue_share(1)?;
         }
@@ -395,10 +402,11 @@ impl ClientSession {
 
     /// Proposes a command if it `is_needed`, and else waits until every node has the present state.
     fn propose_if(&mut self, is_needed: bool, command: Command) -> Result<Option<Location>, Fault> {
-        match is_needed {
-            true => Ok(self.propose_for_outcome(|| command)?.1),
-            false => self.await_propagation(None).map(|()| None),
+        if is_needed {
+            return Ok(self.propose_for_outcome(|| command)?.1);
         }
+        self.await_propagation(None)?;
+        Ok(self.parts.metadata.unsynced_change_for(&command))
     }
 
     /// Proposes a metadata command. Returns its outcome and the journal record that must be durable
@@ -499,7 +507,7 @@ impl ClientSession {
             })?;
             if found.is_none() {
                 self.await_propagation(None)?;
-                return Ok((0, None));
+                return Ok((0, self.parts.metadata.unsynced_change()));
             }
         }
         let resource = Resource::queue(&vhost, &queue);

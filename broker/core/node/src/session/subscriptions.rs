@@ -126,7 +126,7 @@ impl ClientSession {
             if !self.check_changes(changes.range(..count))? {
                 self.await_propagation(None)?;
                 changes.drain(..count);
-                return Ok(None);
+                return Ok(self.parts.metadata.unsynced_change());
             }
             let (vhost, id, now_ms) = (&self.session.vhost, self.stored_id(), self.queue_time_ms());
             commands.extend(changes.range(..count).map(|change| {

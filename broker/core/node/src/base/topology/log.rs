@@ -17,6 +17,8 @@ const RESTARTED: u8 = 2;
 pub struct Metadata {
     pub(crate) log: GroupLog,
     pub(crate) next_index: u64,
+    /// The record of the last change that survives a restart.
+    pub(crate) last_durable_change: Option<Location>,
 }
 
 impl Metadata {
@@ -25,6 +27,7 @@ impl Metadata {
         Metadata {
             log,
             next_index: next_index.max(1),
+            last_durable_change: None,
         }
     }
 

@@ -6,7 +6,7 @@ pub(crate) mod log;
 mod settings;
 mod shovels;
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use leveret_cluster::GroupId;
 use leveret_host::sync::WaitMutex;
@@ -58,6 +58,9 @@ pub(crate) struct SharedTopology {
     /// replaced by a snapshot.
     version_epoch: AtomicU64,
     latest_command: AtomicU64,
+    /// A standalone node's topology may show a change that awaits its fsync. It is written under the
+    /// metadata lock, and saves most redeclares that lock.
+    pub(crate) may_be_unsynced: AtomicBool,
     /// Notifies all waiters of each command, under the metadata lock.
     pub(crate) changed: tokio::sync::Notify,
     /// Notifies one waiter that a virtual host may have got the limit `max-bytes`.
@@ -74,6 +77,7 @@ impl SharedTopology {
             version: AtomicU64::new(1),
             version_epoch: AtomicU64::new(0),
             latest_command: AtomicU64::new(0),
+            may_be_unsynced: AtomicBool::new(false),
             changed: Default::default(),
             vhost_limits_changed: Default::default(),
         }

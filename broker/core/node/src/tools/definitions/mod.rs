@@ -254,10 +254,12 @@ impl Definitions {
             import.add(step)?;
         }
         import.flush()?;
-        // A skipped object may come from another client's command that has not reached all nodes.
+        // A skipped object may come from another client's command that has not reached all nodes,
+        // or the disk.
         self.metadata
             .wait_for_propagation()
             .map_err(ImportError::NotPropagated)?;
+        import.imported.durable = import.imported.durable.max(self.metadata.unsynced_change());
         let (objects, changed) = (import.imported.count, import.changed);
         leveret_audit::note(&format!("objects={objects} changed={changed}"));
         let (imported, mut warnings) = (import.imported, import.warnings);

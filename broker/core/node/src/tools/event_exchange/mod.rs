@@ -80,7 +80,7 @@ impl EventExchange {
     pub fn disable(&self) -> Result<Option<Location>, Refusal> {
         self.is_due.store(false, Ordering::Relaxed);
         if !self.base.events.is_on() {
-            return Ok(None);
+            return Ok(self.metadata.unsynced_change());
         }
         let delete = Command::DeleteExchange(DeleteExchange {
             vhost: self.base.events.vhost.clone(),
