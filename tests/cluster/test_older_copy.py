@@ -221,6 +221,28 @@ def test_sessions_continue_when_the_only_replica_goes_back(make, durable):
     assert "its only replica is an older copy" in ctl(others[0], "check_damage", code=69)
 
 
+def test_copy_has_caught_up_only_when_its_disk_records_that(make):
+    cluster = make(3).start()
+    restored, *others = cluster.nodes
+    declare(restored)
+    take_copy(restored)
+    restart_witnessed(restored, others)
+    put_back(restored)
+    # A folder in the place of the temporary file makes each write of the record fail.
+    obstacle = restored.data_dir / "cluster" / "progress-new"
+    obstacle.unlink(missing_ok=True)
+    obstacle.mkdir()
+    publish(restored.start(), b"before")
+    assert f"{name_of(restored)}: behind" in ctl(restored, "check_mirrors", "--timeout", "3", code=75)
+    assert RECOVERED not in restored.log()
+    obstacle.rmdir()
+    equal_mirrors(cluster.nodes)
+    restored.kill()
+    others[0].kill()
+    publish(restored.start(), b"after")
+    assert waiting(restored) == [b"before", b"after"]
+
+
 def test_sessions_continue_with_a_copy_that_no_peer_recognises(make):
     cluster = make(3).start()
     declare(cluster.nodes[0], replicas(1))

@@ -115,6 +115,12 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         self.standing.get().is_some_and(|s| s.is_restricted(key))
     }
 
+    /// [`Standing::would_restart_recovering`] for this member's node.
+    pub fn would_restart_recovering(&self) -> bool {
+        let standing = self.standing.get();
+        standing.is_some_and(|s| s.would_restart_recovering())
+    }
+
     /// Whether this member may start an election.
     pub(crate) fn may_campaign(&self) -> bool {
         let (key, standing) = ((self.group(), self.member()), self.standing.get());

@@ -64,6 +64,10 @@ struct State {
     progress: Progress,
     /// The content of the file, once this process has written it.
     saved: Option<Progress>,
+    /// The number of recoveries that this process has finished.
+    finished: u64,
+    /// That number for the content of the file.
+    saved_finished: u64,
     /// The peers that have said what they remember of this node.
     status_received: BTreeSet<NodeId>,
     /// Without `awaits_peers`: whether each peer kept marks when it sent its first request.
@@ -81,6 +85,15 @@ struct State {
 }
 
 impl State {
+    fn has_unsaved_finish(&self) -> bool {
+        self.saved_finished < self.finished
+    }
+
+    /// Whether the file says that the node is recovering, and no write in flight can undo that.
+    fn is_recovery_saved(&self) -> bool {
+        self.saved.as_ref().is_some_and(|saved| saved.is_recovering) && !self.has_unsaved_finish()
+    }
+
     fn action(&self, key: Key, peer: Peer, is_confirmed: bool) -> Action {
         let log = match self.floors.get(&key) {
             _ if !self.progress.is_recovering => Log::Whole,
@@ -111,7 +124,7 @@ pub struct Standing {
 }
 
 /// Changes of a [`Standing`] that are not on disk yet.
-pub struct Unsaved(Arc<Standing>, Progress);
+pub struct Unsaved(Arc<Standing>, Progress, u64);
 
 impl Unsaved {
     /// Writes the changes durably. Blocks. Call it for one value at a time.
@@ -119,9 +132,11 @@ impl Unsaved {
     /// # Errors
     /// The file cannot be written.
     pub fn save(self) -> io::Result<()> {
-        let Unsaved(standing, progress) = self;
+        let Unsaved(standing, progress, finished) = self;
         progress.write(&*standing.disk, &standing.dir)?;
-        standing.state.write().saved = Some(progress);
+        let mut state = standing.state.write();
+        state.saved = Some(progress);
+        state.saved_finished = finished;
         Ok(())
     }
 }
@@ -268,6 +283,13 @@ impl Standing {
         self.state.read().progress.is_recovering
     }
 
+    /// Whether this node is recovering, or would be after a restart because the end of its
+    /// recovery is not on disk yet.
+    pub fn would_restart_recovering(&self) -> bool {
+        let state = self.state.read();
+        state.progress.is_recovering || state.has_unsaved_finish()
+    }
+
     /// Whether this node is recovering because a peer remembers more than its disk has.
     pub fn is_older_copy(&self) -> bool {
         self.state.read().is_older_copy
@@ -323,8 +345,7 @@ impl Standing {
         let mut state = self.state.write();
         state.progress.is_recovering = true;
         state.caught_up_at = None;
-        let saved = state.saved.as_ref();
-        saved.is_some_and(|saved| saved.is_recovering)
+        state.is_recovery_saved()
     }
 
     /// Whether this node once made durable what its disk does not have, according to a peer's `mark`.
@@ -343,8 +364,8 @@ impl Standing {
     /// The changes that must be written. Call only after all groups have started.
     pub fn unsaved(self: &Arc<Self>) -> Option<Unsaved> {
         let state = self.state.read();
-        let is_saved = state.saved.as_ref() == Some(&state.progress);
-        (!is_saved).then(|| Unsaved(Arc::clone(self), state.progress.clone()))
+        let is_saved = state.saved.as_ref() == Some(&state.progress) && !state.has_unsaved_finish();
+        (!is_saved).then(|| Unsaved(Arc::clone(self), state.progress.clone(), state.finished))
     }
 
     /// The mark to send to `peer`. It replaces what the peer remembers, so there is none until the
@@ -354,8 +375,10 @@ impl Standing {
             // After a restart, the old mark must show again that the held members have gone back.
             return None;
         }
-        let saved = state.saved.as_ref()?;
-        let is_recorded = saved.is_recovering || !state.progress.is_recovering;
+        let is_recorded = match state.progress.is_recovering {
+            true => state.is_recovery_saved(),
+            false => state.saved.is_some(),
+        };
         (is_recorded && state.status_received.contains(&peer)).then_some(Mark {
             disk: state.progress.disk,
             boot: self.boot,
@@ -501,6 +524,7 @@ impl Standing {
             return false;
         }
         state.progress.is_recovering = false;
+        state.finished += 1;
         state.progress.unknown_tails.clear();
         state.is_older_copy = false;
         // This recovery covers all that earlier boots lost, whichever peer remembers it.

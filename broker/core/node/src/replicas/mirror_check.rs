@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use leveret_cluster::raft::types::{Payload, node_of};
+use leveret_cluster::version::V3;
 use leveret_cluster::{GroupId, METADATA_GROUP, is_placed};
 use leveret_replication::digests::{CheckId, RecentDigests, ReplicaDigest};
 use leveret_replication::session::Leader;
@@ -56,7 +57,8 @@ type CheckResponse = BTreeMap<GroupId, ReplicaDigest>;
 pub enum ReplicaCheck {
     /// The replica applied the check and recorded this digest.
     Seen(ReplicaDigest),
-    /// The node responded, but the replica did not apply the check in time.
+    /// The node responded, but the replica did not apply the check in time, or the node is still
+    /// recovering from a loss of data.
     Behind,
     /// The node did not respond or is unreachable.
     Silent,
@@ -184,6 +186,14 @@ impl MirrorCheck {
         Some(leader)
     }
 
+    /// Whether this node has lost data, and has yet to record that it has caught up. Until then,
+    /// it needs all other nodes after a restart. Older data versions have no such record.
+    fn is_catching_up(&self) -> bool {
+        let raft = self.groups.metadata_raft();
+        raft.is_some_and(|raft| raft.would_restart_recovering())
+            && self.base.store().data_version() >= V3
+    }
+
     /// Runs a check on this node. Returns the digests of the replicas that applied it in time.
     fn run_check(&self, request: &CheckRequest) -> CheckResponse {
         let within = Duration::from_millis(request.within_ms).min(TIMEOUT_MAX);
@@ -211,7 +221,13 @@ impl MirrorCheck {
                 }
             }
             let all = groups.iter().all(|g| answer.contains_key(g));
-            if all || leveret_host::now() >= until {
+            // An operator takes a passed check as permission to stop the next node.
+            let is_catching_up = self.is_catching_up();
+            if (all && !is_catching_up) || leveret_host::now() >= until {
+                if is_catching_up {
+                    // The first is the metadata group, unless that passed in an earlier round.
+                    answer.pop_first();
+                }
                 return answer;
             }
             leveret_host::thread::sleep(POLL_INTERVAL);

@@ -120,7 +120,9 @@ impl Repair {
                 if unsaved.is_some() {
                     interval = interval.min(SHORT_INTERVAL);
                 }
-                let pause = match standing.has_unsaved_boot() && !self.groups.is_ready() {
+                let is_awaited = (standing.has_unsaved_boot() && !self.groups.is_ready())
+                    || (was_recovering && !standing.is_recovering());
+                let pause = match is_awaited {
                     true => CONNECT_POLL_INTERVAL,
                     false => STATUS_INTERVAL,
                 };
@@ -161,7 +163,10 @@ impl Repair {
         join_all(reviews).await;
         let members: Vec<_> = rafts.iter().map(|r| (r.group(), r.member())).collect();
         let has_all = has_all && members.len() > self.groups.base_groups().len();
-        if has_all && standing.finish_recovery(&members, self.base.store().journal()) {
+        if has_all {
+            standing.finish_recovery(&members, self.base.store().journal());
+        }
+        if *was_recovering && !standing.would_restart_recovering() {
             *was_recovering = false;
             tracing::info!("this node has caught up in all groups, and votes again");
         }
