@@ -77,6 +77,12 @@ pub(crate) fn forget(node: NodeId) {
     FACTS.with_borrow_mut(|facts| facts.forget(node));
 }
 
+/// Records that a fault has destroyed the record of a vote. The node reports a vote some time
+/// after its fsync, so that report may still come.
+pub(crate) fn note_destroyed_vote(node: NodeId, group: u64, term: u64) {
+    FACTS.with_borrow_mut(|facts| facts.destroyed_votes.insert((node, group, term)));
+}
+
 /// An entry that `member` applied or, without an index, the term in which `member` leads.
 #[derive(Debug, Default)]
 struct Report {
@@ -149,6 +155,8 @@ struct Facts {
     /// The term and index of the last entry that each holder of a group and generation has applied
     /// since it lost data.
     applied: BTreeMap<(NodeId, u64, u32), Option<(u64, u64)>>,
+    /// The node, group and term of each vote that a fault has destroyed since the node's start.
+    destroyed_votes: BTreeSet<(NodeId, u64, u64)>,
 }
 
 impl Facts {
@@ -195,6 +203,15 @@ impl Facts {
             generation_of(report.member),
             Subject::VoteOf(node),
         );
+        if is_read {
+            self.destroyed_votes
+                .retain(|it| (it.0, it.1) != (node, report.group));
+        } else if self
+            .destroyed_votes
+            .remove(&(node, report.group, report.term))
+        {
+            return Ok(());
+        }
         if !is_read && is_durable(report.group as u32) {
             let vote = Fact {
                 term: report.term,
@@ -259,6 +276,27 @@ mod tests {
         facts.add(2, &leader(0, 1)).unwrap();
         facts.add(3, &leader(0, 3)).unwrap_err();
         facts.add(3, &leader(1, 3)).unwrap();
+    }
+
+    #[test]
+    fn node_may_forget_only_the_vote_that_was_destroyed() {
+        let vote = |term, is_read| Report {
+            term,
+            is_read: Some(is_read),
+            ..Report::default()
+        };
+        for (saved, may_forget) in [(&[4][..], true), (&[4, 4], false), (&[5], false)] {
+            let mut facts = Facts::default();
+            facts.destroyed_votes.insert((1, 0, 4));
+            for term in saved {
+                facts.add(1, &vote(*term, false)).unwrap();
+            }
+            assert_eq!(
+                facts.add(1, &vote(3, true)).is_ok(),
+                may_forget,
+                "{saved:?}"
+            );
+        }
     }
 
     #[test]

@@ -12,6 +12,7 @@ use leveret_storage::record::HEADER_BYTES;
 use leveret_storage::{Location, Record, RecordKind};
 
 use super::Fault;
+use crate::checks::raft;
 use crate::disk::JOURNAL_DIR;
 use crate::operator::ctl;
 use crate::world::{DATA_DIR, Event, NodeId, Outage, Role};
@@ -200,6 +201,7 @@ impl Fault {
             .note(format_args!("fault: {damage:?} at {at}: {header:?}"));
         let (path, start) = (segment_path(at), at.offset() as usize);
         let mut bytes = disk.content(&path)?;
+        let mut end = payload_range(record).end;
         match damage {
             Damage::Header => self.flip_bit(self.node, &path, start..start + HEADER_BYTES),
             Damage::Unreadable => disk.set_unreadable(&path, payload_range(record)),
@@ -210,10 +212,22 @@ impl Fault {
                     true => bytes.len(),
                     false => proven.offset() as usize,
                 };
-                bytes[start..limit.min(start + self.random.choose([512, 4096]))].fill(0);
+                end = limit.min(start + self.random.choose([512, 4096]));
+                bytes[start..end].fill(0);
                 disk.set_content(&path, &bytes);
             }
             _ => self.flip_bit(self.node, &path, payload_range(record)),
+        }
+        for Record {
+            location, header, ..
+        } in &records
+        {
+            if header.kind == RecordKind::Vote
+                && location.segment() == at.segment()
+                && (start..end).contains(&(location.offset() as usize))
+            {
+                raft::note_destroyed_vote(self.node, header.group.into(), header.term);
+            }
         }
         Some(path)
     }
@@ -329,7 +343,7 @@ impl Fault {
         });
         let text = repair.await.unwrap_or_default();
         // A filler may replace an entry that the node applied from memory after the damage.
-        crate::checks::raft::forget(node);
+        raft::forget(node);
         self.world
             .note(format_args!("n{node} check --repair: {text}"));
         self.world.reached("recovery: check --repair");
