@@ -83,7 +83,7 @@ async fn drain_expiring_queues(cx: Context) {
 /// difference. A node may be unable to answer then.
 pub(super) async fn monitor(cx: Context) {
     while !cx.world.has_faults_ended() {
-        let _ = compare_replicas(&cx).await;
+        let _ = compare_replicas(&cx, "3").await;
         // A standalone node locks its queues while it converts them, and only a thread can wait.
         if !cx.world.is_standalone() || cx.world.with_roles(&[Role::Joining]).is_empty() {
             let _ = check_accounts(&cx, cx.any_node()).await;
@@ -96,7 +96,8 @@ pub(super) async fn monitor(cx: Context) {
 /// replicas one at a time, at a limited rate.
 async fn await_equal_replicas(cx: &Context) {
     let (mut deadline, mut filled) = (cx.deadline(), filled_replicas());
-    while let Err(error) = compare_replicas(cx).await {
+    // Shovels that retry can fill a link, and keep a healthy follower a few seconds behind.
+    while let Err(error) = compare_replicas(cx, "9").await {
         if filled_replicas() > filled {
             (deadline, filled) = (cx.deadline(), filled_replicas());
         }
@@ -104,11 +105,11 @@ async fn await_equal_replicas(cx: &Context) {
     }
 }
 
-async fn compare_replicas(cx: &Context) -> std::result::Result<String, String> {
+async fn compare_replicas(cx: &Context, timeout_s: &str) -> std::result::Result<String, String> {
     let result = ctl(
         &cx.world,
         cx.any_node(),
-        &["check_mirrors", "--timeout", "3"],
+        &["check_mirrors", "--timeout", timeout_s],
     )
     .await;
     judge_report(Check::ReplicasEqual, &result, "Mirrors differ");
