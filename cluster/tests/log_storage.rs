@@ -13,6 +13,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::StreamExt;
 use leveret_cluster::raft::checkpoint::Head;
 use leveret_cluster::raft::log_storage::{LogStorage, RaftLog};
 use leveret_cluster::raft::runtime::NodeRuntime;
@@ -511,6 +512,28 @@ fn a_read_has_at_least_one_entry_and_about_a_mebibyte() {
             run.store.step(true);
         }
     }
+}
+
+#[test]
+fn stream_of_entries_ends_at_an_unreadable_entry() {
+    let mut run = Run::begin(SimDisk::new()).expect("a new store");
+    let entry = Entry {
+        log_id: log_id(1, 0),
+        body: Body::Normal(Payload::copied(b"payload")),
+        location: Location::ZERO,
+    };
+    let appended = run.logs[1].append([entry], IOFlushed::<TokioTypes>::noop());
+    drive(&run.store, &run.disk, appended).unwrap().unwrap();
+    run.store.step(true);
+    // After a restart, the entry is only on the disk.
+    let mut run = Run::begin(run.disk.copy()).expect("the store opens");
+    for path in run.disk.paths() {
+        run.disk.set_unreadable(&path, 0..usize::MAX);
+    }
+    let log = &mut run.logs[1];
+    let read = async { log.entries_stream(0..1).await.take(2).collect().await };
+    let read: Vec<_> = drive(&run.store, &run.disk, read).expect("at once");
+    assert!(matches!(read[..], [Err(_)]), "{read:?}");
 }
 
 #[test]

@@ -146,7 +146,12 @@ impl<R: AsyncRuntime> RaftLogReader<Types<R>> for LogStorage<R> {
             loop {
                 match pieces.next() {
                     Err(error) if fetched::is_pending(&error) => {}
-                    next => return next.transpose().map(|next| (next, pieces)),
+                    Ok(entry) => return entry.map(|entry| (Ok(entry), pieces)),
+                    Err(error) => {
+                        // openraft collects the whole stream before it looks for an error.
+                        pieces.end = pieces.next;
+                        return Some((Err(error), pieces));
+                    }
                 }
                 R::sleep(fetched::RETRY_INTERVAL).await;
             }
