@@ -368,6 +368,49 @@ fn abandoned_auto_delete_queue_is_deleted_after_the_leader_resumes() {
 }
 
 #[test]
+fn next_leader_of_a_queue_that_can_end_sends_the_rejected_message_again() {
+    for (auto_delete, expires_ms) in [(true, None), (false, Some(1000))] {
+        let mut group = Group::new(Settings {
+            auto_delete,
+            expires_ms,
+            dead_letter: true,
+            ..Settings::default()
+        });
+        let link = FakeLink::new(1 << 20);
+        let slot = group.consume(spec(&link, 1));
+        group.publish(1..2);
+        let number = link.take()[0].number;
+        assert_eq!(group.settle(Some(slot), (number, 1, 1), Settle::Drop), 1);
+        group.next_leader();
+        let effects = group.go();
+        assert_eq!(Vec::from_iter(effects.dead.iter().map(|it| it.seq)), [1]);
+        assert_eq!(group.depth(), (0, 0));
+    }
+}
+
+#[test]
+fn restored_dead_letter_is_not_sent_again_once_the_earlier_leader_reports_its_arrival() {
+    let mut group = Group::new(Settings {
+        expires_ms: Some(1000),
+        dead_letter: true,
+        max_length: Some(1),
+        overflow: Overflow::RejectPublish,
+        ..Settings::default()
+    });
+    let link = FakeLink::new(1 << 20);
+    let slot = group.consume(spec(&link, 1));
+    group.publish(1..2);
+    group.settle(Some(slot), (link.take()[0].number, 1, 1), Settle::Drop);
+    group.next_leader();
+    // The length limit makes the leader take the letter out of its ready messages.
+    group.publish(2..3);
+    let reason = leveret_queue::DeadReason::Rejected;
+    group.call(|m, now, s, e| m.dead_lettered(Q, 1, reason, now, s, e));
+    assert!(group.go().dead.is_empty());
+    assert_eq!(group.live(), [2]);
+}
+
+#[test]
 fn reattach_restores_unacked_messages_and_the_rest_are_redelivered() {
     let mut group = Group::new(Settings::default());
     group.publish(1..8);

@@ -383,8 +383,10 @@ impl Queue {
             stuck: None,
             done: Vec::new(),
         };
-        if holds_key {
-            // The mark frees the key, even if the letter's target is unavailable.
+        // The mark frees the key, even if the letter's target is unavailable. Without it, the next
+        // leader would also take the letter for a ready message, and delete it with the queue.
+        let may_end = self.settings.auto_delete || self.settings.expires_ms.is_some();
+        if holds_key || ctx.is_mirrored && may_end {
             self.note(&mut letter, TargetFilter::default(), ctx);
         }
         let dead = self.dead.get_or_insert_default();
@@ -604,7 +606,11 @@ impl Queue {
     /// Settles a dead letter that reached all its targets or has none.
     pub fn dead_lettered(&mut self, seq: Seq, reason: DeadReason, ctx: &mut Ctx<'_>) {
         let Some((dead, letter)) = self.dead.as_mut().and_then(|dead| {
-            let letter = dead.remove_sent(seq)?;
+            // An earlier leader may report a letter that this one has restored, but not yet sent.
+            let letter = match seq < self.restored_below {
+                true => dead.remove(seq)?,
+                false => dead.remove_sent(seq)?,
+            };
             Some((dead, letter))
         }) else {
             return self.arrived_before(seq, reason, ctx);
