@@ -77,6 +77,11 @@ pub(crate) fn forget(node: NodeId) {
     FACTS.with_borrow_mut(|facts| facts.forget(node));
 }
 
+/// Records that `node` has left the cluster, so that no member can get its entries any more.
+pub(crate) fn note_removal(node: NodeId) {
+    FACTS.with_borrow_mut(|facts| facts.note_removal(node));
+}
+
 /// Records that a fault has destroyed the record of a vote. The node reports a vote some time
 /// after its fsync, so that report may still come.
 pub(crate) fn note_destroyed_vote(node: NodeId, group: u64, term: u64) {
@@ -247,6 +252,13 @@ impl Facts {
         });
     }
 
+    /// A removal alone never changes a fact.
+    fn note_removal(&mut self, node: NodeId) {
+        for fact in self.known.values_mut() {
+            fact.witnesses.remove(&node);
+        }
+    }
+
     fn forget(&mut self, node: NodeId) {
         self.known.retain(|(group, generation, _), fact| {
             fact.witnesses.remove(&node);
@@ -376,6 +388,22 @@ mod tests {
             facts.note_power_cut(2);
             assert_eq!(facts.add(3, &leader(6, 3)).is_ok(), is_lost, "{group}");
         }
+    }
+
+    #[test]
+    fn removed_node_does_not_keep_an_entry_that_the_last_member_loses() {
+        let entry = |checksum| Report {
+            index: Some(5),
+            checksum,
+            ..Report::default()
+        };
+        let mut facts = Facts::default();
+        facts.add(1, &entry(7)).unwrap();
+        facts.note_removal(1);
+        facts.add(2, &entry(8)).unwrap_err();
+        facts.add(2, &entry(7)).unwrap();
+        facts.forget(2);
+        facts.add(2, &entry(8)).unwrap();
     }
 
     #[test]

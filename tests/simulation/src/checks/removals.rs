@@ -180,8 +180,11 @@ impl Checker<'_> {
 
     /// A TTL counts from the publish. A message that the broker hands on starts again with the
     /// attempt that brings it into the queue, and only a fault or a large message can keep that
-    /// attempt in flight.
+    /// attempt in flight. A new leader admits an attempt again if its predecessor did not store it.
     fn ttl_start_ms(&self, id: MessageId, copy: &MessageCopy) -> u64 {
+        let mut copies = self.ledger.copies_of(id, copy.stage);
+        let first = copies.find(|it| it.stored_ms.is_none() && it.admitted_ms < copy.admitted_ms);
+        let copy = first.unwrap_or(copy);
         let is_calm = self.faults.is_calm(copy.admitted_ms, copy.admitted_ms)
             && !self.follows_large_message(copy);
         let handovers = self.handovers(id, copy.stage).into_iter();

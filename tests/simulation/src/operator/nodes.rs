@@ -141,6 +141,7 @@ impl Procedure {
         record_loss(asked_ms, Event::DataLost(node));
         world.set_role(node, Role::Retired);
         world.kill(node);
+        crate::checks::raft::note_removal(node);
         self.completed(match (has_left, is_dead) {
             (true, _) => "reset",
             (_, true) => "forget a dead node",

@@ -124,6 +124,26 @@ fn ttl_excuses_only_the_message_that_expired() {
 }
 
 #[test]
+fn ttl_of_a_dead_letter_counts_from_an_admission_that_was_not_stored() {
+    for was_admitted in [true, false] {
+        let mut run = Run::filled(&[DEAD_LETTERS], 1, with_dead_letters(ttl(1000)));
+        run.topology.queues[1].arguments = ttl(1000);
+        run.discard(1000, 0, Reason::Expired);
+        if was_admitted {
+            run.event(1000, 1, Event::Admitted(1, &stored(0)));
+        }
+        run.event(1500, 1, Event::Began);
+        run.enqueue(1500, 1, 0);
+        run.event(2000, 1, Event::Discarded(1, Reason::Expired));
+        run.event(2000, 1, Event::Left(1..2, Reason::Expired));
+        match was_admitted {
+            true => run.passes(),
+            false => run.fails("expires early"),
+        }
+    }
+}
+
+#[test]
 fn message_keeps_the_ttl_of_its_arrival() {
     let mut run = Run::filled(&[], 1, Rules::default());
     run.topology.queues[0].policies = vec![ttl(5000), ttl(100)];
