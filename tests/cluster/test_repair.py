@@ -304,6 +304,24 @@ def test_scrub_repairs_messages_and_checkpoints_on_every_node(start):
     assert_consumes(cluster.start().nodes[0], 1500)
 
 
+@pytest.mark.parametrize("header", ["record", "segment"])
+def test_node_restarts_without_a_second_repair_after_a_scrub(start, header):
+    cluster = start()
+    one, two, three = cluster.nodes
+    publish(one, range(600))
+    equal_mirrors(cluster.nodes)
+    # A damaged header may hide a vote, so a node that replayed it would need both of its peers.
+    path, offset = records(one, 256, record_kind=1)[-3]
+    overwrite(path, offset if header == "record" else 0, b"damaged")
+    assert ".journal" in ctl(one, "scrub")
+    ctl(one, "check_damage")
+    one.kill()
+    three.kill()
+    one.start()
+    assert REPAIRING not in one.log()
+    assert_consumes(two, 600)
+
+
 def has_purged(node):
     return next(group["log_first"] for group in status(node)["groups"] if group["group"] == 256) > 55
 

@@ -54,6 +54,8 @@ pub(super) struct Reclaimer {
     objects: Option<(Instant, usize)>,
     /// The backlog at the last poll, while rounds are owed.
     backlog_bytes: Option<u64>,
+    /// Since when the next start would replay damage.
+    damaged_since: Option<Instant>,
     idle: IdleWatch,
 }
 
@@ -77,6 +79,7 @@ impl Reclaimer {
             owed: 0,
             objects: None,
             backlog_bytes: None,
+            damaged_since: None,
             idle: IdleWatch::new(storage, monitor),
             base,
             storage: Arc::clone(storage),
@@ -116,6 +119,22 @@ impl Reclaimer {
         })
     }
 
+    /// Whether a round is due because the next start would replay damage. Moving the replay takes
+    /// three rounds, or more while a group cannot purge. Their pauses grow up to `interval`.
+    fn must_skip_damage(&mut self, interval: Duration) -> bool {
+        let replayed = &self.damage.replayed;
+        if let Some(start) = replayed.end().and_then(|_| self.storage.replay_start()) {
+            replayed.note_replay_start(start);
+        }
+        // While a member is down, the others may depend on this log for their own repairs.
+        if replayed.end().is_none() || !self.storage.are_all_connected() {
+            self.damaged_since = None;
+            return false;
+        }
+        let since = self.damaged_since.get_or_insert_with(leveret_host::now);
+        self.last_round.age() >= interval.min(since.age() / 4)
+    }
+
     /// Runs a checkpoint round if enough bytes were written, if the interval has passed since a
     /// write, or if a round can free space.
     pub(super) fn run_if_due(&mut self) {
@@ -126,7 +145,8 @@ impl Reclaimer {
         }
         let mut interval = Duration::from_millis(self.base.config().journal.checkpoint_interval_ms);
         let elapsed = self.last_round.age();
-        let is_requested = self.damage.take_checkpoint_request();
+        let skips_damage = self.must_skip_damage(interval);
+        let is_requested = self.damage.take_checkpoint_request() || skips_damage;
         let is_owed = is_requested
             || self.owes_round() && elapsed >= self.last_duration.max(interval / OWED_DIVISOR);
         let journal = self.base.store().journal();
@@ -172,9 +192,12 @@ impl Reclaimer {
             true => written,
             false => written.max(RELOCATE_BYTES_MAX),
         };
-        let done = self
-            .storage
-            .run_round(relocate_bytes_max, self.idle.log_keep_bytes(&self.base));
+        let mut log_keep_bytes = self.idle.log_keep_bytes(&self.base);
+        if self.damaged_since.is_some() {
+            let journal = self.base.store().journal();
+            log_keep_bytes = log_keep_bytes.min(self.damage.replayed.log_keep_bytes(journal));
+        }
+        let done = self.storage.run_round(relocate_bytes_max, log_keep_bytes);
         self.last_failed = done.is_err();
         let is_unfinished = done.is_ok() && self.base.bodies().compactor().is_unfinished();
         self.owed = self.owed.saturating_sub(1).max(is_unfinished.into());

@@ -40,6 +40,12 @@ impl Storage {
             .is_standalone_or(|m| m.detector.are_all_connected())
     }
 
+    /// Where a member's next start begins to replay the journal.
+    pub(super) fn replay_start(&self) -> Option<leveret_storage::Location> {
+        let rafts = self.mode.member()?.groups.rafts();
+        rafts.map(|raft| raft.covered().replay_from).min()
+    }
+
     /// Runs one checkpoint round. A member keeps up to `log_keep_bytes` for followers that are
     /// behind.
     pub(super) fn run_round(

@@ -9,6 +9,7 @@
 //! | `scrub` | the thread, and the periodic read of all stored data |
 //! | `resolve` | decides what happens to the messages of a damaged segment |
 //! | `groups` | the operations that `resolve` needs from a queue group |
+//! | `replay` | the damage that a member's next start would still replay |
 //! | `reports` | collects and acknowledges the reports of all nodes |
 //! | `ledger` | the file of losses that no operator has acknowledged |
 //! | [`offline`] | `leveret check` |
@@ -16,6 +17,7 @@
 mod groups;
 mod ledger;
 pub mod offline;
+mod replay;
 mod reports;
 mod resolve;
 mod scrub;
@@ -46,6 +48,7 @@ pub struct Damage {
     totals: Mutex<DamageReport>,
     ledger: Ledger,
     needs_checkpoint: AtomicBool,
+    pub(crate) replayed: replay::ReplayedDamage,
 }
 
 impl Damage {
@@ -64,6 +67,7 @@ impl Damage {
             totals: Mutex::default(),
             ledger,
             needs_checkpoint: AtomicBool::new(false),
+            replayed: Default::default(),
         }
     }
 

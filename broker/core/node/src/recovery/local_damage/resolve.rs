@@ -38,6 +38,8 @@ pub(super) struct Resolver {
     /// Consecutive attempts in which reads failed and no message was found to be unreadable.
     unexplained: u32,
     retry_at: Option<Instant>,
+    /// The offset at which the damage ends in each journal segment, until no segment is pending.
+    damage_ends: BTreeMap<u32, u32>,
 }
 
 impl Resolver {
@@ -127,6 +129,16 @@ impl Scrubber {
                 false => drop(resolver.pending.remove(&segment)),
             }
         }
+        // A repair may need the log, so the purge starts only while no segment is pending.
+        if resolver.pending.is_empty()
+            && let Some((id, offset)) = std::mem::take(&mut resolver.damage_ends).pop_last()
+            && !self.mode.is_standalone()
+        {
+            let end = leveret_storage::Location::new(id, offset);
+            self.damage
+                .replayed
+                .add(end.min(self.base.store.journal().end()));
+        }
         let waiting = unreadable.saturating_sub(resolved);
         // An early attempt has not counted the other pending segments.
         if !is_early || waiting > 0 || resolver.pending.is_empty() {
@@ -150,7 +162,7 @@ impl Scrubber {
     }
 
     /// Reads a segment. Returns its damage, and the live messages that no intact record holds.
-    fn survey(&self, segment: u32) -> Option<(Vec<DamagedRange>, Unseen)> {
+    fn survey(&self, resolver: &mut Resolver, segment: u32) -> Option<(Vec<DamagedRange>, Unseen)> {
         let (journal, id) = self.journal_of(segment);
         let mut unseen = self.live_in(segment);
         let start = leveret_storage::Location::new(id, 0);
@@ -163,6 +175,14 @@ impl Scrubber {
         }
         let mut ranges: Vec<_> = journal.check_header(id).into_iter().collect();
         ranges.extend_from_slice(walk.skipped());
+        // The journal abandons the whole segment if a header is damaged.
+        let ends = ranges
+            .iter()
+            .map(|it| it.group.map_or(DamagedRange::TO_END, |_| it.end));
+        match ends.max().filter(|_| segment & PAGED == 0) {
+            Some(end) => resolver.damage_ends.insert(segment, end),
+            None => resolver.damage_ends.remove(&segment),
+        };
         if !unseen.is_empty() {
             ranges.append(&mut patched);
         }
@@ -179,7 +199,7 @@ impl Scrubber {
     fn examine(&self, resolver: &mut Resolver, segment: u32) -> Attempt {
         let (journal, id) = self.journal_of(segment);
         let mut attempt = Attempt::default();
-        let Some((ranges, unseen)) = self.survey(segment) else {
+        let Some((ranges, unseen)) = self.survey(resolver, segment) else {
             attempt.is_postponed = true;
             return attempt;
         };

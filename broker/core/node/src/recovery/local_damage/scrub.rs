@@ -20,6 +20,9 @@ const STEP_BYTES: u64 = 256 << 10;
 /// Limit on the damaged places that the result of a scrub lists.
 const LISTED_MAX: usize = 100;
 
+/// How long a scrub waits for the checkpoints that take the damage out of a member's replay.
+const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Sleeps, and returns `false` once the caller must stop.
 type Sleep<'a> = &'a dyn Fn(Duration) -> bool;
 
@@ -114,6 +117,12 @@ impl Scrubber {
         let bytes = pace.bytes;
         report.damage.extend(self.scrub_checkpoints(&mut pace)?);
         report.damage.truncate(LISTED_MAX);
+        let deadline = leveret_host::now() + CHECKPOINT_TIMEOUT;
+        while self.damage.replayed.end().is_some() && leveret_host::now() < deadline {
+            if !sleep(POLL_INTERVAL) {
+                return Err(DamageError::Stopping);
+            }
+        }
         self.damage.ledger.set_last_scrub(self.base.now_ms());
         let mut totals = self.damage.totals.lock();
         totals.scrubbed_bytes += pace.bytes - bytes;
