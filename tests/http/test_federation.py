@@ -64,6 +64,26 @@ def test_exchange_link_follows_bindings(managed, api, site):
     running(api, down, 0)
 
 
+def test_links_keep_their_connections_when_other_keys_of_their_policy_change(api, site):
+    (up, _), (down, downstream) = site("up"), site("down")
+    downstream.queue_declare("fed-queue")
+    federate(api, down, f"amqp:///{up}")
+    running(api, down, 2)
+
+    def consumers(count):
+        found = api.eventually(f"/consumers/{up}", lambda found: len(found) == count)
+        return {consumer["channel_details"]["connection_name"] for consumer in found}
+
+    downstream.basic_consume("fed-queue", lambda *_: None)
+    before = consumers(2)
+    definition = {"federation-upstream-set": "all", "max-length": 10, "alternate-exchange": "other"}
+    assert api.put(f"/policies/{down}/fed", {"pattern": "^fed", "definition": definition}).status == 204
+    # The third link shows that the node has acted on the policy.
+    downstream.exchange_declare("fed-later", "topic")
+    running(api, down, 3)
+    assert before < consumers(3)
+
+
 def build_backlog(api, up, upstream, down, downstream):
     """Starts a link whose local queue refuses everything, and leaves one message on the upstream."""
     assert api.put(f"/policies/{down}/full", {"pattern": "^inbox$", "definition": {"max-length": 0, "overflow": "reject-publish"}}).status == 201

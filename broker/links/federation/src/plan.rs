@@ -10,10 +10,25 @@ use leveret_topology::{ExchangeInfo, Name, QueueInfo, QueueType, Topology, VHost
 use crate::upstream::{INTERNAL_PURPOSE, Upstream, upstreams_of};
 
 /// The local exchange or queue that a link feeds.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone)]
 pub(crate) enum Downstream {
     Exchange(Arc<ExchangeInfo>),
     Queue(Arc<QueueInfo>),
+}
+
+/// Compares only what a link uses. A restart repeats the messages in flight, so a policy that
+/// changes a TTL or a limit must not cause one.
+impl PartialEq for Downstream {
+    fn eq(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Exchange(a), Self::Exchange(b)) => {
+                (a.type_name(), a.durable, a.auto_delete, &a.arguments)
+                    == (b.type_name(), b.durable, b.auto_delete, &b.arguments)
+            }
+            (Self::Queue(a), Self::Queue(b)) => (a.id, a.group) == (b.id, b.group),
+            _ => false,
+        }
+    }
 }
 
 /// The identity of a link. Its other settings may change while it exists.
