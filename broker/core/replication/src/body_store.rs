@@ -15,12 +15,14 @@ use leveret_cluster::log::compactor::{Compactable, Compactor};
 use leveret_cluster::reclaim::{LIVE_SHARE, Live, RELOCATE_BYTES_MAX, ReclaimError};
 use leveret_cluster::version::{V3, V5, V7};
 use leveret_host::Age;
+use leveret_protocol::{FieldValue, PropertiesRef};
 use leveret_queue::entry::MemoryGauge;
 use leveret_queue::{
     EntryBuilder, Location, Message, QueueClock, QueueId, QueueState, Retry, Seq, Store,
     StoreError, Stored, UnderWay,
 };
 use leveret_storage::{AppendError, Journal, RecordKind, SegmentInfo};
+use leveret_topology::DELAY_HEADER;
 use parking_lot::Mutex;
 
 use crate::Pins;
@@ -406,9 +408,10 @@ impl Store for BodyStore {
         counts
     }
 
-    fn marks_hand_on(&self) -> bool {
-        let store = self.index.store();
-        store.is_none_or(|it| it.data_version() >= V7)
+    fn was_delayed(&self, properties: &[u8]) -> bool {
+        let headers = PropertiesRef::new(properties).headers();
+        let delay = headers.and_then(|it| it.get(DELAY_HEADER.as_bytes())?.value().ok());
+        matches!(delay, Some(FieldValue::Long(..0)))
     }
 
     fn keeps_amendments(&self) -> bool {

@@ -220,9 +220,9 @@ pub trait Store: Send + Sync {
         false
     }
 
-    /// Whether every node marks its dead letters and due messages with a [`crate::HandOn`].
-    fn marks_hand_on(&self) -> bool {
-        true
+    /// Whether these are the properties of a message that has left a delayed exchange's queue.
+    fn was_delayed(&self, _properties: &[u8]) -> bool {
+        false
     }
 
     /// Reports that a queue has dropped a consumer's annotations, because they exceed a limit.

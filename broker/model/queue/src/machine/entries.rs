@@ -165,7 +165,7 @@ impl Machine {
     ) -> Vec<(u32, usize)> {
         // Each slot's remaining capacity. One that passes messages on also has its next number and
         // their marks.
-        let (hand_on, has_deaths) = (entry.hand_on(), entry.has_deaths());
+        let hand_on = entry.hand_on();
         let armed = self.lead == Lead::Armed;
         let mut left: Vec<_> = entry
             .slots
@@ -173,7 +173,7 @@ impl Machine {
             .map(|slot| {
                 let queue = self.queues.get(&slot.queue)?;
                 (queue.settings.overflow != Overflow::DropHead).then(|| {
-                    let passes_on = queue.passes_on(hand_on, has_deaths, store);
+                    let passes_on = queue.passes_on(entry, store);
                     let marks = passes_on.then(|| (queue.next_seq, Vec::new()));
                     (queue.capacity(entry.ops(), armed, now_ms), marks)
                 })

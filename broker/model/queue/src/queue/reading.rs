@@ -136,8 +136,8 @@ impl Store for Bounded<'_> {
         self.store.counts_deliveries_ahead()
     }
 
-    fn marks_hand_on(&self) -> bool {
-        self.store.marks_hand_on()
+    fn was_delayed(&self, properties: &[u8]) -> bool {
+        self.store.was_delayed(properties)
     }
 
     fn keeps_amendments(&self) -> bool {

@@ -291,8 +291,8 @@ impl Store for FakeStore {
         self.has_full_indexes.load(Ordering::SeqCst)
     }
 
-    fn marks_hand_on(&self) -> bool {
-        !self.has_old_peers.load(Ordering::Relaxed)
+    fn was_delayed(&self, properties: &[u8]) -> bool {
+        properties == b"delayed"
     }
 
     fn counts_deliveries_ahead(&self) -> bool {

@@ -95,21 +95,28 @@ fn unmarked_dead_letters_are_passed_on_up_to_the_bound() {
     assert_eq!(sender.node.machine.queue(Q).unwrap().dead_letters(), 32);
 }
 
-/// Below cluster version 7, a due message looks like a publish, and its source does not retry it.
+/// A source does not retry what it has sent below cluster version 7, even after the finalize.
 #[test]
-fn closed_queue_passes_on_only_below_version_7() {
-    for is_old in [false, true] {
+fn closed_queue_passes_on_only_unmarked_dead_letters_and_due_messages() {
+    for (properties, deaths, is_old) in [("", 0, false), ("", 1, true), ("delayed", 0, true)] {
         let expiring = Settings {
             expires_ms: Some(1000),
             ..passing_on(0)
         };
         let mut sender = Sender::new([Q], expiring);
-        let store = &sender.node.store;
-        store.has_old_peers.store(is_old, Ordering::Relaxed);
         sender.tick(1000);
         assert!(sender.has_ended);
         assert!(offer(&mut sender, Some(HandOn::WhenRoom)));
-        sender.publish(Q, 0..1, 8);
+        let (mut entry, body) = (EntryBuilder::default(), body_of(0, 8));
+        let unmarked = leveret_queue::NewMessage {
+            properties: properties.as_bytes(),
+            body: &[&body],
+            ..message(&[])
+        };
+        entry.enqueue(&[Q], &unmarked, true);
+        entry.set_deaths(deaths);
+        let (_, effects, _) = sender.node.submit(entry);
+        sender.take(effects);
         assert_eq!(sender.under_way.len(), usize::from(is_old));
         let may_delete = |it: &mut Sender| it.node.call(|m, now, s, e| m.close(Q, now, s, e)).0;
         if is_old {

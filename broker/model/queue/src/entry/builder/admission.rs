@@ -187,6 +187,31 @@ impl EntryBuilder {
         head.is_some_and(|head| head[0] == KIND_ENQUEUE && head[19] > 0)
     }
 
+    /// The properties of the first op, or nothing if that is not a message.
+    #[cold]
+    pub(crate) fn first_properties(&self) -> Vec<u8> {
+        let read = || {
+            let op = self.buf.get(HEADER..)?;
+            let head = op
+                .get(..MESSAGE_HEADER)
+                .filter(|it| it[0] == KIND_ENQUEUE)?;
+            let names = usize::from(head[16]) + usize::from(head[17]);
+            let start = MESSAGE_HEADER + 2 * usize::from(u16_at(head, 2)?) + names;
+            let bytes = op
+                .iter()
+                .take(u32_at(head, 4)? as usize)
+                .chain(self.omitted());
+            Some(
+                bytes
+                    .skip(start)
+                    .take(u32_at(head, 12)? as usize)
+                    .copied()
+                    .collect(),
+            )
+        };
+        read().unwrap_or_default()
+    }
+
     /// Records which messages are passed on, as the last step of admission. `passed_on` has their
     /// ops and slots, sorted.
     ///

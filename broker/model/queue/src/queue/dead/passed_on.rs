@@ -8,7 +8,7 @@ use super::mark::mark;
 use super::{TargetFilter, queue_max};
 use crate::queue::{Ctx, Queue};
 use crate::ready::Hot;
-use crate::{DeadReason, HandOn, Overflow, Store};
+use crate::{DeadReason, EntryBuilder, HandOn, Overflow, Store};
 
 /// A queue passes on no further messages of other queues while its pending dead letters are this
 /// many times its limit in flight.
@@ -18,15 +18,17 @@ impl Queue {
     /// Whether a message that the queue refuses now becomes its dead letter.
     ///
     /// A message with a `hand_on` can wait in its source instead. If that source promises to keep
-    /// it, only a durable queue takes over. Below cluster version 7, `has_deaths` is the only sign
-    /// of a source. Publishers are held back by the memory alarm.
-    pub fn passes_on(&self, hand_on: Option<HandOn>, has_deaths: bool, store: &dyn Store) -> bool {
+    /// it, only a durable queue takes over. Entries that were built below cluster version 7 have no
+    /// `hand_on`, and can arrive after the finalize. Publishers are held back by the memory alarm.
+    pub fn passes_on(&self, entry: &EntryBuilder, store: &dyn Store) -> bool {
+        let (hand_on, has_deaths) = (entry.hand_on(), entry.has_deaths());
         let has_source = hand_on.is_some() || has_deaths;
         let is_kept = matches!(hand_on, Some(HandOn::WhenRoom | HandOn::AtLeastOnce));
         let letters = self.dead.as_ref().map_or(0, |it| it.len() + it.admitted);
-        // Below cluster version 7, a source takes any refusal to mean that the message was passed
-        // on, and settles it. A closed queue must therefore still pass it on.
-        let may_refuse = || hand_on.is_some() || store.marks_hand_on();
+        // The source of such an entry takes any refusal to mean that the message was passed on,
+        // and settles it. A closed queue must therefore still pass it on.
+        let was_delayed = || store.was_delayed(&entry.first_properties());
+        let may_refuse = || hand_on.is_some() || !(has_deaths || was_delayed());
         self.settings.overflow == Overflow::RejectPublishDlx
             && self.settings.dead_letter
             && (self.settings.durable || !is_kept)
