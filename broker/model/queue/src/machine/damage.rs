@@ -144,9 +144,8 @@ impl Machine {
 
     /// Computes all timers again, because [`Store::clock`] has changed.
     pub fn clock_changed(&mut self, now_ms: u64) {
-        let queues = self.queues.values_mut();
-        for queue in queues.filter(|queue| queue.settings.is_delay_queue()) {
-            queue.unpark_all();
+        for queue in self.queues.values_mut() {
+            queue.clock_changed();
         }
         self.resume_all(now_ms);
     }

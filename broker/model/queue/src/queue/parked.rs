@@ -32,6 +32,8 @@ pub(crate) struct Parked {
     /// Restored messages that are still in the ready list, and their retry times. The lowest
     /// sequence number is last.
     pub(super) restored: Vec<(Seq, u64)>,
+    /// Retry times may come from a clock that was ahead.
+    pub(super) may_be_late: bool,
     /// The message that was last seen at the front of each lane of a delay queue.
     pub(super) fronts: FxHashMap<u8, Front>,
 }

@@ -54,6 +54,7 @@ impl Queue {
             self.ring(soon_ms, ctx);
             return Ok(false);
         }
+        self.limit_retry_times(ctx);
         let Some(parked) = &mut self.parked else {
             return Ok(true);
         };
@@ -74,6 +75,35 @@ impl Queue {
             self.ready.put_all_back(due);
         }
         Ok(true)
+    }
+
+    /// Shortens one slice of the waits that exceed the queue's longest delay. They would otherwise
+    /// be late by as much as the clock was set back.
+    fn limit_retry_times(&mut self, ctx: &mut Ctx<'_>) {
+        let Some(parked) = self.parked.as_mut().filter(|it| it.may_be_late) else {
+            return;
+        };
+        let delay_ms = ctx.store.retry(self.id).map_or(u64::MAX, |it| it.max_ms);
+        // The log rounds a retry time up to a second.
+        let limit_ms = (ctx.store.clock().to_queue(ctx.now_ms) + 1000).saturating_add(delay_ms);
+        for _ in 0..SLICE_MESSAGES {
+            let late = parked.due_span_ms().filter(|(_, last)| *last > limit_ms);
+            let Some(hot) = late.and_then(|_| parked.pop_last()) else {
+                parked.may_be_late = false;
+                return;
+            };
+            parked.insert(hot, limit_ms, ctx.store);
+        }
+        self.ring(ctx.now_ms.saturating_add(1), ctx);
+    }
+
+    /// Makes the next run check the times of the parked messages.
+    pub fn clock_changed(&mut self) {
+        if self.settings.is_delay_queue() {
+            self.unpark_all();
+        } else if let Some(parked) = &mut self.parked {
+            parked.may_be_late = true;
+        }
     }
 
     /// Parks one slice of the restored messages. Returns `true` if none is left.
@@ -110,7 +140,8 @@ impl Queue {
         let times = times.map(|(key, due_s)| (key - RETRY_TIME, u64::from(*due_s) * 1000));
         let restored: Vec<_> = times.collect();
         if !restored.is_empty() {
-            self.parked.get_or_insert_default().restored = restored;
+            let parked = self.parked.get_or_insert_default();
+            (parked.restored, parked.may_be_late) = (restored, true);
         }
     }
 

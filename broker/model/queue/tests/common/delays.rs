@@ -287,6 +287,22 @@ fn retry_time_and_count_survive_a_restart() {
 }
 
 #[test]
+fn retry_waits_for_its_longest_delay_after_the_clock_is_set_back() {
+    for restarts in [false, true] {
+        let mut queue = Retrying::new(durable(), (true, true));
+        queue.node.now += 3_600_000;
+        queue.requeue(FAILED);
+        queue.node.now -= 3_600_000;
+        match restarts {
+            true => drop(queue.node.crash(false, false)),
+            false => queue.node.machine.clock_changed(queue.node.now),
+        }
+        assert_eq!(queue.node.drain(Q), [0_u64; 0]);
+        assert_eq!(queue.wait(), 6000, "restarts: {restarts}");
+    }
+}
+
+#[test]
 fn waiting_retry_reports_for_the_length_limit_and_is_purged() {
     let settings = Settings {
         max_length: Some(1),
