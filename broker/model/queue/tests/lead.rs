@@ -389,6 +389,32 @@ fn next_leader_of_a_queue_that_can_end_sends_the_rejected_message_again() {
 }
 
 #[test]
+fn next_leader_of_a_queue_that_can_end_sends_a_message_that_expired_behind_an_unacked_one() {
+    for (auto_delete, expires_ms) in [(true, None), (false, Some(1000))] {
+        let mut group = Group::new(Settings {
+            auto_delete,
+            expires_ms,
+            dead_letter: true,
+            ..Settings::default()
+        });
+        let link = FakeLink::new(1 << 20);
+        group.consume(windowed(&link, 1, 1));
+        group.publish(1..2);
+        group.set_ttl(Some(10));
+        group.publish(2..3);
+        group.now = 100;
+        let (_, effects) = group.call(|m, now, s, e| m.run(Q, now, s, e));
+        assert_eq!(Vec::from_iter(effects.dead.iter().map(|it| it.seq)), [2]);
+        // Message 1 has no TTL, and returns to the front.
+        group.next_leader();
+        let effects = group.go();
+        let sent = Vec::from_iter(effects.dead.iter().map(|it| (it.seq, it.reason)));
+        assert_eq!(sent, [(2, leveret_queue::DeadReason::Expired)]);
+        assert_eq!(group.depth(), (1, 0));
+    }
+}
+
+#[test]
 fn restored_dead_letter_is_not_sent_again_once_the_earlier_leader_reports_its_arrival() {
     let mut group = Group::new(Settings {
         expires_ms: Some(1000),

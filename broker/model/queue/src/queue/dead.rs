@@ -385,8 +385,7 @@ impl Queue {
         };
         // The mark frees the key, even if the letter's target is unavailable. Without it, the next
         // leader would also take the letter for a ready message, and delete it with the queue.
-        let may_end = self.settings.auto_delete || self.settings.expires_ms.is_some();
-        if holds_key || ctx.is_mirrored && may_end {
+        if holds_key || self.may_end_after_failover(ctx) {
             self.note(&mut letter, TargetFilter::default(), ctx);
         }
         let dead = self.dead.get_or_insert_default();
@@ -414,15 +413,21 @@ impl Queue {
         is_closed || dead.holds_back(ctx)
     }
 
+    /// Whether a later leader may delete the queue as unused, together with its ready messages.
+    fn may_end_after_failover(&self, ctx: &Ctx<'_>) -> bool {
+        let may_end = self.settings.auto_delete || self.settings.expires_ms.is_some();
+        ctx.is_mirrored && may_end && !self.settings.is_delay_queue()
+    }
+
     /// Journals a permanent dead-letter mark, so that the next leader does not deliver the message.
-    /// An expired message needs none, since it expires again. Any letter is marked if only some
-    /// targets are `lacking` it.
+    /// The next leader applies TTLs and limits again, so their letters need a mark only if the
+    /// queue may end before that. Any letter is marked if only some targets are `lacking` it.
     fn note(&mut self, letter: &mut Letter, lacking: TargetFilter, ctx: &mut Ctx<'_>) {
         let hot = &mut letter.hot;
-        let is_taken_out = matches!(
-            letter.reason,
-            DeadReason::Rejected | DeadReason::DeliveryLimit
-        );
+        let is_taken_out = match letter.reason {
+            DeadReason::Rejected | DeadReason::DeliveryLimit => true,
+            DeadReason::Expired | DeadReason::MaxLen => self.may_end_after_failover(ctx),
+        };
         let is_new = match lacking.is_set() {
             true => lacking != TargetFilter::of(hot.returns),
             false => is_taken_out && marked(hot.returns).is_none(),
