@@ -34,6 +34,8 @@ pub(crate) struct Parked {
     pub(super) restored: Vec<(Seq, u64)>,
     /// Retry times may come from a clock that was ahead.
     pub(super) may_be_late: bool,
+    /// The steady time at which those messages have waited for the queue's longest delay.
+    pub(super) release_late_ms: Option<u64>,
     /// The message that was last seen at the front of each lane of a delay queue.
     pub(super) fronts: FxHashMap<u8, Front>,
 }

@@ -77,24 +77,33 @@ impl Queue {
         Ok(true)
     }
 
-    /// Shortens one slice of the waits that exceed the queue's longest delay. They would otherwise
-    /// be late by as much as the clock was set back.
+    /// Ends the waits that are too long because the clock was set back. They first last for the
+    /// queue's longest delay, so that none ends early if this node's clock is the wrong one.
     fn limit_retry_times(&mut self, ctx: &mut Ctx<'_>) {
-        let Some(parked) = self.parked.as_mut().filter(|it| it.may_be_late) else {
+        let Some(parked) = &mut self.parked else {
             return;
         };
-        let delay_ms = ctx.store.retry(self.id).map_or(u64::MAX, |it| it.max_ms);
         // The log rounds a retry time up to a second.
-        let limit_ms = (ctx.store.clock().to_queue(ctx.now_ms) + 1000).saturating_add(delay_ms);
-        for _ in 0..SLICE_MESSAGES {
-            let late = parked.due_span_ms().filter(|(_, last)| *last > limit_ms);
-            let Some(hot) = late.and_then(|_| parked.pop_last()) else {
-                parked.may_be_late = false;
-                return;
-            };
-            parked.insert(hot, limit_ms, ctx.store);
+        let longest_ms = || Some(ctx.store.retry(self.id)?.max_ms.saturating_add(1000));
+        if std::mem::take(&mut parked.may_be_late) {
+            parked.release_late_ms = longest_ms().map(|ms| ctx.now_ms.saturating_add(ms));
         }
-        self.ring(ctx.now_ms.saturating_add(1), ctx);
+        let Some(at_ms) = parked.release_late_ms else {
+            return;
+        };
+        let now_ms = ctx.store.clock().to_queue(ctx.now_ms);
+        let limit_ms = longest_ms().map_or(u64::MAX, |ms| now_ms.saturating_add(ms));
+        for _ in 0..SLICE_MESSAGES {
+            if parked.due_span_ms().is_none_or(|(_, ms)| ms <= limit_ms) {
+                parked.release_late_ms = None;
+                return;
+            }
+            let Some(hot) = (at_ms <= ctx.now_ms).then(|| parked.pop_last()).flatten() else {
+                break;
+            };
+            parked.insert(hot, now_ms, ctx.store);
+        }
+        self.ring(at_ms.max(ctx.now_ms.saturating_add(1)), ctx);
     }
 
     /// Makes the next run check the times of the parked messages.
