@@ -63,8 +63,10 @@ pub(super) struct Consumer {
     pub(super) turn: Turn,
     /// The single-active-consumer state from the leader, kept for the next reattach.
     pub(super) standing: Option<Standing>,
-    /// The delivery number that a stream consumer expects next.
+    /// The delivery number that the consumer expects next.
     pub(super) next: u64,
+    /// The earlier value of `next`, from a reattach to the same leader until the next delivery.
+    pub(super) next_before_reconnect: Option<u64>,
 }
 
 impl Consumer {
@@ -102,13 +104,21 @@ impl Consumer {
         }
     }
 
-    /// Whether to accept a delivery. A stream consumer accepts only the next delivery number.
+    /// Whether to accept a delivery, which must not overtake a lost one.
     ///
-    /// After a reconnect has lost stream deliveries, the leader keeps sending later ones until it
+    /// After a reconnect has lost deliveries, the leader keeps sending later ones until it
     /// gets the reattach. It then resumes after the last message that the consumer received.
     pub(super) fn accepts(&mut self, number: u64) -> bool {
-        let is_next = self.spec.start.is_none() || number == self.next;
-        self.next += u64::from(is_next);
+        let is_next = match self.spec.start {
+            Some(_) => number == self.next,
+            // The number follows the reattached messages, or the last delivery before the reconnect.
+            None => {
+                (self.next_before_reconnect).is_none_or(|it| number <= self.next || number == it)
+            }
+        };
+        if is_next {
+            (self.next, self.next_before_reconnect) = (number.saturating_add(1), None);
+        }
         is_next
     }
 

@@ -356,6 +356,7 @@ impl Session {
             turn: Default::default(),
             standing: None,
             next: 1,
+            next_before_reconnect: None,
         };
         let index = match inner.free_cells.pop() {
             Some(free) => free,

@@ -103,6 +103,8 @@ impl Session {
                     }
                 }
             }
+            let expected = consumer.next_before_reconnect.unwrap_or(consumer.next);
+            consumer.next_before_reconnect = (before == Some(next)).then_some(expected);
             consumer.next = number + 1;
             // The reattach withholds `owed` from the initial credit and returns it later, so it
             // must not exceed that credit.

@@ -403,6 +403,24 @@ fn cancelled_consumer_is_released_after_settling_a_lost_message() {
 
 /// Otherwise the next leader would skip messages, or restart at the stream's beginning.
 #[test]
+fn delivery_does_not_overtake_one_that_a_reconnect_has_lost() {
+    // Number 2 follows the one reattached message, and number 4 follows the last delivery.
+    for (number, is_accepted) in [(2, true), (4, true), (5, false)] {
+        let (session, sent) = with_leader();
+        let slot = consumes(&session, &sent, None);
+        for seq in 1..=3 {
+            delivers(&session, slot, (seq, seq), 10);
+        }
+        session.submit(None, &[ack(slot, 1), ack(slot, 2)], None, None);
+        reconnect(&session);
+        delivers(&session, slot, (number, 9), 10);
+        let mut inner = session.inner.lock();
+        let held = inner.consumer(slot.key()).unwrap().held.iter().count();
+        assert_eq!(held, 1 + usize::from(is_accepted), "{number}");
+    }
+}
+
+#[test]
 fn stream_consumer_reattaches_after_its_last_message() {
     let (session, sent) = with_leader();
     let reply = Slot::new();
