@@ -21,7 +21,9 @@ use leveret_replication::leader::{
     SETTLES_HELD_MS,
 };
 use leveret_replication::message::{Attach, Claim, FromLeader, SettleSeqs, ToLeader};
-use leveret_replication::session::{EARLY_ACKS, Leader, Refused, Session, Transport};
+use leveret_replication::session::{
+    EARLY_ACKS, Leader, OUTCOME_UNKNOWN, Refused, Session, Transport,
+};
 use leveret_storage::disk::sim::SimDisk;
 use leveret_storage::{Journal, JournalConfig};
 use parking_lot::Mutex;
@@ -1285,7 +1287,9 @@ fn refusals_survive_a_leader_change() {
     for number in 1..=3 {
         group.publishes_to(FULL, session, number);
     }
-    assert_eq!(answers(&group).len(), 3);
+    // The queue took the first message, so a dead letter's retry needs the redelivered flag.
+    let unknown = [1, 2, 3].map(|number| (number, vec![0, OUTCOME_UNKNOWN]));
+    assert_eq!(answers(&group), unknown);
 }
 
 /// A publishing session, and its messages to the leader.

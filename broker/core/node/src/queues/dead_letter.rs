@@ -160,7 +160,7 @@ impl DeadLetters {
             match group.map(|group| group.submit(Some(entry), &[], false, now_ms)) {
                 Some(Ok((submitted, more))) => {
                     follow_up.merge(more);
-                    attempt.answered(groups, &target, !submitted.refused.is_empty());
+                    attempt.answered(groups, &target, &submitted.refused);
                 }
                 // The disk is full, or the journal has failed and stops the node.
                 None | Some(Err(_)) => attempt.failed(&target),

@@ -9,7 +9,7 @@ use super::refusals::ByBatch;
 use super::state::{Batch, LeaderState};
 use super::{BATCH_BYTES_MAX, LeaderEpoch, ReplicatedGroup};
 use crate::message::{Annotations, FromLeader, SessionId, SettleSeqs};
-use crate::session::EARLY_ACKS;
+use crate::session::{EARLY_ACKS, OUTCOME_UNKNOWN};
 
 /// The copies of one session's acks that may wait for their batches. Further ones are ignored.
 const EARLY_ACKS_MAX: usize = 1024;
@@ -62,7 +62,13 @@ impl ReplicatedGroup {
             let known = self.refusals.lock().of(session, number);
             // Unknown if the batch predates this replica's checkpoint or snapshot. If any of its
             // queues can refuse publishes, report all of them as refused.
-            let ops = known.unwrap_or_else(|| leading.may_refuse(&entry));
+            let ops = known.unwrap_or_else(|| {
+                let mut ops = leading.may_refuse(&entry);
+                if !ops.is_empty() {
+                    ops.push(OUTCOME_UNKNOWN);
+                }
+                ops
+            });
             let refused = match ops.is_empty() {
                 true => Vec::new(),
                 false => vec![(number, ops)],

@@ -56,6 +56,10 @@ const SENDS_MAX: u32 = 64;
 /// Receives the indexes of a batch's refused publishes when the batch is committed.
 pub type Refused = Arc<Mutex<Vec<u32>>>;
 
+/// Follows the indexes in [`Refused`] if the leader does not know the batch's outcome, so the queues
+/// may have its messages. No publish has this index, and older nodes ignore it.
+pub const OUTCOME_UNKNOWN: u32 = u32::MAX;
+
 /// The submitter of a batch.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Origin {

@@ -401,7 +401,6 @@ fn cancelled_consumer_is_released_after_settling_a_lost_message() {
     );
 }
 
-/// Otherwise the next leader would skip messages, or restart at the stream's beginning.
 #[test]
 fn delivery_does_not_overtake_one_that_a_reconnect_has_lost() {
     // Number 2 follows the one reattached message, and number 4 follows the last delivery.
@@ -420,6 +419,7 @@ fn delivery_does_not_overtake_one_that_a_reconnect_has_lost() {
     }
 }
 
+/// Otherwise the next leader would skip messages, or restart at the stream's beginning.
 #[test]
 fn stream_consumer_reattaches_after_its_last_message() {
     let (session, sent) = with_leader();

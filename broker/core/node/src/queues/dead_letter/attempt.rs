@@ -9,6 +9,7 @@ use leveret_queue::{
     DeadLetter, DeadReason, Effects, EntryBuilder, HandOn, Machine, NewMessage, Obstacle, Overflow,
     QueueId, Seq, Store, TargetFilter,
 };
+use leveret_replication::session::OUTCOME_UNKNOWN;
 use leveret_topology::QueueInfo;
 
 use crate::base::topology::settings;
@@ -19,7 +20,7 @@ use crate::{DuplicateChecks, Queues, enqueue_route, groups_of};
 const COPIES_BYTES_MAX: usize = 32 << 20;
 
 /// Stands among the targets that have a message for those that cannot be named: an entry for
-/// several queues was refused, and some of them may have taken it.
+/// several queues was refused and some of them may have taken it, or an entry's outcome is unknown.
 const UNKNOWN_TARGETS: QueueId = QueueId::MAX;
 
 pub(crate) struct Attempt {
@@ -302,7 +303,8 @@ impl Attempt {
     }
 
     /// Records that an entry was applied or committed.
-    pub(super) fn answered(&mut self, groups: &Queues, target: &Target, is_refused: bool) {
+    pub(super) fn answered(&mut self, groups: &Queues, target: &Target, refused: &[u32]) {
+        let is_refused = !refused.is_empty();
         let is_rejecting = |id: &QueueId| {
             let topology = groups.base.topology();
             let queue = topology.queue_by_id(leveret_topology::QueueId(*id));
@@ -316,7 +318,7 @@ impl Attempt {
         match target.queues.first().filter(|_| is_refused && waits()) {
             Some(queue) => {
                 self.postpone(Obstacle::Refused(*queue), &target.queues);
-                if target.queues.len() > 1 {
+                if target.queues.len() > 1 || refused.contains(&OUTCOME_UNKNOWN) {
                     self.done.push(UNKNOWN_TARGETS);
                 }
             }

@@ -182,8 +182,8 @@ impl Notify for Pending {
             return;
         };
         for sent in sent {
-            let is_refused = sent.refused.is_some_and(|ops| !ops.lock().is_empty());
-            attempt.answered(&queues, &sent.target, is_refused);
+            let refused = sent.refused.map(|ops| ops.lock().clone());
+            attempt.answered(&queues, &sent.target, &refused.unwrap_or_default());
         }
         let Some(source) = queues.replicated_group(attempt.source.group) else {
             return;
