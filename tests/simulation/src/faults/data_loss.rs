@@ -143,19 +143,6 @@ impl Fault {
         world.record(Event::DataLost(node));
     }
 
-    /// The time in which a leader with a low catch-up rate sends each stored message to all other
-    /// nodes. Their snapshots share that rate.
-    fn snapshot_allowance_ms(&self) -> u64 {
-        let plan = self.world.plan();
-        let bytes_per_second: u64 = match plan.get("cluster.catch_up_bytes_per_second") {
-            None => return 0,
-            Some("1MiB") => 1 << 20,
-            Some(other) => panic!("the plan has the unknown catch-up rate {other}"),
-        };
-        let receivers = (plan.nodes + plan.spares - 1) as u64;
-        ledger::with(ledger::Ledger::stored_bytes) * receivers * 1000 / bytes_per_second
-    }
-
     /// Repeats `attempt` until it succeeds. Other faults may make it fail while they last.
     pub(super) async fn insist(
         &self,
@@ -170,7 +157,9 @@ impl Fault {
             if self.shared.active.get() > 1 {
                 calm_since_ms = self.world.now_ms();
             }
-            if start_ms > calm_since_ms + REPAIR_TIMEOUT_MS + self.snapshot_allowance_ms() {
+            let stored_bytes = ledger::with(ledger::Ledger::stored_bytes);
+            let allowance_ms = self.world.plan().snapshot_allowance_ms(stored_bytes);
+            if start_ms > calm_since_ms + REPAIR_TIMEOUT_MS + allowance_ms {
                 self.world
                     .fail(check, format_args!("n{}: {error}", self.node));
             }

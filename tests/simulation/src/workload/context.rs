@@ -9,7 +9,7 @@ use super::connection::Result;
 use super::features::Feature;
 use super::topology::Topology;
 use super::{Workload, declare};
-use crate::checks::History;
+use crate::checks::{History, ledger};
 use crate::world::{NodeId, Stored, World};
 
 /// The bound on each step of the recovery after the faults. The longest pause of the product is a
@@ -123,6 +123,7 @@ impl Deadline<'_> {
     }
 
     /// Pauses before the next attempt, or fails the run with `obstacle` after [`RECOVERY_MS`].
+    /// A low catch-up rate extends that bound, because a group's majority may need a snapshot.
     pub(super) async fn pause(&self, obstacle: String) {
         let now_ms = self.world.now_ms();
         if !self.world.has_faults_ended()
@@ -132,7 +133,9 @@ impl Deadline<'_> {
         }
         let waited_ms = now_ms - self.since_ms.get();
         self.world.note(format_args!("waiting: {obstacle}"));
-        if waited_ms > RECOVERY_MS {
+        let stored_bytes = ledger::with(ledger::Ledger::stored_bytes);
+        let allowance_ms = self.world.plan().snapshot_allowance_ms(stored_bytes);
+        if waited_ms > RECOVERY_MS + allowance_ms {
             self.world
                 .fail("the broker does not recover in time", obstacle);
         }

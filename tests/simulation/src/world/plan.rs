@@ -97,11 +97,39 @@ impl Plan {
         self.get("cluster.default_replicas")?.parse().ok()
     }
 
+    /// The time in which a leader with a low catch-up rate sends each stored message to all other
+    /// nodes. Their snapshots share that rate.
+    pub(crate) fn snapshot_allowance_ms(&self, stored_bytes: u64) -> u64 {
+        let bytes_per_second: u64 = match self.get("cluster.catch_up_bytes_per_second") {
+            None => return 0,
+            Some("1MiB") => 1 << 20,
+            Some(other) => panic!("the plan has the unknown catch-up rate {other}"),
+        };
+        let receivers = (self.nodes + self.spares - 1) as u64;
+        stored_bytes * receivers * 1000 / bytes_per_second
+    }
+
     pub(crate) fn get(&self, key: &str) -> Option<&str> {
         Some(&self.settings.iter().rfind(|it| it.0 == key)?.1)
     }
 
     pub(crate) fn set(&mut self, key: &str, value: impl ToString) {
         self.settings.push((key.to_owned(), value.to_string()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_low_catch_up_rate_allows_time_for_snapshots() {
+        let mut plan = Plan::draw(&mut Random::new(1));
+        (plan.nodes, plan.spares) = (3, 0);
+        plan.settings.clear();
+        assert_eq!(plan.snapshot_allowance_ms(28 << 20), 0);
+        plan.set("cluster.catch_up_bytes_per_second", "1MiB");
+        assert_eq!(plan.snapshot_allowance_ms(0), 0);
+        assert_eq!(plan.snapshot_allowance_ms(28 << 20), 56_000);
     }
 }
