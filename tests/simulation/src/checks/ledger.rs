@@ -385,6 +385,13 @@ impl Change<'_> {
         match event {
             Event::Declared { .. } => {}
             Event::Deleted => {
+                // A deposed leader may have reported a removal that it could not commit.
+                for (id, _) in self.machine.live.values() {
+                    let copy = &mut self.ledger.copies[*id];
+                    if copy.machine == self.machine.number {
+                        copy.left_ms = None;
+                    }
+                }
                 let lifetime = &mut self.ledger.lifetimes[self.lifetime];
                 if std::mem::take(&mut lifetime.is_back) {
                     self.ledger.deletions_after_return.push((self.stage, at_ms));

@@ -245,6 +245,20 @@ fn ack_needs_a_client_whose_transaction_was_not_refused() {
 }
 
 #[test]
+fn copy_is_deleted_with_its_queue_if_only_a_deposed_leader_has_removed_it() {
+    for (remover, left_ms) in [(1, None), (2, Some(200))] {
+        let mut ledger = Run::filled(&[], 1, Rules::default()).ledger;
+        ledger.record(100, 2, 0, Event::Began);
+        ledger.record(100, 2, 0, Event::Restored(1..2));
+        ledger.record(200, remover, 0, Event::Left(1..2, Reason::Acknowledged));
+        for node in [1, 2] {
+            ledger.record(300, node, 0, Event::Deleted);
+        }
+        assert_eq!(ledger.copies[0].left_ms, left_ms);
+    }
+}
+
+#[test]
 fn message_that_only_a_lone_copy_brought_back_is_not_stored() {
     let mut run = Run::filled(&[], 1, Rules::default());
     run.leave(50, 0, Reason::Acknowledged);
