@@ -162,7 +162,9 @@ pub(super) fn holders_answers(answers: &[Bytes], peers: usize) -> (Vec<Offered>,
 /// whatever the log of the member `own` holds.
 ///
 /// The next entry needs a majority of that log's last membership, even if it changes the voters.
-/// If `own` is no such majority and all other voters have answered, one of them would have it.
+/// A voter whose node answers under a later member id has discarded its log, and may have had that
+/// entry, like `own`. If these are no majority and all other voters have answered, one of the
+/// others would have it.
 pub(super) fn peers_have_all_commits(own: MemberId, answers: &[Offered]) -> bool {
     let current = || {
         let answers = answers.iter();
@@ -172,14 +174,17 @@ pub(super) fn peers_have_all_commits(own: MemberId, answers: &[Offered]) -> bool
     let Some((_, membership)) = latest.and_then(|peer| peer.members.as_ref()) else {
         return false;
     };
-    let has_answered =
-        |id: MemberId| current().any(|p| p.members.as_ref().is_some_and(|m| m.0 == id));
+    let senders = || current().filter_map(|peer| Some(peer.members.as_ref()?.0));
+    let has_answered = |id: MemberId| senders().any(|sender| sender == id);
+    let is_replaced = |id| senders().any(|sender| node_of(sender) == node_of(id) && sender > id);
+    let has_lost_log = |id: MemberId| id == own || is_replaced(id);
+    let is_enough = |voters: &BTreeSet<MemberId>| {
+        let lost = voters.iter().filter(|id| has_lost_log(**id)).count();
+        let answered = voters.iter().filter(|id| has_answered(**id)).count();
+        lost + answered == voters.len() && lost * 2 <= voters.len()
+    };
     let configs = membership.get_joint_config();
-    !configs.is_empty()
-        && configs.iter().all(|voters| !voters.iter().eq([&own]))
-        && membership
-            .voter_ids()
-            .all(|id| id == own || has_answered(id))
+    !configs.is_empty() && configs.iter().all(is_enough)
 }
 
 /// The indexes of the unapplied entries that the ids of `committed` entries prove to be committed

@@ -376,17 +376,36 @@ fn node_exits_for_an_uncommitted_entry_only_if_its_next_start_can_cut_it() {
     assert!(!exits(288, 2, &[2]), "node 2 cannot elect a leader");
 }
 
+/// The answer of `member`, whose log ends at `index` and names these sets of voters.
+fn answer(member: u64, index: u64, configs: &[&[u64]]) -> Offered {
+    let configs = configs.iter().map(|ids| ids.iter().copied().collect());
+    let offered = Offered {
+        members: Some((member, Membership::new_with_defaults(configs.collect(), []))),
+        ..whole(log_id(1, index))
+    };
+    Offered::decode(&offered.encode().into()).expect("an answer")
+}
+
+/// Simulation seed 1024294. Node 2 has discarded its log of a non-durable group after a power cut.
+#[test]
+fn discarded_log_of_a_voter_does_not_prevent_the_cut_of_an_uncommitted_entry() {
+    let voters @ [own, two, three, four] = [1, 2, 3, 4].map(|node| member_id(node, 0));
+    let mut log = log();
+    log.head.member = own;
+    replay_in(544, &mut log, 1, 2, None);
+    let rebooted = || answer(member_id(2, 1), 0, &[]);
+    let lagging = |member, voters: &[u64]| answer(member, 1, &[voters]);
+
+    let of_four = [rebooted(), lagging(three, &voters), lagging(four, &voters)];
+    assert!(may_cut(&log, &of_four, true));
+    assert!(!may_cut(&log, &of_four[..2], true), "node 4 may have it");
+    let of_three = [rebooted(), lagging(three, &[own, two, three])];
+    assert!(!may_cut(&log, &of_three, true), "two voters can commit");
+}
+
 #[test]
 fn peers_prove_the_end_of_the_commits_only_if_all_other_voters_answer() {
     let [own, two, three] = [1, 2, 3].map(|node| member_id(node, 0));
-    let answer = |member, index, configs: &[&[u64]]| {
-        let configs = configs.iter().map(|ids| ids.iter().copied().collect());
-        let offered = Offered {
-            members: Some((member, Membership::new_with_defaults(configs.collect(), []))),
-            ..whole(log_id(1, index))
-        };
-        Offered::decode(&offered.encode().into()).expect("an answer")
-    };
     let proves = |answers: &[Offered]| peers_have_all_commits(own, answers);
     assert!(proves(&[answer(two, 5, &[&[own, two]])]));
     assert!(!proves(&[whole(log_id(1, 5))]), "an earlier release");
