@@ -320,10 +320,19 @@ impl Standing {
 
     /// The nodes that vote in a group, according to each peer that has reported during this recovery.
     pub fn reported_voters(&self, group: GroupId) -> BTreeMap<NodeId, BTreeSet<NodeId>> {
+        self.reported_voters_as(group, node_of)
+    }
+
+    /// Like [`Standing::reported_voters`], and `name` converts each member id.
+    pub fn reported_voters_as(
+        &self,
+        group: GroupId,
+        name: impl Fn(MemberId) -> NodeId,
+    ) -> BTreeMap<NodeId, BTreeSet<NodeId>> {
         let state = self.state.read();
         let reported = state.reports.iter().filter_map(|(peer, reports)| {
             let report = reports.iter().find(|report| report.group == group)?;
-            Some((*peer, report.membership.voter_ids().map(node_of).collect()))
+            Some((*peer, report.membership.voter_ids().map(&name).collect()))
         });
         reported.collect()
     }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use leveret_cluster::raft::node::NodeGroup;
-use leveret_cluster::raft::types::{MemberId, node_of};
+use leveret_cluster::raft::types::{MemberId, admission_of, node_of};
 use leveret_cluster::repair::message::Report;
 use leveret_cluster::repair::table::{Action, Finding, Logged, Reports, Voters, decide};
 use leveret_cluster::repair::{Hold, Standing};
@@ -20,6 +20,19 @@ type Nodes = BTreeSet<u64>;
 
 fn logged_voters(raft: &NodeGroup) -> Nodes {
     raft.membership().voter_ids().map(node_of).collect()
+}
+
+/// Stands for each voter whose replica was deleted before its node was added to the group again.
+const FORMER_VOTER: u64 = u64::MAX;
+
+/// The node that runs a voter of some log. `admission` gives that of a node's current replica.
+fn holder_of(voter: MemberId, admission: impl Fn(u64) -> Option<u16>) -> u64 {
+    let node = node_of(voter);
+    if admission(node) > Some(admission_of(voter)) {
+        FORMER_VOTER
+    } else {
+        node
+    }
 }
 
 /// What is known of a member that the metadata list.
@@ -51,6 +64,7 @@ impl Facts {
         let is_lost = |node: &NodeInfo| node.state == NodeState::Leaving && !node.up;
         let mut others = topology.holders_of(group);
         let replica = |id: u64| topology.placed_group(group)?.replica(id);
+        let holder = |voter| holder_of(voter, |id| Some(replica(id)?.admission));
         let mut started = others.clone();
         started.retain(|id| replica(*id).is_some_and(|replica| replica.started));
         others.remove(&own);
@@ -58,7 +72,7 @@ impl Facts {
         others.retain(|id| !topology.node(*id).is_none_or(is_lost));
         Facts {
             own,
-            logged: logged_voters(raft),
+            logged: raft.membership().voter_ids().map(holder).collect(),
             voters: match topology.placed_group(group) {
                 Some(placed) => placed.voters().collect(),
                 None => members.map(|node| node.id).collect(),
@@ -68,7 +82,7 @@ impl Facts {
             may_lack_entries: standing.is_older_copy() || standing.has_unknown_tail(group),
             reported: standing
                 .is_recovering()
-                .then(|| standing.reported_voters(group)),
+                .then(|| standing.reported_voters_as(group, holder)),
             // Read after the voters, so that it covers every peer that has reported those.
             ahead: standing.peer_ahead_of(&Report::of(raft)),
             started,
@@ -256,6 +270,8 @@ impl Repair {
 
 #[cfg(test)]
 mod tests {
+    use leveret_cluster::raft::types::{member_id, with_admission};
+
     use super::*;
 
     fn facts(logged: &[u64], voters: &[u64]) -> Facts {
@@ -316,6 +332,22 @@ mod tests {
         assert_eq!(copy.action(), Action::Follow);
         copy.reported = Some([(3, Nodes::new())].into());
         assert_inherits(&copy, 1);
+    }
+
+    /// Simulation seed 1025480. Node 2 was removed after the copy was made, and is being added again.
+    #[test]
+    fn only_voter_whose_copy_names_an_earlier_replica_of_a_learner_continues() {
+        let admission = |node| Some(if node == 2 { 2 } else { 1 });
+        let holder =
+            |node, logged| holder_of(with_admission(member_id(node, 0), logged), admission);
+        let mut copy = facts(&[holder(1, 1), holder(2, 1)], &[1, 2]);
+        (copy.voters, copy.started) = ([1].into(), [1, 2].into());
+        (copy.may_lack_entries, copy.reported) = (true, Some([(2, Nodes::new())].into()));
+        assert_inherits(&copy, 1);
+        // The new replica can be elected if it was promoted.
+        copy.reported = Some([(2, [holder(1, 1), holder(2, 2)].into())].into());
+        copy.ahead = Some(2);
+        assert_eq!(copy.action(), Action::Campaign);
     }
 
     #[test]
