@@ -18,6 +18,8 @@ pub(super) struct Handover {
     until_ms: u64,
     /// A client sent the message.
     pub(super) is_publish: bool,
+    /// A shovel or link sent it. It keeps a message that the queue refuses and dead-letters.
+    is_move: bool,
     ends_if_refused: bool,
     ends_if_unroutable: bool,
 }
@@ -28,6 +30,7 @@ impl Handover {
             from_ms,
             until_ms: until_ms.unwrap_or(u64::MAX),
             is_publish: true,
+            is_move: false,
             ends_if_refused: false,
             ends_if_unroutable: true,
         }
@@ -102,6 +105,7 @@ impl Checker<'_> {
                     .min()?,
                 until_ms: self.gone_ms(copy),
                 is_publish: false,
+                is_move: !matches!(source, Stage::Inlet(_)),
                 ends_if_refused: false,
                 ends_if_unroutable: true,
             })
@@ -120,6 +124,7 @@ impl Checker<'_> {
                 from_ms,
                 until_ms,
                 is_publish: false,
+                is_move: false,
                 ends_if_refused: ends,
                 ends_if_unroutable: ends,
             };
@@ -153,9 +158,15 @@ impl Checker<'_> {
     /// Whether the message has ended because nothing was bound where `stage` should have been.
     pub(super) fn ends_unroutable(&self, id: MessageId, stage: Stage) -> bool {
         let is_kept = |it: &MessageCopy| it.stored_ms.is_some() && !self.ledger.has_vanished(it);
+        let has_arrived = |handover: &Handover| {
+            let mut copies = self.ledger.copies_of(id, stage);
+            copies.any(|it| is_kept(it) && !(it.is_passed_on && handover.is_move))
+        };
         self.is_absent(stage, 0, u64::MAX)
-            && !self.ledger.copies_of(id, stage).any(is_kept)
-            && (self.handovers(id, stage).iter())
-                .any(|it| it.ends_if_unroutable && self.is_absent(stage, it.from_ms, it.until_ms))
+            && self.handovers(id, stage).iter().any(|it| {
+                it.ends_if_unroutable
+                    && self.is_absent(stage, it.from_ms, it.until_ms)
+                    && !has_arrived(it)
+            })
     }
 }
