@@ -20,7 +20,10 @@ pub(crate) struct Faults {
     pub(crate) may_have_wrong_time: bool,
     /// The run began with a standalone node.
     pub(super) is_standalone: bool,
+    /// When the operator first tried to join a node to the standalone one.
     pub(super) standalone_until_ms: u64,
+    /// When a node first ran as a member. Faults can put that long after the operator's attempt.
+    pub(super) member_since_ms: u64,
     /// Cluster version 7 has applied from the start.
     pub(super) starts_with_version_7: bool,
     /// The times at which a shovel or link moved to another node.
@@ -36,6 +39,7 @@ impl Faults {
             may_have_wrong_time: world.may_have_wrong_time(),
             is_standalone: world.plan().standalone,
             standalone_until_ms: world.standalone_until_ms(),
+            member_since_ms: crate::logs::first_member_ms(),
             starts_with_version_7: world.plan().starts_with(V7),
             mover_moves_ms: crate::logs::mover_moves_ms(),
         }

@@ -85,7 +85,7 @@ impl Checker<'_> {
                 _ => leader.live.insert(next.seq, next),
             };
             if next.action == Action::Acked
-                && next.at_ms > self.faults.standalone_until_ms
+                && next.at_ms > self.faults.member_since_ms
                 && !next.is_on_lone_copy
             {
                 leader.acks.push(next);

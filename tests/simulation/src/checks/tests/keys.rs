@@ -121,7 +121,8 @@ fn acked_message_does_not_return_behind_its_successor_in_a_cluster() {
     run.fail_over(2000);
     run.send(2000, &[0]);
     rejects(run.checker().check_keys(), Check::KeySettled);
-    run.faults.standalone_until_ms = u64::MAX;
+    // Simulation seed 1026889: the join began before the ack, and took effect after it.
+    (run.faults.standalone_until_ms, run.faults.member_since_ms) = (500, 1900);
     run.checker().check_keys().unwrap();
 }
 

@@ -66,6 +66,7 @@ impl Run {
                 may_have_wrong_time: false,
                 is_standalone: false,
                 standalone_until_ms: 0,
+                member_since_ms: 0,
                 starts_with_version_7: true,
                 mover_moves_ms: Vec::new(),
             },
