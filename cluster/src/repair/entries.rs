@@ -163,8 +163,8 @@ pub(super) fn holders_answers(answers: &[Bytes], peers: usize) -> (Vec<Offered>,
 ///
 /// The next entry needs a majority of that log's last membership, even if it changes the voters.
 /// A voter whose node answers under a later member id has discarded its log, and may have had that
-/// entry, like `own`. If these are no majority and all other voters have answered, one of the
-/// others would have it.
+/// entry. If `own` and such voters are no majority, and all other voters have answered, each
+/// majority includes a voter that has answered.
 pub(super) fn peers_have_all_commits(own: MemberId, answers: &[Offered]) -> bool {
     let current = || {
         let answers = answers.iter();
@@ -180,8 +180,10 @@ pub(super) fn peers_have_all_commits(own: MemberId, answers: &[Offered]) -> bool
     let has_lost_log = |id: MemberId| id == own || is_replaced(id);
     let is_enough = |voters: &BTreeSet<MemberId>| {
         let lost = voters.iter().filter(|id| has_lost_log(**id)).count();
-        let answered = voters.iter().filter(|id| has_answered(**id)).count();
-        lost + answered == voters.len() && lost * 2 <= voters.len()
+        lost * 2 <= voters.len()
+            && voters
+                .iter()
+                .all(|&id| has_lost_log(id) || has_answered(id))
     };
     let configs = membership.get_joint_config();
     !configs.is_empty() && configs.iter().all(is_enough)

@@ -160,6 +160,11 @@ impl Report {
             membership: raft.membership(),
         }
     }
+
+    /// Whether this log is of the same generation as `other`, and more recent.
+    pub fn is_ahead_of(&self, other: &Report) -> bool {
+        self.generation == other.generation && self.last > other.last
+    }
 }
 
 /// Orders votes by term, and a leader's before a candidate's.
@@ -323,16 +328,16 @@ impl Standing {
         self.reported_voters_as(group, node_of)
     }
 
-    /// Like [`Standing::reported_voters`], and `name` converts each member id.
+    /// Like [`Standing::reported_voters`], but maps each member id with `to_node`.
     pub fn reported_voters_as(
         &self,
         group: GroupId,
-        name: impl Fn(MemberId) -> NodeId,
+        to_node: impl Fn(MemberId) -> NodeId,
     ) -> BTreeMap<NodeId, BTreeSet<NodeId>> {
         let state = self.state.read();
         let reported = state.reports.iter().filter_map(|(peer, reports)| {
             let report = reports.iter().find(|report| report.group == group)?;
-            Some((*peer, report.membership.voter_ids().map(&name).collect()))
+            Some((*peer, report.membership.voter_ids().map(&to_node).collect()))
         });
         reported.collect()
     }
@@ -342,8 +347,7 @@ impl Standing {
         let state = self.state.read();
         let ahead = state.reports.iter().filter_map(|(peer, reports)| {
             let report = reports.iter().find(|report| report.group == own.group)?;
-            let is_ahead = report.generation == own.generation && report.last > own.last;
-            is_ahead.then_some((report.last, *peer))
+            report.is_ahead_of(own).then_some((report.last, *peer))
         });
         ahead.max().map(|(_, peer)| peer)
     }

@@ -18,7 +18,7 @@ pub(super) struct Handover {
     until_ms: u64,
     /// A client sent the message.
     pub(super) is_publish: bool,
-    /// A shovel or link sent it. It keeps a message that the queue refuses and dead-letters.
+    /// The source is a shovel or link, which keeps a message that is refused and dead-lettered.
     is_move: bool,
     ends_if_refused: bool,
     ends_if_unroutable: bool,

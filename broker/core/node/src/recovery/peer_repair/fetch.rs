@@ -158,6 +158,17 @@ impl Repair {
         (answers, is_everyone)
     }
 
+    /// Whether the replica that `peer` runs now has a more recent log than `raft`. A peer's status
+    /// does not show that, because it can describe a replica that the peer has since deleted.
+    pub(super) async fn is_ahead_now(&self, peer: u64, raft: &NodeGroup) -> bool {
+        let (group, own) = (raft.group(), Report::of(raft));
+        let request = Fetch::Report { group }.encode();
+        let (answers, _) = self.ask_members(group, &request).await;
+        let answer = answers.iter().find(|(sender, _)| *sender == peer);
+        let report = answer.and_then(|(_, answer)| Report::decode(answer).ok());
+        report.is_some_and(|report| report.is_ahead_of(&own))
+    }
+
     /// Like [`Self::ask_members`]. Blocks: do not call on a runtime thread.
     pub(crate) fn ask_members_blocking(
         self: &Arc<Self>,

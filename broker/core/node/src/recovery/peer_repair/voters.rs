@@ -25,7 +25,8 @@ fn logged_voters(raft: &NodeGroup) -> Nodes {
 /// Stands for each voter whose replica was deleted before its node was added to the group again.
 const FORMER_VOTER: u64 = u64::MAX;
 
-/// The node that runs a voter of some log. `admission` gives that of a node's current replica.
+/// The node that runs `voter`, or [`FORMER_VOTER`] if that node has a later admission. `admission`
+/// returns the admission of a node's current replica.
 fn holder_of(voter: MemberId, admission: impl Fn(u64) -> Option<u16>) -> u64 {
     let node = node_of(voter);
     if admission(node) > Some(admission_of(voter)) {
@@ -232,11 +233,14 @@ impl Repair {
                 // Sessions have seen terms and sequence numbers that this replica would use again.
                 // The next generation has higher ones.
                 Action::Inherit if self.note_loss(check, key).await => {
-                    self.holders.report_placement(PlacementChange::Inherit {
-                        group,
-                        revision,
-                        node: facts.heir(),
-                    });
+                    let node = facts.heir();
+                    if node == facts.own || self.is_ahead_now(node, &raft).await {
+                        self.holders.report_placement(PlacementChange::Inherit {
+                            group,
+                            revision,
+                            node,
+                        });
+                    }
                 }
                 _ => {}
             }
@@ -334,7 +338,7 @@ mod tests {
         assert_inherits(&copy, 1);
     }
 
-    /// Simulation seed 1025480. Node 2 was removed after the copy was made, and is being added again.
+    /// Simulation seed 1025480. Node 2 was removed after the copy, and is being added again.
     #[test]
     fn only_voter_whose_copy_names_an_earlier_replica_of_a_learner_continues() {
         let admission = |node| Some(if node == 2 { 2 } else { 1 });
