@@ -213,7 +213,9 @@ impl Checker<'_> {
                 queue.kind != Kind::Quorum || queue.precedence == Precedence::Arguments;
             return is_older && is_requeued(other) && keeps_places;
         }
-        if is_older || turn.delivered.contains(&delivery.copy) {
+        // A requeued copy does not pass an older one of its priority. The newer copy may have been
+        // delivered first if an earlier policy gave the two different keys.
+        if priority(other) == priority(delivery) || turn.delivered.contains(&delivery.copy) {
             return is_older;
         }
         // A new index forgets the requeues, and may not have reached a higher priority yet.
