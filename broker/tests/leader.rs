@@ -17,8 +17,8 @@ use leveret_queue::{
 };
 use leveret_replication::BodyStore;
 use leveret_replication::leader::{
-    ACKS_HELD_MS, DeliveryPause, Flow, GroupHost, LeaderInit, ReplicatedGroup, SETTLES_HELD_BYTES,
-    SETTLES_HELD_MS,
+    ACKS_HELD_MS, DeleteStep, DeliveryPause, Flow, GroupHost, LeaderInit, ReplicatedGroup,
+    SETTLES_HELD_BYTES, SETTLES_HELD_MS,
 };
 use leveret_replication::message::{Attach, Claim, FromLeader, SettleSeqs, ToLeader};
 use leveret_replication::session::{
@@ -475,7 +475,8 @@ fn leader_with_lagging_metadata_does_not_serve_a_removed_queue() {
     };
     group.hears(session, declare);
     assert_eq!(told_of_delete(&group), []);
-    assert!(group.group.prepare_delete(EXPIRING, NOW_MS));
+    let step = group.group.prepare_delete(EXPIRING, NOW_MS);
+    assert_eq!(step, DeleteStep::Propose);
 }
 
 #[test]
@@ -1024,6 +1025,93 @@ fn requests_for_an_expired_queue_wait_for_its_delete() {
     assert_eq!(answers(), 0);
     group.group.delete_finished(EXPIRING, NOW_MS + EXPIRES_MS);
     assert_eq!(answers(), 1);
+}
+
+/// Simulation seed 1130408. The old leader's proposal would delete a queue that is in use again.
+#[test]
+fn next_leader_does_not_serve_an_unused_queue_whose_delete_is_in_flight() {
+    for queue in [EXPIRING, SHORT_LIVED] {
+        let (mut group, client) = claimed();
+        let other = session(1, 1);
+        group.claims(other, 0, Vec::new());
+        if queue == EXPIRING {
+            group.group.tick(NOW_MS + EXPIRES_MS);
+        } else {
+            group.consumes(other, 7, queue);
+            group.hears(other, ToLeader::Release { key: 7 });
+        }
+        let next_step = |group: &Group| {
+            assert_eq!(std::mem::take(&mut *group.world.unused.lock()), [queue]);
+            group.group.prepare_delete(queue, NOW_MS + EXPIRES_MS)
+        };
+        assert_eq!(next_step(&group), DeleteStep::AwaitCommit);
+        group.commit();
+        assert_eq!(next_step(&group), DeleteStep::Propose);
+
+        group.leads(&[2]);
+        group.claims(client, 0, Vec::new());
+        let declare = ToLeader::Counts {
+            request: 1,
+            queue,
+            touch: true,
+        };
+        group.hears(client, declare);
+        assert_eq!(told_of_delete(&group), []);
+        assert_eq!(next_step(&group), DeleteStep::Propose);
+        group.group.remove(queue);
+        assert!(group.group.delete_finished(queue, NOW_MS));
+        assert_eq!(told_of_delete(&group), [(false, 0)]);
+    }
+}
+
+#[test]
+fn restarted_expiry_keeps_a_queue_for_one_more_period() {
+    let (group, _) = claimed();
+    group.claims(session(1, 1), 0, Vec::new());
+    for (periods, step) in [(1, DeleteStep::Keep), (2, DeleteStep::AwaitCommit)] {
+        let now_ms = NOW_MS + periods * EXPIRES_MS;
+        group.group.tick(now_ms);
+        assert_eq!(std::mem::take(&mut *group.world.unused.lock()), [EXPIRING]);
+        if periods == 1 {
+            group.group.restart_expiry(EXPIRING, now_ms);
+        }
+        assert_eq!(group.group.prepare_delete(EXPIRING, now_ms), step);
+        group.group.delete_finished(EXPIRING, now_ms);
+    }
+}
+
+/// The metadata can revive a delay queue, and then refuse its delete.
+#[test]
+fn delete_of_an_ending_queue_can_be_given_up() {
+    let (group, _) = claimed();
+    group.claims(session(1, 1), 0, Vec::new());
+    let ending = Settings {
+        expires_ms: Some(0),
+        ..Settings::default()
+    };
+    group.group.update(QUEUE, ending, NOW_MS);
+    let step = group.group.prepare_delete(QUEUE, NOW_MS);
+    assert_eq!(step, DeleteStep::Propose);
+    assert!(group.group.delete_finished(QUEUE, NOW_MS));
+}
+
+/// The delete would not wait for the dead letter to arrive.
+#[test]
+fn next_leader_makes_no_dead_letter_in_a_queue_that_is_being_deleted() {
+    for is_deleted in [false, true] {
+        let (mut group, client) = claimed();
+        group.claims(session(1, 1), 0, Vec::new());
+        if is_deleted {
+            group.hears(client, delete(DELAY, false));
+            group.commit();
+        }
+        group.leads(&[2]);
+        group.claims(client, 0, Vec::new());
+        group.publishes_to(DELAY, client, 1);
+        group.commit();
+        group.group.tick(NOW_MS + TTL_MS);
+        assert_eq!(group.world.dead.lock().is_empty(), is_deleted);
+    }
 }
 
 /// A new leader has no record of its predecessor's delete, which the declaring node may not have

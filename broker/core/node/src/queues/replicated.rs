@@ -9,7 +9,7 @@ use std::time::Duration;
 use leveret_cluster::{GroupId, Notify};
 use leveret_queue::{ConsumerSpec, DeadLetter};
 use leveret_replication::blocking::{LONG_BYTES, run_blocking};
-use leveret_replication::leader::ReplicatedGroup;
+use leveret_replication::leader::{DeleteStep, ReplicatedGroup};
 use leveret_replication::session::{Refused, Session};
 use leveret_topology::{Outcome, QueueId, Refusal};
 
@@ -186,8 +186,15 @@ impl Queues {
                     }
                 });
         };
-        if !replica.prepare_delete(id, self.base.now_ms()) {
-            return self.finish_delete(replica, id);
+        // A placed group can commit on a node that is cut off from the cluster. That node does not
+        // see the declares and gets of other nodes' clients, so it must not let the queue expire.
+        if !cluster.leases.has_metadata_lease(self.base.now_ms()) {
+            replica.restart_expiry(id, self.base.now_ms());
+        }
+        match replica.prepare_delete(id, self.base.now_ms()) {
+            DeleteStep::Propose => {}
+            DeleteStep::AwaitCommit => return,
+            DeleteStep::Keep => return self.finish_delete(replica, id),
         }
         let on_done = move |result: Result<Outcome, Refusal>| {
             let Some(queues) = queues.upgrade() else {
@@ -204,8 +211,7 @@ impl Queues {
             }
             queues.finish_delete(replica, id);
         };
-        // Never proposed again: if this node is cut off first, a new leader may have put the queue
-        // back in use.
+        // Only the group's current leader retries a dropped proposal.
         cluster
             .groups
             .proposals()

@@ -52,6 +52,7 @@ mod window;
 pub use self::change::PendingChange;
 pub use handover::{DeadLetterPause, DeliveryPause};
 pub use lookup::{Lookup, LookupState};
+pub use pending_delete::DeleteStep;
 pub use repair::Copies;
 pub use rounds::{CONCURRENT_FLOWS, Flow};
 
@@ -124,8 +125,8 @@ pub trait GroupHost: Send + Sync {
     }
     /// Routes a dead letter to its target queues.
     fn dead_letter(&self, group: GroupId, dead: DeadLetter);
-    /// Deletes a queue if [`ReplicatedGroup::prepare_delete`] returns `true`. The host must
-    /// then call [`ReplicatedGroup::delete_finished`], whatever the outcome.
+    /// Continues the deletion of a queue with the step that [`ReplicatedGroup::prepare_delete`]
+    /// returns.
     fn unused(&self, group: GroupId, queue: QueueId);
     /// Whether the leader lease is valid, so that no other node can be leading.
     fn is_sure(&self, group: GroupId) -> bool;

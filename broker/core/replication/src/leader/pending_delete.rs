@@ -22,13 +22,24 @@ type Requester = (SessionId, u64);
 /// The reason for a pending delete, and its progress.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Cause {
-    /// The queue expired or lost its last consumer.
+    /// The queue expired or lost its last consumer, and no decision is in the log.
     #[default]
     Unused,
-    /// A client's conditional delete passed its check, and the decision is not committed yet.
+    /// The leader has decided to delete the queue, and the decision is not committed yet.
     Accepted,
     /// The decision is committed in the group's log.
     Committed,
+}
+
+/// The host's next step in `GroupHost::unused`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DeleteStep {
+    /// Propose the delete, and then call [`ReplicatedGroup::delete_finished`] whatever the outcome.
+    Propose,
+    /// Nothing. The group calls `GroupHost::unused` again when its decision is committed.
+    AwaitCommit,
+    /// Keep the queue, and call [`ReplicatedGroup::delete_finished`].
+    Keep,
 }
 
 /// The pending delete of one queue.
@@ -138,12 +149,20 @@ impl ReplicatedGroup {
             return self.send(leading, session, reply);
         }
         let pending = PendingDelete {
-            cause: Cause::Accepted,
             reply_to: Some((requester, messages)),
             is_empty: if_empty,
             ..PendingDelete::default()
         };
         leading.pending_deletes.insert(id, pending);
+        self.log_delete(leading, id, now_ms);
+    }
+
+    /// Writes the decision to delete a queue to the group's log. It cannot be revoked.
+    fn log_delete(&self, leading: &mut LeaderState, id: QueueId, now_ms: u64) {
+        let pending = leading.pending_deletes.entry(id).or_default();
+        pending.cause = Cause::Accepted;
+        let if_empty = pending.is_empty;
+        leading.machine.close_permanently(id);
         leading.machine.announce(id, &mut leading.effects);
         self.collect_effects(leading, now_ms);
         leading.batch.leaving(id, if_empty);
@@ -178,8 +197,7 @@ impl ReplicatedGroup {
         }
     }
 
-    /// Whether a queue should still be deleted: a client's delete is committed, or the queue is
-    /// unused.
+    /// Whether a queue should still be deleted: the decision is committed, or the queue is unused.
     pub fn should_delete(&self, id: QueueId) -> bool {
         let is_requested = {
             let state = self.state.lock();
@@ -192,24 +210,47 @@ impl ReplicatedGroup {
         is_requested || self.is_unused(id)
     }
 
-    /// Like [`ReplicatedGroup::should_delete`], but an unused queue must also have handed on its dead
+    /// Restarts a queue's idle time for `x-expires`. A decision that is in the log still holds.
+    pub fn restart_expiry(&self, id: QueueId, now_ms: u64) {
+        if let Some(leading) = self.state.lock().leading.as_mut() {
+            leading.machine.restart_expiry(id, now_ms);
+        }
+    }
+
+    /// Decides the next step of a queue's deletion. An unused queue must have handed on its dead
     /// letters. It then makes no further ones until [`ReplicatedGroup::delete_finished`].
-    pub fn prepare_delete(&self, id: QueueId, now_ms: u64) -> bool {
+    pub fn prepare_delete(&self, id: QueueId, now_ms: u64) -> DeleteStep {
         let mut guard = self.state.lock();
-        // The delete is committed already. Its repetition returns when this node has applied it.
         let is_removed = guard.removed.contains(id);
-        let may_go = guard.leading.as_mut().is_some_and(|leading| {
-            let pending = leading.pending_deletes.get(&id);
-            let is_unused = !leading.machine.is_armed()
-                && leading.machine.is_still_unused(id)
-                && !leading.may_be_consumed(id);
-            let (machine, effects) = (&mut leading.machine, &mut leading.effects);
-            is_removed
-                || pending.is_some_and(|pending| pending.cause == Cause::Committed)
-                || is_unused && machine.close(id, now_ms, &*self.store, effects)
-        });
+        let step = match guard.leading.as_mut() {
+            None => DeleteStep::Keep,
+            // The delete is committed already. Its repetition returns when this node has applied it.
+            Some(_) if is_removed => DeleteStep::Propose,
+            Some(leading) => match leading.pending_deletes.get(&id).map(|it| it.cause) {
+                Some(Cause::Committed) => DeleteStep::Propose,
+                Some(Cause::Accepted) => DeleteStep::AwaitCommit,
+                Some(Cause::Unused) | None => self.end_if_unused(leading, id, now_ms),
+            },
+        };
         self.unlock_and_flush(guard, now_ms);
-        may_go
+        step
+    }
+
+    fn end_if_unused(&self, leading: &mut LeaderState, id: QueueId, now_ms: u64) -> DeleteStep {
+        let is_unused = !leading.machine.is_armed()
+            && leading.machine.is_still_unused(id)
+            && !leading.may_be_consumed(id);
+        let (machine, effects) = (&mut leading.machine, &mut leading.effects);
+        if !is_unused || !machine.close(id, now_ms, &*self.store, effects) {
+            return DeleteStep::Keep;
+        }
+        // An expiry of 0 marks a queue that is ending in the metadata, so no client can declare it.
+        // It gets no decision in the log, because a declare of its exchange revives a delay queue.
+        if machine.queue(id).and_then(|it| it.settings().expires_ms) == Some(0) {
+            return DeleteStep::Propose;
+        }
+        self.log_delete(leading, id, now_ms);
+        DeleteStep::AwaitCommit
     }
 
     /// Asks the host again to delete a queue, after a change of the metadata leader dropped the
@@ -228,9 +269,9 @@ impl ReplicatedGroup {
     }
 
     /// Finishes a delete requested through `GroupHost::unused`: replies to the client and resumes
-    /// the requests that waited. A queue that was only unused may still exist.
+    /// the requests that waited. The queue may still exist if no decision was logged.
     ///
-    /// Returns `false` if a queue still exists although a client's delete was accepted. It must be
+    /// Returns `false` if a queue still exists although the decision is in the log. It must be
     /// deleted all the same, because a proposal of this or the previous leader may be in flight.
     /// The caller must then call [`ReplicatedGroup::retry_delete`] after a delay.
     pub fn delete_finished(&self, id: QueueId, now_ms: u64) -> bool {

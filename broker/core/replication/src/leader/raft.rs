@@ -191,10 +191,11 @@ impl ReplicatedGroup {
         self.actions
             .lock()
             .push_back(Action::Propose(term, payload));
-        let pending_deletes = state.replica.leaving().filter(|(id, _)| known.contains(id));
-        let pending_deletes = pending_deletes
-            .map(|(id, is_empty)| (id, PendingDelete::inherited(is_empty)))
-            .collect();
+        let mut pending_deletes = FxHashMap::default();
+        for (id, is_empty) in state.replica.leaving().filter(|(id, _)| known.contains(id)) {
+            machine.close_permanently(id);
+            pending_deletes.insert(id, PendingDelete::inherited(is_empty));
+        }
         if let Some(previous) = &state.leading {
             state
                 .accounts

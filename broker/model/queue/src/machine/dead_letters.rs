@@ -39,6 +39,14 @@ impl Machine {
             .unwrap_or(true)
     }
 
+    /// Stops the dead-lettering of ready messages in a queue whose deletion cannot be revoked.
+    /// The deletion would not wait for those dead letters.
+    pub fn close_permanently(&mut self, id: QueueId) {
+        if let Some(queue) = self.queues.get_mut(&id) {
+            queue.close_permanently();
+        }
+    }
+
     /// Lets a queue dead-letter again after a deletion that did not happen.
     pub fn reopen(&mut self, id: QueueId) {
         if let Some(queue) = self.queues.get_mut(&id) {

@@ -340,6 +340,14 @@ impl Machine {
             .is_some_and(|q| q.consumers.attached == 0)
     }
 
+    /// Restarts the idle time for `x-expires`. Unlike [`Machine::touch`], it does not keep an
+    /// auto-delete queue.
+    pub fn restart_expiry(&mut self, id: QueueId, now_ms: u64) {
+        if let Some(queue) = self.queues.get_mut(&id) {
+            queue.used(now_ms);
+        }
+    }
+
     /// Whether a queue has no consumer and has not been used since it was reported as unused.
     pub fn is_still_unused(&self, id: QueueId) -> bool {
         self.queues.get(&id).is_some_and(|q| q.is_unused())

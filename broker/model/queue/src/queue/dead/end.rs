@@ -24,6 +24,8 @@ pub(super) enum End {
     /// others are on their first attempt.
     Waiting(u64),
     Closed,
+    /// The decision to delete the queue is in the log, so it stays closed.
+    Final,
 }
 
 impl Queue {
@@ -35,15 +37,27 @@ impl Queue {
 
     /// Whether the queue was found unused, and has not been deleted yet.
     pub fn is_ending(&self) -> bool {
-        self.dead.as_ref().is_some_and(|dead| dead.end != End::Open)
+        self.end() != End::Open
     }
 
     pub(in crate::queue) fn is_closed(&self) -> bool {
-        self.dead.as_ref().is_some_and(|it| it.end == End::Closed) && self.is_unused()
+        self.end() == End::Final || self.end() == End::Closed && self.is_unused()
+    }
+
+    fn end(&self) -> End {
+        self.dead.as_ref().map_or(End::Open, |dead| dead.end)
+    }
+
+    /// See [`crate::Machine::close_permanently`].
+    pub fn close_permanently(&mut self) {
+        self.dead.get_or_insert_default().end = End::Final;
     }
 
     /// Reports the queue as unused if it is, and if it may be deleted now.
     pub(in crate::queue) fn try_end(&mut self, ctx: &mut Ctx<'_>) {
+        if self.end() == End::Final {
+            return;
+        }
         if !self.is_unused() {
             if let Some(dead) = &mut self.dead {
                 dead.end = End::Open;
@@ -75,6 +89,7 @@ impl Queue {
             End::Open => dead.last,
             End::Waiting(place) => place,
             End::Closed => 0,
+            End::Final => return true,
         };
         let has_backlog = dead.letters.len() > dead.sent || dead.stuck > 0 || dead.admitted > 0;
         let waits = has_due
