@@ -37,6 +37,22 @@ struct Kept {
     boot_id: Vec<u8>,
 }
 
+impl Kept {
+    fn shows_power_cut(&self, boot_id: &[u8]) -> bool {
+        !self.clean && (boot_id.is_empty() || self.boot_id != boot_id)
+    }
+}
+
+fn truncated(boot_id: &[u8]) -> &[u8] {
+    boot_id.get(..BOOT_ID_MAX).unwrap_or(boot_id)
+}
+
+/// Whether the file in `dir` proves that [`Power::open`] will start a new log epoch.
+pub(crate) fn starts_new_epoch(disk: &dyn Disk, dir: &Path, boot_id: &[u8]) -> bool {
+    let kept = read(disk, &dir.join(FILE)).ok().flatten();
+    kept.is_some_and(|kept| kept.shows_power_cut(truncated(boot_id)))
+}
+
 /// The log epoch of this run, and whether a power cut may have preceded it.
 pub struct Power {
     disk: Arc<dyn Disk>,
@@ -63,15 +79,10 @@ impl Power {
         boot_id: &[u8],
         found: Option<u16>,
     ) -> io::Result<Power> {
-        let boot_id = boot_id
-            .get(..boot_id.len().min(BOOT_ID_MAX))
-            .unwrap_or_default();
+        let boot_id = truncated(boot_id);
         let kept = read(&*disk, &dir.join(FILE))?;
         let lost = match &kept {
-            Some(kept) => {
-                let same = !boot_id.is_empty() && kept.boot_id == boot_id;
-                !same && !kept.clean
-            }
+            Some(kept) => kept.shows_power_cut(boot_id),
             // Without the file, existing logs may be incomplete.
             None => found.is_some(),
         };

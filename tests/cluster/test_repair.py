@@ -600,6 +600,39 @@ def test_node_cuts_a_damaged_entry_that_its_peer_never_received(start, tmp_path,
     assert equal_mirrors(cluster.nodes) == (4 if group == "placed" else 3)
 
 
+@pytest.mark.parametrize("replicas", [1, 2])
+def test_damaged_non_durable_log_does_not_keep_a_node_down_after_a_power_cut(start, replicas):
+    """Simulation seed 1132159. No peer has the damaged entry, but the node discards that log anyway."""
+    cluster = start(count=2, **{"cluster.default_replicas": str(replicas)})
+    one, two = cluster.nodes
+    with connect(one) as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        channel.queue_declare("replies")
+        channel.basic_publish("", "replies", body(1000))
+    equal_mirrors(cluster.nodes)
+    # These syncs prove that the entry was on the disk, so its damage is not a torn write.
+    publish(one, range(100))
+    equal_mirrors(cluster.nodes)
+    for node in cluster.nodes:
+        cut_power(node, "rebooted")
+    holders = [node for node in cluster.nodes if any(body(1000) in path.read_bytes() for path in node.data_dir.glob("journal/*.journal"))]
+    assert len(holders) == replicas
+    for node in holders:
+        flip_byte(node, 1000)
+
+    cluster.start()
+    assert all(REPAIRING in node.log() for node in holders)
+    assert_consumes(two, 100)
+    with connect(one) as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        channel.queue_declare("replies")
+        channel.basic_publish("", "replies", body(1001))
+        assert channel.basic_get("replies", auto_ack=True)[2] == body(1001)
+    equal_mirrors(cluster.nodes)
+
+
 def test_older_copy_does_not_let_its_peer_cut_confirmed_entries(start, tmp_path):
     cluster = start(count=2)
     one, two = cluster.nodes

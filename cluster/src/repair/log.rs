@@ -46,6 +46,8 @@ pub(super) struct PiecedLog {
     pub(super) lacks_checkpoint: bool,
     /// A checkpoint or entries were given up.
     pub(super) was_cut: bool,
+    /// The node discards the log when it starts, because its host has lost power.
+    pub(super) will_be_discarded: bool,
     /// The entries after the checkpoint may have made this member the only voter.
     may_have_shrunk: bool,
     /// Unknown records are lost after the last entry that was found.
@@ -250,7 +252,9 @@ impl PiecedLog {
         let voters = self.head.membership.voter_ids();
         let has_other_voter =
             !answers.is_empty() && !voters.eq([self.head.member]) && !self.may_have_shrunk;
-        if answers.iter().any(|peer| peer.leads && has_all(peer)) {
+        if self.will_be_discarded {
+            Cover::NotNeeded
+        } else if answers.iter().any(|peer| peer.leads && has_all(peer)) {
             Cover::Leader
         } else if answers.iter().any(has_all)
             || has_other_voter && answers.iter().all(|peer| peer.is_whole)

@@ -39,7 +39,9 @@ use crate::raft::codec::{decode_body, encode_body};
 use crate::raft::types::{Body, LogId, Membership, Vote, log_id, member_id};
 use crate::version::{self, V6};
 use crate::wire::hello::NodeId;
-use crate::{GroupId, LogStoreConfig, METADATA_GROUP, OpenError, is_placed, is_raft};
+use crate::{
+    GroupId, LogStoreConfig, METADATA_GROUP, OpenError, is_durable, is_placed, is_raft, power,
+};
 
 /// Limit on the bytes of copied entries that wait in memory for the disk.
 const UNWRITTEN_BYTES_MAX: u64 = 8 << 20;
@@ -302,6 +304,16 @@ impl Salvage {
             lock: Mutex::new(Some(lock)),
             disk,
         })
+    }
+
+    /// Permits the cut of all non-durable logs if the host has lost power, because the node then
+    /// discards them when it starts. `boot_id` is the host's. Blocks.
+    pub fn check_power(&self, boot_id: &[u8]) {
+        if power::starts_new_epoch(&*self.disk, &self.config.dir.join("cluster"), boot_id) {
+            for (group, log) in self.logs.write().iter_mut() {
+                log.will_be_discarded = !is_durable(*group);
+            }
+        }
     }
 
     fn journal_dir(&self) -> PathBuf {

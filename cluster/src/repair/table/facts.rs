@@ -93,6 +93,8 @@ finite! {
 finite! {
     /// The peers that have every committed entry that a cut would discard.
     enum Cover {
+        /// No peer needs to have them, because the node discards the whole log when it starts.
+        NotNeeded,
         /// A leader that a majority follows.
         Leader,
         /// Peers, none of which is known to lead.

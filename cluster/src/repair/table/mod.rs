@@ -76,6 +76,8 @@ macro_rules! table {
 }
 
 table! {
+    "The group is non-durable and the host has lost power, so the node will discard this log.";
+    Finding::Gap(Gap { cover: Cover::NotNeeded, .. }) => Cut,
     "A leader with a majority has a log that is at least as recent.";
     Finding::Gap(Gap { cover: Cover::Leader, .. }) => Cut,
     "No such leader answers, and a peer that may have the only good copy is down.",

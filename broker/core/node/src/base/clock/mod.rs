@@ -13,9 +13,17 @@ pub use queue_time::QueueTime;
 
 /// Overrides the system's boot id, for tests. A node that starts with a different boot id assumes
 /// that the machine lost power.
-pub(crate) const BOOT_ID_VARIABLE: &str = "LEVERET_BOOT_ID";
+const BOOT_ID_VARIABLE: &str = "LEVERET_BOOT_ID";
 /// A smaller difference between two readings of a clock is not taken for a step.
 const STEP_MIN_MS: u64 = 250;
+
+/// The machine's boot id, which changes with every reboot. Empty if the system provides none.
+pub(crate) fn boot_id() -> Vec<u8> {
+    if let Some(id) = std::env::var_os(BOOT_ID_VARIABLE) {
+        return id.into_encoded_bytes();
+    }
+    leveret_host::machine::boot_id()
+}
 
 /// Wall time: the host's clock, in milliseconds since the Unix epoch. It can step.
 pub fn wall_ms() -> u64 {

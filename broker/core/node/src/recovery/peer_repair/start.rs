@@ -18,6 +18,7 @@ use leveret_storage::disk::RealDisk;
 
 use super::Repaired;
 use super::fetch::ask_all;
+use crate::base::clock::boot_id;
 use crate::base::cluster_config::listener::listen_for_nodes;
 use crate::base::cluster_config::{SetupError, listed_nodes, own_address, peers_config};
 use crate::recovery::local_damage::offline::member;
@@ -91,6 +92,7 @@ pub(crate) async fn repair_store(
     let own = identity.clone();
     let opened = blocking(move || {
         Salvage::open_verifying(&store, Arc::new(RealDisk), &own, &verify_checkpoint)
+            .inspect(|salvage| salvage.check_power(&boot_id()))
     });
     let salvage = Arc::new(opened.await.map_err(failed)?);
     if !salvage.requests().is_empty() {

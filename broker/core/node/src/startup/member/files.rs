@@ -16,6 +16,7 @@ use leveret_cluster::{GROUPS_END, METADATA_GROUP, MIRRORED_TRANSIENT, Recovered,
 use leveret_storage::disk::{Disk, RealDisk};
 
 use crate::Node;
+use crate::base::clock::boot_id;
 use crate::membership::members::force_standalone;
 use crate::replicas::groups::Groups;
 use crate::startup::member::standalone_data_error;
@@ -134,12 +135,4 @@ impl ClusterFiles {
         }
         Ok(power)
     }
-}
-
-/// The machine's boot id, which changes with every reboot. Empty if the system provides none.
-fn boot_id() -> Vec<u8> {
-    if let Some(id) = std::env::var_os(crate::base::clock::BOOT_ID_VARIABLE) {
-        return id.into_encoded_bytes();
-    }
-    leveret_host::machine::boot_id()
 }
