@@ -3,7 +3,8 @@
 //! A *pair* is an exchange and a queue. One operation at a time works on a pair, so its state is
 //! known. A pair is abandoned when an operation gets no reply.
 
-use std::cell::RefCell;
+use std::cell::{RefCell, RefMut};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use futures_util::future::join_all;
@@ -104,6 +105,17 @@ pub(super) struct Metadata {
     idle_pairs: RefCell<Vec<Pair>>,
     /// Connections stay open, so that a paused node finds a request waiting when it resumes.
     idle_connections: RefCell<Vec<Connection>>,
+    /// By pair number, the `if-empty` deletes that were sent and not refused.
+    unrefused_deletes: RefCell<BTreeMap<usize, u32>>,
+}
+
+/// Whether a fault may have destroyed the confirmed probes of a pair's queue.
+fn may_have_lost_probes(cx: &Context) -> bool {
+    let stored = Stored {
+        durable: true,
+        replicas: cx.topology().default_replicas,
+    };
+    cx.world.may_have_lost(stored, 0)
 }
 
 impl Metadata {
@@ -194,7 +206,7 @@ impl Metadata {
         if !connection
             .try_call(method.clone(), ReplyCode::NotFound)
             .await?
-            && !cx.may_have_lost_metadata(true)
+            && self.is_state_known(cx, pair)
         {
             Check::MetadataVisible.enforce(false, || format!("{what}: 404"));
         }
@@ -207,32 +219,57 @@ impl Metadata {
         )
         .await;
         if pair.has_message && cx.one_in(3) {
-            let delete = QueueDelete {
-                queue: short(&pair.name()),
-                if_empty: true,
-                ..Default::default()
-            };
-            if connection
-                .try_call(delete, ReplyCode::PreconditionFailed)
-                .await?
-            {
-                let stored = Stored {
-                    durable: true,
-                    replicas: cx.topology().default_replicas,
-                };
-                if !cx.world.may_have_lost(stored, 0) {
-                    cx.world.fail(
-                        "if-empty deleted a queue with a confirmed message",
-                        pair.name(),
-                    );
-                }
-                return Err(leveret_client::amqp::Closed::Lost(
-                    "the queue is deleted".to_owned(),
-                ));
-            }
+            self.check_if_empty_is_refused(cx, &mut connection, pair)
+                .await?;
         }
         self.idle_connections.borrow_mut().push(connection);
         Ok(seen.contains(&Ok(true)))
+    }
+
+    async fn check_if_empty_is_refused(
+        &self,
+        cx: &Context,
+        connection: &mut Connection,
+        pair: &Pair,
+    ) -> Result<()> {
+        let name = pair.name();
+        let delete = QueueDelete {
+            queue: short(&name),
+            if_empty: true,
+            ..Default::default()
+        };
+        cx.world
+            .note(format_args!("if-empty delete of {name} begins"));
+        *self.unrefused_deletes(pair) += 1;
+        if !connection
+            .try_call(delete, ReplyCode::PreconditionFailed)
+            .await?
+        {
+            *self.unrefused_deletes(pair) -= 1;
+            return Ok(());
+        }
+        cx.world
+            .note(format_args!("if-empty delete of {name} succeeds"));
+        if !may_have_lost_probes(cx) {
+            cx.world
+                .fail("if-empty deleted a queue with a confirmed message", name);
+        }
+        Err(leveret_client::amqp::Closed::Lost(
+            "the queue is deleted".to_owned(),
+        ))
+    }
+
+    fn unrefused_deletes(&self, pair: &Pair) -> RefMut<'_, u32> {
+        RefMut::map(self.unrefused_deletes.borrow_mut(), |deletes| {
+            deletes.entry(pair.number).or_default()
+        })
+    }
+
+    /// Whether every node must show `pair`. If the queue has lost its probes, the `if-empty` delete
+    /// of an operation's first client succeeds, possibly while the second one still uses the pair.
+    fn is_state_known(&self, cx: &Context, pair: &Pair) -> bool {
+        let may_be_deleted = *self.unrefused_deletes(pair) > 0 && may_have_lost_probes(cx);
+        !may_be_deleted && !cx.may_have_lost_metadata(true)
     }
 
     /// Compares a node's view with `pair`. Returns whether the queue confirmed a probe.
@@ -245,7 +282,7 @@ impl Metadata {
                 !cx.world.plan().starts_with(V6)
                     && !Faults::of(&cx.world).is_calm(since_ms, cx.now())
             };
-            if !cx.may_have_lost_metadata(true) && !may_be_stale() {
+            if self.is_state_known(cx, pair) && !may_be_stale() {
                 Check::MetadataVisible.enforce(seen == pair.state, || {
                     format!("node {node}, asked at {since_ms} ms, has {seen:?} for {pair:?}")
                 });
