@@ -3,11 +3,13 @@
 
 use futures_util::{FutureExt, StreamExt};
 use leveret_cluster::raft::group::Inbound;
+use leveret_cluster::raft::log_storage::LogStorage;
 use leveret_cluster::raft::rpc;
 use leveret_cluster::raft::types::{Body, Entry, LogId, SnapshotMeta, Types, Vote, log_id};
 use leveret_storage::Wait;
 use openraft::entry::RaftEntry;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
+use openraft::storage::RaftLogStorage;
 
 use super::*;
 
@@ -92,6 +94,40 @@ async fn commit_of_a_later_term_on_an_old_stream_commits_nothing() {
     assert_eq!(committed(&cluster).await, None);
     send(&cluster, append(Some(2), 3..4, Some(log_id(1, 2)))).await;
     assert_eq!(committed(&cluster).await, Some(log_id(1, 2)));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn broken_invariant_stops_the_group_before_its_log_changes() {
+    let mut cluster = follower().await;
+    // Imitates a bug: the log has a vote that openraft does not know of.
+    let stored = Vote::new(3, member_id(3, 0));
+    let mut storage = LogStorage::<TokioRuntime>::new(group(&cluster).log().clone());
+    storage.save_vote(&stored).await.expect("a later vote");
+    drop(storage);
+    let in_term = |term| Request {
+        vote: Vote::new_committed(term, member_id(2, 0)),
+        ..append(Some(1), 2..3, None)
+    };
+
+    let replies = group(&cluster).append(futures_util::stream::iter([in_term(2)]).boxed());
+    let replies: Vec<_> = replies.collect().await;
+    assert!(replies.iter().all(Result::is_err));
+    let failure = group(&cluster).failure().expect("a message");
+    let expected = format!(
+        "broken invariant in group {DURABLE}: the vote {} replaces {stored}.",
+        in_term(2).vote
+    );
+    assert!(failure.starts_with(&expected), "{failure}");
+    let call = group(&cluster).raft().with_raft_state(|_| ());
+    assert!(call.await.is_err(), "the group has stopped");
+
+    let disk = cluster.kill(1).await;
+    cluster.start(1, disk).await;
+    let found = group(&cluster)
+        .log()
+        .with_index(|it| (it.vote(), it.last()));
+    assert_eq!(found, (Some(stored), Some(log_id(1, 1))));
+    assert_eq!(send(&cluster, in_term(4)).await, Some(log_id(1, 2)));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
