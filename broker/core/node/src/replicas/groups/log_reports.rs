@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use leveret_cluster::GroupId;
 use leveret_cluster::raft::types::{GENERATION_MAX, member_of};
 use leveret_cluster::timeouts::FailureTimeout;
+use leveret_cluster::{GroupId, is_placed};
 use leveret_topology::{FormGroup, NodeInfo, NodeState, PlacedGroup, ReplicaState, Topology};
 
 use crate::replicas::groups::member_ids::generation;
@@ -64,6 +64,17 @@ impl LossReports {
         })
     }
 
+    /// Whether any node counts as lost in [`Self::recreation_due`]. The group's leader must then
+    /// report that it leads, or the group may be recreated although it works.
+    pub(crate) fn needs_leader_report(
+        &self,
+        topology: &Topology,
+        group: GroupId,
+        now: Instant,
+    ) -> bool {
+        self.any_lost(group, now) || (!is_placed(group) && topology.nodes().any(is_gone))
+    }
+
     /// The nodes that lacked the log of a generation until it ended. Such a node repeats its report,
     /// so one that stopped long before the others had got the log.
     pub(crate) fn lost_by(&self, group: GroupId, generation: u32, now: Instant) -> Vec<u64> {
@@ -102,10 +113,7 @@ impl LossReports {
                 *what == report && *of == current && now.saturating_duration_since(*at) < REPORT_TTL
             })
         };
-        // A leaving node that is down will not return.
-        let lacks = |n: &&&NodeInfo| {
-            has_reported(n, LogReport::Nothing) || (n.state == NodeState::Leaving && !n.up)
-        };
+        let lacks = |n: &&&NodeInfo| has_reported(n, LogReport::Nothing) || is_gone(n);
         // Exactly half is too many as well: lost members count as voters until a majority removes
         // them.
         let too_many = |nodes: &[&NodeInfo]| {
@@ -122,7 +130,8 @@ impl LossReports {
                 node.is_some_and(|node| has_reported(node, LogReport::Nothing))
             }),
         };
-        let led = nodes.iter().any(|n| has_reported(n, LogReport::Led));
+        // A joining node can lead too.
+        let led = topology.nodes().any(|n| has_reported(n, LogReport::Led));
         if led || !too_many || current >= GENERATION_MAX {
             self.since.remove(&group);
             return None;
@@ -148,6 +157,11 @@ impl LossReports {
     }
 }
 
+/// A leaving node that is down will not return.
+fn is_gone(node: &NodeInfo) -> bool {
+    node.state == NodeState::Leaving && !node.up
+}
+
 /// Whether a non-durable placed group can never commit again. `lacks_log` says whether a node
 /// reports that it is no voter by its own log.
 ///
@@ -167,7 +181,7 @@ pub(crate) fn has_lost_majority(
         let may_have_voted = replica.state == ReplicaState::Voter || node.epoch != replica.epoch;
         let has_lost_log = may_have_voted && lacks_log(node.id);
         any_report |= has_lost_log;
-        let is_lost = has_lost_log || (node.state == NodeState::Leaving && !node.up);
+        let is_lost = has_lost_log || is_gone(node);
         match replica.state {
             ReplicaState::Removing => removing.push(is_lost),
             ReplicaState::Adding if !is_lost => {}
@@ -269,6 +283,41 @@ mod tests {
         // A joining node counts only if it may have voted before it lost its logs.
         assert!(formed(2, std::slice::from_ref(&admit)));
         assert!(!formed(2, &[admit, up(9, 1)]));
+    }
+
+    #[test]
+    fn group_with_a_leader_is_not_recreated_while_half_of_the_members_are_being_forgotten() {
+        let changes = [
+            Command::AdmitNode(AdmitNode {
+                node: 3,
+                name: "n3@h".into(),
+                address: "".into(),
+                disk: 3,
+            }),
+            Command::NodeDown(NodeDown {
+                node: 2,
+                incarnation: 1,
+            }),
+            Command::ForgetNode(ChangeNode { node: 2 }),
+        ];
+        let (topology, start) = (topology(2, &changes), Instant::now());
+        let is_recreated = |leader: Option<u64>| {
+            let mut reports = LossReports::default();
+            [start, start + RECREATE_DELAY].into_iter().any(|now| {
+                if let Some(leader) = leader
+                    && reports.needs_leader_report(&topology, GROUP, now)
+                {
+                    reports.record(GROUP, leader, (0, LogReport::Led), now);
+                }
+                let silence = FailureTimeout::SHORTEST;
+                reports
+                    .recreation_due(&topology, GROUP, true, silence, now)
+                    .is_some()
+            })
+        };
+        assert!(is_recreated(None));
+        assert!(!is_recreated(Some(1)), "the remaining member leads");
+        assert!(!is_recreated(Some(3)), "the joining node leads");
     }
 
     #[test]

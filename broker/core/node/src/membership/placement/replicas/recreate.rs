@@ -39,14 +39,13 @@ impl Replicas {
             let leads = matches!(raft.role(), Role::Leading { .. } | Role::Elected { .. });
             let report = match lacks_log(&raft) {
                 true => Some(LogReport::Nothing),
-                // Report leadership only if some node lacks the log.
                 false => {
-                    let is_lacked = self
-                        .groups
-                        .generations()
-                        .reports()
-                        .any_lost(group, leveret_host::now());
-                    (leads && is_lacked && self.groups.has_leader_lease(mirrored))
+                    let is_needed = self.groups.generations().reports().needs_leader_report(
+                        &self.base.topology(),
+                        group,
+                        leveret_host::now(),
+                    );
+                    (leads && is_needed && self.groups.has_leader_lease(mirrored))
                         .then_some(LogReport::Led)
                 }
             };
