@@ -127,6 +127,24 @@ def test_a_fourth_and_a_fifth_node_join_under_load(cluster, load):
     wait_for_voters(cluster.nodes[3], 5)
 
 
+def test_check_mirrors_passes_only_when_a_replaced_node_votes(cluster_of, name):
+    cluster = cluster_of({"cluster.queue_groups": "1", "cluster.log_keep_bytes": "0", "cluster.catch_up_bytes_per_second": "1MiB"})
+    one, two, replaced = cluster.nodes
+    channel = connect(one).channel()
+    channel.confirm_delivery()
+    channel.queue_declare(name, durable=True, arguments=MIRRORED)
+    for _ in range(40):
+        channel.basic_publish("", name, bytes(100_000), PERSISTENT)
+    replaced.kill()
+    wipe(replaced)
+    ctl(one, "forget_cluster_node", name_of(replaced))
+    ctl(replaced.start(), "check_mirrors")
+    two.kill()
+    assert status(replaced)["membership"][name_of(replaced)] == "member"
+    channel.basic_publish("", name, b"confirmed by the replaced node", PERSISTENT)
+    assert channel.queue_declare(name, passive=True).method.message_count == 41
+
+
 def test_a_cluster_keeps_the_number_of_groups_that_it_was_founded_with(cluster_of, name):
     """Whatever a node that joins is told, or one that starts again."""
     cluster = cluster_of({"cluster.queue_groups": "2"})

@@ -16,6 +16,7 @@ use leveret_cluster::version::V3;
 use leveret_cluster::{GroupId, METADATA_GROUP, is_placed};
 use leveret_replication::digests::{CheckId, RecentDigests, ReplicaDigest};
 use leveret_replication::session::Leader;
+use leveret_topology::NodeState;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -58,7 +59,7 @@ pub enum ReplicaCheck {
     /// The replica applied the check and recorded this digest.
     Seen(ReplicaDigest),
     /// The node responded, but the replica did not apply the check in time, or the node is still
-    /// recovering from a loss of data.
+    /// joining or recovering from a loss of data.
     Behind,
     /// The node did not respond or is unreachable.
     Silent,
@@ -194,6 +195,13 @@ impl MirrorCheck {
             && self.base.store().data_version() >= V3
     }
 
+    /// Whether some base group may not count this node's vote yet, although it has all the data.
+    fn is_joining(&self) -> bool {
+        let topology = self.base.topology();
+        let own = topology.node(self.groups.id());
+        own.is_some_and(|node| node.state == NodeState::Joining)
+    }
+
     /// Runs a check on this node. Returns the digests of the replicas that applied it in time.
     fn run_check(&self, request: &CheckRequest) -> CheckResponse {
         let within = Duration::from_millis(request.within_ms).min(TIMEOUT_MAX);
@@ -222,7 +230,7 @@ impl MirrorCheck {
             }
             let all = groups.iter().all(|g| answer.contains_key(g));
             // An operator takes a passed check as permission to stop the next node.
-            let is_catching_up = self.is_catching_up();
+            let is_catching_up = self.is_catching_up() || self.is_joining();
             if (all && !is_catching_up) || leveret_host::now() >= until {
                 if is_catching_up {
                     // The first is the metadata group, unless that passed in an earlier round.
