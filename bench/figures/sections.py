@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from bench import threads
+from bench.figures import keys
 from bench.figures.brokers import MIRRORED, RABBITMQ
 from bench.figures.probes import Probe, Report, command, failover, fleet, idle, oslo_gap, restart, thread_costs, timed
 
@@ -199,6 +200,19 @@ FLEETS = [
     Load("200 agents", fleet(200), FLEET, headline="three nodes, start of 200 OpenStack agents, s"),
     Load("2,000 agents", fleet(2000), FLEET, leveret_only=True),
 ]
+KEY_RATES = [rate("plain", "without keys, msg/s"), *(Figure(f"`{order}`, %", order, 100, more_is_better=True) for order in ("fifo", "fair"))]
+KEY_FAILOVER = [Figure("leader's node, MiB", "anon_kib", 2**-10), Figure("pause, ms", "pause_s", 1e3), Figure("indexed, s", "indexed_s")]
+KEYS = [
+    *(
+        Load(f"{name}, {size:,} B", keys.rates(nodes, size), KEY_RATES, 3)
+        for nodes, name in ((1, "one node"), (3, "three nodes"))
+        for size in (16, 1024)
+    ),
+    Load("one node, drain 500,000 messages of 256 B", keys.drain(500_000, 256), KEY_RATES),
+    Load("backlog without keys", keys.backlog(LONG_BACKLOG_MESSAGES, 1_000_000, keys.PLAIN), KEY_FAILOVER[:2]),
+    Load("backlog of one key", keys.backlog(LONG_BACKLOG_MESSAGES, 1, keys.FIFO), KEY_FAILOVER),
+    Load("backlog of a million keys", keys.backlog(LONG_BACKLOG_MESSAGES, 1_000_000, keys.FIFO), KEY_FAILOVER),
+]
 THREADS = [
     Load(
         f"{'one node' if nodes == 1 else 'three nodes'}, {size:,} B",
@@ -217,5 +231,6 @@ SECTIONS = {
     "fleet": Section(3, RABBITMQ, FLEETS),
     "failover": Section(3, RABBITMQ, FAILOVER),
     "oslo": Section(0, None, OSLO),
+    "keys": Section(0, None, KEYS),
     "threads": Section(0, None, THREADS),
 }

@@ -34,13 +34,17 @@ def cell(outcome: Outcome | None, figure: Figure, with_range: bool = True) -> st
     return number(median(values)) + spread
 
 
-def advantage(ours: Outcome | None, theirs: Outcome | None, figure: Figure) -> str:
-    """The factor by which Leveret is better. It is bold where Leveret is worse."""
+def advantage(ours: Outcome | None, theirs: Outcome | None, figure: Figure) -> float | None:
+    """The factor by which Leveret is better, to two digits, if both brokers have a figure."""
     leveret, peer = (median(rounds(outcome, figure) or [0]) for outcome in (ours, theirs))
     if min(leveret, peer) <= 0:
-        return ""
-    factor = float(f"{leveret / peer if figure.more_is_better else peer / leveret:.2g}")
-    return f"**{number(factor)}**" if factor < 1 else number(factor)
+        return None
+    return float(f"{leveret / peer if figure.more_is_better else peer / leveret:.2g}")
+
+
+def marked(text: str, factor: float | None) -> str:
+    """The text, in bold if the factor says that the peer is better."""
+    return f"**{text}**" if factor and factor < 1 else text
 
 
 def table(labels: Sequence[str], columns: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
@@ -62,7 +66,8 @@ def comparison(section: Section, outcomes: Outcomes) -> str:
     for load in section.loads:
         ours, theirs = (outcomes.get(load.title, {}).get(name or "") for name in (LEVERET, section.peer))
         for index, figure in enumerate(load.figures):
-            peer = [cell(theirs, figure), advantage(ours, theirs, figure)] if section.peer else []
+            factor = advantage(ours, theirs, figure)
+            peer = [cell(theirs, figure), marked(number(factor), factor) if factor else ""] if section.peer else []
             rows.append(["" if index else load.title, figure.title, cell(ours, figure), *peer])
     return table(["load", "figure"], [LEVERET, section.peer, "advantage"] if section.peer else [LEVERET], rows)
 
@@ -84,7 +89,9 @@ def headline(results: Results) -> str:
         for load in section.loads:
             if load.headline:
                 outcomes = results.sections.get(name, {}).get(load.title, {})
-                rows.append([load.headline, *(cell(outcomes.get(it), load.figures[0], with_range=False) for it in brokers)])
+                ours, theirs = (cell(outcomes.get(it), load.figures[0], with_range=False) for it in brokers)
+                factor = advantage(outcomes.get(LEVERET), outcomes.get(RABBITMQ), load.figures[0])
+                rows.append([load.headline, ours, marked(theirs, factor)])
     return table([""], brokers, rows)
 
 

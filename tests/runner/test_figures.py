@@ -60,6 +60,11 @@ def test_tables_have_medians_ranges_and_bold_losses(root, measure):
     assert tables.render(root, Results.load(root)) == written
 
 
+def test_the_readme_marks_a_row_where_rabbitmq_is_better(root, measure):
+    measure("one-node", [Load("steady", steady, FIGURES[::-1], headline="latency")])
+    assert "| latency | 0.5 | **0.125** |" in pages(root)["README.md"]
+
+
 def test_one_failed_round_fails_its_row_and_the_other_rows_run(root, measure):
     def faulty(trial):
         if (trial.broker.name, trial.round) == (LEVERET, 1):
