@@ -6,6 +6,8 @@ import subprocess
 from harness.certificates import replace
 from harness.cluster import ctl, name_of
 from harness.federation import PERSISTENT, channel_to, take, until
+from harness.manual import adapted, run, shell_block
+from harness.paths import ROOT
 
 
 def accepts(node, cookie):
@@ -46,3 +48,25 @@ def test_cookie_is_rotated_with_and_without_restarts(cluster_of, tmp_path, name)
     del third.settings["cluster.second_cookie"]
     until(lambda: not accepts(first, old), "the old cookie is refused")
     restart_third()
+
+
+def test_commands_of_the_manual_install_and_rotate_the_cookie(cluster_of):
+    cluster = cluster_of({"leveret.tls_reload_interval": 50})
+    first = cluster.nodes[0]
+    names = {"/etc/leveret/cookie": cluster.cookie, "-o leveret -g leveret": f"-o {os.getuid()} -g {os.getgid()}"}
+    old, new = "a long secret, the same on each node", "the new secret"
+
+    def follow(text):
+        run(first, adapted(shell_block(ROOT / "docs/operate/clustering.md", text), names))
+
+    cluster.kill()
+    follow(old)
+    cluster.start()
+    assert accepts(first, old) and not accepts(first, new)
+
+    follow(new)
+    until(lambda: all(accepts(node, new) for node in cluster.nodes), "all nodes have the new cookie")
+    assert accepts(first, old)
+    assert len({ctl(node, "-q", "erlang_cookie_hash") for node in cluster.nodes}) == 1
+    cluster.cookie.with_suffix(".second").unlink()
+    until(lambda: not accepts(first, old), "the old cookie is refused")

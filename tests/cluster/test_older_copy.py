@@ -3,6 +3,7 @@
 import contextlib
 import itertools
 import os
+import shlex
 import shutil
 import signal
 import struct
@@ -15,8 +16,10 @@ import pytest
 from harness.clock import HostClock
 from harness.cluster import Cluster, ctl, equal_mirrors, name_of, runs, wait_for_voters, wipe
 from harness.federation import until
+from harness.manual import adapted, shell_block
 from harness.marks import has_mark
 from harness.options import kind
+from harness.paths import ROOT
 from harness.servers import Leveret, free_port, serves
 
 SETTINGS = {"cluster.queue_groups": "1", "journal.segment_size_bytes": "1MiB"}
@@ -162,9 +165,14 @@ def set_aside_bodies(cluster, node):
     """Starts the folder that a node has set aside, as the manual says, and reads the queue."""
     [folder] = (node.data_dir / "set-aside").iterdir()
     assert str(folder) in ctl(node, "check_damage", code=69)
-    settings = {"leveret.node_name": name_of(node), "cluster.cookie_file": cluster.cookie, "cluster.listen": f"127.0.0.1:{free_port()}"}
-    with Leveret(node.binary, folder.rename(f"{node.data_dir}.old"), settings=settings) as old:
-        return waiting(old.start())
+    with Leveret(node.binary, folder) as old:
+        names = {"/var/lib/leveret/set-aside/NUMBER": folder, "leveret@node1": name_of(node), "/etc/leveret/cookie": cluster.cookie}
+        ports = {"25673": free_port(), "15673": free_port(), "5673": old.port}
+        block = adapted(shell_block(ROOT / "docs/operate/damage.md", "set-aside"), names | ports)
+        old.command = lambda: [node.binary, *shlex.split(block.replace("\\\n", ""))[1:]]
+        bodies = waiting(old.start())
+    shutil.rmtree(folder.parent)
+    return bodies
 
 
 @pytest.mark.parametrize("change", ["grown", "moved"])
@@ -622,7 +630,6 @@ def test_rejoin_continues_after_a_kill_before_each_change_of_a_file_name(make, o
         await_log(first.start(), RECOVERED)
         assert waiting(first) == [b"before", b"between"], step
         assert set_aside_bodies(cluster, first) == [b"before"], step
-        shutil.rmtree(f"{first.data_dir}.old")
         if is_done:
             break
     print(f"measured: {step} kills")

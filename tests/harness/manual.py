@@ -5,6 +5,7 @@ import re
 import subprocess
 import tempfile
 import textwrap
+from collections.abc import Mapping
 from pathlib import Path
 
 from harness.servers import Leveret
@@ -27,6 +28,11 @@ def shell_block(path: Path, text: str) -> str:
     """Returns the one `sh` block of a Markdown file that contains `text`."""
     (block,) = [block for block in shell_blocks(path) if text in block]
     return block
+
+
+def adapted(block: str, replacements: Mapping[str, object]) -> str:
+    """Replaces a block's example names in one pass, so that no replacement changes another."""
+    return re.sub("|".join(map(re.escape, replacements)), lambda found: str(replacements[found[0]]), block)
 
 
 def run(node: Leveret, commands: str) -> str:

@@ -42,7 +42,7 @@ BROKER_WORKERS = 4
 
 # The programs that a part needs in the gate, and those that its other tests need too.
 GATE_PROGRAMS = {
-    "settings": ["openssl"],
+    "settings": ["openssl", "jq"],
     "crash": ["strace"],
     "protocols": ["mosquitto_pub", "mosquitto_sub", "rhea", "openssl", "chromium", "slapd"],
     "judge": ["rabbitmq-4"],

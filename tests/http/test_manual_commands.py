@@ -12,7 +12,7 @@ import pika
 import pytest
 from harness.federation import running, take, until
 from harness.management import DEADLINE_S, start
-from harness.manual import shell_blocks
+from harness.manual import adapted, shell_block, shell_blocks
 from harness.paths import ROOT
 
 pytestmark = pytest.mark.leveret_only
@@ -37,7 +37,7 @@ def remote(launch):
 
 @pytest.fixture
 def follow(local, tmp_path):
-    """Runs a page's blocks as one script, and returns its output."""
+    """Runs a page's blocks as one script, and returns its output. `script` takes the place of the blocks."""
     for program in "leveret", "rabbitmqctl":
         (tmp_path / program).symlink_to(Path(local.server.binary).resolve())
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("LEVERET_", "RABBITMQ_"))}
@@ -48,13 +48,13 @@ def follow(local, tmp_path):
         "no_proxy": "*",
     }
 
-    def run(page, remote=None):
+    def run(page, remote=None, script=None):
         def address(uri):
             node = local if uri["host"] == "127.0.0.1" else remote
             return f"{uri['scheme']}://guest:guest@127.0.0.1:{node.server.port if uri['scheme'] == 'amqp' else node.api.port}"
 
-        # The bridge runs until it is stopped; test_migrate_live.py covers it.
-        script = "".join(block for block in shell_blocks(ROOT / "docs" / page) if "--live" not in block)
+        # The bridge runs until it is stopped, so it has a test of its own.
+        script = script or "".join(block for block in shell_blocks(ROOT / "docs" / page) if "--live" not in block)
         script = URI.sub(address, LOCAL_HTTP.sub(f"127.0.0.1:{local.api.port}", script))
         command = ["bash", "-euo", "pipefail", "-c", script]
         done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=4 * DEADLINE_S)
@@ -129,12 +129,33 @@ def test_federation(local, remote, follow):
     remote.api.eventually("/queues", lambda queues: "federation: events -> paris" in [queue["name"] for queue in queues])
 
 
-def test_migration(local, remote, follow):
+@pytest.fixture
+def backlog(remote):
     with remote.connect() as connection:
         channel = confirming_channel(connection)
         channel.queue_declare("orders", durable=True)
         channel.basic_publish("", "orders", b"moved")
     remote.api.eventually("/queues/%2F/orders", lambda queue: queue["messages"] == 1)
+
+
+def test_migration(local, remote, follow, backlog):
     assert "Nothing was changed (--dry-run)." in follow("start/migration.md", remote)
+    with local.connect() as connection:
+        assert take(connection.channel(), "orders")[2] == b"moved"
+
+
+def test_live_migration(local, remote, follow, backlog):
+    page = "start/migration.md"
+    start_bridge = adapted(shell_block(ROOT / "docs" / page, "--live"), {"node1": "127.0.0.1", "node2": "127.0.0.1"})
+    script = f"""{start_bridge.rstrip()} >bridge.log 2>&1 &
+        trap 'cat bridge.log; kill $! 2>/dev/null || true' EXIT
+        for line in 'The bridge is ready' 'Clients on the old broker: 0'; do
+            timeout {DEADLINE_S} sh -c 'until grep -qs "$0" bridge.log; do sleep 0.1; done' "$line"
+        done
+        kill $!
+        wait $!
+        trap - EXIT
+        leveret migrate --live --finish"""
+    follow(page, remote, script)
     with local.connect() as connection:
         assert take(connection.channel(), "orders")[2] == b"moved"

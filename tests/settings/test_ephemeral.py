@@ -14,7 +14,10 @@ from urllib.parse import urlsplit
 import pika
 import pytest
 from harness.bridge import until
-from harness.servers import free_port, serves
+from harness.manual import shell_block
+from harness.paths import ROOT
+from harness.servers import free_port, have, serves
+from harness.switches import missing_tool
 
 pytestmark = pytest.mark.leveret_only
 
@@ -214,3 +217,15 @@ def test_reset_keeps_the_ports_and_the_directory(start, command, temporary):
     process.terminate()
     assert process.communicate(timeout=60)[0] == ""
     assert not list(temporary.iterdir())
+
+
+def test_bash_example_of_the_manual_gives_a_node_that_ends_with_the_script(spawn, command, tmp_path, temporary):
+    if not have("jq"):
+        missing_tool("jq is not installed")
+    (tmp_path / "leveret").symlink_to(command[0])
+    script = shell_block(ROOT / "docs/clients/testing.md", "--ephemeral") + "LEVERET_URL=${AMQP_URL:?} leveret declare hello"
+    shell = spawn(["bash", "-ec", script], PATH=f"{tmp_path}{os.pathsep}{os.environ['PATH']}")
+    # The node inherits stderr, so this returns only when the node has ended too.
+    output, errors = shell.communicate(timeout=60)
+    assert shell.returncode == 0 and "Declared queue 'hello'" in output + errors, errors
+    assert list(temporary.iterdir()) == []
