@@ -78,6 +78,8 @@ names! {
     MqttExactlyOnce = "a QoS 2 message arrives twice",
     MqttNewestStays = "an ended MQTT connection displaces a newer one",
     MqttSessionKept = "an MQTT session is lost",
+    NotStale = "a node sends a delivery that it has lost to another consumer",
+    OnlyDisconnected = "the consumer of a temporary queue is cancelled instead of disconnected",
     Order = "messages are out of order",
     Prefetch = "a consumer gets more than its prefetch count",
     Purge = "a message is purged without a request",

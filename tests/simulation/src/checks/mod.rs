@@ -19,6 +19,7 @@ mod removals;
 mod repeats;
 mod service;
 mod settings;
+mod staleness;
 mod streams;
 #[cfg(test)]
 mod tests;

@@ -225,6 +225,7 @@ impl Checker<'_> {
             && !self.faults.delays_clients(receiver, second.at_ms);
         if !circulates && is_sent_later {
             Check::FlagStays.judge(second.is_redelivered)?;
+            self.judge_staleness(first, second)?;
         }
         // A timeout requeues the message, and a late settlement has no effect.
         if self.may_have_timed_out(first, second.at_ms) {

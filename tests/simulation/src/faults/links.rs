@@ -112,6 +112,20 @@ impl Fault {
         }
     }
 
+    /// Resets connections and refuses new ones, so that running nodes look as if they had exited.
+    pub(super) async fn reject(&mut self) {
+        let any = self.random.choose(Shape::ALL);
+        let shape = self.random.choose([Shape::Isolated, any]);
+        let links = self.links(shape);
+        let _clients = self.disturb_clients(shape);
+        self.world.note(format_args!("fault: rejects {links:?}"));
+        change(&links, |link| link.rejects += 1);
+        network::with(|network| network.reset_links(&links));
+        self.last().await;
+        change(&links, |link| link.rejects -= 1);
+        self.world.note(format_args!("fault: accepts {links:?}"));
+    }
+
     pub(super) async fn slow_link(&mut self) {
         let shape = self.random.choose(Shape::ALL);
         let links = self.links(shape);

@@ -46,6 +46,7 @@ kinds! {
     Freeze "freeze",
     Partition "partition",
     Flap "flap",
+    Reject "reject",
     Reset "reset",
     SlowLink "slow-link",
     SlowDisk "slow-disk",
@@ -92,7 +93,7 @@ impl Faults {
             kinds.retain(|kind| {
                 !matches!(
                     kind,
-                    Kind::Partition | Kind::Flap | Kind::LostDisk | Kind::OlderCopy
+                    Kind::Partition | Kind::Flap | Kind::Reject | Kind::LostDisk | Kind::OlderCopy
                 )
             });
         }
@@ -101,7 +102,13 @@ impl Faults {
         // Failovers alone leave the most guarantees to check.
         let has_only_failovers = plan.nodes > 2 && random.one_in(4);
         if has_only_failovers {
-            kinds = vec![random.choose([Kind::Kill, Kind::Freeze, Kind::Partition, Kind::Flap])];
+            kinds = vec![random.choose([
+                Kind::Kill,
+                Kind::Freeze,
+                Kind::Partition,
+                Kind::Flap,
+                Kind::Reject,
+            ])];
             kinds.extend(random.one_in(3).then_some(Kind::SlowDisk));
         }
         kinds.retain(|kind| allowed.is_none_or(|allowed| allowed.contains(kind)));
@@ -235,6 +242,7 @@ impl Fault {
             Kind::Freeze => self.freeze().await,
             Kind::Partition => self.partition().await,
             Kind::Flap => self.flap().await,
+            Kind::Reject => self.reject().await,
             Kind::Reset => self.reset().await,
             Kind::SlowLink => self.slow_link().await,
             Kind::SlowDisk => self.slow_disk().await,

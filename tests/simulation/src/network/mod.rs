@@ -44,6 +44,8 @@ pub(crate) fn ip(machine: usize) -> IpAddr {
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Link {
     pub(crate) cuts: u64,
+    /// Firewall rules that refuse the connections which are opened in this direction.
+    pub(crate) rejects: u64,
     pub(crate) delay_ms: u64,
     pub(crate) loss_permille: u64,
 }

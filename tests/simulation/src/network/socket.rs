@@ -74,6 +74,9 @@ pub(crate) async fn connect(address: SocketAddr) -> io::Result<Stream> {
 
 impl Network {
     fn establish(&mut self, to: usize, address: SocketAddr) -> Option<Stream> {
+        if self.link(Process::current().machine, to).rejects > 0 {
+            return None;
+        }
         let port = self.ports.get_mut(&(to, address.port()))?;
         let (end, client) = (self.ends.len(), Process::current());
         let number = FIRST_EPHEMERAL_PORT + end / 2 % FIRST_EPHEMERAL_PORT;

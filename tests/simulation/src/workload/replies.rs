@@ -9,7 +9,7 @@ use super::connection::{Connection, REPLY_TIMEOUT_MS, Result};
 use super::methods::short;
 use super::topology::{Address, VHOST};
 use super::{Context, content};
-use crate::checks::Faults;
+use crate::checks::{Check, Faults};
 use crate::world::{NodeId, Stored};
 
 const DIRECT: &str = "amq.rabbitmq.reply-to";
@@ -76,14 +76,18 @@ async fn idle(cx: &Context, node: NodeId) -> Result<()> {
     cx.world
         .note(format_args!("{name} is idle, {kind:?}, {stored:?}"));
     listen(cx, &mut caller, kind, &name, stored).await?;
+    let detail = format!("{name} ({kind:?}) on node {node}, idle");
     while !cx.world.has_faults_ended() {
-        caller.receive(cx.now() + POLL_MS).await?;
+        // Nothing is published to the queue, so the only possible method is `basic.cancel`.
+        let received = caller.receive(cx.now() + POLL_MS).await?;
+        Check::OnlyDisconnected.enforce(received.is_none(), || detail.clone());
     }
-    if !caller.has_queue(&name).await? {
+    let exists = caller.has_queue(&name).await;
+    Check::OnlyDisconnected.enforce(caller.deferred.is_empty(), || detail.clone());
+    if !exists? {
         cx.world.sleep(DISCONNECT_MS).await;
         caller.has_queue(&name).await?;
-        cx.world
-            .fail(MISSING, format!("{name} ({kind:?}) on node {node}, idle"));
+        cx.world.fail(MISSING, detail);
     }
     caller.close().await
 }
