@@ -30,6 +30,8 @@ mod compat;
 pub mod fuzzing;
 pub mod identity;
 pub mod ids;
+#[doc(hidden)]
+pub mod internal;
 pub mod log;
 pub mod name;
 pub mod pace;

@@ -10,6 +10,7 @@ use leveret_host::net::TcpStream;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
+use super::exits::{SUSPECT_REDIAL_MAX, is_suspected};
 use super::link::{Link, PeerId, RequestError};
 use super::open::open;
 use super::{ContactRecorder, Entry, Inner, Peer, PeerState, heartbeat, kind, pulse, relay, slot};
@@ -333,7 +334,8 @@ pub(super) async fn keep(
                 if let (DialError::Nobody(_), Purpose::Raft) = (&error, purpose)
                     && let Some(peer) = reached.take()
                 {
-                    inner.board.set(PeerState::Gone, &peer);
+                    let contact_ms = entry.last_contact_ms.load(Ordering::Relaxed);
+                    inner.board.set_refused(&peer, contact_ms);
                 }
                 let text = error.to_string();
                 // The exit of a peer has its own warning.
@@ -350,6 +352,9 @@ pub(super) async fn keep(
                     complaint = text;
                 }
             }
+        }
+        if is_suspected(&inner, entry.peer.node) {
+            wait = wait.min(SUSPECT_REDIAL_MAX);
         }
         tokio::select! {
             () = tokio::time::sleep(wait) => wait = (wait * 2).min(timing.redial_max),

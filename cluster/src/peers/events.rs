@@ -22,8 +22,8 @@ pub enum PeerState {
     Up,
     /// Unreachable for the failure-detection timeout: the peer is paused or partitioned.
     Silent,
-    /// The peer has exited: it sent a goodbye, or its connection broke and its port refuses new
-    /// ones.
+    /// The peer seems to have exited: it sent a goodbye, or its connection broke and its port
+    /// refuses new ones. A firewall can cause the latter while the peer runs.
     Gone,
 }
 
@@ -111,6 +111,8 @@ pub struct Status {
 struct Known {
     state: Option<(PeerState, PeerId)>,
     status: Option<Status>,
+    /// If only a refused connection has made the peer `Gone`: the time of its last traffic before.
+    refused_after_ms: Option<u64>,
 }
 
 /// The states of all peers, and the events of their changes.
@@ -130,12 +132,25 @@ impl Board {
     /// Sets the state of a peer process. A new process first marks its predecessor `Gone`. A
     /// process that is `Gone` never becomes `Silent`.
     pub(super) fn set(&self, state: PeerState, peer: &PeerId) {
+        self.change(state, peer, None);
+    }
+
+    /// Marks a process `Gone` without proof, because its port refuses connections.
+    pub(super) fn set_refused(&self, peer: &PeerId, last_contact_ms: u64) {
+        self.change(PeerState::Gone, peer, Some(last_contact_ms));
+    }
+
+    fn change(&self, state: PeerState, peer: &PeerId, refused_after_ms: Option<u64>) {
         let mut known = self.known.lock();
         let entry = known.entry(peer.node).or_default();
         if let Some((before, old)) = &entry.state {
             let same = old.boot == peer.boot;
             match (state, same) {
-                (_, true) if *before == state => return,
+                (_, true) if *before == state => {
+                    // A goodbye is proof, whether it arrives before or after the refusal.
+                    entry.refused_after_ms = refused_after_ms.and(entry.refused_after_ms);
+                    return;
+                }
                 (PeerState::Silent, _) if !same || *before != PeerState::Up => return,
                 (PeerState::Gone, false) => return,
                 (PeerState::Up, false) if *before != PeerState::Gone => {
@@ -147,6 +162,7 @@ impl Board {
             return;
         }
         entry.state = Some((state, peer.clone()));
+        entry.refused_after_ms = refused_after_ms;
         // Under the lock: events come in the order of the changes.
         self.emit(state, peer);
     }
@@ -164,6 +180,19 @@ impl Board {
         match self.known.lock().get(&node).and_then(|k| k.state.as_ref()) {
             Some((state, peer)) => (*state, Some(peer.clone())),
             None => (PeerState::Unknown, None),
+        }
+    }
+
+    /// A peer's state. If it is `Gone` without proof, also its boot number and the time that was
+    /// given to [`Board::set_refused`].
+    pub(super) fn state_and_refusal(&self, node: NodeId) -> (PeerState, Option<(u64, u64)>) {
+        match self.known.lock().get(&node) {
+            Some(Known {
+                state: Some((state, peer)),
+                refused_after_ms,
+                ..
+            }) => (*state, refused_after_ms.map(|ms| (peer.boot, ms))),
+            _ => (PeerState::Unknown, None),
         }
     }
 

@@ -40,6 +40,7 @@ mod config;
 mod dial;
 mod entry;
 mod events;
+pub(crate) mod exits;
 mod handlers;
 mod inbound;
 mod link;
