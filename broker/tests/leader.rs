@@ -16,6 +16,7 @@ use leveret_queue::{
     QueueId, Replica, Seq, SessionId, Settings, Settle, Standing, Start, Waiter,
 };
 use leveret_replication::BodyStore;
+use leveret_replication::internal::suspend_node;
 use leveret_replication::leader::{
     ACKS_HELD_MS, DeleteStep, DeliveryPause, Flow, GroupHost, LeaderInit, ReplicatedGroup,
     SETTLES_HELD_BYTES, SETTLES_HELD_MS,
@@ -65,6 +66,8 @@ struct World {
     dead: Mutex<Vec<Seq>>,
     /// The leader has no valid lease.
     lacks_lease: AtomicBool,
+    /// Unreachable nodes may have a delivery lease.
+    peers_have_lease: AtomicBool,
     /// The node proposes in rounds.
     holds: AtomicBool,
     /// How far the clock here is ahead of that of node 2.
@@ -101,6 +104,10 @@ impl GroupHost for World {
 
     fn is_sure(&self, _: GroupId) -> bool {
         !self.lacks_lease.load(Ordering::Relaxed)
+    }
+
+    fn may_hold_lease(&self, _: u64) -> bool {
+        self.peers_have_lease.load(Ordering::Relaxed)
     }
 
     fn ahead_ms(&self, of: SessionId) -> Option<i64> {
@@ -846,6 +853,47 @@ fn consumers_removed_together_get_no_deliveries() {
     assert_eq!(group.delivered(), []);
     group.group.node_down(2, NOW_MS);
     assert_eq!(group.delivered(), []);
+}
+
+/// A leader on node 1 whose first message is held by a consumer on node 2, and node 1's session.
+fn with_message_held_on_node_2() -> (Group, SessionId) {
+    let group = Group::leading(&[1, 2]);
+    let (own, holder) = (session(1, 1), session(2, 1));
+    group.claims(own, 0, Vec::new());
+    group.claims(holder, 0, Vec::new());
+    group.consumes(holder, 7, QUEUE);
+    group.publishes(holder, 1);
+    group.commit();
+    assert_eq!(group.delivered(), [(holder, 1)]);
+    (group, own)
+}
+
+#[test]
+fn suspect_keeps_its_messages_and_no_new_consumer_overtakes_them() {
+    let (group, own) = with_message_held_on_node_2();
+    suspend_node(&group.group, 2, NOW_MS);
+    group.publishes(own, 1);
+    group.consumes(own, 8, QUEUE);
+    assert_eq!((group.delivered(), group.last_number(own)), (vec![], 1));
+    let depth = group.group.view(QUEUE).expect("it leads").depth;
+    assert_eq!((depth.ready, depth.consumers), (1, 1));
+}
+
+#[test]
+fn new_leader_holds_back_only_the_queues_in_which_a_suspect_may_hold_messages() {
+    let (mut group, own) = with_message_held_on_node_2();
+    group.world.peers_have_lease.store(true, Ordering::Relaxed);
+    group.leads(&[1]);
+    group.claims(own, 0, Vec::new());
+    let (request, queue) = (1, QUEUE);
+    group.hears(own, ToLeader::Purge { request, queue });
+    group.consumes(own, 8, SINGLE);
+    group.publishes_to(SINGLE, own, 1);
+    group.commit();
+    assert_eq!((group.delivered(), group.messages()), (vec![(own, 1)], 1));
+    group.world.peers_have_lease.store(false, Ordering::Relaxed);
+    group.commit();
+    assert_eq!(group.messages(), 0);
 }
 
 /// Otherwise the session would receive a message that its own pending batch then settles.

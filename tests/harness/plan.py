@@ -48,7 +48,7 @@ GATE_PROGRAMS = {
     "judge": ["rabbitmq-4"],
     "cluster": ["openssl", "ip", "curl", "faketime", "haproxy"],
     "http": ["openssl", "chromium", "curl", "slapd"],
-    "partition": ["ip"],
+    "partition": ["ip", "nft"],
     "growth": ["valgrind", "pkg-config"],
 }
 FULL_PROGRAMS = {

@@ -75,6 +75,8 @@ pub mod damage;
 pub mod digests;
 pub mod dispatch_rules;
 pub mod index;
+#[doc(hidden)]
+pub mod internal;
 pub mod leader;
 mod live;
 pub mod lost;

@@ -28,6 +28,8 @@ pub mod entry;
 pub mod fuzzing;
 #[doc(hidden)]
 pub mod history;
+#[doc(hidden)]
+pub mod internal;
 mod limiter;
 mod link;
 pub mod listing;

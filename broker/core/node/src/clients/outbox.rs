@@ -164,6 +164,12 @@ impl Outbox {
         self.marked.load(Ordering::Acquire) && self.marked.swap(false, Ordering::AcqRel)
     }
 
+    /// Like [`Outbox::take_marked`], but leaves the mark.
+    #[inline]
+    pub(crate) fn is_marked(&self) -> bool {
+        self.marked.load(Ordering::Acquire)
+    }
+
     /// Has the connection check its consumers, because of a deadline or a policy change.
     pub(crate) fn request_consumer_check(&self, check: ConsumerCheck) {
         self.consumer_check.fetch_max(check as u8, Ordering::AcqRel);
@@ -234,6 +240,11 @@ impl Outbox {
     pub fn return_credit(&self, bytes: usize) -> bool {
         let before = self.queued_bytes.fetch_sub(bytes, Ordering::AcqRel);
         before - bytes < OUTBOX_BYTES_MAX / 2
+    }
+
+    /// Takes back credit that was returned for deliveries which are not sent yet.
+    pub(crate) fn take_credit(&self, bytes: usize) {
+        self.queued_bytes.fetch_add(bytes, Ordering::AcqRel);
     }
 
     /// The next consumer to resume, if there is credit. Consumers resume one at a time, each for one

@@ -9,6 +9,7 @@ use leveret_cluster::version::{V6, V7};
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_host::Age;
 use leveret_queue::{DeadLetter, QueueId, SessionId};
+use leveret_replication::internal::LeasePeriod;
 use leveret_replication::leader::{Flow, GroupHost};
 use leveret_replication::message::packed::Packing;
 use leveret_replication::message::{FromLeader, ToLeader};
@@ -18,6 +19,7 @@ use leveret_replication::session::{EARLY_ACKS, Leader, Transport};
 use crate::queues::packed_sender::PackedSenders;
 use crate::replicas::groups::member_ids::global_term;
 use crate::replicas::groups::{GroupTransport, Groups};
+use crate::replicas::lease::Leases;
 use crate::replicas::peer_clocks::PeerClocks;
 use crate::replicas::rpc::sequence::{BATCHES, COMMITS, FLOW_CONTROL};
 use crate::replicas::rpc::{PeerRpc, encode_epoch, kind};
@@ -29,6 +31,7 @@ pub(crate) struct Endpoints {
     pub(crate) groups: Arc<Groups>,
     pub(crate) rpc: Arc<PeerRpc>,
     pub(crate) clocks: Arc<PeerClocks>,
+    pub(crate) leases: Arc<Leases>,
     pub(crate) queues: Arc<Queues>,
 }
 
@@ -139,6 +142,14 @@ impl Transport for ClusterTransport {
 
     fn send_later(&self, to: Leader, group: GroupId, from: SessionId, up: ToLeader) {
         self.send_to_leader(to, group, from, up, true);
+    }
+
+    fn lease_period(&self, node: u64) -> Option<LeasePeriod> {
+        Some(self.ends()?.leases.delivery_period(node))
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.ends().map_or(0, |ends| ends.base.now_ms())
     }
 
     fn wake(&self, waiters: Vec<leveret_queue::Waiter>) {
@@ -286,6 +297,11 @@ impl GroupHost for ClusterTransport {
             ends.groups.lease_expired.notify_one();
         }
         has_lease
+    }
+
+    fn may_hold_lease(&self, node: u64) -> bool {
+        self.ends()
+            .is_some_and(|ends| ends.leases.may_hold_lease(node))
     }
 
     fn stepped_down(&self, _: GroupId) {

@@ -31,6 +31,7 @@ impl ClientSession {
             self.take_urgent();
             return false;
         }
+        self.begin_deliveries();
         if !self.deliveries.is_empty() {
             self.encode_deliveries(channels, out);
         }
@@ -38,6 +39,7 @@ impl ClientSession {
         // would wake the task again.
         if self.deliveries.is_empty() {
             self.take_outbox();
+            self.begin_deliveries();
             self.encode_deliveries(channels, out);
         }
         if std::mem::take(&mut self.has_filtered) || self.tap.is_some() {
@@ -105,9 +107,10 @@ impl ClientSession {
     #[inline]
     pub fn take_lost_deliveries(&mut self, has_leased: bool) -> bool {
         // The lease is read first: the outbox is marked before an expired lease is restored.
-        let has_expired = has_leased && self.parts.peers.has_lost_deliveries();
+        let has_expired = self.has_encoded_lease_expired(has_leased);
         let is_lost = self.outbox.take_marked() || has_expired;
         if is_lost {
+            self.withheld.mark_redelivered();
             for delivery in &mut self.deliveries {
                 delivery.redelivered = true;
             }
@@ -170,6 +173,7 @@ impl ClientSession {
 
     /// Drops the deliveries and events of a released consumer, whose handle may be used again.
     pub(super) fn forget_consumer(&mut self, handle: u64) {
+        self.recall_withheld();
         self.take_outbox();
         self.forget_cancelled(handle);
         let dropped = self.deliveries.extract_if(.., |it| it.handle == handle);

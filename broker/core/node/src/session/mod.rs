@@ -53,6 +53,7 @@ mod spread;
 mod stored;
 mod subscriptions;
 mod wills;
+mod withheld;
 mod write_progress;
 
 use std::borrow::BorrowMut;
@@ -200,8 +201,10 @@ pub struct ClientSession {
     /// All publishes of the latest batch were nacked.
     is_nacked: bool,
     waits: holds::Waits,
-    /// The batch has acks for deliveries that a stream filter excluded.
+    /// The batch has acks for deliveries that a stream filter excluded, or that have waited for
+    /// their lease.
     has_filtered: bool,
+    withheld: withheld::Withheld,
 }
 
 impl ClientSession {
@@ -287,6 +290,7 @@ impl ClientSession {
             is_nacked: false,
             waits: Default::default(),
             has_filtered: false,
+            withheld: Default::default(),
         }
     }
 

@@ -57,14 +57,6 @@ impl Peers {
             .is_standalone_or(|it| it.groups.metadata_leader().is_some())
     }
 
-    /// Whether the delivery lease has expired. Reads the clock only in a cluster.
-    #[inline]
-    pub(super) fn has_lost_deliveries(&self) -> bool {
-        self.mode
-            .member()
-            .is_some_and(|it| it.leases.has_lost_deliveries())
-    }
-
     /// The measured syncs and round trips of the cluster.
     pub(super) fn timings(&self) -> Timings {
         let peers = self.mode.member().and_then(|it| it.rpc.peers());

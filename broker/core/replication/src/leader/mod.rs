@@ -45,6 +45,7 @@ mod requests;
 mod rounds;
 mod state;
 mod storage;
+pub(crate) mod suspects;
 mod throttle;
 mod views;
 mod window;
@@ -130,6 +131,12 @@ pub trait GroupHost: Send + Sync {
     fn unused(&self, group: GroupId, queue: QueueId);
     /// Whether the leader lease is valid, so that no other node can be leading.
     fn is_sure(&self, group: GroupId) -> bool;
+    /// Whether a peer may have a valid delivery lease, even if this node cannot reach it. Called
+    /// with the group's lock held.
+    #[doc(hidden)]
+    fn may_hold_lease(&self, _node: u64) -> bool {
+        false
+    }
     /// How far this node's clock is ahead of the session's, in milliseconds; `None` if unknown.
     fn ahead_ms(&self, _of: SessionId) -> Option<i64> {
         None
@@ -354,7 +361,7 @@ impl ReplicatedGroup {
             if !leading.deferred.is_empty() {
                 next = next.min(leading.until_ms);
             }
-            next = next.min(leading.load_due_ms);
+            next = next.min(leading.load_due_ms).min(leading.suspects.due_ms());
             if now_ms == 0 && leading.pools.is_refilled() {
                 next = 0;
             }

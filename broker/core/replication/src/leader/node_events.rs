@@ -83,6 +83,7 @@ impl ReplicatedGroup {
             }
             self.run_deferred(leading, now_ms);
             self.resume_delivery_if_ready(leading, &state.replica, now_ms);
+            self.review_suspects(leading, now_ms);
             if !leading.is_backlogged() {
                 let (machine, effects) = (&mut leading.machine, &mut leading.effects);
                 machine.tick(now_ms, TIMERS_MAX, &*self.store, effects);

@@ -16,6 +16,7 @@ use super::pending_delete::PendingDelete;
 use super::state::{LeaderState, forget_before};
 use super::{LeaderEpoch, LeaderInit, REATTACH_TIMEOUT_MS, ReplicatedGroup};
 use crate::digests::{CheckId, ReplicaDigest};
+use crate::message::FromLeader;
 use crate::session::Leader;
 
 /// The queues that the entries of an applied batch name.
@@ -219,6 +220,7 @@ impl ReplicatedGroup {
             leadership_proven: false,
             awaited: reachable().into_iter().collect(),
             until_ms: u64::MAX,
+            suspects: Default::default(),
             load_due_ms: u64::MAX,
             boots: lives
                 .iter()
@@ -241,7 +243,13 @@ impl ReplicatedGroup {
         self.term.store(0, Ordering::Release);
         self.next_timer_ms.store(u64::MAX, Ordering::Relaxed);
         self.unreadable.store(false, Ordering::Release);
+        let mut consuming = Vec::new();
         if let Some(leading) = state.leading.take() {
+            let leader = self.leader_of(leading.epoch);
+            let remote = (leading.peers.iter()).filter(|(session, peer)| {
+                session.node != leader.node && !peer.consumers.is_empty()
+            });
+            consuming.extend(remote.map(|(session, _)| (*session, leader)));
             let state = &mut *state;
             state
                 .accounts
@@ -250,5 +258,11 @@ impl ReplicatedGroup {
             self.host.stepped_down(self.id);
         }
         self.actions.lock().clear();
+        drop(state);
+        // A session that cannot reach the next leader must not keep renewing its delivery lease here.
+        for (session, leader) in consuming {
+            self.host
+                .tell(session, self.id, leader, FromLeader::NotLeading);
+        }
     }
 }

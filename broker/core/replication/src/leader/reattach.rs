@@ -96,6 +96,7 @@ impl ReplicatedGroup {
         for publishes in std::mem::take(&mut leading.unadmitted) {
             self.admit_publishes(leading, publishes, None, now_ms);
         }
+        self.await_suspects(leading, now_ms);
         leading
             .machine
             .go(now_ms, &*self.store, &mut leading.effects);
@@ -123,6 +124,7 @@ impl ReplicatedGroup {
     pub(super) fn drop_session(&self, leading: &mut LeaderState, session: SessionId, now_ms: u64) {
         // Drop its pending requests: replies have no receiver, and a delivery would have no holder.
         leading.deferred.retain(|(owner, _)| *owner != session);
+        leading.suspects.forget(session);
         leading.unadmitted.retain(|it| it.session != session);
         leading.after_batch.retain(|(owner, _)| *owner != session);
         leading

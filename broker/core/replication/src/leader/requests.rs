@@ -130,7 +130,8 @@ impl ReplicatedGroup {
         now_ms: u64,
     ) {
         let store = &*self.store;
-        let Some(msg) = leading.park_if_deleting(session, msg) else {
+        let msg = leading.park_if_deleting(session, msg);
+        let Some(msg) = msg.and_then(|msg| leading.suspects.park(session, msg)) else {
             return;
         };
         match msg {

@@ -44,6 +44,8 @@ pub(super) struct PeerSession {
     /// The reattach is complete: the leader knows all consumers of the session, including those
     /// still attaching.
     pub(super) is_reattached: bool,
+    /// Its node is a [suspect](super::suspects), and its consumers get no deliveries.
+    pub(super) is_suspended: bool,
     pub(super) consumers: FxHashMap<ConsumerKey, Attached>,
     /// Messages blocked behind the first one, which either names a queue that the local metadata
     /// lacks or publishes to a queue with a pending `if-empty` delete.
@@ -113,6 +115,7 @@ pub(super) struct LeaderState {
     /// Deadline for the nodes in `awaited` to reattach their consumers. Once delivery has resumed,
     /// the time at which `deferred` requests run again.
     pub(super) until_ms: u64,
+    pub(super) suspects: super::suspects::Suspects,
     /// When the sessions' `loading` continues, or `u64::MAX` if none has any.
     pub(super) load_due_ms: u64,
     /// The latest known boot number of each node.
@@ -145,7 +148,7 @@ pub(super) fn reads_queue(msg: &ToLeader) -> Option<QueueId> {
 }
 
 /// The queue that a request would keep from counting as unused, if any.
-fn uses_queue(msg: &ToLeader) -> Option<QueueId> {
+pub(super) fn uses_queue(msg: &ToLeader) -> Option<QueueId> {
     match msg {
         ToLeader::Attach { attach, .. } => Some(attach.queue),
         msg => reads_queue(msg),
@@ -417,7 +420,9 @@ impl LeaderState {
             let consumed = self.dropped_consumers.get(boot);
             !is_reattached && consumed.is_none_or(|queues| queues.contains(&queue))
         };
-        !self.awaited.is_empty() || self.up_sessions.iter().any(is_unknown)
+        !self.awaited.is_empty()
+            || self.suspects.is_contested(queue)
+            || self.up_sessions.iter().any(is_unknown)
     }
 
     /// Looks again for auto-delete queues that have lost their last consumer. Called when the

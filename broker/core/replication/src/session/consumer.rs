@@ -77,7 +77,8 @@ impl Consumer {
 
     /// The slots of the channel's shared prefetch window that this consumer occupies.
     pub(super) fn prefetch_slots(&self) -> u32 {
-        u32::try_from(self.held.len()).unwrap_or(u32::MAX) + self.granted
+        let unacked = if self.spec.no_ack { 0 } else { self.held.len() };
+        u32::try_from(unacked).unwrap_or(u32::MAX) + self.granted
     }
 
     pub(super) fn attach(&self, key: ConsumerKey) -> Attach {

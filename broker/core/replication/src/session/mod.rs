@@ -14,13 +14,15 @@
 //! - A connection knows a consumer's unacked messages by ascending numbers that never change. The
 //!   leader's delivery numbers restart with every reattach.
 //! - The session itself acks a no-ack delivery when it arrives, so a failover neither loses it in
-//!   transit nor delivers it again.
+//!   transit nor delivers it again. Without a valid delivery lease, the delivery gets a number as
+//!   if it were unacked, and the connection acks it once it may be sent.
 
 mod amend;
 mod consumer;
 mod credit;
 mod early_acks;
 mod flow;
+pub(crate) mod lease;
 mod reattach;
 mod receive;
 mod state;
@@ -104,6 +106,17 @@ pub trait Transport: Send + Sync {
     fn takes_early_acks(&self) -> bool {
         false
     }
+    /// The latest period of the delivery lease for the groups that a node leads. `None` if the
+    /// transport has no leases. Called with the session's lock held.
+    #[doc(hidden)]
+    fn lease_period(&self, _node: u64) -> Option<lease::LeasePeriod> {
+        None
+    }
+    /// The clock of [`Transport::lease_period`].
+    #[doc(hidden)]
+    fn now_ms(&self) -> u64 {
+        0
+    }
     /// Resumes local consumers that waited for a slot in their channel's shared prefetch window.
     fn wake(&self, waiters: Vec<Waiter>);
     /// Asks another task to call [`Session::resume_sending`] soon. Returns `false` if there is
@@ -120,6 +133,7 @@ pub struct Session {
     inner: Mutex<SessionState>,
     committed: AtomicU64,
     window: AtomicUsize,
+    validity: lease::Validity,
     /// The queues whose bulk publishers the leader has paused, each with the end of its pause.
     paused: Mutex<Vec<(QueueId, Instant)>>,
     transport: Arc<dyn Transport>,
@@ -140,6 +154,7 @@ impl Session {
             inner: Mutex::default(),
             committed: AtomicU64::new(0),
             window: AtomicUsize::new(flow::WINDOW_INITIAL),
+            validity: lease::Validity::default(),
             paused: Mutex::default(),
             transport,
         }
@@ -333,6 +348,7 @@ impl Session {
         reply: &Arc<impl Reply>,
     ) {
         let mut inner = self.inner.lock();
+        self.advance_lease(&mut inner);
         inner.generation = inner.generation.wrapping_add(1);
         let mark = if spec.link.is_mover() {
             crate::MOVER_KEY

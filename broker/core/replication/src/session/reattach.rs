@@ -5,9 +5,20 @@ use parking_lot::MutexGuard;
 use rustc_hash::FxHashSet;
 
 use super::consumer::State;
+use super::lease::SessionLease;
 use super::state::{Batch, SessionState};
 use super::{CONSUMER_CREDIT_BYTES, Leader, Session};
 use crate::message::{Claim, ConsumerKey, ToLeader};
+
+impl SessionState {
+    fn mark_unwritten_deliveries(&self) {
+        for consumer in self.consumers.iter().flatten() {
+            if consumer.spec.no_ack || !consumer.held.is_empty() {
+                consumer.spec.link.mark_redelivered();
+            }
+        }
+    }
+}
 
 impl Session {
     /// Sets the group's leader, or `None` if it is unknown, and reattaches to a new one. Ignores a
@@ -43,11 +54,7 @@ impl Session {
     pub fn mark_deliveries_from(&self, node: u64) {
         let inner = self.inner.lock();
         if inner.last_leader.is_some_and(|leader| leader.node == node) {
-            for consumer in inner.consumers.iter().flatten() {
-                if consumer.spec.no_ack || !consumer.held.is_empty() {
-                    consumer.spec.link.mark_redelivered();
-                }
-            }
+            inner.mark_unwritten_deliveries();
         }
     }
 
@@ -64,11 +71,17 @@ impl Session {
         }
         inner.drop_abandoned_requests();
         inner.leader = leader;
+        self.suspend_lease(&mut inner);
         inner.send_queue.clear();
         inner.revoke_grants();
         let Some(next) = leader else {
             return self.pump(inner);
         };
+        if self.has_lease_expired(self.transport.now_ms()) {
+            // An earlier leader may have given the messages to other consumers, and the next one
+            // would restore them without knowing of that.
+            inner.mark_unwritten_deliveries();
+        }
         // A new era on the same node and in the same term is not a failover.
         let before = inner.last_leader.replace(next);
         let failover = before.is_some_and(|l| (l.node, l.term) != (next.node, next.term));
@@ -149,6 +162,7 @@ impl Session {
         for msg in resent {
             inner.send(msg);
         }
+        self.advance_lease(&mut inner);
         self.pump(inner);
     }
 }

@@ -1,5 +1,6 @@
 //! Handles messages from the leader: commits, replies and deliveries.
 
+use std::cell::LazyCell;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -9,6 +10,7 @@ use leveret_queue::{ConsumerSlot, Delivery, GetResult, Link, QueueId, Seq};
 use parking_lot::MutexGuard;
 
 use super::consumer::{Consumer, State, Unacked};
+use super::lease::SessionLease;
 use super::state::{Batch, SessionState, add_auto_ack, same_target};
 use super::{Leader, Session};
 use crate::message::{ConsumerKey, FromLeader, Item, ToLeader};
@@ -139,6 +141,7 @@ impl Session {
             }
             FromLeader::NotLeading => {
                 inner.leader = None;
+                self.suspend_lease(&mut inner);
                 inner.send_queue.clear();
                 inner.revoke_grants();
             }
@@ -223,7 +226,7 @@ impl Session {
 
     pub(super) fn got(&self, inner: &mut SessionState, request: u64, got: Option<(Item, u64)>) {
         let Some(pending) = inner.requests.remove(&request) else {
-            return;
+            return self.probe_answered(inner, request);
         };
         let ToLeader::Get { holder, .. } = pending.msg else {
             return;
@@ -232,7 +235,7 @@ impl Session {
             let mut number = 0;
             if let Some((key, consumer)) = holder.and_then(|key| Some((key, inner.consumer(key)?)))
             {
-                if consumer.spec.no_ack {
+                if consumer.spec.no_ack && self.has_lease(self.transport.now_ms()) {
                     let (queue, mut auto_acks) = (consumer.queue, Vec::new());
                     add_auto_ack(&mut auto_acks, queue, key, Unacked::of(&item));
                     inner.submit_auto_acks(auto_acks);
@@ -261,6 +264,7 @@ impl Session {
         let mut links: Vec<(Arc<dyn Link>, Vec<Delivery>)> = Vec::new();
         let mut owing: Vec<(ConsumerKey, u32)> = Vec::new();
         let (mut auto_acks, mut to_wake) = (Vec::new(), Vec::new());
+        let has_lease = LazyCell::new(|| self.has_lease(self.transport.now_ms()));
         for (key, item) in items {
             // Skip consumers that are still attaching: the reply was lost in a reconnect. The
             // delivery would precede `consume-ok`, and a reattach would not report it.
@@ -278,7 +282,9 @@ impl Session {
                 _ => owing.push((key, bytes)),
             }
             let mut number = 0;
-            if consumer.spec.no_ack {
+            if consumer.spec.no_ack && consumer.spec.start.is_none() && !*has_lease {
+                number = consumer.held.add(Unacked::of(&item));
+            } else if consumer.spec.no_ack {
                 let (number, seq) = (item.number | consumer.ack_flag(), item.seq);
                 add_auto_ack(&mut auto_acks, consumer.queue, key, Unacked { number, seq });
             } else {

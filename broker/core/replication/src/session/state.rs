@@ -104,6 +104,7 @@ pub(super) struct SessionState {
     pub(super) last_large: u64,
     pub(super) uncommitted: VecDeque<Batch>,
     pub(super) timer: CommitTimer,
+    pub(super) verification: super::lease::Verification,
     pub(super) consumers: Vec<Option<Consumer>>,
     /// The indexes of the empty cells in `consumers`.
     pub(super) free_cells: Vec<usize>,
@@ -415,7 +416,8 @@ impl SessionState {
             };
             let over = consumer.state == State::Cancelled && consumer.held.is_empty();
             let is_stream = consumer.spec.start.is_some();
-            let limiter = consumer.spec.limiter.clone().filter(|it| !it.is_credit());
+            let limiter = (consumer.spec.limiter.clone())
+                .filter(|limiter| !limiter.is_credit() && !consumer.spec.no_ack);
             if over {
                 emptied.push(key);
             }

@@ -6,6 +6,7 @@ use leveret_queue::entry::EntryReader;
 use leveret_queue::{EntryBuf, Message, NewMessage, Settle, Start, UnackedRange};
 
 use super::credit::CREDIT_MIN_BYTES;
+use super::lease::{LeasePeriod, SessionLease};
 use super::*;
 use crate::message::{FromLeader, Item};
 
@@ -73,9 +74,19 @@ struct Sent {
     messages: Mutex<Vec<ToLeader>>,
     woken: Mutex<Vec<Waiter>>,
     later: AtomicU64,
+    period: Mutex<Option<LeasePeriod>>,
+    now_ms: AtomicU64,
 }
 
 impl Transport for Sent {
+    fn lease_period(&self, _: u64) -> Option<LeasePeriod> {
+        *self.period.lock()
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.now_ms.load(Ordering::Relaxed)
+    }
+
     fn takes_early_acks(&self) -> bool {
         true
     }
@@ -590,4 +601,51 @@ fn deliveries_of_an_unreachable_leader_are_marked_as_redelivered() {
     assert_eq!(link.marks.load(Ordering::Relaxed), 0);
     session.mark_deliveries_from(LEADER.node);
     assert_eq!(link.marks.load(Ordering::Relaxed), 1);
+}
+
+/// Moves the clock to `since_ms`, at which a period of 800 ms begins.
+fn begin_period(sent: &Sent, since_ms: u64) {
+    let until_ms = since_ms + 800;
+    *sent.period.lock() = Some(LeasePeriod { since_ms, until_ms });
+    sent.now_ms.store(since_ms, Ordering::Relaxed);
+}
+
+#[test]
+fn lease_after_a_gap_needs_the_answer_to_a_probe_of_the_same_period() {
+    let (session, sent) = with_leader();
+    let answer = || {
+        let (request, got) = (sent.asked(), None);
+        session.receive(LEADER, FromLeader::Got { request, got });
+    };
+    begin_period(&sent, 1000);
+    consumes(&session, &sent, None);
+    assert!(session.has_lease(1799) && !session.has_lease(1800));
+    begin_period(&sent, 3000);
+    let waiter = Slot::new();
+    session.await_lease(waiter.clone());
+    begin_period(&sent, 5000);
+    answer();
+    assert!(!session.has_lease(5000) && !waiter.is_answered());
+    answer();
+    assert!(session.has_lease(5000) && waiter.is_answered());
+}
+
+/// The old leader may have requeued the message before this node found it unreachable.
+#[test]
+fn deliveries_are_marked_if_the_lease_expires_before_the_next_leader() {
+    for (change_ms, marks) in [(1799, 0), (1800, 1)] {
+        let (session, sent) = with_leader();
+        begin_period(&sent, 1000);
+        let link = Arc::new(Unlimited::default());
+        let slot = consumes_as(&session, &sent, ConsumerSpec::new(link.clone(), 1));
+        delivers(&session, slot, (1, 11), 10);
+        begin_period(&sent, change_ms);
+        session.set_leader(Some(Leader {
+            node: 3,
+            term: 4,
+            era: 1,
+        }));
+        assert_eq!(link.marks.load(Ordering::Relaxed), marks);
+        assert!(!session.has_lease(change_ms));
+    }
 }

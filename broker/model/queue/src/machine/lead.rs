@@ -18,6 +18,20 @@ use crate::{
     Store,
 };
 
+impl Queue {
+    /// Continues with the consumers that have reattached to a new leader.
+    pub(super) fn end_reattach(&mut self, now_ms: u64) {
+        self.last_used_ms = now_ms;
+        if self.settings.single_active_consumer && !self.consumers.kept {
+            let next = self.consumers.next_single();
+            self.consumers.make_single(next);
+        }
+        // A consumer that reattaches later cannot displace the single active one.
+        self.consumers.kept = true;
+        self.resume_after_leader_change(now_ms);
+    }
+}
+
 impl Machine {
     /// Builds a leader's machine from the replica. Nothing is delivered, expired or dropped until
     /// [`Machine::go`].
@@ -118,15 +132,12 @@ impl Machine {
             return;
         }
         self.lead = Lead::Leading;
-        for queue in self.queues.values_mut() {
-            queue.last_used_ms = now_ms;
-            if queue.settings.single_active_consumer && !queue.consumers.kept {
-                let next = queue.consumers.next_single();
-                queue.consumers.make_single(next);
-            }
-            // A consumer that reattaches later cannot displace the single active one.
-            queue.consumers.kept = true;
-            queue.resume_after_leader_change(now_ms);
+        for queue in self
+            .queues
+            .values_mut()
+            .filter(|queue| !queue.awaits_claims)
+        {
+            queue.end_reattach(now_ms);
         }
         self.run_all(now_ms, store, effects);
     }

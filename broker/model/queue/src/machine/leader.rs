@@ -511,6 +511,11 @@ impl Machine {
             };
             let here = self.with(id, now_ms, store, effects, |queue, ctx| {
                 match queue.timer_ms == at {
+                    // The end of the wait sets the timer again.
+                    true if queue.awaits_claims => {
+                        queue.timer_ms = u64::MAX;
+                        0
+                    }
                     true => queue.moved_by(|queue| queue.tick(ctx)),
                     false => 0,
                 }

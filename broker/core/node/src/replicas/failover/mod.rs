@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use leveret_cluster::peers::{PeerEvent, PeerState, Peers};
 use leveret_cluster::timeouts::METADATA_LEASE;
 use leveret_host::Age;
+use leveret_replication::internal::suspend_node;
 use leveret_topology::{Command, NodeDown, NodeUp};
 use parking_lot::Mutex;
 
@@ -42,6 +43,8 @@ pub(crate) struct LostNodes {
     proposed_at: BTreeMap<u64, Instant>,
     /// Nodes whose consumers and unacked messages were released.
     released: BTreeSet<u64>,
+    /// Nodes whose consumers get no deliveries, but keep their messages until their leases expire.
+    suspended: BTreeSet<u64>,
 }
 
 /// Carries out the failovers of this node.
@@ -109,17 +112,15 @@ impl Failover {
                     );
                     self.leadership.elect_after_timeout(&peers);
                     self.handle_peer_lost(node);
-                    for mirrored in self.groups.all_groups() {
-                        mirrored.session.mark_deliveries_from(node);
-                    }
                     self.log_failover_start(node, PeerState::Silent);
                 }
                 PeerEvent::Gone { node, .. } => {
                     tracing::warn!(
                         peer = %self.rpc.peer_name(node),
                         state = ?PeerState::Gone,
-                        "node is gone: its process exited; a majority keeps all confirmed \
-                         messages and redelivers those that its consumers held. Restart it"
+                        "node is gone: it has stopped, or its port refuses connections; a majority \
+                         keeps all confirmed messages and redelivers those that its consumers \
+                         held. Restart it, or check the firewall"
                     );
                     self.leadership.elect_after_exit(node);
                     self.handle_peer_lost(node);
@@ -155,8 +156,9 @@ impl Failover {
         }
     }
 
-    /// Releases the consumers and unacked messages of unreachable nodes. Call only with a majority:
-    /// otherwise a new leader may deliver the same messages to other consumers.
+    /// Releases the consumers and unacked messages of unreachable nodes whose leases have expired.
+    /// Call only with a majority: otherwise a new leader may deliver the same messages to other
+    /// consumers.
     pub(crate) fn release_unreachable(&self, peers: &Peers, lost: &mut LostNodes) {
         for node in std::mem::take(&mut *self.late_peers.lock()) {
             lost.released.remove(&node);
@@ -164,6 +166,15 @@ impl Failover {
         for node in peers.nodes() {
             if peers.state(node).0 == PeerState::Up {
                 lost.released.remove(&node);
+                lost.suspended.remove(&node);
+            } else if self.leases.has_granted_lease(node) {
+                // The node can reattach for as long as it has a lease.
+                let was_released = lost.released.remove(&node);
+                if lost.suspended.insert(node) && !was_released {
+                    for mirrored in self.groups.all_groups() {
+                        suspend_node(&mirrored.group, node, self.base.now_ms());
+                    }
+                }
             } else if lost.released.insert(node) {
                 self.release_consumers(node);
             }
@@ -178,8 +189,10 @@ impl Failover {
         }
     }
 
-    /// On the metadata leader, proposes `NodeDown`: at once for an exited node, after a timeout for
-    /// an unreachable one. A leader without a majority proposes nothing, because the command would
+    /// On the metadata leader, proposes `NodeDown`: at once after a proven exit, and otherwise
+    /// after a timeout, which is short if the node's port refuses connections.
+    ///
+    /// A leader without a majority proposes nothing, because the command would
     /// reach the next leader after the partition heals.
     pub(crate) fn propose_nodes_down(&self, peers: &Peers, lost: &mut LostNodes) {
         if self.detector.without_majority() >= METADATA_LEASE {
@@ -205,7 +218,10 @@ impl Failover {
             let Some(boot) = known.filter(|_| may_propose) else {
                 continue;
             };
-            let has_exited = state == PeerState::Gone && peer.is_some_and(|p| p.boot() == boot);
+            // A firewall that has cut this node off may open its links one after the other.
+            let has_exited = self.detector.has_exited(id)
+                && peer.is_some_and(|p| p.boot() == boot)
+                && (since.age() >= METADATA_LEASE || self.rpc.proven_state(id) == PeerState::Gone);
             let proposed_at = lost.proposed_at.get(&id);
             let is_down = (has_exited || since.age() >= MARK_DOWN_TIMEOUT)
                 && !is_reachable_only_by_peers(&*self.leases, id);

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use leveret_cluster::internal::is_presumed_exited;
 use leveret_cluster::peers::PeerState;
 use leveret_host::Age;
 use parking_lot::Mutex;
@@ -67,9 +68,12 @@ impl FailureDetector {
         matches!(self.rpc.state(node), PeerState::Up | PeerState::Silent)
     }
 
-    /// Whether a peer's process has exited, which also closed its client connections.
+    /// Whether a peer's process has exited, which also closed its client connections. A refused
+    /// connection counts only after the peer's leases have expired.
     pub fn has_exited(&self, node: u64) -> bool {
-        self.rpc.state(node) == PeerState::Gone
+        self.rpc
+            .peers()
+            .is_some_and(|peers| is_presumed_exited(peers, node))
     }
 
     /// Whether every node is connected, so that none is likely to need old log entries.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use leveret_cluster::peers::Peers;
+use leveret_cluster::peers::{PeerState, Peers};
 use leveret_cluster::version::V6;
 use leveret_host::Age;
 use leveret_replication::leader::ReplicatedGroup;
@@ -104,9 +104,10 @@ impl Leadership {
         };
         let mut report: Vec<u64> = up.iter().map(id).collect();
         if self.base.store().data_version() >= V6 {
-            let mut peers = self.detector.reachable_nodes();
-            peers.remove(&self.groups.id());
-            report.extend(peers.difference(up).map(|node| node | RECONNECTING));
+            let mut peers = self.rpc.others();
+            peers
+                .retain(|node| !up.contains(node) && self.rpc.proven_state(*node) == PeerState::Up);
+            report.extend(peers.iter().map(|node| node | RECONNECTING));
         }
         report
     }

@@ -191,7 +191,8 @@ impl Roles {
                     mirrored.group.step_down();
                     mirrored.not_led_by(self.groups.id());
                 }
-                _ => {}
+                // The group may have stepped down by itself. Its session must not keep its lease.
+                _ => mirrored.not_led_by(self.groups.id()),
             }
             let due = async {
                 if next_check.is_none() {

@@ -2,15 +2,16 @@
 //!
 //! Peers requeue those messages once a majority has not heard from this node for the failure
 //! detector's timeout. The lease ends earlier: `METADATA_LEASE` after the last poll that a majority answered.
-//! From then on, every delivery that is not yet in a socket is marked as redelivered.
+//! An expired lease is restored once every reachable peer has answered a later poll.
 //!
-//! An expired lease is restored once every reachable peer has answered a later poll. An answer can
-//! overtake queued deliveries, so the marking continues until a barrier has followed those.
+//! A leader also requeues the messages if only its own link to this node is broken. The lease for
+//! its groups therefore needs its answers too. Each session derives its own lease from that period.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use leveret_cluster::timeouts::METADATA_LEASE;
+use leveret_replication::internal::LeasePeriod;
 use parking_lot::Mutex;
 
 /// The delivery lease of one node. All times are those of [`Base::now_ms`](crate::Base::now_ms).
@@ -63,6 +64,54 @@ impl DeliveryLease {
     }
 }
 
+/// The latest gapless periods of the node's lease and of each peer's answers.
+#[derive(Default)]
+pub(super) struct Periods {
+    /// When the node's lease was last restored.
+    restored_ms: u64,
+    peers: BTreeMap<u64, LeasePeriod>,
+}
+
+impl Periods {
+    /// Records that `node` answered the poll sent at `asked_ms`, and renews `lease`.
+    pub(super) fn renew(
+        &mut self,
+        lease: &DeliveryLease,
+        peers: &Peers<'_>,
+        (node, asked_ms): (u64, u64),
+        now_ms: u64,
+    ) {
+        lease.renew(
+            peers,
+            (node, asked_ms),
+            || now_ms,
+            || self.restored_ms = now_ms,
+        );
+        let period = self.peers.entry(node).or_default();
+        if period.until_ms <= now_ms {
+            period.since_ms = now_ms;
+        }
+        period.until_ms = period
+            .until_ms
+            .max(asked_ms + METADATA_LEASE.as_millis() as u64);
+    }
+
+    /// The period for the groups that `peer` leads, or with `None` for those that this node leads.
+    pub(super) fn of_leader(&self, lease: &DeliveryLease, peer: Option<u64>) -> LeasePeriod {
+        let until_ms = match lease.until_ms.load(Ordering::Acquire) {
+            0 => u64::MAX,
+            until_ms => until_ms,
+        };
+        let answers = peer.map(|peer| self.peers.get(&peer).copied().unwrap_or_default());
+        LeasePeriod {
+            since_ms: answers
+                .map_or(0, |period| period.since_ms)
+                .max(self.restored_ms),
+            until_ms: answers.map_or(until_ms, |period| period.until_ms.min(until_ms)),
+        }
+    }
+}
+
 /// The other nodes, as the lease's node sees them.
 pub struct Peers<'a> {
     /// The voters of the metadata group.
@@ -98,6 +147,27 @@ mod tests {
             assert_eq!(poll(&lease, &[2, 3], &[2], now_ms), 0);
             assert!(!lease.has_expired(now_ms + 200));
         }
+    }
+
+    #[test]
+    fn broken_link_to_a_leader_ends_the_period_of_its_groups_only() {
+        let (lease, mut periods) = (DeliveryLease::default(), Periods::default());
+        let (voters, reachable) = (&BTreeSet::from([1, 2, 3]), &[2, 3][..]);
+        let mut poll = |answering: &[u64], now_ms| {
+            for node in answering {
+                periods.renew(
+                    &lease,
+                    &Peers { voters, reachable },
+                    (*node, now_ms),
+                    now_ms,
+                );
+            }
+            let of_leaders = [2, 3].map(|peer| periods.of_leader(&lease, Some(peer)));
+            of_leaders.map(|period| (period.since_ms, period.until_ms))
+        };
+        assert_eq!(poll(&[1, 2, 3], 1000), [(1000, 1800), (1000, 1800)]);
+        assert_eq!(poll(&[1, 2], 1500), [(1000, 2300), (1000, 1800)]);
+        assert_eq!(poll(&[1, 2, 3], 2000), [(1000, 2800), (2000, 2800)]);
     }
 
     #[test]

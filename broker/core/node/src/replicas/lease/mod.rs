@@ -18,7 +18,6 @@
 //!
 //! The lease reads all its inputs from a [`ClusterView`].
 
-mod barrier;
 pub mod delivery;
 mod polls;
 mod renewal;
@@ -50,7 +49,7 @@ pub trait ClusterView {
     /// The ids of all peers.
     fn others(&self) -> Vec<u64>;
 
-    /// The failure detector's state for a peer.
+    /// The failure detector's state for a peer. `Gone` must be a proven exit.
     fn state(&self, node: u64) -> PeerState;
 
     /// The boot number last seen from a peer.

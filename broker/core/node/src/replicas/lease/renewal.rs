@@ -8,7 +8,7 @@ use leveret_cluster::METADATA_GROUP;
 use leveret_cluster::peers::PeerState;
 use leveret_cluster::timeouts::LEADER_LEASE;
 use leveret_cluster::version::V6;
-use leveret_queue::Link;
+use leveret_replication::internal::{LeasePeriod, SessionLease};
 use leveret_replication::proposals::Proposals;
 use parking_lot::Mutex;
 
@@ -17,13 +17,13 @@ use crate::clients::pending_reply::{Answer, PendingReply};
 use crate::replicas::beat::Beats;
 use crate::replicas::failure_detector::FailureDetector;
 use crate::replicas::groups::Groups;
-use crate::replicas::lease::barrier::Barrier;
-use crate::replicas::lease::delivery::DeliveryLease;
-use crate::replicas::lease::delivery::Peers;
+use crate::replicas::lease::delivery::{DeliveryLease, Peers, Periods};
 use crate::replicas::lease::polls::Polls;
-use crate::replicas::lease::{ClusterView, MetadataLease, PollResponse, PollRound};
+use crate::replicas::lease::{
+    ClusterView, MetadataLease, PollResponse, PollRound, is_reachable_only_by_peers, is_returning,
+};
 use crate::replicas::peer_clocks::PeerClocks;
-use crate::replicas::rpc::{PeerRpc, RequestKind, kind};
+use crate::replicas::rpc::{PeerRpc, kind};
 
 /// The leases of this node.
 pub struct Leases {
@@ -35,9 +35,9 @@ pub struct Leases {
     beats: Arc<Beats>,
     /// Allows this node to route by its own metadata.
     lease: MetadataLease,
-    /// Allows this node to write deliveries without the redelivered flag.
+    /// Allows this node to send deliveries to its clients.
     delivery_lease: DeliveryLease,
-    barrier: Barrier,
+    periods: Mutex<Periods>,
     polls: Mutex<Polls>,
 }
 
@@ -59,7 +59,7 @@ impl Leases {
             beats,
             lease: MetadataLease::default(),
             delivery_lease: DeliveryLease::default(),
-            barrier: Barrier::default(),
+            periods: Mutex::default(),
             polls: Mutex::default(),
         })
     }
@@ -68,7 +68,24 @@ impl Leases {
     /// may have given the messages to their consumers.
     #[inline]
     pub fn has_lost_deliveries(&self) -> bool {
-        self.delivery_lease.has_expired(self.base.now_ms()) || self.barrier.is_pending()
+        self.delivery_lease.has_expired(self.base.now_ms())
+    }
+
+    /// The latest period of the delivery lease for the groups that `leader` leads.
+    pub(crate) fn delivery_period(&self, leader: u64) -> LeasePeriod {
+        let peer = (leader != self.groups.id()).then_some(leader);
+        self.periods.lock().of_leader(&self.delivery_lease, peer)
+    }
+
+    /// Whether a peer's delivery lease for the groups that this node leads may be valid.
+    pub(crate) fn has_granted_lease(&self, node: u64) -> bool {
+        self.hears(node) || is_returning(self, node)
+    }
+
+    /// Whether a peer's delivery lease for the groups of any leader may be valid.
+    pub(crate) fn may_hold_lease(&self, node: u64) -> bool {
+        self.has_granted_lease(node)
+            || self.state(node) != PeerState::Gone && is_reachable_only_by_peers(self, node)
     }
 
     /// Records that the metadata is applied up to `index`, and notifies the lease, the queue groups
@@ -169,46 +186,23 @@ impl Leases {
         }
     }
 
-    fn reachable(&self) -> Vec<u64> {
-        let mut peers = self.others();
-        peers.retain(|peer| self.hears(*peer));
-        peers
-    }
-
-    fn renew_delivery_lease(self: &Arc<Self>, peer: u64, asked_ms: u64) {
-        let reachable = &self.reachable();
+    fn renew_delivery_lease(&self, peer: u64, asked_ms: u64) {
+        let mut reachable = self.detector.up_nodes();
+        reachable.remove(&self.groups.id());
         let peers = Peers {
             voters: &self.groups.voters(),
-            reachable,
+            reachable: &Vec::from_iter(reachable),
         };
-        self.delivery_lease.renew(
+        let mut periods = self.periods.lock();
+        periods.renew(
+            &self.delivery_lease,
             &peers,
             (peer, asked_ms),
-            || self.base.now_ms(),
-            || self.barrier.begin(reachable),
+            self.base.now_ms(),
         );
-        if self.barrier.is_pending() {
-            self.advance_barrier();
-        }
-    }
-
-    /// Sends the barrier's requests. Before it ends, the deliveries that wait here are marked.
-    fn advance_barrier(self: &Arc<Self>) {
-        let mark = || {
-            for connection in self.base.connections().list() {
-                connection.outbox.mark_redelivered();
-            }
-        };
-        for request @ (peer, _) in self.barrier.advance(&self.reachable(), mark) {
-            let leases = Arc::clone(self);
-            let on_response = move |answer: Option<bytes::Bytes>| {
-                leases.barrier.record(request, answer.is_some());
-                if answer.is_some() {
-                    leases.advance_barrier();
-                }
-            };
-            self.rpc
-                .request(peer, RequestKind::Owner, &[], Box::new(on_response));
+        drop(periods);
+        for mirrored in self.groups.all_groups() {
+            mirrored.session.renew_lease();
         }
     }
 
@@ -242,7 +236,7 @@ impl ClusterView for Leases {
     }
 
     fn state(&self, node: u64) -> PeerState {
-        self.rpc.state(node)
+        self.rpc.proven_state(node)
     }
 
     fn boot(&self, node: u64) -> Option<u64> {

@@ -12,7 +12,7 @@ use crate::replicas::rpc::{PeerRpc, RequestKind};
 /// How long a login waits for a peer, unless the failure detector gives the peer up earlier.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay before rechecking whether the exclusive queues of a closed connection are deleted.
-const OWNER_RECHECK_DELAY: Duration = Duration::from_millis(250);
+const OWNER_RECHECK_DELAY: Duration = Duration::from_millis(100);
 
 impl PeerRpc {
     /// Sums what the peers have open for a user and in a virtual host. The callback runs within two

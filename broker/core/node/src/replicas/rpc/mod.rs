@@ -92,6 +92,12 @@ impl PeerRpc {
         self.peers().map_or(PeerState::Unknown, |p| p.state(node).0)
     }
 
+    /// Like [`Self::state`], but a refused connection counts as a cut link and not as an exit.
+    pub(crate) fn proven_state(&self, node: u64) -> PeerState {
+        let state = |peers| leveret_cluster::internal::proven_state(peers, node);
+        self.peers().map_or(PeerState::Unknown, state)
+    }
+
     /// The outbound `session` connection to a peer.
     pub(crate) fn link(&self, node: u64) -> Option<Link> {
         self.peers()?.link(node, Purpose::Session)

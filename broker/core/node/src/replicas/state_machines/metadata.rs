@@ -250,7 +250,7 @@ impl MetadataMachine {
     /// Applies a command and its side effects on nodes and their sessions. Returns `false` if the
     /// command was refused.
     fn take_command(&mut self, host: &dyn MetadataHost, numbered: &NumberedCommand) -> bool {
-        let is_accepted = host.try_command(self.index, numbered);
+        // The connections must be told to close before their queues cancel any consumer.
         if let Command::NodeDown(down) = &numbered.command {
             let over = SessionId {
                 node: down.node,
@@ -260,6 +260,7 @@ impl MetadataMachine {
                 host.told_down();
             }
         }
+        let is_accepted = host.try_command(self.index, numbered);
         if let Command::NodeUp(up) = &numbered.command {
             let life = SessionId {
                 node: up.node,

@@ -49,9 +49,15 @@ impl SessionChannel {
             .into_iter()
             .partition(|(_, it)| it.reply.is_answered());
         self.consumers.cancelling = waiting;
-        client.checks.is_cancelling |= !self.consumers.cancelling.is_empty();
         if !answered.is_empty() {
             self.drain_deliveries(client, out);
+        }
+        let (withheld, answered): (Vec<_>, Vec<_>) = answered
+            .into_iter()
+            .partition(|(index, _)| client.withheld.has(self.handle_of(*index)));
+        self.consumers.cancelling.extend(withheld);
+        client.checks.is_cancelling |= !self.consumers.cancelling.is_empty();
+        if !answered.is_empty() {
             client.outbox.wake();
         }
         let finish = |(index, it): (u32, Cancelling)| {

@@ -344,7 +344,13 @@ impl SessionChannel {
                 subscription::cancel(&parts.queues, &consumer.subscription, now_ms, reply)
             })?;
             // Deliveries in flight to the consumer precede cancel-ok.
+            let group = consumer.subscription.queue.group;
             self.drain_deliveries(client, out);
+            while client.withheld.has(self.handle_of(index)) {
+                client.await_lease(group)?;
+                client.recall_withheld();
+                self.drain_deliveries(client, out);
+            }
             client.forget_cancelled(self.handle_of(index));
             if let Some(consumer) = self.consumers.remove(index) {
                 consumer.emit_deleted(client, self.number);
@@ -353,6 +359,11 @@ impl SessionChannel {
             self.cancel_replies(client, tag);
         }
         Ok(())
+    }
+
+    /// The queue of the consumer at `index`.
+    pub(in crate::session) fn consumer_queue(&self, index: u32) -> Option<&QueueInfo> {
+        Some(&self.consumers.get(index)?.subscription.queue)
     }
 
     /// Removes a consumer that the broker has cancelled, and returns its tag.
@@ -399,7 +410,10 @@ impl SessionChannel {
             true => self.getter(client, &queue, no_ack)?,
             false => None,
         };
-        let got = match client.ask(Question::Get, |parts, reply| {
+        if !client.asked.was_asked(Question::Get) {
+            client.withheld.is_get_marked = false;
+        }
+        let mut got = match client.ask(Question::Get, |parts, reply| {
             subscription::get(&parts.queues, &queue, holder, now_ms, reply)
         })? {
             Answer::Got(got) => got,
@@ -411,6 +425,15 @@ impl SessionChannel {
             }
             other => return Err(Fault::unexpected_answer(&other)),
         };
+        if let Some((got, slot)) = got.as_mut().zip(holder) {
+            client.await_lease(queue.group)?;
+            if !client.still_holds(&queue, slot, got.number, no_ack) {
+                self.fetching = None;
+                client.asked.clear();
+                return self.get(client, name, no_ack, out);
+            }
+            got.redelivered |= client.withheld.is_get_marked;
+        }
         self.fetching = None;
         client.note_reader(&queue);
         let Some(got) = got else {

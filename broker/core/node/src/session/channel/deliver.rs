@@ -30,6 +30,19 @@ impl SessionChannel {
             return;
         };
         let Subscription { queue, slot } = &consumer.subscription;
+        if !consumer.is_stream {
+            if client.withholds(queue.group, delivery) {
+                return;
+            }
+            // A session that loses a message marks the unsent deliveries of its connection.
+            let needs_check = consumer.no_ack || delivery.redelivered || client.outbox.is_marked();
+            if needs_check && !client.still_holds(queue, *slot, delivery.number, consumer.no_ack) {
+                if let Some(credit) = self.consumers.credits.get(&index) {
+                    credit.limiter.add_credit(1);
+                }
+                return;
+            }
+        }
         let (exchange, routing_key, properties, body) = delivery.message.content();
         if consumer.is_stream && self.consumers.filters_out(index, properties) {
             // The ack only frees the prefetch slot.
@@ -112,9 +125,11 @@ impl SessionChannel {
         }
     }
 
-    /// Encodes this channel's deliveries from the outbox now. Those of other channels stay queued.
+    /// Encodes this channel's deliveries from the outbox now. Those of other channels stay queued,
+    /// and so do those that wait for their lease.
     pub(super) fn drain_deliveries(&mut self, client: &mut ClientSession, out: &mut impl Encoder) {
         client.take_outbox();
+        client.begin_deliveries();
         let number = self.number;
         let mut rest = Vec::new();
         let mut bytes = 0;

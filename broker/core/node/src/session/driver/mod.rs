@@ -19,7 +19,7 @@ use std::io::IoSlice;
 use leveret_protocol::ReplyCode;
 
 use self::backpressure::{AwaitedBody, is_blocked, is_suspended, stops_frames};
-use super::channels::each;
+use super::channels::{each, find_mut};
 use super::{
     Area, Charge, ClientSession, Fault, Flow, Heartbeats, Lifecycle, ProtocolConnection, Reading,
     SessionChannel,
@@ -329,6 +329,9 @@ fn handle_events(protocol: &mut impl ClientProtocol) {
     let only_urgent = is_suspended(protocol) || protocol.client().has_deliveries();
     let mut events = Vec::new();
     protocol.client_mut().take_events(&mut events, only_urgent);
+    if !events.iter().all(Event::is_urgent) {
+        withhold_cancellations(protocol, &mut events);
+    }
     for event in events {
         if !protocol.client().is_open() {
             break;
@@ -348,6 +351,30 @@ fn handle_events(protocol: &mut impl ClientProtocol) {
             }
         };
         protocol.notify(notice);
+    }
+}
+
+/// Returns the cancellations that must wait to the session, and drops all of them if the
+/// connection is about to be closed.
+#[cold]
+fn withhold_cancellations(protocol: &mut impl ClientProtocol, events: &mut Vec<Event>) {
+    let (client, channels, _) = protocol.split();
+    let waiting = Vec::from_iter(events.extract_if(.., |event| {
+        let Event::ConsumerCancelled { handle } = *event else {
+            return false;
+        };
+        let (number, _, index) = SessionChannel::split_handle(handle);
+        let queue = find_mut(channels, number).and_then(|channel| channel.consumer_queue(index));
+        queue.is_some_and(|queue| client.withholds_cancellation(handle, queue))
+    }));
+    if waiting.is_empty() {
+        client.withheld.cancellations_sent();
+    }
+    client.events.extend(waiting);
+    // The node queues the close before its metadata let a cancellation pass.
+    client.outbox.take_urgent(events);
+    if events.iter().any(|event| matches!(event, Event::Close(_))) {
+        events.retain(Event::is_urgent);
     }
 }
 

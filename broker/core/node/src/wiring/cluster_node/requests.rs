@@ -34,6 +34,8 @@ pub(super) fn handle(
         return respond(None);
     };
     match kind {
+        // Without a connection for the response, the poll grants no lease that changes must await.
+        RequestKind::HowFar if rpc.link(from).is_none() => {}
         RequestKind::HowFar => {
             let lease = parts.leases.encode_lease_response(from);
             urgently(parts.beats.answer(&body, lease));
@@ -44,6 +46,7 @@ pub(super) fn handle(
             let in_use = names.map(|(user, vhost)| connections.in_use(&user, &vhost));
             urgently(serde_json::to_vec(&in_use.unwrap_or_default()).unwrap_or_default());
         }
+        // Releases up to 0.4.0 use this as a barrier behind the queued deliveries.
         RequestKind::Owner if body.is_empty() => rpc.respond_last(from, id),
         RequestKind::Owner => {
             let owner = body.first_chunk::<16>().map(|id| u128::from_le_bytes(*id));

@@ -82,6 +82,7 @@ impl Node {
             groups: Arc::clone(groups),
             rpc: Arc::clone(&rpc),
             clocks: Arc::clone(&clocks),
+            leases: Arc::clone(&leases),
             queues: Arc::clone(&self.queues),
         });
         let cluster = ClusterParts {

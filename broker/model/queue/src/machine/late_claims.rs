@@ -1,0 +1,48 @@
+//! Keeps single queues waiting for the consumers of a node that may still run.
+
+use super::{Effects, Machine};
+use crate::{ConsumerSlot, QueueId, Store};
+
+/// Lets a leader resume its group while an unreachable node may still hold some of its messages.
+pub trait LateClaims {
+    /// Exempts from the next [`Machine::go`] the queues with messages that an earlier leader may
+    /// have delivered and that no consumer has reclaimed, and returns them. They accept publishes,
+    /// but deliver, expire and drop nothing. The caller must hold back gets and purges.
+    fn await_late_claims(&mut self) -> Vec<QueueId>;
+
+    /// Resumes those queues.
+    fn end_late_claims(&mut self, now_ms: u64, store: &dyn Store, effects: &mut Effects);
+
+    /// Whether a consumer is exclusive or holds messages, so that a new consumer would be refused
+    /// or would get later messages first.
+    fn blocks_successor(&self, queue: QueueId, slot: ConsumerSlot) -> bool;
+}
+
+impl LateClaims for Machine {
+    fn await_late_claims(&mut self) -> Vec<QueueId> {
+        let waiting = self.queues.values_mut().filter_map(|queue| {
+            queue.awaits_claims =
+                queue.stream.is_none() && queue.ready.claimable(queue.redelivered_below) > 0;
+            queue.awaits_claims.then_some(queue.id)
+        });
+        waiting.collect()
+    }
+
+    fn end_late_claims(&mut self, now_ms: u64, store: &dyn Store, effects: &mut Effects) {
+        for queue in self.queues.values_mut() {
+            if std::mem::take(&mut queue.awaits_claims) {
+                queue.end_reattach(now_ms);
+            }
+        }
+        self.run_all(now_ms, store, effects);
+    }
+
+    fn blocks_successor(&self, queue: QueueId, slot: ConsumerSlot) -> bool {
+        let queue = self
+            .queues
+            .get(&queue)
+            .filter(|queue| queue.stream.is_none());
+        let consumer = queue.and_then(|queue| queue.consumers.peek(slot));
+        consumer.is_some_and(|consumer| consumer.spec.exclusive || consumer.unacked_len > 0)
+    }
+}
