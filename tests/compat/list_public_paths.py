@@ -3,7 +3,7 @@
 Run it once for a release, on rustdoc's JSON of that release:
 
     RUSTC_BOOTSTRAP=1 RUSTDOCFLAGS='-Z unstable-options --output-format json --document-hidden-items' \\
-        cargo doc --workspace --lib --no-deps --exclude leveret-simulation --exclude leveret-tests
+        cargo doc --workspace --lib --no-deps --exclude leveret-commit --exclude leveret-simulation --exclude leveret-tests
     python tests/compat/list_public_paths.py target/doc/*.json > tests/compat/api/COMMIT.txt
 
 An item is listed under each path that reaches it. The members of a type (methods, constants,

@@ -1,6 +1,6 @@
 """Compiles code that was written against each release with the crates of a checkout.
 
-    python tests/compat/public_api.py [--checkout DIR] [--target-dir DIR]
+    python tests/compat/public_api.py [--checkout DIR] [--target-dir DIR] [--commit COMMIT]
 
 The code is the release's examples, benches, integration tests and simulation, and a generated
 library that names every path in `api/COMMIT.txt`. It goes into a cargo workspace of its own under
@@ -250,10 +250,11 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--checkout", type=Path, default=ROOT, help="the crates to check (default: this checkout)")
     parser.add_argument("--target-dir", type=Path, help="cargo's target directory (default: the checkout's)")
+    parser.add_argument("--commit", action="append", choices=COMMITS, help="the release to check (default: all)")
     options = parser.parse_args()
     checkout = options.checkout.resolve()
     failed = False
-    for commit in COMMITS:
+    for commit in options.commit or COMMITS:
         result = Workspace(commit, checkout, (options.target_dir or default_target_dir(checkout)).resolve()).check()
         print(*result.program_errors, *result.broken_paths, sep="\n")
         print(f"{commit}: {len(result.program_errors)} errors in programs, {len(result.broken_paths)} broken paths")
