@@ -190,6 +190,12 @@ def test_pods_form_a_cluster_and_survive_a_rolling_update(pods):
     until(lambda: not pods[0].passes("readinessProbe"), "a pod in a minority stays ready")
     assert pods[0].passes("livenessProbe")
 
+    pods[0].process.send_signal(signal.SIGSTOP)
+    probe = pods[0].container["livenessProbe"]
+    command = [*probe["exec"]["command"], "--timeout", str(probe["timeoutSeconds"])]
+    until(lambda: pods[0].run(*command).returncode == 75, "a stopped pod passes its liveness probe")
+    assert probe["failureThreshold"] * probe["periodSeconds"] + probe["terminationGracePeriodSeconds"] < 10
+
 
 def test_one_replica_grows_to_three_with_its_messages(pods):
     pods[0].start(render(*SECRETS, "replicas=1"))

@@ -19,4 +19,5 @@ pub(crate) use peers::register;
 pub use peers::{answer_command, answer_here};
 pub(crate) use remote::encode_remote;
 pub use remote::{answer_remote, is_of_vhost, only_shows};
+pub(crate) use socket::bind_private_socket;
 pub use socket::{Control, CtlServer};

@@ -2,6 +2,7 @@
 
 use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt;
+use std::os::unix::net;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -103,15 +104,22 @@ impl Drop for CtlServer {
     }
 }
 
-/// Binds the socket. This process owns the data directory, so an existing socket file is stale.
-#[allow(clippy::disallowed_methods, reason = "only in a real process")]
 fn listen(path: &std::path::Path) -> std::io::Result<UnixListener> {
+    let listener = bind_private_socket(path)?;
+    listener.set_nonblocking(true)?;
+    UnixListener::from_std(listener)
+}
+
+/// Binds a socket for the node's user. This process owns the data directory, so an existing socket
+/// file is stale.
+#[allow(clippy::disallowed_methods, reason = "only in a real process")]
+pub(crate) fn bind_private_socket(path: &std::path::Path) -> std::io::Result<net::UnixListener> {
     match std::fs::remove_file(path) {
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
         _ => {}
     }
     let (short, _dir) = short_socket_path(path)?;
-    let listener = UnixListener::bind(short)?;
+    let listener = net::UnixListener::bind(short)?;
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600))?;
     Ok(listener)
 }

@@ -11,6 +11,7 @@ mod pid_file;
 mod restart;
 mod serve;
 mod signal;
+mod watchdog;
 
 pub use crate::logging;
 pub(crate) use ephemeral::Ephemeral;
@@ -36,18 +37,19 @@ use crate::management::{self, Management};
 use panic_hook::AbortOnPanic;
 use pid_file::PidFile;
 use restart::{initial_presence, restart};
+use watchdog::Watchdog;
 
 /// Tasks polled between checks of tokio's global queue, which takes the overflow of a worker's
 /// local queue. With the default, overflowed tasks wait for the local queue to empty, which never
 /// happens with thousands of busy connections. With 1 every task is polled in each round.
 const GLOBAL_QUEUE_INTERVAL: u32 = 1;
 
-/// The interfaces of a real process: the control socket, HTTP and systemd's notifications. The
-/// notifications do nothing unless systemd has set `NOTIFY_SOCKET`.
+/// The interfaces of a real process: the control socket, HTTP and the reports to its supervisor.
 #[derive(Default)]
 struct Process<'a> {
     panic_guard: Mutex<Option<AbortOnPanic>>,
     ephemeral: Option<&'a Ephemeral>,
+    watchdog: Watchdog,
 }
 
 impl Frontend for Process<'_> {
@@ -73,15 +75,12 @@ impl Frontend for Process<'_> {
     }
 
     fn ready(&self) {
-        let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
+        self.watchdog.ready();
     }
 
     fn stopping(&self, restarts: bool) {
         self.panic_guard.lock().take();
-        // systemd would kill a restarted process after its stop timeout.
-        if !restarts {
-            let _ = sd_notify::notify(&[sd_notify::NotifyState::Stopping]);
-        }
+        self.watchdog.stopping(restarts);
     }
 }
 
@@ -138,10 +137,6 @@ fn run_as(config: Config, ephemeral: Option<&Ephemeral>) -> Result<ExitCode, Str
         .map_err(|e| format!("cannot start the runtime: {e}"))?;
     runtime.spawn(worker::busy_poll());
     let panic_guard = Mutex::new(Some(AbortOnPanic::install()));
-    let process = Process {
-        panic_guard,
-        ephemeral,
-    };
     for ignored in &config.ignored {
         tracing::info!(
             key = ignored.key,
@@ -164,6 +159,11 @@ fn run_as(config: Config, ephemeral: Option<&Ephemeral>) -> Result<ExitCode, Str
             signal::listen(Some(ephemeral.parent()))?
         }
         None => signals(),
+    };
+    let process = Process {
+        panic_guard,
+        ephemeral,
+        watchdog: Watchdog::start(&config, runtime.handle())?,
     };
     let exit = run_node(config, presence, signals, runtime.handle(), &process);
     // Restart at once: from here on a termination signal would not be handled.

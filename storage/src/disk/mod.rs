@@ -7,6 +7,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+mod in_flight;
 mod mapping;
 mod real;
 mod residency;
@@ -17,6 +18,11 @@ pub mod small;
 pub use HostDisk as RealDisk;
 pub use leveret_host::disk::{Advice, DirLock, Disk, DiskFile, EntryKind, Mapping, Space};
 
+#[doc(hidden)]
+pub mod internal {
+    pub use super::in_flight::has_calls_in_flight;
+}
+
 /// The operating system's file system, or the disk of the simulated host that the thread has entered.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct HostDisk;
@@ -24,6 +30,7 @@ pub struct HostDisk;
 macro_rules! delegate {
     ($($method:ident($($path:ident),*) -> $output:ty;)*) => {$(
         fn $method(&self, $($path: &Path),*) -> io::Result<$output> {
+            let _call = in_flight::Call::begin();
             let simulated = leveret_host::disk::simulated();
             simulated.as_deref().unwrap_or(&real::OsDisk).$method($($path),*)
         }

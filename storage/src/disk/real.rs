@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use super::in_flight::Call;
 use super::mapping::{RealMapping, start_loading};
 use super::residency::is_cold;
 use super::{Advice, DirLock, Disk, DiskFile, EntryKind, Mapping, Space};
@@ -155,16 +156,19 @@ impl Disk for OsDisk {
 
 impl DiskFile for RealFile {
     fn len(&self) -> io::Result<u64> {
+        let _call = Call::begin();
         Ok(self.file.metadata()?.len())
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
+        let _call = Call::begin();
         self.file.set_len(len)
     }
 
     fn allocate(&self, len: u64) -> io::Result<bool> {
         use rustix::fs::{FallocateFlags, fallocate};
         use rustix::io::Errno;
+        let _call = Call::begin();
         match fallocate(&self.file, FallocateFlags::empty(), 0, len) {
             Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL) => {
                 self.file.set_len(len)?;
@@ -178,6 +182,7 @@ impl DiskFile for RealFile {
     }
 
     fn write_all_at(&self, mut buffers: &mut [IoSlice<'_>], mut offset: u64) -> io::Result<()> {
+        let _call = Call::begin();
         IoSlice::advance_slices(&mut buffers, 0);
         while !buffers.is_empty() {
             let window = &buffers[..buffers.len().min(BUFFERS_PER_WRITE_MAX)];
@@ -194,10 +199,12 @@ impl DiskFile for RealFile {
     }
 
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        let _call = Call::begin();
         self.file.read_exact_at(buffer, offset)
     }
 
     fn sync_data(&self) -> io::Result<()> {
+        let _call = Call::begin();
         self.file.sync_data()
     }
 

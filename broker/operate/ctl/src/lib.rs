@@ -33,6 +33,7 @@ pub mod environment;
 mod eval;
 mod files;
 pub mod format;
+mod liveness;
 mod log_stream;
 pub mod long_output;
 pub mod message_tools;
@@ -55,6 +56,13 @@ mod usage;
 mod validate;
 pub mod verbs;
 mod wait;
+
+#[doc(hidden)]
+pub mod internal {
+    pub mod liveness {
+        pub use crate::liveness::{ALIVE, HUNG, SOCKET_NAME};
+    }
+}
 
 pub use offline::salt;
 pub use tools::Tool;

@@ -37,6 +37,9 @@ resources:
 # A stopping pod waits this long for the others to be a majority without it, and then this long for its drain.
 stopTimeoutSeconds: 60
 
+# Kubernetes kills a node after this many failed liveness probes in a row. It probes every 2 s.
+livenessFailures: 3
+
 service:
   type: ClusterIP
 

@@ -99,6 +99,12 @@ pub(super) const CHECKS: &[Command] = &[
             "Will ping {node}. This only checks if the node process is running and answers. \
              Timeout: {timeout=60}000 ms.",
         ),
+    command("check_liveness")
+        .about("Fails if the local node hangs; passes if it is busy or starting")
+        .usage("[--timeout <timeout>]")
+        .tools(&[Diagnostics])
+        .properties(&[ClientOnly, SilentOnSuccess])
+        .timeout_s(STATUS_TIMEOUT_S),
     command("is_running")
         .about("Reports whether the node has started and serves clients")
         .usage("[--timeout <timeout>]")

@@ -67,17 +67,19 @@ spec:
             - {name: management, containerPort: 15672}
             - {name: metrics, containerPort: 15692}
             - {name: cluster, containerPort: 25672}
-          # `ping` passes without a majority: a restart would not bring one back.
+          # `check_liveness` passes while the node is busy, recovers, has no majority or waits for its disk.
           startupProbe:
-            exec: {command: [rabbitmq-diagnostics, -q, ping]}
+            exec: {command: [rabbitmq-diagnostics, -q, check_liveness]}
             periodSeconds: 2
             timeoutSeconds: 10
             failureThreshold: 900
           livenessProbe:
-            exec: {command: [rabbitmq-diagnostics, -q, ping]}
-            periodSeconds: 10
-            timeoutSeconds: 10
-            failureThreshold: 6
+            exec: {command: [rabbitmq-diagnostics, -q, check_liveness]}
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: {{ int (.Values.livenessFailures | default 3) }}
+            # A hung process answers neither the stop hook nor SIGTERM.
+            terminationGracePeriodSeconds: 1
           readinessProbe:
             exec: {command: [rabbitmq-diagnostics, -q, check_running]}
             periodSeconds: 2
