@@ -14,7 +14,7 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, nullcontext, suppress
 from multiprocessing.connection import Connection
 from pathlib import Path
@@ -46,8 +46,12 @@ class Endpoint:
         pass
 
 
-def service(url: str, settings: dict[str, object], replies: Connection) -> None:
-    """Sends the time of each reply. Every call has a thread, so that a lost call delays no other."""
+def transport_url(ports: list[int]) -> str:
+    return "rabbit://" + ",".join(f"guest:guest@127.0.0.1:{port}" for port in ports) + "/"
+
+
+def start_service(url: str, settings: dict[str, object]) -> Callable[[], object]:
+    """Starts an RPC server, and returns a function that calls it."""
     cfg.CONF([], project="bench")
     transport = oslo_messaging.get_rpc_transport(cfg.CONF, url)
     for option, value in settings.items():
@@ -55,11 +59,17 @@ def service(url: str, settings: dict[str, object], replies: Connection) -> None:
     target = oslo_messaging.Target(topic="compute", server="host")
     oslo_messaging.get_rpc_server(transport, target, [Endpoint()], executor="threading").start()
     client = oslo_messaging.get_rpc_client(transport, target, timeout=GIVE_UP_S)
+    return lambda: client.call({}, "ping")
+
+
+def service(url: str, settings: dict[str, object], replies: Connection) -> None:
+    """Sends the time of each reply. Every call has a thread, so that a lost call delays no other."""
+    ping = start_service(url, settings)
     lock = threading.Lock()
 
     def call() -> None:
         with suppress(oslo_messaging.MessagingException, OSError):
-            client.call({}, "ping")
+            ping()
             with lock:
                 replies.send(time.monotonic())
 
@@ -98,9 +108,8 @@ def haproxy(ports: list[int], folder: Path) -> Iterator[list[int]]:
 
 
 def measure(cluster: Cluster, ports: list[int], settings: dict[str, object], fault: str, faults: int) -> list[float]:
-    url = "rabbit://" + ",".join(f"guest:guest@127.0.0.1:{port}" for port in ports) + "/"
     replies, sender = multiprocessing.Pipe(duplex=False)
-    process = multiprocessing.Process(target=service, args=(url, settings, sender))
+    process = multiprocessing.Process(target=service, args=(transport_url(ports), settings, sender))
     process.start()
     gaps = []
     try:
