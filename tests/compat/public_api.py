@@ -50,6 +50,8 @@ PROBES = {
 # A probe gives no type arguments, so rustc asks for them when the item is generic. It does so only
 # after it has resolved the path and checked its visibility.
 TYPE_ANNOTATIONS_NEEDED = {"E0282", "E0283", "E0284", "E0790"}
+# The probe of an associated type must give its trait's type arguments. These traits have one.
+GENERIC_TRAITS = ("::UpperLayers",)
 
 # The releases' tests also implement traits of openraft, whose own API changed after its alpha. These
 # replacements follow openraft's upgrade guide. None of them changes a use of Leveret's items.
@@ -174,6 +176,8 @@ class Workspace:
         for number, entry in enumerate(self.paths, 1):
             kind, path = entry.split()
             parent, _, name = path.rpartition("::")
+            if kind == "assoc-type" and parent.endswith(GENERIC_TRAITS):
+                parent += "<_>"
             lines.append(f"fn line_{number}() {{ {PROBES[kind].format(path=path, parent=parent, name=name)} }}\n")
             crate = path.partition("::")[0].replace("_", "-")
             crates[crate] = self.current_crate(crate)
