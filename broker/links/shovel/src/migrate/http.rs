@@ -29,6 +29,11 @@ pub fn quote(name: &str) -> String {
     percent_encoding::utf8_percent_encode(name, percent_encoding::NON_ALPHANUMERIC).to_string()
 }
 
+/// The segment that limits a listing to one virtual host, if one is named.
+pub fn in_vhost(vhost: Option<&str>) -> String {
+    vhost.map_or_else(String::new, |vhost| format!("/{}", quote(vhost)))
+}
+
 impl Http {
     /// A client for the broker at `address`.
     pub fn new(address: Address) -> Http {

@@ -12,6 +12,7 @@ mod definitions;
 mod dry_run;
 mod headers;
 mod http;
+mod leftovers;
 mod live;
 mod mover;
 mod pair;
@@ -34,6 +35,7 @@ pub use address::Address;
 use definitions::Definitions;
 use dry_run::DryRun;
 use http::Http;
+use leftovers::Survey;
 use mover::{Mover, Outcome};
 use progress::Progress;
 use queues::Queue;
@@ -169,6 +171,7 @@ async fn migrate(options: &Options) -> Result<ExitCode, String> {
             state: &state,
             definitions: &exported,
             is_live: false,
+            empties_source: true,
         };
         return Ok(dry_run.run().await);
     }
@@ -196,24 +199,56 @@ async fn migrate(options: &Options) -> Result<ExitCode, String> {
     }
     let progress = Progress::new(queues.iter().map(|queue| queue.messages).sum());
     let mover = Mover::new(amqp_from, amqp_to, may_say_who, progress, &mut state);
-    let (outcomes, goes_on) = move_all(mover, &queues).await?;
-    Ok(summary(&state, (&queues, &skipped), &outcomes, goes_on))
+    let survey = Survey {
+        source: &source,
+        vhost: vhost.as_deref(),
+        covers: &Queue::must_be_empty,
+    };
+    let outcome = move_all(mover, &queues, &survey).await?;
+    Ok(summary(&state, (&queues, &skipped), &outcome))
 }
 
-/// Moves the messages of `queues`. The flag tells that the last pass still found messages.
-async fn move_all(mut mover: Mover<'_>, queues: &[Queue]) -> Result<(Outcome, bool), String> {
-    let mut moved = 0;
-    for pass in 0..PASSES_MAX {
-        moved = 0;
-        for queue in queues {
-            moved += mover.queue(queue).await?;
-        }
-        // Repeat for messages that were being requeued or were published meanwhile.
-        if moved == 0 && pass > 0 {
+/// Moves the messages of `queues`, and finds those that stay at the source.
+///
+/// No listing is atomic, so a survey can miss a message that changes its queue or its state. The
+/// source counts as empty only if two surveys and the pass between them find nothing.
+async fn move_all(
+    mut mover: Mover<'_>,
+    queues: &[Queue],
+    survey: &Survey<'_>,
+) -> Result<Outcome, String> {
+    let lag = survey.lag(queues).await;
+    let (mut busy, mut leftovers) = (Vec::new(), Vec::new());
+    move_once(&mut mover, queues).await?;
+    for _ in 1..PASSES_MAX {
+        tokio::time::sleep(lag).await;
+        let before = survey.run().await?;
+        busy = move_once(&mut mover, queues).await?;
+        leftovers = survey.run().await?;
+        if busy.is_empty() && before.is_empty() == leftovers.is_empty() {
             break;
         }
+        if busy.is_empty() && leftovers.is_empty() {
+            leftovers = before;
+        }
     }
-    Ok((mover.end(), moved > 0))
+    Ok(Outcome {
+        busy,
+        leftovers,
+        ..mover.end()
+    })
+}
+
+/// Makes one pass over `queues`, and returns those that had messages.
+async fn move_once(mover: &mut Mover<'_>, queues: &[Queue]) -> Result<Vec<String>, String> {
+    let mut busy = Vec::new();
+    for queue in queues {
+        if mover.queue(queue).await? > 0 {
+            busy.push(queue.to_string());
+        }
+    }
+    mover.disconnect().await;
+    Ok(busy)
 }
 
 fn print_plan(exported: &Definitions, queues: &[Queue], skipped: &[Queue]) {
@@ -226,6 +261,13 @@ fn print_plan(exported: &Definitions, queues: &[Queue], skipped: &[Queue]) {
     for queue in queues.iter().filter(|queue| queue.consumers > 0) {
         println!("  {queue} is left alone while it has consumers at the source");
     }
+    for queue in queues {
+        if let Some((_, unacked @ 1..)) = queue.ready_and_unacked {
+            println!(
+                "  {queue} has {unacked} unacked messages, which stay until their client stops"
+            );
+        }
+    }
     for queue in skipped {
         let why = queue.why_not.unwrap_or_default();
         println!(
@@ -235,14 +277,8 @@ fn print_plan(exported: &Definitions, queues: &[Queue], skipped: &[Queue]) {
     }
 }
 
-/// Prints the result. `goes_on` means that the last pass still found messages, so the source may
-/// have more.
-fn summary(
-    state: &State,
-    (queues, skipped): (&[Queue], &[Queue]),
-    outcomes: &Outcome,
-    goes_on: bool,
-) -> ExitCode {
+/// Prints the result.
+fn summary(state: &State, (queues, skipped): (&[Queue], &[Queue]), outcomes: &Outcome) -> ExitCode {
     println!("\nMessages moved, queue by queue:");
     let mut sum = 0;
     for queue in queues {
@@ -288,17 +324,26 @@ fn summary(
             "Stop these consumers and run the command again, or bridge the brokers with --live."
         );
     }
-    let left: u64 = outcomes.served.values().sum();
-    if outcomes.failures.is_empty() && !goes_on && left == 0 {
+    for queue in skipped.iter().filter(|queue| queue.messages > 0) {
+        let (messages, why) = (queue.messages, queue.why_not.unwrap_or_default());
+        live::line(&format!(
+            "{queue} was left out, with {messages} messages: {why}."
+        ));
+    }
+    if outcomes.is_complete() {
         println!("Done.");
         return ExitCode::SUCCESS;
     }
     println!("Not all is here:");
+    let left: u64 = outcomes.served.values().sum();
     if left > 0 {
         println!("  {left} messages wait for consumers at the source");
     }
-    if goes_on {
-        println!("  messages still come at the source");
+    for queue in &outcomes.busy {
+        live::line(&format!("  {queue}: messages still come at the source"));
+    }
+    for leftover in &outcomes.leftovers {
+        live::line(&format!("  {}", leftover.text));
     }
     for (queue, why) in &outcomes.failures {
         println!("  {queue}: {why}");
@@ -355,8 +400,15 @@ mod tests {
     #[test]
     fn fails_while_the_source_still_receives_messages() {
         let state = State::open("/no/such/file".as_ref(), "old", "new").unwrap();
-        for (goes_on, code) in [(false, ExitCode::SUCCESS), (true, ExitCode::FAILURE)] {
-            let said = summary(&state, (&[], &[]), &Outcome::default(), goes_on);
+        for (busy, code) in [
+            (vec![], ExitCode::SUCCESS),
+            (vec!["q".to_owned()], ExitCode::FAILURE),
+        ] {
+            let outcome = Outcome {
+                busy,
+                ..Outcome::default()
+            };
+            let said = summary(&state, (&[], &[]), &outcome);
             assert_eq!(format!("{said:?}"), format!("{code:?}"));
         }
     }

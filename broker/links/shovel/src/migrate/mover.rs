@@ -10,6 +10,7 @@ use leveret_protocol::{FieldTable, Method};
 use tokio::time::{Instant, timeout};
 
 use super::headers::properties;
+use super::leftovers::Leftover;
 use super::pair::{NAME, Pair, counts, refused_login};
 use super::progress::Progress;
 use super::queues::Queue;
@@ -40,6 +41,20 @@ pub struct Outcome {
     pub served: BTreeMap<String, u64>,
     /// Queues that were not moved completely, with the reasons.
     pub failures: BTreeMap<String, String>,
+    /// Queues in which the last pass still found messages, so the source may get more.
+    pub busy: Vec<String>,
+    /// The messages that the source has after the last pass.
+    pub leftovers: Vec<Leftover>,
+}
+
+impl Outcome {
+    /// Whether all messages have arrived.
+    pub fn is_complete(&self) -> bool {
+        self.failures.is_empty()
+            && self.busy.is_empty()
+            && self.leftovers.is_empty()
+            && self.served.values().all(|ready| *ready == 0)
+    }
 }
 
 /// Moves queues, one after the other.
@@ -134,7 +149,7 @@ impl<'a> Mover<'a> {
     /// The migration cannot continue.
     pub async fn queue(&mut self, queue: &Queue) -> Result<u64, String> {
         let shown = queue.to_string();
-        if self.outcome.failures.contains_key(&shown) {
+        if queue.is_paused || self.outcome.failures.contains_key(&shown) {
             return Ok(0);
         }
         self.progress.at(&shown);
@@ -172,15 +187,20 @@ impl<'a> Mover<'a> {
         Ok(moved)
     }
 
-    async fn connected(&mut self, vhost: &str) -> Result<(), Trouble> {
-        if self.pair.as_ref().is_some_and(|pair| pair.vhost == vhost) {
-            return Ok(());
-        }
+    /// Closes the connections, which send no heartbeats between passes.
+    pub async fn disconnect(&mut self) {
         if let Some(pair) = self.pair.take() {
             // Nothing is in flight, so errors on close do not matter.
             let _ = pair.source.close().await;
             let _ = pair.destination.close().await;
         }
+    }
+
+    async fn connected(&mut self, vhost: &str) -> Result<(), Trouble> {
+        if self.pair.as_ref().is_some_and(|pair| pair.vhost == vhost) {
+            return Ok(());
+        }
+        self.disconnect().await;
         let source = Client::connect(&self.from, vhost, NAME).await;
         let source = source.map_err(|why| refused_login("source", why, ""))?;
         let destination = Client::connect(&self.to, vhost, NAME).await;

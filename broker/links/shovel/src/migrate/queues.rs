@@ -4,11 +4,15 @@ use std::fmt;
 
 use serde_json::Value;
 
-use super::http::{Http, quote};
+use super::http::{Http, in_vhost};
 use super::{count, text};
 
 /// The prefix of the queues that a live migration creates for its own use.
 pub const OWN_PREFIX: &str = "leveret-migrate.";
+/// The prefix of a tap, which the name of its stream follows.
+pub const TAP_PREFIX: &str = "leveret-migrate.tap.";
+/// The prefix of Leveret's delay queues.
+const DELAY_PREFIX: &str = "amq.delayed.";
 
 /// A queue of the source.
 #[derive(Debug, Clone)]
@@ -19,6 +23,12 @@ pub struct Queue {
     pub name: String,
     /// The message count from the source's statistics.
     pub messages: u64,
+    /// The ready and the unacked ones among `messages`; `None` if the queue reports no counts.
+    pub ready_and_unacked: Option<(u64, u64)>,
+    /// Whether an operator has paused its deliveries.
+    pub is_paused: bool,
+    /// Whether it is a quorum queue.
+    pub is_quorum: bool,
     /// The bytes of the messages, from the same statistics.
     pub bytes: u64,
     /// Whether a live migration gives the queue a twin.
@@ -32,6 +42,21 @@ pub struct Queue {
 }
 
 impl Queue {
+    /// Whether the queue has the waiting messages of a delayed exchange of Leveret.
+    pub fn is_delay_queue(&self) -> bool {
+        self.name.starts_with(DELAY_PREFIX)
+    }
+
+    /// Whether a bridge collects the messages for a stream in this queue.
+    pub fn is_tap(&self) -> bool {
+        self.name.starts_with(TAP_PREFIX)
+    }
+
+    /// Whether a migration without the bridge is incomplete while this queue has messages.
+    pub fn must_be_empty(&self) -> bool {
+        self.why_not.is_none() || self.is_tap()
+    }
+
     /// Its virtual host and name.
     pub fn key(&self) -> (&str, &str) {
         (&self.vhost, &self.name)
@@ -57,6 +82,8 @@ pub fn why_not(name: &str, kind: Option<&str>, exclusive: bool) -> Option<&'stat
         Some("it belongs to a live migration")
     } else if is_reply {
         Some("it is a reply queue: its service makes a new one when it connects here")
+    } else if name.starts_with(DELAY_PREFIX) {
+        Some("it belongs to a delayed exchange: its messages can move when they are due")
     } else if name.starts_with("amq.") {
         Some("the source has named it for one client")
     } else {
@@ -69,11 +96,26 @@ pub fn why_not(name: &str, kind: Option<&str>, exclusive: bool) -> Option<&'stat
 /// # Errors
 /// The source is unreachable or refuses the request.
 pub async fn list(source: &Http, vhost: Option<&str>) -> Result<Vec<Queue>, String> {
-    const COLUMNS: &str =
-        "vhost,name,messages,message_bytes,consumers,exclusive,auto_delete,type,arguments";
-    let place = vhost.map_or_else(String::new, |vhost| format!("/{}", quote(vhost)));
+    fetch(source, vhost, "").await
+}
+
+/// Like [`list`], but RabbitMQ asks its queues for their message counts. Its statistics may be off,
+/// or many seconds old. The result lacks bytes and consumers.
+pub async fn list_current(source: &Http, vhost: Option<&str>) -> Result<Vec<Queue>, String> {
+    fetch(
+        source,
+        vhost,
+        "&disable_stats=true&enable_queue_totals=true",
+    )
+    .await
+}
+
+async fn fetch(source: &Http, vhost: Option<&str>, options: &str) -> Result<Vec<Queue>, String> {
+    const COLUMNS: &str = "vhost,name,messages,messages_ready,messages_unacknowledged,\
+        message_bytes,consumers,exclusive,auto_delete,type,arguments,paused";
+    let place = in_vhost(vhost);
     let listed = source
-        .get(&format!("/queues{place}?columns={COLUMNS}"))
+        .get(&format!("/queues{place}?columns={COLUMNS}{options}"))
         .await?;
     let items = listed.as_array().ok_or("the source lists no queues")?;
     let mut queues: Vec<Queue> = items.iter().map(queue).collect();
@@ -98,6 +140,11 @@ fn queue(item: &Value) -> Queue {
         name,
         bytes: count(item, "message_bytes"),
         messages: count(item, "messages"),
+        ready_and_unacked: item["messages_ready"]
+            .as_u64()
+            .zip(item["messages_unacknowledged"].as_u64()),
+        is_paused: flag("paused"),
+        is_quorum: kind == Some("quorum"),
         consumers: count(item, "consumers"),
         auto_delete: flag("auto_delete"),
     }

@@ -51,7 +51,7 @@ impl From<Failure> for Trouble {
                     .to_owned(),
             ),
             Failure::Silent => Trouble::Queue(format!(
-                "the source has messages and gave none out for {} s: a single active consumer has them, most likely",
+                "the source has messages and gave none out for {} s: a single active consumer, a message key or a delivery rate holds them back",
                 IDLE_TIMEOUT.as_secs() * u64::from(SILENT_MAX)
             )),
             Failure::Unroutable(_) => Trouble::Queue(failure.to_string()),

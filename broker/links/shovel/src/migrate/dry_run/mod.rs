@@ -21,6 +21,7 @@ use self::rights::Need;
 use self::trial::Trial;
 use super::definitions::Definitions;
 use super::http::{Http, quote};
+use super::leftovers::Survey;
 use super::live::{LOCK, line};
 use super::pair::{NAME, Pair};
 use super::queues::{self, Queue};
@@ -45,6 +46,8 @@ pub struct DryRun<'a> {
     /// The source's definitions, with its queues.
     pub definitions: &'a Definitions,
     pub is_live: bool,
+    /// Whether the real run fails if messages stay at the source.
+    pub empties_source: bool,
 }
 
 /// The reasons why the real run would fail.
@@ -99,6 +102,7 @@ impl DryRun<'_> {
         let mut queues = problems.ok(SOURCE, queues::list(self.source, self.vhost).await)?;
         queues.retain(|it| it.why_not.is_none() || self.is_live && it.is_bridged);
         let vhosts = problems.ok(SOURCE, self.vhosts(&queues).await)?;
+        self.check_leftovers(problems).await;
         let source = self.source_side(problems).await;
         let (destination, open) = self.destination_side(&vhosts, problems).await.unzip();
         let (mut is_compared, mut has_logged_in) = (false, false);
@@ -135,6 +139,22 @@ impl DryRun<'_> {
             }
         }
         self.check_space(&queues, problems).await
+    }
+
+    /// Reports the messages that would stay at the source even after its clients have stopped.
+    async fn check_leftovers(&self, problems: &mut Problems) {
+        let survey = Survey {
+            source: self.source,
+            vhost: self.vhost,
+            covers: &|queue| queue.must_be_empty() && !(self.is_live && queue.is_tap()),
+        };
+        let leftovers = problems.ok(SOURCE, survey.run().await).unwrap_or_default();
+        for leftover in leftovers.iter().filter(|leftover| !leftover.is_movable) {
+            match self.empties_source {
+                true => problems.add(SOURCE, &leftover.text),
+                false => line(&format!("Before --finish: {}", leftover.text)),
+            }
+        }
     }
 
     /// The virtual hosts in which the real run connects.

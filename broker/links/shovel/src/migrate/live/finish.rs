@@ -1,6 +1,6 @@
 //! The end of a live migration: moves the backlogs, then removes the objects of the bridge.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 use std::rc::Rc;
 use std::time::Duration;
@@ -13,11 +13,12 @@ use tokio::time::{Instant, sleep};
 use super::bridge::Bridge;
 use super::broker::Broker;
 use super::control::Counts;
-use super::listing::{Listing, TAP_PREFIX, binding_method};
+use super::listing::{Listing, binding_method};
 use super::{NEW, OLD, PAUSE};
+use crate::migrate::leftovers::Survey;
 use crate::migrate::mover::Mover;
 use crate::migrate::progress::Progress;
-use crate::migrate::queues::Queue;
+use crate::migrate::queues::{self, OWN_PREFIX, Queue, TAP_PREFIX};
 use crate::migrate::state::{Created, State};
 use crate::migrate::{move_all, summary};
 
@@ -44,60 +45,89 @@ async fn list_settled(bridge: &Bridge) -> Result<[Listing; 2], String> {
     }
 }
 
+/// Declares the queues that the destination lacks for the backlogs. Returns the source's queues
+/// whose messages do not have to arrive.
+async fn prepare(
+    bridge: &Bridge,
+    [old, new]: [Listing; 2],
+    created: &Created,
+) -> Result<BTreeSet<String>, Closed> {
+    let mut exempt = BTreeSet::new();
+    for (name, queue) in old.queues {
+        let is_missing = !new.queues.contains_key(&name);
+        let is_orphan = is_missing && queue.is_temporary() && created.queues[OLD].contains(&name);
+        let is_exempt = if let Some(stream) = name.strip_prefix(TAP_PREFIX) {
+            !new.queues.contains_key(stream)
+        } else if is_orphan {
+            // The twin of an expired queue may have got messages since.
+            queue.flag("auto_delete")
+                || queue.is_per_process()
+                || bridge.controls[OLD]
+                    .counts(&name)
+                    .await?
+                    .unwrap_or_default()
+                    .ready
+                    == 0
+        } else {
+            queue.is_stream()
+                || queue.flag("exclusive")
+                || name.starts_with(OWN_PREFIX)
+                || name.starts_with("amq.")
+        };
+        if is_exempt {
+            exempt.insert(name);
+        } else if is_missing && !name.starts_with(TAP_PREFIX) {
+            bridge.controls[NEW].call(queue.declare_queue()?).await?;
+        }
+    }
+    Ok(exempt)
+}
+
 /// The links must have stopped. Nothing is removed unless all backlogs have arrived.
 pub async fn finish(
     brokers: &[Rc<Broker>; 2],
+    vhost: Option<&str>,
     bridges: &BTreeMap<String, Bridge>,
     state: &mut State,
 ) -> Result<ExitCode, String> {
-    let mut queues = Vec::new();
-    for bridge in bridges.values() {
-        let [old, new] = list_settled(bridge).await?;
-        let created = state.created(&bridge.vhost);
-        for (name, queue) in old.queues {
-            let is_obsolete = queue.is_temporary()
-                && created.queues[OLD].contains(&name)
-                && !new.queues.contains_key(&name);
-            if !(is_obsolete
-                || queue.is_stream()
-                || queue.flag("exclusive")
-                || name.starts_with(TAP_PREFIX)
-                || name.starts_with("amq."))
-            {
-                let (vhost, auto_delete) = (bridge.vhost.clone(), queue.flag("auto_delete"));
-                if !new.queues.contains_key(&name) {
-                    let declared =
-                        async { bridge.controls[NEW].call(queue.declare_queue()?).await };
-                    declared.await.map_err(|why| bridge.error(why))?;
-                }
-                queues.push(Queue {
-                    bytes: 0,
-                    is_bridged: true,
-                    vhost,
-                    name,
-                    messages: 0,
-                    consumers: 0,
-                    auto_delete,
-                    why_not: None,
-                });
-            }
-        }
+    let mut exempt = BTreeMap::new();
+    for (vhost, bridge) in bridges {
+        let sides = list_settled(bridge).await?;
+        let names = prepare(bridge, sides, &state.created(vhost)).await;
+        exempt.insert(vhost, names.map_err(|why| bridge.error(why))?);
+    }
+    let covers = |queue: &Queue| {
+        !exempt
+            .get(&queue.vhost)
+            .is_some_and(|names| names.contains(&queue.name))
+    };
+    let source = brokers[OLD].http();
+    let mut listed = queues::list_current(&source, vhost).await?;
+    listed.retain(|queue| !queue.name.starts_with(OWN_PREFIX));
+    let (queues, mut skipped): (Vec<_>, Vec<_>) = listed.into_iter().partition(covers);
+    for queue in &mut skipped {
+        queue.why_not.get_or_insert("its consumers have ended");
     }
     let (from, to) = (brokers[OLD].amqp().await?, brokers[NEW].amqp().await?);
     let mover = Mover::new(
         from,
         to,
         brokers[NEW].may_impersonate.get(),
-        Progress::new(0),
+        Progress::new(queues.iter().map(|queue| queue.messages).sum()),
         state,
     );
-    let (outcome, goes_on) = move_all(mover, &queues).await?;
+    let survey = Survey {
+        source: &source,
+        vhost,
+        covers: &covers,
+    };
+    let outcome = move_all(mover, &queues, &survey).await?;
     if let Some(queue) = outcome.served.keys().next() {
         return Err(format!(
             "queue {queue:?} has a consumer at the source again; run the command again"
         ));
     }
-    if outcome.failures.is_empty() && !goes_on {
+    if outcome.is_complete() {
         for bridge in bridges.values() {
             let sides = bridge.list().await?;
             remove(bridge, &sides, &state.created(&bridge.vhost))
@@ -107,7 +137,7 @@ pub async fn finish(
         }
         println!("The objects of the bridge are removed.");
     }
-    Ok(summary(state, (&queues, &[]), &outcome, goes_on))
+    Ok(summary(state, (&queues, &skipped), &outcome))
 }
 
 async fn remove(bridge: &Bridge, sides: &[Listing; 2], created: &Created) -> Result<(), Closed> {

@@ -14,12 +14,12 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::broker::Broker;
-use super::listing::TAP_PREFIX;
 use super::polls::Polls;
 use super::report::Report;
 use crate::definition::{AckMode, Forward};
 use crate::migrate::headers::{mark_again, properties};
 use crate::migrate::mover::Outcome;
+use crate::migrate::queues::TAP_PREFIX;
 use crate::transfer::{Failure, Plan, Transfer, Watch};
 
 /// The limit on one queue's messages in flight, and so on its duplicates after a failure.

@@ -12,11 +12,10 @@ use serde_json::{Value, json};
 
 use super::broker::Broker;
 use crate::migrate::http::quote;
+use crate::migrate::queues::TAP_PREFIX;
 use crate::migrate::state::Binding;
 use crate::migrate::text;
 
-/// The prefix of a tap, which the name of its stream follows.
-pub const TAP_PREFIX: &str = "leveret-migrate.tap.";
 /// The longest queue name that leaves room for [`TAP_PREFIX`] and the number in a consumer tag.
 const NAME_BYTES_MAX: usize = 225;
 

@@ -94,6 +94,7 @@ pub async fn run(
                 state: &state,
                 definitions: &definitions,
                 is_live: true,
+                empties_source: finish,
             };
             return Ok(dry_run.run().await);
         }
@@ -140,7 +141,8 @@ impl Migration {
                 used_at = Instant::now();
             } else if finish && is_complete && used_at.elapsed() >= QUIET {
                 self.stop().await;
-                return finish::finish(&self.brokers, &self.bridges, &mut self.state).await;
+                let vhost = self.vhost.as_deref();
+                return finish::finish(&self.brokers, vhost, &self.bridges, &mut self.state).await;
             }
             let sum = |side: usize| self.bridges.values().map(|it| it.links[side].moved()).sum();
             self.report.traffic([OLD, NEW].map(sum));
