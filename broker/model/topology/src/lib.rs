@@ -35,6 +35,8 @@ mod model;
 mod ops;
 mod outcome;
 mod pattern;
+#[doc(hidden)]
+pub mod pins;
 mod placement;
 mod policy;
 mod refusal;

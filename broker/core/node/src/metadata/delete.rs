@@ -1,7 +1,7 @@
 //! Conditional deletes of local queues. The check and the delete share the topology's write lock.
 
 use leveret_storage::Location;
-use leveret_topology::{QueueInfo, Refusal};
+use leveret_topology::{QueueInfo, Refusal, pins};
 
 use crate::queues::UnusedQueues;
 use crate::{FollowUp, MetadataLog};
@@ -61,6 +61,12 @@ impl UnusedQueues for MetadataLog {
             return;
         };
         let (now_ms, mut follow_up) = (self.base.now_ms(), FollowUp::default());
+        let is_pinned = pins::is_pinned(&self.base.topology(), &queue);
+        if is_pinned && let Some(group) = self.queues.group(queue.group) {
+            let ((), follow_up) = group
+                .with(|machine, store, effects| machine.postpone_end(id, now_ms, store, effects));
+            return self.queues.run_follow_up(follow_up, now_ms);
+        }
         let is_unused = || {
             let mut may_go = false;
             if let Some(group) = self.queues.group(queue.group) {

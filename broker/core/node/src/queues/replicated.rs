@@ -174,7 +174,7 @@ impl Queues {
         };
         let replica = Arc::clone(&member.group);
         let queues = Arc::downgrade(self);
-        let Some((_, command)) = self.delete_command(id) else {
+        let Some((queue, command)) = self.delete_command(id) else {
             // The queue is gone. The requests for it wait until their nodes know that too.
             let index = self.base.topology.latest_command();
             return cluster
@@ -191,7 +191,8 @@ impl Queues {
         if !cluster.leases.has_metadata_lease(self.base.now_ms()) {
             replica.restart_expiry(id, self.base.now_ms());
         }
-        match replica.prepare_delete(id, self.base.now_ms()) {
+        let is_pinned = leveret_topology::pins::is_pinned(&self.base.topology(), &queue);
+        match replica.prepare_delete_unless(is_pinned, id, self.base.now_ms()) {
             DeleteStep::Propose => {}
             DeleteStep::AwaitCommit => return,
             DeleteStep::Keep => return self.finish_delete(replica, id),

@@ -220,6 +220,12 @@ impl ReplicatedGroup {
     /// Decides the next step of a queue's deletion. An unused queue must have handed on its dead
     /// letters. It then makes no further ones until [`ReplicatedGroup::delete_finished`].
     pub fn prepare_delete(&self, id: QueueId, now_ms: u64) -> DeleteStep {
+        self.prepare_delete_unless(false, id, now_ms)
+    }
+
+    /// Like [`Self::prepare_delete`], but a pinned queue is not deleted for being unused.
+    #[doc(hidden)]
+    pub fn prepare_delete_unless(&self, is_pinned: bool, id: QueueId, now_ms: u64) -> DeleteStep {
         let mut guard = self.state.lock();
         let is_removed = guard.removed.contains(id);
         let step = match guard.leading.as_mut() {
@@ -229,6 +235,11 @@ impl ReplicatedGroup {
             Some(leading) => match leading.pending_deletes.get(&id).map(|it| it.cause) {
                 Some(Cause::Committed) => DeleteStep::Propose,
                 Some(Cause::Accepted) => DeleteStep::AwaitCommit,
+                Some(Cause::Unused) | None if is_pinned => {
+                    let (machine, effects) = (&mut leading.machine, &mut leading.effects);
+                    machine.postpone_end(id, now_ms, &*self.store, effects);
+                    DeleteStep::Keep
+                }
                 Some(Cause::Unused) | None => self.end_if_unused(leading, id, now_ms),
             },
         };

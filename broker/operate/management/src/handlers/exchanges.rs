@@ -36,6 +36,9 @@ fn value(exchange: &ExchangeInfo) -> Map<String, Value> {
     if let Some(queue) = exchange.delay_queue() {
         out.insert("delay_queue".to_owned(), json!(queue));
     }
+    if leveret_topology::pins::pins_queues(exchange) {
+        out.insert("pins_queues".to_owned(), json!(true));
+    }
     out
 }
 

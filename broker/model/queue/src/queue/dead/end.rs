@@ -111,6 +111,20 @@ impl Queue {
         is_done
     }
 
+    /// Keeps an unused queue working, and reports it again later.
+    pub(crate) fn postpone_end(&mut self, ctx: &mut Ctx<'_>) {
+        self.used(ctx.now_ms);
+        if !self.is_left() || self.end() == End::Final {
+            return;
+        }
+        if ctx.is_mirrored && !self.is_ending() {
+            self.mark_in_flight(ctx);
+        }
+        let dead = self.dead.get_or_insert_default();
+        (dead.end, dead.ending_since_ms) = (End::Waiting(dead.last), ctx.now_ms);
+        self.ring(ctx.now_ms.saturating_add(POLL_MS), ctx);
+    }
+
     /// See [`crate::Machine::reopen`].
     pub fn reopen(&mut self) {
         if let Some(dead) = self.dead.as_mut().filter(|it| it.end == End::Closed) {
