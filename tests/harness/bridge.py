@@ -2,10 +2,13 @@
 
 import subprocess
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
-from harness.management import DEADLINE_S, Managed
+from harness.management import DEADLINE_S, Api, Managed
+from harness.rabbitmq4 import RabbitMQ4, install
+from harness.servers import free_port
 
 
 def until(holds: Callable[[], object]) -> None:
@@ -13,6 +16,18 @@ def until(holds: Callable[[], object]) -> None:
     while not holds():
         assert time.monotonic() < deadline, "timed out"
         time.sleep(0.05)
+
+
+@contextmanager
+def rabbitmq_source(folder: Path, **settings: int) -> Iterator[Managed]:
+    """A RabbitMQ 4 with its HTTP API."""
+    install()
+    api = Api(free_port())
+    with RabbitMQ4(folder, settings={"management.tcp.port": api.port, "management.tcp.ip": "127.0.0.1", **settings}) as server:
+        server.plugins = ("rabbitmq_management",)
+        server.start()
+        api.eventually("/overview", lambda overview: any(listener["protocol"] == "amqp" for listener in overview["listeners"]))
+        yield Managed(server, api, None)
 
 
 class Bridge:

@@ -155,8 +155,6 @@ def test_auto_delete_copies_outlast_the_bridge_and_its_connections(pair):
             bridge.start()
         for reader in readers:
             reader.wait_for(range(sent))
-    readers.append(Consumer(old, "b", auto_delete=True))
-    bridge.expect("auto-delete queue b has consumers on both brokers")
     readers[0].connection.close()
     until(lambda: "a" not in names(old, "queues") | names(new, "queues"))
 

@@ -80,6 +80,10 @@ impl Definitions {
         let mut kept = Vec::new();
         for exchange in items(&mut value, "exchanges") {
             let name = key(&exchange, "name");
+            if name.1 == leveret_topology::pins::PIN_EXCHANGE {
+                gone.insert(("exchange", name));
+                continue;
+            }
             let kind = text(&exchange, "type");
             if ExchangeType::from_name(kind).is_none() && ExchangePlugin::from_name(kind).is_none()
             {

@@ -99,7 +99,7 @@ fn leftovers_of(queue: &Queue) -> Vec<Leftover> {
         (ready, DELAYED, false)
     } else if queue.is_paused {
         (ready, PAUSED, false)
-    } else if queue.is_tap() {
+    } else if queue.is_of_bridge() {
         (ready, "belong to a bridge; use --live --finish", false)
     } else {
         (ready, "are ready at the source", true)

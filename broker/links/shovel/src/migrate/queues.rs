@@ -11,6 +11,8 @@ use super::{count, text};
 pub const OWN_PREFIX: &str = "leveret-migrate.";
 /// The prefix of a tap, which the name of its stream follows.
 pub const TAP_PREFIX: &str = "leveret-migrate.tap.";
+/// The prefix of a spare, which the name of its queue follows.
+pub const SPARE_PREFIX: &str = "leveret-migrate.spare.";
 /// The prefix of Leveret's delay queues.
 const DELAY_PREFIX: &str = "amq.delayed.";
 
@@ -47,14 +49,14 @@ impl Queue {
         self.name.starts_with(DELAY_PREFIX)
     }
 
-    /// Whether a bridge collects the messages for a stream in this queue.
-    pub fn is_tap(&self) -> bool {
-        self.name.starts_with(TAP_PREFIX)
+    /// Whether the queue belongs to a bridge.
+    pub fn is_of_bridge(&self) -> bool {
+        self.name.starts_with(OWN_PREFIX)
     }
 
     /// Whether a migration without the bridge is incomplete while this queue has messages.
     pub fn must_be_empty(&self) -> bool {
-        self.why_not.is_none() || self.is_tap()
+        self.why_not.is_none() || self.is_of_bridge()
     }
 
     /// Its virtual host and name.

@@ -31,18 +31,23 @@ const fn queue(name: &'static str, kind: &'static str) -> Queue {
 const CLASSIC: Queue = queue("classic", "classic");
 const QUORUM: Queue = queue("quorum", "quorum");
 const AUTO_DELETE: Queue = queue("auto-delete", "classic");
+const EXPIRING: Queue = queue("expiring", "classic");
+pub(super) const EXPIRES_MS: u32 = 2000;
+/// The queues that a broker deletes when they lack consumers.
+pub(super) const TEMPORARY: [Queue; 2] = [AUTO_DELETE, EXPIRING];
 const STREAM: Queue = queue("stream", "stream");
 /// It has no consumer until the migration has finished.
 const BACKLOG: Queue = queue("backlog", "classic");
-pub(super) const QUEUES: [Queue; 5] = [CLASSIC, QUORUM, AUTO_DELETE, STREAM, BACKLOG];
+pub(super) const QUEUES: [Queue; 6] = [CLASSIC, QUORUM, AUTO_DELETE, EXPIRING, STREAM, BACKLOG];
 
 /// A queue, and the side of its consumer. A consumer without a side moves.
 type Reader = (Queue, Option<Side>);
-const READERS: [Reader; 5] = [
+const READERS: [Reader; 6] = [
     (CLASSIC, None),
     (QUORUM, None),
-    // This consumer must never disconnect, or its queue would rightly be deleted.
+    // These two consumers must never disconnect, or their queues would rightly be deleted.
     (AUTO_DELETE, Some(Side::Outside)),
+    (EXPIRING, Some(Side::Outside)),
     (STREAM, Some(Side::Outside)),
     (STREAM, Some(Side::Nodes)),
 ];
@@ -55,7 +60,7 @@ pub(super) struct Ledger {
 }
 
 impl Migration {
-    async fn connect(&self, side: Side) -> Result<Client, Closed> {
+    pub(super) async fn connect(&self, side: Side) -> Result<Client, Closed> {
         let address = self.procedure.world.address(self.node(side));
         let uri = Uri::parse(&format!("amqp://{address}?connection_timeout=2000")).expect("a URI");
         Client::connect(&uri, VHOST, "service").await
@@ -76,6 +81,9 @@ impl Migration {
                 ..Default::default()
             };
             declare.arguments.insert("x-queue-type", it.kind);
+            if it == EXPIRING {
+                declare.arguments.insert("x-expires", i64::from(EXPIRES_MS));
+            }
             client.call(declare).await?;
             client
                 .call(QueueBind {
@@ -92,13 +100,40 @@ impl Migration {
     pub(super) async fn run_clients(&self) {
         let world = &self.procedure.world;
         let publish = async {
-            for batch in (0..).take_while(|_| !world.has_faults_ended()) {
-                let _ = self.publish(batch * 100).await;
+            for batch in (1..).take_while(|_| !world.has_faults_ended()) {
+                let _ = self.publish(self.any_side(), batch * 100).await;
                 self.procedure.pause(world.plan().fault_ms / 10).await;
             }
         };
-        self.read_all(&READERS, publish).await;
+        tokio::join!(self.read_all(&READERS, publish), self.visit_nodes());
         self.is_delivered.set(true);
+    }
+
+    /// Gives the temporary queues a second consumer, on the nodes, which comes and goes.
+    async fn visit_nodes(&self) {
+        let world = &self.procedure.world;
+        while !world.has_faults_ended() {
+            let visit = self.procedure.pause(world.plan().fault_ms / 4);
+            self.with_consumers(Side::Nodes, visit).await;
+            world
+                .sleep(100 + self.procedure.below(world.plan().fault_ms / 2))
+                .await;
+        }
+    }
+
+    /// Runs `work` while the temporary queues have a consumer on `side`.
+    pub(super) async fn with_consumers(&self, side: Side, work: impl Future<Output = ()>) {
+        let consume = async |queue| {
+            loop {
+                // The consumers of one queue share their entries in the ledger.
+                let _ = self.read((queue, Some(Side::Outside)), side).await;
+                self.procedure.world.sleep(100).await;
+            }
+        };
+        tokio::select! {
+            () = work => {}
+            _ = join_all(TEMPORARY.map(consume)) => {}
+        }
     }
 
     pub(super) async fn verify_backlog(&self) {
@@ -106,8 +141,7 @@ impl Migration {
             .await;
     }
 
-    async fn publish(&self, first: u64) -> Result<(), Closed> {
-        let side = self.any_side();
+    pub(super) async fn publish(&self, side: Side, first: u64) -> Result<(), Closed> {
         let mut client = self.connect(side).await?;
         client.call(ConfirmSelect::default()).await?;
         for tag in 1..=1 + self.procedure.below(4) {
@@ -131,6 +165,18 @@ impl Migration {
 
     /// Runs `readers` until `publisher` has ended and they have all confirmed messages.
     async fn read_all(&self, readers: &[Reader], publisher: impl Future<Output = ()>) {
+        let wait = async {
+            publisher.await;
+            self.await_messages(readers).await;
+        };
+        tokio::select! {
+            () = wait => {}
+            _ = join_all(readers.iter().map(|&reader| self.keep_reading(reader))) => {}
+        }
+    }
+
+    /// Waits until `readers` have all confirmed messages.
+    pub(super) async fn await_messages(&self, readers: &[Reader]) {
         let is_complete = async || {
             let ledger = self.ledger.borrow();
             for reader in readers.iter().map(|it| format!("{it:?}")) {
@@ -143,16 +189,9 @@ impl Migration {
             }
             Ok(())
         };
-        let wait = async {
-            publisher.await;
-            self.procedure
-                .insist("get all bridged messages", is_complete)
-                .await;
-        };
-        tokio::select! {
-            () = wait => {}
-            _ = join_all(readers.iter().map(|&it| self.keep_reading(it))) => {}
-        }
+        self.procedure
+            .insist("get all bridged messages", is_complete)
+            .await;
     }
 
     async fn keep_reading(&self, reader: Reader) {

@@ -4,6 +4,7 @@
 //! standalone broker. The bridge is killed and stopped while clients move back and forth.
 
 mod clients;
+mod temporary;
 
 use std::cell::{Cell, RefCell};
 use std::process::ExitCode;
@@ -21,13 +22,14 @@ use crate::host::new_process;
 use crate::kernel::Process;
 use crate::network;
 use crate::world::{CLIENTS, NodeId, OUTSIDE, Role};
-use clients::{EXCHANGE, Ledger, QUEUES};
+use clients::{EXCHANGE, EXPIRES_MS, Ledger, QUEUES, TEMPORARY};
 
 pub(super) const OUTCOMES: [&str; 2] = [
     "live migration to the nodes",
     "live migration from the nodes",
 ];
 const VHOST: &str = "migration";
+const PIN_EXCHANGE: &str = "leveret-migrate.pins";
 const HTTP_PORT: u16 = 15672;
 /// The time after which a bridge that should finish is started again.
 const FINISH_TIMEOUT_MS: u64 = 90_000;
@@ -90,28 +92,43 @@ impl Migration {
             .procedure
             .insist("declare its queues", declare)
             .await;
-        let bridge = migration.start_bridge(false);
-        for side in sides {
-            let is_copied = async || {
-                if let Some(exit) = bridge.exit.take() {
-                    migration
-                        .procedure
-                        .world
-                        .fail("the bridge does not start", format_args!("{exit:?}"));
-                }
-                let all = migration.http(side, Method::GET, "bindings").await?;
-                // The stream's tap is bound too.
-                let bound = all.iter().filter(|it| it["source"] == EXCHANGE).count();
-                (bound > QUEUES.len())
-                    .then_some(())
-                    .ok_or(format!("{all:?}"))
-            };
-            migration
-                .procedure
-                .insist("start the bridge", is_copied)
-                .await;
-        }
+        let start = async {
+            if migration.procedure.one_in(2) {
+                Box::pin(migration.lose_temporary_queues()).await;
+            }
+            let bridge = migration.start_bridge(false);
+            migration.await_copies(&bridge, 0).await;
+        };
+        migration.with_consumers(sides[1], start).await;
         migration
+    }
+
+    /// Waits until both sides have all queues, bindings and pins, and the source has `spares`.
+    async fn await_copies(&self, bridge: &Bridge, spares: usize) {
+        let is_copied = async || {
+            if let Some(exit) = bridge.exit.take() {
+                let world = &self.procedure.world;
+                world.fail("the bridge does not start", format_args!("{exit:?}"));
+            }
+            // The expiring queue may have ended before the bridge has pinned it.
+            self.declare().await.map_err(|why| why.to_string())?;
+            for (side, spares) in self.sides.into_iter().zip([spares, 0]) {
+                let all = self.http(side, Method::GET, "bindings").await?;
+                let bound = |exchange: &str| {
+                    all.iter()
+                        .filter(|binding| binding["source"] == exchange)
+                        .count()
+                };
+                // The stream's tap is bound too.
+                if bound(EXCHANGE) != QUEUES.len() + 1 + spares
+                    || bound(PIN_EXCHANGE) != TEMPORARY.len()
+                {
+                    return Err(format!("{all:?}"));
+                }
+            }
+            Ok(())
+        };
+        self.procedure.insist("start the bridge", is_copied).await;
     }
 
     pub(super) async fn run(self) {
@@ -165,7 +182,11 @@ impl Migration {
             }
             world.note("operator: the bridge ends");
             drop(bridge);
-            world.sleep(100 + procedure.below(1000)).await;
+            let outage_ms = match procedure.one_in(3) && !world.has_faults_ended() {
+                true => 2 * u64::from(EXPIRES_MS),
+                false => 1000,
+            };
+            world.sleep(100 + procedure.below(outage_ms)).await;
         }
     }
 

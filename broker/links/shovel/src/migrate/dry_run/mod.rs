@@ -146,7 +146,7 @@ impl DryRun<'_> {
         let survey = Survey {
             source: self.source,
             vhost: self.vhost,
-            covers: &|queue| queue.must_be_empty() && !(self.is_live && queue.is_tap()),
+            covers: &|queue| queue.must_be_empty() && !(self.is_live && queue.is_of_bridge()),
         };
         let leftovers = problems.ok(SOURCE, survey.run().await).unwrap_or_default();
         for leftover in leftovers.iter().filter(|leftover| !leftover.is_movable) {

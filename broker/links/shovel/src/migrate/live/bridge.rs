@@ -14,9 +14,11 @@ use super::broker::Broker;
 use super::control::Control;
 use super::link::{Forwarded, Link};
 use super::listing::{Listing, Object, binding_method};
+use super::pins::{self, Usage};
 use super::plan::{Change, Paired, Served, View, record};
 use super::report::Report;
-use super::{NEW, OLD};
+use super::spares::{Round, Spares};
+use super::{NEW, OLD, STATISTICS_LAG};
 use crate::migrate::queues::OWN_PREFIX;
 use crate::migrate::state::State;
 
@@ -25,12 +27,16 @@ use crate::migrate::state::State;
 pub const LOCK: &str = "leveret-migrate.lock";
 /// The time that the destination may take to release the lock of a killed bridge.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
-/// The time for which a queue is asked for its consumers after a change: twice RabbitMQ's
-/// statistics interval. Asking always would be slow, and no queue would ever expire.
-const WATCH: Duration = Duration::from_secs(10);
+/// The time for which a queue is asked for its consumers after a change. Asking always would be
+/// slow, and no queue would ever expire.
+const WATCH: Duration = STATISTICS_LAG;
 /// The delay before a removal, in which a client may declare the object again, and before the
 /// retry of a refused change.
 const DELAY: Duration = Duration::from_secs(5);
+/// The rounds before a stop: one updates the links' counts, and two count the surplus copies.
+const STOP_ROUNDS: usize = 3;
+/// The pause between those rounds.
+const STOP_PAUSE: Duration = Duration::from_millis(50);
 
 /// For each side of a queue that exists: its listed consumers, and those of the bridge.
 type Signs = [Option<(Option<u64>, Option<u32>)>; 2];
@@ -46,6 +52,10 @@ pub struct Bridge {
     /// The last signs of each queue, and when they changed.
     signs: BTreeMap<String, (Signs, Instant)>,
     paired: Paired,
+    usage: Usage,
+    spares: Spares,
+    /// The bridge runs its last rounds.
+    stops: bool,
     /// For each side, the time at which a delayed change is due.
     delayed: [BTreeMap<String, Instant>; 2],
 }
@@ -64,6 +74,9 @@ impl Bridge {
             served: Served::new(),
             signs: BTreeMap::new(),
             paired: Paired::default(),
+            usage: Usage::default(),
+            spares: Spares::default(),
+            stops: false,
             delayed: Default::default(),
         }
     }
@@ -157,10 +170,101 @@ impl Bridge {
             finishes,
         };
         view.update(&mut self.paired, &mut created);
-        for (side, link) in self.links.iter().enumerate() {
-            link.forward(view.forwarded(side));
+        let mut forwarded = [OLD, NEW].map(|side| view.forwarded(side));
+        let is_protected = self.protect(&mut sides).await;
+        for name in &self.spares.anchors {
+            forwarded[OLD].polled.remove(name);
+            forwarded[OLD].consumed.insert(name.clone());
         }
-        Ok(self.links.iter().all(Link::is_connected))
+        for (link, queues) in self.links.iter().zip(forwarded) {
+            link.forward(queues);
+        }
+        created.queues[OLD].extend(self.spares.renewed.drain(..));
+        state.set_created(&self.vhost, &created)?;
+        Ok(is_protected.map_err(|why| self.error(why))?
+            && self.links.iter().all(Link::is_connected))
+    }
+
+    /// Whether the source would delete a queue if the bridge disconnected now.
+    pub fn is_last_consumer(&self) -> bool {
+        let is_served = |name| self.served.get(name).is_some_and(|served| served[OLD]);
+        !self.spares.anchors.iter().all(is_served)
+    }
+
+    /// Runs rounds until the anchored queues are renewed and the spares are trimmed.
+    pub async fn prepare_stop(&mut self, state: &mut State) {
+        self.stops = true;
+        let mut rounds = 0;
+        while self.spares.is_active && (rounds < STOP_ROUNDS || self.is_last_consumer()) {
+            // The statistics may not show yet that the last client has left.
+            self.signs
+                .retain(|name, _| !self.spares.anchors.contains(name));
+            if self.round(state, false).await.is_err() {
+                return;
+            }
+            rounds += 1;
+            sleep(STOP_PAUSE).await;
+        }
+    }
+
+    /// Keeps both brokers from dropping the messages of auto-delete and expiring queues that are in
+    /// use. Returns whether that is complete, apart from reported refusals.
+    async fn protect(&mut self, sides: &mut [Listing; 2]) -> Result<bool, Closed> {
+        let in_use = self.usage.update(sides, &self.served);
+        for side in [NEW, OLD] {
+            self.pin(side, &mut sides[side], &in_use).await?;
+        }
+        if sides[NEW].obeys_pins == Some(false) && !in_use.is_empty() {
+            self.report.warn(self.error("the destination can delete auto-delete and expiring queues whose consumers are at the source; upgrade it to Leveret 0.5.0"));
+        }
+        if sides[OLD].obeys_pins != Some(false) {
+            self.spares = Spares::default();
+            return Ok(true);
+        }
+        let round = Round {
+            vhost: &self.vhost,
+            brokers: &self.brokers,
+            control: &self.controls[OLD],
+            link: &self.links[OLD],
+            report: &self.report,
+            sides,
+            served: &self.served,
+            in_use: &in_use,
+            stops: self.stops,
+        };
+        Ok(self.spares.round(&round).await)
+    }
+
+    /// Pins exactly the queues `in_use` on one side, if it obeys pins.
+    async fn pin(
+        &self,
+        side: usize,
+        listing: &mut Listing,
+        in_use: &BTreeSet<String>,
+    ) -> Result<(), Closed> {
+        let (control, broker) = (&self.controls[side], &self.brokers[side]);
+        let report_refusal = |result| match result {
+            Err(why @ Closed::Refused(..)) => {
+                let role = broker.role;
+                self.report.warn(self.error(format!("cannot pin or release an auto-delete or expiring queue at the {role}: {why}; retrying")));
+                Ok(())
+            }
+            result => result,
+        };
+        if listing.obeys_pins.is_none() && !in_use.is_empty() {
+            if let refused @ Err(_) = pins::declare_exchange(control).await {
+                return report_refusal(refused);
+            }
+            let listed = Listing::fetch(broker, &self.vhost).await;
+            listing.obeys_pins = listed.map_err(Closed::Lost)?.obeys_pins;
+        }
+        if listing.obeys_pins == Some(true) {
+            let changed = in_use.symmetric_difference(&listing.pinned);
+            for name in changed.filter(|name| listing.queues.contains_key(*name)) {
+                report_refusal(pins::set_pinned(control, name, in_use.contains(name)).await)?;
+            }
+        }
+        Ok(())
     }
 
     /// Updates `served`. The listings only tell which queues are worth asking.
@@ -216,17 +320,6 @@ impl Bridge {
                             .warn(self.error(format!("queue {name} is unavailable: {why}")));
                     }
                 }
-            }
-            if served == [true; 2]
-                && queues
-                    .into_iter()
-                    .flatten()
-                    .any(|it| it.flag("auto_delete"))
-            {
-                self.report.warn(self.error(format!(
-                    "auto-delete queue {name} has consumers on both brokers; a broker that loses its last \
-                     one deletes its messages, so move the queue's publishers first"
-                )));
             }
             self.served.insert(name.clone(), served);
         }

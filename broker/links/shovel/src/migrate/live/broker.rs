@@ -85,6 +85,11 @@ impl Broker {
         Ok(())
     }
 
+    /// The only `user_id` that the broker accepts from the bridge; `None` if it accepts any.
+    pub fn only_user(&self) -> Option<&str> {
+        (!self.may_impersonate.get()).then(|| self.first.login().0)
+    }
+
     /// The API of the node that answered last.
     pub fn http(&self) -> Rc<Http> {
         self.nodes.borrow()[self.current.get()].http.clone()

@@ -1,17 +1,27 @@
 //! The connection that declares, inspects and deletes objects in one virtual host of one broker.
 //!
-//! It carries no messages, so a refused method repeats none. A task keeps it alive between calls.
+//! It forwards no messages, so a refused method repeats none. A task keeps it alive between calls.
 
 use std::rc::Rc;
 
-use leveret_client::amqp::{Client, CloseCause, Closed, short};
+use leveret_client::amqp::{Client, CloseCause, Closed, Event, short};
 use leveret_protocol::Method;
-use leveret_protocol::method::{QueueDeclare, QueueDelete};
+use leveret_protocol::method::{BasicGet, QueueDeclare, QueueDelete};
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, timeout_at};
 
-use super::broker::Broker;
+use super::broker::{Broker, NODE_TIMEOUT};
 
-type Request = (Method, oneshot::Sender<Result<Method, Closed>>);
+/// The limit on unanswered gets.
+const GETS_MAX: u64 = 200;
+
+enum Task {
+    Call(Method),
+    /// Sends a get this many times, and drops the messages.
+    Discard(BasicGet, u64),
+}
+
+type Request = (Task, oneshot::Sender<Result<Option<Method>, Closed>>);
 
 /// The exact numbers of a queue, unlike those of RabbitMQ's HTTP API.
 #[derive(Default, Clone, Copy, PartialEq, Eq)]
@@ -37,9 +47,24 @@ impl Control {
     }
 
     pub async fn call(&self, method: impl Into<Method>) -> Result<Method, Closed> {
+        let reply = self.request(Task::Call(method.into())).await?;
+        reply.ok_or_else(|| Closed::Lost("a method got no reply".to_owned()))
+    }
+
+    /// Removes the oldest `count` messages of a queue.
+    pub async fn discard(&self, queue: &str, count: u64) -> Result<(), Closed> {
+        let get = BasicGet {
+            queue: short(queue)?,
+            no_ack: true,
+            ..Default::default()
+        };
+        self.request(Task::Discard(get, count)).await.map(drop)
+    }
+
+    async fn request(&self, task: Task) -> Result<Option<Method>, Closed> {
         let (sender, reply) = oneshot::channel();
         // A failed send drops `sender`, which the next line reports.
-        let _ = self.0.send((method.into(), sender)).await;
+        let _ = self.0.send((task, sender)).await;
         reply
             .await
             .map_err(|_| Closed::Lost("the connection ended".to_owned()))?
@@ -81,6 +106,24 @@ impl Control {
     }
 }
 
+async fn discard(client: &mut Client, get: &BasicGet, count: u64) -> Result<(), Closed> {
+    let (mut sent, mut answered) = (0, 0);
+    let mut deadline = Instant::now() + NODE_TIMEOUT;
+    while answered < count {
+        while sent < count.min(answered + GETS_MAX) {
+            client.put(get.clone());
+            sent += 1;
+        }
+        let event = timeout_at(deadline, client.step(true)).await;
+        let event = event.map_err(|_| Closed::Lost("timed out waiting for a reply".to_owned()))?;
+        if let Some(Event::Delivery(_) | Event::Method(Method::BasicGetEmpty(_))) = event? {
+            answered += 1;
+            deadline = Instant::now() + NODE_TIMEOUT;
+        }
+    }
+    Ok(())
+}
+
 /// Answers requests until the connection is lost or the [`Control`] is dropped.
 async fn serve(
     mut client: Client,
@@ -88,8 +131,11 @@ async fn serve(
     requests: &mut mpsc::Receiver<Request>,
 ) -> Result<(), Closed> {
     let mut next = Some(first);
-    while let Some((method, reply)) = next {
-        let result = client.call(method).await;
+    while let Some((task, reply)) = next {
+        let result = match task {
+            Task::Call(method) => client.call(method).await.map(Some),
+            Task::Discard(get, count) => discard(&mut client, &get, count).await.map(|()| None),
+        };
         let error = result.as_ref().err().cloned();
         let _ = reply.send(result);
         match error {

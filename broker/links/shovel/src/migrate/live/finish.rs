@@ -8,6 +8,7 @@ use std::time::Duration;
 use leveret_client::amqp::{Closed, short};
 use leveret_protocol::ReplyCode;
 use leveret_protocol::method::ExchangeDelete;
+use leveret_topology::pins::PIN_EXCHANGE;
 use tokio::time::{Instant, sleep};
 
 use super::bridge::Bridge;
@@ -18,7 +19,7 @@ use super::{NEW, OLD, PAUSE};
 use crate::migrate::leftovers::Survey;
 use crate::migrate::mover::Mover;
 use crate::migrate::progress::Progress;
-use crate::migrate::queues::{self, OWN_PREFIX, Queue, TAP_PREFIX};
+use crate::migrate::queues::{self, OWN_PREFIX, Queue, SPARE_PREFIX, TAP_PREFIX};
 use crate::migrate::state::{Created, State};
 use crate::migrate::{move_all, summary};
 
@@ -142,6 +143,7 @@ pub async fn finish(
 
 async fn remove(bridge: &Bridge, sides: &[Listing; 2], created: &Created) -> Result<(), Closed> {
     let [old, new] = &bridge.controls;
+    remove_spares(bridge, sides).await?;
     for (name, queue) in &sides[OLD].queues {
         let stream = name.strip_prefix(TAP_PREFIX);
         if stream.is_none() && !created.queues[OLD].contains(name) {
@@ -183,6 +185,37 @@ async fn remove(bridge: &Bridge, sides: &[Listing; 2], created: &Created) -> Res
             new.delete_if(name, |_| true).await?;
         } else if (is_orphan || queue.is_per_process()) && created.queues[NEW].contains(name) {
             new.delete_if(name, |counts| counts.consumers == 0).await?;
+        }
+    }
+    for (control, side) in bridge.controls.iter().zip(sides) {
+        if side.obeys_pins.is_some() {
+            let exchange = short(PIN_EXCHANGE)?;
+            control
+                .call(ExchangeDelete {
+                    exchange,
+                    ..Default::default()
+                })
+                .await?;
+        }
+    }
+    Ok(())
+}
+
+/// Fails if the source has deleted a queue since the last round, and its spare has messages.
+async fn remove_spares(bridge: &Bridge, [old, new]: &[Listing; 2]) -> Result<(), Closed> {
+    for spare in old.queues.keys() {
+        let Some(name) = spare.strip_prefix(SPARE_PREFIX) else {
+            continue;
+        };
+        let allows: fn(Counts) -> bool =
+            match new.queues.contains_key(name) && !old.pinned.contains(name) {
+                true => |counts| counts == Counts::default(),
+                false => |_| true,
+            };
+        if !bridge.controls[OLD].delete_if(spare, allows).await? {
+            return Err(Closed::Lost(format!(
+                "queue {spare:?} has messages at the source; run the command again"
+            )));
         }
     }
     Ok(())

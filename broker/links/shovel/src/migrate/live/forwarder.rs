@@ -23,7 +23,7 @@ use crate::migrate::queues::TAP_PREFIX;
 use crate::transfer::{Failure, Plan, Transfer, Watch};
 
 /// The limit on one queue's messages in flight, and so on its duplicates after a failure.
-const PREFETCH: u16 = 50;
+pub const PREFETCH: u16 = 50;
 /// The priority of the link's consumers, so that a client that arrives is served first.
 const PRIORITY: i32 = -1000;
 const RECONNECT_DELAY: Duration = Duration::from_millis(250);
@@ -35,7 +35,7 @@ const MISSING_DELAY: Duration = Duration::from_secs(1);
 /// The time for which messages stay unacked while the destination is unreachable. A requeue counts
 /// towards RabbitMQ's delivery limit, but a service that moves back needs the messages.
 const HOLD: Duration = Duration::from_secs(5);
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+pub const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Phase {
@@ -50,6 +50,10 @@ pub struct Shared {
     pub wanted: RefCell<BTreeSet<String>>,
     /// The number and phase of each queue's consumer. Its tag is the number, a space and the queue.
     pub consumers: RefCell<BTreeMap<String, (u32, Phase)>>,
+    /// For each queue, the unacked messages at the last adjustment plus those taken since.
+    pub held: RefCell<BTreeMap<Vec<u8>, usize>>,
+    /// Whether the destination takes no messages, so deliveries may wait unread.
+    pub is_stalled: Cell<bool>,
     pub changed: Notify,
     pub is_connected: Cell<bool>,
     pub stops: Cell<bool>,
@@ -136,6 +140,8 @@ impl Forwarder {
             source.close_within(CLOSE_TIMEOUT),
             destination.close_within(CLOSE_TIMEOUT)
         );
+        self.shared.is_stalled.set(false);
+        self.shared.held.take();
         let consumers = self.shared.consumers.take();
         let polls = self.polls.as_mut().map(std::mem::take).unwrap_or_default();
         if let Err(Failure::Source(why @ Closed::Refused(..))) = &result
@@ -204,6 +210,8 @@ impl Forwarder {
             for method in transfer.watch().adjust(&held).map_err(Failure::Source)? {
                 transfer.source().put(method);
             }
+            shared.held.replace(held);
+            shared.is_stalled.set(transfer.is_stalled());
             transfer.requeue_waiting(|queue| {
                 let (wanted, queue) = (shared.wanted.borrow(), String::from_utf8_lossy(queue));
                 !wanted.contains(&*queue) && !wanted.contains(&format!("{TAP_PREFIX}{queue}"))
@@ -323,7 +331,9 @@ impl Watch for Forwarder {
 
     fn forward(&mut self, delivery: &Delivery) -> Result<Forward, Closed> {
         let queue = self.queue.strip_prefix(TAP_PREFIX).unwrap_or(&self.queue);
-        let only_user = (!self.to.may_impersonate.get()).then(|| self.to.first.login().0);
+        let only_user = self.to.only_user();
+        let mut held = self.shared.held.borrow_mut();
+        *held.entry(queue.as_bytes().to_vec()).or_default() += 1;
         let publish = BasicPublish {
             routing_key: short(queue)?,
             ..Default::default()

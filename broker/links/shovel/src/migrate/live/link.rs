@@ -63,6 +63,16 @@ impl Link {
         }
     }
 
+    /// An upper bound on the link's unacked messages of a queue; `None` if it cannot tell.
+    pub fn in_flight(&self, queue: &str) -> Option<u64> {
+        let held = |shared: &Shared| {
+            let held = shared.held.borrow().get(queue.as_bytes()).copied();
+            (!shared.is_stalled.get()).then_some(held.unwrap_or(0) as u64)
+        };
+        let sum = held(&self.consuming)? + held(&self.polling)?;
+        self.is_connected().then_some(sum)
+    }
+
     pub fn is_connected(&self) -> bool {
         self.consuming.is_connected.get()
             && (self.polling.is_connected.get() || self.polling.wanted.borrow().is_empty())

@@ -1,23 +1,30 @@
 //! The queues, exchanges and bindings of one virtual host, and the methods that declare them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use leveret_client::amqp::{Closed, short};
 use leveret_protocol::method::{
     ExchangeBind, ExchangeDeclare, ExchangeUnbind, QueueBind, QueueDeclare, QueueUnbind,
 };
 use leveret_protocol::{FieldTable, Method};
+use leveret_topology::pins::PIN_EXCHANGE;
 use leveret_topology::table_from_json;
 use serde_json::{Value, json};
 
 use super::broker::Broker;
 use crate::migrate::http::quote;
-use crate::migrate::queues::TAP_PREFIX;
+use crate::migrate::queues::{SPARE_PREFIX, TAP_PREFIX};
 use crate::migrate::state::Binding;
 use crate::migrate::text;
 
 /// The longest queue name that leaves room for [`TAP_PREFIX`] and the number in a consumer tag.
 const NAME_BYTES_MAX: usize = 225;
+const POLICY: &str = "effective_policy_definition";
+
+pub fn spare_name(queue: &str) -> String {
+    format!("{SPARE_PREFIX}{queue}")
+}
 
 /// A queue or an exchange, as the HTTP API lists it.
 #[derive(Clone)]
@@ -26,9 +33,77 @@ pub struct Object(Value);
 impl Object {
     pub fn tap(stream: &str) -> Object {
         let name = format!("{TAP_PREFIX}{stream}");
-        // RabbitMQ 4 drops a message after 20 requeues by default, and 3.10 refuses a limit of -1.
-        let arguments = json!({"x-queue-type": "quorum", "x-delivery-limit": 1_000_000});
-        Object(json!({"name": name, "durable": true, "arguments": arguments}))
+        Object(json!({"name": name, "durable": true, "arguments": quorum_arguments()}))
+    }
+
+    /// The spare of this queue, with the same type, durability and message TTL.
+    pub fn spare(&self) -> Object {
+        let mut arguments = match text(&self.0, "type") {
+            "quorum" => quorum_arguments(),
+            _ => json!({"x-queue-type": "classic"}),
+        };
+        if let Some(ttl) = self.setting("message-ttl") {
+            arguments["x-message-ttl"] = ttl.into();
+        }
+        let (name, durable) = (spare_name(self.name()), self.flag("durable"));
+        Object(json!({"name": name, "durable": durable, "arguments": arguments}))
+    }
+
+    /// The lower of a queue's argument and its policy's value.
+    fn setting(&self, key: &str) -> Option<u64> {
+        let argument = self.0["arguments"][format!("x-{key}")].as_u64();
+        argument
+            .into_iter()
+            .chain(self.0[POLICY][key].as_u64())
+            .min()
+    }
+
+    /// The time after its last consumer at which a broker deletes the queue; `None` if it stays.
+    pub fn unused_lifetime(&self) -> Option<Duration> {
+        match self.flag("auto_delete") {
+            true => Some(Duration::ZERO),
+            false if self.is_stream() => None,
+            false => self.setting("expires").map(Duration::from_millis),
+        }
+    }
+
+    /// Whether a policy can delete the queue, limit it or dead-letter its messages.
+    pub fn has_lossy_policy(&self) -> bool {
+        [
+            "expires",
+            "max-length",
+            "max-length-bytes",
+            "dead-letter-exchange",
+        ]
+        .iter()
+        .any(|key| !self.0[POLICY][key].is_null())
+    }
+
+    pub fn has_priorities(&self) -> bool {
+        self.setting("max-priority").is_some()
+    }
+
+    pub fn has_exclusive_consumer(&self) -> bool {
+        !text(&self.0, "exclusive_consumer_tag").is_empty()
+    }
+
+    /// Whether a further binding takes no messages from the other bindings of this exchange.
+    pub fn routes_to_every_match(&self) -> bool {
+        let kind = match text(&self.0, "type") {
+            "x-delayed-message" => text(&self.0["arguments"], "x-delayed-type"),
+            kind => kind,
+        };
+        matches!(kind, "direct" | "fanout" | "topic" | "headers")
+    }
+
+    /// Whether the statistics, which may be late or missing, show no message.
+    pub fn is_listed_empty(&self) -> bool {
+        self.0["messages"] == 0
+    }
+
+    /// The unacked messages in the statistics.
+    pub fn unacked(&self) -> u64 {
+        self.0["messages_unacknowledged"].as_u64().unwrap_or(0)
     }
 
     pub fn name(&self) -> &str {
@@ -46,7 +121,7 @@ impl Object {
 
     /// Whether the statistics show deliveries that may yet be requeued.
     pub fn has_unacked(&self) -> bool {
-        !self.is_stream() && self.0["messages_unacknowledged"].as_u64() > Some(0)
+        !self.is_stream() && self.unacked() > 0
     }
 
     pub fn is_stream(&self) -> bool {
@@ -103,6 +178,11 @@ impl Object {
     }
 }
 
+fn quorum_arguments() -> Value {
+    // RabbitMQ 4 drops a message after 20 requeues by default, and 3.10 refuses a limit of -1.
+    json!({"x-queue-type": "quorum", "x-delivery-limit": 1_000_000})
+}
+
 fn table(arguments: &Value) -> Result<FieldTable, Closed> {
     match arguments.as_object().map(table_from_json) {
         Some(Ok(table)) => Ok((*table).clone()),
@@ -155,6 +235,10 @@ pub struct Listing {
     pub queues: BTreeMap<String, Object>,
     pub exchanges: BTreeMap<String, Object>,
     pub bindings: BTreeSet<Binding>,
+    /// The queues that have a pin. `exchanges` and `bindings` omit the pins and their exchange.
+    pub pinned: BTreeSet<String>,
+    /// Whether the broker keeps pinned queues; `None` until it has the exchange of the pins.
+    pub obeys_pins: Option<bool>,
 }
 
 impl Listing {
@@ -179,10 +263,23 @@ impl Listing {
                 arguments: Value::Object(arguments).to_string(),
             }
         });
+        let (pins, bindings): (BTreeSet<_>, _) = bindings
+            .filter(|binding| !binding.source.is_empty())
+            .partition(|binding| binding.source == PIN_EXCHANGE);
+        let mut exchanges = objects("exchanges", "internal,pins_queues&disable_stats=true").await?;
+        let columns = format!(
+            "exclusive,exclusive_consumer_tag,consumers,messages,messages_unacknowledged,{POLICY}"
+        );
+        let queues = objects("queues", &columns).await?;
+        let pinned = pins.into_iter().map(|pin| pin.destination);
         Ok(Listing {
-            bindings: bindings.filter(|it| !it.source.is_empty()).collect(),
-            exchanges: objects("exchanges", "internal&disable_stats=true").await?,
-            queues: objects("queues", "exclusive,consumers,messages_unacknowledged").await?,
+            pinned: pinned.filter(|name| queues.contains_key(name)).collect(),
+            obeys_pins: exchanges
+                .remove(PIN_EXCHANGE)
+                .map(|exchange| exchange.flag("pins_queues")),
+            bindings,
+            exchanges,
+            queues,
         })
     }
 }

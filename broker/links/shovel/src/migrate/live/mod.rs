@@ -8,6 +8,8 @@
 //! A stream has readers on both sides. On each side a *tap*, a queue with the stream's bindings,
 //! collects the messages for the other side's stream.
 //!
+//! A broker must not delete a queue whose consumers are on the other one: see `pins` and `spares`.
+//!
 //! Messages wait in the brokers, never in the bridge, so it can be killed at any time.
 
 mod bridge;
@@ -17,9 +19,12 @@ mod finish;
 mod forwarder;
 mod link;
 mod listing;
+mod pins;
 mod plan;
 mod polls;
 mod report;
+mod restore;
+mod spares;
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -48,6 +53,10 @@ const PAUSE: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(5)
 /// The time without clients at the source before the bridge finishes. RabbitMQ lists a new
 /// connection up to 5 s late.
 const QUIET: Duration = Duration::from_secs(6);
+/// The time until RabbitMQ's listings show a change: twice its statistics interval.
+const STATISTICS_LAG: Duration = Duration::from_secs(10);
+/// Timeout for the last rounds after SIGINT or SIGTERM.
+const LAST_ROUNDS_TIMEOUT: Duration = Duration::from_secs(10);
 
 struct Migration {
     brokers: [Rc<Broker>; 2],
@@ -119,6 +128,12 @@ pub async fn run(
         stopped = stop => stopped?,
         result = migration.run(finish) => return result,
     }
+    let last_rounds = async {
+        for bridge in migration.bridges.values_mut() {
+            bridge.prepare_stop(&mut migration.state).await;
+        }
+    };
+    let _ = timeout(LAST_ROUNDS_TIMEOUT, last_rounds).await;
     migration.stop().await;
     report::line("The bridge has stopped. Messages for the other side wait until it runs again.");
     Ok(ExitCode::from(u8::from(finish)))
@@ -139,7 +154,11 @@ impl Migration {
             }
             if !self.is_source_unused().await {
                 used_at = Instant::now();
-            } else if finish && is_complete && used_at.elapsed() >= QUIET {
+            } else if finish
+                && is_complete
+                && used_at.elapsed() >= QUIET
+                && !self.bridges.values().any(Bridge::is_last_consumer)
+            {
                 self.stop().await;
                 let vhost = self.vhost.as_deref();
                 return finish::finish(&self.brokers, vhost, &self.bridges, &mut self.state).await;
