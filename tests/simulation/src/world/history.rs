@@ -134,8 +134,23 @@ impl World {
             true => {
                 replicas == 1 && !losers.is_empty() && LOSS_REPORTS.into_iter().any(has_reached)
             }
+            // Removals alone do not empty a queue that is on every node.
+            false if asked.is_none() && !self.has_lost_logs() => false,
             false => losers.len() * 2 >= replicas && self.is_disturbed_since(since_ms),
         }
+    }
+
+    /// Whether a node has lost power or data, other than by its removal.
+    fn has_lost_logs(&self) -> bool {
+        let history = self.0.history.borrow();
+        let events = || history.iter().map(|recorded| recorded.event);
+        events().any(|event| match event {
+            Event::PowerCut(_) => true,
+            Event::DataLost(node) => events()
+                .take_while(|earlier| *earlier != event)
+                .all(|earlier| earlier != Event::RemovalStarted(node)),
+            _ => false,
+        })
     }
 
     /// When a process first ended, from `since_ms` on.

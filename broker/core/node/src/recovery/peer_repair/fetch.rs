@@ -2,6 +2,7 @@
 //!
 //! Each request has a connection of its own, so a large answer delays no other traffic.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +28,8 @@ use leveret_storage::checkpoint;
 use leveret_storage::disk::RealDisk;
 
 use crate::recovery::peer_repair::{AnswerError, Repair};
+use crate::replicas::groups::electable::LogEnd;
+use crate::replicas::groups::member_ids::generation;
 
 /// Timeout for one request. An answer may hold the largest message.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
@@ -184,6 +187,20 @@ impl Repair {
             return leveret_host::sync::receive(&answers, Duration::MAX).unwrap_or_default();
         }
         Default::default()
+    }
+
+    /// Asks the reachable holders of a group where their logs end. Blocks.
+    pub(crate) fn log_ends(self: &Arc<Self>, group: GroupId) -> BTreeMap<u64, LogEnd> {
+        let request = Fetch::Report { group }.encode();
+        let own = self.answer_fetch(&request).ok();
+        let (mut answers, _) = self.ask_members_blocking(group, request);
+        answers.extend(own.map(|own| (self.groups.id(), own.into())));
+        let current = generation(&self.base.topology(), group);
+        let ends = answers.into_iter().filter_map(|(holder, answer)| {
+            let report = Report::decode(&answer).ok()?;
+            Some((holder, report.into_log_end(current)?))
+        });
+        ends.collect()
     }
 
     /// Replaces this node's unreadable copies of the messages `seqs` of a queue with its peers'.

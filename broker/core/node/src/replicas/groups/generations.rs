@@ -8,7 +8,8 @@
 //! If a majority has lost the log, the group cannot commit anything. Each node that is not a voter
 //! according to its own log broadcasts that, and a leader with a majority broadcasts that it leads.
 //! When the nodes that have the log are no majority and the group has had no leader for
-//! `RECREATE_DELAY`, the metadata leader proposes the next generation: an empty group whose initial
+//! `RECREATE_DELAY`, the metadata leader asks for the ends of the logs. Unless they allow an
+//! election (`electable`), it proposes the next generation: an empty group whose initial
 //! members the command names. Each node that applies it stops the old member, drops its log for
 //! good and starts the new member. Split brain is impossible: the metadata log decides, and once a
 //! majority has applied the command the old generation has no majority.

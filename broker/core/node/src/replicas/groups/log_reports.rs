@@ -158,7 +158,7 @@ impl LossReports {
 }
 
 /// A leaving node that is down will not return.
-fn is_gone(node: &NodeInfo) -> bool {
+pub(super) fn is_gone(node: &NodeInfo) -> bool {
     node.state == NodeState::Leaving && !node.up
 }
 

@@ -5,6 +5,7 @@
 mod changes;
 mod choice;
 pub(crate) mod directory;
+pub(crate) mod electable;
 pub(crate) mod generations;
 mod holders;
 mod leading;

@@ -8,12 +8,14 @@ use std::time::Duration;
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{MemberId, generation_of, node_of};
+use leveret_cluster::version::V3;
 use leveret_cluster::{GroupId, RecoveredGroup, is_durable, is_placed};
 use leveret_host::Age;
-use leveret_topology::{NodeState, Topology};
+use leveret_topology::{FormGroup, NodeState, Topology};
 
 use crate::membership::placement::{LifecycleError, Replicas};
 use crate::replicas::groups::Mirrored;
+use crate::replicas::groups::electable::can_elect;
 use crate::replicas::groups::log_reports::LogReport;
 use crate::replicas::groups::member_ids::{generation, lacks_log};
 
@@ -23,7 +25,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 impl Replicas {
     /// Reports the transient groups whose log this node lacks and those that it leads. On the
     /// metadata leader, also recreates the groups that a majority has lost.
-    pub(crate) fn report_transient_logs(&self) {
+    pub(crate) fn report_transient_logs(self: &Arc<Self>) {
         if !self.groups.is_ready() {
             // The local metadata may be stale.
             return;
@@ -63,17 +65,18 @@ impl Replicas {
         }
     }
 
-    fn recreate_if_due(&self, group: GroupId) {
+    fn due_recreation(&self, group: GroupId) -> Option<FormGroup> {
         let leads = self.groups.metadata_leader().is_some();
         let mut losses = self.groups.generations().reports();
         let silence = crate::base::cluster_config::silence(self.base.config());
         let topology = self.base.topology();
-        let command = losses.recreation_due(&topology, group, leads, silence, leveret_host::now());
-        drop(losses);
-        let Some(command) = command else { return };
-        let generation = command.generation;
-        let form = crate::membership::placement::recreation(&topology, command);
-        drop(topology);
+        losses.recreation_due(&topology, group, leads, silence, leveret_host::now())
+    }
+
+    fn recreate_if_due(self: &Arc<Self>, group: GroupId) {
+        let (Some(due), Some(runtime)) = (self.due_recreation(group), self.rpc.runtime()) else {
+            return;
+        };
         let mut proposed = self.proposed.lock();
         if proposed
             .get(&group)
@@ -83,6 +86,27 @@ impl Replicas {
         }
         proposed.insert(group, leveret_host::now());
         drop(proposed);
+        let this = Arc::clone(self);
+        leveret_host::spawn_blocking_on(runtime, move || this.recreate_if_lost(due));
+    }
+
+    /// Proposes a recreation, unless the group's logs show that it can elect a leader. Blocks.
+    fn recreate_if_lost(self: &Arc<Self>, due: FormGroup) {
+        let (group, generation) = (due.group, due.generation);
+        // Nodes with an older data version cannot be asked.
+        let logs = (self.base.store().data_version() >= V3).then(|| self.repair.log_ends(group));
+        if self.due_recreation(group).as_ref() != Some(&due) {
+            return;
+        }
+        let topology = self.base.topology();
+        if logs.is_some_and(|logs| can_elect(&topology, group, &logs)) {
+            return tracing::info!(
+                group,
+                "a group of non-durable queues has no leader, but a majority may still have its log; waiting for an election"
+            );
+        }
+        let form = crate::membership::placement::recreation(&topology, due);
+        drop(topology);
         tracing::warn!(
             group,
             generation,
