@@ -242,6 +242,7 @@ def test_copy_has_caught_up_only_when_its_disk_records_that(make):
     obstacle.mkdir()
     publish(restored.start(), b"before")
     assert f"{name_of(restored)}: behind" in ctl(restored, "check_mirrors", "--timeout", "3", code=75)
+    assert f"wait until {name_of(restored)} has caught up" in ctl(others[0], "check_if_node_is_quorum_critical", code=69)
     assert RECOVERED not in restored.log()
     obstacle.rmdir()
     equal_mirrors(cluster.nodes)

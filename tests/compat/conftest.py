@@ -12,4 +12,5 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     is_long = collection_path.name in ("test_public_api.py", "test_installed.py")
     is_long |= collection_path.name == "test_rolling_upgrade.py" and not any(os.environ.get(release.variable) for release in RELEASES)
     is_long |= collection_path.name in ("test_link_upgrade.py", "test_shovel_upgrade.py") and not os.environ.get(RELEASES[1].variable)
+    is_long |= collection_path.name == "test_checks_upgrade.py" and not os.environ.get("LEVERET_TEST_BINARY_0_4_0")
     return True if is_long and not config.getoption("--long") else None

@@ -2,7 +2,7 @@
 //! the readiness check, the admin lock, and the wait for the disk. All functions block.
 
 use leveret_ctl::commands::{Property, describe};
-use leveret_ctl::protocol::{Answer, FOUNDERS_MISSING, Failure, Reply, Request, VERSION, exit};
+use leveret_ctl::protocol::{Answer, Failure, Reply, Request, VERSION, exit};
 use leveret_node::Node;
 use leveret_node::panic_scope::read_only;
 
@@ -11,6 +11,7 @@ use super::handlers::{Handled, cluster_wide, failure, handle_local};
 
 /// Runs or forwards a command. Returns the name of the node that ran it, and the result.
 pub(super) fn run(node: &Node, request: &Request) -> Result<(String, Handled), Failure> {
+    refuse_dry_run_switch(request)?;
     match forward_if_remote(node, request)? {
         Some(answered) => Ok(answered),
         None => Ok((node.name().to_owned(), run_here(node, request)?)),
@@ -21,7 +22,8 @@ pub(super) fn run(node: &Node, request: &Request) -> Result<(String, Handled), F
 /// [`Handled::stream`]. A panic in a read-only command does not abort the process.
 pub(super) fn run_here(node: &Node, request: &Request) -> Result<Handled, Failure> {
     let command = describe(&request.verb);
-    check_readiness(node, request)?;
+    refuse_dry_run_switch(request)?;
+    super::readiness::check(node, request)?;
     let admin = node.admin();
     let guard = admin.begin(&request.verb).map_err(failure)?;
     let handle = || match command.is(Property::ClusterWide) {
@@ -39,23 +41,14 @@ pub(super) fn run_here(node: &Node, request: &Request) -> Result<Handled, Failur
     Ok(handled)
 }
 
-fn check_readiness(node: &Node, request: &Request) -> Result<(), Failure> {
-    let (command, readiness) = (describe(&request.verb), node.base().readiness());
-    let is_allowed = command.is(Property::WhileStarting)
-        || command.is(Property::WhileWaitingForPeers) && node.admin().peers().own_id().is_some();
-    let Some(why) = readiness.not_ready_reason().filter(|_| !is_allowed) else {
-        return Ok(());
-    };
-    let text = format!("node {} does not serve yet: {why}", node.name());
-    Err(match command.name() {
-        // The client repeats this command only after a temporary failure.
-        "await_online_nodes" => Failure::new(exit::TEMPORARY, text),
-        "wait" if readiness.awaits_initial_members() => {
-            let value = serde_json::json!({ FOUNDERS_MISSING: why });
-            Failure::new(exit::UNAVAILABLE, text).with_value(value)
-        }
-        _ => Failure::new(exit::UNAVAILABLE, text),
-    })
+/// Refuses the switch itself, which the client never sends: a handler or an older peer would
+/// ignore it, and run the command.
+fn refuse_dry_run_switch(request: &Request) -> Result<(), Failure> {
+    let text = "nothing was done: send a dry run as the command 'dry_run'";
+    match request.flag("dry-run") {
+        true => Err(Failure::new(exit::USAGE, text)),
+        false => Ok(()),
+    }
 }
 
 pub(super) fn check_version(request: &Request) -> Result<(), Failure> {

@@ -8,6 +8,7 @@ mod dispatch;
 mod forward;
 mod handlers;
 pub(crate) mod peers;
+mod readiness;
 mod remote;
 mod socket;
 

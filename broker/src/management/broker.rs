@@ -14,6 +14,7 @@ use leveret_management::{
     TraceQuestion, VhostReport, Window,
 };
 use leveret_node::Node;
+use leveret_node::admin::StopRisk;
 use leveret_node::messages::Caller;
 use leveret_protocol::ReplyCode;
 use leveret_stats::{
@@ -479,6 +480,13 @@ impl Broker for NodeBroker {
 
     fn long_slices(&self) -> Vec<(&'static str, u64)> {
         leveret_replication::slices::long_slices()
+    }
+
+    fn stop_obstacle(&self) -> Option<(String, Option<std::collections::BTreeSet<u32>>)> {
+        match self.node.admin().overview().stop_risk() {
+            StopRisk::LosesQuorum { reason, groups } => Some((reason, groups)),
+            StopRisk::OnlyNode | StopRisk::Safe => None,
+        }
     }
 
     fn reached_limit(&self) -> Option<&'static str> {

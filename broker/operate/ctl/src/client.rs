@@ -17,7 +17,7 @@ use crate::timeouts::{await_startup, poll_until_ready, timeout};
 use crate::tools::Tool;
 use crate::transport::{Target, URI_VARIABLE, has_explicit_target, send};
 use crate::usage::{CommandLine, check, general_help, help, tip, unknown, usage_error, verb_help};
-use crate::{eval, offline, suggest, validate};
+use crate::{dry_run, eval, offline, suggest, validate};
 
 /// The environment variable that names the target node.
 const NODE_VARIABLE: &str = "RABBITMQ_NODENAME";
@@ -154,8 +154,9 @@ fn execute(
         };
         return show(&request, Ok(reply), invocation, format, console);
     }
+    dry_run::rewrite(&mut request);
     let target = Target::of(tool, invocation)?;
-    if matches!(target, Target::Http(_)) && describe(verb.name).is(Property::SocketOnly) {
+    if matches!(target, Target::Http(_)) && describe(&request.verb).is(Property::SocketOnly) {
         let text = format!("'{}' must be run on the node's host", verb.name);
         return Err(Failure::new(exit::UNAVAILABLE, text));
     }
@@ -169,7 +170,8 @@ fn execute(
         request.options.insert("dist-port".into(), port.into());
     }
     let limit = timeout(invocation, verb);
-    let reply = match verb.name {
+    let reply = match request.verb.as_str() {
+        dry_run::COMMAND => dry_run::run(&target, &request, limit),
         "await_startup" => return await_startup(&target, &request, limit),
         "wait" => return crate::wait::run(&target, &request, limit, console),
         "report" => return crate::report::run(&target, &request, console),

@@ -28,6 +28,7 @@ pub mod commands;
 pub mod completion;
 mod console;
 mod doctor;
+mod dry_run;
 pub mod enabled_plugins;
 pub mod environment;
 mod eval;

@@ -353,6 +353,12 @@ pub trait Broker: Send + Sync + 'static {
     fn long_slices(&self) -> Vec<(&'static str, u64)> {
         Vec::new()
     }
+    /// Why this node cannot stop, and the groups that need it, where `None` stands for all. It may
+    /// wait for the peers.
+    fn stop_obstacle(&self) -> Option<(String, Option<std::collections::BTreeSet<u32>>)> {
+        let node = self.node();
+        crate::checks::is_critical(&node).then(|| (node.critical.unwrap_or_default(), None))
+    }
     /// The limit at which this node refuses new clients now, in words that need no login.
     fn reached_limit(&self) -> Option<&'static str> {
         None

@@ -83,6 +83,7 @@ pub(super) fn handler(name: &str) -> Option<Handler> {
         "reset" => |node, _| cluster::reset(node, true),
         "force_reset" => |node, _| cluster::reset(node, false),
         "force_standalone_boot" => |node, _| cluster::force_standalone(node),
+        "dry_run" => dry_run::run,
         "drain" => serving::drain,
         "revive" | "start_app" => |node, _| done(node.admin().revive()),
         "stop_app" => |node, _| done(node.admin().stop_serving()),
@@ -97,7 +98,7 @@ pub(super) fn handler(name: &str) -> Option<Handler> {
         "reached_target_cluster_size" => |node, _| cluster::reached_target_size(node),
         "await_online_nodes" => cluster::await_online_nodes,
         "await_online_quorum_plus_one" | "await_online_synchronized_mirror" => {
-            |node, _| checks::await_quorum_plus_one(node)
+            checks::await_quorum_plus_one
         }
         "check_if_node_is_quorum_critical" | "check_if_node_is_mirror_sync_critical" => {
             |node, _| checks::critical(node)
@@ -166,7 +167,8 @@ pub(super) fn handler(name: &str) -> Option<Handler> {
         "set_log_level" => |_, request| node::set_log_level(request),
         "restart_vhost" => node::restart_vhost,
         "rotate_logs" | "force_gc" => |_, _| Ok(Output::Done.into()),
-        "sync_queue" | "cancel_sync_queue" | "reclaim_quorum_memory" => replicas::sync,
+        "sync_queue" => replicas::sync,
+        "cancel_sync_queue" | "reclaim_quorum_memory" => replicas::expect_queue,
         "quorum_status" => replicas::status,
         "stream_status" => replicas::stream_status,
         verb if leveret_backup::VERBS.contains(&verb) => {

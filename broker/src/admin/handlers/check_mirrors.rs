@@ -1,12 +1,16 @@
 //! `check_mirrors`: compares the digests of all replicas of the queues and the metadata.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
+use leveret_node::admin::internal::{MirrorReport, check_mirrors};
 use leveret_node::admin::{GroupCheck, Peers, ReplicaCheck, Verdict};
 use serde_json::{Value, json};
 
+use super::checks::queues_of;
 use super::cluster::kind_of;
 use super::{Result, reply_timeout};
 
@@ -22,16 +26,17 @@ pub fn check(node: &Node, request: &Request) -> Result {
     let timeout = reply_timeout(request)
         .unwrap_or(CATCH_UP_TIMEOUT)
         .min(CATCH_UP_TIMEOUT_MAX);
-    let Some(groups) = node.admin().compare_replicas(timeout) else {
+    let Some(report) = check_mirrors(node.admin(), timeout) else {
         let message = "Target node seems to be the only one in a single node cluster, the check does not apply";
         let value = json!({"result": "ok", "message": message, "groups": []});
         let text = format!("{message}\n");
         return Ok(Output::Report { text, value }.into());
     };
-    answer(node.admin().peers(), &groups)
+    answer(node, &report)
 }
 
-fn answer(peers: &Peers, groups: &[GroupCheck]) -> Result {
+fn answer(node: &Node, report: &MirrorReport) -> Result {
+    let (peers, groups) = (node.admin().peers(), &report.groups);
     let of = |verdict: Verdict| groups.iter().filter(move |g| g.verdict() == verdict);
     let value = |result: &str| {
         let groups: Vec<Value> = groups.iter().map(|g| value_of(peers, g)).collect();
@@ -41,19 +46,46 @@ fn answer(peers: &Peers, groups: &[GroupCheck]) -> Result {
         let lines: Vec<String> = of(verdict).map(|g| line_of(peers, g)).collect();
         lines.join("\n")
     };
-    if of(Verdict::Different).next().is_some() {
+    let failed = |code, result, text: String, groups: &BTreeSet<GroupId>| {
+        // Every queue depends on the metadata.
+        let groups = Some(groups).filter(|groups| !groups.contains(&METADATA_GROUP));
+        let (names, queues) = queues_of(node, groups);
+        let mut value = value(result);
+        value["queues"] = json!(queues);
+        value["incomplete_groups"] = json!(report.incomplete);
+        let heading = if names.is_empty() {
+            ""
+        } else {
+            "\nAffected queues:"
+        };
+        Err(Failure::new(code, text + heading + &names).with_value(value))
+    };
+    let ids = |verdict| BTreeSet::from_iter(of(verdict).map(|check| check.group));
+    let (different, unknown) = (ids(Verdict::Different), ids(Verdict::Unknown));
+    if !different.is_empty() {
         let text = format!("Mirrors differ:\n{}", lines(Verdict::Different));
-        return Err(Failure::new(exit::UNAVAILABLE, text).with_value(value("error")));
+        return failed(exit::UNAVAILABLE, "error", text, &different);
     }
-    if of(Verdict::Unknown).next().is_some() {
+    if !unknown.is_empty() {
         let text = format!(
             "Not all mirrors could be compared:\n{}",
             lines(Verdict::Unknown)
         );
-        return Err(Failure::new(exit::TEMPORARY, text).with_value(value("unknown")));
+        return failed(exit::TEMPORARY, "unknown", text, &unknown);
     }
-    let text = format!("All mirrors are equal\n\n{}\n", lines(Verdict::Equal));
-    let value = value("ok");
+    if !report.incomplete.is_empty() {
+        let text = format!(
+            "Replicas are missing or behind in the groups {:?}. Stop no node, and run the check \
+             again. A node must be running, not drained and without an alarm to receive a replica",
+            Vec::from_iter(&report.incomplete)
+        );
+        return failed(exit::TEMPORARY, "unknown", text, &report.incomplete);
+    }
+    let mut text = format!("All mirrors are equal\n\n{}\n", lines(Verdict::Equal));
+    let needed = report.needed_nodes.iter();
+    text.extend(needed.map(|(name, reason)| format!("Do not stop {name}: {reason}\n")));
+    let mut value = value("ok");
+    value["unsafe_to_stop"] = json!(report.needed_nodes);
     Ok(Output::Report { text, value }.into())
 }
 

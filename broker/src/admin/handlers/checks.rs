@@ -1,16 +1,19 @@
 //! Health checks in RabbitMQ's wording. A failed check has a non-zero exit code and a JSON object
 //! with the reason.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
 use std::time::Duration;
 
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_management::{ListenerReport, checks, plain_time};
-use leveret_node::Node;
 use leveret_node::admin::StopRisk;
+use leveret_node::admin::internal::{await_stop_risk, name_queues};
+use leveret_node::{GroupId, Node};
+use leveret_topology::QueueInfo;
 use serde_json::{Value, json};
 
-use super::{Result, arg, node as this_node};
+use super::{Result, arg, node as this_node, reply_timeout};
 
 /// Timeout for connecting to one of the node's own listeners.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -49,42 +52,47 @@ pub fn critical(node: &Node) -> Result {
         )),
         StopRisk::LosesQuorum { reason, groups } => {
             let message = format!("Node {name} reported local queues with minimum online quorum");
-            let queues: Vec<Value> = {
-                let topology = node.topology();
-                let one = |queue: &std::sync::Arc<leveret_topology::QueueInfo>| {
-                    json!({
-                        "name": queue.name,
-                        "virtual_host": queue.vhost,
-                        "type": queue.kind.as_str(),
-                        "readable_name": format!("queue '{}' in vhost '{}'", queue.name, queue.vhost),
-                    })
-                };
-                let queues = topology.queues();
-                let at_risk =
-                    queues.filter(|q| groups.as_ref().is_none_or(|g| g.contains(&q.group)));
-                at_risk.take(LISTED_QUEUES_MAX).map(one).collect()
-            };
+            let (names, queues) = queues_of(node, groups.as_ref());
             let value =
                 json!({"result": "error", "queues": queues, "message": message, "reason": reason});
             let which = if groups.is_some() { "some" } else { "all" };
             Err(failed(
-                format!("{which} queues would lose quorum if node {name} is stopped: {reason}"),
+                format!(
+                    "{which} queues would lose quorum if node {name} is stopped: {reason}{names}"
+                ),
                 value,
             ))
         }
     }
 }
 
-/// Maximum queues listed by a failed quorum check.
+/// Maximum queues in the JSON of a failed check.
 const LISTED_QUEUES_MAX: usize = 100;
+
+/// The queues of `groups`, or of all groups, as lines to append to a text and as JSON.
+pub(super) fn queues_of(node: &Node, groups: Option<&BTreeSet<GroupId>>) -> (String, Vec<Value>) {
+    let is_selected = |queue: &QueueInfo| groups.is_none_or(|ids| ids.contains(&queue.group));
+    let topology = node.topology();
+    let queues = topology.queues().filter(|queue| is_selected(queue));
+    let objects = queues
+        .take(LISTED_QUEUES_MAX)
+        .map(|queue| checks::queue_at_risk(queue));
+    (name_queues(&topology, is_selected), objects.collect())
+}
 
 /// `await_online_quorum_plus_one`: succeeds if the node can stop without costing a quorum. The
 /// client polls.
-pub fn await_quorum_plus_one(node: &Node) -> Result {
-    match node.admin().overview().stop_risk() {
+pub fn await_quorum_plus_one(node: &Node, request: &Request) -> Result {
+    /// Longer than the slowest supported fsync, and shorter than the client's timeout of a poll.
+    const WAIT_MAX: Duration = Duration::from_secs(6);
+    let timeout = reply_timeout(request).map_or(WAIT_MAX, |timeout| timeout.min(WAIT_MAX));
+    match await_stop_risk(node.admin(), timeout) {
         StopRisk::OnlyNode => not_applicable(format!("{ONLY_NODE}, the command does not apply\n")),
         StopRisk::Safe => Ok(Output::Done.into()),
-        StopRisk::LosesQuorum { reason, .. } => Err(Failure::new(exit::TEMPORARY, reason)),
+        StopRisk::LosesQuorum { reason, groups } => {
+            let (names, _) = queues_of(node, groups.as_ref());
+            Err(Failure::new(exit::TEMPORARY, reason + &names))
+        }
     }
 }
 

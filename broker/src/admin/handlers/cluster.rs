@@ -19,12 +19,7 @@ fn refused(reason: impl AsRef<str>) -> Failure {
 
 /// `forget_cluster_node NODE`.
 pub fn forget(node: &Node, request: &Request) -> Result {
-    let name = arg(request, 0)?;
-    if request.flag("offline") {
-        return Err(refused(
-            "a stopped node cannot remove another one: a majority of the cluster has to agree. Run this on a member that runs, without --offline",
-        ));
-    }
+    let name = to_forget(request)?;
     let mut lines = Vec::new();
     match node.admin().forget(name, &mut lines) {
         Ok(()) if lines.is_empty() => Ok(Output::Done.into()),
@@ -33,6 +28,17 @@ pub fn forget(node: &Node, request: &Request) -> Result {
             [lines, vec![reason.to_string()]].concat().join("\n"),
         )),
     }
+}
+
+/// The node that `forget_cluster_node` names.
+pub(super) fn to_forget(request: &Request) -> Result<&str> {
+    let name = arg(request, 0)?;
+    if request.flag("offline") {
+        return Err(refused(
+            "a stopped node cannot remove another one: a majority of the cluster has to agree. Run this on a member that runs, without --offline",
+        ));
+    }
+    Ok(name)
 }
 
 /// `join_cluster NODE`: restarts the process as a member of that node's cluster.

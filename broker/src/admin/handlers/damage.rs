@@ -18,7 +18,19 @@ pub fn check(node: &Node) -> Result {
     let reports = node.scrubber().damage_reports();
     let problems = Vec::from_iter(reports.iter().flat_map(DamageReport::problems));
     if problems.is_empty() {
-        return checks::passed("No node reports lost or unreadable data".to_owned());
+        let nodes = node.admin().overview().nodes().into_iter();
+        let mut unchecked = Vec::from_iter(nodes.map(|status| status.name));
+        unchecked.retain(|name| reports.iter().all(|report| report.node != *name));
+        let mut text = "No node reports lost or unreadable data\n".to_owned();
+        let mut value = json!({"result": "ok"});
+        if !unchecked.is_empty() {
+            text += &format!(
+                "Not checked, for lack of an answer: {}\n",
+                unchecked.join(", ")
+            );
+            value["unchecked_nodes"] = json!(unchecked);
+        }
+        return Ok(Output::Report { text, value }.into());
     }
     let value = json!({"result": "error", "nodes": reports});
     Err(checks::failed(problems.join("\n"), value))

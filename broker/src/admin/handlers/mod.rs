@@ -17,6 +17,7 @@ mod definitions;
 mod diagnostics;
 mod dist_port;
 mod doctor;
+mod dry_run;
 mod environment;
 mod events;
 mod federation;

@@ -1,9 +1,11 @@
 //! Deleting and purging queues, and listing their deduplication keys.
 
+use std::sync::Arc;
+
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
 use leveret_node::admin::AdminError;
-use leveret_topology::QueueType;
+use leveret_topology::{QueueInfo, QueueType};
 use serde_json::json;
 
 use super::{Result, arg, expect_vhost, failure, rows};
@@ -21,11 +23,17 @@ pub fn deduplication(node: &Node, request: &Request) -> Result {
     rows(&COLUMNS, sets.map(row).collect())
 }
 
-pub fn delete(node: &Node, request: &Request) -> Result {
+/// The queue that `delete_queue` names.
+pub(super) fn to_delete(node: &Node, request: &Request) -> Result<Arc<QueueInfo>> {
     let (vhost, name) = (request.vhost(), arg(request, 0)?);
     let Some(queue) = node.topology().queue(vhost, name).cloned() else {
         return Err(Failure::new(exit::USAGE, "Queue not found"));
     };
+    Ok(queue)
+}
+
+pub fn delete(node: &Node, request: &Request) -> Result {
+    let queue = to_delete(node, request)?;
     let (if_empty, if_unused) = (request.flag("if-empty"), request.flag("if-unused"));
     let deleted = node.admin().delete_queue(&queue, if_empty, if_unused);
     let messages = deleted.map_err(failure)?;
@@ -34,7 +42,8 @@ pub fn delete(node: &Node, request: &Request) -> Result {
     Ok(Output::Message(text).into())
 }
 
-pub fn purge(node: &Node, request: &Request) -> Result {
+/// The queue that `purge_queue` names.
+pub(super) fn to_purge(node: &Node, request: &Request) -> Result<Arc<QueueInfo>> {
     let (vhost, name) = (request.vhost(), arg(request, 0)?);
     let Some(queue) = node.topology().queue(vhost, name).cloned() else {
         return Err(Failure::new(exit::UNAVAILABLE, "not_found"));
@@ -42,6 +51,11 @@ pub fn purge(node: &Node, request: &Request) -> Result {
     if queue.kind == QueueType::Stream {
         return Err(Failure::new(exit::UNAVAILABLE, "not_supported"));
     }
+    Ok(queue)
+}
+
+pub fn purge(node: &Node, request: &Request) -> Result {
+    let queue = to_purge(node, request)?;
     match node.queues().purge_and_wait(&queue) {
         Some(messages) => {
             leveret_audit::note(&format!("messages={messages}"));

@@ -8,11 +8,12 @@ use leveret_ctl::format::{Format, Style, render};
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
 use leveret_node::admin::ReplicaRole;
+use leveret_node::admin::internal::synchronise;
 use leveret_node::placement::{GrowSelection, ReplicaError};
 use leveret_topology::{Pattern, QueueInfo, QueueType};
 use serde_json::{Value, json};
 
-use super::{Result, arg, failure, rows};
+use super::{Result, arg, failure, reply_timeout, rows};
 
 fn refused(reason: impl AsRef<str>) -> Failure {
     Failure::new(exit::UNAVAILABLE, reason)
@@ -25,9 +26,24 @@ fn queue_of(node: &Node, request: &Request) -> Result<Arc<QueueInfo>> {
     queue.cloned().ok_or_else(|| refused("not_found"))
 }
 
-/// `sync_queue`, `cancel_sync_queue` and `reclaim_quorum_memory` only check that the queue exists.
-/// Replicas always hold the confirmed messages, and the journal reclaims space automatically.
+/// `sync_queue`: replicas synchronise by themselves, and the command waits for that.
 pub fn sync(node: &Node, request: &Request) -> Result {
+    let queue = queue_of(node, request)?;
+    let timeout = reply_timeout(request).unwrap_or_else(|| move_timeout(request));
+    if synchronise(node.admin(), queue.group, timeout) {
+        return Ok(Output::Done.into());
+    }
+    let text = format!(
+        "{} lacks a majority, or has replicas that are missing or behind. Synchronisation \
+         continues in the background",
+        queue.resource()
+    );
+    Err(Failure::new(exit::TEMPORARY, text))
+}
+
+/// `cancel_sync_queue` and `reclaim_quorum_memory` only check that the queue exists. Replicas
+/// always synchronise, and the journal reclaims space automatically.
+pub fn expect_queue(node: &Node, request: &Request) -> Result {
     queue_of(node, request)?;
     Ok(Output::Done.into())
 }

@@ -1,13 +1,13 @@
 //! `drain`, and the commands that query the serving state.
 
+use std::collections::BTreeSet;
+
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
+use leveret_node::admin::internal::{DryRun, name_queues};
 use leveret_node::{Node, Presence};
 use serde_json::json;
 
 use super::{Result, failure, node as this_node, reply_timeout};
-
-/// Maximum queues that `drain` names.
-const LISTED_QUEUES_MAX: usize = 20;
 
 /// `drain`: on success the node is safe to stop. Names the queues that need it nevertheless.
 pub fn drain(node: &Node, request: &Request) -> Result {
@@ -19,33 +19,38 @@ pub fn drain(node: &Node, request: &Request) -> Result {
     let text = match own_id.map(|id| unreplicated_queues(node, id)) {
         Some(queues) if !queues.is_empty() => format!(
             "it serves no clients, and is safe to stop, but these queues have their only replica \
-             on it and are unavailable while it is stopped:\n{}",
-            queues.join("\n")
+             on it and are unavailable while it is stopped:{queues}"
         ),
         Some(_) => "it serves no clients and leads nothing, and is safe to stop".to_owned(),
-        None => "it serves no clients, and is safe to stop".to_owned(),
+        None => match queues_in_memory(node).as_str() {
+            "" => "it serves no clients, and is safe to stop".to_owned(),
+            queues => format!(
+                "it serves no clients, but a stop loses the messages that these queues have only \
+                 in memory:{queues}"
+            ),
+        },
     };
     let text = format!("Node {} is drained: {text}", node.name());
     Ok(Output::Message(text).into())
 }
 
-/// The lines that list the queues whose only voting replica is on the node `id`.
-fn unreplicated_queues(node: &Node, id: u64) -> Vec<String> {
+/// Lists the queues of a standalone node that a stop would take messages from.
+fn queues_in_memory(node: &Node) -> String {
+    let losses = DryRun(node.admin()).stop();
+    let ids = BTreeSet::from_iter(losses.iter().map(|loss| loss.queue.id.0));
+    name_queues(&node.topology(), |queue| ids.contains(&queue.id.0))
+}
+
+/// Lists the queues whose only replica is on the node `id`, or is moving to or from it.
+fn unreplicated_queues(node: &Node, id: u64) -> String {
     let topology = node.topology();
-    // An exclusive queue is deleted with its connection, which the drain has closed.
-    let mut queues = topology.queues().filter(|queue| {
+    name_queues(&topology, |queue| {
         let placed = topology.placed_group(queue.group);
-        queue.exclusive_owner.is_none() && placed.is_some_and(|it| it.voters().eq([id]))
-    });
-    let listed = queues.by_ref().take(LISTED_QUEUES_MAX).map(|queue| {
-        let (name, vhost) = (queue.name.escape_debug(), queue.vhost.escape_debug());
-        format!("queue '{name}' in vhost '{vhost}'")
-    });
-    let mut lines: Vec<String> = listed.collect();
-    lines.sort();
-    let more = queues.count();
-    lines.extend((more > 0).then(|| format!("and {more} more")));
-    lines
+        let held = placed.filter(|placed| placed.replica(id).is_some());
+        // An exclusive queue is deleted with its connection, which the drain has closed.
+        queue.exclusive_owner.is_none_or(|owner| owner.node() != id)
+            && held.is_some_and(|placed| placed.replicas_wanted() == 1 || placed.voters().eq([id]))
+    })
 }
 
 /// Whether the node has started, reaches a majority and is not stopped. Under `pause_minority`

@@ -1,11 +1,13 @@
 //! The procedures that change which cluster a node belongs to.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Admin, AdminError};
 use crate::Presence;
 use crate::base::data_dir::{DataDirError, is_member_dir, reset};
 use crate::membership::formation::Prepared;
+use crate::membership::members::Membership;
 
 /// Timeout for removing a node from all groups. The client's timeout is longer.
 const FORGET_TIMEOUT: Duration = Duration::from_secs(120);
@@ -39,12 +41,17 @@ impl Admin {
     /// # Errors
     /// The node is unknown, or the cluster cannot remove it in time.
     pub fn forget(&self, name: &str, losses: &mut Vec<String>) -> Result<(), AdminError> {
-        let Some(membership) = (self.membership)() else {
+        let membership = self.member_part()?;
+        Ok(membership.forget_reporting(name, FORGET_TIMEOUT, losses)?)
+    }
+
+    /// The part that changes the members, or the reason why this node has none.
+    pub(super) fn member_part(&self) -> Result<Arc<Membership>, AdminError> {
+        (self.membership)().ok_or_else(|| {
             let waiting = self.base.readiness().not_ready_reason();
             let waiting = waiting.filter(|_| !self.mode.is_standalone());
-            return Err(waiting.map_or(AdminError::Standalone, AdminError::Starting));
-        };
-        Ok(membership.forget_reporting(name, FORGET_TIMEOUT, losses)?)
+            waiting.map_or(AdminError::Standalone, AdminError::Starting)
+        })
     }
 
     /// Requests a restart as a cluster of one.

@@ -1,8 +1,9 @@
 //! This node's view of the cluster. A standalone node is a cluster of one that always has a
-//! majority. A node that waits for its cluster reports only itself. No method sends a request.
+//! majority. A node that waits for its cluster reports only itself. Only `stop_risk` sends a request.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -14,6 +15,7 @@ use sha2::{Digest, Sha256};
 
 use crate::clients::outbox::ConsumerReport;
 use crate::replicas::degraded_nodes;
+use crate::replicas::group_majorities::risk::{CHECK_TIMEOUT, Protect, Risk};
 use crate::replicas::mode::Mode;
 use crate::{Base, Presence, Queues};
 
@@ -38,7 +40,7 @@ pub struct NodeStatus {
 /// The consequence of stopping this node now.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StopRisk {
-    /// No other node votes, so the question does not apply.
+    /// No other node votes or is joining, so the question does not apply.
     OnlyNode,
     /// Every group keeps a majority.
     Safe,
@@ -140,17 +142,19 @@ impl Overview {
             .quorum_risk()
     }
 
-    /// Like [`Self::quorum_risk`], but first waits for reports of lagging members. Blocks.
+    /// Like [`Self::quorum_risk`], but the peers must show that their replicas are current. Blocks.
     pub fn stop_risk(&self) -> StopRisk {
-        let Some(cluster) = self.mode.member().filter(|it| it.groups.voters().len() > 1) else {
+        self.stop_risk_within(CHECK_TIMEOUT)
+    }
+
+    pub(super) fn stop_risk_within(&self, timeout: Duration) -> StopRisk {
+        let majorities = self.mode.member().map(|cluster| &cluster.majorities);
+        let Some(majorities) = majorities.filter(|majorities| !majorities.is_only_node()) else {
             return StopRisk::OnlyNode;
         };
-        match cluster.majorities.settled_quorum_risk() {
+        match majorities.stop_risk(Protect::AllQueues, timeout) {
             None => StopRisk::Safe,
-            Some(reason) => StopRisk::LosesQuorum {
-                reason,
-                groups: cluster.majorities.critical_groups(),
-            },
+            Some(Risk { reason, groups }) => StopRisk::LosesQuorum { reason, groups },
         }
     }
 

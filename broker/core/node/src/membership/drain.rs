@@ -14,11 +14,11 @@ use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::node_of;
 use leveret_host::Age;
 use leveret_protocol::ReplyCode;
-use leveret_topology::{Command, NodeInfo, OtherVoters, Refusal, SetMaintenance};
+use leveret_topology::{Command, OtherVoters, Refusal, SetMaintenance};
 
 use crate::replicas::failure_detector::FailureDetector;
 use crate::replicas::group_majorities::Majorities;
-use crate::replicas::group_majorities::risk::{LAG_REPORT_DELAY, RiskRules};
+use crate::replicas::group_majorities::risk::{Protect, Risk, name_queues};
 use crate::replicas::groups::{Groups, Holders};
 use crate::replicas::leadership::Leadership;
 use crate::{Base, MetadataLog};
@@ -92,33 +92,12 @@ impl Drainer {
     /// # Errors
     /// Returns the reason why the node must not be stopped now.
     pub fn drain(&self, timeout: Duration) -> Result<(), DrainError> {
-        // A one-node cluster has no majority to preserve and no peer to take over.
-        let is_only = self.groups.voters().len() == 1;
-        let begun = leveret_host::now();
-        let report_wait = LAG_REPORT_DELAY.min(timeout / 4);
-        // A queue with one replica has accepted that it waits while its node is stopped.
-        let rules = |exclude_lagging| RiskRules {
-            exclude_lagging,
-            include_unreplicated: false,
-        };
-        while !is_only
-            && let Some(reason) = self.majorities.quorum_risk_within(report_wait, rules(true))
-        {
-            // Wait for a returning node to catch up, but leave half of the timeout for the drain
-            // itself.
-            if self.majorities.assess_quorum_risk(rules(false)).is_some()
-                || begun.age() >= timeout / 2
-            {
-                return Err(DrainError::NoMajority(reason));
-            }
-            leveret_host::thread::sleep(POLL_INTERVAL);
+        let (is_only, begun) = (self.majorities.is_only_node(), leveret_host::now());
+        // Leave half of the timeout for the drain itself.
+        if let Some(reason) = self.obstacle(timeout / 2) {
+            return Err(DrainError::NoMajority(reason));
         }
         let (voters, up) = (self.groups.voters(), self.detector.up_nodes());
-        // The metadata group repeats this check, but knows only which nodes are marked down.
-        let is_up = |info: &NodeInfo| up.contains(&info.id);
-        self.base
-            .topology()
-            .check_drained_groups(self.groups.id(), is_up)?;
         let reachable = voters.intersection(&up).copied();
         // The metadata group discounts voters that are drained, because they will be stopped too.
         let beside = OtherVoters {
@@ -126,7 +105,29 @@ impl Drainer {
             of: voters.len() as u64,
         };
         self.set_maintenance(true, Some(beside))?;
-        self.wait_until_drained(timeout.saturating_sub(begun.age()), is_only)
+        self.wait_until_drained(timeout.saturating_sub(begun.age()), is_only)?;
+        // Another node may have failed meanwhile.
+        match self.obstacle(timeout.saturating_sub(begun.age())) {
+            Some(reason) => Err(DrainError::NoMajority(format!(
+                "the node is drained, but must keep running: {reason}"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// The reason why this node cannot stop, with the queues that need it. Waits up to `timeout`
+    /// for peers that are catching up.
+    fn obstacle(&self, timeout: Duration) -> Option<String> {
+        if self.majorities.is_only_node() {
+            return None;
+        }
+        let Risk { reason, groups } = self
+            .majorities
+            .stop_risk(Protect::ReplicatedQueues, timeout)?;
+        let queues = name_queues(&self.base.topology(), |queue| {
+            groups.as_ref().is_none_or(|ids| ids.contains(&queue.group))
+        });
+        Some(reason + &queues)
     }
 
     /// Like [`Self::drain`], for a process that keeps running and voting. It does not require a

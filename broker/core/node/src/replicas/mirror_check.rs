@@ -12,7 +12,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use leveret_cluster::raft::types::{Payload, node_of};
-use leveret_cluster::version::V3;
 use leveret_cluster::{GroupId, METADATA_GROUP, is_placed};
 use leveret_replication::digests::{CheckId, RecentDigests, ReplicaDigest};
 use leveret_replication::session::Leader;
@@ -22,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Base;
 use crate::replicas::failure_detector::FailureDetector;
-use crate::replicas::group_majorities::Majorities;
+use crate::replicas::group_majorities::{Majorities, survey};
 use crate::replicas::groups::Groups;
 use crate::replicas::rpc::{PeerRpc, RequestKind};
 
@@ -187,14 +186,6 @@ impl MirrorCheck {
         Some(leader)
     }
 
-    /// Whether this node has lost data, and has yet to record that it has caught up. Until then,
-    /// it needs all other nodes after a restart. Older data versions have no such record.
-    fn is_catching_up(&self) -> bool {
-        let raft = self.groups.metadata_raft();
-        raft.is_some_and(|raft| raft.would_restart_recovering())
-            && self.base.store().data_version() >= V3
-    }
-
     /// Whether some base group may not count this node's vote yet, although it has all the data.
     fn is_joining(&self) -> bool {
         let topology = self.base.topology();
@@ -230,7 +221,7 @@ impl MirrorCheck {
             }
             let all = groups.iter().all(|g| answer.contains_key(g));
             // An operator takes a passed check as permission to stop the next node.
-            let is_catching_up = self.is_catching_up() || self.is_joining();
+            let is_catching_up = self.majorities.is_recovering() || self.is_joining();
             if (all && !is_catching_up) || leveret_host::now() >= until {
                 if is_catching_up {
                     // The first is the metadata group, unless that passed in an earlier round.
@@ -244,6 +235,9 @@ impl MirrorCheck {
 
     /// Handles a peer's check request. Returns `None` if it is malformed.
     pub(crate) fn handle_check_request(&self, body: &[u8]) -> Option<Vec<u8>> {
+        if body == survey::REQUEST {
+            return self.majorities.answer_survey();
+        }
         let request = serde_json::from_slice(body).ok()?;
         serde_json::to_vec(&self.run_check(&request)).ok()
     }
@@ -268,9 +262,7 @@ impl MirrorCheck {
     /// on a thread that serves connections.
     pub fn compare(&self, timeout: Duration) -> Vec<GroupCheck> {
         let until = leveret_host::now() + timeout;
-        let queues = self.groups.base_groups().iter().map(|m| m.group.id());
-        let mut open: Vec<GroupId> = std::iter::once(METADATA_GROUP).chain(queues).collect();
-        open.extend(self.base.topology().placed_groups().map(|(id, _)| id));
+        let mut open = self.majorities.group_ids();
         let mut known: BTreeMap<GroupId, GroupCheck> = BTreeMap::new();
         let mut round_timeout = FIRST_ROUND_TIMEOUT;
         loop {

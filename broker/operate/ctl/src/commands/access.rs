@@ -4,6 +4,7 @@ use super::Property::*;
 use super::description::{ANY, Command, command};
 use crate::args::{Switch, flag, text};
 use crate::columns;
+use crate::dry_run::DRY_RUN;
 use crate::tools::Tool::{Ctl, Diagnostics};
 
 const VHOST_SWITCHES: &[Switch] = &[
@@ -199,7 +200,8 @@ pub(super) const VHOSTS: &[Command] = &[
         .examples(&["nova --description 'Compute service'"]),
     command("delete_vhost")
         .about("Deletes a virtual host")
-        .usage("<vhost>")
+        .usage("<vhost> [--dry-run]")
+        .switches(&[DRY_RUN])
         .args(1, 1)
         .banner("Deleting vhost \"{0}\" ...")
         .examples(&["nova"]),

@@ -4,6 +4,7 @@ use super::Property::*;
 use super::description::{ANY, Command, command};
 use super::other::REPLICA_SWITCHES;
 use crate::args::{flag, integer};
+use crate::dry_run::DRY_RUN;
 use crate::tools::Tool::{Ctl, Diagnostics, Queues, Upgrade};
 use crate::{columns, validate};
 
@@ -24,16 +25,16 @@ pub(super) const NODE: &[Command] = &[
         .examples(&["/run/leveret.pid --timeout 60"]),
     command("stop")
         .about("Stops the node, and waits until it is down")
-        .usage("[--idempotent] [<pidfile>]")
+        .usage("[--idempotent] [--dry-run] [<pidfile>]")
         .args(0, 1)
-        .switches(&[flag("idempotent")])
+        .switches(&[flag("idempotent"), DRY_RUN])
         .properties(&[SocketOnly, WhileStarting])
         .banner("Stopping and halting node {node} ...")
         .examples(&["--idempotent"]),
     command("shutdown")
         .about("Stops the node, and waits until it is down")
-        .usage("[--wait] [--timeout <timeout>]")
-        .switches(&[flag("wait"), flag("no-wait")])
+        .usage("[--wait] [--dry-run] [--timeout <timeout>]")
+        .switches(&[flag("wait"), flag("no-wait"), DRY_RUN])
         .properties(&[SocketOnly, WhileStarting])
         .banner("Shutting down node {node} ..."),
     command("stop_app")
@@ -46,10 +47,14 @@ pub(super) const NODE: &[Command] = &[
         .banner("Starting node {node} ..."),
     command("reset")
         .about("Removes a stopped node from its cluster, erases its data and restarts it")
+        .usage("[--dry-run]")
+        .switches(&[DRY_RUN])
         .properties(&[SocketOnly, WhileStarting])
         .banner("Resetting node {node} ..."),
     command("force_reset")
         .about("Erases the data of a stopped node and restarts it, without telling its cluster")
+        .usage("[--dry-run]")
+        .switches(&[DRY_RUN])
         .properties(&[SocketOnly, WhileStarting])
         .banner("Forcefully resetting node {node} ..."),
     command("set_disk_free_limit")
@@ -84,11 +89,11 @@ pub(super) const CLUSTER: &[Command] = &[
         .examples(&["leveret@node1"]),
     command("forget_cluster_node")
         .about("Removes a node from the cluster permanently")
-        .usage("[--offline] <existing_cluster_member_node>")
+        .usage("[--offline] [--dry-run] <existing_cluster_member_node>")
         .args(1, 1)
-        .switches(&[flag("offline")])
+        .switches(&[flag("offline"), DRY_RUN])
         .banner("Removing node {0} from the cluster")
-        .examples(&["leveret@node3"]),
+        .examples(&["leveret@node3 --dry-run", "leveret@node3"]),
     command("await_online_nodes")
         .about("Waits until the given number of nodes is online")
         .usage("<count> [--timeout <timeout>]")
@@ -123,6 +128,8 @@ pub(super) const CLUSTER: &[Command] = &[
         .banner("Discovering peers nodes ..."),
     command("force_standalone_boot")
         .about("Restarts this node as a one-node cluster after the permanent loss of a majority")
+        .usage("[--dry-run]")
+        .switches(&[DRY_RUN])
         .properties(&[SocketOnly, WhileStarting])
         .banner("Making node {node} a cluster of its own, with what it has ..."),
 ];

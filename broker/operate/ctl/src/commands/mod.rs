@@ -40,12 +40,14 @@ pub(crate) const SECTIONS: &[(&str, &[Command])] = &[
     ("Other", other::OTHER),
 ];
 
-/// The requests of `leveret backup`, `restore`, `messages` and `eval`. No tool lists them.
+/// The requests of `leveret backup`, `restore`, `messages`, `eval` and `--dry-run`. No tool lists
+/// them.
 const INTERNAL: &[Command] = &[
     command("backup"),
     command("backup_read").step_of("backup"),
     command("restore"),
     command("restore_write").step_of("restore"),
+    command(crate::dry_run::COMMAND).properties(&[Property::ReadOnly, Property::WhileStarting]),
     command("messages_read").properties(&[Property::ReadOnly]),
     command("messages_write").step_of("messages"),
     command("reached_target_cluster_size").properties(&[Property::ReadOnly]),

@@ -85,7 +85,7 @@ pub(super) const OTHER: &[Command] = &[
         .about("Does nothing: a node never waits for the node that stopped last")
         .properties(&[ClientOnly]),
     command("sync_queue")
-        .about("Does nothing: replicas synchronise automatically")
+        .about("Waits until the replicas of a queue have caught up")
         .usage("[--vhost <vhost>] <queue>")
         .args(1, 1)
         .banner("Synchronising queue '{0}' in vhost '{vhost}' ..."),

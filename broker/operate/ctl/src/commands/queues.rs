@@ -3,6 +3,7 @@
 use super::Property::*;
 use super::description::{ANY, Command, command};
 use crate::args::{flag, integer};
+use crate::dry_run::DRY_RUN;
 use crate::tools::Tool::{Ctl, Diagnostics, Queues, Streams};
 use crate::{columns, validate};
 
@@ -70,15 +71,20 @@ pub(super) const QUEUES: &[Command] = &[
         .examples(&["orders 1"]),
     command("purge_queue")
         .about("Deletes the ready messages of a queue")
-        .usage("<queue> [--timeout <timeout>]")
+        .usage("<queue> [--dry-run] [--timeout <timeout>]")
+        .switches(&[DRY_RUN])
         .args(1, 1)
         .banner("Purging queue '{0}' in vhost '{vhost}' ...")
         .examples(&["-p nova notifications.info"]),
     command("delete_queue")
         .about("Deletes a queue")
-        .usage("<queue_name> [--if-empty|-e] [--if-unused|-u] [--timeout <timeout>]")
+        .usage("<queue_name> [--if-empty|-e] [--if-unused|-u] [--dry-run] [--timeout <timeout>]")
         .args(1, 1)
-        .switches(&[flag("if-empty").short('e'), flag("if-unused").short('u')])
+        .switches(&[
+            flag("if-empty").short('e'),
+            flag("if-unused").short('u'),
+            DRY_RUN,
+        ])
         .banner_by(
             |request| match ["if-empty", "if-unused"].map(|it| request.flag(it)) {
                 [true, true] => {

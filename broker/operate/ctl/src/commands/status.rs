@@ -181,7 +181,7 @@ pub(super) const CHECKS: &[Command] = &[
         .timeout_s(STATUS_TIMEOUT_S)
         .banner("Checking if all vhosts are running on node {node} ..."),
     command("check_mirrors")
-        .about("Fails if the replicas of the queues or of the metadata differ")
+        .about("Fails if the replicas of the queues or of the metadata differ or are missing")
         .usage("[--timeout <timeout>]")
         .tools(&[Diagnostics])
         .properties(&[Monitoring, SilentOnSuccess])

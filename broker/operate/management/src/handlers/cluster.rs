@@ -217,9 +217,7 @@ fn why_not_stopped(call: &Call, node: &NodeReport) -> Option<String> {
             "it is the only node, so its queues are unavailable while it is stopped".to_owned(),
         );
     }
-    let general = || "without this node some groups would have no majority".to_owned();
-    let critical = checks::is_needed(&call.topology(), node);
-    critical.then(|| node.critical.clone().unwrap_or_else(general))
+    node.critical.clone()
 }
 
 /// Renders `node`, which is one of `nodes`.

@@ -180,22 +180,28 @@ fn has_room(broker: &dyn Broker, node: &NodeReport) -> Result {
     }
 }
 
+/// Names only the queues of the caller's virtual hosts, because every user may ask.
 pub fn quorum_critical(call: &Call) -> Result {
+    const LISTED_QUEUES_MAX: usize = 100;
     if call.broker().member_names().len() <= 1 {
         let body = json!({"status": "ok", "reason": "single node cluster"});
         return Ok(Reply::Json(body));
     }
-    let node = this(call);
-    let critical = checks::critical_groups(&node).into_iter();
-    let critical: Vec<Value> = critical.map(|group| json!({"group": group})).collect();
-    let is_needed = checks::is_needed(&call.topology(), &node);
-    match is_needed {
-        false => ok(),
-        true => failed(
-            "There are quorum queues that would lose their quorum if the target node is shut down",
-            json!({"queues": critical, "message": node.critical}),
-        ),
-    }
+    let Some((reason, groups)) = call.broker().stop_obstacle() else {
+        return ok();
+    };
+    let topology = call.topology();
+    let vhosts = call.visible(&topology)?.into_iter();
+    let queues: Vec<Value> = vhosts
+        .flat_map(|vhost| vhost.unsorted_queues())
+        .filter(|queue| groups.as_ref().is_none_or(|ids| ids.contains(&queue.group)))
+        .take(LISTED_QUEUES_MAX)
+        .map(|queue| checks::queue_at_risk(queue))
+        .collect();
+    failed(
+        "There are quorum queues that would lose their quorum if the target node is shut down",
+        json!({"queues": queues, "message": reason}),
+    )
 }
 
 pub fn in_service(call: &Call) -> Result {

@@ -27,22 +27,15 @@ impl Membership {
         timeout: Duration,
         losses: &mut Vec<String>,
     ) -> Result<(), MembershipError> {
-        let known = self.rpc.node_named(name);
-        let known = known.ok_or_else(|| MembershipError::NotAMember(name.to_string()))?;
-        if known.id == self.groups.id() {
-            return Err(MembershipError::RemovesItself(name.to_string()));
-        }
-        self.check_removable(known.id, name)?;
-        // A node that fails while its replicas move may return, so nothing is given up for it.
-        let is_given_up = self.is_unreachable(known.id);
-        let forget = Command::ForgetNode(ChangeNode { node: known.id });
+        let (id, is_given_up) = self.prepare_forget(name)?;
+        let forget = Command::ForgetNode(ChangeNode { node: id });
         self.metadata.propose_and_wait(&forget)?;
         let until = leveret_host::now() + timeout;
-        while self.base.topology().node(known.id).is_some() {
+        while self.base.topology().node(id).is_some() {
             if is_given_up {
-                self.placement.rescue_groups(known.id, losses);
+                self.placement.rescue_groups(id, losses);
             }
-            if let Some(obstacle) = removal_obstacle(&self.base.topology(), known.id, is_given_up) {
+            if let Some(obstacle) = removal_obstacle(&self.base.topology(), id, is_given_up) {
                 return Err(MembershipError::RemovalBlocked(name.to_string(), obstacle));
             }
             if leveret_host::now() >= until {
@@ -57,8 +50,21 @@ impl Membership {
             }
             leveret_host::thread::sleep(leveret_cluster::ticks::BEAT / 4);
         }
-        self.await_address_book_without(known.id);
+        self.await_address_book_without(id);
         Ok(())
+    }
+
+    /// Checks that a node can be removed. Returns its id, and whether its replicas are given up
+    /// instead of moved.
+    pub(crate) fn prepare_forget(&self, name: &str) -> Result<(u64, bool), MembershipError> {
+        let known = self.rpc.node_named(name);
+        let known = known.ok_or_else(|| MembershipError::NotAMember(name.to_string()))?;
+        if known.id == self.groups.id() {
+            return Err(MembershipError::RemovesItself(name.to_string()));
+        }
+        self.check_removable(known.id, name)?;
+        // A node that fails while its replicas move may return, so nothing is given up for it.
+        Ok((known.id, self.is_unreachable(known.id)))
     }
 
     /// Whether node `id` is unreachable. The status lists a node as down as soon as its connection
@@ -78,7 +84,7 @@ impl Membership {
     ///
     /// # Errors
     /// Returns an error that names the missing nodes.
-    pub(super) fn check_removable(&self, id: u64, name: &str) -> Result<(), MembershipError> {
+    pub(crate) fn check_removable(&self, id: u64, name: &str) -> Result<(), MembershipError> {
         if let Some(reason) = self.detector.missing_majority() {
             return Err(MembershipError::NoMajority(reason));
         }

@@ -17,6 +17,7 @@ use leveret_topology::{
 use super::planner::next_move;
 use crate::Base;
 use crate::membership::placement::Placement;
+use crate::replicas::group_majorities::risk::name_queues;
 use crate::replicas::mode::MemberPart;
 
 /// Poll interval while a command waits for the mover.
@@ -154,8 +155,9 @@ impl ReplicaCommands {
                 let moving = || format!("waiting for {}", describe(&topology, &open));
                 return Err(ReplicaError::Unfinished(format!(
                     "{}. The change is recorded and continues in the background; a node must be \
-                     running, not drained and without an alarm to receive a replica",
-                    stuck.unwrap_or_else(moving)
+                     running, not drained and without an alarm to receive a replica{}",
+                    stuck.unwrap_or_else(moving),
+                    name_queues(&topology, |queue| open.contains(&queue.group))
                 )));
             }
             drop(topology);
@@ -261,9 +263,20 @@ impl ReplicaCommands {
         let topology = self.base.topology();
         let queues = topology.queues();
         let kept = queues.filter(|queue| !leveret_cluster::is_placed(queue.group));
+        let is_short = |placed: &PlacedGroup| placed.voters().count() < placed.class.count.into();
+        let mut short = name_queues(&topology, |queue| {
+            groups.contains(&queue.group)
+                && topology.placed_group(queue.group).is_some_and(is_short)
+        });
+        if !short.is_empty() {
+            short.insert_str(
+                0,
+                "\nThese queues now have fewer replicas than they asked for:",
+            );
+        }
         Ok(format!(
             "Node {name} gave up its replicas of {}, and gets no new ones until 'grow {name} even'. \
-             Queues that it keeps because they are on every node: {}",
+             Queues that it keeps because they are on every node: {}{short}",
             describe(&topology, &groups),
             kept.count()
         ))

@@ -5,17 +5,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use leveret_cluster::raft::types::{LogId, MemberId, Membership, node_of};
-use leveret_cluster::repair::message::{Fetch, Report};
+use leveret_cluster::raft::types::{MemberId, node_of};
 use leveret_cluster::{GroupId, is_durable};
 use leveret_topology::{NodeInfo, NodeState, PlacementChange, Topology};
 
 use super::planner::{Conditions, new_members};
 use crate::membership::placement::Placement;
-use crate::replicas::groups::member_ids::generation;
-
-/// The last entry of a holder's log, and the latest members in it.
-pub(super) type LogEnd = (Option<LogId>, Membership);
+use crate::replicas::group_majorities::risk::name_queues;
+use crate::replicas::groups::electable::LogEnd;
 
 /// The holders of a group that were forgotten and are down, if they may be half of its voters.
 fn lost_holders(
@@ -78,20 +75,6 @@ pub(super) fn rescue(
 }
 
 impl Placement {
-    /// Asks the reachable holders of a group where their logs end. Blocks.
-    fn log_ends(&self, group: GroupId) -> BTreeMap<u64, LogEnd> {
-        let request = Fetch::Report { group }.encode();
-        let own = self.repair.answer_fetch(&request).ok();
-        let (mut answers, _) = self.repair.ask_members_blocking(group, request);
-        answers.extend(own.map(|own| (self.groups.id(), own.into())));
-        let current = generation(&self.base.topology(), group);
-        let ends = answers.into_iter().filter_map(|(holder, answer)| {
-            let report = Report::decode(&answer).ok()?;
-            Some((holder, report.into_log_end(current)?))
-        });
-        ends.collect()
-    }
-
     /// Continues the groups that have lost their majority with the forgotten node `id`, and adds a
     /// sentence for each to `losses`. Blocks: do not call on a runtime thread.
     pub(crate) fn rescue_groups(&self, id: u64, losses: &mut Vec<String>) {
@@ -105,11 +88,12 @@ impl Placement {
             groups.map(|(id, placed)| (id, placed.revision)).collect()
         };
         for (group, revision) in groups {
-            let logs = self.log_ends(group);
+            let logs = self.repair.log_ends(group);
             let topology = self.base.topology();
             let is_current = topology.placed_group(group).map(|g| g.revision) == Some(revision);
             let change = rescue(&topology, &conditions, group, &logs).filter(|_| is_current);
             let queues = topology.queues_in(group);
+            let names = name_queues(&topology, |queue| queue.group == group);
             drop(topology);
             // The caller retries after a refusal.
             let Some(change) = change.filter(|c| self.change_placement(c.clone()).is_ok()) else {
@@ -124,7 +108,9 @@ impl Placement {
             } else {
                 "starts again empty. Its queues stay declared, and their messages are lost".into()
             };
-            losses.push(format!("Group {group} (queues: {queues}) {outcome}."));
+            losses.push(format!(
+                "Group {group} (queues: {queues}) {outcome}.{names}"
+            ));
         }
     }
 }

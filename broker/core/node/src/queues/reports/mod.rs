@@ -2,6 +2,7 @@
 
 mod ages;
 mod codec;
+mod contents;
 mod dedup;
 mod details;
 mod length;
@@ -239,6 +240,7 @@ impl QueueReports {
             _ if request.starts_with(message_keys::KEYS_REQUEST) => {
                 self.answer_keys(request).unwrap_or_default()
             }
+            contents::REQUEST => serde_json::to_vec(&self.replica_lengths()).unwrap_or_default(),
             STUCK_REQUEST => serde_json::to_vec(&self.stuck_reports()).unwrap_or_default(),
             _ => self.encode_views(),
         }

@@ -2,7 +2,7 @@
 //! until it has caught up.
 //!
 //! Only the group's leader knows the lag. It broadcasts it, so that no node is drained whose vote a
-//! lagging member would have to replace.
+//! lagging member would have to replace. A node that recovers from a loss of data reports itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -19,23 +19,32 @@ use crate::replicas::rpc::kind;
 /// How long a leader's report stays valid.
 const REPORT_TTL: Duration = Duration::from_secs(1);
 
-type Member = (GroupId, MemberId);
+pub(super) type Member = (GroupId, MemberId);
 
-/// When each member was last reported as lagging.
+/// The keys that were recorded within [`REPORT_TTL`].
 #[derive(Default)]
-pub(crate) struct LagReports(Mutex<BTreeMap<Member, Instant>>);
+pub(super) struct Recent<K>(Mutex<BTreeMap<K, Instant>>);
 
-impl LagReports {
-    fn record(&self, member: Member) {
+impl<K: Ord> Recent<K> {
+    fn record(&self, key: K) {
         let mut reports = self.0.lock();
         reports.retain(|_, at| at.age() < REPORT_TTL);
-        reports.insert(member, leveret_host::now());
+        reports.insert(key, leveret_host::now());
     }
 
-    fn has(&self, member: Member) -> bool {
+    fn has(&self, key: K) -> bool {
         let reports = self.0.lock();
-        reports.get(&member).is_some_and(|at| at.age() < REPORT_TTL)
+        reports.get(&key).is_some_and(|at| at.age() < REPORT_TTL)
     }
+}
+
+/// A leader's state between two calls of [`Majorities::report_lagging`].
+#[derive(Default)]
+pub(crate) struct LagWatch {
+    lagging: BTreeSet<Member>,
+    /// For each voter that was unreachable, the end of the log at its return. It lags until it has
+    /// come that far, because even a few entries can be large.
+    missed: BTreeMap<Member, u64>,
 }
 
 impl Majorities {
@@ -49,27 +58,44 @@ impl Majorities {
         self.lagging.has((group, member))
     }
 
-    /// Broadcasts the reachable voters that lag in the groups that this node leads. `before` holds
-    /// those that lagged at the previous call.
-    pub(crate) fn report_lagging(&self, before: &mut BTreeSet<Member>) {
+    /// Whether a peer has returned so recently that the leaders may not have reported its lag yet.
+    pub(super) fn has_just_returned(&self, node: u64) -> bool {
+        self.unreachable.has(node)
+    }
+
+    /// Broadcasts the reachable voters that lag in the groups that this node leads.
+    pub(crate) fn report_lagging(&self, before: &mut LagWatch) {
         let up = self.detector.up_nodes();
-        let mut now = BTreeSet::new();
+        for peer in self.rpc.others().into_iter().filter(|id| !up.contains(id)) {
+            self.unreachable.record(peer);
+        }
+        let (mut now, is_recovering) = (LagWatch::default(), self.is_recovering());
         for raft in self.groups.rafts() {
+            if is_recovering {
+                now.lagging.insert((raft.group(), raft.member()));
+            }
             if !matches!(raft.role(), Role::Leading { .. }) {
                 continue;
             }
-            let lacks = |member: &MemberId| {
-                let is_there = *member != raft.member() && up.contains(&node_of(*member));
-                is_there && !raft.is_near(*member)
-            };
-            raft.with_membership(|membership| {
-                let voters = membership.get_joint_config().iter().flatten().copied();
-                now.extend(voters.filter(lacks).map(|member| (raft.group(), member)));
-            });
+            let end = || raft.log().with_index(|index| index.next_index());
+            let voters = raft.with_membership(|members| Vec::from_iter(members.voter_ids()));
+            for voter in voters.into_iter().filter(|id| *id != raft.member()) {
+                let key = (raft.group(), voter);
+                if !up.contains(&node_of(voter)) {
+                    now.missed.insert(key, end());
+                    continue;
+                }
+                let lacks = |goal: &u64| raft.lag(voter).is_none_or(|lag| goal + lag > end());
+                let missed = before.missed.get(&key).copied().filter(lacks);
+                now.missed.extend(missed.map(|goal| (key, goal)));
+                if missed.is_some() || !raft.is_near(voter) {
+                    now.lagging.insert(key);
+                }
+            }
         }
         // Require two observations in a row: a new leader does not know its followers' progress
         // yet.
-        for (group, member) in now.intersection(before) {
+        for (group, member) in now.lagging.intersection(&before.lagging) {
             self.lagging.record((*group, *member));
             self.rpc
                 .broadcast(kind::IS_LAGGING, *group, &member.to_le_bytes());
@@ -84,7 +110,7 @@ mod tests {
 
     #[test]
     fn lag_report_expires() {
-        let lagging = LagReports::default();
+        let lagging = Recent::<Member>::default();
         lagging.record((256, 1));
         assert!(lagging.has((256, 1)) && !lagging.has((257, 1)));
         let long_ago = Instant::now().checked_sub(REPORT_TTL).expect("a clock");

@@ -1,8 +1,10 @@
 //! Judges the majority of each queue group by itself. While a group has none, its queues *wait* and
 //! the other groups go on.
 
-mod lag;
+pub(crate) mod lag;
 pub(crate) mod risk;
+pub(crate) mod survey;
+pub(crate) mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -53,7 +55,9 @@ pub struct Majorities {
     /// The queue groups without a reachable majority. It is empty while this node lacks the majority
     /// of the metadata group, because then nothing is served.
     waiting: Mutex<BTreeSet<GroupId>>,
-    lagging: lag::LagReports,
+    lagging: lag::Recent<lag::Member>,
+    /// The peers that were unreachable a moment ago.
+    unreachable: lag::Recent<u64>,
 }
 
 impl Majorities {
@@ -71,7 +75,8 @@ impl Majorities {
             rpc,
             detector,
             waiting: Mutex::default(),
-            lagging: lag::LagReports::default(),
+            lagging: lag::Recent::default(),
+            unreachable: lag::Recent::default(),
         })
     }
 

@@ -1,150 +1,151 @@
-//! Finds the groups that would lose their majority if this node stopped.
+//! Explains to an operator why a node cannot stop, and which queues are affected.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_cluster::raft::node::NodeGroup;
-use leveret_cluster::raft::types::{MemberId, node_of};
-use leveret_cluster::{GroupId, METADATA_GROUP};
-use leveret_host::Age;
+use leveret_cluster::{GroupId, METADATA_GROUP, is_placed};
+use leveret_topology::{NodeState, QueueInfo, Topology};
 
-use crate::replicas::group_majorities::Majorities;
-use crate::replicas::groups::member_ids::member;
+use super::Majorities;
+use super::view::{GroupView, Obstacle, Shortfall};
 
-/// Poll interval while a check waits for reports.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Time after which all nodes know that a returning node lags. Leaders check every 250 ms and
-/// report after the second check.
-pub(crate) const LAG_REPORT_DELAY: Duration = Duration::from_millis(800);
+/// How long a check waits for replicas that are catching up.
+pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+/// Limit on the queues that a text names.
+const NAMED_QUEUES_MAX: usize = 20;
 
-/// What decides whether a group needs this node.
-#[derive(Clone, Copy)]
-pub(crate) struct RiskRules {
-    /// Lagging members do not count: a quorum that needs them stalls until they have caught up.
-    pub(crate) exclude_lagging: bool,
-    /// Groups whose queues asked for one replica are judged too. No other node can stand in there.
-    pub(crate) include_unreplicated: bool,
+/// The queues that must stay available.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Protect {
+    AllQueues,
+    /// A queue that asked for one replica may wait while its node is stopped.
+    ReplicatedQueues,
 }
 
-/// The rules of the checks.
-const SAFE_TO_STOP: RiskRules = RiskRules {
-    exclude_lagging: true,
-    include_unreplicated: true,
-};
+/// Why a node cannot stop.
+pub(crate) struct Risk {
+    pub(crate) reason: String,
+    /// The groups that would lose their majority. `None` stands for all.
+    pub(crate) groups: Option<BTreeSet<GroupId>>,
+}
 
-/// A group that would have no majority without this node.
-struct Shortfall {
-    group: GroupId,
-    voters: usize,
-    /// The nodes of the voters that would be unavailable, this one among them.
-    missing: BTreeSet<u64>,
+/// Lists the first of the selected queues. Each line starts with a line break.
+pub fn name_queues(topology: &Topology, is_selected: impl Fn(&QueueInfo) -> bool) -> String {
+    let selected = topology.queues().filter(|queue| is_selected(queue));
+    let mut names = Vec::from_iter(selected.map(|queue| (&*queue.vhost, &*queue.name)));
+    let more = names.len().saturating_sub(NAMED_QUEUES_MAX);
+    if more > 0 {
+        names.select_nth_unstable(NAMED_QUEUES_MAX);
+        names.truncate(NAMED_QUEUES_MAX);
+    }
+    names.sort_unstable();
+    let lines = names.into_iter().map(|(vhost, name)| {
+        let (name, vhost) = (name.escape_debug(), vhost.escape_debug());
+        format!("\nqueue '{name}' in vhost '{vhost}'")
+    });
+    let rest = (more > 0).then(|| format!("\nand {more} more"));
+    lines.chain(rest).collect()
+}
+
+fn shortfalls(views: &[GroupView], node: u64, protect: Protect) -> Vec<Shortfall<'_>> {
+    let is_protected = |view: &&GroupView| protect == Protect::AllQueues || !view.is_unreplicated;
+    let views = views.iter().filter(is_protected);
+    Vec::from_iter(views.filter_map(|view| view.shortfall_without(node)))
 }
 
 impl Majorities {
     /// Explains why a group would lose its majority without this node; `None` if all would keep it.
     pub fn quorum_risk(&self) -> Option<String> {
-        self.assess_quorum_risk(SAFE_TO_STOP)
+        Some(self.known_risk()?.reason)
     }
 
-    /// Like [`Self::quorum_risk`], but first waits for reports of lagging members. Blocks: do not
-    /// call on a runtime thread.
+    /// Like [`Self::quorum_risk`], but the peers must show that their replicas are current. Blocks:
+    /// do not call on a runtime thread.
     pub fn settled_quorum_risk(&self) -> Option<String> {
-        self.quorum_risk_within(LAG_REPORT_DELAY, SAFE_TO_STOP)
+        Some(self.stop_risk(Protect::AllQueues, CHECK_TIMEOUT)?.reason)
     }
 
     /// The groups that would lose their majority without this node. `None` stands for all groups.
     pub fn critical_groups(&self) -> Option<BTreeSet<GroupId>> {
-        let has_placed = self.base.topology().placed_groups().next().is_some();
-        let shortfalls = self.shortfalls(SAFE_TO_STOP);
-        let groups: BTreeSet<GroupId> = shortfalls.iter().map(|short| short.group).collect();
-        let has_metadata =
-            self.detector.missing_majority().is_none() && !groups.contains(&METADATA_GROUP);
-        (has_placed && has_metadata).then_some(groups)
+        self.base.topology().placed_groups().next()?;
+        let risk = self.known_risk();
+        risk.map_or(Some(BTreeSet::new()), |risk| risk.groups)
     }
 
-    pub(crate) fn quorum_risk_within(&self, time: Duration, rules: RiskRules) -> Option<String> {
+    fn known_risk(&self) -> Option<Risk> {
+        self.risk(&self.views(None), self.groups.id(), Protect::AllQueues)
+    }
+
+    /// Whether no other node votes or is joining, so that there is no majority to preserve.
+    pub(crate) fn is_only_node(&self) -> bool {
+        let own = self.groups.id();
+        let votes_alone = self.groups.voters().iter().all(|id| *id == own);
+        let topology = self.base.topology();
+        let mut others = topology.nodes().filter(|node| node.id != own);
+        votes_alone && others.all(|node| node.state == NodeState::Leaving)
+    }
+
+    /// Returns `None` if this node can stop. Waits up to `timeout` if that depends only on replicas
+    /// that are catching up. Blocks: do not call on a runtime thread.
+    pub(crate) fn stop_risk(&self, protect: Protect, timeout: Duration) -> Option<Risk> {
+        let own = self.groups.id();
         let begun = leveret_host::now();
-        loop {
-            let reason = self.assess_quorum_risk(rules);
-            if reason.is_some() || begun.age() >= time {
-                return reason;
-            }
-            leveret_host::thread::sleep(POLL_INTERVAL);
-        }
+        let views = self.survey(timeout, |views| {
+            let found = shortfalls(views, own, protect);
+            // A refusal waits briefly too, so that it does not name queues with a moment's lag.
+            let is_refused = found.iter().any(|shortfall| !shortfall.is_transient)
+                && leveret_host::now() >= begun + CHECK_TIMEOUT;
+            is_refused || found.iter().all(|shortfall| !shortfall.is_transient)
+        });
+        self.risk(&views, own, protect)
     }
 
-    /// The groups that need this node, the metadata group and the base groups first.
-    fn shortfalls(&self, rules: RiskRules) -> Vec<Shortfall> {
-        // A peer with an alarm may be far behind, and publishers are blocked once it is needed.
-        let up = &self.detector.up_nodes() - &self.base.alarms().pausable_peers();
-        let shortfall = |raft: Arc<NodeGroup>| {
-            let (group, membership) = (raft.group(), raft.membership());
-            let topology = self.base.topology();
-            let votes = membership.voter_ids().any(|id| id == raft.member());
-            let is_exempt = match topology.placed_group(group) {
-                Some(placed) => {
-                    let is_accepted = placed.class.count == 1 && !rules.include_unreplicated;
-                    !votes || is_accepted || topology.queues_in(group) == 0
-                }
-                None => !votes && group == METADATA_GROUP && topology.has_placement(),
-            };
-            if is_exempt {
-                return None;
-            }
-            // A node that lost a log in a power cut votes again only after it has resynced, under
-            // a new member id.
-            let others = topology.nodes().filter(|info| info.id != self.groups.id());
-            let available: BTreeSet<MemberId> = others
-                .filter(|info| up.contains(&info.id))
-                .map(|info| member(&topology, group, info))
-                .filter(|member| !(rules.exclude_lagging && self.is_lagging(group, *member)))
-                .collect();
-            // During a membership change, the old configuration needs a majority too (Raft paper,
-            // section 6).
-            let short = |voters: &&BTreeSet<MemberId>| {
-                voters.intersection(&available).count() * 2 <= voters.len()
-            };
-            let voters = membership.get_joint_config().iter().find(short)?;
-            let missing = voters.difference(&available).map(|id| node_of(*id));
-            Some(Shortfall {
-                group,
-                voters: voters.len(),
-                missing: missing.collect(),
-            })
-        };
-        self.groups.rafts().filter_map(shortfall).collect()
+    /// Waits up to `timeout` until the selected groups are synchronised. Returns the groups that
+    /// are not, and the views of all groups. Blocks: do not call on a runtime thread.
+    pub(crate) fn await_synchronised(
+        &self,
+        is_selected: impl Fn(GroupId) -> bool,
+        timeout: Duration,
+    ) -> (BTreeSet<GroupId>, Vec<GroupView>) {
+        let is_open = |view: &GroupView| is_selected(view.id) && !view.is_synchronised();
+        let views = self.survey(timeout, |views| !views.iter().any(is_open));
+        let open = views.iter().filter(|view| is_open(view));
+        (open.map(|view| view.id).collect(), views)
     }
 
-    pub(crate) fn assess_quorum_risk(&self, rules: RiskRules) -> Option<String> {
+    /// Returns `None` if `node` can stop.
+    pub(crate) fn risk(&self, views: &[GroupView], node: u64, protect: Protect) -> Option<Risk> {
         if let Some(reason) = self.detector.missing_majority() {
-            return Some(reason);
+            let groups = None;
+            return Some(Risk { reason, groups });
         }
-        let Shortfall {
-            group,
-            voters,
-            missing,
-        } = self.shortfalls(rules).into_iter().next()?;
-        let alarmed = self.base.alarms().pausable_peers();
-        let up = &self.detector.up_nodes() - &alarmed;
-        let others = missing.iter().filter(|id| **id != self.groups.id());
-        let (late, down): (Vec<u64>, Vec<u64>) = others.partition(|id| up.contains(id));
-        let (full, down): (Vec<u64>, Vec<u64>) = down.iter().partition(|id| alarmed.contains(id));
-        let names = |ids: Vec<u64>| self.rpc.names_of(ids);
-        let is_placed = leveret_cluster::is_placed(group);
-        let missing = match (down.is_empty(), late.is_empty()) {
-            (false, _) => format!("start {} first", names(down)),
-            _ if !full.is_empty() => format!("end the resource alarm on {} first", names(full)),
-            (true, false) => format!("wait until {} has caught up", names(late)),
-            (true, true) if is_placed => "it has too few replicas".to_owned(),
-            (true, true) => "there are too few nodes".to_owned(),
+        let found = shortfalls(views, node, protect);
+        let reason = self.explain(found.iter().min_by_key(|short| short.is_transient)?);
+        let groups = BTreeSet::from_iter(found.iter().map(|short| short.group.id));
+        let groups = Some(groups).filter(|groups| !groups.contains(&METADATA_GROUP));
+        Some(Risk { reason, groups })
+    }
+
+    fn explain(&self, shortfall: &Shortfall<'_>) -> String {
+        let (group, missing) = (shortfall.group, &shortfall.missing);
+        let first = missing.iter().map(|(obstacle, _)| *obstacle).min();
+        let nodes = missing.iter().filter(|(why, _)| Some(*why) == first);
+        let names = self.rpc.names_of(nodes.map(|(_, node)| *node));
+        let advice = match first {
+            Some(Obstacle::Unreachable) => format!("start {names} first"),
+            Some(Obstacle::Alarm) => format!("end the resource alarm on {names} first"),
+            Some(Obstacle::Drained) => {
+                format!("{names} is drained too; revive {names} first, or start it again")
+            }
+            Some(Obstacle::Behind) => format!("wait until {names} has caught up"),
+            None if group.wanted > 2 => "wait until the new replicas have caught up".to_owned(),
+            None if is_placed(group.id) => "it has too few replicas".to_owned(),
+            None => "there are too few nodes".to_owned(),
         };
-        let whole = match is_placed {
-            true => format!("group {group}"),
-            false => format!("the cluster's {voters} nodes"),
+        let whole = match is_placed(group.id) {
+            true => format!("group {}", group.id),
+            false => format!("the cluster's {} nodes", shortfall.voters),
         };
-        Some(format!(
-            "without this node there would be no majority of {whole}: {missing}"
-        ))
+        format!("without this node there would be no majority of {whole}: {advice}")
     }
 }

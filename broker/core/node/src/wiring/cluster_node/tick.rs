@@ -12,6 +12,7 @@ use leveret_host::Age;
 use crate::replicas::degraded_nodes::DiskWatchdog;
 use crate::replicas::failover::LostNodes;
 use crate::replicas::failure_detector::{CUT_OFF_TIMEOUT, RelaySelector};
+use crate::replicas::group_majorities::lag::LagWatch;
 use crate::replicas::lease::AppliedHistory;
 use crate::wiring::cluster_node::ClusterNode;
 use crate::wiring::cluster_node::parts::Parts;
@@ -78,7 +79,7 @@ pub(super) async fn run(cluster: Arc<ClusterNode>, peers: Peers) {
     let mut beat = next_beat();
     let mut events = peers.subscribe();
     let mut history = AppliedHistory::default();
-    let mut lagging = BTreeSet::new();
+    let mut lagging = LagWatch::default();
     let mut seen = (BTreeSet::new(), leveret_host::now());
     loop {
         let awaited = is_calm(parts, &mut seen).then_some(&mut events);

@@ -1,0 +1,201 @@
+//! Predicts which messages a command would lose. Nothing here changes any state.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use leveret_cluster::{GroupId, is_durable};
+use leveret_topology::{NodeState, QueueInfo};
+
+use super::{Admin, AdminError};
+use crate::QueueReports;
+use crate::base::data_dir::is_member_dir;
+use crate::membership::formation::JoinError;
+use crate::membership::members::MembershipError;
+use crate::replicas::group_majorities::view::GroupView;
+use crate::replicas::groups::member_ids::lacks_log;
+use crate::replicas::mode::ClusterParts;
+
+/// How long a prediction waits for this node's metadata to catch up.
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// The messages of a queue that a command would lose.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Extent {
+    /// Every message.
+    All,
+    /// The messages that are ready or wait for a retry.
+    Waiting,
+    /// The messages that a standalone node has not stored.
+    Transient,
+    /// The messages that no surviving replica has received.
+    Unreplicated,
+}
+
+/// A queue that would lose messages.
+#[derive(Debug)]
+pub struct QueueLoss {
+    /// The queue.
+    pub queue: Arc<QueueInfo>,
+    /// The messages that it would lose.
+    pub extent: Extent,
+    /// The number of those messages, or of all its messages for [`Extent::Unreplicated`].
+    /// `None` if no replica is reachable.
+    pub messages: Option<u64>,
+    /// The loss occurs only if these other unreachable nodes are forgotten too.
+    pub unless_started: Vec<String>,
+}
+
+/// The losses of a command, by virtual host and queue name.
+type Losses = Result<Vec<QueueLoss>, AdminError>;
+
+/// The predictions for the commands on one node.
+pub struct DryRun<'a>(pub &'a Admin);
+
+impl DryRun<'_> {
+    /// The losses of a command that takes the given extent from each queue.
+    pub fn of_queues(&self, extent: impl Fn(&QueueInfo) -> Option<Extent>) -> Vec<QueueLoss> {
+        let admin = self.0;
+        let select = |queue: &Arc<QueueInfo>| Some((extent(queue)?, Arc::clone(queue)));
+        let mut queues = Vec::from_iter(admin.base.topology().queues().filter_map(select));
+        queues.sort_by(|(_, a), (_, b)| (&a.vhost, &a.name).cmp(&(&b.vhost, &b.name)));
+        let reports = QueueReports::new(&admin.base, &admin.queues);
+        let contents = reports.contents_everywhere(queues.iter().map(|(_, queue)| &**queue));
+        let queues = queues.into_iter().zip(contents);
+        let losses = queues.map(|((extent, queue), content)| QueueLoss {
+            queue,
+            extent,
+            messages: content.map(|content| match extent {
+                Extent::Waiting => content.waiting,
+                Extent::Transient => content.transient,
+                Extent::All | Extent::Unreplicated => content.all,
+            }),
+            unless_started: Vec::new(),
+        });
+        losses.collect()
+    }
+
+    /// `stop` and `shutdown`. Lists only the queues that would lose a message.
+    pub fn stop(&self) -> Vec<QueueLoss> {
+        let mut losses = match self.0.mode.member() {
+            Some(cluster) => self.without_clients_of(cluster.groups.id()),
+            None if !self.0.mode.is_standalone() => Vec::new(),
+            None => self.of_queues(|queue| match queue.durable {
+                true => Some(Extent::Transient),
+                false => Some(Extent::All),
+            }),
+        };
+        losses.retain(|loss| loss.messages != Some(0));
+        losses
+    }
+
+    /// `forget_cluster_node`.
+    ///
+    /// # Errors
+    /// The command would be refused.
+    pub fn forget(&self, name: &str) -> Losses {
+        let (node, is_given_up) = self.0.member_part()?.prepare_forget(name)?;
+        Ok(match self.0.mode.member().filter(|_| is_given_up) {
+            Some(cluster) => self.without_replicas_of(cluster, node),
+            None => self.without_clients_of(node),
+        })
+    }
+
+    /// `reset` if `leave_cluster`, otherwise `force_reset`. The node need not be stopped yet.
+    ///
+    /// # Errors
+    /// The cluster would not remove the node.
+    pub fn reset(&self, leave_cluster: bool) -> Losses {
+        let base = &self.0.base;
+        if let Some(why) = base.readiness().not_ready_reason()
+            && leave_cluster
+            && is_member_dir(&base.config().node.data_dir)?
+        {
+            return Err(AdminError::CannotLeave(why));
+        }
+        let cluster = self.0.mode.member();
+        let Some(cluster) = cluster.filter(|cluster| !cluster.majorities.is_only_node()) else {
+            return Ok(self.of_queues(|_| Some(Extent::All)));
+        };
+        let own = cluster.groups.id();
+        if !leave_cluster {
+            return Ok(self.without_replicas_of(cluster, own));
+        }
+        self.0.member_part()?.check_removable(own, base.name())?;
+        Ok(self.without_clients_of(own))
+    }
+
+    /// `force_standalone_boot`.
+    ///
+    /// # Errors
+    /// The node is in no cluster, or reaches a majority.
+    pub fn force_standalone(&self) -> Losses {
+        let cluster = self.0.mode.member().ok_or(JoinError::NotInCluster)?;
+        if cluster.detector.has_majority() {
+            return Err(MembershipError::HasMajority.into());
+        }
+        // The groups that continue from this node, and whether they have other voters.
+        let rafts = cluster.groups.rafts();
+        let kept: BTreeMap<GroupId, bool> = rafts
+            .filter(|raft| is_durable(raft.group()) || !lacks_log(raft))
+            .map(|raft| {
+                let has_others = raft.membership().voter_ids().ne([raft.member()]);
+                (raft.group(), has_others)
+            })
+            .collect();
+        Ok(self.of_queues(|queue| match kept.get(&queue.group) {
+            Some(has_others) if queue.exclusive_owner.is_none() => {
+                has_others.then_some(Extent::Unreplicated)
+            }
+            _ => Some(Extent::All),
+        }))
+    }
+
+    /// The losses if a node's clients are disconnected, and no replica is given up.
+    fn without_clients_of(&self, node: u64) -> Vec<QueueLoss> {
+        self.of_queues(|queue| exclusive_loss(queue, node))
+    }
+
+    /// The losses if the replicas on `node` are given up, and no unreachable node returns.
+    fn without_replicas_of(&self, cluster: &ClusterParts, node: u64) -> Vec<QueueLoss> {
+        let views = cluster.majorities.survey(SURVEY_TIMEOUT, |_| true);
+        let mut survivors = cluster.detector.up_nodes();
+        survivors.remove(&node);
+        let views = views.iter().filter(|view| view.has_voter(node));
+        let affected = views.filter_map(|view| Some((view.id, (extent(view, &survivors)?, view))));
+        let affected = BTreeMap::from_iter(affected);
+        let mut losses = self.of_queues(|queue| {
+            exclusive_loss(queue, node).or_else(|| Some(affected.get(&queue.group)?.0))
+        });
+        let mut absent = self.0.overview.nodes();
+        absent.retain(|other| {
+            other.id != node && other.state != NodeState::Leaving && !survivors.contains(&other.id)
+        });
+        for loss in &mut losses {
+            if let Some((_, view)) = affected.get(&loss.queue.group)
+                && exclusive_loss(&loss.queue, node).is_none()
+            {
+                let voters = absent.iter().filter(|other| view.has_voter(other.id));
+                loss.unless_started = voters.map(|other| other.name.clone()).collect();
+            }
+        }
+        losses
+    }
+}
+
+/// An exclusive queue ends with the node of its connection.
+fn exclusive_loss(queue: &QueueInfo, node: u64) -> Option<Extent> {
+    (queue.exclusive_owner?.node() == node).then_some(Extent::All)
+}
+
+/// The loss of a group of which only `survivors` remain. Without a majority, a durable group
+/// continues from its longest surviving log, and any other group starts again empty.
+fn extent(view: &GroupView, survivors: &BTreeSet<u64>) -> Option<Extent> {
+    let survives = |node| survivors.contains(&node) && !view.lost_logs.contains(&node);
+    let has_heir = is_durable(view.id) && survivors.iter().any(|node| view.has_voter(*node));
+    match view.has_majority(survives) {
+        true => None,
+        false if has_heir => Some(Extent::Unreplicated),
+        false => Some(Extent::All),
+    }
+}

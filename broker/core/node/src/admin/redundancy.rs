@@ -1,0 +1,70 @@
+//! The checks that wait for replicas to be added or to catch up.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use leveret_cluster::GroupId;
+use leveret_host::Age;
+
+use super::{Admin, GroupCheck, StopRisk, Verdict};
+use crate::replicas::group_majorities::risk::Protect;
+
+/// The result of [`check_mirrors`].
+#[derive(Debug, Default)]
+pub struct MirrorReport {
+    /// The comparison of each group's replicas.
+    pub groups: Vec<GroupCheck>,
+    /// The groups whose replicas are equal, but which still wait for a further one.
+    pub incomplete: BTreeSet<GroupId>,
+    /// The nodes that cannot stop although all groups are complete, by name, with the reason.
+    pub needed_nodes: BTreeMap<String, String>,
+}
+
+/// Compares the replicas of every group, and waits up to `timeout` until no group lacks one.
+/// Returns `None` if nothing is replicated.
+pub fn check_mirrors(admin: &Admin, timeout: Duration) -> Option<MirrorReport> {
+    let (cluster, begun) = (admin.mode.member()?, leveret_host::now());
+    let (majorities, left) = (&cluster.majorities, || timeout.saturating_sub(begun.age()));
+    let are_equal = |groups: &[GroupCheck]| groups.iter().all(|g| g.verdict() == Verdict::Equal);
+    let mut report = MirrorReport {
+        groups: cluster.mirror_check.compare(timeout),
+        ..MirrorReport::default()
+    };
+    if !are_equal(&report.groups) {
+        return Some(report);
+    }
+    let (incomplete, views) = majorities.await_synchronised(|_| true, left());
+    if !incomplete.is_empty() {
+        report.incomplete = incomplete;
+        return Some(report);
+    }
+    let has_new_voters = views.iter().any(|view| {
+        let check = report.groups.iter().find(|check| check.group == view.id);
+        let mut voters = view.configs.iter().flatten();
+        check.is_none_or(|check| voters.any(|node| !check.members.contains_key(node)))
+    });
+    if has_new_voters {
+        report.groups = cluster.mirror_check.compare(left());
+    }
+    for node in admin.overview.nodes() {
+        let risk = majorities.risk(&views, node.id, Protect::AllQueues);
+        let needed = risk.map(|risk| (node.name, risk.reason));
+        report.needed_nodes.extend(needed);
+    }
+    Some(report)
+}
+
+/// Waits up to `timeout` until a group has all its replicas, and those on reachable nodes are
+/// current and a majority. Returns whether that is so.
+pub fn synchronise(admin: &Admin, group: GroupId, timeout: Duration) -> bool {
+    admin.mode.member().is_none_or(|cluster| {
+        let majorities = &cluster.majorities;
+        let (open, _) = majorities.await_synchronised(|id| id == group, timeout);
+        open.is_empty()
+    })
+}
+
+/// Whether this node can stop, after waiting up to `timeout` for peers that are catching up.
+pub fn await_stop_risk(admin: &Admin, timeout: Duration) -> StopRisk {
+    admin.overview.stop_risk_within(timeout)
+}

@@ -1,0 +1,110 @@
+//! `--dry-run`: lists the queues that a command would take messages from.
+
+use leveret_ctl::protocol::{Failure, Output, Request, exit};
+use leveret_node::Node;
+use leveret_node::admin::internal::{DryRun, Extent, QueueLoss};
+use serde_json::{Value, json};
+
+use super::{Result, arg, cluster, expect_vhost, failure, queues};
+
+/// `dry_run COMMAND ARGUMENT...`, which the client sends for `COMMAND --dry-run`.
+pub fn run(node: &Node, request: &Request) -> Result {
+    let mut command = request.clone();
+    arg(request, 0)?.clone_into(&mut command.verb);
+    command.args.remove(0);
+    crate::admin::readiness::check(node, &command)?;
+    let losses = predict(node, &command)?;
+    // A member applies the end of its logs only once it has reached its peers.
+    let is_complete = node.base().readiness().not_ready_reason().is_none();
+    let mut text = match losses.is_empty() {
+        true if is_complete => format!("{} would lose no messages.\n", command.verb),
+        true => String::new(),
+        false => format!("{} would affect these queues:\n", command.verb),
+    };
+    text.extend(losses.iter().map(line));
+    if !is_complete {
+        text.push_str(
+            "This node has not finished starting, so further queues and messages may be lost \
+             that it cannot list.\n",
+        );
+    }
+    text.push_str("Nothing was changed (--dry-run).\n");
+    let queues = Vec::from_iter(losses.iter().map(object));
+    let value = json!({"result": "ok", "dry_run": true, "complete": is_complete, "queues": queues});
+    Ok(Output::Report { text, value }.into())
+}
+
+fn predict(node: &Node, command: &Request) -> Result<Vec<QueueLoss>> {
+    let dry_run = DryRun(node.admin());
+    match command.verb.as_str() {
+        "forget_cluster_node" => dry_run
+            .forget(cluster::to_forget(command)?)
+            .map_err(failure),
+        "stop" | "shutdown" => Ok(dry_run.stop()),
+        "reset" => dry_run.reset(true).map_err(failure),
+        "force_reset" => dry_run.reset(false).map_err(failure),
+        "force_standalone_boot" => dry_run.force_standalone().map_err(failure),
+        "delete_vhost" => {
+            let name = arg(command, 0)?;
+            if expect_vhost(&node.topology(), name)?.protected_from_deletion() {
+                let text = format!("virtual host '{name}' is protected from deletion");
+                return Err(Failure::new(exit::DATA_ERROR, text));
+            }
+            Ok(dry_run.of_queues(|queue| (&*queue.vhost == name).then_some(Extent::All)))
+        }
+        "delete_queue" => {
+            let deleted = queues::to_delete(node, command)?;
+            match node.queue_reports().view_everywhere(&deleted) {
+                Some(view) if view.depth.consumers > 0 && command.flag("if-unused") => {
+                    Err(Failure::new(exit::USAGE, "Queue is in use"))
+                }
+                Some(view) if view.depth.ready > 0 && command.flag("if-empty") => {
+                    Err(Failure::new(exit::USAGE, "Queue is not empty"))
+                }
+                _ => Ok(dry_run.of_queues(|queue| (queue.id == deleted.id).then_some(Extent::All))),
+            }
+        }
+        "purge_queue" => {
+            let purged = queues::to_purge(node, command)?;
+            Ok(dry_run.of_queues(|queue| (queue.id == purged.id).then_some(Extent::Waiting)))
+        }
+        other => Err(Failure::new(exit::USAGE, format!("{other} has no dry run"))),
+    }
+}
+
+fn line(loss: &QueueLoss) -> String {
+    let messages = match loss.messages {
+        Some(1) => "1 message".to_owned(),
+        Some(count) => format!("{count} messages"),
+        None => "an unknown number of messages".to_owned(),
+    };
+    let effect = match loss.extent {
+        Extent::All => format!("loses all that it has: {messages}"),
+        Extent::Waiting | Extent::Transient => format!("loses {messages}"),
+        Extent::Unreplicated => {
+            format!("has {messages}, and loses any that no surviving replica has received")
+        }
+    };
+    let condition = match loss.unless_started.as_slice() {
+        [] => String::new(),
+        nodes => format!(", if you also give up {}", nodes.join(", ")),
+    };
+    let (name, vhost) = (
+        loss.queue.name.escape_debug(),
+        loss.queue.vhost.escape_debug(),
+    );
+    format!("queue '{name}' in vhost '{vhost}' {effect}{condition}\n")
+}
+
+fn object(loss: &QueueLoss) -> Value {
+    let loses = match loss.extent {
+        Extent::All => "all",
+        Extent::Waiting => "waiting",
+        Extent::Transient => "transient",
+        Extent::Unreplicated => "unreplicated",
+    };
+    json!({
+        "name": loss.queue.name, "virtual_host": loss.queue.vhost, "messages": loss.messages,
+        "loses": loses, "unless_started": loss.unless_started,
+    })
+}
