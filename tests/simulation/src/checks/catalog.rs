@@ -97,6 +97,7 @@ names! {
     RetryNotEarly = "a retry is early",
     Rollback = "a message of a rolled-back transaction is delivered",
     Route = "a message reaches a queue outside its route",
+    SafeToStop = "a queue loses its majority with a node that was safe to stop",
     SessionsEnd = "the metadata keeps sessions that have ended",
     SettledFinal = "a settled message is delivered again",
     SingleActive = "two single active consumers take turns",

@@ -5,7 +5,7 @@ use leveret_cluster::version::V6;
 use super::{Fault, Kind, targets};
 use crate::checks::{ledger, raft};
 use crate::network;
-use crate::operator::ctl;
+use crate::operator::{check_mirrors, ctl, restart_if_safe};
 use crate::world::{Event, NodeId, Role};
 
 /// Time without faults within which a repair must be complete, apart from rate-limited snapshots.
@@ -44,6 +44,11 @@ impl Fault {
             && world.admissions(node) == admissions
         {
             self.inject().await;
+            // The manual lets the operator stop the next node once the check passes.
+            let [via, next] = [(); 2].map(|()| *self.random.pick(&members).expect("a member"));
+            if members.len() > 2 && next != node {
+                restart_if_safe(&world, (via, &["check_mirrors"]), next).await;
+            }
         }
         self.shared.is_destroying_data.set(false);
     }
@@ -135,7 +140,7 @@ impl Fault {
             match (world.is_listening(node), world.is_standalone()) {
                 (false, _) => Err("it does not listen".to_owned()),
                 (true, true) => Ok(String::new()),
-                (true, false) => ctl(world, node, &["check_mirrors"]).await,
+                (true, false) => check_mirrors(world, node, "32").await,
             }
         })
         .await;

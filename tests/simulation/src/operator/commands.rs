@@ -6,6 +6,8 @@ use leveret_ctl::format::{Format, Style, render};
 use leveret_ctl::protocol::{Answer, Failure, Output, Reply, Request, VERSION, exit};
 use serde_json::Value;
 
+use crate::logs::CANCELLED_MOVE;
+use crate::trace::has_reached;
 use crate::world::{NodeId, World};
 
 /// The default timeout of `leveret ctl`.
@@ -74,6 +76,31 @@ pub(crate) async fn ctl(world: &World, node: NodeId, words: &[&str]) -> Result<S
             world.note(format_args!("ctl n{node}: {} failed: {text}", words[0]));
             Err(text)
         }
+    }
+}
+
+/// The JSON of a check, whether it passes or fails. It is null without an answer.
+pub(super) async fn report(world: &World, node: NodeId, words: &[&str]) -> Value {
+    let reply = send(world, node, parse(words), TIMEOUT).await;
+    match reply.map(|reply| reply.result) {
+        Ok(Answer::Ok(Output::Report { value, .. })) => value,
+        Ok(Answer::Error(failure)) => serde_json::json!(failure.value),
+        _ => Value::Null,
+    }
+}
+
+/// Runs `check_mirrors`. After a cancelled move it is enough that the existing replicas are equal,
+/// because a node that had an alarm gets no replica for 300 s.
+pub(crate) async fn check_mirrors(
+    world: &World,
+    node: NodeId,
+    timeout_s: &str,
+) -> Result<String, String> {
+    match ctl(world, node, &["check_mirrors", "--timeout", timeout_s]).await {
+        Err(error) if error.contains("Replicas are missing") && has_reached(CANCELLED_MOVE) => {
+            Ok(error)
+        }
+        result => result,
     }
 }
 

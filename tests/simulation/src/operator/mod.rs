@@ -10,6 +10,7 @@ mod commands;
 mod max_bytes;
 mod messages;
 mod migration;
+mod next_step;
 mod nodes;
 mod upkeep;
 
@@ -22,8 +23,9 @@ use crate::random::Random;
 use crate::world::{DisturbanceKind, HTTP_IP, NodeId, Plan, Role, World};
 use crate::{logs, trace};
 use archive::Archive;
-pub(crate) use commands::{ctl, message_tool};
+pub(crate) use commands::{check_mirrors, ctl, message_tool};
 use migration::Migration;
+pub(crate) use next_step::restart_if_safe;
 
 const NODES_MAX: usize = 7;
 /// The time within which a repeated step must succeed after the faults have ended.

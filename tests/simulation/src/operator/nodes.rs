@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::{Operation, Procedure};
+use super::{Operation, Procedure, restart_if_safe};
 use crate::world::{DisturbanceKind, Event, NodeId, Role};
 
-pub(super) const OUTCOMES: [&str; 10] = [
+pub(super) const OUTCOMES: [&str; 13] = [
     "growth by command",
     "growth by list",
     "join by command",
@@ -19,6 +19,9 @@ pub(super) const OUTCOMES: [&str; 10] = [
     "drain",
     "stop_app",
     "rolling restart",
+    "stop after await_online_quorum_plus_one",
+    "stop after check_mirrors",
+    "stop after drain",
 ];
 
 /// The time after a fault until all nodes reach each other again.
@@ -165,7 +168,14 @@ impl Procedure {
             false => ("drain", "revive"),
         };
         let _planned = self.planned(node);
-        if self.ctl(node, &[out, "--timeout", "10"]).await.is_ok() {
+        let words = [out, "--timeout", "10"];
+        if out == "drain"
+            && self.one_in(3)
+            && restart_if_safe(&self.world, (node, &words), node).await
+        {
+            return self.await_running(node).await;
+        }
+        if self.ctl(node, &words).await.is_ok() {
             self.completed(out);
             self.pause(2000).await;
             if self.one_in(2) {
@@ -178,6 +188,10 @@ impl Procedure {
 
     async fn restart(&self, node: NodeId) {
         self.world.terminate(node).await;
+        self.await_running(node).await;
+    }
+
+    async fn await_running(&self, node: NodeId) {
         self.insist("restart a node", async || {
             self.ctl(node, &["check_running"]).await
         })
@@ -186,7 +200,12 @@ impl Procedure {
 
     pub(super) async fn restart_all(&self) {
         for node in self.world.members() {
-            self.restart(node).await;
+            let check = ["await_online_quorum_plus_one"];
+            match restart_if_safe(&self.world, (node, &check), node).await {
+                true => self.await_running(node).await,
+                // The operator accepts a pause.
+                false => self.restart(node).await,
+            }
         }
         self.completed("rolling restart");
     }

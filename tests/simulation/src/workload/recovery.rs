@@ -12,7 +12,7 @@ use super::topology::{VHOST, queue_name};
 use super::{Context, changes, consumer};
 use crate::checks::{Check, Checker, Faults, ledger, raft};
 use crate::logs::filled_replicas;
-use crate::operator::ctl;
+use crate::operator::{check_mirrors, ctl};
 use crate::world::{NodeId, Role};
 
 /// How long a queue has to empty by its TTL, if [`may_expire_late`], before it gets a consumer.
@@ -106,12 +106,7 @@ async fn await_equal_replicas(cx: &Context) {
 }
 
 async fn compare_replicas(cx: &Context, timeout_s: &str) -> std::result::Result<String, String> {
-    let result = ctl(
-        &cx.world,
-        cx.any_node(),
-        &["check_mirrors", "--timeout", timeout_s],
-    )
-    .await;
+    let result = check_mirrors(&cx.world, cx.any_node(), timeout_s).await;
     judge_report(Check::ReplicasEqual, &result, "Mirrors differ");
     result
 }
