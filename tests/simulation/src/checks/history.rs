@@ -31,6 +31,8 @@ pub(crate) struct ConnectionRecord {
     /// The broker has refused its automatic acks.
     pub(crate) is_refused: bool,
     pub(crate) subscription: Option<Subscription>,
+    /// Its consumer settles nothing before this time, unless it leaves.
+    pub(crate) hung_until_ms: u64,
     /// When its consumer began to leave, or learned that it was cancelled.
     pub(crate) left_ms: Option<u64>,
     /// Indexes into [`History::deliveries`].

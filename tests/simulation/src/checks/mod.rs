@@ -85,6 +85,7 @@ impl Checker<'_> {
         self.check_key_holders()?;
         self.check_rates()?;
         self.check_timeouts()?;
+        self.check_hung_workers()?;
         self.check_service()
     }
 

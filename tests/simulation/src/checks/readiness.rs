@@ -97,6 +97,7 @@ impl Checker<'_> {
                     .spares(connection.node, connection.opened_ms, until_ms)
                 && !may_stand_by(*id)
                 && !self.may_be_cancelled(connection, until_ms)
+                && !self.may_be_late(connection, until_ms)
         });
         let free = |(_, connection, it): (_, &ConnectionRecord, &Subscription)| {
             let (mut used, mut bytes) = (0, 0);

@@ -137,7 +137,9 @@ impl Checker<'_> {
                 if is_leaving {
                     continue;
                 }
-                let is_replaced = replaced.contains(&delivery.connection);
+                // A late consumer loses the role, and can get it again.
+                let is_replaced = replaced.remove(&delivery.connection)
+                    && !self.may_be_late(connection, delivery.at_ms);
                 Check::SingleActive.judge(!is_replaced).map_err(fail)?;
                 let before = active.insert(delivery.queue, delivery.connection);
                 replaced.extend(before.filter(|&it| it != delivery.connection));

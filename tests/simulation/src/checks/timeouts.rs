@@ -39,6 +39,88 @@ impl Checker<'_> {
         Ok(())
     }
 
+    /// A late consumer that still hangs gets nothing while its queue has a healthy consumer.
+    pub(super) fn check_hung_workers(&self) -> Checked {
+        for hung in &self.history.connections {
+            let Some(late_ms) = self.late_since_ms(hung) else {
+                continue;
+            };
+            let period = late_ms..hung.hung_until_ms.min(hung.stopped_ms());
+            for delivery in hung
+                .deliveries
+                .iter()
+                .map(|&at| &self.history.deliveries[at])
+            {
+                if period.contains(&delivery.at_ms)
+                    && self.faults.spares(hung.node, late_ms, delivery.at_ms)
+                {
+                    let judged = Check::LateYields.judge(!self.has_healthy_consumer(delivery));
+                    judged.map_err(|check| {
+                        self.violation(check, delivery.queue, &[delivery.message])
+                    })?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The time by which the queue must know that a hung consumer is late. An AMQP 1.0 consumer
+    /// that is not steady grants credit meanwhile, which shows that it works.
+    fn late_since_ms(&self, hung: &ConnectionRecord) -> Option<u64> {
+        let queue = hung
+            .subscription
+            .as_ref()
+            .filter(|own| own.is_steady)?
+            .queue;
+        let mut deliveries = hung
+            .deliveries
+            .iter()
+            .map(|&at| &self.history.deliveries[at]);
+        let first = deliveries
+            .next()
+            .filter(|first| first.at_ms < hung.hung_until_ms)?;
+        let timeout = self.constant(queue, first.at_ms, hung.hung_until_ms, |rules| {
+            rules.timeout
+        })?;
+        let copies = self
+            .ledger
+            .copies_of(first.message, Stage::Queue(queue))
+            .count();
+        let repeat = deliveries.find(|later| copies == 1 && later.message == first.message);
+        let repeat_ms = repeat.map_or(u64::MAX, |repeat| repeat.at_ms);
+        let late_ms = repeat_ms.min(first.at_ms + timeout.ms + LATENESS_MS + TRANSIT_MS);
+        self.faults
+            .is_calm(hung.opened_ms, late_ms)
+            .then_some(late_ms)
+    }
+
+    /// Whether the queue had a consumer that was never late when it sent `delivery`.
+    fn has_healthy_consumer(&self, delivery: &Delivery) -> bool {
+        let at_ms = delivery.at_ms;
+        self.subscribers(delivery.queue)
+            .any(|(_, other, subscription)| {
+                subscription
+                    .started_ms
+                    .is_some_and(|ms| self.faults.settled_ms(ms) < at_ms)
+                    && other.stopped_ms() > self.faults.settled_ms(at_ms)
+                    && !other.cancels_on_failover
+                    && self.faults.spares(other.node, other.opened_ms, at_ms)
+                    && !self.may_be_cancelled(other, at_ms)
+                    && !self.may_be_late(other, at_ms)
+            })
+    }
+
+    /// Whether the connection's consumer may have exceeded a timeout by `at_ms`.
+    pub(super) fn may_be_late(&self, holder: &ConnectionRecord, at_ms: u64) -> bool {
+        let mut deliveries = holder
+            .deliveries
+            .iter()
+            .map(|&at| &self.history.deliveries[at]);
+        holder.reads.is_some_and(|queue| self.has_timeout(queue))
+            && (deliveries.any(|delivery| self.may_have_timed_out(delivery, at_ms))
+                || !self.exceeded_by_probes(holder, at_ms).is_empty())
+    }
+
     fn has_timeout(&self, queue: QueueId) -> bool {
         self.topology.queues[queue].may(|it| it.timeout.is_some())
     }

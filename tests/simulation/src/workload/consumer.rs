@@ -36,6 +36,8 @@ struct Habits {
     prefetch: u16,
     /// The longest pause between two rounds of settling.
     hold_ms: u64,
+    /// The consumer settles nothing for this long after it has subscribed.
+    hang_ms: u64,
 }
 
 impl Habits {
@@ -59,6 +61,7 @@ impl Habits {
         Habits {
             drains,
             is_idle,
+            hang_ms: 0,
             gets: is_plain
                 && !is_idle
                 && !queue.has_single_active_consumer
@@ -101,7 +104,7 @@ struct Consumer<'a> {
 /// Consumes until the faults end or, if `drains` is set, until the run does.
 pub(super) async fn run(cx: Context, id: QueueId, drains: bool) {
     while drains || !cx.world.has_faults_ended() {
-        let result = use_connection(&cx, id, drains).await;
+        let result = use_connection(&cx, id, Habits::draw(&cx, id, drains)).await;
         cx.recover(cx.topology().locate(id).0, result).await;
         if !drains && (cx.one_in(3) || cx.uses(Feature::BriefConsumers, 2)) {
             cx.world.sleep(cx.skewed(100, 2000)).await;
@@ -109,11 +112,23 @@ pub(super) async fn run(cx: Context, id: QueueId, drains: bool) {
     }
 }
 
-async fn use_connection(cx: &Context, id: QueueId, drains: bool) -> Result<()> {
+/// Runs a worker that hangs on each of its connections, and then resumes or leaves.
+pub(super) async fn run_hung(cx: Context, id: QueueId) {
+    while !cx.world.has_faults_ended() {
+        let habits = Habits {
+            hang_ms: cx.between(3000, 20_000),
+            auto_ack: false,
+            ..Habits::draw(&cx, id, false)
+        };
+        let result = use_connection(&cx, id, habits).await;
+        cx.recover(cx.topology().locate(id).0, result).await;
+    }
+}
+
+async fn use_connection(cx: &Context, id: QueueId, habits: Habits) -> Result<()> {
     let queue = &cx.topology().queues[id];
-    let habits = Habits::draw(cx, id, drains);
     let may_be_refused = habits.auto_ack && queue.may(|it| it.key_concurrency().is_some());
-    let needs_amqp = drains
+    let needs_amqp = habits.drains
         || may_be_refused
         || habits.gets
         || habits.cancels_on_failover
@@ -175,13 +190,15 @@ impl Consumer<'_> {
         if !self.habits.gets {
             self.subscribe().await?;
         }
-        let until_ms = cx.now()
+        let hung_until_ms = cx.now() + self.habits.hang_ms;
+        cx.history().connections[self.connection.id].hung_until_ms = hung_until_ms;
+        let until_ms = hung_until_ms
             + match cx.uses(Feature::BriefConsumers, 2) {
                 _ if self.habits.is_idle => cx.skewed(3000, 40_000),
                 true => cx.skewed(200, 1500),
                 false => cx.skewed(500, 40_000),
             };
-        let mut settle_ms = cx.now();
+        let mut settle_ms = hung_until_ms;
         while !self.is_cancelled
             && (self.habits.drains || (cx.now() < until_ms && !cx.world.has_faults_ended()))
         {
@@ -202,7 +219,7 @@ impl Consumer<'_> {
                 if !was_idle {
                     self.settle().await?;
                 }
-                settle_ms = cx.now() + cx.between(1, self.habits.hold_ms);
+                settle_ms = hung_until_ms.max(cx.now() + cx.between(1, self.habits.hold_ms));
             }
         }
         self.leave().await

@@ -56,6 +56,7 @@ features! {
     FederatedQueues = "federated queues",
     ForeignPolicies = "policies for another queue type",
     Gets = "basic.get",
+    HungWorkers = "workers that hang with an open connection",
     IdleConsumers = "consumers with room for all messages",
     ImportedSessions = "imported MQTT sessions",
     KeyConcurrency = "key concurrency",
@@ -113,7 +114,7 @@ impl Feature {
             MessageDeletes | MessageMoves | MessageSearches => 6,
             DelayedRetry | Delays => 5,
             Amqp10 | Mqtt | MqttDevices | MqttSettings => 6,
-            ConsumerTimeouts | DeliveryRates | ExponentialBackoff => 7,
+            ConsumerTimeouts | DeliveryRates | ExponentialBackoff | HungWorkers => 7,
             KeyConcurrency | KeyOrder | KeyRates | MessageKeys => 7,
             _ => 1,
         }

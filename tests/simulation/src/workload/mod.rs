@@ -174,6 +174,12 @@ impl Workload {
             for _ in 0..queue.consumers {
                 clients.push(world.spawn(consumer::run(cx.clone(), id, false)));
             }
+            if queue.consumers > 0
+                && queue.may(|it| it.timeout.is_some())
+                && cx.uses(Feature::HungWorkers, 1)
+            {
+                clients.push(world.spawn(consumer::run_hung(cx.clone(), id)));
+            }
             if queue.outlet == Some(Outlet::Job) {
                 clients.push(world.spawn(jobs::move_messages(cx.clone(), id)));
             }
