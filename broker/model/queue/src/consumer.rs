@@ -1,5 +1,6 @@
 //! A queue's consumers and their unacked messages.
 
+mod late;
 mod room;
 mod rounds;
 
@@ -9,6 +10,7 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
+use self::late::LateConsumers;
 pub(crate) use self::room::STALL_MS;
 use self::room::{Awaiting, Pace};
 use self::rounds::{Neighbours, Rounds};
@@ -155,6 +157,8 @@ pub(crate) enum State {
     Awaiting(u64),
     /// Another consumer is the single active one.
     Standby,
+    /// It is late, and leaves the messages to the other consumers.
+    Yielding,
     /// It has reached the end of a stream.
     AtEnd,
     /// Cancelled or passive: it only holds its unacked messages.
@@ -193,6 +197,8 @@ pub(crate) struct Consumer {
     pub has_sliced_requeue: bool,
     /// While its queue logs the delivery counts again: the deliveries below this number are left.
     pub stale_counts_below: u64,
+    /// It is late, and must neither get messages nor become the single active consumer.
+    yields: bool,
     pace: Pace,
     neighbours: Neighbours,
 }
@@ -425,6 +431,9 @@ pub(crate) struct Consumers {
     pub kept: bool,
     /// A consumer has arrived whose priority may exceed that of the single active one.
     pub has_newcomer: bool,
+    late: Option<Box<LateConsumers>>,
+    /// The time of the last `basic.get`, or 0.
+    pub polled_ms: u64,
 }
 
 impl Consumers {
@@ -457,6 +466,7 @@ impl Consumers {
             is_detached: false,
             has_sliced_requeue: false,
             stale_counts_below: u64::MAX,
+            yields: false,
             pace: Pace::UNKNOWN,
             neighbours: Neighbours::default(),
         });
@@ -665,9 +675,11 @@ impl Consumers {
     }
 
     /// The next single active consumer: the earliest with the highest priority, as in RabbitMQ's
-    /// classic queues.
+    /// classic queues. Late consumers come last.
     pub fn next_single(&self) -> Option<u32> {
-        self.succession.values().next().copied()
+        let mut all = self.succession.values().copied();
+        let is_eligible = |index: &u32| self.at(*index).is_some_and(|consumer| !consumer.yields);
+        all.clone().find(is_eligible).or_else(|| all.next())
     }
 
     /// Turns single active consumer on or off for the attached consumers.

@@ -63,6 +63,9 @@ pub struct Session {
     pub has_link_work: bool,
     /// A link may be suspended, because it has late deliveries.
     pub has_suspended: bool,
+    /// By handle, the id and tag of a link's last late delivery that the broker has settled, until
+    /// the client responds.
+    pub last_late: BTreeMap<u32, (u32, u64)>,
 }
 
 /// The number of a session's `SessionChannel`, and its index among the channels.

@@ -218,7 +218,7 @@ impl Writer {
     }
 
     /// Reads `consumer tag@@session@@delivery tag`.
-    fn split_message_id<'a>(&self, id: &'a [u8]) -> Option<(&'a [u8], u64)> {
+    pub fn split_message_id<'a>(&self, id: &'a [u8]) -> Option<(&'a [u8], u64)> {
         let mut parts = id.rsplitn(5, |it| *it == b'@').step_by(2);
         let (number, session, tag) = (parts.next()?, parts.next()?, parts.next()?);
         (session == self.session_id.as_bytes()).then_some((tag, parse(number)?))

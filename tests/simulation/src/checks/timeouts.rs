@@ -64,14 +64,9 @@ impl Checker<'_> {
         Ok(())
     }
 
-    /// The time by which the queue must know that a hung consumer is late. An AMQP 1.0 consumer
-    /// that is not steady grants credit meanwhile, which shows that it works.
+    /// The time by which the queue must know that a hung consumer is late.
     fn late_since_ms(&self, hung: &ConnectionRecord) -> Option<u64> {
-        let queue = hung
-            .subscription
-            .as_ref()
-            .filter(|own| own.is_steady)?
-            .queue;
+        let queue = hung.subscription.as_ref()?.queue;
         let mut deliveries = hung
             .deliveries
             .iter()

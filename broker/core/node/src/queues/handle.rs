@@ -141,6 +141,25 @@ impl GroupHandle<'_> {
         }
     }
 
+    /// See [`leveret_queue::Machine::set_late`].
+    pub(crate) fn set_late(
+        self,
+        queue: QueueId,
+        slot: ConsumerSlot,
+        timeout_ms: Option<u64>,
+        now_ms: u64,
+    ) {
+        match self {
+            Self::Local(queues, group) => {
+                let ((), follow_up) = group.with(|machine, store, effects| {
+                    machine.set_late(queue, slot, timeout_ms, now_ms, store, effects);
+                });
+                queues.run_follow_up(follow_up, now_ms);
+            }
+            Self::Replicated(group) => group.session().set_late(slot, timeout_ms),
+        }
+    }
+
     /// Adds annotations to the message of an unacked delivery. Needs cluster version 7.
     pub(crate) fn annotate(
         self,

@@ -102,6 +102,16 @@ impl ReplicatedGroup {
                     }
                 }
             }
+            ToLeader::Read { settle } if settle.exceeded_ms().is_some() => {
+                let peer = leading.peers.get(&session);
+                if let Some(consumer) = peer.and_then(|peer| peer.consumers.get(&settle.consumer?))
+                {
+                    let timeout_ms = settle.exceeded_ms().filter(|ms| *ms > 0);
+                    let (queue, slot) = (consumer.queue, consumer.slot);
+                    let (machine, effects) = (&mut leading.machine, &mut leading.effects);
+                    machine.set_late(queue, slot, timeout_ms, now_ms, &*self.store, effects);
+                }
+            }
             // The remaining requests depend on which messages are ready, which is unknown until the
             // sessions have reattached.
             msg if leading.machine.is_armed()

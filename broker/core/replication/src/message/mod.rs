@@ -82,6 +82,25 @@ impl SettleSeqs {
         }
     }
 
+    /// Says that a consumer has exceeded `timeout_ms`, or with `None` that it is no longer late. It
+    /// is sent in [`ToLeader::Read`] and names no message, so a leader of an earlier release ignores it.
+    pub(crate) fn late(queue: QueueId, key: ConsumerKey, timeout_ms: Option<u64>) -> SettleSeqs {
+        SettleSeqs {
+            queue,
+            consumer: Some(key),
+            how: Settle::Ack,
+            items: vec![(timeout_ms.map_or(0, |ms| ms.max(1)), 1, 0)],
+        }
+    }
+
+    /// The `timeout_ms` of [`SettleSeqs::late`], or 0 for `None`, if this is one.
+    pub(crate) fn exceeded_ms(&self) -> Option<u64> {
+        match self.items[..] {
+            [(timeout_ms, 1, 0)] => Some(timeout_ms),
+            _ => None,
+        }
+    }
+
     /// The `first` of [`SettleSeqs::unsent`], if this is one.
     pub(crate) fn first_unsent(&self) -> Option<u64> {
         match self.items[..] {
@@ -176,7 +195,7 @@ pub enum ToLeader {
         next: u64,
         /// Number of the last resent batch. Less than `next` if no batch is resent.
         last: u64,
-        /// Number of pending requests that follow the resent batches.
+        /// Number of pending requests and reports of late consumers that follow the resent batches.
         asked: u32,
         /// The session's consumers and their unacked messages.
         claims: Vec<Claim>,

@@ -63,6 +63,8 @@ pub(super) struct Consumer {
     pub(super) turn: Turn,
     /// The single-active-consumer state from the leader, kept for the next reattach.
     pub(super) standing: Option<Standing>,
+    /// The timeout that a late consumer has exceeded, kept for the next reattach.
+    pub(super) exceeded_ms: Option<u64>,
     /// The delivery number that the consumer expects next.
     pub(super) next: u64,
     /// The earlier value of `next`, from a reattach to the same leader until the next delivery.

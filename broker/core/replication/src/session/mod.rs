@@ -375,6 +375,7 @@ impl Session {
             is_rationed: false,
             turn: Default::default(),
             standing: None,
+            exceeded_ms: None,
             next: 1,
             next_before_reconnect: None,
         };
@@ -440,6 +441,18 @@ impl Session {
             let settle = SettleSeqs::unsent(consumer.queue, key, first);
             inner.send(ToLeader::Read { settle });
         }
+    }
+
+    /// Passes [`leveret_queue::Machine::set_late`] to the leader, and to each later one.
+    #[doc(hidden)]
+    pub fn set_late(&self, slot: ConsumerSlot, timeout_ms: Option<u64>) {
+        let mut inner = self.inner.lock();
+        if let Some(consumer) = inner.consumer(slot.key()) {
+            consumer.exceeded_ms = timeout_ms;
+            let settle = SettleSeqs::late(consumer.queue, slot.key(), timeout_ms);
+            inner.send(ToLeader::Read { settle });
+        }
+        self.pump(inner);
     }
 
     /// Removes a consumer whose channel has closed, and requeues its unacked messages.

@@ -8,7 +8,7 @@ use super::consumer::State;
 use super::lease::SessionLease;
 use super::state::{Batch, SessionState};
 use super::{CONSUMER_CREDIT_BYTES, Leader, Session};
-use crate::message::{Claim, ConsumerKey, ToLeader};
+use crate::message::{Claim, ConsumerKey, SettleSeqs, ToLeader};
 
 impl SessionState {
     fn mark_unwritten_deliveries(&self) {
@@ -86,6 +86,7 @@ impl Session {
         let before = inner.last_leader.replace(next);
         let failover = before.is_some_and(|l| (l.node, l.term) != (next.node, next.term));
         let mut claims = Vec::new();
+        let mut late = Vec::new();
         let mut cancelled = Vec::new();
         let mut held_again: FxHashSet<(ConsumerKey, Seq)> = FxHashSet::default();
         let has_requeues = inner
@@ -127,6 +128,10 @@ impl Session {
             };
             let attach = consumer.attach(key);
             claims.push(Claim { attach, held });
+            if consumer.exceeded_ms.is_some() {
+                let settle = SettleSeqs::late(consumer.queue, key, consumer.exceeded_ms);
+                late.push(ToLeader::Read { settle });
+            }
         }
         for key in cancelled {
             inner.remove(key);
@@ -141,7 +146,7 @@ impl Session {
             .front()
             .map_or(inner.last + 1, |b| b.number);
         let last = inner.last;
-        let asked = u32::try_from(inner.requests.len()).unwrap_or(u32::MAX);
+        let asked = u32::try_from(late.len() + inner.requests.len()).unwrap_or(u32::MAX);
         inner.send(ToLeader::Claim {
             next,
             last,
@@ -149,6 +154,7 @@ impl Session {
             claims,
         });
         let mut resent: Vec<ToLeader> = inner.uncommitted.iter().map(Batch::to_message).collect();
+        resent.append(&mut late);
         // Resend requests under new ids. The same leader's reply to the first attempt may still
         // arrive. It would be taken for the reply to the second, and a message in the real reply
         // would have no holder.

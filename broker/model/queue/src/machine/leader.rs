@@ -150,6 +150,24 @@ impl Machine {
         }
     }
 
+    /// Says that a consumer has exceeded `timeout_ms` and yields to the others, or with `None` that
+    /// its client has responded. The requeue of the late deliveries must follow this call.
+    #[doc(hidden)]
+    pub fn set_late(
+        &mut self,
+        id: QueueId,
+        slot: ConsumerSlot,
+        timeout_ms: Option<u64>,
+        now_ms: u64,
+        store: &dyn Store,
+        effects: &mut Effects,
+    ) {
+        self.with(id, now_ms, store, effects, |queue, ctx| {
+            queue.consumers.set_late(slot, timeout_ms);
+            queue.run(ctx);
+        });
+    }
+
     /// Removes the consumer of a closed channel and requeues its unacked messages.
     pub fn release(
         &mut self,

@@ -16,6 +16,8 @@ impl Queue {
         now_ms: u64,
     ) -> Result<ConsumerSlot, ()> {
         if spec.passive {
+            // A new leader learns of a client that polls from its reattach.
+            self.consumers.polled_ms = now_ms;
             return Ok(self.consumers.add(spec).1);
         }
         let is_sole_consumer =
@@ -378,7 +380,10 @@ impl Queue {
         };
         let promised = std::mem::take(&mut consumer.promised);
         consumer.note_grant(places);
-        let is_served = !matches!(consumer.state, State::Standby | State::Holding);
+        let is_served = !matches!(
+            consumer.state,
+            State::Standby | State::Yielding | State::Holding
+        );
         self.consumers.promised -= u64::from(promised);
         window.grant(places);
         if is_served && places == 0 {
@@ -400,7 +405,8 @@ impl Queue {
         let consumer = self.consumers.peek(slot).filter(|it| !it.spec.passive)?;
         let is_yielding = self.ready.is_rabbitmq_4() && self.consumers.has_newcomer;
         Some(match consumer.state {
-            State::Standby | State::Holding => 0,
+            State::Standby | State::Yielding | State::Holding => 0,
+            _ if self.consumers.awaits_predecessor() => 0,
             _ if is_yielding || self.is_paused || self.settings.is_held() => 0,
             _ if self.stream.is_some() => self.unread(slot.index),
             _ if self.expects_delivery(true) => 1,

@@ -120,7 +120,10 @@ impl Queue {
         {
             return Ok(true);
         }
-        if self.pauses_for_letters(ctx) || self.pauses_for_handover(ctx) {
+        if self.consumers.awaits_predecessor()
+            || self.pauses_for_letters(ctx)
+            || self.pauses_for_handover(ctx)
+        {
             return Ok(true);
         }
         let turn = self.turn;

@@ -382,6 +382,13 @@ impl Queue {
             self.ring(ctx.now_ms.saturating_add(1), ctx);
             return true;
         }
+        if self.consumers.has_late()
+            && let Some(at_ms) = self
+                .consumers
+                .follow_late(self.settings.single_active_consumer, ctx.now_ms)
+        {
+            self.ring(at_ms, ctx);
+        }
         if self.settings.is_held() {
             // No consumer will read the recent messages.
             if let Some(stream) = &mut self.stream {
@@ -552,6 +559,7 @@ impl Queue {
             return Ok(None);
         }
         self.used(ctx.now_ms);
+        self.consumers.polled_ms = ctx.now_ms;
         if self.is_paused {
             self.counters.got_empty += 1;
             return Ok(None);

@@ -119,6 +119,7 @@ impl Queue {
             && !self.is_paused
             && self.stream.is_none()
             && !self.ready.is_limited()
+            && !self.consumers.awaits_predecessor()
             && !(self.ready.is_rabbitmq_4() && self.consumers.is_yielding())
     }
 

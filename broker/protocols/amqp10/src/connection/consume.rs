@@ -71,10 +71,12 @@ impl Connection {
         let is_stalled = session.backlog.stalls(handle);
         match session.link(handle)? {
             Link::Outgoing(link) => {
+                let before = link.credit;
                 if !credit.is_null() {
                     link.credit =
                         remaining(credit.number()?, count.number_or(0)?, link.delivery_count);
                 }
+                let asks_for_more = drain || link.credit > before;
                 link.drains = drain;
                 link.owes_flow |= drain || echo;
                 let ready = link.waiting.len().min(link.credit as usize);
@@ -89,6 +91,14 @@ impl Connection {
                     session.backlog.push(held);
                 }
                 session.has_link_work |= drain || echo;
+                // A client need not send an outcome for a delivery that the broker has settled.
+                if asks_for_more && let Some((_, tag)) = session.last_late.remove(&handle) {
+                    channel_of(&mut self.channels, channel)?.note_response(
+                        &self.client,
+                        tag,
+                        false,
+                    );
+                }
             }
             Link::Incoming(link) if echo => {
                 let credit = link.credit;
@@ -145,6 +155,9 @@ impl Connection {
                 Some(outcome) => open.modify(&mut self.client, tag, outcome)?,
                 None => open.settle(&mut self.client, tag, false, how)?,
             }
+        }
+        if !session.last_late.is_empty() {
+            super::late::note_disposition(session, open, &self.client, (first, last));
         }
         if session.has_suspended {
             super::late::resume(session, open, &self.client);

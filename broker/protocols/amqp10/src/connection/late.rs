@@ -45,8 +45,27 @@ pub(super) fn release(
             link.late.push(number);
             session.has_suspended = true;
             open.set_credit(client, &consumer_tag(*handle), 0);
+        } else {
+            session.last_late.insert(*handle, (number as u32, *tag));
         }
         suspends
+    });
+}
+
+/// Handles a disposition of the ids `first..=last` for late deliveries that the broker has settled.
+#[cold]
+pub(super) fn note_disposition(
+    session: &mut Session,
+    open: &mut SessionChannel,
+    client: &ClientSession,
+    (first, last): (u32, u32),
+) {
+    session.last_late.retain(|_, (id, tag)| {
+        let is_covered = id.wrapping_sub(first) <= last.wrapping_sub(first);
+        if is_covered {
+            open.note_response(client, *tag, false);
+        }
+        !is_covered
     });
 }
 

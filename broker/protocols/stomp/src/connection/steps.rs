@@ -257,7 +257,13 @@ impl Connection {
             }
             (Step::Settle(id, how), [_, Some(channel)]) => {
                 let command = if *how == Settle::Ack { "ACK" } else { "NACK" };
-                for tag in writer.take_unacked(command, id)? {
+                let tags = writer.take_unacked(command, id)?;
+                if tags.is_empty()
+                    && let Some((_, late)) = writer.split_message_id(id)
+                {
+                    channel.note_response(client, late, false);
+                }
+                for tag in tags {
                     channel.settle(client, tag, false, *how)?;
                 }
             }

@@ -1,7 +1,7 @@
 //! The consumer timeout: finds a channel's late deliveries, and takes them from their consumers.
 //!
-//! The client's node keeps the deadlines, so a change of leader does not move them. The queue sees
-//! an ordinary requeue. A redelivery has a new tag, which a late settlement therefore cannot name.
+//! The client's node keeps the deadlines, so a change of leader does not move them. A redelivery
+//! has a new tag, which a late settlement therefore cannot name.
 
 use std::collections::BTreeMap;
 
@@ -142,6 +142,7 @@ impl SessionChannel {
             }
         });
         (self.deadlines.own_ms).retain(|holder, _| timeouts.contains_key(holder));
+        self.late.retain(|holder| timeouts.contains_key(holder));
         self.deadlines.schedule_check(client, next_ms);
 
         let describe = |(holder, tags): (Holder, _)| {

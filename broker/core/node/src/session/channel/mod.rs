@@ -8,6 +8,7 @@ pub(super) mod deadlines;
 mod deliver;
 mod inspect;
 mod intercept;
+mod late;
 mod mover;
 mod publish;
 mod reply_to;
@@ -62,6 +63,7 @@ pub struct SessionChannel {
     consumers: Consumers,
     tags: Tags<Unacked>,
     deadlines: deadlines::Deadlines,
+    late: late::LateConsumers,
     /// See [`SessionChannel::set_automatic_acks`].
     automatic_acks: Option<bool>,
     /// Keyed by queue and the `no_ack` flag.
@@ -96,6 +98,7 @@ impl SessionChannel {
             consumers: Consumers::default(),
             tags: Tags::default(),
             deadlines: Default::default(),
+            late: Default::default(),
             automatic_acks: None,
             getters: FxHashMap::default(),
             prefetch: 0,

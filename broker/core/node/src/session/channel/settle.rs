@@ -52,6 +52,7 @@ impl SessionChannel {
         multiple: bool,
         how: Settle,
     ) -> Result<(), Fault> {
+        self.note_response(client, tag, multiple);
         if let Some(tx) = &mut self.tx {
             let settled = tx.settle(&mut self.tags, tag, multiple, how);
             return settled.or_else(|_| self.settle_late(client, tag, multiple, how));
@@ -99,6 +100,7 @@ impl SessionChannel {
         if !client.base.bodies().retries().was_used() {
             return self.settle(client, tag, false, Settle::Requeue);
         }
+        self.note_response(client, tag, false);
         let Some(mut unacked) = self.tags.take(tag) else {
             return self.check_late(tag);
         };
@@ -126,6 +128,7 @@ impl SessionChannel {
         tag: u64,
         outcome: Modified<'_>,
     ) -> Result<(), Fault> {
+        self.note_response(client, tag, false);
         let Some(mut unacked) = self.tags.take(tag) else {
             return self.check_late(tag);
         };
@@ -149,6 +152,7 @@ impl SessionChannel {
 
     /// Requeues all unacknowledged deliveries, at once even in a transaction.
     pub fn recover(&mut self, client: &mut ClientSession) -> Result<(), Fault> {
+        self.note_response(client, 0, true);
         self.settle_up_to(client, 0, Settle::Requeue)
     }
 }

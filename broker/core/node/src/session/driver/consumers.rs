@@ -97,8 +97,11 @@ fn take_back(protocol: &mut impl ClientProtocol, number: u16, late: Late) -> Res
     let (Some(channel), Some(&oldest)) = (find_mut(channels, number), late.tags.first()) else {
         return Ok(());
     };
+    if reaction == Reaction::Close {
+        return Err(client.timeout_fault(number, oldest, late.timeout_ms));
+    }
+    channel.mark_late(client, &late);
     match (reaction, late.consumer) {
-        (Reaction::Close, _) => return Err(client.timeout_fault(number, oldest, late.timeout_ms)),
         (Reaction::Cancel, Some(index)) if !channel.is_cancelling(index) => {
             let reason = client.timeout_fault(number, oldest, late.timeout_ms);
             channel.begin_cancel(client, index, reason);

@@ -107,7 +107,7 @@ pub enum Reaction {
     Cancel,
     /// The protocol withholds its credit until the client has settled the late deliveries.
     Suspend,
-    /// It continues.
+    /// It stays, and yields to other consumers until its client responds.
     Requeue,
 }
 
