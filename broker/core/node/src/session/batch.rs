@@ -252,13 +252,13 @@ impl ClientSession {
             }
             pending.collect_rejections();
             if !pending.replies.is_empty() {
-                self.settle_replies(&mut pending, out);
+                self.settle_replies(&mut pending);
             }
             confirmed += self.count_confirms(&pending);
             let mut first = match unsent.take() {
                 Some((c, first, _)) if c == channel => first,
                 Some((c, first, last)) => {
-                    out.confirm(c, first, last);
+                    self.returns.confirm(c, first, last, out);
                     pending.first
                 }
                 None => pending.first,
@@ -266,7 +266,7 @@ impl ClientSession {
             let mut nacks = pending.nacks.iter().copied().peekable();
             while let Some(tag) = nacks.next() {
                 if tag > first {
-                    out.confirm(channel, first, tag - 1);
+                    self.returns.confirm(channel, first, tag - 1, out);
                 }
                 first = tag + 1;
                 while nacks.next_if_eq(&first).is_some() {
@@ -279,7 +279,7 @@ impl ClientSession {
             }
         }
         if let Some((channel, first, last)) = unsent {
-            out.confirm(channel, first, last);
+            self.returns.confirm(channel, first, last, out);
         }
         confirmed
     }

@@ -46,6 +46,7 @@ pub mod principal;
 pub mod publisher;
 mod refusals;
 mod replies;
+mod returns;
 mod routes;
 pub(crate) mod routing;
 mod shares;
@@ -131,6 +132,7 @@ pub struct ClientSession {
     /// The name is released: the `Core` of AMQP 0-9-1 dereferences to this field.
     pub crowded: bool,
     pacing: Pacing,
+    returns: returns::Returns,
     driver: driver::DriverState,
     /// What the targets of fanouts add to the bytes in flight at the next submit.
     fanout_bytes: usize,
@@ -258,6 +260,7 @@ impl ClientSession {
             now_ms,
             crowded: false,
             pacing: Pacing::default(),
+            returns: returns::Returns::default(),
             driver: driver::DriverState::new(),
             fanout_bytes: 0,
             places: 0,

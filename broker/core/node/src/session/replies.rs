@@ -6,9 +6,10 @@
 
 use std::sync::Arc;
 
+use leveret_protocol::ReplyCode;
 use leveret_queue::Message;
 
-use super::{ClientSession, Encoder};
+use super::ClientSession;
 use crate::Taken;
 use crate::clients::pending_reply::{Answer, PendingReply, Question};
 use crate::session::publisher::{Pending, SentReply};
@@ -48,7 +49,7 @@ impl ClientSession {
 
     /// Returns or nacks the replies of `pending` that were not accepted. All of them have been
     /// answered.
-    pub(super) fn settle_replies(&mut self, pending: &mut Pending, out: &mut dyn Encoder) {
+    pub(super) fn settle_replies(&mut self, pending: &mut Pending) {
         for reply in pending.replies.drain(..) {
             let taken = match reply.ticket.get() {
                 Some(Answer::Replied(taken)) => taken,
@@ -61,7 +62,8 @@ impl ClientSession {
             self.counts.unroutable(returned);
             self.missed.push((reply.channel, returned));
             if let Some(message) = reply.mandatory {
-                self.return_message(reply.channel, message.content(), out);
+                let (publish, reason) = ((reply.channel, reply.tag), ReplyCode::NoRoute.name());
+                self.returns.hold(publish, reason, message.content());
             } else if taken == Taken::No {
                 pending.nacks.push(reply.tag);
             }

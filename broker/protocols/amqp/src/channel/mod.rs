@@ -226,6 +226,7 @@ impl Channel {
     /// Ends the channel: removes its consumers and requeues all unacknowledged deliveries.
     pub fn release(&mut self, core: &mut Core) {
         self.incoming = None;
+        core.send_waiting_returns(self.state.number()..=self.state.number());
         self.state.release(&mut core.client);
     }
 }

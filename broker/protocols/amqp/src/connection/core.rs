@@ -1,5 +1,6 @@
 //! State that the channels of a connection share: the session and the output buffer.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use leveret_node::Node;
@@ -92,6 +93,12 @@ impl Core {
                 }
             }
         }
+    }
+
+    /// Sends the waiting returns of channels that are closing.
+    pub(crate) fn send_waiting_returns(&mut self, channels: RangeInclusive<u16>) {
+        let (client, mut frames) = self.split();
+        client.send_waiting_returns(channels, &mut frames);
     }
 
     /// Sends the held replies if their record has become durable.

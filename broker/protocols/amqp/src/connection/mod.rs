@@ -165,6 +165,7 @@ impl Connection {
         self.core
             .client
             .log_close(self.lifecycle(), is_forced, None, &text.to_string_lossy());
+        self.core.send_waiting_returns(0..=u16::MAX);
         self.release();
         let close = ConnectionClose {
             reply_code: fault.code.code(),
@@ -188,6 +189,7 @@ impl Connection {
     fn close_for_client(&mut self) -> Result<(), Fault> {
         if self.core.client.is_open() {
             self.flush();
+            self.core.send_waiting_returns(0..=u16::MAX);
         }
         self.core.client.close(&mut self.channels)?;
         self.finish_close();

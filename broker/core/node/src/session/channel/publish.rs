@@ -473,7 +473,7 @@ impl SessionChannel {
             let first = self.flow.unroutable(mandatory);
             self.schedule_stats(client, first);
             if mandatory {
-                self.return_unrouted(client, message, out);
+                self.return_unrouted(client, message, mark, out);
             }
             return Ok(());
         }
@@ -516,10 +516,12 @@ impl SessionChannel {
         Ok(())
     }
 
+    /// Returns a mandatory message. `mark` is the channel and tag of a publish in confirm mode.
     pub(super) fn return_unrouted(
         &self,
         client: &mut ClientSession,
         message: &NewMessage<'_>,
+        mark: Option<(u16, u64)>,
         out: &mut dyn Encoder,
     ) {
         let body: std::borrow::Cow<'_, [u8]> = match message.body {
@@ -528,7 +530,21 @@ impl SessionChannel {
         };
         let (exchange, routing_key) = (message.exchange, message.routing_key);
         let content = (exchange, routing_key, message.properties, &*body);
-        client.return_message(self.number, content, out);
+        let reason = client.return_reason(content);
+        if let Some(mark) = mark.filter(|_| out.orders_returns()) {
+            let is_oldest = client
+                .batch
+                .confirms
+                .iter()
+                .any(|tags| (tags.channel, tags.first) == mark)
+                && client.confirms.unconfirmed(self.number, self.generation) == 0;
+            if !is_oldest {
+                client.batch.bytes += client.returns.hold(mark, reason, content);
+                return;
+            }
+            client.returns.note_sent(mark);
+        }
+        out.unroutable(self.number, reason, content);
     }
 }
 
@@ -590,19 +606,21 @@ impl ClientSession {
         })
     }
 
-    /// Returns an unroutable message ahead of its confirm, which is sent at the end of the batch.
+    /// Returns an unroutable message at once.
     #[doc(hidden)]
     pub fn return_message(&self, channel: u16, content: Content<'_>, out: &mut dyn Encoder) {
-        let (exchange, routing_key, properties, _) = content;
+        out.unroutable(channel, self.return_reason(content), content);
+    }
+
+    fn return_reason(&self, (exchange, routing_key, properties, _): Content<'_>) -> &'static str {
         let is_unbound = self.is_mover
             && !exchange.is_empty()
             && super::mover::is_unbound(self, exchange, routing_key, properties);
-        let reason = if is_unbound {
+        if is_unbound {
             leveret_topology::NO_BINDINGS
         } else {
             ReplyCode::NoRoute.name()
-        };
-        out.unroutable(channel, reason, content);
+        }
     }
 }
 

@@ -203,7 +203,7 @@ impl SessionChannel {
         let first = self.flow.unroutable(publish.mandatory);
         self.schedule_stats(client, first);
         if publish.mandatory {
-            self.return_unrouted(client, message, out);
+            self.return_unrouted(client, message, mark, out);
         } else if taken == Taken::No {
             // An ack would claim that the reply will be delivered.
             client.batch.nacks.extend(mark);
