@@ -17,6 +17,8 @@ use leveret_cluster::version::{V3, V5, V7};
 use leveret_host::Age;
 use leveret_protocol::{FieldValue, PropertiesRef};
 use leveret_queue::entry::MemoryGauge;
+use leveret_queue::internal::Tenant;
+use leveret_queue::memory::Area;
 use leveret_queue::{
     EntryBuilder, Location, Message, QueueClock, QueueId, QueueState, Retry, Seq, Store,
     StoreError, Stored, UnderWay,
@@ -32,6 +34,7 @@ use crate::dispatch_rules::DispatchRules;
 use crate::index::IndexStore;
 use crate::reader::Reader;
 use crate::retries::Retries;
+use crate::tenants::Tenants;
 
 /// The group id of all records in the pager.
 const PAGER_GROUP: u32 = 1;
@@ -65,6 +68,7 @@ pub struct BodyStore {
     annotations_dropped: AtomicU64,
     retries: Retries,
     dispatch: DispatchRules,
+    tenants: Tenants,
     discards: Mutex<leveret_queue::Discards>,
 }
 
@@ -129,6 +133,7 @@ impl BodyStore {
             annotations_dropped: AtomicU64::new(0),
             retries: Retries::default(),
             dispatch: DispatchRules::default(),
+            tenants: Tenants::default(),
             discards: Mutex::default(),
             fatal,
             read_failures: ReadFailures::default(),
@@ -169,6 +174,12 @@ impl BodyStore {
     /// The queues' rules for message keys, rates and backoff.
     pub fn dispatch(&self) -> &DispatchRules {
         &self.dispatch
+    }
+
+    /// The virtual hosts' shares of the node's budgets.
+    #[doc(hidden)]
+    pub fn tenants(&self) -> &Tenants {
+        &self.tenants
     }
 
     /// Adds the messages that a group's queues have discarded to the node's counts.
@@ -445,7 +456,15 @@ impl Store for BodyStore {
     }
 
     fn key_indexes_are_full(&self) -> bool {
-        self.budget.key_indexes_are_full()
+        Area::MessageKeys.bytes() as u64 >= self.key_indexes_limit()
+    }
+
+    fn key_indexes_limit(&self) -> u64 {
+        self.budget.key_indexes_limit()
+    }
+
+    fn tenant(&self, queue: QueueId) -> Option<Arc<Tenant>> {
+        self.tenants.get(queue)
     }
 
     fn resends_expired(&self, queue: QueueId) -> bool {
@@ -517,6 +536,10 @@ impl Store for BodyStore {
     }
 
     fn keys_are_full(&self) -> bool {
-        self.budget.keys_are_full()
+        Area::Deduplication.bytes() as u64 >= self.deduplication_limit()
+    }
+
+    fn deduplication_limit(&self) -> u64 {
+        self.budget.deduplication_limit()
     }
 }

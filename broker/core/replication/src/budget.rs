@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use leveret_queue::entry::MemoryGauge;
-use leveret_queue::memory::Area;
 
 /// Compares the memory in use with the budget. It does not refer to the journal, so a waiter that
 /// the journal holds may hold it.
@@ -45,16 +44,15 @@ impl MemoryBudget {
         was_critical && !is_critical
     }
 
-    /// Whether deduplication keys, which cannot move to disk, use a quarter of the watermark. The
+    /// The limit on deduplication keys, which cannot move to disk: a quarter of the watermark. The
     /// upper bound keeps a group's checkpoint and snapshot within their size limits.
-    pub(crate) fn keys_are_full(&self) -> bool {
-        let limit = (self.watermark() / 4).clamp(16 << 20, 1 << 30);
-        Area::Deduplication.bytes() as u64 >= limit
+    pub(crate) fn deduplication_limit(&self) -> u64 {
+        (self.watermark() / 4).clamp(16 << 20, 1 << 30)
     }
 
-    /// Whether the indexes of message keys, which cannot move to disk, use a third of the watermark.
-    pub(crate) fn key_indexes_are_full(&self) -> bool {
-        Area::MessageKeys.bytes() as u64 >= (self.watermark() / 3).max(16 << 20)
+    /// The limit on the key indexes, which cannot move to disk: a third of the watermark.
+    pub(crate) fn key_indexes_limit(&self) -> u64 {
+        (self.watermark() / 3).max(16 << 20)
     }
 
     /// Whether the process uses more memory than the budget.

@@ -90,6 +90,7 @@ pub mod retries;
 pub mod session;
 pub mod slices;
 mod staging;
+mod tenants;
 pub mod transfer;
 
 pub use body_store::BodyStore;

@@ -2,3 +2,4 @@
 //! release.
 
 pub use crate::machine::late_claims::LateClaims;
+pub use crate::tenant::Tenant;

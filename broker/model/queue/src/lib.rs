@@ -42,6 +42,7 @@ mod runs;
 mod settings;
 mod state;
 mod tags;
+mod tenant;
 mod ttl;
 pub mod varint;
 

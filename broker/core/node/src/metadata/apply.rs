@@ -31,6 +31,7 @@ impl MetadataLog {
             .topology
             .record_changes(command, outcome, topology);
         self.update_retries(command, topology);
+        self.base.bodies.tenants().update(outcome);
         super::dispatch::update(self.base.bodies.dispatch(), outcome, topology);
         match command {
             Command::PutVhost(PutVhost { name, .. })

@@ -161,6 +161,7 @@ impl MetadataLog {
         self.base.topology.set_latest_command(index);
         self.base.topology.begin_epoch(&current);
         self.load_retries(&current);
+        self.base.bodies.tenants().load(&current);
         super::dispatch::load(self.base.bodies.dispatch(), &current);
         self.sessions_changed.notify_one();
         self.set_version(&current);

@@ -92,6 +92,7 @@ pub(super) fn open(
         limits.queue_bytes,
         limits.node_bytes,
     )));
+    bodies.tenants().load(&topology);
     crate::metadata::dispatch::load(bodies.dispatch(), &topology);
     let is_empty = fresh && !recovered.has_raft(METADATA_GROUP);
     let host = (clock.clone(), Arc::clone(disk));

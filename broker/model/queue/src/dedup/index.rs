@@ -12,7 +12,8 @@ use super::table::KeyTable;
 use super::{DUPLICATES, EVICTED, Key, KeyStats, Scope, SeenKeys};
 use crate::entry::keys::KeyRecord;
 use crate::memory::{Area, Charge};
-use crate::{QueueId, Seq};
+use crate::tenant::{Budget, TenantCharge};
+use crate::{QueueId, Seq, Store};
 
 /// The size to which a set may grow although the node's keys use all the memory that they may.
 const KEYS_WHEN_FULL: u32 = 256;
@@ -98,31 +99,61 @@ impl KeySet {
 
 /// The sets of one queue.
 #[derive(Debug, Default)]
-pub(crate) struct QueueKeys(BTreeMap<Scope, KeySet>);
+pub(crate) struct QueueKeys {
+    sets: BTreeMap<Scope, KeySet>,
+    tenant_charge: Option<TenantCharge>,
+}
 
 impl QueueKeys {
     /// Starts from a queue's replicated keys.
     pub fn adopt(queue: QueueId, seen: &SeenKeys) -> QueueKeys {
         let set = |(scope, log): (Scope, &KeyLog)| (scope, KeySet::new(log.clone()));
-        QueueKeys(seen.of(queue).map(set).collect())
+        QueueKeys {
+            sets: seen.of(queue).map(set).collect(),
+            tenant_charge: None,
+        }
+    }
+
+    /// Counts the keys against the queue's virtual host. Each sweep updates the count.
+    pub fn charge_tenant(&mut self, queue: QueueId, store: &dyn Store) {
+        if self.tenant_charge.is_none() {
+            let charge = |tenant| TenantCharge::new(tenant, Budget::Deduplication, 0);
+            self.tenant_charge = store.tenant(queue).map(charge);
+        }
+        self.recharge();
+    }
+
+    fn recharge(&mut self) {
+        if let Some(charge) = &mut self.tenant_charge {
+            let bytes = |set: &KeySet| set.table.memory_bytes() + set.log.len() * size_of::<Seen>();
+            charge.set(self.sets.values().map(bytes).sum::<usize>() as u64);
+        }
+    }
+
+    /// Whether the sets may grow although the node's keys have reached `limit`. Shares do not count
+    /// the keys of followers, so this also checks the node's total.
+    pub fn is_within_share(&self, limit: u64) -> bool {
+        let tenant = self.tenant_charge.as_ref().map(|charge| &charge.tenant);
+        tenant.is_some_and(|own| own.is_within_share(Budget::Deduplication, limit))
+            && (Area::Deduplication.bytes() as u64) < limit.saturating_add(limit / 2)
     }
 
     /// Adds these keys to `seen`, without copying them.
     pub fn share(&self, queue: QueueId, seen: &mut SeenKeys) {
-        for (scope, set) in &self.0 {
+        for (scope, set) in &self.sets {
             seen.set(queue, *scope, set.log.clone());
         }
     }
 
     /// Whether every key is in the index.
     pub fn is_indexed(&self) -> bool {
-        self.0.values().all(|set| set.unindexed.is_none())
+        self.sets.values().all(|set| set.unindexed.is_none())
     }
 
     /// Adds up to `budget` of the missing keys to the index, and then those that are `wanted`.
     /// Searching a key is far cheaper than indexing it.
     pub fn index(&mut self, wanted: &FxHashSet<Key>, budget: &mut usize) {
-        for set in self.0.values_mut() {
+        for set in self.sets.values_mut() {
             set.index(wanted, budget);
         }
     }
@@ -135,14 +166,14 @@ impl QueueKeys {
         clock: &crate::QueueClock,
         now_ms: u64,
     ) -> Option<Seq> {
-        let set = self.0.get_mut(&check.scope)?;
+        let set = self.sets.get_mut(&check.scope)?;
         set.find_original(check.key, clock, now_ms)
     }
 
     /// Adds the key of an Insert record. If `is_full`, the set does not grow: this lowers the
     /// record's capacity, so that the replicas evict the same keys.
     pub fn insert(&mut self, record: &mut KeyRecord, is_full: bool, now_ms: u64) {
-        let set = self.0.entry(record.scope);
+        let set = self.sets.entry(record.scope);
         let set = set.or_insert_with(|| KeySet::new(KeyLog::default()));
         record.capacity = record.capacity.max(1);
         if is_full {
@@ -155,7 +186,7 @@ impl QueueKeys {
     /// Releases the keys in [`Scope::QUEUED`] of messages that have left the queue.
     #[cold]
     pub fn release(&mut self, left: impl IntoIterator<Item = Range<Seq>>) {
-        if let Some(set) = self.0.get_mut(&Scope::QUEUED) {
+        if let Some(set) = self.sets.get_mut(&Scope::QUEUED) {
             left.into_iter().for_each(|seqs| set.remove(seqs));
         }
     }
@@ -164,7 +195,7 @@ impl QueueKeys {
     /// than removing the others from the index.
     #[cold]
     pub fn release_purged(&mut self, left: impl IntoIterator<Item = Range<Seq>>) {
-        if let Some(set) = self.0.get_mut(&Scope::QUEUED) {
+        if let Some(set) = self.sets.get_mut(&Scope::QUEUED) {
             (set.table, set.unindexed) = (KeyTable::default(), Some(0));
             set.recharge();
         }
@@ -186,7 +217,7 @@ impl QueueKeys {
         budget: &mut usize,
         mut trimmed: impl FnMut(Scope, Seq),
     ) {
-        self.0.retain(|scope, set| {
+        self.sets.retain(|scope, set| {
             let is_deleted = scope.exchange().is_some_and(is_deleted);
             let is_due = |seen: &&Seen| is_deleted || seen.expires_ms() <= now_ms;
             let due = set.log.iter().take_while(is_due).take(*budget);
@@ -198,10 +229,11 @@ impl QueueKeys {
             }
             !(is_deleted && set.log.is_empty())
         });
+        self.recharge();
     }
 
     pub fn stats(&self, queue: QueueId) -> impl Iterator<Item = KeyStats> {
-        self.0.iter().map(move |(scope, set)| KeyStats {
+        self.sets.iter().map(move |(scope, set)| KeyStats {
             queue,
             scope: *scope,
             keys: set.log.len() as u64,

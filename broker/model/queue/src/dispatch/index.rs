@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use super::keys::{KeyId, Keys, Status};
 use super::lanes::Lanes;
@@ -9,7 +10,8 @@ use super::slots::{Slot, State};
 use super::{Bucket, KeyRules};
 use crate::memory::{Area, Charge};
 use crate::ready::Hot;
-use crate::{Message, Seq};
+use crate::tenant::{Budget, Tenant, TenantCharge};
+use crate::{Message, Seq, Store};
 
 /// The ready messages of each priority that are indexed even if the node's indexes are full.
 const INDEXED_MIN: u64 = 4096;
@@ -56,13 +58,16 @@ pub(crate) struct KeyIndex {
     pub settling: u64,
     /// The keys of all messages that are out are known. Nothing is delivered otherwise.
     pub knows_holders: bool,
-    /// The node's indexes use all the memory that they may.
+    /// The node's indexes use all the memory that they may, and the virtual host has used its share.
     pub is_full: bool,
+    /// There is memory for *spent* keys, which have no messages and wait for their buckets to fill.
+    keeps_spent: bool,
     /// The messages that slices of indexing have examined, and the time of the last slice.
     pub scanned: u64,
     pub scanned_ms: Option<u64>,
     now_ms: u64,
     charge: Charge,
+    tenant_charge: Option<TenantCharge>,
 }
 
 impl KeyIndex {
@@ -72,6 +77,7 @@ impl KeyIndex {
         max_level: u8,
         normal_levels: u8,
         first_bucket: Bucket,
+        tenant: Option<Arc<Tenant>>,
     ) -> KeyIndex {
         KeyIndex {
             rules,
@@ -92,11 +98,24 @@ impl KeyIndex {
             settling: 0,
             knows_holders: false,
             is_full: false,
+            keeps_spent: true,
             scanned: 0,
             scanned_ms: None,
             now_ms: 0,
             charge: Charge::new(Area::MessageKeys, 0),
+            tenant_charge: tenant.map(|tenant| TenantCharge::new(tenant, Budget::KeyIndexes, 0)),
         }
+    }
+
+    /// Decides whether the index may grow. A virtual host's spent keys leave a quarter of the budget
+    /// to waiting messages.
+    pub fn follow_budget(&mut self, store: &dyn Store) {
+        let limit = store.key_indexes_limit();
+        let tenant = self.tenant_charge.as_ref().map(|charge| &*charge.tenant);
+        self.is_full = store.key_indexes_are_full()
+            && !tenant.is_some_and(|own| own.is_within_share(Budget::KeyIndexes, limit));
+        self.keeps_spent =
+            !self.is_full && tenant.is_none_or(|own| own.bytes(Budget::KeyIndexes) < limit / 4 * 3);
     }
 
     /// Takes other limits or another order. Returns `false` if that needs a new index.
@@ -357,7 +376,7 @@ impl KeyIndex {
         let (status, rank) = match self.lanes.next(id, key) {
             None if key.unsettled > 0 => (Status::Idle, 0),
             // Forgetting the key would fill its bucket.
-            None if rate.is_some() && key.bucket.full_ms() > self.now_ms && !self.is_full => {
+            None if rate.is_some() && key.bucket.full_ms() > self.now_ms && self.keeps_spent => {
                 (Status::Throttled, key.bucket.full_ms())
             }
             None => {
@@ -434,7 +453,11 @@ impl KeyIndex {
                 _ => break,
             }
         }
-        self.charge.set(self.memory_bytes());
+        let bytes = self.memory_bytes();
+        self.charge.set(bytes);
+        if let Some(charge) = &mut self.tenant_charge {
+            charge.set(bytes as u64);
+        }
     }
 
     /// When the next throttled key is due.

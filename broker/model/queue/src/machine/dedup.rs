@@ -18,7 +18,8 @@ const SWEPT_MAX: usize = 8192;
 const INDEXED_MAX: usize = 16_384;
 
 /// The inputs to the admission of one entry, and the records that replace its checks.
-struct Admission {
+struct Admission<'a> {
+    store: &'a dyn Store,
     now_ms: u64,
     clock: QueueClock,
     is_mirrored: bool,
@@ -27,7 +28,7 @@ struct Admission {
     records: Vec<KeyRecord>,
 }
 
-impl Admission {
+impl Admission<'_> {
     /// The verdict on a duplicate, or `None` if the queue has seen none of the message's keys.
     /// `checks` ascend by scope, so a message is refused only if no other scope confirms it.
     fn find_duplicate(&mut self, queue: &mut Queue, checks: &[KeyRecord]) -> Option<Verdict> {
@@ -61,8 +62,13 @@ impl Admission {
                 time_ms: now_ms.saturating_add(check.time_ms),
                 ..*check
             };
-            let keys = queue.keys.get_or_insert_default();
-            keys.insert(&mut record, self.is_full, now_ms);
+            let keys = queue.keys.get_or_insert_with(|| {
+                let mut keys = Box::<QueueKeys>::default();
+                keys.charge_tenant(queue.id, self.store);
+                keys
+            });
+            let is_full = self.is_full && !keys.is_within_share(self.store.deduplication_limit());
+            keys.insert(&mut record, is_full, now_ms);
             self.records.push(record);
         }
     }
@@ -89,6 +95,7 @@ impl Machine {
         checks.dedup_by_key(|check| (check.number, check.slot, check.scope));
         self.index_keys(entry, &checks);
         let mut admission = Admission {
+            store,
             now_ms,
             clock: store.clock(),
             is_mirrored: self.lead != Lead::Local,
@@ -128,9 +135,16 @@ impl Machine {
             *taken += u64::from(verdict != Verdict::Refuse);
             verdict
         });
-        let has_keys = |id: &QueueId| self.queues.get(id).is_some_and(|q| q.keys.is_some());
-        let ids = slots.into_iter().map(|(id, _)| id);
-        self.keyed.extend(ids.filter(has_keys));
+        for (id, _) in slots {
+            if let Some(keys) = self
+                .queues
+                .get_mut(&id)
+                .and_then(|queue| queue.keys.as_mut())
+            {
+                keys.charge_tenant(id, store);
+                self.keyed.insert(id);
+            }
+        }
         entry.keys = admission.records;
         refused
     }

@@ -27,6 +27,7 @@ use super::{Ctx, Queue};
 use crate::history::{Event, report};
 use crate::machine::DeadLetter;
 use crate::ready::Hot;
+use crate::tenant::{Budget, Tenant, TenantCharge};
 use crate::{DeadReason, Message, QueueId, Run, Seq, Store, StoreError, Stored};
 
 /// The default limit on the bytes of one queue's in-flight dead letters.
@@ -82,28 +83,35 @@ impl UnderWay {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    fn is_full(&self) -> bool {
-        self.bytes() >= self.bytes_max
+    /// Whether the node is at its limit, and the virtual host of `queue` has used its share.
+    fn is_full(&self, queue: QueueId, store: &dyn Store) -> bool {
+        let has_room = |own: Arc<Tenant>| own.is_within_share(Budget::DeadLetters, self.bytes_max);
+        self.bytes() >= self.bytes_max && !store.tenant(queue).is_some_and(has_room)
     }
 }
 
 /// A dead letter's share of [`UnderWay`], until it is dropped.
 #[derive(Debug, Default)]
-pub struct Share(Option<(Arc<UnderWay>, u64)>);
+pub struct Share(Option<(Arc<UnderWay>, u64, Option<TenantCharge>)>);
 
 impl Share {
-    fn of(message: &Message, store: &dyn Store) -> Share {
+    fn of(queue: QueueId, message: &Message, store: &dyn Store) -> Share {
         let bytes = message.encoded_len() as u64;
         Share(store.under_way().map(|under_way| {
             under_way.bytes.fetch_add(bytes, Ordering::Relaxed);
-            (Arc::clone(under_way), bytes)
+            let charge = |tenant| TenantCharge::new(tenant, Budget::DeadLetters, bytes);
+            (
+                Arc::clone(under_way),
+                bytes,
+                store.tenant(queue).map(charge),
+            )
         }))
     }
 }
 
 impl Drop for Share {
     fn drop(&mut self) {
-        if let Some((under_way, bytes)) = self.0.take() {
+        if let Some((under_way, bytes, _)) = self.0.take() {
             under_way.bytes.fetch_sub(bytes, Ordering::Relaxed);
         }
     }
@@ -257,9 +265,9 @@ impl Dead {
     }
 
     /// Whether no further letter may be sent now.
-    fn is_full(&self, ctx: &Ctx<'_>) -> bool {
+    fn is_full(&self, queue: QueueId, ctx: &Ctx<'_>) -> bool {
         let (messages_max, bytes_max) = queue_max(ctx.store);
-        self.sent >= messages_max || self.bytes >= bytes_max || is_paused(ctx)
+        self.sent >= messages_max || self.bytes >= bytes_max || is_paused(queue, ctx)
     }
 
     /// Whether so many letters are stuck that no further one is tried.
@@ -286,9 +294,9 @@ impl Dead {
     }
 
     /// Whether a new letter has to wait for its first attempt.
-    fn holds_back(&mut self, ctx: &Ctx<'_>) -> bool {
+    fn holds_back(&mut self, queue: QueueId, ctx: &Ctx<'_>) -> bool {
         let has_older = !self.waiting.is_empty() || !self.marked.is_empty();
-        let holds = has_older || self.is_full(ctx) || self.is_jammed(ctx);
+        let holds = has_older || self.is_full(queue, ctx) || self.is_jammed(ctx);
         self.holds |= holds;
         holds
     }
@@ -341,10 +349,13 @@ fn queue_max(store: &dyn Store) -> (usize, u64) {
     all.map_or((MESSAGES_MAX, BYTES_MAX), |all| all.queue_max)
 }
 
-/// Whether no queue of the group may send: the node is at its bound, or the leader hands over.
-fn is_paused(ctx: &Ctx<'_>) -> bool {
+/// Whether `queue` must not send: the node is at its bound, or the leader hands over.
+fn is_paused(queue: QueueId, ctx: &Ctx<'_>) -> bool {
     ctx.effects.dead_letter_pause.strong_count() > 0
-        || ctx.store.under_way().is_some_and(|all| all.is_full())
+        || ctx
+            .store
+            .under_way()
+            .is_some_and(|all| all.is_full(queue, ctx.store))
 }
 
 impl Queue {
@@ -392,7 +403,7 @@ impl Queue {
         dead.last += 1;
         dead.bodies += u64::from(letter.hot.size);
         letter.place = place.unwrap_or(dead.last);
-        if place.is_some() || dead.holds_back(ctx) {
+        if place.is_some() || dead.holds_back(self.id, ctx) {
             if self.settings.sure_dead_letters || ctx.is_mirrored {
                 self.note(&mut letter, TargetFilter::default(), ctx);
             }
@@ -404,13 +415,13 @@ impl Queue {
 
     /// Whether expired and overflowing messages must stay in the ready list for now.
     pub(super) fn holds_back(&mut self, ctx: &Ctx<'_>) -> bool {
-        if self.dead.is_none() && !is_paused(ctx) {
+        if self.dead.is_none() && !is_paused(self.id, ctx) {
             return false;
         }
         let is_closed = self.is_closed();
         let dead = self.dead.get_or_insert_default();
         dead.holds |= is_closed;
-        is_closed || dead.holds_back(ctx)
+        is_closed || dead.holds_back(self.id, ctx)
     }
 
     /// Whether a later leader may delete the queue as unused, together with its ready messages.
@@ -465,7 +476,7 @@ impl Queue {
         };
         ctx.effects.dead.push(DeadLetter {
             again: message.may_be_again() || self.may_be_sent(hot, letter.reason, ctx),
-            share: Share::of(&message, ctx.store),
+            share: Share::of(self.id, &message, ctx.store),
             queue: self.id,
             seq: hot.seq,
             message: self.amended(hot.seq, message),
@@ -540,7 +551,7 @@ impl Queue {
             let Some(seq) = retry.or_else(|| dead.waiting.values().next().copied()) else {
                 break;
             };
-            if dead.is_full(ctx) || retry.is_none() && dead.is_jammed(ctx) {
+            if dead.is_full(self.id, ctx) || retry.is_none() && dead.is_jammed(ctx) {
                 dead.holds = true;
                 break;
             }

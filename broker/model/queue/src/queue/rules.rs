@@ -23,7 +23,7 @@ impl Queue {
         if let Some(dispatch) = &mut self.ready.dispatch {
             dispatch.advance(ctx.now_ms);
             if let Some(index) = &mut dispatch.index {
-                index.is_full = ctx.store.key_indexes_are_full();
+                index.follow_budget(ctx.store);
             }
         }
     }
@@ -31,6 +31,9 @@ impl Queue {
     #[cold]
     fn load_rules(&mut self, ctx: &Ctx<'_>) {
         self.has_stale_rules = false;
+        if let Some(restored) = &mut self.keys {
+            restored.charge_tenant(self.id, ctx.store);
+        }
         // The previous leader or process may have used up the burst of each rate.
         let is_taking_over =
             !std::mem::replace(&mut self.has_loaded_rules, true) && self.delivered_end > 0;
@@ -79,7 +82,14 @@ impl Queue {
                 .rate
                 .filter(|_| empties_buckets && self.delivered_end > 0);
             let bucket = used.map_or(Bucket::default(), |it: Rate| it.empty(ctx.now_ms));
-            Box::new(KeyIndex::new(rules, max_level, normal_levels, bucket))
+            let tenant = ctx.store.tenant(self.id);
+            Box::new(KeyIndex::new(
+                rules,
+                max_level,
+                normal_levels,
+                bucket,
+                tenant,
+            ))
         });
         if let Some(unused) = std::mem::replace(&mut dispatch.index, index) {
             if unused.settling > 0 {

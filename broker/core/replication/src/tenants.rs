@@ -1,0 +1,63 @@
+//! The [`Tenant`] of each queue. The node keeps this equal to the metadata.
+
+use std::collections::HashMap;
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Weak};
+
+use leveret_queue::QueueId;
+use leveret_queue::internal::Tenant;
+use leveret_topology::{Name, Outcome, QueueInfo, Topology};
+use parking_lot::RwLock;
+use rustc_hash::FxHashMap;
+
+/// The virtual hosts that have queues. No other lock is taken while its lock is held.
+#[derive(Debug, Default)]
+pub struct Tenants(RwLock<Tables>);
+
+#[derive(Debug, Default)]
+struct Tables {
+    by_queue: FxHashMap<QueueId, Arc<Tenant>>,
+    by_vhost: HashMap<Name, Weak<Tenant>>,
+    count: Arc<AtomicU64>,
+}
+
+impl Tables {
+    fn add(&mut self, queue: &QueueInfo) {
+        let known = self.by_vhost.entry(queue.vhost.clone()).or_default();
+        let tenant = known
+            .upgrade()
+            .unwrap_or_else(|| Arc::new(Tenant::new(&self.count)));
+        *known = Arc::downgrade(&tenant);
+        self.by_queue.insert(queue.id.0, tenant);
+    }
+}
+
+impl Tenants {
+    pub(crate) fn get(&self, queue: QueueId) -> Option<Arc<Tenant>> {
+        self.0.read().by_queue.get(&queue).cloned()
+    }
+
+    /// Takes the queues of a topology that replaces the previous one.
+    pub fn load(&self, topology: &Topology) {
+        let mut tables = self.0.write();
+        tables.by_queue.clear();
+        tables
+            .by_vhost
+            .retain(|name, _| topology.vhost(name).is_some());
+        topology.queues().for_each(|queue| tables.add(queue));
+    }
+
+    /// Follows an applied command.
+    pub fn update(&self, outcome: &Outcome) {
+        let mut tables = self.0.write();
+        for queue in &outcome.queues_created {
+            tables.add(queue);
+        }
+        for queue in &outcome.queues_deleted {
+            tables.by_queue.remove(&queue.id.0);
+        }
+        if let Some(vhost) = &outcome.vhost_deleted {
+            tables.by_vhost.remove(vhost);
+        }
+    }
+}
