@@ -164,7 +164,10 @@ impl Machine {
     ) {
         self.with(id, now_ms, store, effects, |queue, ctx| {
             queue.consumers.set_late(slot, timeout_ms);
-            queue.run(ctx);
+            // A run before the requeue could give newer messages to a consumer that stops yielding.
+            if timeout_ms.is_none() {
+                queue.run(ctx);
+            }
         });
     }
 
