@@ -7,6 +7,7 @@ import resource
 from contextlib import ExitStack, closing, contextmanager
 
 import pytest
+from harness.cluster import ctl
 from harness.management import DEADLINE_S, Three
 from harness.mqtt_wire import MqttWire
 from harness.protocols import start_with_protocols
@@ -173,3 +174,23 @@ def test_stored_sessions(launch):
         # The limit of 128 MiB has room for about 2,220 of these sessions.
         first, second, administrator = shares(store, 3000)
         assert 1850 < first < 1900 and 200 < second < 230 and administrator == "in"
+
+
+def test_full_key_index_leaves_other_tenants_their_share(launch):
+    with tenants(launch, {}) as (node, stack):
+        channels = [connect(node, stack, user).channel() for user in ("first", "second")]
+        for channel, keys in zip(channels, ([f"{n:0255}" for n in range(45_000)], ["blocked"] * 10_000 + ["free"]), strict=True):
+            channel.declare("q", durable=True)
+            channel.bind("q", "amq.fanout")
+            for key in keys:
+                channel.publish("amq.fanout", key)
+            channel.call("basic.qos")
+        # The budget falls to its minimum of 16 MiB.
+        ctl(node.server, "set_vm_memory_high_watermark", "0")
+        node.api.eventually("/nodes", lambda nodes: nodes[0]["mem_alarm"])
+        policy = {"pattern": "q", "definition": {"message-key": "routing-key", "key-concurrency": 1}}
+        node.api.put("/policies/first/keys", policy)
+        node.api.eventually("/queues/first/q/keys", lambda keys: keys.get("index_full"))
+        node.api.put("/policies/second/keys", policy)
+        channels[1].consume("q")
+        assert [delivery.routing_key for delivery in channels[1].deliveries(2)] == ["blocked", "free"]

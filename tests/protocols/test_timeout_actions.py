@@ -7,7 +7,7 @@ import socket
 import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, contextmanager
 
 import pika
 import pytest
@@ -341,6 +341,97 @@ def test_mqtt_member_whose_window_stays_full_is_disconnected(node):
     expire(node, name, "requeue")
     assert b"timed out" in member.expect(DISCONNECT)
     member.await_close()
+
+
+def take(worker, got, bodies):
+    """Waits for one delivery at a time, and acks it."""
+    for body in bodies:
+        worker.wait(lambda: got)
+        method, _, received = got.pop(0)
+        assert received == body
+        worker.channel.basic_ack(method.delivery_tag)
+
+
+@contextmanager
+def hung_amqp091(node, queue):
+    with node.connect() as connection:
+        hung = Worker(connection)
+        hung.channel.basic_qos(prefetch_count=2)
+        hung.consume(queue, 2, priority=9)
+        yield lambda: hung.channel.basic_ack(2)
+
+
+@contextmanager
+def hung_amqp10(node, queue):
+    with Raw(node.server, LOGIN + frame(OPEN, "raw") + frame(BEGIN, None, 0, 100, 100)) as raw:
+        raw.send(attach(0, f"/queues/{queue}", True), frame(FLOW, 0, 100, 0, 100, 0, 0, 50))
+        raw.next(TRANSFER), raw.next(TRANSFER)
+        yield lambda: raw.send(frame(FLOW, 2, 100, 0, 100, 0, 2, 50))
+
+
+@contextmanager
+def hung_stomp(node, queue):
+    with Stomp(node).wire as wire:
+        wire.send("SUBSCRIBE", id="s", destination=f"/amq/queue/{queue}", ack="client")
+        _, last = wire.receive(), wire.receive()
+        yield lambda: wire.call("ACK", id=last.headers["ack"])
+
+
+@pytest.mark.parametrize("hang", [hung_amqp091, hung_amqp10, hung_stomp])
+def test_late_consumer_yields_to_a_busy_one_until_it_responds(node, worker, hang):
+    with hang(node, queue := worker.queue(b"a", b"b")) as respond:
+        worker.channel.basic_qos(prefetch_count=1)
+        got = worker.consume(queue, consumer_timeout=3_600_000, priority=-1)
+        expire(node, queue, "requeue")
+        take(worker, got, [b"a", b"b"])
+        set_policy(node, queue, consumer_timeout=3_600_000)
+        worker.put(queue, b"c", b"d")
+        worker.await_counts(queue, 1, 2)
+        respond()
+        worker.await_counts(queue, 0, 2)
+
+
+@pytest.mark.parametrize("action", ["requeue", "cancel", "close"])
+def test_late_single_active_consumer_hands_over_in_order(node, worker, action):
+    queues = [worker.queue(b"a", b"b", single_active_consumer=True) for _ in range(3)]
+    with hung_amqp091(node, queues[0]), hung_amqp10(node, queues[1]), hung_stomp(node, queues[2]):
+        worker.put(queues[0], b"c")
+        successors = [worker.consume(queue, consumer_timeout=3_600_000) for queue in queues]
+        for queue in queues:
+            expire(node, queue, action)
+        for got in successors:
+            take(worker, got, [b"a", b"b"])
+
+
+def test_late_mqtt_member_yields_until_its_puback(node, worker):
+    name = uuid.uuid4().hex
+    member = MqttWire(node.server, name).subscribe(f"$share/g/{name}")
+    member.publish(name, b"a")
+    late = member.receive(ack=False)
+    (queue,) = until(lambda: [q["name"] for q in node.api.get("/queues").json if name in q["name"] and q["name"].startswith("mqtt-share-")], "the queue is listed")
+    worker.channel.basic_qos(prefetch_count=1)
+    got = worker.consume(queue, consumer_timeout=3_600_000, priority=-1)
+    expire(node, name, "requeue")
+    worker.wait(lambda: got)
+    member.publish(name, b"b")
+    worker.await_counts(queue, 1, 2)
+    member.ack(PUBACK, late.id)
+    assert member.receive().body == b"b"
+    member.leave()
+
+
+def test_late_consumer_still_yields_under_a_new_leader(pytestconfig, tmp_path):
+    with three_nodes(pytestconfig, tmp_path) as cluster:
+        node, leader = follower_and_leader(cluster.start())
+        with node.connect() as connection, hung_amqp091(node, queue := (worker := Worker(connection)).queue(b"a", b"b")):
+            worker.channel.basic_qos(prefetch_count=1)
+            got = worker.consume(queue, consumer_timeout=3_600_000)
+            expire(node, queue, "requeue")
+            worker.await_counts(queue, 1, 2)
+            set_policy(node, queue, consumer_timeout=3_600_000)
+            leader.kill()
+            worker.put(queue, b"c")
+            take(worker, got, [b"a", b"b", b"c"])
 
 
 @pytest.fixture

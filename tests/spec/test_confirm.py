@@ -1,5 +1,7 @@
 """Class confirm: publisher confirms, positive and negative, and their order."""
 
+from unittest import mock
+
 import pytest
 
 from support import refused
@@ -113,6 +115,44 @@ def test_returns_come_before_their_acks(ch, names, queue):
             oldest += 1
         assert {number for number in acked if number % 2 == 0} <= returned
     assert returned == set(range(2, 21, 2))
+
+
+def publish_in_one_write(channel, keys, then=lambda: None):
+    """Publishes a persistent, mandatory message for each key. Its body is its tag."""
+    with mock.patch.object(channel.wire, "send_raw") as held:
+        for tag, key in enumerate(keys, 1):
+            channel.publish("", key, b"%d" % tag, mandatory=True, delivery_mode=2)
+        then()
+    channel.wire.send_raw(b"".join(call.args[0] for call in held.call_args_list))
+
+
+@pytest.mark.leveret_only
+def test_confirm_after_a_return_covers_only_the_returned_publish(ch, names):
+    stored = ch.declare(names.queue(), durable=True).queue
+    full = ch.declare(names.queue(), durable=True, arguments={"x-max-length": 0, "x-overflow": "reject-publish"}).queue
+    absent = names.unique()
+    keys = [absent, stored, stored, absent, absent, full, absent, stored]
+    ch.confirm()
+    publish_in_one_write(ch, keys)
+    settled, returned = 0, []
+    while settled < len(keys):
+        event = ch.expect("basic.return", "basic.ack", "basic.nack")
+        if event.name == "basic.return":
+            returned.append(int(event.body))
+            event = ch.expect("basic.ack")
+            assert event.delivery_tag == returned[-1] == settled + 1
+        assert event.delivery_tag == settled + 1 or (event.multiple and event.delivery_tag > settled)
+        settled = event.delivery_tag
+    assert returned == [1, 4, 5, 7]
+
+
+def test_return_behind_an_unconfirmed_publish_precedes_close_ok(ch, names):
+    stored = ch.declare(names.queue(), durable=True).queue
+    ch.confirm()
+    publish_in_one_write(ch, [stored, names.unique()], lambda: ch.send("channel.close", reply_code=200, reply_text="bye"))
+    while (event := ch.expect("basic.ack", "basic.return")).name == "basic.ack":
+        pass
+    assert event.body == b"2"
 
 
 def test_nacks_and_acks_mixed(ch, names):

@@ -8,9 +8,10 @@ mod passed_on;
 mod stuck;
 
 use std::collections::VecDeque;
-use std::sync::LazyLock;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, LazyLock};
 
+use leveret_queue::internal::Tenant;
 use leveret_queue::{
     DeadLetter, DeadReason, Effects, EntryBuilder, NewMessage, Overflow, QueueId, Seq, Settings,
     UnackedRange, UnderWay,
@@ -377,6 +378,29 @@ fn in_flight_limit_applies_across_queues() {
     }
     assert!(sender.bytes_max <= UnderWay::BYTES_MAX + MIB as u64);
     assert_eq!(sender.node.store.under_way.bytes(), 0);
+}
+
+#[test]
+fn tenant_sends_its_share_while_another_fills_the_in_flight_limit() {
+    let mut sender = Sender::new(1..4, dead_lettering());
+    let count = Arc::default();
+    let [first, second] = [(); 2].map(|()| Arc::new(Tenant::new(&count)));
+    let store = Arc::get_mut(&mut sender.node.store).unwrap();
+    store.tenants = [(1, first.clone()), (2, first), (3, second)].into();
+    store.under_way = Arc::new(UnderWay::new(100, QUEUE_BYTES_MAX, 80_000));
+    for id in 1..4 {
+        sender.publish(id, 0..10, 10_000);
+        sender.update(
+            id,
+            Settings {
+                max_length: Some(0),
+                ..dead_lettering()
+            },
+        );
+    }
+    assert_eq!([1, 2, 3].map(|id| sender.ready(id)), [2, 10, 8]);
+    sender.settle_down();
+    assert_eq!(sender.arrived.len(), 30);
 }
 
 /// However many dead letters are pending, a consumer neither receives expired messages nor waits.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
 use leveret_queue::dispatch::{Rate, Rules};
+use leveret_queue::internal::Tenant;
 use leveret_queue::{
     ConsumerSlot, ConsumerSpec, EntryBuilder, NewMessage, QueueId, QueueRef, Retry, Seq, Settings,
     Settle, Shed, UnackedRange,
@@ -231,6 +232,20 @@ fn full_index_forgets_idle_keys_and_keeps_their_rate() {
     assert_eq!(it.queue().key_summary().unwrap().keys, 0);
     it.put("a");
     assert_eq!((it.after(1999), it.after(1)), (vec![], vec![2]));
+}
+
+#[test]
+fn spent_keys_do_not_fill_the_budget() {
+    let rules = by_routing_key(|keys| keys.rate = Some(Rate::per_second(0.001)));
+    let mut keyed = Keyed::new(durable(), rules);
+    let store = Arc::get_mut(&mut keyed.node.store).unwrap();
+    store.key_indexes_limit = Some(100);
+    store.tenants = [(Q, Arc::new(Tenant::new(&Arc::default())))].into();
+    keyed.consume(0);
+    keyed.put("a");
+    assert_eq!(keyed.after(0), [1]);
+    keyed.settle(1, Settle::Ack);
+    assert_eq!(keyed.queue().key_summary().unwrap().keys, 0);
 }
 
 #[test]

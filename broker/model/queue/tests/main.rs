@@ -5,6 +5,7 @@ mod dead_letters;
 mod entry_format;
 mod failover;
 mod keys;
+mod late;
 mod lead;
 mod picks;
 mod random_commands;

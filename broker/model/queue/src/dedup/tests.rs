@@ -7,6 +7,7 @@ use super::log::{KeyLog, Seen};
 use super::{Key, KeyCheck, Scope, SeenKeys};
 use crate::checkpoint::{self, Format};
 use crate::entry::EntryReader;
+use crate::tenant::Tenant;
 use crate::{
     BatchBuilder, ConsumerSpec, Effects, EntryBuf, EntryBuilder, Location, Machine, Message,
     NewMessage, NoStore, Overflow, PartOutcome, QueueId, Replica, Seq, SessionId, Settings, Store,
@@ -241,7 +242,7 @@ fn full_set_evicts_its_oldest_key_and_a_deleted_exchange_loses_all() {
 
 #[test]
 fn sets_stop_growing_when_keys_use_all_their_memory() {
-    struct Full;
+    struct Full(Option<Arc<Tenant>>);
     impl Store for Full {
         fn read(
             &self,
@@ -263,6 +264,14 @@ fn sets_stop_growing_when_keys_use_all_their_memory() {
             false
         }
 
+        fn tenant(&self, _: QueueId) -> Option<Arc<Tenant>> {
+            self.0.clone()
+        }
+
+        fn deduplication_limit(&self) -> u64 {
+            1 << 30
+        }
+
         fn keys_are_full(&self) -> bool {
             true
         }
@@ -270,11 +279,22 @@ fn sets_stop_growing_when_keys_use_all_their_memory() {
     let mut node = Standalone::new(durable());
     let cached = |key| check(EXCHANGE, key, u32::MAX, None);
     node.publish(&Vec::from_iter((0..1100).map(cached)));
-    node.submit_to(entry_of(&Vec::from_iter((1100..1200).map(cached))), &Full);
+    node.submit_to(
+        entry_of(&Vec::from_iter((1100..1200).map(cached))),
+        &Full(None),
+    );
     let keys = node.machine.seen_keys();
     assert_eq!(keys.count(), 1100);
     let replayed = node.restarted(&checkpoint::encode(&[])).machine.seen_keys();
     assert_eq!(encoded(&replayed), encoded(&keys));
+
+    // A tenant's set grows until it has used its share, which is 16 KiB here.
+    let store = Full(Some(Arc::new(Tenant::new(&Arc::new(32_767.into())))));
+    let mut node = Standalone::new(durable());
+    for keys in [0..1000, 1000..2000] {
+        node.submit_to(entry_of(&Vec::from_iter(keys.map(cached))), &store);
+        assert_eq!(node.machine.seen_keys().count(), 1000);
+    }
 }
 
 #[test]
