@@ -364,9 +364,9 @@ def hung_amqp091(node, queue):
 @contextmanager
 def hung_amqp10(node, queue):
     with Raw(node.server, LOGIN + frame(OPEN, "raw") + frame(BEGIN, None, 0, 100, 100)) as raw:
-        raw.send(attach(0, f"/queues/{queue}", True), frame(FLOW, 0, 100, 0, 100, 0, 0, 50))
+        raw.send(attach(0, f"/queues/{queue}", True), frame(FLOW, 0, 100, 0, 100, 0, 0, 5000))
         raw.next(TRANSFER), raw.next(TRANSFER)
-        yield lambda: raw.send(frame(FLOW, 2, 100, 0, 100, 0, 2, 50))
+        yield lambda: raw.send(frame(FLOW, 2, 100, 0, 100, 0, 2, 5000))
 
 
 @contextmanager
