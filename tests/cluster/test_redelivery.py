@@ -107,12 +107,9 @@ def test_paused_node_marks_the_deliveries_that_it_has_not_written(cluster, on_le
     finally:
         paused.signal(signal.SIGCONT)
 
-    def has_the_rest():
-        slow.process_data_events(0.05)
-        return len(flags) > before + 1
-
     try:
-        until(has_the_rest, "the node writes nothing after its pause")
+        # The reply follows the deliveries that the node had encoded.
+        channel.basic_qos(prefetch_count=0)
         slow.sleep(0.5)
     except pika.exceptions.AMQPConnectionError:
         pass

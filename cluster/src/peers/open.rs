@@ -41,8 +41,8 @@ async fn first_of(
         if matches!(tried, Ok(Ok(_))) {
             return tried;
         }
-        // A refusal suggests that the process exited, so report it only if all addresses refuse. The
-        // peer may listen only on an unreachable one.
+        // A refusal suggests that the process exited, so report it only if all addresses refuse.
+        // The peer may listen only on an unreachable one.
         if last.is_none() || !is_refused(&tried) {
             last = Some(tried);
         }

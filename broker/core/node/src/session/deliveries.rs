@@ -169,6 +169,9 @@ impl ClientSession {
         let is_stale =
             |event: &Event| matches!(event, Event::ConsumerCancelled { handle } if *handle == of);
         self.events.retain(|event| !is_stale(event));
+        if self.events.is_empty() {
+            self.withheld.cancellations_sent();
+        }
     }
 
     /// Drops the deliveries and events of a released consumer, whose handle may be used again.

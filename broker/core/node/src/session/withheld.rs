@@ -10,7 +10,7 @@ use std::time::Duration;
 use leveret_cluster::GroupId;
 use leveret_queue::{ConsumerSlot, Delivery, Settle, UnackedRange};
 use leveret_replication::internal::SessionLease;
-use leveret_topology::QueueInfo;
+use leveret_topology::{QueueId, QueueInfo};
 
 use super::{ClientSession, Fault};
 use crate::clients::outbox::Outbox;
@@ -198,13 +198,13 @@ impl ClientSession {
         })
     }
 
-    /// Whether the cancellation of a consumer of `queue` must wait. If so, the outbox wakes the
-    /// connection to ask again.
+    /// Whether the cancellation of a consumer must wait. If so, the outbox wakes the connection to
+    /// ask again. `deleted` is the consumer's queue, if its deletion is the likely cause.
     ///
-    /// The cluster deletes the temporary queues of a node that it has marked down, and their leaders
-    /// can report that before the node's metadata do. A client library would not restore a
+    /// The cluster deletes the temporary queues of a node that it has marked down, and their
+    /// leaders can report that before the node's metadata do. A client library would not restore a
     /// cancelled consumer after the disconnect that follows.
-    pub(super) fn withholds_cancellation(&mut self, handle: u64, queue: &QueueInfo) -> bool {
+    pub(super) fn withholds_cancellation(&mut self, handle: u64, deleted: Option<QueueId>) -> bool {
         if !self.parts.queues.is_replicated() {
             return false;
         }
@@ -215,15 +215,15 @@ impl ClientSession {
         let now_ms = self.base.now_ms();
         let is_current = self.parts.metadata.metadata_is_current(now_ms);
         if is_current {
-            let is_temporary = self
-                .base
-                .topology()
-                .queue_by_id(queue.id)
-                .is_some_and(|queue| {
-                    queue.auto_delete
-                        || queue.exclusive_owner.is_some()
-                        || queue.settings.expires_ms.is_some()
-                });
+            let topology = self.base.topology();
+            let is_temporary =
+                deleted
+                    .and_then(|id| topology.queue_by_id(id))
+                    .is_some_and(|queue| {
+                        queue.auto_delete
+                            || queue.exclusive_owner.is_some()
+                            || queue.settings.expires_ms.is_some()
+                    });
             let since_ms = *withheld.deletion_awaited_ms.get_or_insert(now_ms);
             if !is_temporary || now_ms >= since_ms + DELETION_TIMEOUT_MS {
                 return false;

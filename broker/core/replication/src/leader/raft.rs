@@ -259,7 +259,7 @@ impl ReplicatedGroup {
         }
         self.actions.lock().clear();
         drop(state);
-        // A session that cannot reach the next leader must not keep renewing its delivery lease here.
+        // A session that cannot reach the next leader must not renew its delivery lease here.
         for (session, leader) in consuming {
             self.host
                 .tell(session, self.id, leader, FromLeader::NotLeading);

@@ -7,10 +7,10 @@
 //! | the suspect's session is | what waits |
 //! |---|---|
 //! | known to this leader | New consumers, gets and purges of the queues whose messages it holds. |
-//! | unknown, because the leader is new | All deliveries of the queues with unclaimed messages. |
+//! | unknown, because the leader is new | Also their deliveries, wherever it may hold messages. |
 
 use leveret_queue::QueueId;
-use leveret_queue::internal::LateClaims;
+use leveret_queue::internal::LateReattach;
 use rustc_hash::FxHashSet;
 
 use super::state::{LeaderState, uses_queue};
@@ -109,12 +109,12 @@ impl ReplicatedGroup {
     pub(super) fn await_suspects(&self, leading: &mut LeaderState, now_ms: u64) {
         // A node that is still awaited has used up its time to reattach.
         let absent = Vec::from_iter(leading.up_sessions.iter().copied().filter(|session| {
-            !leading.awaited.contains(&session.node) && self.may_claim(leading, *session)
+            !leading.awaited.contains(&session.node) && self.may_hold_messages(leading, *session)
         }));
         if absent.is_empty() {
             return;
         }
-        let queues = leading.machine.await_late_claims();
+        let queues = leading.machine.await_late_reattach();
         if !queues.is_empty() {
             leading.suspects.absent = absent;
             leading.suspects.add(queues, now_ms);
@@ -122,7 +122,7 @@ impl ReplicatedGroup {
     }
 
     /// Whether a session that has not reattached may still write deliveries of an earlier leader.
-    fn may_claim(&self, leading: &LeaderState, session: SessionId) -> bool {
+    fn may_hold_messages(&self, leading: &LeaderState, session: SessionId) -> bool {
         !leading
             .peers
             .get(&session)
@@ -137,14 +137,15 @@ impl ReplicatedGroup {
             return;
         }
         let waits = leading.peers.values().any(|peer| peer.is_suspended)
-            || (leading.suspects.absent.iter()).any(|session| self.may_claim(leading, *session));
+            || (leading.suspects.absent.iter())
+                .any(|session| self.may_hold_messages(leading, *session));
         if waits && now_ms < leading.suspects.deadline_ms {
             leading.suspects.poll_ms = now_ms + POLL_INTERVAL_MS;
             return;
         }
         let Suspects { absent, parked, .. } = std::mem::take(&mut leading.suspects);
         if !absent.is_empty() {
-            (leading.machine).end_late_claims(now_ms, &*self.store, &mut leading.effects);
+            (leading.machine).end_late_reattach(now_ms, &*self.store, &mut leading.effects);
         }
         for (session, msg) in parked {
             self.run_request(leading, session, msg, now_ms);

@@ -2,8 +2,9 @@
 //!
 //! The node renews the lease by polling its peers. That is enough only while the leader stays the
 //! same and the renewals have no gap. Otherwise a leader may have given the messages to other
-//! consumers, so the session first sends the leader a *probe*. A leader that has dropped the session
-//! makes it reattach before it answers. The answer therefore follows every report of a lost message.
+//! consumers, so the session first sends the leader a *probe*. A leader that has dropped the
+//! session makes it reattach before it answers. The answer therefore follows every report of a lost
+//! message.
 //!
 //! Connections encode deliveries only while the lease is valid.
 
@@ -98,8 +99,8 @@ impl SessionLease for Session {
         let mut inner = self.inner.lock();
         let is_wanted = |reply: &Arc<dyn Reply>| Arc::strong_count(reply) > 1;
         inner.verification.waiting.retain(is_wanted);
-        // The first consumer starts the lease, so a group without any costs nothing.
-        if inner.has_consumers() || !inner.verification.waiting.is_empty() {
+        // The first consumer starts the lease, so a group that never had one costs little.
+        if inner.generation > 0 || !inner.verification.waiting.is_empty() {
             self.advance_lease(&mut inner);
             self.pump(inner);
         }
@@ -107,7 +108,7 @@ impl SessionLease for Session {
 }
 
 impl Session {
-    /// Extends the lease if the leader has answered a probe in the current period, or else sends one.
+    /// Extends the lease if the leader has answered a probe in this period, or else sends one.
     pub(super) fn advance_lease(&self, inner: &mut SessionState) {
         let Some(leader) = inner.leader else { return };
         let until_ms = match self.transport.lease_period(leader.node) {

@@ -49,8 +49,8 @@ impl Session {
     }
 
     /// Marks the consumers' unwritten deliveries as redelivered if the last leader was on the
-    /// unreachable `node`. That leader may still run and give the messages to other consumers,
-    /// while a majority renews this node's delivery lease. Its successor would not know of that.
+    /// unreachable `node`. That leader may still run and give the messages to other consumers. A
+    /// session whose transport has leases does this by itself when it reattaches.
     pub fn mark_deliveries_from(&self, node: u64) {
         let inner = self.inner.lock();
         if inner.last_leader.is_some_and(|leader| leader.node == node) {

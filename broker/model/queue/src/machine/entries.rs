@@ -176,7 +176,7 @@ impl Machine {
                     let passes_on = queue.passes_on(entry, store);
                     let marks = passes_on.then(|| (queue.next_seq, Vec::new()));
                     (
-                        queue.capacity(entry.ops(), armed || queue.awaits_claims, now_ms),
+                        queue.capacity(entry.ops(), armed || queue.awaits_reattach, now_ms),
                         marks,
                     )
                 })
@@ -258,7 +258,7 @@ impl Machine {
                 queue.fresh_from = first;
                 queue.run_staged(&mut Ctx {
                     group: self.group,
-                    is_armed: self.lead == Lead::Armed || queue.awaits_claims,
+                    is_armed: self.lead == Lead::Armed || queue.awaits_reattach,
                     is_mirrored: self.lead != Lead::Local,
                     now_ms,
                     store,

@@ -135,7 +135,7 @@ impl Machine {
         for queue in self
             .queues
             .values_mut()
-            .filter(|queue| !queue.awaits_claims)
+            .filter(|queue| !queue.awaits_reattach)
         {
             queue.end_reattach(now_ms);
         }

@@ -533,7 +533,7 @@ impl Machine {
             let here = self.with(id, now_ms, store, effects, |queue, ctx| {
                 match queue.timer_ms == at {
                     // The end of the wait sets the timer again.
-                    true if queue.awaits_claims => {
+                    true if queue.awaits_reattach => {
                         queue.timer_ms = u64::MAX;
                         0
                     }

@@ -12,7 +12,7 @@ mod dead_letters;
 mod dedup;
 mod entries;
 mod export;
-pub(crate) mod late_claims;
+pub(crate) mod late_reattach;
 mod lead;
 mod leader;
 mod paging;
@@ -366,7 +366,7 @@ impl Machine {
         effects.make_room();
         let mut ctx = Ctx {
             group: self.group,
-            is_armed: self.lead == Lead::Armed || queue.awaits_claims,
+            is_armed: self.lead == Lead::Armed || queue.awaits_reattach,
             is_mirrored: self.lead != Lead::Local,
             now_ms,
             store,

@@ -47,7 +47,7 @@ impl QueueRef<'_> {
 impl Machine {
     fn listable(&self, id: QueueId) -> Option<&Queue> {
         let queue = self.queues.get(&id)?;
-        (!self.is_armed() && !queue.awaits_claims && !queue.is_rearranging()).then_some(queue)
+        (!self.is_armed() && !queue.awaits_reattach && !queue.is_rearranging()).then_some(queue)
     }
 
     /// Lists the waiting messages at the start of `seqs`, in up to twice `pieces_max` single messages

@@ -146,8 +146,8 @@ pub(crate) struct Queue {
     pub use_recorded: bool,
     /// An operator has paused the deliveries.
     pub is_paused: bool,
-    /// The queue stays armed after its group has resumed: see [`crate::internal::LateClaims`].
-    pub awaits_claims: bool,
+    /// The queue stays armed after its group has resumed: see [`crate::internal::LateReattach`].
+    pub awaits_reattach: bool,
     /// After the last run, messages waited while no consumer could take one.
     is_blocked: bool,
     /// The store may have other rules for the queue than it last loaded.
@@ -233,7 +233,7 @@ impl Queue {
             parked: None,
             reserved: None,
             is_paused,
-            awaits_claims: false,
+            awaits_reattach: false,
             is_blocked: false,
             has_stale_rules: true,
             has_loaded_rules: false,

@@ -98,6 +98,9 @@ impl Mirrored {
             // to announce itself on this one and resend everything.
             return;
         }
+        if matches!(message, FromLeader::NotLeading) && self.session.leader() == Some(leader) {
+            self.changes.lost(leveret_host::now());
+        }
         self.session.receive(leader, message);
     }
 }

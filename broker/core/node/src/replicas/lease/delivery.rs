@@ -2,7 +2,6 @@
 //!
 //! Peers requeue those messages once a majority has not heard from this node for the failure
 //! detector's timeout. The lease ends earlier: `METADATA_LEASE` after the last poll that a majority answered.
-//! An expired lease is restored once every reachable peer has answered a later poll.
 //!
 //! A leader also requeues the messages if only its own link to this node is broken. The lease for
 //! its groups therefore needs its answers too. Each session derives its own lease from that period.
@@ -64,23 +63,29 @@ impl DeliveryLease {
     }
 }
 
+/// Answers that arrive within this time of each other belong to one burst.
+const BURST_MS: u64 = 20;
+
 /// The latest gapless periods of the node's lease and of each peer's answers.
 #[derive(Default)]
 pub(super) struct Periods {
     /// When the node's lease was last restored.
     restored_ms: u64,
     peers: BTreeMap<u64, LeasePeriod>,
+    /// Per peer, the consecutive answers that came too late to extend its period.
+    gaps: BTreeMap<u64, u32>,
 }
 
 impl Periods {
-    /// Records that `node` answered the poll sent at `asked_ms`, and renews `lease`.
+    /// Records that `node` answered the poll sent at `asked_ms`, and renews `lease`. Returns how
+    /// many of its answers in a row have begun a period that the next one could not extend.
     pub(super) fn renew(
         &mut self,
         lease: &DeliveryLease,
         peers: &Peers<'_>,
         (node, asked_ms): (u64, u64),
         now_ms: u64,
-    ) {
+    ) -> u32 {
         lease.renew(
             peers,
             (node, asked_ms),
@@ -88,12 +93,18 @@ impl Periods {
             || self.restored_ms = now_ms,
         );
         let period = self.peers.entry(node).or_default();
-        if period.until_ms <= now_ms {
+        let gaps = self.gaps.entry(node).or_default();
+        if period.until_ms > now_ms {
+            *gaps = 0;
+        } else {
+            // A peer that was paused answers many polls at once, which counts as one gap.
+            *gaps = gaps.saturating_add(u32::from(now_ms >= period.since_ms + BURST_MS));
             period.since_ms = now_ms;
         }
         period.until_ms = period
             .until_ms
             .max(asked_ms + METADATA_LEASE.as_millis() as u64);
+        *gaps
     }
 
     /// The period for the groups that `peer` leads, or with `None` for those that this node leads.

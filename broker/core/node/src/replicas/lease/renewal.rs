@@ -25,6 +25,9 @@ use crate::replicas::lease::{
 use crate::replicas::peer_clocks::PeerClocks;
 use crate::replicas::rpc::{PeerRpc, kind};
 
+/// The number of a peer's consecutive late answers that causes a warning.
+const GAPS_LOGGED: u32 = 25;
+
 /// The leases of this node.
 pub struct Leases {
     base: Arc<Base>,
@@ -187,20 +190,27 @@ impl Leases {
     }
 
     fn renew_delivery_lease(&self, peer: u64, asked_ms: u64) {
-        let mut reachable = self.detector.up_nodes();
-        reachable.remove(&self.groups.id());
+        // No other peer's answer is awaited, because each session waits for that of its own leader.
+        let answering = (!self.others().is_empty()).then_some(peer);
         let peers = Peers {
             voters: &self.groups.voters(),
-            reachable: &Vec::from_iter(reachable),
+            reachable: answering.as_slice(),
         };
         let mut periods = self.periods.lock();
-        periods.renew(
+        let gaps = periods.renew(
             &self.delivery_lease,
             &peers,
             (peer, asked_ms),
             self.base.now_ms(),
         );
         drop(periods);
+        if gaps == GAPS_LOGGED {
+            tracing::warn!(
+                peer = %self.rpc.peer_name(peer),
+                "a peer answers too slowly for the delivery lease; consumers on this node wait for \
+                 the queues that it leads, and no message is lost. Check the link and the load"
+            );
+        }
         for mirrored in self.groups.all_groups() {
             mirrored.session.renew_lease();
         }

@@ -55,6 +55,8 @@ pub struct Consumer {
     pub is_stream: bool,
     /// The client sends no acks, so `key-concurrency` forbids the consumer.
     pub(super) is_automatic: bool,
+    /// The consumer has `x-cancel-on-ha-failover`.
+    pub(super) cancels_on_failover: bool,
 }
 
 impl Consumer {
@@ -323,6 +325,7 @@ impl SessionChannel {
                 no_ack: request.no_ack,
                 is_stream: start.is_some(),
                 is_automatic,
+                cancels_on_failover: failover,
             },
         );
         subscription::start(&client.parts.queues, &subscription, now_ms);
@@ -361,9 +364,16 @@ impl SessionChannel {
         Ok(())
     }
 
-    /// The queue of the consumer at `index`.
-    pub(in crate::session) fn consumer_queue(&self, index: u32) -> Option<&QueueInfo> {
-        Some(&self.consumers.get(index)?.subscription.queue)
+    /// Whether the client must not learn yet that the broker has cancelled the consumer at `index`.
+    pub(in crate::session) fn withholds_cancellation(
+        &self,
+        client: &mut ClientSession,
+        index: u32,
+    ) -> bool {
+        self.consumers.get(index).is_some_and(|consumer| {
+            let deleted = (!consumer.cancels_on_failover).then_some(consumer.subscription.queue.id);
+            client.withholds_cancellation(self.handle_of(index), deleted)
+        })
     }
 
     /// Removes a consumer that the broker has cancelled, and returns its tag.

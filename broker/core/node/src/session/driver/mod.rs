@@ -364,8 +364,8 @@ fn withhold_cancellations(protocol: &mut impl ClientProtocol, events: &mut Vec<E
             return false;
         };
         let (number, _, index) = SessionChannel::split_handle(handle);
-        let queue = find_mut(channels, number).and_then(|channel| channel.consumer_queue(index));
-        queue.is_some_and(|queue| client.withholds_cancellation(handle, queue))
+        find_mut(channels, number)
+            .is_some_and(|channel| channel.withholds_cancellation(client, index))
     }));
     if waiting.is_empty() {
         client.withheld.cancellations_sent();

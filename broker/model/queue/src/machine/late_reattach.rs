@@ -4,33 +4,33 @@ use super::{Effects, Machine};
 use crate::{ConsumerSlot, QueueId, Store};
 
 /// Lets a leader resume its group while an unreachable node may still hold some of its messages.
-pub trait LateClaims {
+pub trait LateReattach {
     /// Exempts from the next [`Machine::go`] the queues with messages that an earlier leader may
     /// have delivered and that no consumer has reclaimed, and returns them. They accept publishes,
     /// but deliver, expire and drop nothing. The caller must hold back gets and purges.
-    fn await_late_claims(&mut self) -> Vec<QueueId>;
+    fn await_late_reattach(&mut self) -> Vec<QueueId>;
 
     /// Resumes those queues.
-    fn end_late_claims(&mut self, now_ms: u64, store: &dyn Store, effects: &mut Effects);
+    fn end_late_reattach(&mut self, now_ms: u64, store: &dyn Store, effects: &mut Effects);
 
     /// Whether a consumer is exclusive or holds messages, so that a new consumer would be refused
     /// or would get later messages first.
     fn blocks_successor(&self, queue: QueueId, slot: ConsumerSlot) -> bool;
 }
 
-impl LateClaims for Machine {
-    fn await_late_claims(&mut self) -> Vec<QueueId> {
+impl LateReattach for Machine {
+    fn await_late_reattach(&mut self) -> Vec<QueueId> {
         let waiting = self.queues.values_mut().filter_map(|queue| {
-            queue.awaits_claims =
+            queue.awaits_reattach =
                 queue.stream.is_none() && queue.ready.claimable(queue.redelivered_below) > 0;
-            queue.awaits_claims.then_some(queue.id)
+            queue.awaits_reattach.then_some(queue.id)
         });
         waiting.collect()
     }
 
-    fn end_late_claims(&mut self, now_ms: u64, store: &dyn Store, effects: &mut Effects) {
+    fn end_late_reattach(&mut self, now_ms: u64, store: &dyn Store, effects: &mut Effects) {
         for queue in self.queues.values_mut() {
-            if std::mem::take(&mut queue.awaits_claims) {
+            if std::mem::take(&mut queue.awaits_reattach) {
                 queue.end_reattach(now_ms);
             }
         }
