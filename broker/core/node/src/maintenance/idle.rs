@@ -30,7 +30,7 @@ pub(super) struct IdleWatch {
     idle_windows: u32,
     /// Idle windows in a row at whose end all nodes were connected and without an alarm.
     calm_windows: u32,
-    /// The journal's last segment, and whether the cluster was calm, when an idle node last asked
+    /// The journal's last segment, and whether the log could be dropped, when an idle node last asked
     /// for rounds.
     settled: Option<(u32, bool)>,
     /// The result of [`Storage::backlog_bytes`] at `window_start`.
@@ -89,7 +89,8 @@ impl IdleWatch {
             }
         }
         if self.idle_windows > 0 {
-            let now = Some((journal.end().segment(), self.calm_windows > 0));
+            let drops_log = self.calm_windows > 0 || self.is_blocked_by_log(base);
+            let now = Some((journal.end().segment(), drops_log));
             let has_sealed = sealed > 0 || journal.end().segment() > journal.written().segment();
             is_due |= std::mem::replace(&mut self.settled, now) != now && has_sealed;
         }
@@ -118,11 +119,20 @@ impl IdleWatch {
         base.store().pager().shrink();
     }
 
+    /// Whether this node's disk alarm blocks publishers although consumers have drained most of the
+    /// journal. No further write would then move the log that is kept for followers.
+    fn is_blocked_by_log(&self, base: &Base) -> bool {
+        base.alarms().disk()
+            && !base.alarms().is_contained()
+            && self.idle_windows > 0
+            && self.backlog_bytes < sealed_bytes(base.store().journal()) / 2
+    }
+
     /// How much of the journal a cluster node keeps for followers that are behind. While no node is
-    /// away or busy, that is only the current segment.
+    /// away or busy, or if that log blocks publishers, that is only the current segment.
     pub(super) fn log_keep_bytes(&self, base: &Base) -> u64 {
         let is_whole = self.storage.are_all_connected();
-        match self.calm_windows > 0 && is_whole {
+        match self.calm_windows > 0 && is_whole || self.is_blocked_by_log(base) {
             true => base.store().journal().end().offset().into(),
             false => u64::MAX,
         }
