@@ -138,19 +138,23 @@ pub fn write(
         _ => {}
     }
     let header = encode_header(covers, data);
-    let file = disk
-        .create(&temporary)
-        .map_err(failed("create", &temporary))?;
-    let mut parts = [IoSlice::new(&header), IoSlice::new(data)];
-    let written = file
-        .write_all_at(&mut parts, 0)
-        .map_err(failed("write", &temporary))
-        .and_then(|()| file.sync_data().map_err(failed("sync", &temporary)));
-    if written.is_err() {
-        // A partial file is useless and may be filling the disk.
-        let _ = disk.remove(&temporary);
-    }
-    written?;
+    let mut action = "create";
+    let written = crate::reserve::retry(disk, dir, || {
+        action = "create";
+        let file = disk.create(&temporary)?;
+        action = "write";
+        let mut parts = [IoSlice::new(&header), IoSlice::new(data)];
+        let written = file.write_all_at(&mut parts, 0).and_then(|()| {
+            action = "sync";
+            file.sync_data()
+        });
+        if written.is_err() {
+            // A partial file is useless and may be filling the disk.
+            let _ = disk.remove(&temporary);
+        }
+        written
+    });
+    written.map_err(failed(action, &temporary))?;
     disk.rename(&temporary, &path)
         .map_err(failed("rename", &temporary))?;
     disk.sync_dir(dir).map_err(failed("sync", dir))

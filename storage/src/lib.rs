@@ -19,6 +19,13 @@ pub mod index_file;
 mod journal;
 mod location;
 pub mod record;
+mod reserve;
+
+/// Items for Leveret's other crates. They may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::reserve::maintain_reserve;
+}
 
 pub use error::{AppendError, Damage, Failure, JournalError, ReadError, ReplayError};
 pub use journal::append::{NewRecord, Wait};

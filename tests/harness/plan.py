@@ -46,7 +46,7 @@ GATE_PROGRAMS = {
     "crash": ["strace"],
     "protocols": ["mosquitto_pub", "mosquitto_sub", "rhea", "openssl", "chromium", "slapd"],
     "judge": ["rabbitmq-4"],
-    "cluster": ["openssl", "ip", "curl", "faketime", "haproxy"],
+    "cluster": ["openssl", "ip", "curl", "faketime", "haproxy", "mkfs.btrfs"],
     "http": ["openssl", "chromium", "curl", "slapd"],
     "partition": ["ip", "nft"],
     "growth": ["valgrind", "pkg-config"],

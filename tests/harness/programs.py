@@ -26,7 +26,7 @@ WRAPPERS = TOOLS / "bin"
 RABBITMQ_4 = Path(os.environ.get("LEVERET_TEST_RABBITMQ_4", TOOLS / "rabbitmq4"))
 
 # Programs and their packages, installed with apt-get if the user is root.
-INSTALLED = {"ip": "iproute2", "nft": "nftables", **{name: name for name in ("chromium", "curl", "faketime", "jq", "npm", "openssl", "pkg-config", "strace", "valgrind")}}
+INSTALLED = {"ip": "iproute2", "nft": "nftables", "mkfs.btrfs": "btrfs-progs", **{name: name for name in ("chromium", "curl", "faketime", "jq", "npm", "openssl", "pkg-config", "strace", "valgrind")}}
 # Programs and their packages, unpacked with the dependencies that the machine lacks.
 PRIVATE = {
     "epmd": "rabbitmq-server",

@@ -102,6 +102,11 @@ pub trait DiskFile: Send + Sync {
     fn read_cached_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         self.read_exact_at(buffer, offset)
     }
+    /// Turns copy-on-write off if the file is empty and the file system allows it. Returns whether
+    /// allocated bytes can be overwritten without further disk space.
+    fn overwrite_in_place(&self) -> bool {
+        true
+    }
     /// Makes reads through this handle fetch only the pages that they ask for.
     fn disable_read_ahead(&self) {}
     /// Passes a hint about `range` to the page cache, if there is one.

@@ -21,6 +21,12 @@ use super::{Advice, DirLock, Disk, DiskFile, EntryKind, Mapping, Space};
 /// The most buffers one `pwritev` takes (Linux `UIO_MAXIOV`).
 const BUFFERS_PER_WRITE_MAX: usize = 1024;
 
+// The types that `statfs` reports for copy-on-write file systems.
+const BTRFS: u32 = 0x9123_683e;
+const ZFS: u32 = 0x2fc1_2fc1;
+const BCACHEFS: u32 = 0xca45_1a4e;
+const NILFS: u32 = 0x3434;
+
 /// The name of a directory's lock file.
 const LOCK_NAME: &str = "lock";
 /// How long to wait for another process's lock. A killed process loses `/proc/PID/exe`, by which
@@ -233,6 +239,22 @@ impl DiskFile for RealFile {
             }
         }
         Ok(())
+    }
+
+    fn overwrite_in_place(&self) -> bool {
+        use rustix::fs::{IFlags, fstatfs, ioctl_getflags, ioctl_setflags};
+        let flags = || ioctl_getflags(&self.file);
+        match fstatfs(&self.file).map(|stat| stat.f_type as u32) {
+            Ok(BTRFS) => {
+                if let (Ok(0), Ok(flags)) = (self.len(), flags()) {
+                    let flags = flags.difference(IFlags::COMPRESSED) | IFlags::NOCOW;
+                    let _ = ioctl_setflags(&self.file, flags);
+                }
+                flags().is_ok_and(|flags| flags.contains(IFlags::NOCOW))
+            }
+            Ok(ZFS | BCACHEFS | NILFS) => false,
+            _ => true,
+        }
     }
 
     fn disable_read_ahead(&self) {

@@ -47,10 +47,12 @@ pub fn replace(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
 /// An I/O error.
 pub fn prepare(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temporary = temporary(path);
-    remove_if_present(disk, &temporary)?;
-    let file = disk.create(&temporary)?;
-    file.write_all_at(&mut [IoSlice::new(bytes)], 0)?;
-    file.sync_data()
+    crate::reserve::retry(disk, path.parent().unwrap_or(path), || {
+        remove_if_present(disk, &temporary)?;
+        let file = disk.create(&temporary)?;
+        file.write_all_at(&mut [IoSlice::new(bytes)], 0)?;
+        file.sync_data()
+    })
 }
 
 /// Removes the file at `path`, if it exists, without syncing its directory.

@@ -190,6 +190,7 @@ impl Journal {
         let active = recovered.active;
         let capacity = u32::try_from(active.file_bytes).unwrap_or(u32::MAX);
         recovered.supply.defer_if_small(end, active.file_bytes);
+        recovered.supply.note_active(&*recovered.active_file);
         let damage = DamageRegister::default();
         let skipped = recovered.segments.values();
         let skipped = skipped.filter_map(|segment| segment.skipped_damage.get());
@@ -696,9 +697,22 @@ impl Journal {
     }
 
     /// Whether the last attempt to preallocate the next segment failed, usually for lack of space.
-    /// If that persists until the current segment is full, the journal fails.
+    /// If that persists until the current segment is full, the journal fails. A journal that
+    /// writes into the space of the disk reserve is starved too.
     pub fn is_starved(&self) -> bool {
         self.shared.supply.is_starved()
+    }
+
+    /// The space that the writes to a segment need although its file is allocated.
+    pub(crate) fn unreserved_segment_bytes(&self) -> u64 {
+        match self.shared.supply.copies_on_write() {
+            true => self.shared.config.segment_size_bytes.into(),
+            false => 0,
+        }
+    }
+
+    pub(crate) fn note_complete_reserve(&self) {
+        self.shared.supply.note_complete_reserve();
     }
 
     /// Asks for the second segment of a new journal at once if free space is low, so that the
@@ -740,6 +754,10 @@ impl Journal {
     fn leaves(&self, share: u64, bytes: u64) -> bool {
         if !self.is_starved() && !self.shared.supply.is_unreserved() {
             return true;
+        }
+        if !self.shared.config.syncs() && self.shared.supply.is_on_reserve() {
+            // A pager leaves the rest of the reserve to the journal.
+            return false;
         }
         let (end, capacity) = self.shared.tail.lock().place();
         let taken = u64::from(end.offset()) + u64::from(capacity) / share;

@@ -36,6 +36,7 @@ use crate::disk::{DirLock, Disk, DiskFile};
 use crate::error::JournalError;
 use crate::location::Location;
 use crate::record::{FLAG_CONTINUES, FLAG_MORE, Fault, Parsed, Record};
+use crate::reserve;
 
 /// The granularity at which the rest of a segment is checked and zeroed.
 const BLOCK_BYTES: usize = 4096;
@@ -569,7 +570,8 @@ fn rewrite(
                 offset: at as u64,
                 source,
             })?;
-        file.write_all_at(&mut [IoSlice::new(part)], at as u64)
+        let write = || file.write_all_at(&mut [IoSlice::new(part)], at as u64);
+        reserve::retry(disk, path.parent().unwrap_or(path), write)
             .map_err(JournalError::io("write", path))?;
         at += len;
     }
@@ -608,7 +610,8 @@ fn zero_rest(
     let _ = segment.advise(disk, 0..usize::MAX, crate::disk::Advice::DontNeed);
     let mut zeroed = 0;
     for (start, end) in stretches {
-        super::supply::fill(file.as_ref(), start as u64, end as u64, &mut || false)
+        let write = || super::supply::fill(file.as_ref(), start as u64, end as u64, &mut || false);
+        reserve::retry(disk, path.parent().unwrap_or(path), write)
             .map_err(JournalError::io("zero the end of", path))?;
         zeroed += (end - start) as u64;
     }

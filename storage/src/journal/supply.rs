@@ -13,6 +13,9 @@
 //! the current segment to block publishers. It learns of the state through [`Supply::is_starved`]
 //! and a hook that runs after each attempt.
 //!
+//! Where every write needs new space, files are neither filled nor reused, and the
+//! [reserve](crate::reserve) holds the space for the rest of the current segment.
+//!
 //! A new journal begins small: its first segment is short, and the second is *deferred*, that is,
 //! not created until an eighth of the first is used or free space runs low. A journal that is
 //! [shrunk](super::Journal::shrink) continues in the same way.
@@ -30,6 +33,7 @@ use rustix::io::Errno;
 use super::segment::{Identity, encode_header, segment_path, spare_path};
 use crate::disk::{Disk, DiskFile};
 use crate::location::Location;
+use crate::reserve;
 
 /// The zeros that are written and synced in one step. A step can delay a sync of records by one
 /// millisecond on a disk that writes 500 MB/s.
@@ -80,6 +84,8 @@ struct State {
     retired: Vec<Retired>,
     spares: Vec<PathBuf>,
     failed: Option<io::Error>,
+    /// The writer has begun to use the reserve, and the hook has not run since.
+    is_hook_due: bool,
     closing: bool,
 }
 
@@ -104,6 +110,10 @@ pub(crate) struct Supply {
     unreserved: AtomicBool,
     /// Whether the last preallocation failed.
     starved: AtomicBool,
+    /// A write to a segment has used the reserve, which has not been complete since.
+    is_on_reserve: AtomicBool,
+    /// A write to the active segment needs space although the file is allocated.
+    copies_on_write: AtomicBool,
     hook: OnceLock<Hook>,
     state: Mutex<State>,
     changed: Condvar,
@@ -129,6 +139,8 @@ impl Supply {
             defer_until_bytes: AtomicU64::new(u64::MAX),
             unreserved: AtomicBool::new(false),
             starved: AtomicBool::new(false),
+            is_on_reserve: AtomicBool::new(false),
+            copies_on_write: AtomicBool::new(false),
             hook: OnceLock::new(),
             state: Mutex::new(State::default()),
             changed: Condvar::default(),
@@ -206,9 +218,37 @@ impl Supply {
         self.unreserved.load(Ordering::Acquire)
     }
 
-    /// Whether the last preallocation failed, usually for lack of space.
+    /// Whether the last preallocation failed, usually for lack of space, or has reserved nothing.
     pub(crate) fn is_starved(&self) -> bool {
-        self.starved.load(Ordering::Acquire)
+        self.starved.load(Ordering::Acquire) || self.is_on_reserve()
+    }
+
+    pub(crate) fn is_on_reserve(&self) -> bool {
+        self.is_on_reserve.load(Ordering::Acquire)
+    }
+
+    /// Frees space for a write to a segment that has failed with `error`. Returns whether it did.
+    pub(crate) fn use_reserve(&self, error: &io::Error) -> bool {
+        let is_released = reserve::release_for(error, &*self.disk, &self.dir);
+        if is_released && !self.is_on_reserve.swap(true, Ordering::AcqRel) {
+            self.state.lock().is_hook_due = true;
+            self.changed.notify_all();
+        }
+        is_released
+    }
+
+    pub(crate) fn note_complete_reserve(&self) {
+        self.is_on_reserve.store(false, Ordering::Release);
+    }
+
+    /// Takes note of the file that the writer continues in.
+    pub(crate) fn note_active(&self, file: &dyn DiskFile) {
+        let copies = !file.overwrite_in_place();
+        self.copies_on_write.store(copies, Ordering::Relaxed);
+    }
+
+    pub(crate) fn copies_on_write(&self) -> bool {
+        self.copies_on_write.load(Ordering::Relaxed)
     }
 
     /// Sets the hook that runs after each preallocation attempt. Only the first call has an effect.
@@ -290,7 +330,8 @@ impl Supply {
                 if state.closing {
                     return;
                 }
-                if !state.retired.is_empty() || (state.wanted.is_some() && state.failed.is_none()) {
+                let may_prepare = state.wanted.is_some() && state.failed.is_none();
+                if may_prepare || !state.retired.is_empty() || state.is_hook_due {
                     break;
                 }
                 if state.failed.is_some() {
@@ -301,7 +342,11 @@ impl Supply {
                     self.changed.wait(&mut state);
                 }
             }
+            let is_hook_due = std::mem::take(&mut state.is_hook_due);
             drop(state);
+            if is_hook_due && let Some(hook) = self.hook.get() {
+                hook();
+            }
             self.work();
             let code = self
                 .state
@@ -386,7 +431,9 @@ impl Supply {
         let mut result = Ok(());
         for file in retired {
             let fits = file.reusable && file.file_bytes == self.segment_size_bytes;
-            let done = if fits && spares.len() < room {
+            let is_in_place = |open: Arc<dyn DiskFile>| open.overwrite_in_place();
+            let keeps_space = || self.disk.open(&file.path).is_ok_and(is_in_place);
+            let done = if fits && spares.len() < room && keeps_space() {
                 let spare = self.next_spare_path();
                 let renamed = self.disk.rename(&file.path, &spare);
                 if renamed.is_ok() {
@@ -416,8 +463,9 @@ impl Supply {
     /// Like `prepare`, for start-up: falls back to a small file if the disk is full.
     pub(crate) fn prepare_first(&self, id: u32) -> io::Result<Ready> {
         match self.prepare(id) {
-            Err(error) if error.kind() == io::ErrorKind::StorageFull => {
-                self.prepare_of(id, START_BYTES.min(self.segment_size_bytes))
+            Err(error) if reserve::is_lack_of_space(&error) => {
+                let bytes = START_BYTES.min(self.size_of(id));
+                reserve::retry(&*self.disk, &self.dir, || self.prepare_of(id, bytes))
             }
             prepared => prepared,
         }
@@ -460,10 +508,11 @@ impl Supply {
             self.disk.open(path)?
         } else {
             let file = self.disk.create(path)?;
+            let is_in_place = file.overwrite_in_place();
             // A pager allocates too, because a write that found no space would poison it.
             let is_taken = file.allocate(file_bytes)?;
             self.unreserved.store(false, Ordering::Release);
-            if !self.identity.unsynced {
+            if is_in_place && !self.identity.unsynced {
                 let mut written_before = self.written_bytes.load(Ordering::Relaxed);
                 fill(file.as_ref(), 0, file_bytes, &mut || {
                     let written = self.written_bytes.load(Ordering::Relaxed);

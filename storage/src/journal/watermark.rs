@@ -9,15 +9,15 @@
 //! an earlier location, but never one that was not durable.
 
 use std::io::{self, IoSlice};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use leveret_host::Age;
 
 use super::Journal;
-use crate::Location;
 use crate::disk::{Disk, DiskFile, small};
+use crate::{Location, reserve};
 
 const FILE: &str = "watermark";
 /// The file has two equal copies, each in its own sector.
@@ -58,6 +58,8 @@ pub(super) fn sync_watermark(disk: &dyn Disk, dir: &Path) {
 
 /// The open watermark file.
 pub(super) struct Watermark {
+    disk: Arc<dyn Disk>,
+    dir: PathBuf,
     file: Arc<dyn DiskFile>,
     uuid: [u8; 16],
     /// The time of the last update, unless the file was synced since.
@@ -66,10 +68,15 @@ pub(super) struct Watermark {
 
 impl Watermark {
     /// Writes `location`, which must be durable and must not lie within a unit.
+    /// Without disk space the file keeps an earlier location, as after a power cut.
     pub(super) fn update(&mut self, location: Location) -> io::Result<()> {
         self.updated = Some(leveret_host::now());
         let bytes = encode(&self.uuid, location);
-        self.file.write_all_at(&mut [IoSlice::new(&bytes)], 0)
+        let write = || self.file.write_all_at(&mut [IoSlice::new(&bytes)], 0);
+        match reserve::retry(&*self.disk, &self.dir, write) {
+            Err(error) if reserve::is_lack_of_space(&error) => Ok(()),
+            result => result,
+        }
     }
 
     /// The time until the file is to be synced, or `None` if it needs no sync.
@@ -106,6 +113,8 @@ impl Journal {
             small::replace(disk, &path, &encode(&uuid, location))?;
         }
         let watermark = Watermark {
+            disk: Arc::clone(&self.shared.disk),
+            dir: dir.to_owned(),
             file: disk.open(&path)?,
             uuid,
             updated: None,

@@ -12,7 +12,7 @@
 //! - `written` advances after the write, and `durable` after the sync.
 //! - A segment is sealed and synced before any record is written to the next.
 //!
-//! The first error poisons the journal.
+//! The first error poisons the journal, unless the [reserve](crate::reserve) has the missing space.
 
 #[cfg(test)]
 mod tests;
@@ -408,13 +408,9 @@ impl Writer {
         self.pieces_bytes += record.stored();
     }
 
-    /// Writes the encoded records.
-    fn flush(&mut self, shared: &Shared, batch: &[Pending]) -> Result<(), Failed> {
-        if self.pieces_bytes == 0 {
-            return Ok(());
-        }
+    fn write_pieces(&self, batch: &[Pending]) -> io::Result<()> {
         let offset = u64::from(self.written.offset());
-        let result = if self.pieces.is_empty() {
+        if self.pieces.is_empty() {
             self.file
                 .write_all_at(&mut [IoSlice::new(&self.buffer)], offset)
         } else {
@@ -436,8 +432,19 @@ impl Writer {
             }
             slices.push(IoSlice::new(self.buffer.get(start..).unwrap_or_default()));
             self.file.write_all_at(&mut slices, offset)
-        };
-        result.map_err(|e| Failed("write", e))?;
+        }
+    }
+
+    /// Writes the encoded records.
+    fn flush(&mut self, shared: &Shared, batch: &[Pending]) -> Result<(), Failed> {
+        if self.pieces_bytes == 0 {
+            return Ok(());
+        }
+        while let Err(error) = self.write_pieces(batch) {
+            if !shared.supply.use_reserve(&error) {
+                return Err(Failed("write", error));
+            }
+        }
         let bytes = self.pieces_bytes;
         shared.counters.writes.fetch_add(1, Relaxed);
         shared
@@ -479,6 +486,7 @@ impl Writer {
             .fetch_add(u64::from(ready.recycled), Relaxed);
         counters.segment_waits.fetch_add(u64::from(waited), Relaxed);
         self.segment = shared.add_segment(id, ready.file_bytes);
+        shared.supply.note_active(&*ready.file);
         self.file = ready.file;
         self.written = Location::new(id, SEGMENT_HEADER_BYTES);
         if let Some(next) = id.checked_add(1) {

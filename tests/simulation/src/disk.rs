@@ -16,6 +16,7 @@ use crate::kernel::os::entropy;
 use crate::kernel::{self, Process};
 
 pub(crate) const JOURNAL_DIR: &str = "/data/journal";
+pub(crate) const RESERVE_DIR: &str = "/data/reserve";
 /// Only a fault leaves less free space than this.
 const FULL_BYTES: u64 = 64 << 20;
 const OUTLIER_MS: u64 = 40;
@@ -180,6 +181,10 @@ impl DiskFile for TimedFile {
 
     fn sync_data(&self) -> io::Result<()> {
         self.disk.sync(self.is_journal, || self.file.sync_data())
+    }
+
+    fn overwrite_in_place(&self) -> bool {
+        self.file.overwrite_in_place()
     }
 
     fn map(&self, len: u64) -> io::Result<Arc<dyn Mapping>> {

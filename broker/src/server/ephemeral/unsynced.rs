@@ -66,6 +66,7 @@ impl DiskFile for UnsyncedFile {
         read_exact_at(buffer: &mut [u8], offset: u64) -> io::Result<()>;
         map(len: u64) -> io::Result<Arc<dyn Mapping>>;
         read_cached_at(buffer: &mut [u8], offset: u64) -> io::Result<()>;
+        overwrite_in_place() -> bool;
         disable_read_ahead();
         advise(range: Range<u64>, advice: Advice);
     }

@@ -46,6 +46,15 @@ impl DiskFile for SimFile {
         let offset = offset as usize;
         let len = self.node.lock().current.len();
         let grows = (offset + bytes.len()).saturating_sub(len) as u64;
+        if state.copies_on_write {
+            if bytes.len() as u64 > state.available() {
+                return Err(io::ErrorKind::StorageFull.into());
+            }
+            let mut node = self.node.lock();
+            if grows == 0 {
+                node.copied = node.copied.max(offset + bytes.len());
+            }
+        }
         let outcome = if grows > state.available() {
             Err(io::ErrorKind::StorageFull.into())
         } else {
@@ -82,6 +91,10 @@ impl DiskFile for SimFile {
             Err(_) => node.settle(&mut Random(state.operations), Keep::Share(128)),
         }
         outcome
+    }
+
+    fn overwrite_in_place(&self) -> bool {
+        !self.disk.state.lock().copies_on_write
     }
 
     fn map(&self, len: u64) -> io::Result<Arc<dyn Mapping>> {

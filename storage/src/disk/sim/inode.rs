@@ -14,6 +14,8 @@ pub(super) struct Inode {
     pub(super) versions: BTreeMap<usize, Vec<Vec<u8>>>,
     /// Bytes whose reads fail with an I/O error.
     pub(super) unreadable: Range<usize>,
+    /// On a copy-on-write disk, the end of the overwritten bytes. They take their space twice.
+    pub(super) copied: usize,
 }
 
 /// Like `Vec::resize` with zeros, but also fast without optimisation.
@@ -23,6 +25,10 @@ fn resize(bytes: &mut Vec<u8>, len: usize) {
 }
 
 impl Inode {
+    pub(super) fn used_bytes(&self) -> u64 {
+        (self.current.len() + self.copied) as u64
+    }
+
     pub(super) fn check_readable(&self, range: Range<usize>) -> std::io::Result<()> {
         match range.start.max(self.unreadable.start) < range.end.min(self.unreadable.end) {
             true => Err(rustix::io::Errno::IO.into()),
@@ -32,6 +38,7 @@ impl Inode {
 
     pub(super) fn resize(&mut self, len: usize) {
         resize(&mut self.current, len);
+        self.copied = self.copied.min(len);
         self.versions
             .retain(|sector, _| sector * SECTOR_BYTES < len);
     }

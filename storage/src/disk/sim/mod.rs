@@ -142,6 +142,11 @@ impl SimDisk {
         self.state.lock().capacity = Some(bytes);
     }
 
+    /// Makes each write need free space, even within the allocated part of a file.
+    pub fn set_copy_on_write(&self, is_on: bool) {
+        self.state.lock().copies_on_write = is_on;
+    }
+
     /// The paths of all files, in order.
     pub fn paths(&self) -> Vec<PathBuf> {
         self.state.lock().names.keys().cloned().collect()

@@ -39,6 +39,7 @@ pub(super) struct State {
     /// The number of crashes and kills so far. Each one invalidates earlier handles.
     pub(super) boot: u64,
     pub(super) capacity: Option<u64>,
+    pub(super) copies_on_write: bool,
 }
 
 impl State {
@@ -109,7 +110,7 @@ impl State {
         let used: u64 = self
             .names
             .values()
-            .map(|node| node.lock().current.len() as u64)
+            .map(|node| node.lock().used_bytes())
             .sum();
         capacity.saturating_sub(used)
     }

@@ -13,7 +13,7 @@ use leveret_storage::{Location, Record, RecordKind};
 
 use super::Fault;
 use crate::checks::raft;
-use crate::disk::JOURNAL_DIR;
+use crate::disk::{JOURNAL_DIR, RESERVE_DIR};
 use crate::operator::ctl;
 use crate::world::{DATA_DIR, Event, NodeId, Outage, Role};
 
@@ -235,6 +235,7 @@ impl Fault {
     fn damage_file(&mut self, damage: Damage, members: usize) -> Option<PathBuf> {
         let disk = self.world.disk(self.node);
         let mut paths = disk.paths();
+        paths.retain(|path| !path.starts_with(RESERVE_DIR));
         paths.retain(|path| {
             let is_checkpoint = path.starts_with("/data/checkpoints");
             let is_segment =

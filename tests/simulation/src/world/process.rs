@@ -3,9 +3,11 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::fs::Permissions;
+use std::io::ErrorKind;
 use std::io::{self, Write};
 use std::os::fd::IntoRawFd;
 use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -14,12 +16,14 @@ use leveret::management::{self, Management};
 use leveret::server::{Exit, Frontend, run_node};
 use leveret_config::Config;
 use leveret_node::{Node, Presence};
+use leveret_storage::disk::Disk;
 use leveret_storage::disk::sim::SimDisk;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
 use super::{DisturbanceKind, Event, NodeId, Plan, Role, World};
+use crate::disk::RESERVE_DIR;
 use crate::host::{Hardware, new_process};
 use crate::kernel::Process;
 use crate::network;
@@ -107,6 +111,8 @@ impl Machine {
         if settings.contains_key(HTTP_IP) {
             settings.remove("management.tcp");
         }
+        let disk = SimDisk::new();
+        disk.set_copy_on_write(random.choose([false, false, true]));
         Machine {
             role: Cell::new(if is_initial {
                 Role::Member
@@ -114,6 +120,7 @@ impl Machine {
                 Role::Spare
             }),
             hardware: Arc::new(Mutex::new(Hardware {
+                disk,
                 sync_ms: plan.sync_ms,
                 cold_one_in: random.choose([0, 2, 10]),
                 ..Hardware::default()
@@ -346,6 +353,11 @@ impl World {
         });
     }
 
+    fn is_disk_full(&self, node: NodeId) -> bool {
+        let space = self.disk(node).space(Path::new(RESERVE_DIR));
+        space.is_ok_and(|space| space.available_bytes < 1 << 20)
+    }
+
     fn on_exit(&self, node: NodeId, exit: Result<Exit, String>, is_terminated: bool) {
         self.end_server(node);
         let reason = match exit {
@@ -359,7 +371,15 @@ impl World {
         // A node with a list of nodes refuses to convert its data on a full disk.
         let is_full = self.hardware(node).has_seen_full_disk;
         let cannot_grow = is_full && reason.contains("cannot become the first member");
-        if is_damaged || self.hardware(node).has_disk_failed || cannot_grow {
+        let reserve = self.disk(node).list(Path::new(RESERVE_DIR));
+        let lacks_space = reason.contains("journal failed: cannot write")
+            && reason.contains(&ErrorKind::StorageFull.to_string());
+        if lacks_space && reserve.is_ok_and(|files| !files.is_empty()) && self.is_disk_full(node) {
+            self.fail(
+                "a node exits with an unused disk reserve",
+                format_args!("n{node}: {reason}"),
+            );
+        } else if is_damaged || self.hardware(node).has_disk_failed || cannot_grow {
             self.reached("recovery: restart after a disk error");
             let (world, outage) = (self.clone(), self.outage(node));
             self.spawn(async move {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use leveret_config::Limit;
 use leveret_host::machine::anonymous_bytes;
 use leveret_stats::JournalSpace;
+use leveret_storage::internal::maintain_reserve;
 
 use super::allocator;
 use crate::{Base, Limits};
@@ -61,6 +62,10 @@ impl ResourceMonitor {
         let _guard = self.base.alarms.lock_disk_check();
         self.base.store.journal().reserve_if_space_is_low();
         let limit_bytes = self.limits().disk_bytes();
+        let (store, dir) = (&self.base.store, &self.base.config.node.data_dir);
+        if let Err(error) = maintain_reserve(dir, store.journal(), store.pager(), limit_bytes > 0) {
+            tracing::debug!(%error, "the disk reserve is incomplete");
+        }
         let disk = self.is_disk_low(limit_bytes) && {
             // Spare segments that are kept for reuse can be freed first.
             self.remove_spares();

@@ -1,0 +1,77 @@
+"""Another program takes all disk space. The nodes stay up, start again, and let consumers drain."""
+
+import contextlib
+import os
+import subprocess
+
+import pytest
+from test_nodes import PERSISTENT, bodies, connect, until
+
+pytestmark = pytest.mark.leveret_only
+
+
+@pytest.fixture(params=["btrfs", "tmpfs"])
+def disk(request, tmp_path):
+    folder, image = tmp_path / "disk", tmp_path / "image"
+    folder.mkdir()
+    source = ["-t", "tmpfs", "-o", "size=64m", "leveret-test"]
+    if request.param == "btrfs":
+        subprocess.run(["truncate", "-s", "200M", image], check=True)
+        subprocess.run(["mkfs.btrfs", "-q", image], check=True)
+        source = ["-o", "loop", image]
+    if subprocess.run(["mount", *source, folder], capture_output=True, check=False).returncode != 0:
+        pytest.skip("mounting a small disk needs root, and a kernel with its file system")
+    yield folder
+    subprocess.run(["umount", "-l", folder], check=True)
+    image.unlink(missing_ok=True)
+
+
+def fill(disk):
+    with open(disk / "other", "ab", buffering=0) as other:
+        for size in 1 << 20, 4096, 4096:
+            with contextlib.suppress(OSError):
+                while other.write(bytes(size)):
+                    pass
+            os.fsync(other.fileno())
+
+
+@pytest.mark.parametrize("count", [1, 3])
+def test_nodes_restart_and_drain_on_a_full_disk(disk, launch, cluster_of, request, count):
+    settings = {"journal.segment_size_bytes": 1 << 20, "disk_free_limit.absolute": "1MiB", "journal.checkpoint_interval_ms": 6000}
+    if count == 1:
+        nodes = [launch("standalone", **settings).start()]
+        request.addfinalizer(nodes[0].close)
+    else:
+        nodes = cluster_of(settings).nodes
+
+    def restart(meanwhile):
+        for node in nodes:
+            assert node.process.poll() is None, node.log()
+            node.kill()
+        meanwhile()
+        for node in nodes:
+            node.start(wait=False)
+        for node in nodes:
+            node.wait_serving()
+
+    def move():
+        """The copied files are copy-on-write, as those of earlier releases are."""
+        for number, node in enumerate(nodes):
+            subprocess.run(["mv", node.data_dir, disk / str(number)], check=True)
+            node.data_dir.symlink_to(disk / str(number))
+
+    restart(move)
+    channel = connect(nodes[0]).channel()
+    channel.queue_declare("jobs", durable=True)
+    channel.confirm_delivery()
+    sent = [b"%d" % number + bytes(100_000) for number in range(60)]
+    for body in sent:
+        channel.basic_publish("", "jobs", body, PERSISTENT)
+    fill(disk)
+    channel = connect(nodes[0]).channel()
+    channel.tx_select()
+    channel.basic_ack(channel.basic_get("jobs")[0].delivery_tag)
+    channel.tx_commit()
+    restart(lambda: fill(disk))
+    assert bodies(connect(nodes[0]).channel(), "jobs", 59) == sent[1:]
+    until(lambda: all(len(list((node.data_dir / "journal").glob("*.journal"))) <= 4 for node in nodes), "the segments are removed")
