@@ -1,8 +1,8 @@
 //! Finds out whether a client is gone while the broker does not read its socket.
 //!
 //! The end of a blocked publisher's stream waits behind its unread data, so no read reports it.
-//! Without heartbeats, no write fails either. TCP's keepalive probes get a reset once the client's
-//! system has given up on that data, and time out if its host is gone.
+//! The task therefore writes to it, and a closed socket answers with a reset. If the client's host
+//! is gone, those writes or TCP's keepalive probes time out.
 
 use std::io;
 use std::time::Duration;
@@ -11,6 +11,9 @@ use leveret_host::net::TcpStream;
 use leveret_net::Stream;
 
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
+/// How long the host of a blocked client may accept no data. This does not apply to a consumer,
+/// whose unread deliveries can fill its window.
+const UNANSWERED_TIMEOUT: Duration = Duration::from_secs(100);
 
 /// A byte stream that runs over a TCP socket.
 pub(crate) trait OverTcp {
@@ -50,11 +53,16 @@ impl<S> Probe<S> {
         }
     }
 
-    /// Keeps the probes on while the socket `is_unread`, and fails if it is then disconnected.
-    pub fn check(&mut self, stream: &S, is_unread: bool) -> io::Result<()> {
+    /// Keeps the probes on while the client `is_blocked`, and fails if it is then disconnected.
+    pub fn check(&mut self, stream: &S, is_blocked: bool, is_idle: bool) -> io::Result<()> {
         let socket = (self.socket)(stream);
-        if !is_unread {
-            let restore = |was_on| socket.configure(|socket| socket.set_keepalive(was_on));
+        if !is_blocked {
+            let restore = |was_on| {
+                socket.configure(|socket| {
+                    socket.set_tcp_user_timeout(None)?;
+                    socket.set_keepalive(was_on)
+                })
+            };
             return self.had_keepalive.take().map_or(Ok(()), restore);
         }
         if self.had_keepalive.is_none() {
@@ -62,6 +70,8 @@ impl<S> Probe<S> {
             socket.configure(|socket| socket.keepalive().map(|is_on| *was_on = is_on))?;
             socket.set_keepalive(KEEPALIVE_INTERVAL)?;
         }
+        let timeout = is_idle.then_some(UNANSWERED_TIMEOUT);
+        socket.configure(|socket| socket.set_tcp_user_timeout(timeout))?;
         // `SO_ERROR` would also report a passing ICMP error of a live connection.
         socket.configure(|socket| socket.peer_addr().map(drop))
     }

@@ -17,6 +17,11 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// The shortest such interval, whatever heartbeats a client asks for.
 const CHECK_INTERVAL_MIN_MS: u64 = 50;
+/// The interval between writes to a blocked client whose socket is not read. The end of its stream
+/// waits behind unread data, but its system answers a write to a closed socket with a reset.
+const PROBE_INTERVAL_MS: u64 = 5000;
+/// The interval between the checks of a blocked connection.
+const BLOCKED_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a connection may work on after its client is gone.
 const DETACHED_TIMEOUT_MS: u64 = 30_000;
 
@@ -39,6 +44,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: ProtocolConnection + ?Sized> Task<S, 
                 .deadline()
                 .min(Instant::now() + self.tick_interval());
             self.timer.as_mut().reset(next);
+        } else if self.is_blocked()
+            && self.timer.deadline() > Instant::now() + BLOCKED_CHECK_INTERVAL
+        {
+            self.timer
+                .as_mut()
+                .reset(Instant::now() + BLOCKED_CHECK_INTERVAL);
         } else if !is_first {
             return false;
         }
@@ -50,12 +61,22 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: ProtocolConnection + ?Sized> Task<S, 
         progress
     }
 
+    /// Whether an alarm or `max-bytes` holds the input back.
+    fn is_blocked(&self) -> bool {
+        !self.partial.is_empty()
+            && self.stage == Stage::Open
+            && self.connection.flow() == Flow::Blocked
+    }
+
     fn tick_interval(&self) -> Duration {
         if self.connection.lifecycle() != Lifecycle::Open || self.closing_since_ms.is_some() {
             return Duration::from_secs(1);
         }
         let heartbeats = self.connection.heartbeats();
-        let mut interval = TIMEOUT_CHECK_INTERVAL;
+        let mut interval = match self.is_blocked() {
+            true => BLOCKED_CHECK_INTERVAL,
+            false => TIMEOUT_CHECK_INTERVAL,
+        };
         for ms in [
             heartbeats.send_ms.div_ceil(2),
             heartbeats.timeout_ms.div_ceil(4),
@@ -100,9 +121,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: ProtocolConnection + ?Sized> Task<S, 
         if self.stage != Stage::Open || self.connection.lifecycle() == Lifecycle::Closed {
             return progress;
         }
-        let is_unread = self.backlog_is_full() && self.connection.flow() == Flow::Blocked;
+        let is_blocked = self.is_blocked();
+        if is_blocked && self.peer_closed {
+            self.hung_up("client unexpectedly closed TCP connection");
+            return true;
+        }
+        let is_idle = self.connection.is_blocked_and_idle();
         if let Some(probe) = &mut self.probe
-            && let Err(error) = probe.check(&self.stream, is_unread)
+            && let Err(error) = probe.check(&self.stream, is_blocked, is_idle)
         {
             self.hung_up(&format!("socket: {error}"));
             return true;
@@ -111,8 +137,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: ProtocolConnection + ?Sized> Task<S, 
         // Under backpressure the client's heartbeats cannot be read. RabbitMQ also expects none
         // from a publisher blocked by an alarm, and some clients send none while blocked. Closing
         // the connection would lose their unconfirmed publishes.
-        if self.connection.reading() != Reading::Yes && self.backlog_is_full()
-            || self.connection.is_blocked_and_idle()
+        if (is_blocked || self.connection.reading() != Reading::Yes) && self.backlog_is_full()
+            || is_idle
         {
             self.last_read_ms = now_ms;
         } else if (1..=idle_ms).contains(&heartbeats.timeout_ms) {
@@ -128,10 +154,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: ProtocolConnection + ?Sized> Task<S, 
             }
             return true;
         }
-        if heartbeats.send_ms > 0
-            && now_ms.saturating_sub(self.last_write_ms) >= heartbeats.send_ms / 2
-            && !self.connection.has_output()
-        {
+        let silent_ms = now_ms.saturating_sub(self.last_write_ms);
+        let is_due = heartbeats.send_ms > 0 && silent_ms >= heartbeats.send_ms / 2;
+        let probes = is_blocked && self.backlog_is_full() && silent_ms >= PROBE_INTERVAL_MS;
+        if (is_due || probes) && !self.connection.has_output() {
             self.connection.send_heartbeat();
             return true;
         }
