@@ -7,14 +7,16 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import pika
+import proton
 import pytest
-from harness.any_client import Amqp10, Amqp091, Mqtt, Stomp
+from harness.any_client import Amqp10, Amqp091, Mqtt, Stomp, WebStomp
 from harness.cluster import ctl, name_of
 from harness.federation import until
 from harness.management import DEADLINE_S, Three
-from harness.mqtt_wire import MqttWire
+from harness.mqtt_wire import MqttWire, Will, sized, text
 from harness.page import opened
 from harness.protocols import enable, start_with_protocols
+from harness.stomp_wire import encode
 from playwright.sync_api import expect
 
 pytestmark = pytest.mark.leveret_only
@@ -57,6 +59,16 @@ class Host:
 
     def has_connection(self, *states):
         until(lambda: any(it["state"] in states for it in self.api.get(f"/vhosts/{self.name}/connections").json), f"a connection is {states}")
+
+    def mqtt(self, client_id, **options):
+        return MqttWire(self.node.server, client_id, login=(f"{self.name}:guest", "guest"), **options)
+
+    def connections(self):
+        return self.api.get(f"/vhosts/{self.name}/connections").json
+
+    def shovel(self, source, queue):
+        value = {"src-uri": f"amqp:///{source.name}", "src-queue": "q", "dest-uri": f"amqp:///{self.name}", "dest-queue": queue}
+        assert self.api.put(f"/parameters/shovel/{self.name}/in", {"value": value}).status == 201
 
     def post(self):
         return self.api.post(f"/exchanges/{self.name}/amq.topic/publish", {"routing_key": "q", "properties": {}, "payload": "", "payload_encoding": "string"})
@@ -261,11 +273,107 @@ def test_blocked_publisher_without_heartbeats_is_closed_after_it_has_given_up(no
     until(lambda: full.api.get(f"/vhosts/{full.name}/connections").json == [], "the connection is closed")
 
 
+def test_blocked_publishers_that_close_behind_unread_data_are_closed(node, full):
+    """None of them has heartbeats."""
+    frames = pika.frame.Method(1, pika.spec.Basic.Publish(routing_key="q")), pika.frame.Header(1, len(BODY), pika.BasicProperties()), pika.frame.Body(1, BODY)
+    amqp, send = full.client(), encode("SEND", BODY, destination="/topic/q")
+    web = full.client(WebStomp).wire.socket
+    streams = {
+        amqp.connection._impl._transport._sock: b"".join(frame.marshal() for frame in frames),
+        full.mqtt("floods").socket: b"\x30" + sized(text("q") + b"\0" + BODY),
+        full.client(Stomp).wire.socket: send,
+        web: b"\x82\xfe" + len(send).to_bytes(2) + bytes(4) + send,
+    }
+    for stream, publish in streams.items():
+        stream.settimeout(DEADLINE_S)
+        stream.sendall(publish * 300)
+    source = Host(node, f"{full.name}-source").create()
+    source.fill(1, body=bytes(1 << 20))
+    full.shovel(source, "q")
+    until(lambda: [connection["state"] for connection in full.connections()] == ["blocked"] * 5, "all are blocked")
+    # A close with unread input would send a reset.
+    amqp.connection.process_data_events(0)
+    for stream in streams:
+        stream.close()
+    node.api.delete(f"/parameters/shovel/{full.name}/in")
+    until(lambda: not full.connections(), "the connections are closed")
+
+
+def test_shovel_within_the_host_moves_its_backlog(host):
+    host.declare("out")
+    host.fill(6, body=bytes(400_000))
+    host.limit(1000)
+    host.reaches(2_400_000, True)
+    host.shovel(host, "out")
+    with host.client() as client:
+        until(lambda: client.channel.queue_declare("out", passive=True).method.message_count == 6, "all are moved")
+
+
+@pytest.mark.parametrize("kind", [Amqp091, Amqp10, Mqtt, Stomp])
+def test_publish_passes_if_it_adds_to_no_backlog(full, kind, pool):
+    def greet(key):
+        if kind is Amqp10:
+            worker.connection.create_sender(f"/exchanges/amq.topic/{key}").send(proton.Message(b"hello", inferred=True), error_states=[])
+        else:
+            worker.publish(key, b"hello")
+
+    worker = full.client(kind)
+    pool.submit(greet, "nobody").result(DEADLINE_S)
+    full.declare("peer")
+    sent = pool.submit(greet, "peer")
+    full.has_connection("blocked")
+    assert full.state() == (3000, True)
+    with full.client() as peer:
+        assert next(peer.channel.consume("peer", inactivity_timeout=DEADLINE_S))[2] == b"hello"
+    sent.result(DEADLINE_S)
+
+
+def test_further_routing_key_is_not_exempt(full, pool):
+    pool.submit(full.client().channel.basic_publish, "", "nobody", BODY, pika.BasicProperties(headers={"CC": ["q"]}))
+    full.has_connection("blocked")
+    assert full.state() == (3000, True)
+
+
+def test_worker_may_publish_as_much_as_it_holds(host, pool):
+    host.fill(1, body=bytes(2_000_000))
+    worker = host.client()
+    worker.channel.basic_get("q")
+    host.limit(1000)
+    host.reaches(2_000_000, True)
+    for _ in range(6):
+        pool.submit(worker.publish, "q", bytes(300_000)).result(DEADLINE_S)
+
+
+def test_retained_messages_and_wills_count_and_can_be_cleared(host):
+    device = host.mqtt("device", will=Will("gone"))
+    host.limit(900)
+    host.reaches(len("device"), False)
+    device.publish("state", BODY, retain=True)
+    until(lambda: host.state()[1], "the host is blocked")
+    assert host.mqtt("reader").subscribe("state").receive(ack=False).body == BODY
+    device.publish("state", b"", retain=True)
+    host.reaches(len("device"), False)
+
+
+def test_wills_wait_while_the_usage_is_far_above_the_limit(full):
+    for number in range(50):
+        full.declare(f"q{number}")
+        full.api.post(f"/bindings/{full.name}/e/amq.topic/q/q{number}", {"routing_key": "gone"})
+    watcher = full.mqtt("watcher").subscribe("gone")
+    watcher.socket.settimeout(2)
+    with pytest.raises(TimeoutError):
+        for number in range(300):
+            full.mqtt(f"device{number}", will=Will("gone", body=bytes(20_000))).socket.close()
+            watcher.receive()
+    full.limit(-1)
+    watcher.socket.settimeout(DEADLINE_S)
+    watcher.receive()
+
+
 def test_shovel_waits(node, full):
     source = Host(node, f"{full.name}-source").create()
     source.fill(2)
-    shovel = {"src-uri": f"amqp:///{source.name}", "src-queue": "q", "dest-uri": f"amqp:///{full.name}", "dest-queue": "q"}
-    assert node.api.put(f"/parameters/shovel/{full.name}/in", {"value": shovel}).status == 201
+    full.shovel(source, "q")
     full.has_connection("blocked")
     assert full.state() == (3000, True)
     full.limit(5000)
@@ -305,6 +413,13 @@ def test_cluster_counts_all_nodes_through_a_failover_and_a_restart(pytestconfig,
             hosts[at % 3].fill(1, queue)
         for host in hosts:
             host.reaches(8000, True)
+        # Each node learns from the queue's leader that the queue is drained.
+        with hosts[0].client() as peer:
+            peer.subscribe("peer")
+            for host in hosts:
+                with host.client() as worker:
+                    worker.connection.channel().basic_publish("amq.topic", "peer", b"hello")
+                    assert peer.receive() == b"hello"
         leader = until(lambda: hosts[0].api.get("/queues/shop/q0").json.get("node"), "the queue has a leader")
         lost, *others = sorted(hosts, key=lambda it: name_of(it.node.server) != leader)
         publishers = [Notified(host) for host in others]

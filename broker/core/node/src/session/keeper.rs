@@ -179,8 +179,15 @@ impl Keeper {
 
     fn publish_wills(&mut self) {
         let topology = self.parts.base.topology();
+        // Clients that connect and fail in a loop must not fill the queues of a blocked host.
+        let blocks = &self.parts.base.blocker.vhosts;
         let due = topology
             .vhosts_with_due_wills()
+            .filter(|vhost| {
+                blocks
+                    .get(vhost.name())
+                    .is_none_or(|block| !block.is_overrun())
+            })
             .filter(|it| !is_held(it))
             .flat_map(|vhost| {
                 // The wills of one virtual host may wait for a backend or a queue group.

@@ -51,6 +51,16 @@ impl Channel {
         self.incoming.is_some()
     }
 
+    /// The exchange, the routing key and the properties of the message that is arriving.
+    pub(crate) fn arriving(&self) -> Option<[&[u8]; 3]> {
+        let incoming = self.incoming.as_ref()?;
+        Some([
+            &incoming.exchange,
+            &incoming.routing_key,
+            &incoming.properties,
+        ])
+    }
+
     /// The reservation of the large body that is arriving.
     pub(crate) fn reservation(&self) -> Option<&Reservation> {
         self.incoming.as_ref()?.reservation.as_ref()

@@ -56,8 +56,11 @@ impl Connection {
             return self.protocol_header(bytes);
         }
         if self.core.client.alarm().is_some() && self.is_blocked_by_alarm(bytes) {
-            self.notify_blocked();
-            return Parsed::Blocked;
+            if !self.is_exempt(bytes) {
+                self.notify_blocked();
+                return Parsed::Blocked;
+            }
+            self.notify_unblocked();
         }
         let (frame, size) = match parse_frame(
             bytes,
@@ -107,6 +110,35 @@ impl Connection {
         self.phase == Phase::Running
             && !client.has_open_request()
             && client.blocks_publish(reserved)
+    }
+
+    /// Whether `bytes` start with a frame of a publish that `max-bytes` does not hold back. The
+    /// route is known only once the content header is complete.
+    #[cold]
+    fn is_exempt(&self, bytes: &[u8]) -> bool {
+        let client = &self.core.client;
+        let (true, &[kind @ (HEADER | BODY), high, low, ..]) = (client.has_exemptions(), bytes)
+        else {
+            return client.has_exemptions();
+        };
+        let channel = self
+            .channels
+            .get(usize::from(u16::from_be_bytes([high, low])));
+        let arriving = channel.and_then(|channel| channel.as_ref()?.arriving());
+        let Some([exchange, key, mut properties]) = arriving else {
+            return true;
+        };
+        if kind == HEADER {
+            let frame_max = self.core.frame_max.saturating_add(self.core.frame_slack);
+            let Ok(Some((frame, _))) = parse_frame(bytes, frame_max) else {
+                return true;
+            };
+            match ContentHeaderRef::parse_from(frame.payload, client.carries_originals()) {
+                Ok(header) => properties = header.properties,
+                Err(_) => return true,
+            }
+        }
+        client.is_exempt(exchange, key, Some(properties))
     }
 
     /// Reserves memory for a large body. Returns `false` if the connection must wait. A malformed
@@ -332,7 +364,11 @@ impl Connection {
         publish: &BasicPublishRef<'_>,
         rest: &[u8],
     ) -> Result<usize, Failed> {
-        let Some((header, body, used)) = self.whole_content(number, rest) else {
+        // Above `max-bytes`, the content frames decide whether a new publish is blocked.
+        let client = &self.core.client;
+        let is_admitted = client.alarm().is_none() || client.has_open_request();
+        let whole = self.whole_content(number, rest).filter(|_| is_admitted);
+        let Some((header, body, used)) = whole else {
             channel.begin_content(publish);
             return Ok(0);
         };

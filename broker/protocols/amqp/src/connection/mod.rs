@@ -120,10 +120,14 @@ impl Connection {
     /// Sends connection.unblocked at the end of an alarm, if the client was sent connection.blocked.
     fn alarm_changed(&mut self) {
         if self.core.client.alarm().is_none() {
-            self.core.published = false;
-            if std::mem::take(&mut self.blocked_sent) {
-                self.core.send(0, ConnectionUnblocked {});
-            }
+            self.notify_unblocked();
+        }
+    }
+
+    fn notify_unblocked(&mut self) {
+        self.core.published = false;
+        if std::mem::take(&mut self.blocked_sent) {
+            self.core.send(0, ConnectionUnblocked {});
         }
     }
 

@@ -51,12 +51,24 @@ fn is_management(link: &Link) -> bool {
     )
 }
 
+/// Whether `max-bytes` lets a message to the link's address pass.
+#[cold]
+fn is_exempt(client: &ClientSession, link: &Link) -> bool {
+    if let Link::Incoming(link) = link
+        && let Target::Fixed(address) = &link.target
+        && let Some(key) = &address.key
+    {
+        return client.is_exempt(address.exchange.as_bytes(), key.as_bytes(), None);
+    }
+    false
+}
+
 impl Intake {
     /// The credit that an incoming link gets at each renewal.
     #[inline]
     pub fn credit_for(&self, client: &ClientSession, link: &Link) -> u32 {
         if self.alarm_allowance.is_some() && !is_management(link) {
-            0
+            is_exempt(client, link).into()
         } else {
             client.protocols().amqp10.link_credit
         }
@@ -101,18 +113,21 @@ impl Connection {
         links.any(|link| matches!(link, Link::Incoming(_)) && !is_management(link))
     }
 
-    /// Handles the start or end of a resource alarm.
+    /// Handles the start or end of a resource alarm, and a change of the links that are exempt.
     pub(super) fn alarm_changed(&mut self) {
         let is_on = self.client.alarm().is_some();
-        if is_on == self.intake.alarm_allowance.is_some() {
+        let is_changed = is_on != self.intake.alarm_allowance.is_some();
+        if is_changed {
+            self.intake.alarm_allowance = is_on.then_some(ALARM_ALLOWANCE);
+        } else if !is_on {
             return;
         }
-        self.intake.alarm_allowance = is_on.then_some(ALARM_ALLOWANCE);
         for session in self.wire.sessions.iter_mut().flatten() {
-            let credits = session
-                .links
-                .iter()
-                .map(|(handle, link)| (*handle, self.intake.credit_for(&self.client, link)));
+            let credits = session.links.iter().filter_map(|(handle, link)| {
+                let credit = self.intake.credit_for(&self.client, link);
+                let differs = matches!(link, Link::Incoming(known) if known.credit != credit);
+                (is_changed || differs && !is_management(link)).then_some((*handle, credit))
+            });
             for (handle, credit) in Vec::from_iter(credits) {
                 session.grant(&mut self.wire.output, handle, credit);
             }
@@ -137,6 +152,28 @@ impl Connection {
         let reserved = reserved.filter(|_| link.partial_bytes() > 0);
         if is_management(link) || !self.client.blocks_publish(reserved) {
             return true;
+        }
+        if let Link::Incoming(Incoming {
+            target: Target::Fixed(address),
+            partial: None,
+            ..
+        }) = &*link
+            && self.client.has_exemptions()
+        {
+            // The message itself may name further routing keys.
+            let (client, properties, mut passes) =
+                (&self.client, &mut self.intake.properties, false);
+            let _ = with_publish(Some(address), frame.payload, false, properties, |publish| {
+                passes = client.is_exempt(
+                    publish.exchange,
+                    publish.routing_key,
+                    Some(publish.properties),
+                );
+                Ok(())
+            });
+            if passes {
+                return true;
+            }
         }
         let has_allowance = *allowance > 0;
         *allowance = allowance.saturating_sub(frame.size);

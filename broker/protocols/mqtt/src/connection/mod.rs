@@ -135,7 +135,7 @@ impl Connection {
             );
             return Err(Reason::PacketTooLarge.because(text));
         }
-        if is_open && self.is_blocked(first) {
+        if is_open && self.is_blocked(first) && !self.is_exempt(first, bytes, start..size) {
             return Ok(Parsed::Blocked);
         }
         if is_open && size >= RESERVED_BYTES_MIN && self.reservation.is_none() {
@@ -431,7 +431,9 @@ impl ClientProtocol for Connection {
                     self.fail(&failure);
                 }
             }
-            Notice::Alarm | Notice::HeartbeatDue | Notice::Tick => {}
+            // Only a blocked client gets this. Its own PINGREQ would wait behind its publishes.
+            Notice::HeartbeatDue => self.sender.output.buffer().extend([packet::PINGRESP, 0]),
+            Notice::Alarm | Notice::Tick => {}
         }
     }
 

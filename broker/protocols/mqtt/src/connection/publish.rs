@@ -4,6 +4,8 @@
 //! the metadata has its copy or its token. Later messages of the same read are staged behind it, so
 //! they keep their order and share one commit.
 
+use std::ops::Range;
+
 use leveret_node::session;
 use leveret_topology::{RetainedLimits, StoredMessage};
 use rustc_hash::{FxHashMap, FxHashSet};
@@ -11,8 +13,8 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use super::steps::Step;
 use super::{Connection, channel};
 use crate::failure::{Failure, Reason, ensure};
-use crate::packet::Publish;
 use crate::packet::properties::TOPIC_ALIAS;
+use crate::packet::{Packet, Publish};
 use crate::progress::{ROUTED, WITHHELD};
 use crate::sender::Receipt;
 use crate::topic::{self, Mapping};
@@ -26,6 +28,8 @@ const TOKEN_S_MAX: u32 = 3600;
 const STAGED_BYTES_MAX: u64 = 256 << 10;
 /// Limit on one retained message, which has to fit in a metadata entry.
 const RETAINED_BYTES_MAX: usize = 16 << 20;
+/// The largest packet that a blocked connection reads to find out whether it is exempt.
+const EXEMPT_BYTES_MAX: usize = 128 << 10;
 
 /// A copy of a PUBLISH.
 #[derive(Default)]
@@ -104,6 +108,36 @@ impl Publishing {
 }
 
 impl Connection {
+    /// Whether `max-bytes` lets the PUBLISH in this range of `bytes` pass. A retained one passes only
+    /// if it clears its topic.
+    #[cold]
+    pub(super) fn is_exempt(&mut self, first: u8, bytes: &[u8], body: Range<usize>) -> bool {
+        if !self.client.has_exemptions() || body.end > EXEMPT_BYTES_MAX {
+            return false;
+        }
+        let Some(body) = bytes.get(body) else {
+            // Nothing is handled before the packet is complete and judged.
+            return true;
+        };
+        let Ok(Packet::Publish(publish)) = Packet::parse(first, body, self.sender.version) else {
+            return false;
+        };
+        let (settings, mapping) = (&self.settings.mqtt, self.sender.mapping);
+        let Ok(key) = self
+            .publishing
+            .take_key(&publish, settings.topic_alias_maximum, mapping)
+        else {
+            return false;
+        };
+        if publish.retain && !publish.payload.is_empty() {
+            return false;
+        }
+        publish.retain && self.client.is_retained(&String::from_utf8_lossy(&key))
+            || self
+                .client
+                .is_exempt(settings.exchange.as_bytes(), &key, None)
+    }
+
     #[inline]
     pub(super) fn publish(&mut self, publish: &Publish<'_>) -> Result<(), Failure> {
         let too_large = |fault: session::Fault| Reason::PacketTooLarge.because(fault.text);

@@ -413,7 +413,9 @@ impl Connection {
             ]
         });
         // A resumed session only repeats a replay that went past the queue.
-        let skips_queue = limits != Some([None; 3]) || self.lifecycle == Lifecycle::Handshake;
+        let skips_queue = limits != Some([None; 3])
+            || self.lifecycle == Lifecycle::Handshake
+            || self.client.is_above_max_bytes();
         if self.client.is_in_flight_full() {
             return Ok(Ran::Paused);
         }

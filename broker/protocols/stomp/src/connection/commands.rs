@@ -85,6 +85,18 @@ impl Connection {
         Destination::of(frame, &self.writer.settings.stomp.topic_exchange)
     }
 
+    /// Whether `max-bytes` lets a SEND pass. Its route is not known yet if it declares its queue,
+    /// or belongs to a transaction.
+    pub(super) fn is_exempt(&self, frame: &Frame) -> bool {
+        self.destination(frame).is_ok_and(|to| {
+            let declares = to.kind == Kind::Queue && self.client.known_queue(&to.key).is_none();
+            let (exchange, key) = (to.exchange.as_bytes(), to.key.as_bytes());
+            !declares
+                && frame.get("transaction").is_none()
+                && self.client.is_exempt(exchange, key, None)
+        })
+    }
+
     fn send(&mut self, frame: Frame) -> Result {
         if frame.get("message-id").is_some() {
             return Err(fatal(

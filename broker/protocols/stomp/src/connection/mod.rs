@@ -121,7 +121,10 @@ impl Connection {
     /// Why the next bytes of the arriving body must wait. Reserves memory for a large one.
     fn hold_body(&mut self) -> Option<Parsed> {
         let frame = self.incoming.as_ref()?;
-        if frame.command == "SEND" && self.client.blocks_publish(self.reservation.as_ref()) {
+        if frame.command == "SEND"
+            && self.client.blocks_publish(self.reservation.as_ref())
+            && !self.is_exempt(frame)
+        {
             return Some(Parsed::Blocked);
         }
         let is_large = frame.content_length.unwrap_or(frame.body.len()) >= RESERVED_BYTES_MIN;

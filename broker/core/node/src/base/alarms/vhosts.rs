@@ -3,11 +3,12 @@
 //! `queues::vhost_bytes` sets the blocks, and each connection's driver follows that of its virtual
 //! host.
 
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
-use leveret_topology::Name;
+use leveret_queue::QueueId;
+use leveret_topology::{Name, OwnerId};
 use parking_lot::Mutex;
 
 use super::Blocker;
@@ -17,23 +18,59 @@ use crate::clients::outbox::Outbox;
 /// behind these publishes, and only acks end the block.
 pub(crate) const ALLOWANCE_BYTES: usize = 256 << 10;
 
-/// One period in which a virtual host's publishers are blocked.
+/// Every waiting connection is woken once in this many rounds, because its route may have changed.
+const REROUTE_ROUNDS: u64 = 10;
+
+/// How far the usage has grown above its peak in the first second of a block.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Growth {
+    /// The peak is not known yet.
+    Unknown,
+    /// By less than one allowance. Allowances are renewed.
+    Small,
+    /// By more. Connections can still spend what their deliveries have earned.
+    Large,
+    /// So far that only a publish that reaches no queue passes.
+    Overrun,
+}
+
+/// A connection that waits for the next round, or for one in which `queue` is drained.
+#[derive(Debug)]
+struct Waiter {
+    outbox: Weak<Outbox>,
+    queue: Option<QueueId>,
+}
+
+/// One period in which a virtual host's publishers are blocked. Each measurement starts a round.
 #[derive(Debug)]
 pub(crate) struct VhostBlock {
     pub(crate) reason: String,
-    /// The number of the open round of allowances, or 0 if none is open.
+    /// The number of the current round. It changes under the lock of `waiting`.
     round: AtomicU64,
-    /// The connections that have run out of allowance during this block.
-    waiting: Mutex<Vec<Weak<Outbox>>>,
+    /// The round whose allowance connections may take, or 0 if there is none.
+    allowance_round: AtomicU64,
+    honours_earnings: AtomicBool,
+    is_overrun: AtomicBool,
+    /// The queues that are *drained*: they have a consumer and no message.
+    drained: Mutex<BTreeSet<QueueId>>,
+    /// Locked before `drained`.
+    waiting: Mutex<BTreeMap<OwnerId, Waiter>>,
+    /// The earnings of the shovels and links that read from the virtual host, by connection name.
+    movers: Mutex<BTreeMap<Box<str>, Weak<AtomicI64>>>,
 }
 
 impl VhostBlock {
-    /// A block whose round 1 is open.
+    /// A block in round 1, which has an allowance.
     pub(crate) fn new(reason: String) -> Arc<VhostBlock> {
         Arc::new(VhostBlock {
             reason,
             round: AtomicU64::new(1),
+            allowance_round: AtomicU64::new(1),
+            honours_earnings: AtomicBool::new(false),
+            is_overrun: AtomicBool::new(false),
+            drained: Mutex::default(),
             waiting: Mutex::default(),
+            movers: Mutex::default(),
         })
     }
 
@@ -41,27 +78,75 @@ impl VhostBlock {
         self.round.load(Ordering::Acquire)
     }
 
-    /// Gives each consumer's connection a new allowance. The numbers must rise.
-    pub(crate) fn open_round(&self, number: u64) {
-        self.round.store(number, Ordering::Release);
-        self.visit_waiting(Outbox::wake);
+    pub(crate) fn allowance_round(&self) -> u64 {
+        self.allowance_round.load(Ordering::Acquire)
     }
 
-    /// Gives out no allowance until the next round.
-    pub(crate) fn close_round(&self) {
-        self.round.store(0, Ordering::Release);
-        self.visit_waiting(|_| {});
+    pub(crate) fn honours_earnings(&self) -> bool {
+        self.honours_earnings.load(Ordering::Acquire)
     }
 
-    /// Also forgets the connections that have closed.
-    fn visit_waiting(&self, visit: fn(&Outbox)) {
-        let mut waiting = self.waiting.lock();
-        waiting.retain(|outbox| outbox.upgrade().map(|it| visit(&it)).is_some());
+    pub(crate) fn is_overrun(&self) -> bool {
+        self.is_overrun.load(Ordering::Acquire)
     }
 
-    /// Wakes `outbox` at the start of every further round.
-    pub(crate) fn wake_for_rounds(&self, outbox: &Arc<Outbox>) {
-        self.waiting.lock().push(Arc::downgrade(outbox));
+    /// The first of `queues` that is not drained.
+    pub(crate) fn find_undrained(
+        &self,
+        mut queues: impl Iterator<Item = QueueId>,
+    ) -> Option<QueueId> {
+        let drained = self.drained.lock();
+        queues.find(|queue| !drained.contains(queue))
+    }
+
+    /// Starts a round, and wakes the connections that may publish in it.
+    pub(crate) fn next_round(&self, growth: Growth, drained: BTreeSet<QueueId>) {
+        self.movers
+            .lock()
+            .retain(|_, earned| earned.strong_count() > 0);
+        let (mut waiting, mut current) = (self.waiting.lock(), self.drained.lock());
+        *current = drained;
+        let round = self.round() + 1;
+        let (allowance_round, honours_earnings) = match growth {
+            Growth::Unknown => (1, false),
+            Growth::Small => (round, true),
+            Growth::Large => (0, true),
+            Growth::Overrun => (0, false),
+        };
+        self.allowance_round
+            .store(allowance_round, Ordering::Release);
+        self.honours_earnings
+            .store(honours_earnings, Ordering::Release);
+        self.is_overrun
+            .store(growth == Growth::Overrun, Ordering::Release);
+        self.round.store(round, Ordering::Release);
+        waiting.retain(|_, Waiter { outbox, queue }| {
+            let is_due = round.is_multiple_of(REROUTE_ROUNDS)
+                || queue.is_none_or(|queue| current.contains(&queue));
+            if is_due && let Some(outbox) = outbox.upgrade() {
+                outbox.wake();
+            }
+            !is_due
+        });
+    }
+
+    /// Wakes a connection once: in the next round, or when `queue` is drained.
+    pub(crate) fn wake_later(&self, id: OwnerId, outbox: &Arc<Outbox>, queue: Option<QueueId>) {
+        let (mut waiting, outbox) = (self.waiting.lock(), Arc::downgrade(outbox));
+        let waiter = waiting.entry(id).or_insert(Waiter { outbox, queue });
+        waiter.queue.take_if(|known| Some(*known) != queue);
+    }
+
+    /// The earnings that the connections of a mover share, once one of them `consumes`.
+    pub(crate) fn mover_earnings(&self, name: &str, consumes: bool) -> Option<Arc<AtomicI64>> {
+        let mut movers = self.movers.lock();
+        let known = movers.get(name).and_then(Weak::upgrade);
+        if known.is_some() || !consumes {
+            return known;
+        }
+        let earned = Arc::default();
+        movers.insert(name.into(), Arc::downgrade(&earned));
+        Some(earned)
     }
 }
 

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use leveret_cluster::GroupId;
+use leveret_queue::QueueId;
 use leveret_topology::Name;
 
 use crate::base::alarms::Blocker;
-use crate::base::alarms::vhosts::{ALLOWANCE_BYTES, VhostBlock};
+use crate::base::alarms::vhosts::{ALLOWANCE_BYTES, Growth, VhostBlock};
 
 /// Unchanged figures are sent again after this time, for a peer that has missed them.
 const REPORT_INTERVAL_MS: u64 = 500;
@@ -15,9 +16,19 @@ const REPORT_INTERVAL_MS: u64 = 500;
 const IN_FLIGHT_MS: u64 = 1000;
 /// The shortest time between two warnings. A slow consumer ends and starts blocks more often.
 const WARNING_INTERVAL_MS: u64 = 60_000;
+/// A block is overrun when the usage is this far above twice its peak. Results that wait for the
+/// acks of their inputs can at most double the usage.
+const OVERRUN_BYTES: u64 = 1 << 20;
 
-/// The body bytes of a virtual host in some groups.
-pub(super) type Figures = Vec<(GroupId, u64)>;
+/// The measurement of a virtual host's queues in one group.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Figure {
+    pub bytes: u64,
+    /// During a block, the queues that have a consumer and no message.
+    pub drained: Vec<QueueId>,
+}
+
+pub(super) type Figures = Vec<(GroupId, Figure)>;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Cause {
@@ -31,7 +42,6 @@ struct Blocked {
     cause: Cause,
     block: Arc<VhostBlock>,
     since_ms: u64,
-    round: u64,
     /// The usage up to which consumers' connections get new allowances.
     ceiling: u64,
     is_logged: bool,
@@ -41,7 +51,9 @@ pub(super) struct Account {
     vhost: Name,
     max_bytes: u64,
     /// The latest figure of each group in which the virtual host has a queue.
-    groups: BTreeMap<GroupId, Option<u64>>,
+    groups: BTreeMap<GroupId, Option<Figure>>,
+    /// The size of its retained messages and wills.
+    stored_bytes: u64,
     /// Until this time, a missing figure blocks the publishers.
     await_until_ms: u64,
     blocked: Option<Blocked>,
@@ -56,6 +68,7 @@ impl Account {
             vhost,
             max_bytes: u64::MAX,
             groups: BTreeMap::new(),
+            stored_bytes: 0,
             await_until_ms,
             blocked: None,
             reported: Figures::new(),
@@ -66,21 +79,28 @@ impl Account {
 
     pub(super) fn used(&self) -> u64 {
         let figures = self.groups.values().flatten();
-        figures.fold(0, |sum, bytes| sum.saturating_add(*bytes))
+        figures.fold(self.stored_bytes, |sum, figure| {
+            sum.saturating_add(figure.bytes)
+        })
     }
 
-    /// Sets the limit, and the groups that count.
-    pub(super) fn configure(&mut self, max_bytes: u64, groups: impl Iterator<Item = GroupId>) {
-        self.max_bytes = max_bytes;
-        let with_figure = |group| (group, self.groups.get(&group).copied().flatten());
+    /// Sets the limit, the bytes outside queues, and the groups that count.
+    pub(super) fn configure(
+        &mut self,
+        max_bytes: u64,
+        stored_bytes: u64,
+        groups: impl Iterator<Item = GroupId>,
+    ) {
+        (self.max_bytes, self.stored_bytes) = (max_bytes, stored_bytes);
+        let with_figure = |group| (group, self.groups.remove(&group).flatten());
         self.groups = groups.map(with_figure).collect();
     }
 
     /// Takes new figures, and starts or ends the block.
     pub(super) fn record(&mut self, figures: &Figures, blocker: &Blocker, now_ms: u64) {
-        for (group, bytes) in figures {
+        for (group, new) in figures {
             if let Some(figure) = self.groups.get_mut(group) {
-                *figure = Some(*bytes);
+                *figure = Some(new.clone());
             }
         }
         if self.groups.values().all(Option::is_some) {
@@ -108,7 +128,6 @@ impl Account {
             blocker.set_vhost_block(vhost, Some(Arc::clone(&block)));
             Blocked {
                 cause,
-                round: block.round(),
                 block,
                 since_ms: now_ms,
                 ceiling: used,
@@ -139,20 +158,29 @@ impl Account {
         }
     }
 
-    /// Renews the allowances of consumers' connections, unless the usage has grown during the block.
+    /// Tells the block how far the usage has grown during it, and which queues are drained.
     pub(super) fn next_round(&mut self, now_ms: u64) {
         let used = self.used();
         let Some(blocked) = &mut self.blocked else {
             return;
         };
-        if now_ms < blocked.since_ms + IN_FLIGHT_MS {
+        let grown = used.saturating_sub(blocked.ceiling);
+        let growth = if now_ms < blocked.since_ms + IN_FLIGHT_MS {
             blocked.ceiling = blocked.ceiling.max(used);
-        } else if used.saturating_sub(blocked.ceiling) < ALLOWANCE_BYTES as u64 {
-            blocked.round += 1;
-            blocked.block.open_round(blocked.round);
+            Growth::Unknown
+        } else if grown < ALLOWANCE_BYTES as u64 {
+            Growth::Small
+        } else if grown < blocked.ceiling.saturating_add(OVERRUN_BYTES) {
+            Growth::Large
         } else {
-            blocked.block.close_round();
-        }
+            Growth::Overrun
+        };
+        let drained = self
+            .groups
+            .values()
+            .flatten()
+            .flat_map(|figure| &figure.drained);
+        blocked.block.next_round(growth, drained.copied().collect());
     }
 
     /// Whether the peers must be sent this node's figures now.

@@ -17,7 +17,7 @@ use leveret_queue::QueueId;
 use leveret_topology::Name;
 use parking_lot::Mutex;
 
-use self::account::{Account, Figures};
+use self::account::{Account, Figure, Figures};
 use crate::queues::GroupHandle;
 use crate::replicas::rpc::kind;
 use crate::{Base, Queues};
@@ -30,10 +30,17 @@ const INTERVAL_PER_QUEUE: Duration = Duration::from_micros(10);
 const SLICE_QUEUES: usize = 1024;
 /// How long a starting node blocks a virtual host for which it lacks the figure of a group.
 const START_TIMEOUT_MS: u64 = 10_000;
+/// In a report, this stands for a group and is followed by a drained queue of the group before it.
+/// Release 0.4.0 skips it as an unknown group.
+const DRAINED: GroupId = GroupId::MAX;
+/// The most drained queues that count in one group.
+const DRAINED_MAX: usize = 4096;
 
 /// A virtual host that has the limit.
 struct Limited {
     max_bytes: u64,
+    /// The size of its retained messages, and of the wills of its sessions.
+    stored_bytes: u64,
     queues: BTreeMap<GroupId, Vec<QueueId>>,
 }
 
@@ -54,7 +61,7 @@ impl VhostBytes {
         }
     }
 
-    /// The body bytes in the queues of a virtual host, on all nodes. `None` if it is not measured.
+    /// The bytes of the messages of a virtual host, on all nodes. `None` if it is not measured.
     pub fn used(&self, vhost: &str) -> Option<u64> {
         self.accounts.lock().get(vhost).map(Account::used)
     }
@@ -94,16 +101,25 @@ impl VhostBytes {
             }
             is_kept
         });
-        for (vhost, Limited { max_bytes, queues }) in &limited {
+        for (
+            vhost,
+            Limited {
+                max_bytes,
+                stored_bytes,
+                queues,
+            },
+        ) in &limited
+        {
+            let is_blocked = blocker.vhosts.get(vhost).is_some();
             let served = |(group, ids): (&GroupId, &Vec<QueueId>)| {
-                Some((*group, self.measure_group(*group, ids)?))
+                Some((*group, self.measure_group(*group, ids, is_blocked)?))
             };
             let own: Figures = queues.iter().filter_map(served).collect();
             let (mut accounts, now_ms) = (self.accounts.lock(), self.base.now_ms());
             let account = accounts
                 .entry(vhost.clone())
                 .or_insert_with(|| Account::new(vhost.clone(), await_until_ms));
-            account.configure(*max_bytes, queues.keys().copied());
+            account.configure(*max_bytes, *stored_bytes, queues.keys().copied());
             account.record(&own, blocker, now_ms);
             account.next_round(now_ms);
             let is_due = account.take_report_due(&own, now_ms);
@@ -126,25 +142,46 @@ impl VhostBytes {
             for queue in vhost.unsorted_queues() {
                 queues.entry(queue.group).or_default().push(queue.id.0);
             }
-            Some((vhost.name().clone(), Limited { max_bytes, queues }))
+            let stored = vhost.stored();
+            let wills = stored
+                .sessions()
+                .filter_map(|(_, session)| session.will.as_ref());
+            let will_bytes: u64 = wills.map(|will| will.message.body.len() as u64).sum();
+            let stored_bytes = stored.retained_size().bytes + will_bytes;
+            Some((
+                vhost.name().clone(),
+                Limited {
+                    max_bytes,
+                    stored_bytes,
+                    queues,
+                },
+            ))
         });
         limited.collect()
     }
 
-    /// The body bytes in these queues, if this node serves their group.
-    fn measure_group(&self, group: GroupId, ids: &[QueueId]) -> Option<u64> {
+    /// Measures these queues, if this node serves their group.
+    fn measure_group(&self, group: GroupId, ids: &[QueueId], is_blocked: bool) -> Option<Figure> {
         let group = self.queues.group_handle(group)?;
         // A node in a minority may have been replaced as leader without knowing it.
         if matches!(group, GroupHandle::Replicated(it) if it.is_cut_off()) {
             return None;
         }
-        let slices = ids.chunks(SLICE_QUEUES).map(|ids| {
+        let mut figure = Figure::default();
+        for ids in ids.chunks(SLICE_QUEUES) {
             group.with_machine(|machine| {
-                let queues = ids.iter().filter_map(|id| machine.queue(*id));
-                queues.map(|queue| queue.body_bytes()).sum::<u64>()
-            })
-        });
-        slices.sum()
+                for (id, queue) in ids.iter().filter_map(|id| Some((*id, machine.queue(*id)?))) {
+                    let bytes = queue.body_bytes();
+                    figure.bytes += bytes;
+                    if is_blocked && bytes == 0 && figure.drained.len() < DRAINED_MAX {
+                        let depth = queue.depth();
+                        let is_drained = depth.consumers > 0 && depth.ready + depth.unacked == 0;
+                        figure.drained.extend(is_drained.then_some(id));
+                    }
+                }
+            })?;
+        }
+        Some(figure)
     }
 
     /// Handles a peer's `VHOST_BYTES` frame. Returns `None` if it is malformed.
@@ -158,10 +195,14 @@ impl VhostBytes {
 }
 
 fn encode(vhost: &str, figures: &Figures) -> Vec<u8> {
-    let mut out = (figures.len() as u32).to_le_bytes().to_vec();
-    for (group, bytes) in figures {
+    let pairs = figures.iter().flat_map(|(group, figure)| {
+        let drained = figure.drained.iter().map(|queue| (DRAINED, *queue));
+        std::iter::once((*group, figure.bytes)).chain(drained)
+    });
+    let mut out = (pairs.clone().count() as u32).to_le_bytes().to_vec();
+    for (group, value) in pairs {
         out.extend_from_slice(&group.to_le_bytes());
-        out.extend_from_slice(&bytes.to_le_bytes());
+        out.extend_from_slice(&value.to_le_bytes());
     }
     out.extend_from_slice(vhost.as_bytes());
     out
@@ -170,7 +211,16 @@ fn encode(vhost: &str, figures: &Figures) -> Vec<u8> {
 fn decode(body: &[u8]) -> Option<(&str, Figures)> {
     let (mut input, mut figures) = (ByteReader::new(body), Figures::new());
     for _ in 0..input.u32().ok()? {
-        figures.push((input.u32().ok()?, input.u64().ok()?));
+        match (input.u32().ok()?, input.u64().ok()?) {
+            (DRAINED, queue) => figures.last_mut()?.1.drained.push(queue),
+            (group, bytes) => figures.push((
+                group,
+                Figure {
+                    bytes,
+                    drained: Vec::new(),
+                },
+            )),
+        }
     }
     Some((std::str::from_utf8(input.rest()).ok()?, figures))
 }

@@ -50,5 +50,6 @@ pub const THROTTLE: u8 = 36;
 /// other value says that the sender has one; release 0.3.0 sends that client's wait in milliseconds.
 pub const QUIET_DELAY: u8 = 37;
 /// The body bytes of a virtual host in the groups that the sender leads, from cluster version 7 on:
-/// `count u32`, then `group u32, bytes u64` for each, then the virtual host's name.
+/// `count u32`, then `group u32, bytes u64` for each, then the virtual host's name. A pair with the
+/// group `u32::MAX` has the id of a drained queue of the group before it.
 pub(crate) const VHOST_BYTES: u8 = 38;

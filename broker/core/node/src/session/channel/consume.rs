@@ -467,6 +467,7 @@ impl SessionChannel {
             }),
         };
         let (exchange, routing_key, _, body) = got.message.content();
+        client.earn_allowance(body.len());
         let properties = &*crate::session::amended_properties(&got.message);
         let plain = PropertiesRef::new(properties).without_original();
         let properties = plain.as_deref().unwrap_or(properties);

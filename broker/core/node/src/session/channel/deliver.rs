@@ -104,6 +104,9 @@ impl SessionChannel {
             content: (exchange, routing_key, properties, body),
             message: &delivery.message,
         });
+        if !consumer.is_stream {
+            client.earn_allowance(body.len());
+        }
         client.counts.delivered(consumer.no_ack, redelivered);
         if self.flow.delivered(queue, consumer.no_ack, redelivered) {
             client.counted.push(self.number);

@@ -157,9 +157,9 @@ impl SessionChannel {
         self.consumers.count() > 0 || self.tags.oldest().is_some()
     }
 
-    /// Whether a delivery awaits its acknowledgement.
-    pub(crate) fn has_unacked(&self) -> bool {
-        self.tags.oldest().is_some()
+    /// The number of deliveries that await their acknowledgement.
+    pub(crate) fn unacked_deliveries(&self) -> usize {
+        self.tags.len()
     }
 
     /// The queue of each consumer.

@@ -38,6 +38,8 @@ pub(super) struct DriverState {
     vhost_block: Option<Box<vhost_block::BlockState>>,
     /// The version of the node's blocks at which `vhost_block` was looked up.
     vhost_blocks_version: u64,
+    /// The size of the largest body that the connection has taken from a queue.
+    largest_delivery: usize,
     /// The next frame is a publish that the alarm blocks.
     is_blocked: bool,
     /// The alarm has changed, so the blocked publish is judged again.
@@ -63,6 +65,7 @@ impl DriverState {
             alarm: None,
             vhost_block: None,
             vhost_blocks_version: 0,
+            largest_delivery: 0,
             is_blocked: false,
             retries_blocked: false,
             body: None,

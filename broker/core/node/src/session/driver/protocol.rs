@@ -154,7 +154,7 @@ pub struct Status {
 /// channel while a frame is unfinished.
 #[derive(Debug)]
 pub enum Notice {
-    /// [`ClientSession::alarm`] has changed.
+    /// [`ClientSession::alarm`] has changed, or other publishes may now be exempt from it.
     Alarm,
     /// The broker has cancelled the consumer with this [handle](SessionChannel::split_handle). All
     /// its deliveries are encoded.
@@ -169,7 +169,7 @@ pub enum Notice {
     /// The connection is [`Lifecycle::Finishing`], and must give up its request, because the node
     /// has no quorum. A proposal that it has made completes without the client.
     NoQuorum,
-    /// The output is empty, and the client expects a heartbeat.
+    /// The output is empty, and the client expects a heartbeat, or is blocked and may be gone.
     HeartbeatDue,
     /// The client has missed its heartbeats, as this text says. A protocol that can tell it so may
     /// close the connection. Otherwise the connection is aborted.
