@@ -520,6 +520,8 @@ fn failed_checkpoint_is_retried_on_an_idle_node() {
     let mut config = leveret_config::Config::default();
     config.node.data_dir = "data".into();
     config.journal.checkpoint_interval_ms = 1;
+    // With a disk reserve, the first attempt would succeed.
+    config.resources.disk_free_limit = Limit::Absolute(0);
     let (node, _) = Node::start_on(config, 1 << 30, Arc::new(disk.clone())).unwrap();
     let node = Arc::new(node);
     disk.full.store(true, Ordering::Release);

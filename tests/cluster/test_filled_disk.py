@@ -74,4 +74,5 @@ def test_nodes_restart_and_drain_on_a_full_disk(disk, launch, cluster_of, reques
     channel.tx_commit()
     restart(lambda: fill(disk))
     assert bodies(connect(nodes[0]).channel(), "jobs", 59) == sent[1:]
-    until(lambda: all(len(list((node.data_dir / "journal").glob("*.journal"))) <= 4 for node in nodes), "the segments are removed")
+    until(lambda: all(len(list((node.data_dir / "journal").glob("*.journal"))) <= 4 for node in nodes), "the segments are removed",
+          describe=lambda: [os.listdir(node.data_dir / "journal") for node in nodes])

@@ -287,6 +287,7 @@ def test_blocked_publishers_that_close_behind_unread_data_are_closed(node, full)
     for stream, publish in streams.items():
         stream.settimeout(DEADLINE_S)
         stream.sendall(publish * 300)
+        stream.setblocking(False)
     source = Host(node, f"{full.name}-source").create()
     source.fill(1, body=bytes(1 << 20))
     full.shovel(source, "q")
