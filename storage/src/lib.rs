@@ -24,7 +24,7 @@ mod reserve;
 /// Items for Leveret's other crates. They may change in any release.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::reserve::maintain_reserve;
+    pub use crate::reserve::{maintain_reserve, release_start_reserve};
 }
 
 pub use error::{AppendError, Damage, Failure, JournalError, ReadError, ReplayError};

@@ -18,6 +18,9 @@ const SUFFIX: &str = ".leveret-reserve";
 const SMALL_FILES: u64 = 4;
 const SMALL_FILE_BYTES: u64 = 128 << 10;
 const FILE_BYTES: u64 = 1 << 20;
+/// Only a start removes this file, because another program may take all that the others release.
+const START_FILE: &str = "start.leveret-reserve";
+const START_FILE_BYTES: u64 = 256 << 10;
 /// The limit on the part of the reserve that is meant for checkpoints.
 const CHECKPOINT_BYTES_MAX: u64 = 16 << 20;
 /// The reserve grows only while this much is free, so it does not take back what it has released.
@@ -29,6 +32,12 @@ pub(crate) fn retry<T>(
     dir: &Path,
     mut write: impl FnMut() -> io::Result<T>,
 ) -> io::Result<T> {
+    let has_files = |data_dir| numbers(disk, data_dir).next().is_some();
+    match write() {
+        // Concurrent writes fail together, and the file that one of them removes serves all.
+        Err(error) if is_lack_of_space(&error) && dir.ancestors().take(2).any(has_files) => {}
+        result => return result,
+    }
     loop {
         match write() {
             Err(error) if release_for(&error, disk, dir) => {}
@@ -57,6 +66,14 @@ pub(crate) fn release_for(error: &io::Error, disk: &dyn Disk, dir: &Path) -> boo
         leveret_host::reached("a write uses the disk reserve");
     }
     is_released
+}
+
+/// Frees the space that is kept for a start, if the disk is full. The start reports any error.
+pub fn release_start_reserve(disk: &dyn Disk, data_dir: &Path) {
+    let space = disk.space(data_dir);
+    if space.is_ok_and(|space| space.available_bytes < START_FILE_BYTES) {
+        let _ = disk.remove(&data_dir.join(FOLDER).join(START_FILE));
+    }
 }
 
 fn path_of(data_dir: &Path, number: u64) -> PathBuf {
@@ -102,28 +119,34 @@ pub fn maintain_reserve(
     for number in numbers(disk, data_dir).filter(|number| *number >= count) {
         small::remove_if_present(disk, &path_of(data_dir, number))?;
     }
-    (0..count).try_for_each(|number| restore(disk, data_dir, number))?;
+    let start_file = data_dir.join(FOLDER).join(START_FILE);
+    if count > 0 {
+        restore(disk, data_dir, &start_file, START_FILE_BYTES)?;
+    }
+    for number in 0..count {
+        let bytes = if number < SMALL_FILES {
+            SMALL_FILE_BYTES
+        } else {
+            FILE_BYTES
+        };
+        restore(disk, data_dir, &path_of(data_dir, number), bytes)?;
+    }
     journal.note_complete_reserve();
     pager.note_complete_reserve();
     Ok(())
 }
 
 /// Creates a file of the reserve, unless it is complete.
-fn restore(disk: &dyn Disk, data_dir: &Path, number: u64) -> io::Result<()> {
-    let path = path_of(data_dir, number);
-    let bytes = match number < SMALL_FILES {
-        true => SMALL_FILE_BYTES,
-        false => FILE_BYTES,
-    };
-    if file_bytes(disk, &path) == Some(bytes) {
+fn restore(disk: &dyn Disk, data_dir: &Path, path: &Path, bytes: u64) -> io::Result<()> {
+    if file_bytes(disk, path) == Some(bytes) {
         return Ok(());
     }
     if disk.space(data_dir)?.available_bytes < FREE_BYTES_MIN {
         return Err(ErrorKind::StorageFull.into());
     }
     disk.create_dir_all(&data_dir.join(FOLDER))?;
-    small::remove_if_present(disk, &path)?;
-    let file = disk.create(&path)?;
+    small::remove_if_present(disk, path)?;
+    let file = disk.create(path)?;
     if file.overwrite_in_place() && file.allocate(bytes)? {
         return Ok(());
     }

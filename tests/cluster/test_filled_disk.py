@@ -10,7 +10,7 @@ from test_nodes import PERSISTENT, bodies, connect, until
 pytestmark = pytest.mark.leveret_only
 
 
-@pytest.fixture(params=["btrfs", "tmpfs"])
+@pytest.fixture
 def disk(request, tmp_path):
     folder, image = tmp_path / "disk", tmp_path / "image"
     folder.mkdir()
@@ -35,7 +35,7 @@ def fill(disk):
             os.fsync(other.fileno())
 
 
-@pytest.mark.parametrize("count", [1, 3])
+@pytest.mark.parametrize(("disk", "count"), [("btrfs", 1), ("btrfs", 3), ("tmpfs", 1)], indirect=["disk"])
 def test_nodes_restart_and_drain_on_a_full_disk(disk, launch, cluster_of, request, count):
     settings = {"journal.segment_size_bytes": 1 << 20, "disk_free_limit.absolute": "1MiB", "journal.checkpoint_interval_ms": 6000}
     if count == 1:

@@ -88,6 +88,7 @@ pub fn run_node(
         .resources
         .total_memory_bytes
         .unwrap_or_else(machine_memory_bytes);
+    leveret_storage::internal::release_start_reserve(&HostDisk, &config.node.data_dir);
     reset::apply(&config.node.data_dir)?;
     formation::finish_conversion(&config)?;
     rejoin::set_aside(&config.node.data_dir)?;

@@ -374,7 +374,10 @@ impl World {
         let reserve = self.disk(node).list(Path::new(RESERVE_DIR));
         let lacks_space = reason.contains("journal failed: cannot write")
             && reason.contains(&ErrorKind::StorageFull.to_string());
-        if lacks_space && reserve.is_ok_and(|files| !files.is_empty()) && self.is_disk_full(node) {
+        if lacks_space
+            && reserve.is_ok_and(|files| files.iter().any(|name| !name.starts_with("start")))
+            && self.is_disk_full(node)
+        {
             self.fail(
                 "a node exits with an unused disk reserve",
                 format_args!("n{node}: {reason}"),
