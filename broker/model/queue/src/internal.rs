@@ -1,5 +1,5 @@
 //! Interfaces between Leveret's own crates. They are not offered to programs, and can change in any
 //! release.
 
-pub use crate::tenant::Tenant;
 pub use crate::machine::late_reattach::LateReattach;
+pub use crate::tenant::Tenant;
