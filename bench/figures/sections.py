@@ -194,7 +194,7 @@ OSLO = [
         SECONDS,
         headline="pause of a hung node's own oslo.messaging clients, set up as above, s",
     ),
-    Load("hang, list of nodes", oslo_gap("--fault hang"), SECONDS, headline="the same without HAProxy, s"),
+    Load("hang, list of nodes", oslo_gap("--fault hang"), SECONDS, headline="the same without HAProxy or a watchdog, s"),
 ]
 FLEETS = [
     Load("200 agents", fleet(200), FLEET, headline="three nodes, start of 200 OpenStack agents, s"),
