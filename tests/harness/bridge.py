@@ -27,7 +27,8 @@ def rabbitmq_source(folder: Path, **settings: int) -> Iterator[Managed]:
         server.plugins = ("rabbitmq_management",)
         server.start()
         api.eventually("/overview", lambda overview: any(listener["protocol"] == "amqp" for listener in overview["listeners"]))
-        yield Managed(server, api, None)
+        # This server has no listener for metrics.
+        yield Managed(server, api, metrics=api)
 
 
 class Bridge:
