@@ -30,9 +30,9 @@ pub(super) struct IdleWatch {
     idle_windows: u32,
     /// Idle windows in a row at whose end all nodes were connected and without an alarm.
     calm_windows: u32,
-    /// The journal's last segment, and whether the log could be dropped, when an idle node last asked
-    /// for rounds.
-    settled: Option<(u32, bool)>,
+    /// The journal's last segment, whether the cluster was calm and whether the log blocked
+    /// publishers, when an idle node last asked for rounds.
+    settled: Option<(u32, bool, bool)>,
     /// The result of [`Storage::backlog_bytes`] at `window_start`.
     backlog_bytes: u64,
     /// The bytes of busy windows since the journal was last shrunk, or of its largest backlog.
@@ -89,8 +89,8 @@ impl IdleWatch {
             }
         }
         if self.idle_windows > 0 {
-            let drops_log = self.calm_windows > 0 || self.is_blocked_by_log(base);
-            let now = Some((journal.end().segment(), drops_log));
+            let (is_calm, is_blocked) = (self.calm_windows > 0, self.is_blocked_by_log(base));
+            let now = Some((journal.end().segment(), is_calm, is_blocked));
             let has_sealed = sealed > 0 || journal.end().segment() > journal.written().segment();
             is_due |= std::mem::replace(&mut self.settled, now) != now && has_sealed;
         }
