@@ -13,7 +13,10 @@ impl Checker<'_> {
     /// must have sent the message again, or have restored it to a consumer.
     pub(super) fn judge_staleness(&self, first: &Delivery, second: &Delivery) -> Result<(), Check> {
         let holder = self.history.connections[first.connection].node;
-        if self.faults.delays_clients(holder, first.at_ms)
+        // The ledger does not follow the queues of MQTT sessions.
+        let mut copies = (self.ledger).copies_of(second.message, Stage::Queue(second.queue));
+        if copies.next().is_none()
+            || self.faults.delays_clients(holder, first.at_ms)
             || self.may_have_waited_for_client(first)
             || self.may_have_waited_for_client(second)
         {
