@@ -115,12 +115,13 @@ impl Queue {
     /// Whether the queue gives messages to consumers that have room, and removes them for good.
     #[inline]
     pub(super) fn serves_consumers(&self) -> bool {
+        let is_yielding = self.ready.is_rabbitmq_4() && self.consumers.is_yielding();
         self.consumers.attached > 0
             && !self.is_paused
             && self.stream.is_none()
             && !self.ready.is_limited()
             && !self.consumers.awaits_predecessor()
-            && !(self.ready.is_rabbitmq_4() && self.consumers.is_yielding())
+            && !is_yielding
     }
 
     /// Records whether a consumer is ready. Call it before and after deliveries.
