@@ -1,10 +1,14 @@
 """Clusters of the release binary; a failed test shows every node's log, and one that passed ends with the proof that all mirrors are equal."""
 
+import sys
 import uuid
+from pathlib import Path
 
 import pytest
 from harness.cluster import Cluster, equal_mirrors
 from harness.options import kind, passed
+
+sys.path += sorted({str(file.parent) for file in Path(__file__).parent.glob("*/test_*.py")})
 
 
 @pytest.fixture

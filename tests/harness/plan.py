@@ -66,17 +66,17 @@ LONG_SEEDS = 10_000
 
 
 def locate(test: str) -> str:
-    """Makes the file of `FILE` or `FILE::FUNCTION` absolute. The file may be relative to the working directory or to `tests`."""
+    """Makes the path of `FILE`, `FILE::FUNCTION` or a part's subfolder absolute. It may be relative to the working directory or to `tests`."""
     name, separator, function = test.partition("::")
     for file in (Path(name).resolve(), TESTS / name):
-        if file.is_file() and file.parent.parent == TESTS and file.parent.name in PARTS:
+        if file.exists() and any(TESTS / part in file.parents for part in PARTS):
             return f"{file}{separator}{function}"
     raise ValueError(f"{name} is not a Python test file of a part; run a Rust test with `cargo test -p CRATE NAME`")
 
 
 def part_of(test: str) -> str:
     """The part of a test that `locate` has returned."""
-    return Path(test.partition("::")[0]).parent.name
+    return Path(test.partition("::")[0]).relative_to(TESTS).parts[0]
 
 
 def simulation_command(long: bool) -> list[str]:
@@ -112,7 +112,8 @@ def programs(parts: Iterable[str], full: bool, server: str) -> list[str]:
 def builds(parts: Collection[str], full: bool, needs_binary: bool, chosen: Collection[str] = ()) -> list[list[str]]:
     """The commands that build the programs that the parts or the chosen tests start."""
     commands = []
-    files = [Path(test.partition("::")[0]) for test in chosen] or [file for part in parts for file in (TESTS / part).glob("test_*.py")]
+    paths = [Path(test.partition("::")[0]) for test in chosen] or [TESTS / part for part in parts]
+    files = [file for path in paths for file in ([path] if path.is_file() else path.rglob("test_*.py"))]
     needs_generator = any("leveret-bench" in file.read_text() for file in files)
     if needs_binary and not full:
         # Naming a test turns the dev-dependencies' features on. This test is small, and its crate depends on no other.

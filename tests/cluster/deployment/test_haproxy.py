@@ -13,7 +13,7 @@ from harness.servers import serves as answers
 from harness.switches import missing_tool
 from test_nodes import DEADLINE_S, connect, until
 
-EXAMPLE = Path(__file__).resolve().parents[2] / "broker" / "packaging" / "haproxy.cfg"
+EXAMPLE = Path(__file__).resolve().parents[3] / "broker" / "packaging" / "haproxy.cfg"
 
 
 class Proxy:

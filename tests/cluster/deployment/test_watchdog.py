@@ -28,7 +28,7 @@ def library(tmp_path_factory):
     if not shutil.which("cc"):
         missing_tool("the preloaded library needs cc")
     built = tmp_path_factory.mktemp("stall") / "stall.so"
-    subprocess.run(["cc", "-shared", "-fPIC", Path(__file__).with_name("stall.c"), "-o", built], check=True)
+    subprocess.run(["cc", "-shared", "-fPIC", Path(__file__).parents[1] / "stall.c", "-o", built], check=True)
     return built
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from test_nodes import until
 
-SURVIVOR = Path(__file__).parents[2] / "docs/examples/survivor.py"
+SURVIVOR = Path(__file__).parents[3] / "docs/examples/survivor.py"
 LINE = re.compile(r"(\d+) confirmed, (-?\d+) on their way, longest pause [\d.]+ s")
 
 

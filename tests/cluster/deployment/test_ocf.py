@@ -13,7 +13,7 @@ from harness.options import kind
 from harness.servers import free_port, serves
 from harness.switches import missing_tool
 
-AGENT = Path(__file__).resolve().parents[2] / "broker" / "packaging" / "ocf-leveret"
+AGENT = Path(__file__).resolve().parents[3] / "broker" / "packaging" / "ocf-leveret"
 CALL_S = 120
 # The agent's exit codes, as OCF names them.
 SUCCESS, ARGUMENTS, UNIMPLEMENTED, NOT_INSTALLED, NOT_RUNNING = 0, 2, 3, 5, 7

@@ -22,7 +22,7 @@ def start(pytestconfig, tmp_path):
     if not shutil.which("cc"):
         missing_tool("the preloaded library needs cc")
     library = tmp_path / "slow.so"
-    subprocess.run(["cc", "-shared", "-fPIC", Path(__file__).with_name("slow.c"), "-o", library], check=True)
+    subprocess.run(["cc", "-shared", "-fPIC", Path(__file__).parents[1] / "slow.c", "-o", library], check=True)
     cluster = Cluster(pytestconfig.getoption("--binary"), tmp_path / "cluster")
 
     def started(sync_ms=0):

@@ -122,7 +122,7 @@ def crc32c(data):
 def compiled(source, folder):
     """Builds a library to preload from a C file beside this one."""
     library = folder / f"{source}.so"
-    subprocess.run(["cc", "-shared", "-fPIC", Path(__file__).with_name(source), "-o", library], check=True)
+    subprocess.run(["cc", "-shared", "-fPIC", Path(__file__).parents[1] / source, "-o", library], check=True)
     return library
 
 
