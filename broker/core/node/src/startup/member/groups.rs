@@ -5,9 +5,10 @@ use std::sync::Arc;
 use futures_util::future::{join_all, try_join_all};
 use leveret_cluster::peers::Peers;
 use leveret_cluster::raft::network::{Network, NetworkConfig, RaftService};
-use leveret_cluster::raft::node::{NodeGroup, start_group_electing};
+use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::generation_of;
 use leveret_cluster::{METADATA_GROUP, Recovered, is_placed};
+use leveret_raft_engine::internal::start_group_electing;
 
 use crate::Node;
 use crate::base::cluster_config::group_config;

@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_cluster::RecoveredGroup;
-use leveret_cluster::raft::node::{NodeGroup, start_group_electing};
+use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{MemberId, generation_of};
+use leveret_raft_engine::internal::start_group_electing;
 
 use crate::membership::placement::{LifecycleError, Replicas};
 use crate::replicas::groups::Mirrored;
