@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leveret_cluster::version::V6;
+use leveret_cluster::internal::ClusterFeature;
 use leveret_ctl::commands::{Property, describe};
 use leveret_ctl::protocol::{Answer, Failure, Request, exit};
 use leveret_node::Node;
@@ -53,7 +53,7 @@ pub fn forward_if_remote(
     // A client must not name the sender itself.
     request.options.remove(ORIGIN);
     if let Some(origin) =
-        leveret_audit::current_origin().filter(|_| node.base().cluster_version() >= V6)
+        leveret_audit::current_origin().filter(|_| ClusterFeature::AuditTrail.is_on(node.base()))
     {
         let json = serde_json::to_string(&origin).unwrap_or_default();
         request.options.insert(ORIGIN.to_owned(), json);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use leveret_audit::{Origin, Via};
-use leveret_cluster::version::V6;
+use leveret_cluster::internal::ClusterFeature;
 use leveret_ctl::commands::{Property, describe};
 use leveret_ctl::protocol::{Answer, Request};
 use leveret_node::AdminHandler;
@@ -61,7 +61,7 @@ pub fn answer_command(node: &Node, request: &[u8]) -> Option<Vec<u8>> {
     let origin = || {
         let json = request
             .option(ORIGIN)
-            .filter(|_| node.base().cluster_version() >= V6);
+            .filter(|_| ClusterFeature::AuditTrail.is_on(node.base()));
         let named = json.and_then(|json| serde_json::from_str(json).ok());
         named.unwrap_or_else(|| Origin::new(Via::Cookie, "", "another node"))
     };

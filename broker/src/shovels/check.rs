@@ -1,6 +1,6 @@
 //! Validation of shovel parameters.
 
-use leveret_cluster::version::V7;
+use leveret_cluster::internal::ClusterFeature;
 use leveret_node::Node;
 use leveret_shovel::validate::speaks_amqp10;
 use leveret_topology::{Command, Refusal};
@@ -28,7 +28,10 @@ pub fn check(node: &Node, command: &Command, user: Option<&str>) -> Result<(), R
                     .iter()
                     .any(|side| speaks_amqp10(&set.value, side)) =>
         {
-            node.base().require_version(V7, "a shovel with AMQP 1.0")
+            node.base().require_version(
+                ClusterFeature::Amqp10Shovels.since(),
+                "a shovel with AMQP 1.0",
+            )
         }
         _ => Ok(()),
     }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use leveret_cluster::internal::ClusterFeature;
 use leveret_node::Node;
 use leveret_shovel::shovel::Host;
 use leveret_topology::{Command, QueueId, QueueType, SHOVEL_POSITION, SetGlobalParameter};
@@ -45,7 +46,7 @@ impl Host for InProcess {
             .topology()
             .global_parameter(&self.position_of(vhost, name))
             .cloned();
-        (self.node.base().cluster_version() >= leveret_cluster::version::V6)
+        (ClusterFeature::ShovelPositions.is_on(self.node.base()))
             .then(|| stored.unwrap_or_default())
     }
 
@@ -82,7 +83,7 @@ impl Host for InProcess {
     }
 
     fn stores_originals(&self) -> bool {
-        self.node.base().cluster_version() >= leveret_cluster::version::V6
+        ClusterFeature::Originals.is_on(self.node.base())
     }
 
     fn cluster_name(&self) -> String {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 
 use bytes::Bytes;
+use leveret_bytes::internal::{DataFeature, HasDataVersion};
 use leveret_host::sync::WaitMutex;
 use leveret_storage::checkpoint::{self, CheckpointError, Covers};
 use leveret_storage::disk::{DirLock, Disk};
@@ -182,6 +183,13 @@ impl std::fmt::Debug for LogStore {
     }
 }
 
+impl HasDataVersion for LogStore {
+    #[inline]
+    fn data_version(&self) -> u16 {
+        LogStore::data_version(self)
+    }
+}
+
 impl LogStore {
     /// Opens the store of a standalone node, restores every group's checkpoint and replays the
     /// entries after it.
@@ -296,11 +304,11 @@ impl LogStore {
         if let Some(other) = restored.iter().find(|c| c.journal != journal.uuid()) {
             return Err(OpenError::OtherJournal(other.group));
         }
-        if data_version >= version::V3 {
+        if DataFeature::LogContinuity.is_in(data_version) {
             continuity::check_start(&raft, &covers, &checkpoints)?;
             continuity::check_tail(&raft, &config.dir, report.end)?;
         }
-        if data_version >= version::V6 {
+        if DataFeature::Watermark.is_in(data_version) {
             super::watermark::resume(&journal, &config.dir, mode)?;
         }
         // Recovered records are already on disk, but the first progress event only follows the
@@ -359,7 +367,7 @@ impl LogStore {
         let _raising = self.raising_version.lock();
         if version > self.data_version() {
             // The file comes first, because a directory of this version without it has lost it.
-            if version >= version::V6 {
+            if DataFeature::Watermark.is_in(version) {
                 let kept = self.journal.keep_watermark();
                 kept.map_err(|source| CheckpointError::Io {
                     action: "write the watermark file in",

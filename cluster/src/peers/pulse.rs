@@ -17,6 +17,7 @@ use std::sync::{OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use leveret_bytes::internal::DataFeature;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::MissedTickBehavior;
@@ -25,7 +26,6 @@ use super::{Inner, PeerState, Peers, kind};
 use crate::LogStore;
 use crate::pace::{NodeTiming, STUCK_TIMEOUT, Timings};
 use crate::ticks::{BEAT, next_beat};
-use crate::version::V3;
 use crate::wire::frame::{Header, OutFrame};
 use crate::wire::hello::Purpose;
 use crate::wire::sender::Lane;
@@ -286,8 +286,12 @@ async fn send_pulses(peers: Peers, store: Weak<LogStore>) {
         let is_prompt = !own.is_busy && own.sync.max(own.majority_round_trip) < PROMPT;
         // An initial member may raise its data version only after the first commit, for which the
         // leader must know of slow disks. A peer that was rolled back to 0.1.0 ignores pulses.
-        let is_raised = |node| peers.release(node).is_some_and(|it| it.versions.min >= V3);
-        let sends_pulse = inner.versions.own().min >= V3
+        let is_raised = |node| {
+            peers
+                .release(node)
+                .is_some_and(|release| DataFeature::Pulses.is_in(release.versions.min))
+        };
+        let sends_pulse = DataFeature::Pulses.is_in(inner.versions.own().min)
             || own.sync >= PROMPT && peers.nodes().into_iter().any(is_raised);
         let (kind, body) = match sends_pulse {
             true => (kind::PULSE, encode_pulse(inner.start.elapsed(), &own)),

@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use leveret_bytes::internal::DataFeature;
 use leveret_storage::checkpoint::{self, CheckpointError, Covers};
 use leveret_storage::disk::{DirLock, Disk};
 use leveret_storage::offline::{self, Covered, Records, Survey};
@@ -37,7 +38,7 @@ use crate::peers::{Handler, Inbound};
 use crate::raft::checkpoint::Head;
 use crate::raft::codec::{decode_body, encode_body};
 use crate::raft::types::{Body, LogId, Membership, Vote, log_id, member_id};
-use crate::version::{self, V6};
+use crate::version;
 use crate::wire::hello::NodeId;
 use crate::{
     GroupId, LogStoreConfig, METADATA_GROUP, OpenError, is_durable, is_placed, is_raft, power,
@@ -508,7 +509,9 @@ impl Salvage {
         let mut progress = Progress::read(disk, &cluster_dir, DiskId(self.identity.incarnation));
         progress.end_boot(survey.records_end());
         progress.is_recovering |= self.has_unknown_loss || logs.values().any(|log| log.was_cut);
-        if version::read(disk, &self.config.dir).is_ok_and(|version| version >= V6) {
+        if version::read(disk, &self.config.dir)
+            .is_ok_and(|version| DataFeature::UnknownTails.is_in(version))
+        {
             let unknown = logs.iter().filter(|(_, log)| log.has_unknown_tail);
             progress
                 .unknown_tails

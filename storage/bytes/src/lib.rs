@@ -5,6 +5,10 @@
 
 #![forbid(unsafe_code)]
 
+mod features;
+#[doc(hidden)]
+pub mod internal;
+
 /// The offset of a field that is truncated or has an impossible value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Invalid(pub usize);

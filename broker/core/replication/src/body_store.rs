@@ -11,9 +11,9 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use crossbeam_utils::atomic::AtomicCell;
+use leveret_bytes::internal::DataFeature;
 use leveret_cluster::log::compactor::{Compactable, Compactor};
 use leveret_cluster::reclaim::{LIVE_SHARE, Live, RELOCATE_BYTES_MAX, ReclaimError};
-use leveret_cluster::version::{V3, V5, V7};
 use leveret_host::Age;
 use leveret_protocol::{FieldValue, PropertiesRef};
 use leveret_queue::entry::MemoryGauge;
@@ -155,10 +155,10 @@ impl BodyStore {
         self
     }
 
-    /// Whether every member of the cluster can read what `version` adds.
-    pub(crate) fn has_data_version(&self, version: leveret_cluster::version::Version) -> bool {
+    /// Whether every member of the cluster can read what `feature` adds.
+    pub(crate) fn has_feature(&self, feature: DataFeature) -> bool {
         let store = self.index.store();
-        store.is_none_or(|store| store.data_version() >= version)
+        store.is_none_or(|store| feature.is_on(&store))
     }
 
     /// Sets the result of [`Store::clock`].
@@ -414,7 +414,7 @@ impl Store for BodyStore {
             return true;
         };
         // A member at data version 3 has no peer of release 0.1.0.
-        let counts = !store.mode().clustered || store.data_version() >= V3;
+        let counts = !store.mode().clustered || DataFeature::DeliveriesCountedAhead.is_on(&store);
         self.counts_ahead.fetch_or(counts, Ordering::Relaxed);
         counts
     }
@@ -427,7 +427,7 @@ impl Store for BodyStore {
 
     fn keeps_amendments(&self) -> bool {
         let store = self.index.store();
-        store.is_none_or(|it| it.data_version() >= V7)
+        store.is_none_or(|store| DataFeature::Amendments.is_on(&store))
     }
 
     fn annotations_dropped(&self, queue: QueueId) {
@@ -447,7 +447,7 @@ impl Store for BodyStore {
         // A member at data version 5 has no peer that would misread a retry time.
         let store = self.index.store();
         store
-            .is_none_or(|it| it.data_version() >= V5)
+            .is_none_or(|store| DataFeature::RetryTimes.is_on(&store))
             .then_some(retry)
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
-use leveret_cluster::version::{V5, V6};
+use leveret_cluster::internal::ClusterFeature;
 use leveret_node::Node;
 use leveret_stats::{LinkReport, LinkState};
 use serde::de::DeserializeOwned;
@@ -17,7 +17,7 @@ use crate::supervisor::Links;
 enum Request {
     /// Returns a list of [`LinkReport`].
     FederationLinks,
-    /// Returns the number of dropped messages by link id. Needs [`V6`].
+    /// Returns the number of dropped messages by link id. Needs [`ClusterFeature::FederationDrops`].
     FederationDrops,
     /// Restarts the link with this id, if it is in this virtual host. Returns whether the node runs
     /// it.
@@ -37,7 +37,7 @@ pub fn answer_request(node: &Node, request: &[u8]) -> Option<Vec<u8>> {
 }
 
 fn ask_peers<T: DeserializeOwned>(node: &Node, request: &Request) -> Vec<T> {
-    if node.base().cluster_version() < V5 {
+    if !ClusterFeature::Federation.is_on(node.base()) {
         return Vec::new();
     }
     let answers = node.admin().peers().ask_all(request);
@@ -59,7 +59,10 @@ pub fn all_links(node: &Node) -> Vec<LinkReport> {
     let mut links = local_links(node);
     let others: Vec<Vec<LinkReport>> = ask_peers(node, &Request::FederationLinks);
     links.extend(others.into_iter().flatten());
-    if let Err(refusal) = node.base().require_version(V5, "federation") {
+    if let Err(refusal) = node
+        .base()
+        .require_version(ClusterFeature::Federation.since(), "federation")
+    {
         let planned = plan(&node.topology());
         links.extend(planned.values().map(|spec| LinkReport {
             state: LinkState::Error,
@@ -87,7 +90,7 @@ fn local_drops(node: &Node) -> BTreeMap<String, u64> {
 /// The number of unroutable messages that each link has dropped, by its id. Blocks.
 pub fn all_drops(node: &Node) -> BTreeMap<String, u64> {
     let mut drops = local_drops(node);
-    if node.base().cluster_version() >= V6 {
+    if ClusterFeature::FederationDrops.is_on(node.base()) {
         let others: Vec<BTreeMap<String, u64>> = ask_peers(node, &Request::FederationDrops);
         drops.extend(others.into_iter().flatten());
     }

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_cluster::version::V5;
+use leveret_cluster::internal::ClusterFeature;
 use leveret_node::backup::is_held;
 use leveret_node::cluster::Assignment;
 use leveret_node::{GroupId, Node};
@@ -50,7 +50,7 @@ pub async fn supervise(node: Arc<Node>, host: Arc<dyn Host>) {
         has_kept_name: false,
     };
     loop {
-        if supervisor.node.base().cluster_version() >= V5 {
+        if ClusterFeature::Federation.is_on(supervisor.node.base()) {
             supervisor.tick();
         }
         let interval = match supervisor.plan.is_empty() {

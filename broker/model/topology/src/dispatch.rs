@@ -3,6 +3,7 @@
 
 use std::fmt;
 
+use leveret_bytes::internal::ClusterFeature;
 use leveret_protocol::FieldValue;
 use serde_json::{Map, Value};
 
@@ -13,9 +14,6 @@ use crate::ops::plugin_version::needs_version;
 use crate::placement::Given;
 use crate::refusal::Refusal;
 use crate::state::Topology;
-
-/// The first cluster version with [`KEYS`].
-pub(crate) const VERSION: u16 = 7;
 
 const MESSAGE_KEY: &str = "message-key";
 const CONCURRENCY: &str = "key-concurrency";
@@ -234,8 +232,11 @@ impl Topology {
         if is_restored || self.queue(&declare.vhost, &declare.name).is_some() {
             return Ok(());
         }
-        let checked = match version < VERSION {
-            true => Err(format!("x-{key} {}", needs_version(VERSION, version))),
+        let checked = match !ClusterFeature::MessageKeys.is_in(version) {
+            true => Err(format!(
+                "x-{key} {}",
+                needs_version(ClusterFeature::MessageKeys, version)
+            )),
             false => validate(
                 &definition,
                 "x-",

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
+use leveret_bytes::internal::DataFeature;
 use openraft_rt_tokio::TokioInstant;
 
 use super::{GroupNetwork, Network};
@@ -16,7 +17,6 @@ use crate::raft::group::{LeaseOffer, RaftGroup};
 use crate::raft::runtime::NodeRuntime;
 use crate::raft::state_machine::Machine;
 use crate::raft::types::{MemberId, node_of};
-use crate::version::V6;
 
 /// A group, with its state machine's type erased.
 pub(super) trait Leased: Send + Sync {
@@ -71,7 +71,7 @@ impl Network {
     /// beat, also on a node that leads nothing.
     pub fn beat(&self) -> BTreeMap<u64, LeaseOffers> {
         let made = <TokioInstant as openraft::Instant>::now();
-        let may_offer = self.0.peers.data_version() >= V6;
+        let may_offer = DataFeature::Beats.is_in(self.0.peers.data_version());
         let mut requests = BTreeMap::new();
         for (number, group) in self.0.leased.lock().iter() {
             let offer = group.upgrade().and_then(|group| group.beat());

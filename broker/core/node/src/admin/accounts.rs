@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
+use leveret_bytes::internal::ClusterFeature;
 use leveret_cluster::GroupId;
-use leveret_cluster::version::V6;
 use leveret_queue::QueueId;
 use leveret_queue::account::{Account, Reason, Tally};
 use leveret_stats::{AccountReport, Departures};
@@ -102,7 +102,7 @@ impl Accounts {
 
     fn gather(&self, request: Request) -> Option<AccountReport> {
         // Older builds count nothing, and do not know the request.
-        if self.peers.own_id().is_some() && self.base.cluster_version() < V6 {
+        if self.peers.own_id().is_some() && !ClusterFeature::MessageAccounts.is_on(&self.base) {
             return None;
         }
         let mut sum = self.answer(request);

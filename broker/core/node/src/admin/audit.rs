@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_audit::{Entry, Query, Trail};
+use leveret_bytes::internal::{ClusterFeature, DataFeature};
 use leveret_cluster::LogStore;
-use leveret_cluster::version::V6;
 use leveret_config::Config;
 use serde::{Deserialize, Serialize};
 
@@ -28,7 +28,11 @@ enum Request {
 
 pub(crate) fn open(name: &str, config: &Config, store: &Arc<LogStore>) -> Trail {
     let store = Arc::downgrade(store);
-    let may_write = move || store.upgrade().is_some_and(|it| it.data_version() >= V6);
+    let may_write = move || {
+        store
+            .upgrade()
+            .is_some_and(|store| DataFeature::AuditFile.is_on(&store))
+    };
     Trail::open(name, &config.node.data_dir, may_write)
 }
 
@@ -44,7 +48,7 @@ impl ClusterAudit {
     }
 
     fn ask_peers(&self, request: &Request) -> Vec<Entry> {
-        if self.base.cluster_version() < V6 {
+        if !ClusterFeature::AuditTrail.is_on(&self.base) {
             return Vec::new();
         }
         let lists = self.peers.ask_all::<Vec<Entry>>(request);

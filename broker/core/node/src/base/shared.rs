@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use leveret_bytes::internal::{ClusterFeature, DataFeature, HasClusterVersion, HasDataVersion};
 use leveret_cluster::LogStore;
 use leveret_cluster::name::host_name;
 use leveret_cluster::version::Version;
@@ -67,6 +68,20 @@ impl std::fmt::Debug for Base {
     }
 }
 
+impl HasClusterVersion for Base {
+    #[inline]
+    fn cluster_version(&self) -> u16 {
+        Base::cluster_version(self)
+    }
+}
+
+impl HasDataVersion for Base {
+    #[inline]
+    fn data_version(&self) -> u16 {
+        self.store.data_version()
+    }
+}
+
 impl Base {
     /// The node's configuration.
     pub fn config(&self) -> &Config {
@@ -80,13 +95,12 @@ impl Base {
 
     /// Whether the quorum queues that this node declares behave as in RabbitMQ 4.
     pub fn declares_rabbitmq_4(&self) -> bool {
-        self.behaviour.rabbitmq_4 && self.cluster_version() >= leveret_cluster::version::V6
+        self.behaviour.rabbitmq_4 && ClusterFeature::RabbitMq4Queues.is_on(self)
     }
 
     /// The RabbitMQ version that clients and tools see. It does not lock the topology.
     pub fn rabbitmq_version(&self) -> &'static str {
-        match self.behaviour.rabbitmq_4 && self.store.data_version() >= leveret_cluster::version::V6
-        {
+        match self.behaviour.rabbitmq_4 && DataFeature::RabbitMq4Version.is_on(self) {
             true => leveret_topology::RABBITMQ_4_VERSION,
             false => leveret_topology::RABBITMQ_VERSION,
         }

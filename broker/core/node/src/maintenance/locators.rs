@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use leveret_cluster::version::V3;
+use leveret_bytes::internal::DataFeature;
 use leveret_host::Age;
 use leveret_replication::LocatorBuilder;
 
@@ -58,7 +58,7 @@ impl LocatorWriter {
             self.journal.remove_orphans();
             self.pager.remove_orphans();
         }
-        if store.data_version() >= V3
+        if DataFeature::LocatorFiles.is_on(store)
             && !base.alarms().disk()
             && base.readiness.not_ready_reason().is_none()
         {

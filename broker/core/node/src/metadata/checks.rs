@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
-use leveret_cluster::version::V2;
+use leveret_bytes::internal::ClusterFeature;
 use leveret_storage::Location;
 use leveret_topology::{Command, DeclareQueue, Name, Pattern, Refusal, SetPolicy};
 
@@ -19,11 +19,13 @@ impl MetadataLog {
     pub(crate) fn check_proposal(&self, command: &Command, pending: usize) -> Result<(), Refusal> {
         command.check_keeps_cluster_version()?;
         self.check_features(command)?;
-        if self.base.cluster_version() < V2
+        if !ClusterFeature::PcrePatterns.is_on(&self.base)
             && let Some(pattern) = command.pcre_pattern()
         {
-            self.base
-                .require_version(V2, &format!("the pattern '{pattern}'"))?;
+            self.base.require_version(
+                ClusterFeature::PcrePatterns.since(),
+                &format!("the pattern '{pattern}'"),
+            )?;
         }
         if let Command::SetPolicy(set) = command {
             self.try_pattern(set, PATTERN_TIMEOUT)?;
@@ -80,9 +82,7 @@ impl MetadataLog {
         };
         match declare.with_delay_group(group) {
             Some(mut declare) => {
-                if declare.auto_delete
-                    && self.base.cluster_version() >= leveret_cluster::version::V7
-                {
+                if declare.auto_delete && ClusterFeature::EndingQueues.is_on(&self.base) {
                     declare.outlive_bindings();
                 }
                 Cow::Owned(Command::DeclareExchange(declare))
@@ -108,7 +108,7 @@ impl MetadataLog {
         }
         if self.base.declares_rabbitmq_4() {
             declare.choose_rabbitmq_4(true);
-            if self.base.cluster_version() >= leveret_cluster::version::V7 {
+            if ClusterFeature::StrictPolicies.is_on(&self.base) {
                 declare.choose_strict_policies();
             }
         }

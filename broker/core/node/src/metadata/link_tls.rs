@@ -10,9 +10,9 @@
 
 use std::collections::BTreeSet;
 
+use leveret_bytes::internal::{ClusterFeature, DataFeature};
 use leveret_client::amqp::uri::Uri;
 use leveret_client::tls::TlsOptions;
-use leveret_cluster::version::V6;
 use leveret_topology::{SetParameter, Topology, keep_passwords};
 use serde_json::Value;
 
@@ -119,7 +119,7 @@ pub(crate) fn keep_exempt_passwords(value: &mut Value, stored: &Value) {
 
 /// The parameter as it is to be stored.
 pub(crate) fn completed(base: &Base, set: &SetParameter) -> SetParameter {
-    let is_finalized = base.cluster_version() >= V6;
+    let is_finalized = ClusterFeature::StoredLinkExemptions.is_on(base);
     let topology = base.topology();
     let vhost = topology.vhost(&set.vhost);
     let stored = vhost.and_then(|vhost| vhost.parameter(&set.component, &set.name));
@@ -141,7 +141,7 @@ pub(crate) fn completed(base: &Base, set: &SetParameter) -> SetParameter {
 /// Whether this node's links verify the server of a bare URI. The data version decides, because it
 /// rises only after the exemptions are committed, and is set before a new member has any metadata.
 pub fn verifies_bare_uris(base: &Base) -> bool {
-    base.store().data_version() >= V6
+    DataFeature::VerifiedLinks.is_on(base)
 }
 
 /// The links that do not verify a server only because an earlier release stored them.

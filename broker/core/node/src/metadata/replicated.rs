@@ -1,6 +1,6 @@
 //! Applies the committed commands and the snapshots of a cluster's metadata group.
 
-use leveret_cluster::version::V3;
+use leveret_bytes::internal::ClusterFeature;
 use leveret_queue::SessionId;
 use leveret_replication::digests::{CheckId, ReplicaDigest};
 use leveret_replication::proposals::{Applied, NumberedCommand};
@@ -146,7 +146,10 @@ impl MetadataLog {
     /// Lets this node's commands share entries if every member can read such entries.
     fn allow_batches_if_finalized(&self) {
         let version = self.base.topology().cluster_version();
-        if let Some(cluster) = self.cluster().filter(|_| version >= V3) {
+        if let Some(cluster) = self
+            .cluster()
+            .filter(|_| ClusterFeature::MetadataBatches.is_in(version))
+        {
             cluster.groups.proposals().allow_batches();
         }
     }

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use leveret_amqp10_codec::message::added::note_death;
+use leveret_bytes::internal::ClusterFeature;
 use leveret_protocol::PropertiesRef;
 use leveret_protocol::properties::{PropertiesEdit, Property};
 use leveret_queue::{DeadLetter, DeadReason, HandOn, NewMessage, Obstacle, Store};
@@ -241,7 +242,7 @@ impl DeadLetters {
         if let Some(key) = &source.settings.dead_letter_routing_key
             && (!is_rabbitmq_4
                 || key.as_bytes() == routing_key
-                || self.base.cluster_version() < leveret_cluster::version::V7)
+                || !ClusterFeature::DeadLetterCcHeader.is_on(&self.base))
         {
             headers.remove("CC");
         }

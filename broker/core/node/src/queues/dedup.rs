@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use leveret_cluster::version::V5;
+use leveret_bytes::internal::ClusterFeature;
 use leveret_protocol::PropertiesRef;
 use leveret_protocol::field_table::FieldRef;
 use leveret_queue::dedup::{Key, KeyCheck, Scope};
@@ -67,7 +67,7 @@ impl DuplicateChecks {
     pub(crate) fn of(base: &Base, rules: Vec<DedupRule>) -> Option<Arc<DuplicateChecks>> {
         let checks = DuplicateChecks::new(rules);
         checks
-            .filter(|_| base.cluster_version() >= V5)
+            .filter(|_| ClusterFeature::Deduplication.is_on(base))
             .map(Arc::new)
     }
 

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
-use leveret_cluster::version::V7;
+use leveret_bytes::internal::ClusterFeature;
 use leveret_cluster::{GroupId, Notify};
 use leveret_queue::memory::Area;
 use leveret_queue::{EntryBuilder, NewMessage, QueueId, Settle, SettleRange, UnackedRange};
@@ -227,8 +227,8 @@ impl Queues {
         reply: &Arc<PendingReply>,
     ) {
         // A leader of release 0.3.0 applies a batch's settlements even if it refuses a publish.
-        let must_wait =
-            self.base.cluster_version() < V7 && transaction.may_be_refused(&self.base.topology());
+        let must_wait = !ClusterFeature::AtomicRefusals.is_on(&self.base)
+            && transaction.may_be_refused(&self.base.topology());
         let pending = Arc::new_cyclic(|pending| PendingCommit {
             queues: Arc::downgrade(self),
             reply: Arc::clone(reply),

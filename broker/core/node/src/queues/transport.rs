@@ -4,8 +4,8 @@
 use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
+use leveret_bytes::internal::DataFeature;
 use leveret_cluster::raft::types::{Payload, raft_term};
-use leveret_cluster::version::{V6, V7};
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_host::Age;
 use leveret_queue::{DeadLetter, QueueId, SessionId};
@@ -110,7 +110,7 @@ impl ClusterTransport {
             has_replica: true,
         };
         if packing.pays_for(&down)
-            && ends.base.store().data_version() >= V7
+            && DataFeature::PackedDeliveries.is_on(&ends.base)
             && self
                 .1
                 .send(&ends.rpc, (to.node, group, sequence), &head, &down, packing)
@@ -129,7 +129,7 @@ impl Transport for ClusterTransport {
     fn has_credit_pools(&self) -> bool {
         // Unlike the cluster's version, the data version needs no lock.
         self.ends()
-            .is_some_and(|ends| ends.base.store().data_version() >= leveret_cluster::version::V6)
+            .is_some_and(|ends| DataFeature::CreditPools.is_on(&ends.base))
     }
 
     fn takes_early_acks(&self) -> bool {
@@ -261,7 +261,7 @@ impl GroupHost for ClusterTransport {
             if let Some(session) = ends.groups.session(group) {
                 session.pause_publishers(queue, pause_ms);
             }
-        } else if ends.base.store().data_version() >= V6 {
+        } else if DataFeature::RemoteThrottling.is_on(&ends.base) {
             let body = [&queue.to_le_bytes()[..], &[pause_ms]].concat();
             ends.rpc.push(node, kind::THROTTLE, group, body, None);
         }

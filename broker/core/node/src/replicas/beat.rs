@@ -14,8 +14,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use leveret_bytes::internal::DataFeature;
 use leveret_cluster::raft::network::LeaseOffers;
-use leveret_cluster::version::V6;
 use leveret_host::Age;
 use parking_lot::Mutex;
 
@@ -62,7 +62,7 @@ impl Beats {
 
     /// Sends a beat to `node`. `on_lease` gets the response to the lease poll.
     pub(crate) fn send(self: &Arc<Self>, node: u64, on_lease: OnResponse) {
-        if self.base.store().data_version() < V6 {
+        if !DataFeature::Beats.is_on(&self.base) {
             self.clocks.request_clock(node);
             return self.rpc.request(node, RequestKind::HowFar, &[], on_lease);
         }

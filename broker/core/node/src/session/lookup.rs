@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use leveret_cluster::version::V6;
+use leveret_bytes::internal::ClusterFeature;
 use leveret_topology::{Actor, Binding, Destination, Permission, QueueInfo, Refusal, Resource};
 
 use super::{ClientSession, Fault};
@@ -12,7 +12,9 @@ use crate::QueueReports;
 impl ClientSession {
     /// Checks that the cluster has version 6, which `feature` needs.
     pub fn require_v6(&self, feature: &str) -> Result<(), Fault> {
-        Ok(self.base.require_version(V6, feature)?)
+        Ok(self
+            .base
+            .require_version(ClusterFeature::Originals.since(), feature)?)
     }
 
     /// Whether quorum queues count failed deliveries and keep annotations, which needs version 7.

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use leveret_bytes::internal::DataFeature;
 use leveret_cluster::pace::Timings;
-use leveret_cluster::version::V6;
 use leveret_queue::Message;
 use leveret_topology::OwnerId;
 
@@ -66,7 +66,7 @@ impl Peers {
     /// Asks the other nodes to answer if they have quiet clients.
     pub(super) fn ask_for_quiet_clients(&self) {
         if let Some(cluster) = self.mode.member()
-            && self.base.store().data_version() >= V6
+            && DataFeature::QuietClients.is_on(&self.base)
         {
             for node in cluster.rpc.others() {
                 let body = 0_u64.to_le_bytes().to_vec();

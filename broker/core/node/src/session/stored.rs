@@ -5,7 +5,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_cluster::version::V7;
+use leveret_bytes::internal::ClusterFeature;
 use leveret_protocol::ReplyCode;
 use leveret_topology::{
     Binding, Destination, Name, OwnerId, Permission, QueueInfo, Resource, RetainedLimits,
@@ -190,7 +190,10 @@ impl ClientSession {
             queues,
             progress: Vec::new(),
         });
-        let (is_clean, is_conditional) = (claim.is_clean, self.base.cluster_version() >= V7);
+        let (is_clean, is_conditional) = (
+            claim.is_clean,
+            ClusterFeature::ConditionalClaims.is_on(&self.base),
+        );
         let result = self.change_stored(|| match is_conditional {
             true => SessionChange::ClaimFrom {
                 previous,
@@ -448,7 +451,7 @@ impl ClientSession {
 
     /// Whether every node understands the notes of cluster version 7.
     pub fn may_store_long_notes(&self) -> bool {
-        self.base.cluster_version() >= V7
+        ClusterFeature::LongSessionNotes.is_on(&self.base)
     }
 
     /// A queue of the virtual host, as far as this node knows it.

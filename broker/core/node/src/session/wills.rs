@@ -11,7 +11,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use leveret_auth::{Login, Protocol, Task};
-use leveret_cluster::version::V7;
+use leveret_bytes::internal::ClusterFeature;
 use leveret_protocol::properties::{PropertiesEdit, Property};
 use leveret_protocol::{FieldValue, PropertiesRef};
 use leveret_topology::{Actor, Name, OwnerId, Resource, RetainedLimits, SessionChange, Will};
@@ -105,7 +105,7 @@ impl ClientSession {
         let Some(info) = self.info.as_ref() else {
             return stored;
         };
-        if self.base.cluster_version() < V7 {
+        if !ClusterFeature::WillAuthors.is_on(&self.base) {
             let (topology, vhost) = (self.base.topology(), &self.session.vhost);
             let messages = std::slice::from_mut(&mut stored.message);
             let tenant = self.own_tenant(&topology);

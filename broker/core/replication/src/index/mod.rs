@@ -22,7 +22,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::hash::BuildHasher;
 use std::sync::{Arc, OnceLock, Weak};
 
-use leveret_cluster::version::V3;
+use leveret_bytes::internal::DataFeature;
 use leveret_cluster::{GroupId, LogStore};
 use leveret_queue::checkpoint::{BlockAddress, Format, Load};
 use leveret_queue::{Block, BlockFile, EntryError, QueueState};
@@ -108,7 +108,8 @@ impl IndexStore {
 
     /// The store, if its data version allows the compact format.
     fn compact_store(&self) -> Option<Arc<LogStore>> {
-        self.store().filter(|store| store.data_version() >= V3)
+        self.store()
+            .filter(|store| DataFeature::CompactIndex.is_on(store))
     }
 
     /// The format of a replica that is sent to another node. A node at data version 3 has only

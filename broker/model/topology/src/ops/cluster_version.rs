@@ -4,6 +4,7 @@
 //! commands that it does not know, but stores any parameter. So its metadata stays equal to the
 //! others' even if it applies the command.
 
+use leveret_bytes::internal::HasClusterVersion;
 use serde_json::Value;
 
 use crate::command::{Command, SetGlobalParameter};
@@ -59,6 +60,13 @@ impl Command {
             ))),
             false => Ok(()),
         }
+    }
+}
+
+impl HasClusterVersion for Topology {
+    #[inline]
+    fn cluster_version(&self) -> u16 {
+        Topology::cluster_version(self)
     }
 }
 

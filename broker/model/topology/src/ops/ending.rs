@@ -9,6 +9,7 @@
 //! - The delay queue of an auto-delete exchange ends with the exchange's last binding. Its deletion
 //!   takes the exchange along, unless a declare or a new binding has come first.
 
+use leveret_bytes::internal::ClusterFeature;
 use leveret_protocol::FieldValue;
 
 use crate::model::{Arguments, ExchangeInfo, Marks, OwnerId, QueueInfo};
@@ -16,8 +17,6 @@ use crate::outcome::Outcome;
 use crate::refusal::Refusal;
 use crate::state::{Topology, VHost};
 
-/// The first cluster version with ending queues.
-const VERSION: u16 = 7;
 /// The start of the name of an ending queue whose owner has gone. Its id follows.
 const PREFIX: &str = "amq.ending.";
 /// The argument that marks an ending queue. Its value is the queue's declared name.
@@ -75,7 +74,7 @@ impl QueueInfo {
 impl Topology {
     /// Whether queues may be marked as ending. A standalone node has no version in its metadata.
     pub(crate) fn has_ending_queues(&self) -> bool {
-        self.nodes.is_empty() || self.cluster_version() >= VERSION
+        self.nodes.is_empty() || ClusterFeature::EndingQueues.is_on(self)
     }
 
     /// Whether `exchange` is a delayed exchange that only waits for its messages to become due.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use leveret_bytes::internal::ClusterFeature;
 use leveret_protocol::{FieldValue, ReplyCode};
 
 use crate::access::{Actor, Permission};
@@ -20,8 +21,6 @@ const HASH_PROPERTIES: &[&[u8]] = &[b"correlation_id", b"message_id", b"timestam
 
 /// The exchange to which the broker publishes its events. Only the broker declares and deletes it.
 pub const EVENT_EXCHANGE: &str = "amq.rabbitmq.event";
-/// The first cluster version with [`EVENT_EXCHANGE`].
-const EVENT_EXCHANGE_VERSION: u16 = 6;
 
 impl Topology {
     /// Whether the broker itself changes the event exchange. A standalone node has no version in its
@@ -29,7 +28,7 @@ impl Topology {
     fn switches_events(&self, exchange: &str, actor: Option<&Actor<'_>>) -> bool {
         exchange == EVENT_EXCHANGE
             && actor.is_none()
-            && (self.nodes.is_empty() || self.cluster_version() >= EVENT_EXCHANGE_VERSION)
+            && (self.nodes.is_empty() || ClusterFeature::EventExchange.is_on(self))
     }
 
     /// Validates a non-passive exchange.declare without applying it. Returns the existing

@@ -1,12 +1,11 @@
 //! Keeps patterns that release 0.1.0 cannot compile out of the metadata until cluster version 2.
 
+use leveret_bytes::internal::ClusterFeature;
+
 use crate::command::Command;
 use crate::pattern::{Pattern, Syntax};
 use crate::refusal::Refusal;
 use crate::state::Topology;
-
-/// The first cluster version that allows [`Syntax::Pcre`].
-const PCRE_VERSION: u16 = 2;
 
 impl Command {
     /// The first pattern of this command that is valid only as PCRE, and so needs cluster
@@ -33,12 +32,13 @@ impl Topology {
     ///
     /// A standalone node has no version in its metadata, and checks before it proposes.
     pub(super) fn check_pattern_version(&self, command: &Command) -> Result<(), Refusal> {
-        if self.nodes.is_empty() || self.cluster_version() >= PCRE_VERSION {
+        if self.nodes.is_empty() || ClusterFeature::PcrePatterns.is_on(self) {
             return Ok(());
         }
         match command.pcre_pattern() {
             Some(source) => Err(Refusal::precondition(format!(
-                "the pattern '{source}' needs cluster version {PCRE_VERSION}"
+                "the pattern '{source}' needs cluster version {}",
+                ClusterFeature::PcrePatterns.since()
             ))),
             None => Ok(()),
         }

@@ -1,5 +1,6 @@
 //! Keeps the exchange types and policy keys of cluster versions 5 to 7 out of older metadata.
 
+use leveret_bytes::internal::ClusterFeature;
 use leveret_protocol::ReplyCode;
 
 use crate::command::Command;
@@ -8,39 +9,34 @@ use crate::ops::parameters::validation_failed;
 use crate::refusal::Refusal;
 use crate::state::Topology;
 
-/// The first cluster version with [`ExchangePlugin`]s and [`POLICY_KEYS`].
-const PLUGIN_VERSION: u16 = 5;
-
-/// The policy keys that earlier versions refuse.
-const POLICY_KEYS: &[&str] = &[
-    "delayed-retry-type",
-    "delayed-retry-min",
-    "delayed-retry-max",
-    "deduplication-window",
-    "deduplication-size",
-    "x-message-deduplication",
-    "x-cache-size",
-    "x-cache-ttl",
-    "x-cache-persistence",
-];
-
-/// The first cluster version that takes a policy key with this value.
-fn version_of_key(key: &str, value: Option<&str>, operator: bool) -> u16 {
-    match key {
-        "consumer-disconnected-timeout" | "member-placement-tag" => 6,
+/// The feature that a policy key with this value needs, if release 0.1.0 refuses it.
+fn feature_of_key(key: &str, value: Option<&str>, operator: bool) -> Option<ClusterFeature> {
+    Some(match key {
+        "consumer-disconnected-timeout" | "member-placement-tag" => {
+            ClusterFeature::RabbitMq4PolicyKeys
+        }
         "queue-master-locator"
             if operator || matches!(value, Some("balanced" | "least-leaders")) =>
         {
-            6
+            ClusterFeature::RabbitMq4PolicyKeys
         }
-        _ if POLICY_KEYS.contains(&key) => PLUGIN_VERSION,
-        _ if crate::dispatch::KEYS.contains(&key) => crate::dispatch::VERSION,
-        _ => 0,
-    }
+        "delayed-retry-type" | "delayed-retry-min" | "delayed-retry-max" => {
+            ClusterFeature::DelayedRetries
+        }
+        "deduplication-window"
+        | "deduplication-size"
+        | "x-message-deduplication"
+        | "x-cache-size"
+        | "x-cache-ttl"
+        | "x-cache-persistence" => ClusterFeature::Deduplication,
+        _ if crate::dispatch::KEYS.contains(&key) => ClusterFeature::MessageKeys,
+        _ => return None,
+    })
 }
 
 /// The end of a refusal in a cluster at `version`.
-pub(crate) fn needs_version(needed: u16, version: u16) -> String {
+pub(crate) fn needs_version(feature: ClusterFeature, version: u16) -> String {
+    let needed = feature.since();
     format!(
         "needs cluster version {needed}, and the cluster is at version {version}. \
          Upgrade all nodes, then run `leveret ctl finalize_upgrade`"
@@ -56,28 +52,30 @@ impl Command {
         let needs = |needed| needs_version(needed, version);
         match self {
             Command::DeclareExchange(it)
-                if version < PLUGIN_VERSION && ExchangePlugin::from_name(&it.kind).is_some() =>
+                if !ClusterFeature::PluginExchanges.is_in(version)
+                    && ExchangePlugin::from_name(&it.kind).is_some() =>
             {
                 let text = format!(
                     "unknown exchange type '{}': it {}",
                     it.kind,
-                    needs(PLUGIN_VERSION)
+                    needs(ClusterFeature::PluginExchanges)
                 );
                 Err(Refusal::new(ReplyCode::CommandInvalid, text))
             }
-            _ if version < 7 && self.sets_max_bytes() => Err(validation_failed(&format!(
-                "the limit max-bytes {}",
-                needs(7)
-            ))),
-            _ if version < 6 && self.is_session_change() => {
-                Err(Refusal::precondition(format!("MQTT {}", needs(6))))
+            _ if !ClusterFeature::VhostMaxBytes.is_in(version) && self.sets_max_bytes() => {
+                Err(validation_failed(&format!(
+                    "the limit max-bytes {}",
+                    needs(ClusterFeature::VhostMaxBytes)
+                )))
             }
+            _ if !ClusterFeature::StoredSessions.is_in(version) && self.is_session_change() => Err(
+                Refusal::precondition(format!("MQTT {}", needs(ClusterFeature::StoredSessions))),
+            ),
             Command::SetPolicy(set) => {
-                let mut keys = set
-                    .definition
-                    .iter()
-                    .map(|(key, value)| (key, version_of_key(key, value.as_str(), set.operator)));
-                match keys.find(|(_, needed)| version < *needed) {
+                let mut keys = set.definition.iter().filter_map(|(key, value)| {
+                    Some((key, feature_of_key(key, value.as_str(), set.operator)?))
+                });
+                match keys.find(|(_, needed)| !needed.is_in(version)) {
                     Some((key, needed)) => Err(validation_failed(&format!(
                         "the key {key} {}",
                         needs(needed)

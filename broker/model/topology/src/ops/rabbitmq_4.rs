@@ -5,6 +5,7 @@
 
 use std::borrow::Cow;
 
+use leveret_bytes::internal::ClusterFeature;
 use leveret_protocol::FieldValue;
 
 use crate::command::DeclareQueue;
@@ -16,8 +17,6 @@ use crate::state::Topology;
 const ARGUMENT: &str = "x-internal-rabbitmq-4";
 /// The argument that asks for [`Marks::has_strict_policies`]. It is not stored.
 const STRICT_ARGUMENT: &str = "x-internal-strict-policies";
-/// The cluster version that introduces that mark.
-const STRICT_VERSION: u16 = 7;
 
 impl QueueInfo {
     /// Whether this is a quorum queue with RabbitMQ 4's priorities, delivery limit and order.
@@ -75,7 +74,7 @@ impl Topology {
             .get(ARGUMENT)
             .and_then(FieldValue::as_bool);
         let is_on = given.rabbitmq_4.then_some(true).or(chosen);
-        let knows_strict = self.nodes.is_empty() || self.cluster_version() >= STRICT_VERSION;
+        let knows_strict = self.nodes.is_empty() || ClusterFeature::StrictPolicies.is_on(self);
         let is_strict =
             knows_strict && (given.strict_policies || declare.arguments.contains(STRICT_ARGUMENT));
         if !self.keeps_given() || is_on.is_none() && !is_strict {

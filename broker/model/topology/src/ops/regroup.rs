@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use leveret_bytes::internal::ClusterFeature;
+
 use crate::model::QueueInfo;
-use crate::placement::given;
 use crate::state::Topology;
 
 impl Topology {
@@ -13,7 +14,7 @@ impl Topology {
         let mut queues: Vec<Arc<QueueInfo>> = self.queues().cloned().collect();
         queues.sort_unstable_by_key(|queue| queue.id);
         // Below this version, the members of a cluster derive all settings from the policies.
-        let keeps_priorities = self.cluster_version() >= given::VERSION;
+        let keeps_priorities = ClusterFeature::GivenSettings.is_on(self);
         for before in queues {
             let Some(vhost) = self.vhosts.get_mut(&before.vhost) else {
                 continue;

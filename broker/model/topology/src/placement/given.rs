@@ -3,6 +3,7 @@
 
 use std::borrow::Cow;
 
+use leveret_bytes::internal::ClusterFeature;
 use serde::{Deserialize, Serialize};
 
 use super::ReplicaClass;
@@ -12,8 +13,6 @@ use crate::ops::nodes::unseen;
 use crate::refusal::Refusal;
 use crate::state::Topology;
 
-/// The cluster version that introduces [`Given`].
-pub(crate) const VERSION: u16 = 6;
 /// The argument of a declare with `keep_existing` that holds a [`Given`] as JSON. It is not stored.
 pub(crate) const ARGUMENT: &str = "x-internal-given";
 
@@ -64,7 +63,7 @@ impl Topology {
     /// Whether a declare may carry a [`Given`], and a queue's record keeps its priorities when its
     /// policy changes. A standalone node has no peer that could apply a command differently.
     pub(crate) fn keeps_given(&self) -> bool {
-        self.nodes.is_empty() || self.cluster_version() >= VERSION
+        self.nodes.is_empty() || ClusterFeature::GivenSettings.is_on(self)
     }
 
     /// The settings, if any, that a restore needs besides a queue's arguments and policies. The
@@ -122,7 +121,7 @@ impl Topology {
         node: u64,
         default_replicas: Option<u8>,
     ) -> Vec<(u64, u32)> {
-        if self.cluster_version() < VERSION || !self.nodes.is_empty() {
+        if !ClusterFeature::GivenSettings.is_on(self) || !self.nodes.is_empty() {
             return Vec::new();
         }
         // The node is listed only for the choice. It announces itself when it starts as a member.

@@ -22,6 +22,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use leveret_bytes::internal::ClusterFeature;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::change::PARAMETER;
@@ -33,7 +34,7 @@ use crate::model::{Name, NodeInfo, NodeState};
 use crate::state::Topology;
 
 /// The cluster version that introduces the table.
-pub const PLACEMENT_VERSION: u16 = 4;
+pub const PLACEMENT_VERSION: u16 = ClusterFeature::Placement.since();
 /// The ids of placed groups of durable queues.
 pub const PLACED_DURABLE: Range<u32> = 288..512;
 /// The ids of placed groups of non-durable queues.
@@ -192,7 +193,7 @@ impl GroupTable {
 impl Topology {
     /// Whether the cluster version allows placed groups and metadata learners.
     pub fn has_placement(&self) -> bool {
-        !self.nodes.is_empty() && self.cluster_version() >= PLACEMENT_VERSION
+        !self.nodes.is_empty() && ClusterFeature::Placement.is_on(self)
     }
 
     /// The placed groups, by id.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use leveret_bytes::ByteReader;
-use leveret_cluster::version::V6;
+use leveret_cluster::internal::ClusterFeature;
 use leveret_node::{GroupId, Node};
 use leveret_protocol::PropertiesRef;
 use leveret_queue::{EntryBuilder, NewMessage, QueueId};
@@ -35,7 +35,7 @@ pub(super) fn entries(
     let time = node.queue_time();
     let (now_ms, from_wall_ms) = (time.now_ms(), time.wall_offset_ms().saturating_neg());
     let by_id: BTreeMap<QueueId, &QueueInfo> = queues.iter().map(|q| (q.id.0, &**q)).collect();
-    let keeps_originals = node.base().cluster_version() >= V6;
+    let keeps_originals = ClusterFeature::Originals.is_on(node.base());
     let mut full = Vec::new();
     let mut open: BTreeMap<GroupId, EntryBuilder> = BTreeMap::new();
     let mut batch = ByteReader::new(batch);

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use leveret_cluster::version::V6;
+use leveret_cluster::internal::ClusterFeature;
 use leveret_ctl::protocol::Failure;
 use leveret_node::Node;
 use leveret_node::backup::is_held;
@@ -57,7 +57,7 @@ impl Source {
             product_version: env!("CARGO_PKG_VERSION").to_owned(),
             vhost: vhost.clone(),
         };
-        let with_given = node.base().cluster_version() >= V6;
+        let with_given = ClusterFeature::GivenSettings.is_on(node.base());
         let topology = node.topology();
         if let Some(name) = &vhost {
             topology.expect_vhost(name).map_err(|r| refused(r.text))?;

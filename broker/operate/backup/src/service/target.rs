@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_cluster::version::{V2, V6};
+use leveret_cluster::internal::ClusterFeature;
 use leveret_ctl::protocol::Failure;
 use leveret_node::Node;
 use leveret_node::backup::is_held;
@@ -60,7 +60,9 @@ pub(super) fn run(
         .await_current_metadata()
         .map_err(temporary)?;
     // A node of version 1 would ignore the hold and the positions of restored messages.
-    let allowed = node.base().require_version(V2, "restoring a backup");
+    let allowed = node
+        .base()
+        .require_version(ClusterFeature::Restore.since(), "restoring a backup");
     allowed.map_err(|refusal| refused(refusal.text))?;
     let ours = marker(&node.topology()).filter(|marker| marker.restore == *id);
     let is_filled = ours.map(|marker| marker.is_filled);
@@ -167,7 +169,7 @@ fn define(node: &Node, commands: Vec<Command>) -> Result<(), Failure> {
         commands.into_iter().partition(Command::is_session_change);
     for mut command in commands {
         // An earlier release would store the argument.
-        if node.base().cluster_version() < V6
+        if !ClusterFeature::GivenSettings.is_on(node.base())
             && let Some((_, arguments)) = created_queue(&mut command)
         {
             Given::remove_from(arguments);

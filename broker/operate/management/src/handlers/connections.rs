@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use leveret_bytes::internal::ClusterFeature;
 use leveret_stats::{
     ChannelReport, Channels, ConnectionDetails, ConnectionReport, ConsumerReport, DetailedChannel,
     Samples, Window,
@@ -354,7 +355,9 @@ fn consumer_value(
     let settings = queue.as_ref().map(|queue| &queue.settings);
     let own = arguments.get("x-consumer-timeout");
     let own_ms = own.and_then(|it| it.as_u64().or_else(|| it.as_str()?.parse().ok()));
-    let own_ms = own_ms.filter(|ms| *ms > 0 && broker.versions().cluster_version >= 7);
+    let own_ms = own_ms.filter(|ms| {
+        *ms > 0 && ClusterFeature::OwnConsumerTimeouts.is_in(broker.versions().cluster_version)
+    });
     let timeout_ms = own_ms.or(settings.and_then(|it| it.consumer_timeout_ms));
     let is_single = settings.is_some_and(|it| it.single_active_consumer);
     let mut details = channel_details(channel);

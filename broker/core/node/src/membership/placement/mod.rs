@@ -21,7 +21,7 @@ mod voters;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_cluster::version::V4;
+use leveret_bytes::internal::ClusterFeature;
 use leveret_topology::{PlacementChange, Refusal};
 use parking_lot::Mutex;
 
@@ -87,7 +87,8 @@ impl Placement {
         let Some(runtime) = self.rpc.runtime() else {
             return Err(Refusal::precondition("this node is not running"));
         };
-        self.base.require_version(V4, "placing replicas")?;
+        self.base
+            .require_version(ClusterFeature::Placement.since(), "placing replicas")?;
         if let Some(reason) = self.detector.missing_majority() {
             return Err(Refusal::precondition(reason));
         }

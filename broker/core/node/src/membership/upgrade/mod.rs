@@ -9,7 +9,8 @@ mod upstreams;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use leveret_cluster::version::{NEWEST, V5, V6, Version, VersionRange, supported_by_all};
+use leveret_bytes::internal::{ClusterFeature, DataFeature};
+use leveret_cluster::version::{NEWEST, Version, VersionRange, supported_by_all};
 use leveret_stats::{NodeVersion, VersionReport};
 use leveret_storage::checkpoint::CheckpointError;
 use leveret_topology::{Command, Refusal, SetParameter};
@@ -163,10 +164,12 @@ impl Upgrade {
             return Err(UpgradeError::NotDue(report.upgrade_status));
         }
         let target = finalize_target(&report.nodes);
-        if report.cluster_version < V5 && target >= V5 {
+        if !ClusterFeature::Federation.is_in(report.cluster_version)
+            && ClusterFeature::Federation.is_in(target)
+        {
             self.mark_unchecked_upstreams()?;
         }
-        if !link_tls::verifies_bare_uris(&self.base) && target >= V6 {
+        if !link_tls::verifies_bare_uris(&self.base) && DataFeature::VerifiedLinks.is_in(target) {
             self.metadata.await_current_metadata()?;
             let links = link_tls::exempted(&self.base.topology());
             links

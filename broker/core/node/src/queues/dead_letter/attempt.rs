@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
+use leveret_bytes::internal::ClusterFeature;
 use leveret_cluster::GroupId;
-use leveret_cluster::version::{V6, V7};
 use leveret_queue::{
     DeadLetter, DeadReason, Effects, EntryBuilder, HandOn, Machine, NewMessage, Obstacle, Overflow,
     QueueId, Seq, Store, TargetFilter,
@@ -128,7 +128,7 @@ impl Attempt {
         done.dedup();
         Attempt {
             hand_on: hand_on(&source, dead),
-            marks_entries: groups.base.cluster_version() >= V7,
+            marks_entries: ClusterFeature::HandOnFlags.is_on(&groups.base),
             source,
             seq: dead.seq,
             reason: dead.reason,
@@ -339,7 +339,7 @@ impl Attempt {
             .stuck
             .note(groups, &self.source, obstacle);
         let mut lacking = TargetFilter::default();
-        if self.has_reached_a_target() && groups.base.cluster_version() >= V6 {
+        if self.has_reached_a_target() && ClusterFeature::DeadLetterTargets.is_on(&groups.base) {
             let topology = groups.base.topology();
             let queue = |id: &QueueId| topology.queue_by_id(leveret_topology::QueueId(*id));
             for queue in self.missed.iter().filter_map(queue) {

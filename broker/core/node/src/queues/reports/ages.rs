@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-use leveret_cluster::version::V6;
+use leveret_bytes::internal::ClusterFeature;
 use leveret_host::Age;
 use leveret_queue::{Machine, Message, QueueId, QueueRef, Seq};
 use parking_lot::Mutex;
@@ -83,7 +83,7 @@ impl QueueReports {
     /// Like [`Self::oldest_ages`], for the whole cluster.
     pub fn oldest_ages_everywhere(&self, only: Option<QueueId>) -> FxHashMap<QueueId, u64> {
         let mut ages = self.oldest_ages(only);
-        if self.base.cluster_version() >= V6 && (only.is_none() || ages.is_empty()) {
+        if ClusterFeature::MessageAges.is_on(&self.base) && (only.is_none() || ages.is_empty()) {
             let mut request = AGES_REQUEST.to_vec();
             request.extend(only.into_iter().flat_map(u64::to_le_bytes));
             for (_, bytes) in self.ask_peers(RequestKind::Views, &request) {

@@ -1,6 +1,6 @@
 //! The numbers of keys and duplicates, for operators.
 
-use leveret_cluster::version::V5;
+use leveret_bytes::internal::ClusterFeature;
 use leveret_queue::dedup::{self, KeyStats, Scope};
 use leveret_stats::{DedupReport, DedupTotals};
 use leveret_topology::{QueueId, VHost};
@@ -67,7 +67,7 @@ impl QueueReports {
             .vhost(vhost)
             .is_some_and(VHost::deduplicates);
         // Older builds do not know the request.
-        if !is_used || self.base.cluster_version() < V5 {
+        if !is_used || !ClusterFeature::Deduplication.is_on(&self.base) {
             return Vec::new();
         }
         let mut reports = self.own_dedup_reports(vhost);

@@ -1,6 +1,6 @@
 //! Reads the length that counts towards a queue's limits.
 
-use leveret_cluster::version::V7;
+use leveret_bytes::internal::ClusterFeature;
 use leveret_queue::QueueId;
 use leveret_topology::QueueInfo;
 
@@ -26,7 +26,7 @@ impl QueueReports {
             let Some(peer) = peer else {
                 return self.length(group, id);
             };
-            if self.base.cluster_version() < V7 {
+            if !ClusterFeature::QueueLengths.is_on(&self.base) {
                 let depth = self.view_everywhere(queue)?.depth;
                 return Some((depth.ready, depth.ready_bytes));
             }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use leveret_cluster::version::V7;
+use leveret_bytes::internal::ClusterFeature;
 use leveret_queue::dispatch::{KeySummary, KeyView};
 use leveret_queue::{ConsumerSlot, QueueId, QueueRef};
 use leveret_stats::KeyTotals;
@@ -187,7 +187,7 @@ impl QueueReports {
     /// blocked for `held_ms`. Blocks, so runtime threads must not call it.
     pub fn key_problems(&self, held_ms: u64) -> BTreeMap<QueueId, KeyProblems> {
         let mut all = self.own_key_problems(held_ms);
-        if self.base.cluster_version() >= V7 {
+        if ClusterFeature::MessageKeys.is_on(&self.base) {
             let request = Request::Problems { held_ms }.encode();
             for (_, json) in self.ask_peers(RequestKind::Views, &request) {
                 all.append(&mut serde_json::from_slice(&json).unwrap_or_default());

@@ -13,8 +13,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use leveret_bytes::internal::ClusterFeature;
 use leveret_cluster::GroupId;
-use leveret_cluster::version::V6;
 use leveret_host::Age;
 use leveret_queue::{GetResult, QueueId, QueueView, StoreError};
 use leveret_stats::StuckReport;
@@ -224,7 +224,7 @@ impl QueueReports {
     /// must not call it.
     pub fn stuck_reports_everywhere(&self) -> BTreeMap<QueueId, StuckReport> {
         let mut reports = self.stuck_reports();
-        if self.base.cluster_version() >= V6 {
+        if ClusterFeature::StuckReports.is_on(&self.base) {
             for (_, bytes) in self.ask_peers(RequestKind::Views, STUCK_REQUEST) {
                 reports.append(&mut serde_json::from_slice(&bytes).unwrap_or_default());
             }

@@ -1,6 +1,6 @@
 //! Counts the messages that wait for a delayed retry.
 
-use leveret_cluster::version::V5;
+use leveret_bytes::internal::ClusterFeature;
 use leveret_queue::{QueueId, QueueRef};
 use leveret_stats::RetryReport;
 use rustc_hash::FxHashMap;
@@ -36,7 +36,8 @@ impl QueueReports {
     /// not call it.
     pub fn retry_reports_everywhere(&self) -> FxHashMap<QueueId, RetryReport> {
         let mut reports = self.retry_reports();
-        let is_used = self.base.bodies.retries().was_used() && self.base.cluster_version() >= V5;
+        let is_used = self.base.bodies.retries().was_used()
+            && ClusterFeature::DelayedRetries.is_on(&self.base);
         if is_used {
             for (_, bytes) in self.ask_peers(RequestKind::Views, RETRY_REPORTS_REQUEST) {
                 for words in bytes.as_chunks::<8>().0.as_chunks::<4>().0 {

@@ -11,7 +11,7 @@ mod scan;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_cluster::version::V6;
+use leveret_bytes::internal::ClusterFeature;
 use leveret_host::Age;
 use leveret_protocol::ReplyCode;
 use leveret_queue::Seq;
@@ -150,9 +150,10 @@ impl Finder {
     /// Refuses in a cluster that may have nodes without the message tools.
     pub fn check_version(&self) -> Result<(), Refusal> {
         match self.queues.is_replicated() {
-            true => self
-                .base
-                .require_version(V6, "searching and moving messages"),
+            true => self.base.require_version(
+                ClusterFeature::MessageTools.since(),
+                "searching and moving messages",
+            ),
             false => Ok(()),
         }
     }

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use leveret_bytes::internal::DataFeature;
 use leveret_cluster::GroupId;
-use leveret_cluster::version::V6;
 use leveret_queue::{Effects, EntryBuilder, Location, Machine, Message, QueueId, Run, Seq, Store};
 use leveret_replication::damage::{Unreadable, Unseen};
 use leveret_replication::leader::ReplicatedGroup;
@@ -63,7 +63,7 @@ impl Scrubber {
 
     /// Lets the snapshots of a replicated group continue without the bodies of `lost`.
     pub(super) fn note_lost(&self, id: GroupId, segment: u32, lost: &[Unreadable]) {
-        if self.base.store.data_version() >= V6
+        if DataFeature::Placeholders.is_on(&self.base)
             && let Some(group) = self.replicas().find(|group| group.id() == id)
         {
             group.note_lost(segment, lost);

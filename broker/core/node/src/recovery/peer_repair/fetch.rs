@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use leveret_bytes::internal::DataFeature;
 use leveret_cluster::bootstrap::message::kind;
 use leveret_cluster::name::NodeAddress;
 use leveret_cluster::peers::{PeerState, Peers};
@@ -19,7 +20,6 @@ use leveret_cluster::repair::table::{Action, Finding, Message, decide};
 use leveret_cluster::repair::{
     Supplied, Unread, answer_as_outsider, answer_entries, proven_entries,
 };
-use leveret_cluster::version::V3;
 use leveret_cluster::{GroupId, is_placed};
 use leveret_queue::{QueueId, Seq};
 use leveret_replication::damage::visit_messages;
@@ -148,7 +148,7 @@ impl Repair {
         }
         others.retain(|peer| peer.node != self.groups.id());
         let members = others.len();
-        let may_ask = self.base.store().data_version() >= V3;
+        let may_ask = DataFeature::PeerRepair.is_on(&self.base);
         let Some(peers) = self.rpc.peers().filter(|_| may_ask) else {
             return (Vec::new(), members == 0);
         };

@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use leveret_bytes::internal::DataFeature;
 use leveret_cluster::METADATA_GROUP;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::repair::{AppliedMembers, Standing};
-use leveret_cluster::version::V6;
 use leveret_host::Age;
 
 use super::{Repair, State};
@@ -24,7 +24,7 @@ impl Repair {
         state.standing.set_logged_membership(logged);
         if state.is_forced {
             state.standing.replace_applied(AppliedMembers::default());
-        } else if self.base.store().data_version() >= V6 {
+        } else if DataFeature::AppliedMembers.is_on(&self.base) {
             state.standing.require_stored_membership(committed);
         }
     }
@@ -54,7 +54,7 @@ impl Repair {
         let Some(State { standing, .. }) = &self.state else {
             return AppliedMembers::default();
         };
-        if self.base.store().data_version() >= V6
+        if DataFeature::AppliedMembers.is_on(&self.base)
             && let Some(applied) = self.read_applied(&standing.applied()).await
         {
             standing.advance_applied(applied);

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use leveret_bytes::internal::DataFeature;
 use leveret_cluster::GroupId;
-use leveret_cluster::version::V3;
 use leveret_replication::damage::Unreadable;
 
 use crate::recovery::local_damage::{CopySource, Outcome};
@@ -39,7 +39,7 @@ impl CopySource for Repair {
         }
         // Before an upgrade is finalized no peer supplies copies, but one can serve the queue
         // itself.
-        if self.base.store().data_version() < V3
+        if !DataFeature::PeerRepair.is_on(&self.base)
             && outcome.lost.is_empty()
             && let Some(member) = self.groups.mirrored(group)
             && member.group.leader_term() > 0

@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use leveret_bytes::internal::DataFeature;
 use leveret_cluster::identity::Identity;
 use leveret_cluster::name::{NodeAddress, NodeName};
 use leveret_cluster::peers::{Handlers, Me, Peers};
 use leveret_cluster::repair::{Salvage, is_damage};
-use leveret_cluster::version::{self, V3};
+use leveret_cluster::version;
 use leveret_cluster::{LogStoreConfig, METADATA_GROUP, address_book};
 use leveret_config::Config;
 use leveret_host::Age;
@@ -54,7 +55,8 @@ fn find_peers(config: &Config, listed: &[NodeAddress]) -> Option<(Identity, Vec<
     });
     let others: Vec<NodeAddress> = others.collect();
     let is_own = NodeName::parse(&name).is_ok_and(|name| name == identity.name);
-    let may_ask = version::read(&RealDisk, data_dir).is_ok_and(|version| version >= V3);
+    let may_ask = version::read(&RealDisk, data_dir)
+        .is_ok_and(|version| DataFeature::PeerRepair.is_in(version));
     (is_own && may_ask).then_some((identity, others))
 }
 

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
+use leveret_bytes::internal::DataFeature;
 use leveret_cluster::peers::{Link, Peers};
 use leveret_cluster::raft::rpc::kind;
 use leveret_cluster::repair::message::Report;
 use leveret_cluster::ticks::beat_within;
-use leveret_cluster::version::V3;
 use leveret_cluster::wire::hello::Purpose;
 use leveret_cluster::wire::sender::Lane;
 use leveret_host::Age;
@@ -102,7 +102,7 @@ impl Repair {
                 false => SHORT_INTERVAL,
             };
             // From this data version on, every peer knows the request.
-            if self.base.store().data_version() >= V3 {
+            if DataFeature::PeerRepair.is_on(&self.base) {
                 asking.retain(|peer, _| others.contains(peer));
                 for &peer in &others {
                     interval = interval.min(interval_for(peer));

@@ -18,11 +18,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use leveret_bytes::internal::ClusterFeature;
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{MemberId, node_of};
 use leveret_cluster::ticks::{next_tick, on_beat};
-use leveret_cluster::version::V3;
 use leveret_cluster::{GroupId, METADATA_GROUP, MIRRORED_DURABLE, is_durable};
 use leveret_host::Age;
 use leveret_stats::NodeCondition;
@@ -126,7 +126,7 @@ impl DegradedNodes {
                 }
             }
             if !(is_sample_due || self.base.alarms().is_raised())
-                || self.base.cluster_version() < V3
+                || !ClusterFeature::PausedReplicas.is_on(&self.base)
             {
                 continue;
             }

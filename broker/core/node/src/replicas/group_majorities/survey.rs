@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use leveret_bytes::internal::DataFeature;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{MemberId, generation_of, node_of};
-use leveret_cluster::version::V3;
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_host::Age;
 use leveret_topology::{NodeInfo, NodeState, ReplicaState, Topology};
@@ -131,7 +131,7 @@ impl Majorities {
     pub(crate) fn is_recovering(&self) -> bool {
         let raft = self.groups.metadata_raft();
         raft.is_some_and(|raft| raft.would_restart_recovering())
-            && self.base.store().data_version() >= V3
+            && DataFeature::PeerRepair.is_on(&self.base)
     }
 
     fn can_vote(&self) -> bool {

@@ -14,7 +14,6 @@ const _: () = assert!(
         && PLACED_DURABLE.end == MIRRORED_TRANSIENT
         && PLACED_TRANSIENT.start == MIRRORED_TRANSIENT + BASE_GROUPS_MAX
         && PLACED_TRANSIENT.end == GROUPS_END
-        && leveret_topology::PLACEMENT_VERSION == leveret_cluster::version::V4
 );
 
 /// The handles of one range of ids. A handle is created at its first use and never dropped.

@@ -5,7 +5,7 @@
 //! Each node decides from its own view, so during a failover a job may briefly run on two nodes or
 //! on none.
 
-use leveret_cluster::version::V5;
+use leveret_bytes::internal::ClusterFeature;
 use sha2::{Digest, Sha256};
 
 use crate::replicas::leadership::Leadership;
@@ -38,7 +38,7 @@ impl Assignment {
         let own = leadership.map_or(0, |it| it.groups.id());
         let available = match leadership {
             None => vec![own],
-            Some(it) if base.cluster_version() >= V5 => it.available_nodes(),
+            Some(it) if ClusterFeature::SpreadLinks.is_on(base) => it.available_nodes(),
             Some(it) => Vec::from_iter(it.groups.proposals().leader().map(|leader| leader.node)),
         };
         Assignment { own, available }

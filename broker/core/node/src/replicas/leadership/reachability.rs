@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use leveret_bytes::internal::DataFeature;
 use leveret_cluster::peers::{PeerState, Peers};
-use leveret_cluster::version::V6;
 use leveret_host::Age;
 use leveret_replication::leader::ReplicatedGroup;
 
@@ -103,7 +103,7 @@ impl Leadership {
             false => node | RELAYED,
         };
         let mut report: Vec<u64> = up.iter().map(id).collect();
-        if self.base.store().data_version() >= V6 {
+        if DataFeature::ReconnectingPeers.is_on(&self.base) {
             let mut peers = self.rpc.others();
             peers
                 .retain(|node| !up.contains(node) && self.rpc.proven_state(*node) == PeerState::Up);

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use leveret_bytes::internal::DataFeature;
 use leveret_cluster::METADATA_GROUP;
 use leveret_cluster::peers::PeerState;
 use leveret_cluster::timeouts::LEADER_LEASE;
-use leveret_cluster::version::V6;
 use leveret_replication::internal::{LeasePeriod, SessionLease};
 use leveret_replication::proposals::Proposals;
 use parking_lot::Mutex;
@@ -137,7 +137,7 @@ impl Leases {
     /// lease. If it has restarted, it has no other way to know them.
     fn record_poll(&self, from: u64) {
         let has_returned = self.polls.lock().record(from, self.base.now_ms());
-        if self.base.store().data_version() < V6 {
+        if !DataFeature::ReportedPolls.is_on(&self.base) {
             return;
         }
         let report = |to: u64, node: u64| {

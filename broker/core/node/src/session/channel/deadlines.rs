@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use leveret_cluster::version::V7;
+use leveret_bytes::internal::ClusterFeature;
 use leveret_protocol::{FieldTable, FieldValue};
 use leveret_queue::{FAILED, QueueId, Settle};
 use leveret_replication::blocking::run_blocking;
@@ -82,7 +82,7 @@ impl Deadlines {
 
     /// Whether there are consumers' own timeouts that do not apply yet.
     fn awaits_finalize(&self, client: &ClientSession) -> bool {
-        !self.own_ms.is_empty() && client.base.cluster_version() < V7
+        !self.own_ms.is_empty() && !ClusterFeature::OwnConsumerTimeouts.is_on(&client.base)
     }
 
     /// Schedules a check for this uptime, or an earlier one that notices the finalize.

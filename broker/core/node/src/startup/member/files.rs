@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use leveret_bytes::internal::DataFeature;
 use leveret_cluster::bootstrap::InitialMembers;
 use leveret_cluster::identity::{Identity, Phase};
 use leveret_cluster::name::{NodeAddress, NodeName};
@@ -11,7 +12,6 @@ use leveret_cluster::peers::{Peer, Peers};
 use leveret_cluster::power::Power;
 use leveret_cluster::raft::types::epoch_of;
 use leveret_cluster::repair::Standing;
-use leveret_cluster::version::V3;
 use leveret_cluster::{GROUPS_END, METADATA_GROUP, MIRRORED_TRANSIENT, Recovered, address_book};
 use leveret_storage::disk::{Disk, RealDisk};
 
@@ -113,7 +113,7 @@ impl ClusterFiles {
             let peers = peers.clone();
             standing.await_finalized(move |peer| {
                 let release = peers.release(peer);
-                release.is_some_and(|release| release.versions.min >= V3)
+                release.is_some_and(|release| DataFeature::PeerRepair.is_in(release.versions.min))
             });
         }
         standing

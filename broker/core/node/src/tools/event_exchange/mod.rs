@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use leveret_cluster::version::V6;
+use leveret_bytes::internal::ClusterFeature;
 use leveret_storage::Location;
 use leveret_topology::{
     Command, DeclareExchange, DeleteExchange, EVENT_EXCHANGE, INTERNAL_USER, PutVhost, Refusal,
@@ -50,7 +50,8 @@ impl EventExchange {
     /// # Errors
     /// The cluster version is below 6, or the metadata cannot be changed.
     pub fn enable(&self) -> Result<Option<Location>, Refusal> {
-        self.base.require_version(V6, "the event exchange")?;
+        self.base
+            .require_version(ClusterFeature::EventExchange.since(), "the event exchange")?;
         let vhost = &self.base.events.vhost;
         if self.base.topology().vhost(vhost).is_none() {
             self.metadata

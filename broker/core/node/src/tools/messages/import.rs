@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leveret_cluster::version::V6;
+use leveret_bytes::internal::ClusterFeature;
 use leveret_protocol::PropertiesRef;
 use leveret_topology::{QueueInfo, Refusal};
 use serde::Deserialize;
@@ -108,7 +108,8 @@ impl Messages {
             ));
         }
         if plain.is_some() {
-            self.base.require_version(V6, "the field 'original'")?;
+            self.base
+                .require_version(ClusterFeature::Originals.since(), "the field 'original'")?;
         }
         let properties = plain.as_deref().unwrap_or(&content.properties);
         if frame_max > 0 && properties.len() + HEADER_FRAME_BYTES > frame_max as usize {

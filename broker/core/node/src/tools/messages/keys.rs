@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use leveret_cluster::version::V7;
+use leveret_bytes::internal::ClusterFeature;
 use leveret_topology::QueueInfo;
 use serde_json::{Value, json};
 
@@ -65,7 +65,8 @@ impl Messages {
     }
 
     pub(super) fn list_keys(&self, queue: &QueueInfo, query: &Query) -> Result {
-        self.base.require_version(V7, "listing message keys")?;
+        self.base
+            .require_version(ClusterFeature::MessageKeys.since(), "listing message keys")?;
         let limit = query.limit_or(20).min(ITEMS_MAX) as usize;
         let rules = self.base.topology().dispatch(queue);
         let listing = match rules.message_key {

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_audit::{Action, Origin, Pending, Verdict, Via};
-use leveret_cluster::version::V6;
+use leveret_bytes::internal::ClusterFeature;
 use leveret_protocol::ReplyCode;
 use leveret_topology::{Command, QueueId, QueueInfo, Refusal};
 use serde::de::DeserializeOwned;
@@ -240,7 +240,8 @@ impl Messages {
     }
 
     fn set_paused(&self, caller: &Caller, queue: &QueueInfo, is_paused: bool) -> Result {
-        self.base.require_version(V6, "pausing a queue")?;
+        self.base
+            .require_version(ClusterFeature::PausedQueues.since(), "pausing a queue")?;
         caller.check_not_exclusive(queue)?;
         if queue.delayed_exchange().is_some() {
             return Err(Refusal::precondition(

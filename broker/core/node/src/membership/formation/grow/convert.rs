@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use leveret_bytes::internal::ClusterFeature;
 use leveret_cluster::name::NodeName;
-use leveret_cluster::version::{V1, V7};
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_queue::{Location, Machine, Replica, SessionId, StoreError};
 use leveret_replication::proposals::Applied;
@@ -68,12 +68,12 @@ impl Formation {
             machines.iter().map(|m| m.unjournaled_bytes()).sum(),
         )?;
         let index = metadata.next_index.max(FIRST_INDEX_MIN);
-        match self.base.cluster_version() >= V7 {
+        match ClusterFeature::EndingQueues.is_on(&self.base) {
             true => end_exclusive_queues(&mut topology, index)?,
             false => delete_exclusive_queues(&mut topology, index)?,
         }
         // The features that the node uses must work from the cluster's first moment.
-        if self.base.cluster_version() > V1 {
+        if ClusterFeature::StoredClusterVersion.is_on(&self.base) {
             let keep_version = Command::set_cluster_version(self.base.cluster_version());
             topology.apply(index, &keep_version)?;
         }

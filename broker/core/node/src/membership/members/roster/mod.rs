@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use leveret_bytes::internal::DataFeature;
 use leveret_cluster::bootstrap::message::kind;
 use leveret_cluster::ids::{Boot, DiskId};
 use leveret_cluster::is_durable;
@@ -19,7 +20,6 @@ use leveret_cluster::peers::{PeerState, Peers};
 use leveret_cluster::raft::types::{Membership as Members, node_of};
 use leveret_cluster::repair::table::Action;
 use leveret_cluster::ticks::beat_within;
-use leveret_cluster::version::V6;
 
 use self::message::{Receiver, UNKNOWN_BOOT};
 use super::admit::peers_of;
@@ -155,7 +155,7 @@ impl Membership {
 
     /// Exchanges rosters with a node. Returns `None` unless that node has data of this cluster.
     pub(super) async fn exchange_rosters(&self, address: &NodeAddress) -> Option<()> {
-        if self.base.store().data_version() < V6 {
+        if !DataFeature::Rosters.is_on(&self.base) {
             return None;
         }
         let (peers, own) = (self.rpc.peers()?, self.compose_roster(&address.name).await?);

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use leveret_bytes::internal::DataFeature;
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{MemberId, generation_of, node_of};
-use leveret_cluster::version::V3;
 use leveret_cluster::{GroupId, RecoveredGroup, is_durable, is_placed};
 use leveret_host::Age;
 use leveret_topology::{FormGroup, NodeState, Topology};
@@ -94,7 +94,7 @@ impl Replicas {
     fn recreate_if_lost(self: &Arc<Self>, due: FormGroup) {
         let (group, generation) = (due.group, due.generation);
         // Nodes with an older data version cannot be asked.
-        let logs = (self.base.store().data_version() >= V3).then(|| self.repair.log_ends(group));
+        let logs = (DataFeature::PeerRepair.is_on(&self.base)).then(|| self.repair.log_ends(group));
         if self.due_recreation(group).as_ref() != Some(&due) {
             return;
         }

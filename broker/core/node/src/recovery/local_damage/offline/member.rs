@@ -7,9 +7,10 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use leveret_bytes::internal::DataFeature;
 use leveret_cluster::identity::Identity;
 use leveret_cluster::repair::Salvage;
-use leveret_cluster::version::{self, V3};
+use leveret_cluster::version;
 use leveret_cluster::{LogStoreConfig, METADATA_GROUP, address_book, is_placed};
 use leveret_replication::index::verify_checkpoint;
 use leveret_replication::lost::Gaps;
@@ -141,7 +142,7 @@ pub(super) fn check(
 ) -> Result<Verdict, Error> {
     let identity = Identity::read(&**disk, &data_dir.join("cluster"))?;
     let identity = identity.ok_or("the file cluster/identity is missing")?;
-    if version::read(&**disk, data_dir)? < V3 {
+    if !DataFeature::PeerRepair.is_in(version::read(&**disk, data_dir)?) {
         writeln!(
             out,
             "This node is a member of a cluster whose upgrade is not finalized, so the other nodes \
