@@ -34,6 +34,8 @@ pub mod environment;
 mod eval;
 mod files;
 pub mod format;
+#[doc(hidden)]
+pub mod internal;
 mod liveness;
 mod log_stream;
 pub mod long_output;
@@ -57,13 +59,6 @@ mod usage;
 mod validate;
 pub mod verbs;
 mod wait;
-
-#[doc(hidden)]
-pub mod internal {
-    pub mod liveness {
-        pub use crate::liveness::{ALIVE, HUNG, SOCKET_NAME};
-    }
-}
 
 pub use offline::salt;
 pub use tools::Tool;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use leveret_stats::{INTERVAL_MS, Range, Ranges, Window};
-use leveret_topology::{Command, Topology, VHost};
+use leveret_topology::{Topology, VHost};
 use parking_lot::RwLockReadGuard;
 use serde_json::{Map, Value};
 use tokio::runtime::Handle;
@@ -16,6 +16,8 @@ use crate::broker::Broker;
 use crate::json;
 use crate::list::{Columns, View};
 use crate::login::Caller;
+use crate::operations::vhosts::VhostHandle;
+use crate::operations::{ApiBackend, Operations};
 use crate::reply::{Failure, Reply, Result};
 
 /// An authorized request. Handlers run on a blocking thread.
@@ -169,12 +171,15 @@ impl Call {
         Ok(Reply::Json(item))
     }
 
-    /// Changes the metadata.
-    ///
-    /// # Errors
-    /// The refusal.
-    pub fn propose(&self, command: Command) -> Result<()> {
-        Ok(self.broker().propose(command)?)
+    /// The operations that the API shares with the CLI.
+    pub(crate) fn operations(&self) -> Operations<ApiBackend<'_>> {
+        Operations(ApiBackend(self.broker()))
+    }
+
+    /// The virtual host in the path, for a change of one of its settings.
+    pub(crate) fn parent_vhost(&self) -> Result<VhostHandle<ApiBackend<'_>>> {
+        let found = self.operations().vhost(self.vhost());
+        found.map_err(|_| Failure::not_found("vhost_not_found"))
     }
 
     /// The virtual hosts to list: the one in the path, or else all that the user can access. An
@@ -191,6 +196,20 @@ impl Call {
                     self.caller.is_admin() || self.caller.enters(topology, vhost.name())
                 })
                 .collect()),
+        }
+    }
+
+    /// The names of the virtual hosts that the user can access.
+    ///
+    /// # Errors
+    /// An external backend has not decided yet. The handler runs again once it has.
+    pub fn entered(&self) -> Result<Vec<String>> {
+        let topology = self.topology();
+        let mut names = Vec::from_iter(topology.vhosts().map(|vhost| vhost.name().to_string()));
+        names.retain(|name| self.caller.enters(&topology, name));
+        match self.caller.has_unresolved() {
+            true => Err(Failure::not_authorised("Access refused.")),
+            false => Ok(names),
         }
     }
 

@@ -1,7 +1,6 @@
 //! Health check logic shared by the HTTP API and the CLI. Each words the results as RabbitMQ does.
 
 use leveret_stats::{ListenerReport, NodeCondition, NodeReport};
-use leveret_topology::QueueInfo;
 
 /// A listener certificate's port, file and expiry in Unix milliseconds (`None` if unreadable).
 pub type CertificateEnd = (u16, String, Option<u64>);
@@ -86,16 +85,6 @@ pub(crate) fn condition(all: Vec<NodeCondition>, node: &NodeReport) -> NodeCondi
 /// Whether a group would lose its majority without this cluster node.
 pub fn is_critical(node: &NodeReport) -> bool {
     node.critical.is_some() || !critical_groups(node).is_empty()
-}
-
-/// A queue as a failed check lists it.
-#[doc(hidden)]
-pub fn queue_at_risk(queue: &QueueInfo) -> serde_json::Value {
-    serde_json::json!({
-        "name": queue.name, "virtual_host": queue.vhost, "type": queue.kind.as_str(),
-        "readable_name": format!("queue '{}' in vhost '{}'", queue.name, queue.vhost),
-        "group": queue.group,
-    })
 }
 
 /// Groups that would have no majority without this node.

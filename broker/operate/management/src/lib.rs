@@ -2,7 +2,8 @@
 //! Kolla, Juju, Prometheus and Grafana's dashboards work unchanged.
 //!
 //! The API reaches the broker through the [`Broker`] trait. The server calls [`Http::serve`] once
-//! per connection. Metadata commands change users, virtual hosts, policies and parameters. Queues,
+//! per connection. The module `operations`, which the CLI shares, changes users, virtual hosts,
+//! policies and parameters. Queues,
 //! exchanges, bindings and messages go through an in-process connection ([`amqp`]) as the
 //! requesting user, so permissions, equivalence checks and error texts are the same as for any
 //! client.
@@ -26,11 +27,14 @@ pub mod checks;
 mod compat;
 mod external;
 mod handlers;
+#[doc(hidden)]
+pub mod internal;
 mod json;
 mod list;
 mod login;
 pub mod metrics;
 mod openapi;
+mod operations;
 mod page;
 mod pattern;
 mod phash2;

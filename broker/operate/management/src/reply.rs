@@ -6,6 +6,7 @@ use leveret_protocol::ReplyCode;
 use leveret_topology::Refusal;
 use serde_json::{Value, json};
 
+use crate::operations::OperationError;
 use crate::stream::Pieces;
 
 /// A handler's reply.
@@ -88,6 +89,24 @@ impl From<Refusal> for Failure {
             }
             ReplyCode::InternalError => Failure::new(503, "service_unavailable", refusal.text),
             _ => Failure::bad_request(refusal.text),
+        }
+    }
+}
+
+impl From<OperationError> for Failure {
+    fn from(error: OperationError) -> Self {
+        use OperationError::*;
+        match error {
+            NoUser(_) | NoVhost(_) | NoParameter => Failure::missing(),
+            WeakPassword(_) => Failure::bad_request("credential_validation_failed"),
+            Protected(refusal) => Failure::new(412, "precondition_failed", refusal.text),
+            Refused(refusal) => refusal.into(),
+            NotYetDurable => Failure::new(503, "service_unavailable", error.to_string()),
+            UserExists(_)
+            | EmptyUserName
+            | NameTooLong
+            | UnsupportedMembership(_)
+            | UnknownStrategy(_) => Failure::bad_request(error.to_string()),
         }
     }
 }

@@ -316,8 +316,8 @@ routes! {
         delete(Admin, vhosts::unprotect, "Lets it be deleted again"),
     ],
     "/vhosts/{vhost}/start/{node}" => [post(Admin, vhosts::start, "Starts a virtual host, which runs already")],
-    "/vhosts/{vhost}/permissions" => [get(Admin, access::list_of_vhost, "Permissions in a virtual host")],
-    "/vhosts/{vhost}/topic-permissions" => [get(Admin, access::list_topic_of_vhost, "Topic permissions in a virtual host")],
+    "/vhosts/{vhost}/permissions" => [get(Admin, access::list, "Permissions in a virtual host")],
+    "/vhosts/{vhost}/topic-permissions" => [get(Admin, access::list_topic, "Topic permissions in a virtual host")],
     "/vhosts/{vhost}/connections" => [get(Vhost, connections::list, "Connections to a virtual host")],
     "/vhosts/{vhost}/channels" => [get(Vhost, connections::channels, "Channels in a virtual host")],
 
@@ -330,8 +330,8 @@ routes! {
         delete(Admin, users::delete, "Deletes a user"),
     ],
     "/users/{user}/queues" => [get(Vhost, queues::list, "Queues that a user declared")],
-    "/users/{user}/permissions" => [get(Admin, access::list_of_user, "Permissions of a user")],
-    "/users/{user}/topic-permissions" => [get(Admin, access::list_topic_of_user, "Topic permissions of a user")],
+    "/users/{user}/permissions" => [get(Admin, access::list, "Permissions of a user")],
+    "/users/{user}/topic-permissions" => [get(Admin, access::list_topic, "Topic permissions of a user")],
     "/permissions" => [get(Admin, access::list, "Permissions")],
     "/permissions/{vhost}/{user}" => [
         get(Admin, access::get, "What a user may do in a virtual host"),

@@ -1,6 +1,6 @@
 //! `check_message_accounts`.
 
-use leveret_ctl::protocol::Output;
+use leveret_ctl::protocol::{Output, Request};
 use leveret_node::Node;
 use leveret_stats::AccountReport;
 use leveret_topology::QueueId;
@@ -11,7 +11,7 @@ use super::{Result, checks};
 /// The most accounts that a failure lists.
 const LISTED_MAX: usize = 100;
 
-pub fn check(node: &Node) -> Result {
+pub fn check(node: &Node, request: &Request) -> Result {
     let (name, total) = (node.name(), node.admin().accounts().node_total());
     let unbalanced = node.admin().accounts().unbalanced();
     if unbalanced.is_empty() {
@@ -22,10 +22,14 @@ pub fn check(node: &Node) -> Result {
         let value = json!({"result": "ok", "message_account": total});
         return Ok(Output::Report { text, value }.into());
     }
+    let visibility = checks::Visibility::of(request);
     let topology = node.topology();
     let lines = Vec::from_iter(unbalanced.iter().take(LISTED_MAX).map(|(id, account)| {
         let terms = terms(account);
         match id.and_then(|id| topology.queue_by_id(QueueId(id))) {
+            Some(queue) if !visibility.shows(&queue.vhost) => {
+                format!("a queue of another virtual host: {terms}")
+            }
             Some(queue) => {
                 let (name, vhost) = (queue.name.escape_debug(), queue.vhost.escape_debug());
                 format!("queue '{name}' in vhost '{vhost}': {terms}")

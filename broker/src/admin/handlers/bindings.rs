@@ -1,5 +1,7 @@
 //! Binds each command of the [table](leveret_ctl::commands) to its handler.
 
+use leveret_management::internal::PermissionKind::{Resource, Topic};
+
 use super::*;
 
 /// Runs a command on this node only.
@@ -33,12 +35,16 @@ pub(super) fn handler(name: &str) -> Option<Handler> {
         "list_vhost_limits" => vhosts::list_limits,
         "set_permissions" => permissions::set,
         "clear_permissions" => permissions::clear,
-        "list_permissions" => permissions::list,
-        "list_user_permissions" => permissions::list_of_user,
+        "list_permissions" => |node, request| permissions::list(node, request, Resource),
+        "list_user_permissions" => {
+            |node, request| permissions::list_of_user(node, request, Resource)
+        }
         "set_topic_permissions" => permissions::set_topic,
         "clear_topic_permissions" => permissions::clear_topic,
-        "list_topic_permissions" => permissions::list_topic,
-        "list_user_topic_permissions" => permissions::list_topic_of_user,
+        "list_topic_permissions" => |node, request| permissions::list(node, request, Topic),
+        "list_user_topic_permissions" => {
+            |node, request| permissions::list_of_user(node, request, Topic)
+        }
         "set_policy" => |node, request| policies::set(node, request, false),
         "set_operator_policy" => |node, request| policies::set(node, request, true),
         "clear_policy" => |node, request| policies::clear(node, request, false),
@@ -101,7 +107,7 @@ pub(super) fn handler(name: &str) -> Option<Handler> {
             checks::await_quorum_plus_one
         }
         "check_if_node_is_quorum_critical" | "check_if_node_is_mirror_sync_critical" => {
-            |node, _| checks::critical(node)
+            checks::critical
         }
         "check_local_alarms" => |node, _| checks::local_alarms(node),
         "check_alarms" => |node, _| checks::all_alarms(node),
@@ -112,9 +118,9 @@ pub(super) fn handler(name: &str) -> Option<Handler> {
         "check_protocol_listener" => checks::protocol,
         "doctor" => doctor::run,
         "scrub" => damage::scrub,
-        "check_damage" => |node, _| damage::check(node),
+        "check_damage" => damage::check,
         "acknowledge_damage" => |node, _| damage::acknowledge(node),
-        "check_message_accounts" => |node, _| accounts::check(node),
+        "check_message_accounts" => accounts::check,
         "check_mirrors" => check_mirrors::check,
         "check_virtual_hosts" => |node, _| checks::virtual_hosts(node),
         "check_certificate_expiration" => checks::certificates,
@@ -130,9 +136,7 @@ pub(super) fn handler(name: &str) -> Option<Handler> {
         "list_operator_policies_with_classic_queue_mirroring" => {
             |node, _| policies::list_mirroring(node, true)
         }
-        "check_if_cluster_has_classic_queue_mirroring_policy" => {
-            |node, _| policies::check_mirroring(node)
-        }
+        "check_if_cluster_has_classic_queue_mirroring_policy" => policies::check_mirroring,
         "server_version" => |node, _| diagnostics::version(node),
         "memory_breakdown" => diagnostics::memory,
         "environment" => |node, _| diagnostics::environment(node),

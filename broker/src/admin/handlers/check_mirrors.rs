@@ -32,10 +32,10 @@ pub fn check(node: &Node, request: &Request) -> Result {
         let text = format!("{message}\n");
         return Ok(Output::Report { text, value }.into());
     };
-    answer(node, &report)
+    answer(node, request, &report)
 }
 
-fn answer(node: &Node, report: &MirrorReport) -> Result {
+fn answer(node: &Node, request: &Request, report: &MirrorReport) -> Result {
     let (peers, groups) = (node.admin().peers(), &report.groups);
     let of = |verdict: Verdict| groups.iter().filter(move |g| g.verdict() == verdict);
     let value = |result: &str| {
@@ -49,7 +49,7 @@ fn answer(node: &Node, report: &MirrorReport) -> Result {
     let failed = |code, result, text: String, groups: &BTreeSet<GroupId>| {
         // Every queue depends on the metadata.
         let groups = Some(groups).filter(|groups| !groups.contains(&METADATA_GROUP));
-        let (names, queues) = queues_of(node, groups);
+        let (names, queues) = queues_of(node, request, groups);
         let mut value = value(result);
         value["queues"] = json!(queues);
         value["incomplete_groups"] = json!(report.incomplete);

@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
 use std::time::Duration;
 
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
+use leveret_management::internal::{VISIBLE_VHOSTS, queue_at_risk};
 use leveret_management::{ListenerReport, checks, plain_time};
 use leveret_node::admin::StopRisk;
 use leveret_node::admin::internal::{await_stop_risk, name_queues};
@@ -41,7 +42,7 @@ pub(super) fn failed(text: impl AsRef<str>, value: Value) -> Failure {
 
 /// `check_if_node_is_quorum_critical` and `check_if_node_is_mirror_sync_critical`. They are the
 /// same check, because all queues are replicated in the same way.
-pub fn critical(node: &Node) -> Result {
+pub fn critical(node: &Node, request: &Request) -> Result {
     let name = node.name();
     match node.admin().overview().stop_risk() {
         StopRisk::OnlyNode => not_applicable(format!(
@@ -52,7 +53,7 @@ pub fn critical(node: &Node) -> Result {
         )),
         StopRisk::LosesQuorum { reason, groups } => {
             let message = format!("Node {name} reported local queues with minimum online quorum");
-            let (names, queues) = queues_of(node, groups.as_ref());
+            let (names, queues) = queues_of(node, request, groups.as_ref());
             let value =
                 json!({"result": "error", "queues": queues, "message": message, "reason": reason});
             let which = if groups.is_some() { "some" } else { "all" };
@@ -66,17 +67,47 @@ pub fn critical(node: &Node) -> Result {
     }
 }
 
+/// The virtual hosts whose objects a failed check may name. Its verdict covers all virtual hosts.
+pub(super) enum Visibility {
+    All,
+    Only(BTreeSet<String>),
+}
+
+impl Visibility {
+    /// The HTTP API sets the option for a user who is not an administrator.
+    pub(super) fn of(request: &Request) -> Visibility {
+        match request.option(VISIBLE_VHOSTS) {
+            Some(list) => Visibility::Only(serde_json::from_str(list).unwrap_or_default()),
+            None => Visibility::All,
+        }
+    }
+
+    pub(super) fn shows(&self, vhost: &str) -> bool {
+        match self {
+            Visibility::All => true,
+            Visibility::Only(vhosts) => vhosts.contains(vhost),
+        }
+    }
+}
+
 /// Maximum queues in the JSON of a failed check.
 const LISTED_QUEUES_MAX: usize = 100;
 
-/// The queues of `groups`, or of all groups, as lines to append to a text and as JSON.
-pub(super) fn queues_of(node: &Node, groups: Option<&BTreeSet<GroupId>>) -> (String, Vec<Value>) {
-    let is_selected = |queue: &QueueInfo| groups.is_none_or(|ids| ids.contains(&queue.group));
+/// The visible queues of `groups`, or of all groups, as lines to append to a text and as JSON.
+pub(super) fn queues_of(
+    node: &Node,
+    request: &Request,
+    groups: Option<&BTreeSet<GroupId>>,
+) -> (String, Vec<Value>) {
+    let visibility = Visibility::of(request);
+    let is_selected = |queue: &QueueInfo| {
+        visibility.shows(&queue.vhost) && groups.is_none_or(|ids| ids.contains(&queue.group))
+    };
     let topology = node.topology();
     let queues = topology.queues().filter(|queue| is_selected(queue));
     let objects = queues
         .take(LISTED_QUEUES_MAX)
-        .map(|queue| checks::queue_at_risk(queue));
+        .map(|queue| queue_at_risk(queue));
     (name_queues(&topology, is_selected), objects.collect())
 }
 
@@ -90,7 +121,7 @@ pub fn await_quorum_plus_one(node: &Node, request: &Request) -> Result {
         StopRisk::OnlyNode => not_applicable(format!("{ONLY_NODE}, the command does not apply\n")),
         StopRisk::Safe => Ok(Output::Done.into()),
         StopRisk::LosesQuorum { reason, groups } => {
-            let (names, _) = queues_of(node, groups.as_ref());
+            let (names, _) = queues_of(node, request, groups.as_ref());
             Err(Failure::new(exit::TEMPORARY, reason + &names))
         }
     }

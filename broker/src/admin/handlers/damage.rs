@@ -5,6 +5,7 @@ use leveret_node::Node;
 use leveret_stats::DamageReport;
 use serde_json::json;
 
+use super::checks::Visibility;
 use super::{Result, checks};
 
 pub fn scrub(node: &Node, request: &Request) -> Result {
@@ -14,8 +15,24 @@ pub fn scrub(node: &Node, request: &Request) -> Result {
     Ok(Output::Report { text, value }.into())
 }
 
-pub fn check(node: &Node) -> Result {
-    let reports = node.scrubber().damage_reports();
+fn hide_foreign_queues(reports: &mut [DamageReport], visibility: &Visibility) {
+    if matches!(visibility, Visibility::All) {
+        return;
+    }
+    for report in reports {
+        // These lines are free text, which can name any queue.
+        report.recent.clear();
+        for loss in &mut report.losses {
+            if !loss.queue.is_empty() && !visibility.shows(&loss.vhost) {
+                "(hidden)".clone_into(&mut loss.queue);
+            }
+        }
+    }
+}
+
+pub fn check(node: &Node, request: &Request) -> Result {
+    let mut reports = node.scrubber().damage_reports();
+    hide_foreign_queues(&mut reports, &Visibility::of(request));
     let problems = Vec::from_iter(reports.iter().flat_map(DamageReport::problems));
     if problems.is_empty() {
         let nodes = node.admin().overview().nodes().into_iter();

@@ -26,6 +26,7 @@ mod message_keys;
 mod messages;
 pub(crate) mod node;
 pub(crate) mod node_details;
+mod operations;
 mod parameters;
 mod peek;
 mod permissions;
@@ -46,12 +47,13 @@ use std::time::Duration;
 
 use leveret_ctl::offline::arg;
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
+use leveret_management::internal::OperationError;
 use leveret_node::Node;
 use leveret_node::admin::AdminError;
 use leveret_node::panic_scope::read_only;
 use leveret_protocol::ReplyCode;
 use leveret_storage::Location;
-use leveret_topology::{Command, Refusal, Topology};
+use leveret_topology::{Refusal, Topology};
 use serde_json::{Map, Value};
 
 /// The result of a successful command.
@@ -139,23 +141,6 @@ pub(super) fn handle_local(node: &Node, request: &Request) -> Result {
     bindings::handler(name).ok_or_else(unknown)?(node, request)
 }
 
-/// Applies a metadata command. The result has no output, only the position to make durable.
-fn propose(node: &Node, command: Command) -> Result {
-    propose_or(node, command, refused)
-}
-
-/// Like [`propose`], with a custom conversion of refusals.
-fn propose_or(node: &Node, command: Command, refused: impl FnOnce(Refusal) -> Failure) -> Result {
-    let (_, durable) = node
-        .metadata()
-        .propose_and_wait(&command)
-        .map_err(refused)?;
-    Ok(Handled {
-        durable,
-        ..Output::Done.into()
-    })
-}
-
 /// Converts the result of a procedure that has no output.
 fn done(result: std::result::Result<(), AdminError>) -> Result {
     result.map(|()| Output::Done.into()).map_err(failure)
@@ -185,10 +170,7 @@ fn refused(refusal: Refusal) -> Failure {
 
 /// Looks up a virtual host. The error has the wording of most list and policy commands.
 fn expect_vhost<'a>(topology: &'a Topology, name: &str) -> Result<&'a leveret_topology::VHost> {
-    let missing = || {
-        let text = format!("Virtual host '{name}' does not exist");
-        Failure::plain(exit::DATA_ERROR, text)
-    };
+    let missing = || operations::worded(OperationError::NoVhost(name.into()));
     topology.vhost(name).ok_or_else(missing)
 }
 

@@ -1,14 +1,13 @@
 //! Runtime parameters, per virtual host and global.
 
 use leveret_ctl::protocol::{Failure, Request, exit};
+use leveret_management::internal::parameters_of;
 use leveret_node::Node;
-use leveret_topology::{
-    ClearGlobalParameter, ClearParameter, Command, Name, SetGlobalParameter, SetParameter,
-    hide_passwords,
-};
+use leveret_topology::{Command, Name, SetParameter, hide_passwords};
 use serde_json::{Value, json};
 
-use super::{Result, arg, expect_vhost, json, propose, propose_or, refused, rows};
+use super::operations::{changed, operations, vhost_to_clear};
+use super::{Result, arg, expect_vhost, json, refused, rows};
 
 fn reject_policy_component(component: &str, what: &str) -> Result<()> {
     let kind = match component {
@@ -18,10 +17,6 @@ fn reject_policy_component(component: &str, what: &str) -> Result<()> {
     };
     let text = format!("{kind} may not be {what} using this method");
     Err(Failure::new(exit::UNAVAILABLE, text))
-}
-
-fn no_parameter() -> Failure {
-    Failure::new(exit::UNAVAILABLE, "Parameter does not exist")
 }
 
 pub fn set(node: &Node, request: &Request) -> Result {
@@ -35,27 +30,21 @@ pub fn set(node: &Node, request: &Request) -> Result {
         name: Name::from(arg(request, 1)?),
         value: json(arg(request, 2)?)?,
     };
-    let command = Command::SetParameter(set);
+    let command = Command::SetParameter(set.clone());
     // A CLI caller has full access, so no user's permissions are checked.
     crate::shovels::check(node, &command, None).map_err(refused)?;
-    propose(node, command)
+    changed(operations(node).set_parameter(set))
 }
 
 pub fn clear(node: &Node, request: &Request) -> Result {
     let component = arg(request, 0)?;
     reject_policy_component(component, "cleared")?;
-    let clear = ClearParameter {
-        vhost: Name::from(request.vhost()),
-        component: Name::from(component),
-        name: Name::from(arg(request, 1)?),
-    };
-    // An unknown component gets the same error as an unknown parameter.
-    propose_or(node, Command::ClearParameter(clear), |_| no_parameter())
+    let vhost = vhost_to_clear(node, request.vhost())?;
+    changed(vhost.clear_parameter(component, arg(request, 1)?))
 }
 
 /// Formats a parameter value. `report` sets `without-passwords`, because reports get shared.
-fn shown(request: &Request, value: &Value) -> String {
-    let mut value = value.clone();
+fn shown(request: &Request, mut value: Value) -> String {
     if request.flag("without-passwords") {
         hide_passwords(&mut value);
     }
@@ -65,50 +54,27 @@ fn shown(request: &Request, value: &Value) -> String {
 pub fn list(node: &Node, request: &Request) -> Result {
     let topology = node.topology();
     let vhost = expect_vhost(&topology, request.vhost())?;
-    let parameters = vhost.parameters();
-    let mut all: Vec<_> = parameters
-        .map(|(component, name, value)| {
-            vec![json!(component), json!(name), json!(shown(request, value))]
-        })
-        .collect();
-    if !vhost.all_limits().is_empty() {
-        let limits = json!(vhost.all_limits()).to_string();
-        all.push(vec![json!("vhost-limits"), json!("limits"), json!(limits)]);
-    }
-    rows(&["component", "name", "value"], all)
+    let all = parameters_of(vhost).map(|(component, name, value)| {
+        vec![json!(component), json!(name), json!(shown(request, value))]
+    });
+    rows(&["component", "name", "value"], all.collect())
 }
 
 pub fn set_global(node: &Node, request: &Request) -> Result {
-    let set = SetGlobalParameter {
-        name: Name::from(arg(request, 0)?),
-        value: json(arg(request, 1)?)?,
-    };
-    propose(node, Command::SetGlobalParameter(set))
+    changed(operations(node).set_global_parameter(arg(request, 0)?, json(arg(request, 1)?)?))
 }
 
 pub fn clear_global(node: &Node, request: &Request) -> Result {
-    let name = Name::from(arg(request, 0)?);
-    propose(
-        node,
-        Command::ClearGlobalParameter(ClearGlobalParameter { name }),
-    )
+    changed(operations(node).clear_global_parameter(arg(request, 0)?))
 }
 
 pub fn list_global(node: &Node, request: &Request) -> Result {
-    let topology = node.topology();
-    let id = json!(node.admin().overview().cluster_id());
-    let mut all = std::collections::BTreeMap::from([("internal_cluster_id", &id)]);
-    all.extend(topology.global_parameters());
-    let all = all.into_iter();
+    let id = node.admin().overview().cluster_id();
+    let all = operations(node).global_parameters(Some(id)).into_iter();
     let all = all.map(|(name, value)| vec![json!(name), json!(shown(request, value))]);
     rows(&["name", "value"], all.collect())
 }
 
-/// The name of the cluster is a global parameter.
 pub fn set_cluster_name(node: &Node, request: &Request) -> Result {
-    let set = SetGlobalParameter {
-        name: Name::from("cluster_name"),
-        value: json!(arg(request, 0)?),
-    };
-    propose(node, Command::SetGlobalParameter(set))
+    changed(operations(node).set_cluster_name(arg(request, 0)?))
 }

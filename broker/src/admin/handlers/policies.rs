@@ -1,12 +1,14 @@
 //! Policies and operator policies.
 
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
+use leveret_management::internal::policies_of;
 use leveret_node::Node;
-use leveret_topology::{ApplyTo, Command, DeletePolicy, Name, Policy, SetPolicy, Topology, VHost};
+use leveret_topology::{ApplyTo, Name, Policy, SetPolicy, Topology, VHost};
 use serde_json::{Value, json};
 
-use super::checks::{failed, passed};
-use super::{Result, arg, expect_vhost, json_object, propose, rows};
+use super::checks::{Visibility, failed, passed};
+use super::operations::{changed, find_vhost, operations, vhost_to_clear};
+use super::{Result, arg, expect_vhost, json_object, rows};
 
 pub fn set(node: &Node, request: &Request, operator: bool) -> Result {
     let vhost = request.vhost();
@@ -30,21 +32,12 @@ pub fn set(node: &Node, request: &Request, operator: bool) -> Result {
         priority: priority.unwrap_or(0),
         apply_to,
     };
-    propose(node, Command::SetPolicy(set))
+    changed(operations(node).set_policy(set))
 }
 
 pub fn clear(node: &Node, request: &Request, operator: bool) -> Result {
-    let vhost = request.vhost();
-    if node.topology().vhost(vhost).is_none() {
-        let text = "Parameter does not exist";
-        return Err(Failure::new(exit::UNAVAILABLE, text));
-    }
-    let delete = DeletePolicy {
-        vhost: Name::from(vhost),
-        name: Name::from(arg(request, 0)?),
-        operator,
-    };
-    propose(node, Command::DeletePolicy(delete))
+    let vhost = vhost_to_clear(node, request.vhost())?;
+    changed(vhost.clear_policy(arg(request, 0)?, operator))
 }
 
 const COLUMNS: [&str; 6] = [
@@ -67,24 +60,17 @@ fn row(vhost: &VHost, policy: &Policy) -> Vec<Value> {
     ]
 }
 
-fn of_vhost(vhost: &VHost, operator: bool) -> Vec<&Policy> {
-    match operator {
-        true => vhost.operator_policies().collect(),
-        false => vhost.policies().collect(),
-    }
-}
-
 pub fn list(node: &Node, request: &Request, operator: bool) -> Result {
     let topology = node.topology();
     let vhost = expect_vhost(&topology, request.vhost())?;
-    let all = of_vhost(vhost, operator).into_iter();
+    let all = policies_of(vhost, operator).into_iter();
     rows(&COLUMNS, all.map(|policy| row(vhost, policy)).collect())
 }
 
 /// The policies of all virtual hosts that set `ha-mode`.
 fn mirroring(topology: &Topology, operator: bool) -> Vec<(&VHost, &Policy)> {
     let all = topology.vhosts().flat_map(|vhost| {
-        let policies = of_vhost(vhost, operator).into_iter();
+        let policies = policies_of(vhost, operator).into_iter();
         policies.map(move |policy| (vhost, policy))
     });
     let asks = |policy: &Policy| policy.definition.contains_key("ha-mode");
@@ -101,13 +87,18 @@ pub fn list_mirroring(node: &Node, operator: bool) -> Result {
 
 /// `check_if_cluster_has_classic_queue_mirroring_policy`. Such policies must be removed before a
 /// move to RabbitMQ 4. Leveret tolerates them.
-pub fn check_mirroring(node: &Node) -> Result {
+pub fn check_mirroring(node: &Node, request: &Request) -> Result {
     let topology = node.topology();
-    let (policies, operators) = (mirroring(&topology, false), mirroring(&topology, true));
+    let (mut policies, mut operators) = (mirroring(&topology, false), mirroring(&topology, true));
     if policies.is_empty() && operators.is_empty() {
         let text = "Cluster reported no policies that enable classic queue mirroring";
         return passed(text.to_owned());
     }
+    let (visibility, total) = (Visibility::of(request), policies.len() + operators.len());
+    policies.retain(|(vhost, _)| visibility.shows(vhost.name()));
+    operators.retain(|(vhost, _)| visibility.shows(vhost.name()));
+    let hidden = (policies.len() + operators.len() < total)
+        .then(|| "Policies of other virtual hosts enable classic queue mirroring".to_owned());
     let line = |kind: &str, policy: &Policy| {
         format!("{kind} {} enables classic queue mirroring", policy.name)
     };
@@ -127,7 +118,10 @@ pub fn check_mirroring(node: &Node) -> Result {
         "operator_policies": values(&operators),
         "message": "Cluster reported policies enabling classic queue mirroring",
     });
-    Err(failed(lines.collect::<Vec<_>>().join("\n"), value))
+    Err(failed(
+        Vec::from_iter(lines.chain(hidden)).join("\n"),
+        value,
+    ))
 }
 
 /// Policy keys of classic queue mirroring. They have no effect, because every queue is replicated.
@@ -154,29 +148,23 @@ pub fn remove_mirroring(node: &Node) -> Result {
                 if definition.len() == policy.definition.len() {
                     continue;
                 }
-                let (vhost, name) = (vhost.name().clone(), policy.name.clone());
-                changes.push(match definition.is_empty() {
-                    true => Command::DeletePolicy(DeletePolicy {
-                        vhost,
-                        name,
-                        operator,
-                    }),
-                    false => Command::SetPolicy(SetPolicy {
-                        vhost,
-                        name,
-                        operator,
-                        pattern: policy.pattern.source().to_owned(),
-                        definition,
-                        priority: policy.priority,
-                        apply_to: policy.apply_to,
-                    }),
+                changes.push(SetPolicy {
+                    vhost: vhost.name().clone(),
+                    name: policy.name.clone(),
+                    operator,
+                    pattern: policy.pattern.source().to_owned(),
+                    definition,
+                    priority: policy.priority,
+                    apply_to: policy.apply_to,
                 });
             }
         }
     }
-    let mut handled = Output::Done.into();
-    for change in changes {
-        handled = propose(node, change)?;
+    for set in changes {
+        match set.definition.is_empty() {
+            true => changed(find_vhost(node, &set.vhost)?.clear_policy(&set.name, set.operator))?,
+            false => changed(operations(node).set_policy(set))?,
+        };
     }
-    Ok(handled)
+    Ok(Output::Done.into())
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use leveret_ctl::format::{Format, Style, render};
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
+use leveret_management::internal::{check_membership, grows_only_even};
 use leveret_node::Node;
 use leveret_node::admin::ReplicaRole;
 use leveret_node::admin::internal::synchronise;
@@ -13,6 +14,7 @@ use leveret_node::placement::{GrowSelection, ReplicaError};
 use leveret_topology::{Pattern, QueueInfo, QueueType};
 use serde_json::{Value, json};
 
+use super::operations::worded;
 use super::{Result, arg, failure, reply_timeout, rows};
 
 fn refused(reason: impl AsRef<str>) -> Failure {
@@ -221,19 +223,14 @@ fn moved(reply: std::result::Result<String, ReplicaError>) -> Result {
 
 /// `grow NODE all|even`.
 pub fn grow(node: &Node, request: &Request) -> Result {
-    expect_promotable(request)?;
+    check_membership(request.option("membership")).map_err(worded)?;
     let invalid = |text: String| Failure::new(exit::DATA_ERROR, text);
     let pattern = |option: &str| {
         let pattern = request.option(option).map(Pattern::new).transpose();
         pattern.map_err(|error| invalid(format!("--{option}: {error}")))
     };
-    let strategy = arg(request, 1)?;
-    if !matches!(strategy, "all" | "even") {
-        let text = format!("strategy '{strategy}' is not recognised: it is 'all' or 'even'");
-        return Err(invalid(text));
-    }
     let which = GrowSelection {
-        only_even: strategy == "even",
+        only_even: grows_only_even(arg(request, 1)?).map_err(worded)?,
         vhosts: pattern("vhost-pattern")?,
         queues: pattern("queue-pattern")?,
     };
@@ -245,7 +242,7 @@ pub fn grow(node: &Node, request: &Request) -> Result {
 
 /// `add_member QUEUE NODE`.
 pub fn add_member(node: &Node, request: &Request) -> Result {
-    expect_promotable(request)?;
+    check_membership(request.option("membership")).map_err(worded)?;
     let queue = queue_of(node, request)?;
     moved(
         node.replica_commands()
@@ -268,15 +265,4 @@ pub fn delete_member(node: &Node, request: &Request) -> Result {
         node.replica_commands()
             .delete_replica(&queue, arg(request, 1)?, move_timeout(request)),
     )
-}
-
-/// A new replica catches up without a vote, and then gets one.
-fn expect_promotable(request: &Request) -> Result<()> {
-    match request.option("membership") {
-        None | Some("promotable" | "voter") => Ok(()),
-        Some(other) => Err(Failure::new(
-            exit::USAGE,
-            format!("Error:\nmembership '{other}' is not supported: every replica becomes a voter"),
-        )),
-    }
 }

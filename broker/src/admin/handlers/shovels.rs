@@ -1,11 +1,12 @@
 //! Shovel commands, in the wording of RabbitMQ's shovel plugin.
 
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
+use leveret_management::internal::OperationError;
 use leveret_node::Node;
-use leveret_topology::{ClearParameter, Command, Name};
 use serde_json::json;
 
-use super::{Result, arg, propose_or, rows};
+use super::operations::{changed, operations};
+use super::{Result, arg, rows};
 use crate::shovels::COMPONENT;
 use crate::status::queries;
 
@@ -58,15 +59,14 @@ fn not_found(node: &Node, vhost: &str) -> Failure {
 }
 
 pub fn delete(node: &Node, request: &Request) -> Result {
-    let vhost = request.vhost();
-    let clear = ClearParameter {
-        vhost: Name::from(vhost),
-        component: Name::from(COMPONENT),
-        name: Name::from(arg(request, 0)?),
-    };
-    propose_or(node, Command::ClearParameter(clear), |_| {
-        not_found(node, vhost)
-    })
+    let (vhost, name) = (request.vhost(), arg(request, 0)?);
+    let found = operations(node).vhost(vhost);
+    match found.and_then(|vhost| vhost.clear_parameter(COMPONENT, name)) {
+        Err(OperationError::NoVhost(_) | OperationError::NoParameter) => {
+            Err(not_found(node, vhost))
+        }
+        other => changed(other),
+    }
 }
 
 pub fn restart(node: &Node, request: &Request) -> Result {

@@ -5,30 +5,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
 use leveret_node::trace::TracePoll;
-use leveret_topology::{Command, NodeInfo, PutVhost, QueueId};
+use leveret_topology::{NodeInfo, QueueId};
 use leveret_trace::timeline::NodeEvents;
 use leveret_trace::watch::{SECONDS_MAX, WatchRequest};
 use serde_json::{Map, Value, json};
 
-use super::{Handled, Result, expect_vhost, propose};
+use super::operations::{find_vhost, worded};
+use super::{Result, expect_vhost};
 use crate::status::queries::{Ask, ask_all};
 
 /// Turns the firehose of a virtual host on or off.
 pub fn switch(node: &Node, request: &Request, on: bool) -> Result {
     let name = request.vhost();
-    let put = {
-        let topology = node.topology();
-        let vhost = expect_vhost(&topology, name)?;
-        PutVhost {
-            tracing: Some(on),
-            ..PutVhost::unchanged(vhost)
-        }
-    };
+    find_vhost(node, name)?.set_tracing(on).map_err(worded)?;
     let state = if on { "enabled" } else { "disabled" };
-    Ok(Handled {
-        output: Output::Value(format!("Trace {state} for vhost {name}")),
-        ..propose(node, Command::PutVhost(put))?
-    })
+    Ok(Output::Value(format!("Trace {state} for vhost {name}")).into())
 }
 
 /// The message filter and watch duration of a request.

@@ -2,96 +2,34 @@
 
 use leveret_ctl::format::table;
 use leveret_ctl::offline::try_salt;
-use leveret_ctl::protocol::{Failure, Output, Request, exit};
+use leveret_ctl::protocol::{Failure, Output, Request};
 use leveret_management::LoginReport;
+use leveret_management::internal::{OperationError, named_limits};
 use leveret_node::Node;
-use leveret_topology::{Command, DeleteUser, Name, PasswordHash, PutUser, SetUserLimits, User};
+use leveret_topology::PasswordHash;
 use serde_json::{Map, Value, json};
 
-use super::{Result, arg, json_object, propose, propose_or, refused, rows};
-
-/// Checks a new password against the configured rules, and hashes it.
-fn hash(node: &Node, password: &str) -> Result<PasswordHash> {
-    let checked = node.rules().check_password(password);
-    checked.map_err(|why| Failure::new(exit::SOFTWARE, why.to_string()))?;
-    Ok(PasswordHash::new(
-        password,
-        try_salt()?,
-        node.rules().password_hashing(),
-    ))
-}
-
-fn put(name: &str) -> PutUser {
-    PutUser {
-        name: Name::from(name),
-        password: None,
-        tags: None,
-        must_be_new: false,
-        must_exist: true,
-    }
-}
-
-fn no_user(name: &str) -> Failure {
-    Failure::new(exit::NO_USER, format!("User \"{name}\" does not exist"))
-}
-
-/// The raw Erlang term that rabbitmqctl prints where a command has no message for this error.
-pub(super) fn no_such_user(name: &str) -> Failure {
-    Failure::new(exit::UNAVAILABLE, format!("{{:no_such_user, \"{name}\"}}"))
-}
-
-fn user(node: &Node, name: &str, otherwise: fn(&str) -> Failure) -> Result<User> {
-    let user = node.topology().user(name).cloned();
-    user.ok_or_else(|| otherwise(name))
-}
+use super::operations::{as_term, changed, operations, worded};
+use super::{Result, arg, json_object, rows};
 
 pub fn add(node: &Node, request: &Request) -> Result {
-    let (name, password) = (arg(request, 0)?, arg(request, 1)?);
-    if name.is_empty() {
-        let text = "user cannot be an empty string";
-        return Err(Failure::new(exit::DATA_ERROR, text));
-    }
-    let exists = format!("User \"{name}\" already exists");
-    if node.topology().user(name).is_some() {
-        return Err(Failure::new(exit::SOFTWARE, exists));
-    }
-    let put = PutUser {
-        password: Some(hash(node, password)?),
-        tags: Some(Vec::new()),
-        must_be_new: true,
-        must_exist: false,
-        ..put(name)
-    };
-    propose(node, Command::PutUser(put))
+    changed(operations(node).add_user(arg(request, 0)?, arg(request, 1)?, try_salt()?))
 }
 
 pub fn delete(node: &Node, request: &Request) -> Result {
-    let name = arg(request, 0)?;
-    user(node, name, no_user)?;
-    let delete = DeleteUser {
-        name: Name::from(name),
-    };
-    propose(node, Command::DeleteUser(delete))
+    let user = operations(node).user(arg(request, 0)?).map_err(worded)?;
+    changed(user.delete())
 }
 
 pub fn change_password(node: &Node, request: &Request) -> Result {
-    let (name, password) = (arg(request, 0)?, arg(request, 1)?);
-    user(node, name, no_user)?;
-    let put = PutUser {
-        password: Some(hash(node, password)?),
-        ..put(name)
-    };
-    propose(node, Command::PutUser(put))
+    let user = operations(node).user(arg(request, 0)?).map_err(worded)?;
+    let hash = operations(node).new_password(arg(request, 1)?, try_salt()?, None);
+    changed(hash.and_then(|hash| user.update(Some(hash), None)))
 }
 
 pub fn clear_password(node: &Node, request: &Request) -> Result {
-    let name = arg(request, 0)?;
-    user(node, name, no_such_user)?;
-    let put = PutUser {
-        password: Some(PasswordHash::default()),
-        ..put(name)
-    };
-    propose(node, Command::PutUser(put))
+    let user = operations(node).user(arg(request, 0)?).map_err(as_term)?;
+    changed(user.update(Some(PasswordHash::default()), None))
 }
 
 pub fn authenticate(node: &Node, request: &Request) -> Result {
@@ -111,14 +49,9 @@ pub fn authenticate(node: &Node, request: &Request) -> Result {
 }
 
 pub fn set_tags(node: &Node, request: &Request) -> Result {
-    let name = arg(request, 0)?;
-    user(node, name, no_user)?;
-    let tags = request.args.iter().skip(1);
-    let put = PutUser {
-        tags: Some(tags.map(|tag| Name::from(tag.as_str())).collect()),
-        ..put(name)
-    };
-    propose(node, Command::PutUser(put))
+    let user = operations(node).user(arg(request, 0)?).map_err(worded)?;
+    let tags = Vec::from_iter(request.args.iter().skip(1).map(String::as_str));
+    changed(user.update(None, Some(&tags)))
 }
 
 pub fn list(node: &Node) -> Result {
@@ -128,61 +61,38 @@ pub fn list(node: &Node) -> Result {
     rows(&["user", "tags"], users.collect())
 }
 
-fn limits(user: &User) -> Map<String, Value> {
-    match json!(user.limits) {
-        Value::Object(limits) => limits,
-        _ => Map::new(),
-    }
-}
-
-fn replace_limits(node: &Node, user: &str, limits: Map<String, Value>) -> Result {
-    let set = SetUserLimits {
-        user: Name::from(user),
-        limits,
-    };
-    propose_or(node, Command::SetUserLimits(set), |refusal| {
-        // Strip the "Validation failed" header, which only policies and parameters print.
-        let text = refusal.text.trim_start_matches("Validation failed\n\n");
-        let text = text.trim_end().to_owned();
-        refused(leveret_topology::Refusal { text, ..refusal })
-    })
-}
-
 /// `set_user_limits`: merges the new limits into the existing ones.
 pub fn set_limits(node: &Node, request: &Request) -> Result {
-    let name = arg(request, 0)?;
-    let user = user(node, name, no_such_user)?;
-    let mut all = limits(&user);
-    all.extend(json_object(arg(request, 1)?, "user limits not an object")?);
-    replace_limits(node, name, all)
+    let user = operations(node).user(arg(request, 0)?).map_err(as_term)?;
+    let mut result = user.set_limits(json_object(arg(request, 1)?, "user limits not an object")?);
+    if let Err(OperationError::Refused(refusal)) = &mut result {
+        // rabbitmqctl prints this heading only for policies and parameters.
+        let text = refusal.text.trim_start_matches("Validation failed\n\n");
+        refusal.text = text.trim_end().to_owned();
+    }
+    changed(result)
 }
 
 pub fn clear_limits(node: &Node, request: &Request) -> Result {
-    let (name, limit) = (arg(request, 0)?, arg(request, 1)?);
-    let user = user(node, name, no_such_user)?;
-    let mut left = limits(&user);
-    if limit == "all" {
-        left.clear();
-    } else {
-        left.remove(limit);
-    }
-    replace_limits(node, name, left)
+    let user = operations(node).user(arg(request, 0)?).map_err(as_term)?;
+    changed(match arg(request, 1)? {
+        "all" => user.clear_limits(),
+        limit => user.clear_limit(limit),
+    })
 }
 
 pub fn list_limits(node: &Node, request: &Request) -> Result {
-    let text = |user: &User| Value::Object(limits(user)).to_string();
+    let text = |limits| Value::Object(limits).to_string();
     if request.flag("global") {
         let topology = node.topology();
-        let limited = topology.users().filter(|user| !limits(user).is_empty());
-        let limited = limited.map(|user| vec![json!(user.name), json!(text(user))]);
+        let limited = topology.users().filter_map(|user| {
+            let limits = named_limits(user.limits);
+            (!limits.is_empty()).then(|| vec![json!(user.name), json!(text(limits))])
+        });
         return rows(&["user", "limits"], limited.collect());
     }
-    let user = user(
-        node,
-        request.option("user").unwrap_or("guest"),
-        no_such_user,
-    )?;
-    Ok(Output::Message(text(&user)).into())
+    let user = operations(node).user(request.option("user").unwrap_or("guest"));
+    Ok(Output::Message(text(user.map_err(as_term)?.limits)).into())
 }
 
 /// `list_node_auth_attempt_stats [--by-source]`: this node's login attempts by protocol.

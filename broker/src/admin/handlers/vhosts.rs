@@ -1,38 +1,24 @@
 //! Virtual hosts and their limits.
 
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
+use leveret_management::internal::VhostChange;
 use leveret_node::Node;
-use leveret_protocol::ReplyCode;
-use leveret_topology::{Command, DeleteVhost, Name, PutVhost, SetVhostLimits, VHost};
-use serde_json::{Map, Value, json};
+use leveret_topology::VHost;
+use serde_json::{Value, json};
 
 use super::listing::pick;
-use super::{Result, arg, expect_vhost, json_object, propose, propose_or, refused, rows};
+use super::operations::{changed, find_vhost, operations, vhost_to_clear};
+use super::{Result, arg, expect_vhost, json_object, rows};
 
 /// `add_vhost`: an existing virtual host keeps every attribute that the request does not set.
 pub fn add(node: &Node, request: &Request) -> Result {
-    let name = arg(request, 0)?;
-    let mut put = match node.topology().vhost(name) {
-        Some(vhost) => PutVhost::unchanged(vhost),
-        None => PutVhost {
-            name: Name::from(name),
-            description: String::new(),
-            tags: Vec::new(),
-            default_queue_type: None,
-            tracing: None,
-            protected_from_deletion: None,
-            user: None,
-        },
+    let change = VhostChange {
+        description: request.option("description"),
+        tags: request.option("tags").map(|tags| tags.split(',').collect()),
+        default_queue_type: request.option("default-queue-type"),
+        ..VhostChange::default()
     };
-    if let Some(description) = request.option("description") {
-        put.description = description.to_owned();
-    }
-    if let Some(tags) = request.option("tags") {
-        let tags = tags.split(',').map(str::trim).filter(|tag| !tag.is_empty());
-        put.tags = tags.map(Name::from).collect();
-    }
-    put.default_queue_type = request.option("default-queue-type").map(Name::from);
-    propose(node, Command::PutVhost(put))
+    changed(operations(node).put_vhost(arg(request, 0)?, change))
 }
 
 /// `update_vhost_metadata`: like `add_vhost`, but the virtual host must exist.
@@ -46,33 +32,20 @@ pub fn update(node: &Node, request: &Request) -> Result {
 }
 
 pub fn delete(node: &Node, request: &Request) -> Result {
-    let name = arg(request, 0)?;
-    expect_vhost(&node.topology(), name)?;
-    let name = Name::from(name);
-    let delete = Command::DeleteVhost(DeleteVhost { name });
-    propose_or(node, delete, |refusal| match refusal.reply_code {
-        // Deletion protection is enabled.
-        ReplyCode::PreconditionFailed => Failure::new(exit::DATA_ERROR, refusal.text),
-        _ => refused(refusal),
-    })
+    changed(find_vhost(node, arg(request, 0)?)?.delete())
 }
 
 pub fn set_tags(node: &Node, request: &Request) -> Result {
-    let tags = request.args.iter().skip(1);
-    let put = PutVhost {
-        tags: tags.map(|tag| Name::from(tag.as_str())).collect(),
-        ..PutVhost::unchanged(expect_vhost(&node.topology(), arg(request, 0)?)?)
-    };
-    propose(node, Command::PutVhost(put))
+    let tags = Vec::from_iter(request.args.iter().skip(1).map(String::as_str));
+    changed(find_vhost(node, arg(request, 0)?)?.update(VhostChange {
+        tags: Some(tags),
+        ..VhostChange::default()
+    }))
 }
 
 /// `enable_vhost_deletion_protection` if `on`, otherwise `disable_vhost_deletion_protection`.
 pub fn protect(node: &Node, request: &Request, on: bool) -> Result {
-    let put = PutVhost {
-        protected_from_deletion: Some(on),
-        ..PutVhost::unchanged(expect_vhost(&node.topology(), arg(request, 0)?)?)
-    };
-    propose(node, Command::PutVhost(put))
+    changed(find_vhost(node, arg(request, 0)?)?.set_protection(on))
 }
 
 pub fn list(node: &Node, request: &Request) -> Result {
@@ -101,32 +74,14 @@ pub fn list(node: &Node, request: &Request) -> Result {
     })
 }
 
-fn replace_limits(node: &Node, vhost: &str, limits: Map<String, Value>) -> Result {
-    let set = SetVhostLimits {
-        vhost: Name::from(vhost),
-        limits,
-    };
-    propose(node, Command::SetVhostLimits(set))
-}
-
 pub fn set_limits(node: &Node, request: &Request) -> Result {
-    let vhost = request.vhost();
-    expect_vhost(&node.topology(), vhost)?;
-    let limits = json_object(arg(request, 0)?, "limits not a list")?;
-    replace_limits(node, vhost, limits)
+    let vhost = find_vhost(node, request.vhost())?;
+    changed(vhost.replace_limits(json_object(arg(request, 0)?, "limits not a list")?))
 }
 
 pub fn clear_limits(node: &Node, request: &Request) -> Result {
-    let vhost = request.vhost();
-    let limited = node
-        .topology()
-        .vhost(vhost)
-        .is_some_and(|vhost| !vhost.all_limits().is_empty());
-    if !limited {
-        let text = "Parameter does not exist";
-        return Err(Failure::new(exit::UNAVAILABLE, text));
-    }
-    replace_limits(node, vhost, Map::new())
+    let vhost = vhost_to_clear(node, request.vhost())?;
+    changed(vhost.clear_limits())
 }
 
 pub fn list_limits(node: &Node, request: &Request) -> Result {

@@ -395,12 +395,7 @@ pub fn set_cluster_name(call: &Call) -> Result {
     let body = call.json()?;
     let [name] = json::fields(&body, ["name"])?;
     let name = json::text(name, "name")?;
-    call.propose(leveret_topology::Command::SetGlobalParameter(
-        leveret_topology::SetGlobalParameter {
-            name: leveret_topology::Name::from("cluster_name"),
-            value: json!(name),
-        },
-    ))?;
+    call.operations().set_cluster_name(name)?;
     Ok(Reply::Done)
 }
 

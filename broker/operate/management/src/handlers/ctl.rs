@@ -1,9 +1,34 @@
 //! Remote CLI commands over HTTP.
 
+use serde_json::{Map, Value, json};
+
 use crate::call::Call;
 use crate::json;
 use crate::reply::{Failure, Reply, Result};
 use crate::stream::Pieces;
+
+/// The option that limits the objects that a check names to a JSON list of virtual hosts.
+pub const VISIBLE_VHOSTS: &str = "visible-vhosts";
+
+/// The commands of monitoring users whose failure names queues or policies of any virtual host.
+const CHECKS_THAT_NAME_OBJECTS: &[&str] = &[
+    "check_damage",
+    "check_if_cluster_has_classic_queue_mirroring_policy",
+    "check_if_node_is_mirror_sync_critical",
+    "check_if_node_is_quorum_critical",
+    "check_message_accounts",
+    "check_mirrors",
+];
+
+/// Encodes a request with the caller's virtual hosts in [`VISIBLE_VHOSTS`].
+fn confined(call: &Call, mut request: Map<String, Value>) -> Result<String> {
+    let visible = json!(call.entered()?).to_string();
+    // The broker refuses options that are not an object.
+    if let Value::Object(options) = request.entry("options").or_insert_with(|| json!({})) {
+        options.insert(VISIBLE_VHOSTS.to_owned(), visible.into());
+    }
+    Ok(Value::Object(request).to_string())
+}
 
 /// Runs a CLI command. Administrators may run any, monitoring users only read-only ones.
 pub fn run(call: &Call) -> Result {
@@ -38,7 +63,11 @@ pub fn run(call: &Call) -> Result {
             "Protected users cannot be modified via the HTTP API",
         ));
     }
-    match call.broker().command_json(&call.body) {
+    let request = match !call.caller.is_admin() && CHECKS_THAT_NAME_OBJECTS.contains(&verb) {
+        true => confined(call, body)?.into(),
+        false => call.body.clone(),
+    };
+    match call.broker().command_json(&request) {
         Some(reply) => Ok(Reply::Stream(Pieces::new(std::iter::once(reply)))),
         None => Err(Failure::bad_request("not a request of the command line")),
     }

@@ -11,20 +11,13 @@ const DATA_ERROR: u64 = 65;
 /// Runs the command with these options, and returns the reply of the control protocol.
 fn run(call: &Call, mut options: Map<String, Value>) -> Result<Value> {
     if !call.caller.is_admin() {
-        let topology = call.topology();
-        let vhosts = topology.vhosts().map(|vhost| vhost.name());
-        let entered = vhosts.filter(|name| call.caller.enters(&topology, name));
         // As in `/connections`, only a monitoring user sees the connections of other users.
         let is_monitor = call.caller.is_monitor();
         let user = (!is_monitor).then_some(&call.caller.name);
         let scope = json!({
-            "vhosts": entered.collect::<Vec<_>>(), "nodes": is_monitor, "user": user,
+            "vhosts": call.entered()?, "nodes": is_monitor, "user": user,
         });
         options.insert("scope".to_owned(), json!(scope.to_string()));
-    }
-    if call.caller.has_unresolved() {
-        // The handler runs again once the backend has decided on the virtual hosts.
-        return Err(Failure::not_authorised("Access refused."));
     }
     let request = json!({"v": 1, "verb": "doctor", "options": options});
     let reply = call.broker().command(request.to_string().as_bytes());

@@ -180,6 +180,15 @@ fn has_room(broker: &dyn Broker, node: &NodeReport) -> Result {
     }
 }
 
+/// A queue as a failed check lists it.
+pub fn queue_at_risk(queue: &leveret_topology::QueueInfo) -> Value {
+    json!({
+        "name": queue.name, "virtual_host": queue.vhost, "type": queue.kind.as_str(),
+        "readable_name": format!("queue '{}' in vhost '{}'", queue.name, queue.vhost),
+        "group": queue.group,
+    })
+}
+
 /// Names only the queues of the caller's virtual hosts, because every user may ask.
 pub fn quorum_critical(call: &Call) -> Result {
     const LISTED_QUEUES_MAX: usize = 100;
@@ -196,7 +205,7 @@ pub fn quorum_critical(call: &Call) -> Result {
         .flat_map(|vhost| vhost.unsorted_queues())
         .filter(|queue| groups.as_ref().is_none_or(|ids| ids.contains(&queue.group)))
         .take(LISTED_QUEUES_MAX)
-        .map(|queue| checks::queue_at_risk(queue))
+        .map(|queue| queue_at_risk(queue))
         .collect();
     failed(
         "There are quorum queues that would lose their quorum if the target node is shut down",

@@ -1,18 +1,13 @@
 //! Limits of virtual hosts and users.
 
-use leveret_topology::{Command, Name, SetUserLimits, SetVhostLimits, VHost};
+use leveret_topology::VHost;
 use serde_json::{Map, Value, json};
 
 use crate::call::Call;
 use crate::json;
+use crate::operations::users::UserHandle;
+use crate::operations::{ApiBackend, named_limits};
 use crate::reply::{Failure, Reply, Result};
-
-fn fields(limits: impl serde::Serialize) -> Map<String, Value> {
-    match json!(limits) {
-        Value::Object(fields) => fields,
-        _ => Map::new(),
-    }
-}
 
 fn vhost_item(call: &Call, vhost: &VHost) -> Value {
     let (broker, name) = (call.broker(), vhost.name());
@@ -54,74 +49,41 @@ pub fn list_of_users(call: &Call) -> Result {
     let items = topology
         .users()
         .filter(|user| one.is_none_or(|name| *user.name == *name))
-        .filter(|user| !fields(user.limits).is_empty())
+        .filter(|user| !named_limits(user.limits).is_empty())
         .map(|user| json!({"user": user.name, "value": user.limits}))
         .collect();
     drop(topology);
     call.list(items, &["user"])
 }
 
-fn of_vhost(call: &Call) -> Result<Map<String, Value>> {
-    let topology = call.topology();
-    let vhost = topology.vhost(call.vhost());
-    let vhost = vhost.ok_or_else(|| Failure::not_found("vhost_not_found"))?;
-    Ok(fields(vhost.all_limits()))
-}
-
-fn set_of_vhost(call: &Call, limits: Map<String, Value>) -> Result {
-    call.propose(Command::SetVhostLimits(SetVhostLimits {
-        vhost: Name::from(call.vhost()),
-        limits,
-    }))?;
-    Ok(Reply::Done)
-}
-
-/// The body's `value`.
-fn value(call: &Call) -> Result<Value> {
-    let body = call.json()?;
+/// The limit that the path names, with the body's `value`.
+fn limit(call: &Call) -> Result<Map<String, Value>> {
+    let (name, body) = (call.param("name").to_owned(), call.json()?);
     let [value] = json::fields(&body, ["value"])?;
-    Ok(value.clone())
+    Ok(Map::from_iter([(name, value.clone())]))
 }
 
 pub fn put_of_vhost(call: &Call) -> Result {
-    let mut limits = of_vhost(call)?;
-    limits.insert(call.param("name").to_owned(), value(call)?);
-    set_of_vhost(call, limits)
-}
-
-pub fn delete_of_vhost(call: &Call) -> Result {
-    let mut limits = of_vhost(call)?;
-    match limits.remove(call.param("name")) {
-        Some(_) => set_of_vhost(call, limits),
-        None => Ok(Reply::Done),
-    }
-}
-
-pub(super) fn of_user(call: &Call) -> Result<Map<String, Value>> {
-    let topology = call.topology();
-    let user = topology.user(call.param("user"));
-    let user = user.ok_or_else(|| Failure::not_found("user_not_found"))?;
-    Ok(fields(user.limits))
-}
-
-fn set_of_user(call: &Call, limits: Map<String, Value>) -> Result {
-    call.propose(Command::SetUserLimits(SetUserLimits {
-        user: Name::from(call.param("user")),
-        limits,
-    }))?;
+    call.parent_vhost()?.set_limits(limit(call)?)?;
     Ok(Reply::Done)
 }
 
+pub fn delete_of_vhost(call: &Call) -> Result {
+    call.parent_vhost()?.clear_limit(call.param("name"))?;
+    Ok(Reply::Done)
+}
+
+fn user(call: &Call) -> Result<UserHandle<ApiBackend<'_>>> {
+    let found = call.operations().user(call.param("user"));
+    found.map_err(|_| Failure::not_found("user_not_found"))
+}
+
 pub fn put_of_user(call: &Call) -> Result {
-    let mut limits = of_user(call)?;
-    limits.insert(call.param("name").to_owned(), value(call)?);
-    set_of_user(call, limits)
+    user(call)?.set_limits(limit(call)?)?;
+    Ok(Reply::Done)
 }
 
 pub fn delete_of_user(call: &Call) -> Result {
-    let mut limits = of_user(call)?;
-    match limits.remove(call.param("name")) {
-        Some(_) => set_of_user(call, limits),
-        None => Ok(Reply::Done),
-    }
+    user(call)?.clear_limit(call.param("name"))?;
+    Ok(Reply::Done)
 }

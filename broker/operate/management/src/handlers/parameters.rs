@@ -2,18 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use leveret_topology::{
-    ClearGlobalParameter, ClearParameter, Command, Name, Policy, Refusal, SetGlobalParameter,
-    SetParameter, SetVhostLimits, Tenant, VHost,
-};
-use serde_json::{Map, Value, json};
+use leveret_topology::{Command, Name, Policy, Refusal, SetParameter, Tenant, VHost};
+use serde_json::{Value, json};
 
 use crate::call::Call;
 use crate::json;
+use crate::operations::parameters::{OPERATOR_POLICY, VHOST_LIMITS, parameters_of};
 use crate::reply::{Failure, Reply, Result};
-
-const VHOST_LIMITS: &str = "vhost-limits";
-const OPERATOR_POLICY: &str = "operator_policy";
 
 fn item(vhost: &VHost, component: &str, name: &str, value: Value) -> Value {
     json!({"value": value, "vhost": vhost.name(), "component": component, "name": name})
@@ -21,24 +16,11 @@ fn item(vhost: &VHost, component: &str, name: &str, value: Value) -> Value {
 
 /// Limits and operator policies are parameters too, policies are not.
 fn of_vhost(vhost: &VHost) -> Vec<Value> {
-    let parameters = vhost.parameters();
-    let mut all: Vec<Value> = parameters
-        .map(|(component, name, value)| item(vhost, component, name, value.clone()))
-        .collect();
-    if !vhost.all_limits().is_empty() {
-        all.push(item(
-            vhost,
-            VHOST_LIMITS,
-            "limits",
-            json!(vhost.all_limits()),
-        ));
-    }
-    all.extend(
-        vhost
-            .operator_policies()
-            .map(|policy| item(vhost, OPERATOR_POLICY, &policy.name, policy_value(policy))),
-    );
-    all
+    let policies = vhost.operator_policies();
+    let policies = policies.map(|policy| (OPERATOR_POLICY, &*policy.name, policy_value(policy)));
+    let all = parameters_of(vhost).chain(policies);
+    all.map(|(component, name, value)| item(vhost, component, name, value))
+        .collect()
 }
 
 fn policy_value(policy: &Policy) -> Value {
@@ -82,9 +64,7 @@ pub fn get(call: &Call) -> Result {
 pub fn put(call: &Call) -> Result {
     let exists = find(call).is_ok();
     let vhost = Name::from(call.vhost());
-    if call.topology().vhost(&vhost).is_none() {
-        return Err(Failure::not_found("vhost_not_found"));
-    }
+    call.parent_vhost()?;
     let body = call.json()?;
     let [value] = json::fields(&body, ["value"])?;
     let mut set = SetParameter {
@@ -101,7 +81,7 @@ pub fn put(call: &Call) -> Result {
             check_share(call, &set)?;
         }
     }
-    call.propose(Command::SetParameter(set))?;
+    call.operations().set_parameter(set)?;
     Ok(Reply::Put { made: !exists })
 }
 
@@ -124,33 +104,14 @@ fn check_share(call: &Call, set: &SetParameter) -> Result<()> {
 
 pub fn delete(call: &Call) -> Result {
     find(call)?;
-    let vhost = Name::from(call.vhost());
-    let component = Name::from(call.param("component"));
-    let name = Name::from(call.param("name"));
-    call.propose(match component.as_str() {
-        VHOST_LIMITS => Command::SetVhostLimits(SetVhostLimits {
-            vhost,
-            limits: Map::new(),
-        }),
-        _ => Command::ClearParameter(ClearParameter {
-            vhost,
-            component,
-            name,
-        }),
-    })?;
+    call.parent_vhost()?
+        .clear_parameter(call.param("component"), call.param("name"))?;
     Ok(Reply::Done)
 }
 
-/// The global parameters. The cluster's id is listed with them unless one of its name is stored.
 fn global(call: &Call) -> BTreeMap<String, Value> {
-    let id = call.broker().cluster_id();
-    let id = id.map(|id| ("internal_cluster_id".to_owned(), Value::from(id)));
-    let topology = call.topology();
-    let stored = topology.global_parameters();
-    let stored = stored.map(|(name, value)| (name.to_owned(), value.clone()));
-    let mut all = BTreeMap::from_iter(id);
-    all.extend(stored);
-    all
+    call.operations()
+        .global_parameters(call.broker().cluster_id())
 }
 
 pub fn list_global(call: &Call) -> Result {
@@ -169,12 +130,10 @@ pub fn put_global(call: &Call) -> Result {
     let name = call.param("name");
     let body = call.json()?;
     let [value] = json::fields(&body, ["value"])?;
-    let exists = call.topology().global_parameter(name).is_some();
-    call.propose(Command::SetGlobalParameter(SetGlobalParameter {
-        name: Name::from(name),
-        value: value.clone(),
-    }))?;
-    Ok(Reply::Put { made: !exists })
+    let made = call
+        .operations()
+        .set_global_parameter(name, value.clone())?;
+    Ok(Reply::Put { made })
 }
 
 pub fn delete_global(call: &Call) -> Result {
@@ -182,7 +141,6 @@ pub fn delete_global(call: &Call) -> Result {
     if call.topology().global_parameter(name).is_none() {
         return Err(Failure::missing());
     }
-    let name = Name::from(name);
-    call.propose(Command::ClearGlobalParameter(ClearGlobalParameter { name }))?;
+    call.operations().clear_global_parameter(name)?;
     Ok(Reply::Done)
 }

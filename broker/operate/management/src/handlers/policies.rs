@@ -1,10 +1,11 @@
 //! Policies and operator policies.
 
-use leveret_topology::{ApplyTo, Command, DeletePolicy, Name, Policy, SetPolicy, VHost};
+use leveret_topology::{ApplyTo, Name, Policy, SetPolicy, VHost};
 use serde_json::{Value, json};
 
 use crate::call::Call;
 use crate::json;
+use crate::operations::policies::policies_of;
 use crate::reply::{Failure, Reply, Result};
 
 fn value(vhost: &VHost, policy: &Policy) -> Value {
@@ -16,10 +17,8 @@ fn value(vhost: &VHost, policy: &Policy) -> Value {
 }
 
 fn of_vhost(vhost: &VHost, operator: bool) -> Vec<Value> {
-    match operator {
-        true => vhost.operator_policies().map(|p| value(vhost, p)).collect(),
-        false => vhost.policies().map(|p| value(vhost, p)).collect(),
-    }
+    let policies = policies_of(vhost, operator).into_iter();
+    policies.map(|policy| value(vhost, policy)).collect()
 }
 
 fn list_of(call: &Call, operator: bool) -> Result {
@@ -41,9 +40,7 @@ fn find(call: &Call, operator: bool) -> Result<Value> {
 }
 
 fn put_of(call: &Call, operator: bool) -> Result {
-    if call.topology().vhost(call.vhost()).is_none() {
-        return Err(Failure::not_found("vhost_not_found"));
-    }
+    call.parent_vhost()?;
     let body = call.json()?;
     let [pattern, definition] = json::fields(&body, ["pattern", "definition"])?;
     let definition = definition
@@ -70,8 +67,7 @@ fn put_of(call: &Call, operator: bool) -> Result {
             ))
         })?,
     };
-    let exists = find(call, operator).is_ok();
-    call.propose(Command::SetPolicy(SetPolicy {
+    let made = call.operations().set_policy(SetPolicy {
         vhost: Name::from(call.vhost()),
         name: Name::from(call.param("name")),
         operator,
@@ -79,17 +75,14 @@ fn put_of(call: &Call, operator: bool) -> Result {
         definition: definition.clone(),
         priority,
         apply_to,
-    }))?;
-    Ok(Reply::Put { made: !exists })
+    })?;
+    Ok(Reply::Put { made })
 }
 
 fn delete_of(call: &Call, operator: bool) -> Result {
     find(call, operator)?;
-    call.propose(Command::DeletePolicy(DeletePolicy {
-        vhost: Name::from(call.vhost()),
-        name: Name::from(call.param("name")),
-        operator,
-    }))?;
+    call.parent_vhost()?
+        .clear_policy(call.param("name"), operator)?;
     Ok(Reply::Done)
 }
 

@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use crate::call::Call;
 use crate::json;
+use crate::operations::replicas::{check_membership, grows_only_even};
 use crate::reply::{Failure, Reply, Result};
 
 /// The exit code of a verb whose change is recorded and continues in the background.
@@ -56,19 +57,9 @@ fn node(call: &Call) -> Result<String> {
     Ok(json::text(node, "node")?.to_owned())
 }
 
-/// A new replica catches up without a vote, and then gets one.
-fn expect_promotable(call: &Call) -> Result<()> {
-    match json::optional_text(&call.json()?, "membership")? {
-        None | Some("promotable" | "voter") => Ok(()),
-        Some(other) => Err(Failure::bad_request(format!(
-            "membership '{other}' is not supported: every replica becomes a voter"
-        ))),
-    }
-}
-
 pub fn add(call: &Call) -> Result {
     expect_queue(call)?;
-    expect_promotable(call)?;
+    check_membership(json::optional_text(&call.json()?, "membership")?)?;
     let node = node(call)?;
     move_replicas(call, "add_member", &[call.param("queue"), &node], json!({}))
 }
@@ -97,15 +88,12 @@ pub fn grow(call: &Call) -> Result {
     if !nodes.iter().any(|node| node.running && node.name == name) {
         return Err(Failure::missing());
     }
-    expect_promotable(call)?;
+    check_membership(json::optional_text(&call.json()?, "membership")?)?;
     let body = call.json()?;
     let names = ["vhost_pattern", "queue_pattern", "strategy"];
     let [vhosts, queues, strategy] = json::fields(&body, names)?;
     let strategy = json::text(strategy, "strategy")?;
-    if !matches!(strategy, "all" | "even") {
-        let reason = format!("strategy '{strategy}' is not recognised: it is 'all' or 'even'");
-        return Err(Failure::bad_request(reason));
-    }
+    grows_only_even(strategy)?;
     let options = json!({
         "vhost-pattern": pattern(vhosts, "vhost_pattern")?,
         "queue-pattern": pattern(queues, "queue_pattern")?,

@@ -1,7 +1,6 @@
 //! Shovel status. A shovel's definition is a runtime parameter.
 
 use leveret_stats::ShovelReport;
-use leveret_topology::{ClearParameter, Command, Name};
 use serde_json::{Value, json};
 
 use crate::call::Call;
@@ -108,11 +107,8 @@ pub fn get(call: &Call) -> Result {
 
 pub fn delete(call: &Call) -> Result {
     value(call)?;
-    call.propose(Command::ClearParameter(ClearParameter {
-        vhost: Name::from(call.vhost()),
-        component: Name::from(COMPONENT),
-        name: Name::from(call.param("name")),
-    }))?;
+    call.parent_vhost()?
+        .clear_parameter(COMPONENT, call.param("name"))?;
     Ok(Reply::Done)
 }
 

@@ -1,9 +1,6 @@
 //! Users.
 
-use leveret_topology::{
-    Command, DeleteUser, HashingAlgorithm, Name, PasswordHash, PutUser, SetPermissions,
-    SetUserLimits, User, check_pattern,
-};
+use leveret_topology::{HashingAlgorithm, PasswordHash, User, check_pattern};
 use serde_json::{Map, Value, json};
 
 use crate::call::Call;
@@ -43,18 +40,13 @@ pub fn get(call: &Call) -> Result {
 }
 
 /// Parses user or virtual host tags from a list or a comma-separated string.
-pub fn tags(value: &Value) -> Result<Vec<Name>> {
-    let trimmed = |text: &str| Some(text.trim()).filter(|t| !t.is_empty()).map(Name::from);
-    let bad = || Failure::bad_request("tags are neither a text nor a list of texts");
-    match value {
-        Value::String(text) => Ok(text.split(',').filter_map(trimmed).collect()),
-        Value::Array(items) => {
-            let texts = items.iter().map(|item| item.as_str().ok_or_else(bad));
-            let texts: Result<Vec<&str>> = texts.collect();
-            Ok(texts?.into_iter().filter_map(trimmed).collect())
-        }
-        _ => Err(bad()),
-    }
+pub fn tags(value: &Value) -> Result<Vec<&str>> {
+    let tags = match value {
+        Value::String(text) => Some(text.split(',').collect()),
+        Value::Array(items) => items.iter().map(Value::as_str).collect(),
+        _ => None,
+    };
+    tags.ok_or_else(|| Failure::bad_request("tags are neither a text nor a list of texts"))
 }
 
 /// The hash function of a password hash that names none.
@@ -83,10 +75,8 @@ fn password(call: &Call, body: &Map<String, Value>) -> Result<PasswordHash> {
     match (body.get("password"), body.get("password_hash")) {
         (Some(password), None) => {
             let password = json::text(password, "password")?;
-            let refused = |_| Failure::bad_request("credential_validation_failed");
-            call.broker().check_password(password).map_err(refused)?;
-            let algorithm = named.unwrap_or_else(|| call.broker().password_hashing());
-            Ok(PasswordHash::new(password, call.broker().salt(), algorithm))
+            let salt = call.broker().salt();
+            Ok(call.operations().new_password(password, salt, named)?)
         }
         (None, Some(hash)) => {
             let hash = json::text(hash, "password_hash")?;
@@ -102,8 +92,8 @@ fn password(call: &Call, body: &Map<String, Value>) -> Result<PasswordHash> {
     }
 }
 
-/// The command for the body's `limits`, if it has any. As in RabbitMQ, the user keeps the others.
-fn limits(call: &Call, user: &str, body: &Map<String, Value>) -> Result<Option<Command>> {
+/// The body's `limits`, if it has any.
+fn limits(body: &Map<String, Value>) -> Result<Option<&Map<String, Value>>> {
     let malformed =
         || Failure::bad_request("limits are whole numbers named max-connections and max-channels");
     let given = match body.get("limits") {
@@ -119,37 +109,33 @@ fn limits(call: &Call, user: &str, body: &Map<String, Value>) -> Result<Option<C
     if !given.iter().all(is_valid) {
         return Err(malformed());
     }
-    let mut limits = super::limits::of_user(call).unwrap_or_default();
-    limits.extend(given.clone());
-    let user = Name::from(user);
-    Ok(Some(Command::SetUserLimits(SetUserLimits { user, limits })))
+    Ok(Some(given))
 }
 
-/// The commands for the body's `permissions`, which are given by virtual host.
-fn permissions(call: &Call, user: &str, body: &Map<String, Value>) -> Result<Vec<Command>> {
+/// The body's `permissions`: each virtual host with its patterns to configure, write and read.
+fn permissions<'a>(call: &Call, body: &'a Map<String, Value>) -> Result<Vec<[&'a str; 4]>> {
     let malformed = || Failure::bad_request("permissions are not an object for each virtual host");
     let given = body.get("permissions");
     let Some(all) = given.filter(|it| !it.is_null() && **it != json!([])) else {
         return Ok(Vec::new());
     };
-    let grant = |(vhost, grant): (&String, &Value)| {
+    let grant = |(vhost, grant): (&'a String, &'a Value)| {
         if call.topology().vhost(vhost).is_none() {
             return Err(Failure::bad_request(json!(["no_such_vhost", vhost])));
         }
-        let pattern = |name: &'static str| -> Result<String> {
+        let pattern = |name: &'static str| -> Result<&'a str> {
             let [value] = json::fields(grant.as_object().ok_or_else(malformed)?, [name])?;
             let text = json::text(value, name)?;
             check_pattern(text)
                 .map_err(|_| Failure::bad_request(json!(["invalid_regexp", text])))?;
-            Ok(text.to_owned())
+            Ok(text)
         };
-        Ok(Command::SetPermissions(SetPermissions {
-            user: Name::from(user),
-            vhost: Name::from(vhost.as_str()),
-            configure: pattern("configure")?,
-            write: pattern("write")?,
-            read: pattern("read")?,
-        }))
+        Ok([
+            vhost.as_str(),
+            pattern("configure")?,
+            pattern("write")?,
+            pattern("read")?,
+        ])
     };
     all.as_object()
         .ok_or_else(malformed)?
@@ -171,38 +157,30 @@ pub fn put(call: &Call) -> Result {
     let given = body
         .get("tags")
         .ok_or_else(|| Failure::bad_request("tags_not_present"))?;
-    let put = PutUser {
-        name: Name::from(name),
-        password: Some(password(call, &body)?),
-        tags: Some(tags(given)?),
-        must_be_new: false,
-        must_exist: false,
-    };
-    let exists = call.topology().user(name).is_some();
     // Check everything first, so that a bad request changes nothing.
-    let mut commands = vec![Command::PutUser(put)];
-    commands.extend(limits(call, name, &body)?);
-    commands.extend(permissions(call, name, &body)?);
-    commands.into_iter().try_for_each(|it| call.propose(it))?;
-    Ok(Reply::Put { made: !exists })
-}
-
-fn delete_one(call: &Call, name: &str) -> Result<()> {
-    let name = Name::from(name);
-    call.propose(Command::DeleteUser(DeleteUser { name }))
+    let (password, tags) = (password(call, &body)?, tags(given)?);
+    let (limits, permissions) = (limits(&body)?, permissions(call, &body)?);
+    let operations = call.operations();
+    let made = operations.put_user(name, password, &tags)?;
+    if let Some(limits) = limits {
+        operations.user(name)?.set_limits(limits.clone())?;
+    }
+    for [vhost, configure, write, read] in permissions {
+        operations
+            .permissions(name, vhost)?
+            .set(configure, write, read)?;
+    }
+    Ok(Reply::Put { made })
 }
 
 pub fn delete(call: &Call) -> Result {
     let name = call.param("user");
-    if call.topology().user(name).is_none() {
-        return Err(Failure::missing());
-    }
     if is_protected(call, name) {
         return Err(Failure::bad_request(
             "Protected users cannot be deleted via the HTTP API",
         ));
     }
-    delete_one(call, name)?;
+    call.operations().user(name)?.delete()?;
     Ok(Reply::Done)
 }
 
@@ -223,7 +201,7 @@ pub fn bulk_delete(call: &Call) -> Result {
         deleted.extend((!is_protected(call, name)).then_some(name));
     }
     for name in deleted {
-        delete_one(call, name)?;
+        call.operations().user(name)?.delete()?;
     }
     Ok(Reply::Done)
 }

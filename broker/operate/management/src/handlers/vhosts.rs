@@ -1,8 +1,7 @@
 //! Virtual hosts.
 
-use leveret_protocol::ReplyCode;
 use leveret_stats::{Counted, MessageStats, Numbers, QueueReport, Ranges, VhostReport, Window};
-use leveret_topology::{Command, DeleteVhost, Name, NodeInfo, PutVhost, Topology, VHost};
+use leveret_topology::{NodeInfo, Topology, VHost};
 use rustc_hash::FxHashMap;
 use serde_json::{Map, Value, json};
 
@@ -10,12 +9,10 @@ use super::users::tags;
 use crate::broker::Reach;
 use crate::call::Call;
 use crate::json;
+use crate::operations::vhosts::VhostChange;
 use crate::rates::{self, Samples};
 use crate::reply::{Failure, Reply, Result};
 use crate::totals::Totals;
-
-/// The longest name that AMQP can carry.
-const NAME_BYTES_MAX: usize = 255;
 
 /// The nodes on which virtual hosts run: those that are up and reachable. Uses the caller's
 /// metadata guard, because a second read lock would deadlock with a waiting writer.
@@ -198,71 +195,28 @@ pub fn get(call: &Call) -> Result {
 
 pub fn put(call: &Call) -> Result {
     let body = call.json()?;
-    let name = call.vhost();
-    if name.len() > NAME_BYTES_MAX {
-        return Err(Failure::bad_request("a name is longer than 255 bytes"));
-    }
-    let (exists, before) = {
-        let topology = call.topology();
-        let vhost = topology.vhost(name);
-        let of = |vhost: &VHost| (vhost.description().to_owned(), vhost.tags().to_vec());
-        (vhost.is_some(), vhost.map(of).unwrap_or_default())
-    };
-    let description = match body.get("description") {
-        None | Some(Value::Null) => before.0,
-        Some(value) => json::text(value, "description")?.to_owned(),
-    };
-    let tags = match body.get("tags") {
-        None | Some(Value::Null) => before.1,
-        Some(value) => tags(value)?,
-    };
-    let kind = body
-        .get("default_queue_type")
-        .or_else(|| body.get("defaultqueuetype"));
-    let kind = match kind {
-        None | Some(Value::Null) => None,
-        Some(value) => Some(Name::from(json::text(value, "default_queue_type")?)),
-    };
-    call.propose(Command::PutVhost(PutVhost {
-        name: Name::from(name),
-        description,
-        tags,
-        default_queue_type: kind,
+    let given = |name| body.get(name).filter(|value| !value.is_null());
+    let queue_type = given("default_queue_type").or_else(|| given("defaultqueuetype"));
+    let queue_type = queue_type.map(|value| json::text(value, "default_queue_type"));
+    let change = VhostChange {
+        description: json::optional_text(&body, "description")?,
+        tags: given("tags").map(tags).transpose()?,
+        default_queue_type: queue_type.transpose()?,
         tracing: json::optional_flag(&body, "tracing")?,
         protected_from_deletion: json::optional_flag(&body, "protected_from_deletion")?,
-        user: Some(Name::from(call.caller.name.as_str())),
-    }))?;
-    Ok(Reply::Put { made: !exists })
+        creator: Some(&call.caller.name),
+    };
+    let made = call.operations().put_vhost(call.vhost(), change)?;
+    Ok(Reply::Put { made })
 }
 
 pub fn delete(call: &Call) -> Result {
-    let name = call.vhost();
-    if call.topology().vhost(name).is_none() {
-        return Err(Failure::missing());
-    }
-    let name = Name::from(name);
-    let deleted = call
-        .broker()
-        .propose(Command::DeleteVhost(DeleteVhost { name }));
-    match deleted {
-        // The virtual host is protected from deletion.
-        Err(refusal) if refusal.reply_code == ReplyCode::PreconditionFailed => {
-            Err(Failure::new(412, "precondition_failed", refusal.text))
-        }
-        deleted => Ok(deleted.map(|()| Reply::Done)?),
-    }
+    call.operations().vhost(call.vhost())?.delete()?;
+    Ok(Reply::Done)
 }
 
 fn set_protection(call: &Call, on: bool) -> Result {
-    let put = {
-        let topology = call.topology();
-        let vhost = topology.vhost(call.vhost()).ok_or_else(Failure::missing)?;
-        PutVhost {
-            protected_from_deletion: Some(on),
-            ..PutVhost::unchanged(vhost)
-        }
-    };
-    call.propose(Command::PutVhost(put))?;
+    call.operations().vhost(call.vhost())?.set_protection(on)?;
     Ok(Reply::Done)
 }
 

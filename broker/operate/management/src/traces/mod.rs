@@ -21,7 +21,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use leveret_protocol::method::{BasicAck, BasicConsume, Method, QueueBind, QueueDeclare};
 use leveret_protocol::{BasicProperties, ShortStr};
-use leveret_topology::{Command, Destination, INTERNAL_USER, PutVhost};
+use leveret_topology::{Destination, INTERNAL_USER};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::runtime::Handle;
@@ -29,6 +29,7 @@ use tokio::sync::Notify;
 
 use crate::amqp::{Channel, Closed, Content, Login};
 use crate::broker::Broker;
+use crate::operations::{ApiBackend, Operations};
 use crate::text::timestamp;
 use crate::trace_request::{TraceRequest, TraceSpec};
 
@@ -183,7 +184,7 @@ async fn write(broker: &dyn Broker, channel: &mut Channel, spec: &TraceSpec, mut
 /// Turns the firehose of a virtual host on, or turns it off unless something besides `queue` is
 /// bound to it.
 fn set_firehose(broker: &dyn Broker, vhost: &str, queue: &str, on: bool) -> Result<(), String> {
-    let put = {
+    {
         let topology = broker.topology();
         let Some(vhost) = topology.vhost(vhost) else {
             return Ok(());
@@ -193,13 +194,10 @@ fn set_firehose(broker: &dyn Broker, vhost: &str, queue: &str, on: bool) -> Resu
         if vhost.tracing() == on || !on && others.iter().any(|b| !is_own(&b.id.destination)) {
             return Ok(());
         }
-        PutVhost {
-            tracing: Some(on),
-            ..PutVhost::unchanged(vhost)
-        }
-    };
-    let put = broker.propose(Command::PutVhost(put));
-    put.map_err(|refusal| refusal.text)
+    }
+    let found = Operations(ApiBackend(broker)).vhost(vhost);
+    let changed = found.and_then(|vhost| vhost.set_tracing(on));
+    changed.map_err(|error| error.to_string())
 }
 
 impl Traces {

@@ -1,0 +1,88 @@
+//! Runs the operations that the CLI shares with the HTTP API, and words their errors.
+
+use leveret_ctl::protocol::{Failure, Output, exit};
+use leveret_management::internal::{Backend, OperationError, Operations, VhostHandle};
+use leveret_node::Node;
+use leveret_node::admin::AdminError;
+use leveret_protocol::ReplyCode;
+use leveret_topology::{Command, HashingAlgorithm, Refusal, Topology};
+use parking_lot::RwLockReadGuard;
+
+use super::{Handled, refused};
+
+#[derive(Clone, Copy)]
+pub(super) struct CliBackend<'a>(&'a Node);
+
+impl Backend for CliBackend<'_> {
+    fn topology(&self) -> RwLockReadGuard<'_, Topology> {
+        self.0.topology()
+    }
+
+    fn commit(&self, command: Command) -> Result<(), OperationError> {
+        let (_, record) = self.0.metadata().propose_and_wait(&command)?;
+        let durable = self.0.admin().await_durable(record);
+        durable.map_err(|error| match error {
+            AdminError::NotYetDurable => OperationError::NotYetDurable,
+            _ => Refusal::new(ReplyCode::InternalError, error.to_string()).into(),
+        })
+    }
+
+    fn check_password(&self, password: &str) -> Result<(), String> {
+        let checked = self.0.rules().check_password(password);
+        checked.map_err(|rule| rule.to_string())
+    }
+
+    fn password_hashing(&self) -> HashingAlgorithm {
+        self.0.rules().password_hashing()
+    }
+}
+
+pub(super) fn operations(node: &Node) -> Operations<CliBackend<'_>> {
+    Operations(CliBackend(node))
+}
+
+pub(super) fn find_vhost<'a>(
+    node: &'a Node,
+    name: &str,
+) -> Result<VhostHandle<CliBackend<'a>>, Failure> {
+    operations(node).vhost(name).map_err(worded)
+}
+
+/// Like [`find_vhost`] for a `clear_` command, which reports the parameter as missing instead.
+pub(super) fn vhost_to_clear<'a>(
+    node: &'a Node,
+    name: &str,
+) -> Result<VhostHandle<CliBackend<'a>>, Failure> {
+    find_vhost(node, name).map_err(|_| worded(OperationError::NoParameter))
+}
+
+/// Converts the result of a change that has no output.
+pub(super) fn changed<T>(result: Result<T, OperationError>) -> Result<Handled, Failure> {
+    result.map(|_| Output::Done.into()).map_err(worded)
+}
+
+/// The text and exit code that most of rabbitmqctl's commands have for an error.
+pub(super) fn worded(error: OperationError) -> Failure {
+    use OperationError::*;
+    let code = match error {
+        Refused(refusal) => return refused(refusal),
+        NoVhost(_) => return Failure::plain(exit::DATA_ERROR, error.to_string()),
+        UnsupportedMembership(_) => return Failure::new(exit::USAGE, format!("Error:\n{error}")),
+        NoUser(_) => exit::NO_USER,
+        NoParameter => exit::UNAVAILABLE,
+        UserExists(_) | WeakPassword(_) => exit::SOFTWARE,
+        EmptyUserName | NameTooLong | Protected(_) | UnknownStrategy(_) => exit::DATA_ERROR,
+        NotYetDurable => exit::TEMPORARY,
+    };
+    Failure::new(code, error.to_string())
+}
+
+/// Like [`worded`] for a command for which rabbitmqctl prints a missing user as an Erlang term.
+pub(super) fn as_term(error: OperationError) -> Failure {
+    match error {
+        OperationError::NoUser(name) => {
+            Failure::new(exit::UNAVAILABLE, format!("{{:no_such_user, \"{name}\"}}"))
+        }
+        other => worded(other),
+    }
+}

@@ -1,0 +1,55 @@
+"""The CLI and the HTTP API run the same operations, and show a user the same objects."""
+
+import json
+
+import pytest
+from test_remote_ctl import call
+
+pytestmark = pytest.mark.leveret_only
+
+EVERYTHING = {"configure": ".*", "write": ".*", "read": ".*"}
+
+
+def failure(api, verb, *args, **options):
+    return api.post("/ctl", {"v": 1, "verb": verb, "args": args, "options": options}).json["error"]
+
+
+def test_both_refuse_a_virtual_host_that_no_client_can_open(managed, api, name):
+    longest = name.ljust(255, "x")
+    assert "longer than 255 bytes" in call(managed, "add_vhost", longest + "x", code=65)
+    assert api.put(f"/vhosts/{longest}x").refusal == (400, "bad_request", "a name is longer than 255 bytes")
+    call(managed, "add_vhost", longest)
+    call(managed, "delete_vhost", longest)
+
+
+@pytest.mark.parametrize("kind", ["user", "vhost"])
+def test_both_trim_tags_and_drop_empty_ones(managed, api, name, kind):
+    path = f"/{kind}s/{name}"
+    assert api.put(path, {"tags": [" a ", ""]}).status == 201
+    assert api.get(path).json["tags"] == ["a"]
+    call(managed, f"set_{kind}_tags", name, " b ", "")
+    assert api.get(path).json["tags"] == ["b"]
+    api.delete(path)
+
+
+def test_failures_in_a_degraded_cluster_hide_foreign_objects_and_give_their_cause(three):
+    api = three.apis[0]
+    for vhost in ("own", "foreign"):
+        api.put(f"/vhosts/{vhost}")
+        api.put(f"/queues/{vhost}/{vhost}-object", {"durable": True})
+        api.put(f"/policies/{vhost}/{vhost}-object", {"pattern": "none", "definition": {"ha-mode": "all"}})
+    api.put("/users/monitor", {"password": "secret", "tags": "monitoring", "permissions": {"own": EVERYTHING}})
+    assert api.put("/parameters/federation-upstream-set/own/set", {"value": [{"upstream": "none"}]}).status == 201
+    three.nodes[2].kill()
+    nodes = api.eventually("/nodes", lambda nodes: sum(node["running"] for node in nodes) == 2)
+
+    for verb in ("check_mirrors", "check_if_node_is_quorum_critical", "check_if_cluster_has_classic_queue_mirroring_policy"):
+        assert "foreign-object" in failure(api, verb, timeout="3")["text"]
+        for node in (node["name"] for node in nodes if node["running"]):
+            # The API replaces a list that the user sends.
+            shown = json.dumps(failure(api.user("monitor"), verb, timeout="3", node=node, **{"visible-vhosts": '["foreign"]'}))
+            assert "own-object" in shown and "foreign" not in shown, shown
+
+    three.nodes[1].kill()
+    assert "majority" in failure(api, "clear_parameter", "federation-upstream-set", "set", vhost="own")["text"]
+    assert "does not exist" in failure(api, "clear_parameter", "federation-upstream-set", "other", vhost="own")["text"]
