@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
-use leveret_config::{Config, Loaded};
+use leveret_config::internal::Configuration;
 use leveret_ctl::Tool;
 
 use crate::local_cluster;
@@ -243,7 +243,7 @@ fn server(matches: &ArgMatches) -> Result<ExitCode, String> {
         return Err("--ephemeral conflicts with `leveret.data_dir`; set TMPDIR instead".to_owned());
     }
     let ephemeral = Ephemeral::new()?;
-    overrides.extend(ephemeral.settings(&load(config, &overrides)?.config)?);
+    overrides.extend(ephemeral.settings(&load(config, &overrides)?)?);
     run(config, &overrides, port, Some(&ephemeral))
 }
 
@@ -270,9 +270,9 @@ fn migrate(matches: &ArgMatches) -> Result<ExitCode, String> {
     }
 }
 
-fn load(config: Option<&Path>, overrides: &[(String, String)]) -> Result<Loaded, String> {
+fn load(config: Option<&Path>, overrides: &[(String, String)]) -> Result<Configuration, String> {
     let variables = |name: &str| std::env::var(name).ok();
-    Loaded::for_server(config, &variables, overrides).map_err(|e| e.to_string())
+    Configuration::for_server(config, &variables, overrides).map_err(|e| e.to_string())
 }
 
 fn run(
@@ -283,14 +283,14 @@ fn run(
 ) -> Result<ExitCode, String> {
     let mut loaded = load(config, overrides)?;
     if let Some(port) = port {
-        set_port(&mut loaded.config, port)?;
+        set_port(&mut loaded, port)?;
     }
     crate::server::run_loaded_as(loaded, ephemeral)
 }
 
 /// Moves the plain AMQP listeners to `port`. They keep their interfaces, so that `--port` never
 /// opens a node to more hosts.
-fn set_port(config: &mut Config, port: u16) -> Result<(), String> {
+fn set_port(config: &mut Configuration, port: u16) -> Result<(), String> {
     let configured = std::mem::take(&mut config.net.tcp_listeners);
     if configured.is_empty() {
         return Err("--port conflicts with `listeners.tcp = none`".to_owned());
@@ -317,9 +317,7 @@ mod tests {
     fn listeners_with_port(settings: &[(&str, &str)]) -> Result<Vec<String>, String> {
         let owned = |(key, value): &(&str, &str)| (key.to_string(), value.to_string());
         let settings: Vec<_> = settings.iter().map(owned).collect();
-        let mut config = Loaded::for_server(None, &|_| None, &settings)
-            .unwrap()
-            .config;
+        let mut config = Configuration::for_server(None, &|_| None, &settings).unwrap();
         set_port(&mut config, 7000)?;
         Ok(config
             .net

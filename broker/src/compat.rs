@@ -195,7 +195,8 @@ pub mod mirror {
     }
 
     pub mod start {
-        pub use crate::server::cluster_start::{Begun, run};
+        pub use crate::server::cluster_start::Begun;
+        pub use crate::server::compat::start_member as run;
         pub use leveret_node::cluster::config::{founders, port_between_nodes};
         pub use leveret_node::cluster::start::{
             Members, Services, announce_and_catch_up as join_in,

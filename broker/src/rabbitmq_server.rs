@@ -13,7 +13,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 
 use leveret_cluster::name::NodeAddress;
-use leveret_config::{Config, IgnoredSetting, ListenAddr, ListenHost, Loaded};
+use leveret_config::internal::Configuration;
+use leveret_config::{IgnoredSetting, ListenAddr, ListenHost};
 
 use leveret_ctl::enabled_plugins::SWITCHED;
 pub use leveret_ctl::environment::Environment;
@@ -48,21 +49,21 @@ pub fn main(words: &[String]) -> Result<ExitCode, String> {
     }
     let is_child = std::env::var_os(DETACHED_VARIABLE).is_some();
     let environment = Environment::read()?;
-    let (loaded, plugins) = configure(&environment, detached || is_child, Files::Create)?;
+    let (config, plugins) = configure(&environment, detached || is_child, Files::Create)?;
     if detached {
         return detach();
     }
     plugins.install();
-    crate::server::run_loaded(loaded)
+    crate::server::run_loaded(config)
 }
 
 /// Reads the configuration that [`main`] would start with, and writes nothing.
 /// The flag says that the start would create a cookie file from `RABBITMQ_ERLANG_COOKIE`.
-pub(crate) fn inspect() -> Result<(Loaded, bool), String> {
+pub(crate) fn inspect() -> Result<(Configuration, bool), String> {
     let environment = Environment::read()?;
     let creates_cookie = environment.variable("RABBITMQ_ERLANG_COOKIE").is_some();
-    let (loaded, _) = configure(&environment, false, Files::Leave)?;
-    Ok((loaded, creates_cookie))
+    let (config, _) = configure(&environment, false, Files::Leave)?;
+    Ok((config, creates_cookie))
 }
 
 /// Whether reading the configuration also creates the cookie file and the directories it names.
@@ -100,15 +101,16 @@ fn configure(
     environment: &Environment,
     no_console: bool,
     files: Files,
-) -> Result<(Loaded, PluginList), String> {
+) -> Result<(Configuration, PluginList), String> {
     let directory = environment.folder("etc/rabbitmq");
     let variables = |name: &str| environment.variable(name).map(str::to_owned);
     let load = |settings: &[(String, String)]| {
-        Loaded::for_rabbitmq_server(&directory, &variables, settings).map_err(|e| e.to_string())
+        Configuration::for_rabbitmq_server(&directory, &variables, settings)
+            .map_err(|e| e.to_string())
     };
-    let of_files = load(&[])?.config;
+    let of_files = load(&[])?;
     let plugins = PluginList::read(environment, &of_files)?;
-    let mut loaded = load(&settings(
+    let mut config = load(&settings(
         environment,
         &of_files.given,
         &plugins,
@@ -118,24 +120,31 @@ fn configure(
     for plugin in plugins.names() {
         if !BUILT_IN_PLUGINS.contains(&plugin.as_str()) {
             let warning = format!("enabled_plugins: Leveret does not have {plugin}");
-            loaded.warnings.push(warning);
+            config.warnings.push(warning);
         }
     }
-    let config = &mut loaded.config;
-    for (family, http) in [
-        ("management", &mut config.management),
-        ("prometheus", &mut config.prometheus),
+    for (family, explicit, http) in [
+        (
+            "management",
+            config.explicit.management,
+            &mut config.management,
+        ),
+        (
+            "prometheus",
+            config.explicit.prometheus,
+            &mut config.prometheus,
+        ),
     ] {
-        apply_plugin(&of_files, family, &plugins, http);
+        apply_plugin(explicit, family, &plugins, http);
     }
-    configure_inter_node(config, environment)?;
+    configure_inter_node(&mut config, environment)?;
     let unused = environment.unused().map(|(key, path)| IgnoredSetting {
         key: key.to_owned(),
         origin: path.display().to_string(),
         why: "It is for Erlang, or for what Leveret does not have.",
     });
     config.ignored.extend(unused);
-    Ok((loaded, plugins))
+    Ok((config, plugins))
 }
 
 /// The settings derived from the environment. Most apply only if `given`, the configuration file's
@@ -208,14 +217,17 @@ fn settings(
 
 /// Sets the inter-node addresses. All nodes use the same port by default, because there is no epmd
 /// to look up another.
-fn configure_inter_node(config: &mut Config, environment: &Environment) -> Result<(), String> {
+fn configure_inter_node(
+    config: &mut Configuration,
+    environment: &Environment,
+) -> Result<(), String> {
     let port = environment.dist_port()?;
     for node in &mut config.cluster.nodes {
         let address = NodeAddress::parse(node, port).map_err(|e| e.to_string())?;
         *node = address.to_string();
     }
     if config.cluster.listen.is_none() {
-        let interface = config.restrictions().inter_node_interface;
+        let interface = config.restrictions.inter_node_interface;
         let interface = interface.or_else(|| environment.dist_interface());
         config.cluster.listen = Some(ListenAddr {
             host: interface.map_or(ListenHost::All, ListenHost::Ip),

@@ -7,7 +7,8 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
-use leveret_config::{Config, ListenHost, Loaded, Protocol};
+use leveret_config::internal::Configuration;
+use leveret_config::{ListenHost, Protocol};
 use leveret_ctl::options::option;
 use leveret_net::tls::TlsState;
 use leveret_node::DefinitionsTrial;
@@ -60,7 +61,7 @@ pub(crate) fn main(matches: &ArgMatches) -> Result<ExitCode, String> {
     let matches = matches
         .subcommand_matches("check")
         .ok_or("expected `config check`")?;
-    let ((mut loaded, creates_cookie), overrides) = if matches.get_flag("rabbitmq-server") {
+    let ((mut config, creates_cookie), overrides) = if matches.get_flag("rabbitmq-server") {
         (
             crate::rabbitmq_server::inspect()?,
             "variable or default of rabbitmq-server",
@@ -68,18 +69,17 @@ pub(crate) fn main(matches: &ArgMatches) -> Result<ExitCode, String> {
     } else {
         let path = matches.get_one::<PathBuf>("config").map(PathBuf::as_path);
         let variables = |name: &str| std::env::var(name).ok();
-        let loaded = Loaded::for_server(path, &variables, &super::overrides(matches)?);
+        let loaded = Configuration::for_server(path, &variables, &super::overrides(matches)?);
         (
             (loaded.map_err(|e| e.to_string())?, false),
             "command line or variable",
         )
     };
-    let trial = DefinitionsTrial::run(&loaded.config, check_import);
-    loaded.warnings.extend(warnings(&loaded.config, &trial));
+    let trial = leveret_node::internal::try_definitions(&config, check_import);
+    config.warnings.extend(warnings(&config, &trial));
     // A closed pipe must not change the exit code.
     let mut out = std::io::stdout();
-    let _ = out.write_all(loaded.report(overrides).as_bytes());
-    let mut config = loaded.config;
+    let _ = out.write_all(config.report(overrides).as_bytes());
     let has_joined = join_file::has_joined(&config.node.data_dir);
     discovery::resolve(&mut config, has_joined)?;
     if !config.cluster.nodes.is_empty() {
@@ -91,7 +91,7 @@ pub(crate) fn main(matches: &ArgMatches) -> Result<ExitCode, String> {
     if let Some(error) = trial.errors.first() {
         return Err(one_line(error));
     }
-    if !config.behaviour().rabbitmq_4 {
+    if !config.behaviour.rabbitmq_4 {
         let _ = writeln!(out, "If you come from RabbitMQ 4, {RABBITMQ_4_ADVICE}.\n");
     }
     let _ = writeln!(out, "The configuration is valid.");
@@ -104,8 +104,9 @@ fn one_line(text: &str) -> String {
 }
 
 /// One line for each part of the configuration and the definitions that will not run.
-fn warnings(config: &Config, trial: &DefinitionsTrial) -> Vec<String> {
-    let is_in = |prefixes: &str, key: &str| prefixes.split(' ').any(|it| key.starts_with(it));
+fn warnings(config: &Configuration, trial: &DefinitionsTrial) -> Vec<String> {
+    let is_in =
+        |prefixes: &str, key: &str| prefixes.split(' ').any(|prefix| key.starts_with(prefix));
     let is_off = |key: &str| {
         config
             .given
@@ -115,13 +116,17 @@ fn warnings(config: &Config, trial: &DefinitionsTrial) -> Vec<String> {
     let absent = config
         .ignored
         .iter()
-        .filter(|it| is_in(SERVICES, &it.key) && !is_off(&it.key));
+        .filter(|setting| is_in(SERVICES, &setting.key) && !is_off(&setting.key));
     let mut lines: Vec<_> = absent
-        .map(|it| format!("{}: `{}` will not work. {}", it.origin, it.key, it.why))
+        .map(|setting| {
+            format!(
+                "{}: `{}` will not work. {}",
+                setting.origin, setting.key, setting.why
+            )
+        })
         .collect();
     lines.extend(protocol_warnings(config));
-    let behaviour = config.behaviour();
-    for (name, term) in &behaviour.static_shovels {
+    for (name, term) in &config.behaviour.static_shovels {
         if let Err(reason) = crate::shovels::configured::parse(name, term) {
             lines.push(format!("the static shovel `{name}` will not run: {reason}"));
         }
@@ -137,11 +142,7 @@ fn warnings(config: &Config, trial: &DefinitionsTrial) -> Vec<String> {
         .given
         .iter()
         .any(|(key, _)| is_in(RABBITMQ_4_KEYS, key));
-    let has_chosen = config
-        .given
-        .iter()
-        .any(|(key, _)| key == "leveret.compatibility");
-    if (has_new_key || trial.is_from_rabbitmq_4) && !has_chosen {
+    if (has_new_key || trial.is_from_rabbitmq_4) && !config.explicit.compatibility {
         lines.push(format!(
             "these files are from RabbitMQ 4: {RABBITMQ_4_ADVICE}"
         ));
@@ -150,28 +151,25 @@ fn warnings(config: &Config, trial: &DefinitionsTrial) -> Vec<String> {
 }
 
 /// One line for each protocol that listens only for this host.
-fn protocol_warnings(config: &Config) -> impl Iterator<Item = String> {
-    let protocols = config.protocols();
+fn protocol_warnings(config: &Configuration) -> impl Iterator<Item = String> {
     Protocol::OPTIONAL.into_iter().filter_map(move |protocol| {
-        let ((own, _), key) = (protocols.listener(protocol, config)?, protocol.key());
+        let (own, key) = (config.listener(protocol)?, protocol.key());
         let address = if protocol.is_web() {
             "tcp.ip"
         } else {
             "listeners.tcp"
         };
-        let is_chosen = [address, "tcp.listener"]
-            .iter()
-            .any(|it| !config.section(key).section(it).is_empty());
+        let is_chosen = config.names_interface(protocol);
         let name = if protocol.is_web() { "" } else { ".default" };
         let mut plain = own.net.tcp_listeners.iter();
-        (!is_chosen && plain.any(|it| it.host != ListenHost::All)).then(|| {
+        (!is_chosen && plain.any(|address| address.host != ListenHost::All)).then(|| {
             format!("`{key}` listens on loopback only. Set `{key}.{address}{name}` for other hosts")
         })
     })
 }
 
 /// Runs the checks of a start that need more than the configuration's own text.
-fn check(config: &Config, creates_cookie: bool) -> Result<(), String> {
+fn check(config: &Configuration, creates_cookie: bool) -> Result<(), String> {
     let cluster = &config.cluster;
     if !cluster.nodes.is_empty() && cluster.cookie_file.is_none() && !creates_cookie {
         return Err(
@@ -179,30 +177,23 @@ fn check(config: &Config, creates_cookie: bool) -> Result<(), String> {
                 .to_owned(),
         );
     }
-    leveret_node::check_config(config)?;
-    let restrictions = config.restrictions();
-    let http = |http| crate::listeners::http::listener(config, http, None);
+    leveret_node::internal::check_config(config)?;
+    let restrictions = &config.restrictions;
+    let http = |http, limits| crate::listeners::http::listener(config, http, limits);
+    let api = http(&config.management, &restrictions.management);
+    let metrics = http(&config.prometheus, &restrictions.prometheus);
     let mut listeners = vec![
-        ("listeners.ssl", config.clone(), restrictions.amqp_tls),
-        (
-            "management.ssl",
-            http(&config.management),
-            restrictions.management.tls,
-        ),
-        (
-            "prometheus.ssl",
-            http(&config.prometheus),
-            restrictions.prometheus.tls,
-        ),
+        ("listeners.ssl", config.amqp_listener()),
+        ("management.ssl", api),
+        ("prometheus.ssl", metrics),
     ];
-    let protocols = config.protocols();
-    listeners.extend(Protocol::OPTIONAL.into_iter().filter_map(|protocol| {
-        let (listener, limits) = protocols.listener(protocol, config)?;
-        Some((protocol.key(), listener, limits))
-    }));
-    for (key, listener, limits) in listeners {
+    let optional = Protocol::OPTIONAL.into_iter();
+    listeners
+        .extend(optional.filter_map(|protocol| Some((protocol.key(), config.listener(protocol)?))));
+    for (key, listener) in listeners {
         if !listener.net.tls_listeners.is_empty() {
-            TlsState::load_with(&listener.tls, &limits).map_err(|e| format!("{key}: {e}"))?;
+            TlsState::load_with(&listener.tls, &listener.limits)
+                .map_err(|e| format!("{key}: {e}"))?;
         }
     }
     Ok(())

@@ -18,6 +18,7 @@ use leveret_doctor::{Diagnosis, Facts, Scope};
 use leveret_management::{ApiSlot, MessageStats, NodeReport, Past, entries_behind};
 use leveret_node::Node;
 use leveret_node::admin::RequestKind;
+use leveret_node::internal::Configured;
 use leveret_topology::{Overflow, QueueInfo, QueueType};
 pub(crate) use probe::{answer_probe, sample_disk};
 
@@ -73,7 +74,8 @@ pub(crate) fn diagnose(
     let mut more = facts::MoreFacts::default();
     more.tls = tls;
     more.starting_nodes = node.admin().peers().starting();
-    more.deployment = deployment::detect((!is_remote).then_some(&node.config().node.data_dir));
+    more.deployment =
+        deployment::detect((!is_remote).then_some(&node.configuration().node.data_dir));
     more.services = service::ask_all(node, window_s);
     clients::gather(node, scope, &mut facts, &mut more);
     message_keys::gather(node, window_s, shows_keys, &mut more);

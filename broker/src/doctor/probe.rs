@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use leveret_doctor::facts::Probe;
 use leveret_management::{ListenerReport, Series};
 use leveret_node::Node;
+use leveret_node::internal::Configured;
 use leveret_storage::Location;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -85,7 +86,7 @@ fn takes_remote_logins(listener: &ListenerReport) -> bool {
 }
 
 fn own(node: &Node, window_s: u64) -> Answer {
-    let (now_ms, config) = (node.now_ms(), node.config());
+    let (now_ms, config) = (node.now_ms(), node.configuration());
     let ([syncs, sync_us], durable) = (sync_totals(node), node.store().journal().durable());
     let history = node.extension::<Mutex<DiskHistory>>().lock();
     let start_ms = now_ms.saturating_sub(window_s.saturating_mul(1000));

@@ -7,11 +7,14 @@ use std::net::Ipv4Addr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use leveret_config::{Config, HttpConfig, HttpLimits};
+use leveret_config::internal::{Configuration, ExplicitAddress, ListenerSettings};
+use leveret_config::{HttpConfig, HttpLimits};
 use leveret_host::sync::WaitMutex;
 use leveret_management::{CONNECTIONS_MAX, Http};
-use leveret_net::{Listeners, Serving};
+use leveret_net::Serving;
+use leveret_net::internal::bind_listeners;
 use leveret_node::Node;
+use leveret_node::internal::Configured;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
@@ -22,39 +25,37 @@ use super::plugin_list::{self, PluginList};
 const UNREAD_TIMEOUT_MS: u64 = 60_000;
 
 /// The listener configuration of the API or of the metrics endpoint.
-pub(crate) fn listener(config: &Config, http: &HttpConfig, connections_max: Option<u64>) -> Config {
-    let mut config = config.clone();
-    config.tls = http.tls(&config.tls);
+pub(crate) fn listener(
+    config: &Configuration,
+    http: &HttpConfig,
+    limits: &HttpLimits,
+) -> ListenerSettings {
+    let (mut net, mut tls) = (config.net.clone(), http.tls(&config.tls));
     // The service's `TlsLimits` decide the versions.
-    config.tls.versions.clear();
-    config.net.tcp_listeners = http.tcp_listener().into_iter().collect();
-    config.net.tls_listeners = http.tls_listener().into_iter().collect();
-    config.net.connection_max =
-        Some(connections_max.map_or(CONNECTIONS_MAX, |n| n.min(CONNECTIONS_MAX)));
-    config.net.tcp.unread_timeout_ms = Some(UNREAD_TIMEOUT_MS);
-    config.net.proxy_protocol = false;
-    config
-}
-
-/// Whether one of `keys` is given below `family`, which is `management` or `prometheus`.
-fn has_any(config: &Config, family: &str, keys: &[&str]) -> bool {
-    let section = config.section(family);
-    keys.iter().any(|key| section.get(key).is_some())
+    tls.versions.clear();
+    net.tcp_listeners = http.tcp_listener().into_iter().collect();
+    net.tls_listeners = http.tls_listener().into_iter().collect();
+    let connections_max = limits.connections_max.unwrap_or(CONNECTIONS_MAX);
+    net.connection_max = Some(connections_max.min(CONNECTIONS_MAX));
+    net.tcp.unread_timeout_ms = Some(UNREAD_TIMEOUT_MS);
+    net.proxy_protocol = false;
+    let limits = limits.tls.clone();
+    ListenerSettings { net, tls, limits }
 }
 
 /// If the plugin of `family` is enabled, moves each port of `http` that has no configured interface
 /// to all interfaces.
 pub(crate) fn apply_plugin(
-    config: &Config,
+    explicit: ExplicitAddress,
     family: &str,
     plugins: &PluginList,
     http: &mut HttpConfig,
 ) {
     // The old form of the keys has one interface for both ports.
-    if !plugins.has(&format!("rabbitmq_{family}")) || has_any(config, family, &["listener.ip"]) {
+    if !plugins.has(&format!("rabbitmq_{family}")) || explicit.shared_interface {
         return;
     }
-    if !has_any(config, family, &["tcp.ip", "tcp.listener"]) {
+    if !explicit.interface {
         http.ip = None;
     } else if http.tls_port.is_some() && http.ip.is_some_and(|ip| !ip.is_unspecified()) {
         // As in RabbitMQ, the plain port's interface does not restrict the TLS port.
@@ -70,40 +71,34 @@ pub(crate) struct Endpoint {
     /// RabbitMQ's name for its listener without TLS.
     pub(crate) protocol: &'static str,
     pub(crate) http: HttpConfig,
+    pub(crate) explicit: ExplicitAddress,
     pub(crate) limits: HttpLimits,
     pub(crate) service: Http,
 }
 
 impl Endpoint {
     /// Whether nothing but the defaults asks for this endpoint.
-    fn is_default(&self, config: &Config) -> bool {
-        let defaults = Config::default();
-        let keys = [
-            "tcp.ip",
-            "tcp.port",
-            "tcp.listener",
-            "listener.ip",
-            "listener.port",
-        ];
+    fn is_default(&self) -> bool {
+        let defaults = Configuration::default();
         [defaults.management, defaults.prometheus].contains(&self.http)
-            && !has_any(config, self.family, &keys)
+            && self.explicit == ExplicitAddress::default()
     }
 
     /// Closes the `previous` listeners and opens this endpoint's, in a task of `runtime`. Blocks.
     fn open(
         &self,
-        config: &Config,
+        config: &Configuration,
         runtime: &Handle,
         previous: Option<Serving>,
     ) -> Result<Serving, String> {
-        let config = listener(config, &self.http, self.limits.connections_max);
-        let (tls, service) = (self.limits.tls.clone(), self.service.clone());
+        let settings = listener(config, &self.http, &self.limits);
+        let service = self.service.clone();
         let (sender, receiver) = std::sync::mpsc::channel();
         leveret_host::spawn_on(runtime, async move {
             if let Some(previous) = previous {
                 previous.stop().await;
             }
-            let open = Listeners::bind_with(&config, &tls).await.map(|listeners| {
+            let open = bind_listeners(&settings).await.map(|listeners| {
                 listeners.accept(move |accepted| {
                     let service = service.clone();
                     async move {
@@ -156,11 +151,11 @@ pub(crate) fn open(
         if endpoint.http.port.is_none() && endpoint.http.tls_port.is_none() {
             continue;
         }
-        let serving = match endpoint.open(node.config(), runtime, None) {
+        let serving = match endpoint.open(node.configuration(), runtime, None) {
             Ok(serving) => Some(serving),
             // A taken default port is not fatal, so that a second broker on the host needs no
             // settings.
-            Err(error) if endpoint.is_default(node.config()) => {
+            Err(error) if endpoint.is_default() => {
                 let protocol = endpoint.protocol;
                 tracing::warn!(
                     %error,
@@ -189,11 +184,11 @@ pub(crate) fn follow_plugins(node: &Node) -> Result<(), String> {
     let Some((listeners, plugins)) = listeners.zip(plugin_list::get()) else {
         return Ok(());
     };
-    let (config, runtime, mut result) = (node.config(), &listeners.runtime, Ok(()));
+    let (config, runtime, mut result) = (node.configuration(), &listeners.runtime, Ok(()));
     let mut all = listeners.all.lock();
     for (endpoint, serving) in all.iter_mut() {
         let mut moved = endpoint.clone();
-        apply_plugin(config, endpoint.family, plugins, &mut moved.http);
+        apply_plugin(endpoint.explicit, endpoint.family, plugins, &mut moved.http);
         if moved.http == endpoint.http {
             continue;
         }

@@ -8,9 +8,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
 
 use leveret_config::{NetConfig, Protocol, Protocols};
+use leveret_net::internal::bind_listeners;
 use leveret_net::{ConnectionLimit, Listeners, LocalAddr, Serving, Stopped};
 use leveret_node::Node;
 use leveret_node::events::explicit_plugins;
+use leveret_node::internal::Configured;
 use tokio::runtime::Handle;
 
 use super::{admission, plugin_list};
@@ -51,13 +53,12 @@ pub(crate) fn addresses(node: &Node) -> Vec<(Protocol, LocalAddr)> {
 /// An address or a certificate cannot be used.
 pub(crate) async fn bind(node: &Node) -> Result<(), String> {
     let mut sockets = node.extension::<OptionalListeners>().sockets.lock().await;
-    let settings = node.sessions().protocols();
     for protocol in Protocol::OPTIONAL {
-        if let Some((config, tls)) = settings.listener(protocol, node.config()) {
-            let bound = Listeners::bind_with(&config, &tls).await;
+        if let Some(listener) = node.configuration().listener(protocol) {
+            let bound = bind_listeners(&listener).await;
             let bound = bound.map_err(|error| format!("{}: {error}", protocol.plugin()))?;
             sockets.bound.insert(protocol, bound);
-            sockets.settings.insert(protocol, config.net);
+            sockets.settings.insert(protocol, listener.net);
         }
     }
     Ok(())
@@ -87,7 +88,9 @@ pub(crate) async fn close(node: &Node) {
 /// Applies a change of the enabled plugins. Blocks.
 pub(crate) fn follow_plugins(node: &Node) {
     let server = node.extension::<OptionalListeners>().server.get();
-    if let Some((node, runtime)) = server.and_then(|(node, it)| Some((node.upgrade()?, it))) {
+    if let Some((node, runtime)) =
+        server.and_then(|(node, runtime)| Some((node.upgrade()?, runtime)))
+    {
         let done = leveret_host::spawn_on(runtime, async move { reconcile(&node).await });
         // The task is cancelled only when the node stops.
         let _ = leveret_host::block_on(runtime, done);
@@ -114,7 +117,7 @@ fn settings_of(node: &Node, protocol: Protocol) -> Protocols {
     // because RabbitMQ would not open it at all.
     settings.all_interfaces &=
         plugin_list::get().is_none() || settings.service(protocol).is_enabled;
-    let plugins = explicit_plugins(&node.config().node.data_dir).unwrap_or_default();
+    let plugins = explicit_plugins(&node.configuration().node.data_dir).unwrap_or_default();
     for plugin in plugins.iter().filter_map(|name| Protocol::of_plugin(name)) {
         settings.enable(plugin);
     }
@@ -127,8 +130,8 @@ async fn reconcile(node: &Arc<Node>) {
     let mut sockets = state.sockets.lock().await;
     for protocol in Protocol::OPTIONAL {
         let settings = settings_of(node, protocol);
-        let wanted = settings.listener(protocol, node.config());
-        if sockets.settings.get(&protocol) != wanted.as_ref().map(|(config, _)| &config.net) {
+        let wanted = node.configuration().listener_with(protocol, &settings);
+        if sockets.settings.get(&protocol) != wanted.as_ref().map(|listener| &listener.net) {
             sockets.settings.remove(&protocol);
             sockets.bound.remove(&protocol);
             sockets.stopped.remove(&protocol);
@@ -136,15 +139,15 @@ async fn reconcile(node: &Arc<Node>) {
                 open.stop().await;
             }
         }
-        let Some((config, tls)) = wanted else {
+        let Some(listener) = wanted else {
             state.addresses.lock().remove(&protocol);
-            match settings.obstacle(protocol, node.config()) {
+            match node.configuration().obstacle(protocol, &settings) {
                 Some(setting) => admission::record_bad_setting(node, protocol, setting),
                 None => admission::forget(node, protocol),
             }
             let reason = "broker forced connection closure with reason 'plugin disabled'";
             node.connections()
-                .close_where(|it| it.listener() == protocol, reason);
+                .close_where(|connection| connection.listener() == protocol, reason);
             continue;
         };
         let Some(limit) = sockets
@@ -158,9 +161,9 @@ async fn reconcile(node: &Arc<Node>) {
         let bound = match (bound, sockets.stopped.get(&protocol)) {
             (Some(bound), _) => Ok(bound),
             (None, Some(stopped)) => Listeners::again(stopped).await,
-            (None, None) => Listeners::bind_with(&config, &tls).await,
+            (None, None) => bind_listeners(&listener).await,
         };
-        sockets.settings.insert(protocol, config.net);
+        sockets.settings.insert(protocol, listener.net);
         admission::record(node, protocol, bound.as_ref());
         let addresses = bound
             .as_ref()

@@ -6,7 +6,8 @@
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
-use leveret_config::{Config, Protocols};
+use leveret_config::internal::Configuration;
+use leveret_config::{Protocol, Protocols};
 use leveret_ctl::enabled_plugins::{self, SWITCHED, implies};
 use leveret_ctl::environment::Environment;
 use leveret_ctl::protocol::Request;
@@ -32,25 +33,28 @@ pub(crate) fn get() -> Option<&'static PluginList> {
 
 impl PluginList {
     /// Reads the list. `config` has the settings of the configuration files alone.
-    pub(crate) fn read(environment: &Environment, config: &Config) -> Result<Self, String> {
+    pub(crate) fn read(environment: &Environment, config: &Configuration) -> Result<Self, String> {
         let path = enabled_plugins::path(environment);
         let names = enabled_plugins::read(environment);
         let mut names = names.map_err(|error| format!("{}: {error}", path.display()))?;
         // A key such as `leveret.plugins.mqtt = false` takes precedence.
-        for (plugin, key) in SWITCHED {
-            if config.section(key).flag("") == Some(false) {
+        for (plugin, _) in SWITCHED {
+            let is_switched_off = match Protocol::of_plugin(plugin) {
+                Some(protocol) => config.explicit.plugins.get(&protocol) == Some(&false),
+                None => config.explicit.event_exchange && !config.event_exchange.enabled,
+            };
+            if is_switched_off {
                 names.retain(|name| !implies(name, plugin));
             }
         }
-        let mut protocols = config.protocols();
-        let chosen = config.section("leveret.plugins").flag("all_interfaces");
-        protocols.all_interfaces = chosen.unwrap_or(true);
+        let mut protocols = config.protocols.clone();
+        protocols.all_interfaces |= !config.explicit.all_interfaces;
         let is_replaced = environment.variable(enabled_plugins::VARIABLE).is_some();
         Ok(PluginList {
             names: Mutex::new(names),
             file: (!is_replaced).then_some(path),
             protocols,
-            has_events: config.event_exchange().enabled,
+            has_events: config.event_exchange.enabled,
         })
     }
 

@@ -15,6 +15,7 @@ use leveret_management::{
 };
 use leveret_node::Node;
 use leveret_node::admin::StopRisk;
+use leveret_node::internal::Configured;
 use leveret_node::messages::Caller;
 use leveret_protocol::ReplyCode;
 use leveret_stats::{
@@ -173,7 +174,7 @@ impl Broker for NodeBroker {
     }
 
     fn consumer_timeout_ms(&self) -> u64 {
-        let queues = &self.node.config().queues;
+        let queues = &self.node.configuration().queues;
         queues.consumer_timeout_ms.unwrap_or_default()
     }
 
@@ -205,7 +206,7 @@ impl Broker for NodeBroker {
     }
 
     fn loopback_users(&self) -> &[String] {
-        &self.node.config().access.loopback_users
+        &self.node.configuration().access.loopback_users
     }
 
     fn traces_of(
@@ -217,7 +218,7 @@ impl Broker for NodeBroker {
     }
 
     fn trace_folder(&self) -> PathBuf {
-        self.node.config().node.data_dir.join("traces")
+        self.node.configuration().node.data_dir.join("traces")
     }
 
     fn forget_samples(&self, node: Option<&str>) {

@@ -11,6 +11,7 @@ use std::time::Duration;
 use broker::NodeBroker;
 use leveret_management::{Api, Http};
 use leveret_node::Node;
+use leveret_node::internal::Configured;
 use tokio::runtime::{Builder, Handle, Runtime};
 
 #[doc(hidden)]
@@ -77,12 +78,13 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
         listeners: None,
         _api: Arc::clone(&api),
     };
-    let (config, restrictions) = (node.config(), node.rules().restrictions());
+    let (config, restrictions) = (node.configuration(), node.rules().restrictions());
     let endpoints = [
         Endpoint {
             family: "management",
             protocol: "http",
             http: config.management.clone(),
+            explicit: config.explicit.management,
             limits: restrictions.management.clone(),
             service: Http::api(&api, &config.management.path),
         },
@@ -90,6 +92,7 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
             family: "prometheus",
             protocol: "http/prometheus",
             http: config.prometheus.clone(),
+            explicit: config.explicit.prometheus,
             limits: restrictions.prometheus.clone(),
             service: Http::metrics(&api, &config.prometheus.path, config.prometheus.per_object),
         },

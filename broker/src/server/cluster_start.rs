@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use leveret_cluster::name::NodeAddress;
-use leveret_config::Config;
-use leveret_node::{Member, Node, Presence, StartReport, external_commands};
+use leveret_config::internal::Configuration;
+use leveret_node::internal::{open_listed, open_member};
+use leveret_node::{Node, Presence, StartReport, external_commands};
 use leveret_shovel::registry::check_import;
 
-use super::{Frontend, Process, Signals};
+use super::{Frontend, Signals};
 use crate::admin::CtlServer;
 
 /// The outcome of starting a cluster member.
@@ -30,17 +31,17 @@ pub enum Begun {
 /// # Errors
 /// Returns the reason why the node cannot start.
 pub(super) async fn start(
-    config: Config,
+    config: Configuration,
     memory_bytes: u64,
     join_targets: Vec<NodeAddress>,
     presence: Presence,
     mut signals: Signals,
     frontend: &dyn Frontend,
 ) -> Result<Begun, String> {
-    if let Some(node) = Node::open_listed(&config, memory_bytes)? {
+    if let Some(node) = open_listed(&config, memory_bytes)? {
         return convert(Arc::new(node), presence, signals, frontend).await;
     }
-    let opened = Member::open_or_repair(config, memory_bytes, join_targets, presence, check_import);
+    let opened = open_member(config, memory_bytes, join_targets, presence, check_import);
     let (member, report) = tokio::select! {
         biased;
         opened = opened => opened?,
@@ -74,27 +75,6 @@ pub(super) async fn start(
         reason = node.stop().wait() => return Err(reason),
     }
     Ok(Begun::Serves(node, report, ctl, signals))
-}
-
-/// Starts a cluster member with its control socket, as released in 0.1.0.
-#[doc(hidden)]
-pub async fn run(
-    config: Config,
-    memory_bytes: u64,
-    join_targets: Vec<NodeAddress>,
-    presence: Presence,
-    signals: Signals,
-) -> Result<Begun, String> {
-    let process = &Process::default();
-    start(
-        config,
-        memory_bytes,
-        join_targets,
-        presence,
-        signals,
-        process,
-    )
-    .await
 }
 
 /// Waits until the other listed nodes are known to be empty, then makes a standalone node's data

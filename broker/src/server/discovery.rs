@@ -4,26 +4,27 @@
 //! an empty disk could form a second cluster. Neither is queried. The pods of a StatefulSet have
 //! predictable names instead: this node's name and the target size give the whole list.
 
-use leveret_config::{Config, PeerDiscovery};
-use leveret_node::cluster::config::port_between_nodes;
+use leveret_config::PeerDiscovery;
+use leveret_config::internal::Configuration;
 use leveret_node::data_dir::is_member_dir;
+use leveret_node::internal::port_between_nodes;
 
 const SIZE_KEY: &str = "cluster_formation.target_cluster_size_hint";
 const FIRST_KEY: &str = "cluster_formation.k8s.ordinal_start";
 /// The largest target size.
-const SIZE_MAX: u32 = 64;
+const SIZE_MAX: u64 = 64;
 
 /// Fills in the node list if a discovery backend is set and the configuration has no list.
 ///
 /// # Errors
 /// Fails if the list cannot be derived, unless the node knows its cluster from `join_cluster`.
-pub(crate) fn resolve(config: &mut Config, has_joined: bool) -> Result<(), String> {
+pub(crate) fn resolve(config: &mut Configuration, has_joined: bool) -> Result<(), String> {
     if config.cluster.discovery == PeerDiscovery::ClassicConfig || !config.cluster.nodes.is_empty()
     {
         return Ok(());
     }
     let name = config.node.name.clone().unwrap_or_default();
-    let members = match members(&name, &config.given) {
+    let members = match members(&name, config) {
         Ok(members) => members,
         Err(_) if has_joined => return Ok(()),
         Err(reason) => {
@@ -51,27 +52,24 @@ pub(crate) fn resolve(config: &mut Config, has_joined: bool) -> Result<(), Strin
 }
 
 /// The names of the first pods of the StatefulSet that the node `name` belongs to.
-fn members(name: &str, given: &[(String, String)]) -> Result<Vec<String>, String> {
-    let number = |key: &str| {
-        let value = given.iter().find(|(known, _)| known == key);
-        let parse = |(_, value): &(String, String)| {
-            let parsed = value.parse::<u32>();
-            parsed.map_err(|_| format!("{key} is {value:?}, which is not a whole number"))
-        };
-        value.map(parse).transpose()
-    };
-    let size = number(SIZE_KEY)?.ok_or_else(|| format!("{SIZE_KEY} is not set"))?;
+fn members(name: &str, config: &Configuration) -> Result<Vec<String>, String> {
+    let size = config
+        .target_cluster_size
+        .ok_or_else(|| format!("{SIZE_KEY} is not set"))?;
     if !(1..=SIZE_MAX).contains(&size) {
         return Err(format!("{SIZE_KEY} must be from 1 to {SIZE_MAX}"));
     }
-    let first = u64::from(number(FIRST_KEY)?.unwrap_or(0));
+    let first = config.first_pod_ordinal;
+    if u32::try_from(first).is_err() {
+        return Err(format!("{FIRST_KEY} must be at most {}", u32::MAX));
+    }
     if name.is_empty() {
         return Err("leveret.node_name is not set".to_owned());
     }
     let (before, after) = around_ordinal(name).ok_or_else(|| {
         format!("the node name {name:?} is not of the form NAME@STATEFULSET-ORDINAL[.DOMAIN]")
     })?;
-    let ordinals = first..first + u64::from(size);
+    let ordinals = first..first + size;
     Ok(ordinals.map(|n| format!("{before}-{n}{after}")).collect())
 }
 
@@ -97,7 +95,7 @@ mod tests {
         let text = format!(
             "cluster_formation.peer_discovery_backend = k8s\nleveret.node_name = {name}\n{settings}"
         );
-        let mut config = Config::from_text(&text, "test").unwrap();
+        let mut config = Configuration::from_text(&text, "test").unwrap();
         config.node.data_dir = dir.path().to_owned();
         resolve(&mut config, has_joined).map(|()| config.cluster.nodes)
     }

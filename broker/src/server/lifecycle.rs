@@ -1,13 +1,16 @@
-//! One run of a node, from its data directory to its shutdown. The binary and the simulation both
-//! call [`run_node`], which uses the machine only through `leveret_host`.
+//! One run of a node, from its data directory to its shutdown. The binary, the library and the
+//! simulation all call [`run`], which uses the machine only through `leveret_host`.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_config::Config;
+use leveret_config::internal::Configuration;
 use leveret_host::{Age, block_on};
-use leveret_node::data_dir::{is_member_dir, join_file, replaced_file, reset};
-use leveret_node::formation;
+use leveret_node::data_dir::{is_member_dir, reset};
+use leveret_node::internal::{
+    Configured, apply_join_file, finish_conversion, may_be_member, start_standalone,
+    wait_before_first_start,
+};
 use leveret_node::members::rejoin;
 use leveret_node::{Node, Presence, StartReport, Stop, machine_memory_bytes};
 use leveret_shovel::registry::check_import;
@@ -76,8 +79,8 @@ impl Exit {
 ///
 /// # Errors
 /// Returns the reason why the node did not start or had to stop.
-pub fn run_node(
-    mut config: Config,
+pub(super) fn run(
+    mut config: Configuration,
     presence: Presence,
     mut signals: Signals,
     runtime: &Handle,
@@ -90,28 +93,28 @@ pub fn run_node(
         .unwrap_or_else(machine_memory_bytes);
     leveret_storage::internal::release_start_reserve(&HostDisk, &config.node.data_dir);
     reset::apply(&config.node.data_dir)?;
-    formation::finish_conversion(&config)?;
+    finish_conversion(&config)?;
     rejoin::set_aside(&config.node.data_dir)?;
-    let mut join_via = join_file::apply(&config)?;
+    let mut join_via = apply_join_file(&config)?;
     discovery::resolve(&mut config, !join_via.is_empty())?;
     let is_listed = !config.cluster.nodes.is_empty() || !join_via.is_empty();
     if !is_listed && is_member_dir(&config.node.data_dir)? {
         return Err(MEMBER_NEEDS_NODE_LIST.to_owned());
     }
-    if join_via.is_empty() && replaced_file::may_be_member(&config)? {
+    if join_via.is_empty() && may_be_member(&config)? {
         let probed = block_on(runtime, async {
             tokio::select! {
-                probed = formation::wait_before_first_start(&config) => probed.map(|()| true).map_err(String::from),
+                probed = wait_before_first_start(&config) => probed.map(|()| true).map_err(String::from),
                 signal = &mut signals => signal.map(|_| false),
             }
         });
         if !probed? {
             return Ok(Exit::Stopped);
         }
-        join_via = join_file::apply(&config)?;
+        join_via = apply_join_file(&config)?;
     }
     let (node, report, ctl, signals) = if config.cluster.nodes.is_empty() && join_via.is_empty() {
-        let (node, report) = Node::start_with(config, memory_bytes, frontend.disk(), check_import)
+        let (node, report) = start_standalone(config, memory_bytes, frontend.disk(), check_import)
             .map_err(|e| e.to_string())?;
         crate::admin::register(&node);
         node.serving_state().set(presence);
@@ -165,7 +168,7 @@ fn log_recovery(node: &Node, report: &StartReport, took: Duration) {
     }
     tracing::info!(
         node = node.name(),
-        data_dir = %node.config().node.data_dir.display(),
+        data_dir = %node.configuration().node.data_dir.display(),
         queues = report.queues,
         messages = report.messages,
         records = report.recovery.records,

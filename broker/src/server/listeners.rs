@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_config::{PartitionHandling, Protocol};
+use leveret_net::internal::bind_listeners;
 use leveret_net::{Listeners, Serving};
+use leveret_node::internal::Configured;
 use leveret_node::{ConnectionInfo, Node, Presence, STOPPED};
 
 use crate::listeners::{admission, optional};
@@ -48,8 +50,9 @@ const OPENING_MAX_MS: u64 = 2_000;
 /// Clients are disconnected while the node cannot reach a majority (`cluster_partition_handling =
 /// pause_minority`), or while an operator has stopped or drained it.
 pub(super) async fn follow_serving_state(node: &Arc<Node>, serving: &mut Option<Serving>) {
-    let ignores_partitions = node.config().cluster.partition_handling == PartitionHandling::Ignore;
-    let grace = Duration::from_millis(node.config().cluster.minority_grace_ms);
+    let ignores_partitions =
+        node.configuration().cluster.partition_handling == PartitionHandling::Ignore;
+    let grace = Duration::from_millis(node.configuration().cluster.minority_grace_ms);
     let mut disconnected_ms = 0;
     let mut stopped = None;
     let mut failed = None;
@@ -124,7 +127,7 @@ pub(super) async fn follow_serving_state(node: &Arc<Node>, serving: &mut Option<
             {
                 let listeners = match &stopped {
                     Some(stopped) => Listeners::again(stopped).await,
-                    None => Listeners::bind(node.config()).await,
+                    None => bind_listeners(&node.configuration().amqp_listener()).await,
                 };
                 match listeners {
                     Ok(listeners) => {

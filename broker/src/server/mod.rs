@@ -2,6 +2,7 @@
 
 mod announce;
 pub(crate) mod cluster_start;
+pub(crate) mod compat;
 pub(crate) mod discovery;
 mod ephemeral;
 mod lifecycle;
@@ -14,18 +15,19 @@ mod signal;
 mod watchdog;
 
 pub use crate::logging;
+pub use compat::{run, run_node};
 pub(crate) use ephemeral::Ephemeral;
 #[doc(hidden)]
 pub use leveret_node::STOPPED;
 pub use leveret_transport::{dial, serve_stream};
-pub use lifecycle::{Exit, Frontend, run_node};
+pub use lifecycle::{Exit, Frontend};
 pub use signal::{ENDS_WITH_VARIABLE, Signals, signals};
 
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_config::{Config, Loaded};
+use leveret_config::internal::Configuration;
 use leveret_net::worker;
 use leveret_node::Node;
 use leveret_node::data_dir::reset;
@@ -84,23 +86,23 @@ impl Frontend for Process<'_> {
     }
 }
 
-/// Opens the log, writes the configuration's warnings to it, and calls [`run`].
-pub(crate) fn run_loaded(loaded: Loaded) -> Result<ExitCode, String> {
-    run_loaded_as(loaded, None)
+/// Opens the log, writes the configuration's warnings to it, and runs the node.
+pub(crate) fn run_loaded(config: Configuration) -> Result<ExitCode, String> {
+    run_loaded_as(config, None)
 }
 
 /// Like [`run_loaded`], for a node that may be ephemeral.
 pub(crate) fn run_loaded_as(
-    loaded: Loaded,
+    config: Configuration,
     ephemeral: Option<&Ephemeral>,
 ) -> Result<ExitCode, String> {
-    logging::start(&loaded.config.log)?;
+    logging::start(&config.log)?;
     announce::starting();
-    for warning in &loaded.warnings {
+    for warning in &config.warnings {
         tracing::warn!("{warning}");
     }
-    let has_log_file = loaded.config.log.file.is_some();
-    let result = run_as(loaded.config, ephemeral);
+    let has_log_file = config.log.file.is_some();
+    let result = run_as(config, ephemeral);
     // The caller prints the error to standard error, which does not reach the log file.
     if has_log_file && let Err(error) = &result {
         tracing::error!("the node exits with an error: {error}");
@@ -109,21 +111,13 @@ pub(crate) fn run_loaded_as(
     result
 }
 
-/// Runs a node until it is told to stop.
-///
-/// # Errors
-/// Returns the reason why the node did not start or had to stop.
-pub fn run(config: Config) -> Result<ExitCode, String> {
-    run_as(config, None)
-}
-
 #[allow(clippy::disallowed_methods, reason = "only in a real process")]
-fn run_as(config: Config, ephemeral: Option<&Ephemeral>) -> Result<ExitCode, String> {
+fn run_as(config: Configuration, ephemeral: Option<&Ephemeral>) -> Result<ExitCode, String> {
     let _flush_logs = logging::thread::Finish;
-    leveret_node::check_restrictions(&config)?;
+    leveret_node::internal::check_restrictions(&config)?;
     leveret_cluster::ticks::align_beats();
-    let threads = leveret_node::worker_threads(&config);
-    let busy_polls = config.busy_polls();
+    let threads = leveret_node::internal::worker_threads(&config);
+    let busy_polls = config.busy_polls;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads)
         .global_queue_interval(GLOBAL_QUEUE_INTERVAL)
@@ -165,7 +159,7 @@ fn run_as(config: Config, ephemeral: Option<&Ephemeral>) -> Result<ExitCode, Str
         ephemeral,
         watchdog: Watchdog::start(&config, runtime.handle())?,
     };
-    let exit = run_node(config, presence, signals, runtime.handle(), &process);
+    let exit = lifecycle::run(config, presence, signals, runtime.handle(), &process);
     // Restart at once: from here on a termination signal would not be handled.
     if let Ok(Exit::Restart(presence)) = exit {
         return Err(restart(

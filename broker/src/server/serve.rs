@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_net::Listeners;
+use leveret_net::internal::bind_listeners;
 use leveret_node::external_commands;
+use leveret_node::internal::Configured;
 use leveret_node::{Maintenance, Node, Presence, STOPPED};
 
 use super::listeners::{follow_serving_state, serve_listeners};
@@ -31,7 +33,7 @@ struct Services {
 
 /// Binds the configured listeners of all protocols, and returns those of AMQP.
 async fn bind(node: &Node) -> Result<Listeners, String> {
-    let listeners = Listeners::bind(node.config())
+    let listeners = bind_listeners(&node.configuration().amqp_listener())
         .await
         .map_err(|e| e.to_string())?;
     optional::bind(node).await?;
@@ -71,7 +73,7 @@ pub(super) async fn serve(
     frontend: &dyn Frontend,
 ) -> Result<(), String> {
     let mut signals = super::signal::armed(signals).await;
-    leveret_topology::wording::choose(node.config().behaviour().rabbitmq_4);
+    leveret_topology::wording::choose(node.configuration().behaviour.rabbitmq_4);
     let started = bind(&node).await;
     let vhost_bytes = Arc::clone(node.vhost_bytes()).start();
     let started = started.and_then(|listeners| start_services(&node, listeners, ctl, frontend));
@@ -176,7 +178,7 @@ pub(super) async fn serve(
         serving.stop().await;
     }
     node.connections().close_all(STOPPED);
-    let timeout = Duration::from_millis(node.config().node.shutdown_timeout_ms);
+    let timeout = Duration::from_millis(node.configuration().node.shutdown_timeout_ms);
     let until = tokio::time::Instant::now() + timeout;
     while !node.connections().is_empty() && tokio::time::Instant::now() < until {
         tokio::time::sleep(Duration::from_millis(10)).await;

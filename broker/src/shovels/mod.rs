@@ -24,6 +24,7 @@ use leveret_host::spawn_on;
 use leveret_management::ShovelReport;
 use leveret_node::Node;
 use leveret_node::backup::is_held;
+use leveret_node::internal::Configured;
 use leveret_shovel::definition::Definition;
 use leveret_shovel::registry::{Key, Running};
 use leveret_shovel::shovel::{End, Shovel, State, Status};
@@ -94,7 +95,10 @@ const THREADS_MAX: usize = 16;
 pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Supervisor, String> {
     let build = || {
         Builder::new_multi_thread()
-            .worker_threads((leveret_node::worker_threads(node.config()) / 2).clamp(1, THREADS_MAX))
+            .worker_threads(
+                (leveret_node::internal::worker_threads(node.configuration()) / 2)
+                    .clamp(1, THREADS_MAX),
+            )
             .max_blocking_threads(4)
             .thread_name("shovels")
             .enable_all()

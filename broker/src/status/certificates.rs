@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 
 use leveret_config::TlsConfig;
 use leveret_node::Node;
-use leveret_node::cluster::config::port_between_nodes;
+use leveret_node::internal::Configured;
+use leveret_node::internal::port_between_nodes;
 use leveret_tls::{ca_file_expiry, chain_file_expiry};
 
 /// The certificate files of a TLS listener.
@@ -22,7 +23,7 @@ pub struct TlsFiles {
 
 /// The certificate files of all TLS listeners, including the inter-node listener.
 pub fn tls_files(node: &Node) -> Vec<TlsFiles> {
-    let config = node.config();
+    let config = node.configuration();
     let of = |port: u16, tls: &TlsConfig| {
         Some(TlsFiles {
             port,
@@ -43,8 +44,8 @@ pub fn tls_files(node: &Node) -> Vec<TlsFiles> {
         .into_iter()
         .filter(|it| it.1.tls)
     {
-        let listener = node.sessions().protocols().listener(protocol, config);
-        all.extend(listener.and_then(|(own, _)| of(at.address.port(), &own.tls)));
+        let listener = config.listener(protocol);
+        all.extend(listener.and_then(|own| of(at.address.port(), &own.tls)));
     }
     let http = [&config.management, &config.prometheus];
     all.extend(

@@ -5,8 +5,9 @@ pub(crate) mod details;
 pub(crate) mod queries;
 pub(crate) mod report;
 
+use leveret_node::internal::Configured;
+
 /// The value of `cluster_formation.target_cluster_size_hint`.
 pub(crate) fn target_cluster_size(node: &leveret_node::Node) -> Option<usize> {
-    let formation = node.config().section("cluster_formation");
-    formation.get("target_cluster_size_hint")?.parse().ok()
+    node.configuration().target_cluster_size?.try_into().ok()
 }

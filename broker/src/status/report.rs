@@ -7,6 +7,7 @@ use leveret_management::{
     AlarmReport, ChannelReport, Channels, Churn, ConnectionReport, ConsumerReport, Flow, Histogram,
     ListenerReport, MessageStats, NodeReport, QueueReport, Samples, Window,
 };
+use leveret_node::internal::Configured;
 use leveret_node::outbox::ChannelReport as ChannelState;
 use leveret_node::{ConnectionInfo, Node, process_memory};
 use leveret_queue::QueueView;
@@ -361,11 +362,11 @@ pub fn own(node: &Node) -> NodeReport {
             disk: node.alarms().disk(),
             minority: node.alarms().minority(),
         },
-        db_dir: node.config().node.data_dir.display().to_string(),
-        config_files: node.config().files.clone(),
+        db_dir: node.configuration().node.data_dir.display().to_string(),
+        config_files: node.configuration().files.clone(),
         listeners,
         connections: connections.len() as u64,
-        connection_max: node.config().net.connection_max,
+        connection_max: node.configuration().net.connection_max,
         channels: channels.map(|n| n as u64).sum(),
         publishers: connections.iter().map(|c| publishers(c)).sum(),
         stats: message_stats(&counts),

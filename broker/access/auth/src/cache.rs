@@ -4,7 +4,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use leveret_config::{BackendKind, Section};
+use leveret_config::BackendKind;
+use leveret_config::internal::CacheSettings;
 use parking_lot::Mutex;
 use ring::hmac;
 use ring::rand::SystemRandom;
@@ -12,7 +13,6 @@ use ring::rand::SystemRandom;
 use crate::backend::{Authorizer, Backend, Boxed, Denial, Grant, Login, Request, Subject};
 use crate::guard::Guard;
 
-const TTL_MS: u64 = 15_000;
 /// Limit on the cached logins, which may each hold a token's scopes.
 const LOGINS_MAX: usize = 10_000;
 /// Limit on the cached permission decisions.
@@ -62,12 +62,15 @@ pub(crate) struct Cache {
 }
 
 impl Cache {
-    pub(crate) fn new(settings: &Section, guards: &mut Vec<Arc<Guard>>) -> Result<Cache, String> {
+    pub(crate) fn new(
+        settings: &CacheSettings,
+        guards: &mut Vec<Arc<Guard>>,
+    ) -> Result<Cache, String> {
         let guard = Guard::new("cache", Duration::ZERO, 0);
         guards.push(Arc::clone(&guard));
         Ok(Cache {
-            ttl: Duration::from_millis(settings.number("cache_ttl").unwrap_or(TTL_MS)),
-            keeps_refusals: settings.flag("cache_refusals").unwrap_or(false),
+            ttl: Duration::from_millis(settings.ttl_ms),
+            keeps_refusals: settings.cache_refusals,
             hash_key: hmac::Key::generate(hmac::HMAC_SHA256, &SystemRandom::new())
                 .map_err(|_| "the system provides no random numbers")?,
             logins: Table::new(LOGINS_MAX),

@@ -4,7 +4,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_config::{BackendKind, BackendPair, Config};
+use leveret_config::internal::Configuration;
+use leveret_config::{BackendKind, BackendPair};
 use leveret_topology::INTERNAL_USER;
 use tokio::sync::{Semaphore, watch};
 
@@ -13,10 +14,10 @@ use crate::cache::{Cache, Cached};
 use crate::guard::{BackendStatus, Guard};
 use crate::http::Http;
 use crate::identity::Identity;
-use crate::internal::Internal;
 use crate::ldap::{Dn, Ldap};
 use crate::oauth::sso::SingleSignOn;
 use crate::oauth::{OAuth, looks_like_token};
+use crate::stored_users::Internal;
 use crate::task::{Task, Worker};
 
 /// Longest user name.
@@ -74,7 +75,7 @@ impl std::fmt::Debug for Auth {
 
 /// Builds each backend once, however many steps name it.
 struct Builder<'a> {
-    config: &'a Config,
+    config: &'a Configuration,
     /// By kind, and whether the cache is in front of it.
     built: HashMap<(BackendKind, bool), Arc<dyn Backend>>,
     guards: Vec<Arc<Guard>>,
@@ -83,7 +84,7 @@ struct Builder<'a> {
 
 impl Builder<'_> {
     fn chain(&mut self, pairs: &[BackendPair]) -> Result<Vec<Step>, String> {
-        let behind = self.config.cached_backend();
+        let behind = self.config.auth.cached_backend();
         let mut named = |kind, behind| match kind {
             BackendKind::Cache => self.backend(behind, true),
             kind => self.backend(kind, false),
@@ -114,15 +115,15 @@ impl Builder<'_> {
             _ if is_cached => {
                 let cache = match &self.cache {
                     Some(cache) => Arc::clone(cache),
-                    None => Arc::new(Cache::new(&config.section("auth_cache"), guards)?),
+                    None => Arc::new(Cache::new(&config.auth.cache, guards)?),
                 };
                 self.cache = Some(Arc::clone(&cache));
                 Arc::new(Cached::new(self.backend(kind, false)?, kind, cache))
             }
             BackendKind::Internal => Arc::new(Internal),
-            BackendKind::Ldap => Arc::new(Ldap::new(&config.section("auth_ldap"), guards)?),
-            BackendKind::Http => Arc::new(Http::new(&config.section("auth_http"), guards)?),
-            BackendKind::OAuth2 => Arc::new(OAuth::new(&config.section("auth_oauth2"), guards)?),
+            BackendKind::Ldap => Arc::new(Ldap::new(&config.auth.ldap, guards)?),
+            BackendKind::Http => Arc::new(Http::new(&config.auth.http, guards)?),
+            BackendKind::OAuth2 => Arc::new(OAuth::new(&config.auth.oauth, guards)?),
         };
         self.built.insert((kind, is_cached), Arc::clone(&backend));
         Ok(backend)
@@ -162,39 +163,39 @@ impl Step {
     }
 }
 
-impl Auth {
-    /// Builds the configured backends, without contacting them. Returns `None` if only stored users
-    /// may log in.
-    ///
-    /// # Errors
-    /// Names the first setting that is missing or invalid.
-    pub fn new(config: &Config) -> Result<Option<Arc<Auth>>, String> {
-        let (amqp, http) = (config.auth_backends(), config.http_auth_backends());
-        if amqp
-            .iter()
-            .chain(&http)
-            .all(|pair| *pair == BackendPair::INTERNAL)
-        {
-            return Ok(None);
-        }
-        let mut builder = Builder {
-            config,
-            built: HashMap::new(),
-            guards: Vec::new(),
-            cache: None,
-        };
-        Ok(Some(Arc::new(Auth {
-            amqp: builder.chain(&amqp)?,
-            http: builder.chain(&http)?,
-            sso: SingleSignOn::new(config, &mut builder.guards)?,
-            accepts_tokens: builder.built.contains_key(&(BackendKind::OAuth2, false)),
-            guards: builder.guards,
-            cache: builder.cache,
-            cleared: watch::Sender::default(),
-            worker: Worker::start()?,
-        })))
+/// Builds the configured backends, without contacting them. Returns `None` if only stored users
+/// may log in.
+///
+/// # Errors
+/// Names the first setting that is missing or invalid.
+pub fn build_backends(config: &Configuration) -> Result<Option<Arc<Auth>>, String> {
+    let (amqp, http) = (config.auth.amqp_chain(), config.auth.http_chain());
+    if amqp
+        .iter()
+        .chain(&http)
+        .all(|pair| *pair == BackendPair::INTERNAL)
+    {
+        return Ok(None);
     }
+    let mut builder = Builder {
+        config,
+        built: HashMap::new(),
+        guards: Vec::new(),
+        cache: None,
+    };
+    Ok(Some(Arc::new(Auth {
+        amqp: builder.chain(&amqp)?,
+        http: builder.chain(&http)?,
+        sso: SingleSignOn::new(config, &mut builder.guards)?,
+        accepts_tokens: builder.built.contains_key(&(BackendKind::OAuth2, false)),
+        guards: builder.guards,
+        cache: builder.cache,
+        cleared: watch::Sender::default(),
+        worker: Worker::start()?,
+    })))
+}
 
+impl Auth {
     /// Starts `work` on the backends' thread.
     pub fn spawn<T: Send + 'static>(
         &self,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leveret_config::Section;
+use leveret_config::internal::HttpAuthSettings;
 
 use crate::backend::{Authorizer, Backend, Boxed, Denial, Grant, Login, Request, Subject, refused};
 use crate::guard::{self, Guard};
@@ -24,32 +24,28 @@ struct Service {
 pub(crate) struct Http(Arc<Service>);
 
 impl Http {
-    pub(crate) fn new(settings: &Section, guards: &mut Vec<Arc<Guard>>) -> Result<Http, String> {
-        let tls = web::load_tls(&settings.section("ssl_options"));
-        let request_ms = settings.number("request_timeout");
-        let connect_ms = settings.number("connection_timeout").or(request_ms);
+    pub(crate) fn new(
+        settings: &HttpAuthSettings,
+        guards: &mut Vec<Arc<Guard>>,
+    ) -> Result<Http, String> {
+        let tls = web::load_tls(&settings.tls, "auth_http.ssl_options");
+        let request_ms = settings.request_timeout_ms;
+        let connect_ms = settings.connection_timeout_ms.or(request_ms);
         let pool = Pool::new(tls, guard::timeout(connect_ms));
-        let endpoint = |name: &str| {
-            let (key, default) = (
-                format!("{name}_path"),
-                format!("http://localhost:8000/auth/{name}"),
-            );
-            Endpoint::new(settings.get(&key).unwrap_or(&default), &pool)
-                .map_err(|why| format!("`{}`: {why}", settings.key(&key)))
+        let endpoint = |name: &str, url: &str| {
+            Endpoint::new(url, &pool).map_err(|why| format!("`auth_http.{name}_path`: {why}"))
         };
         let guard = Guard::new("http", guard::timeout(request_ms), IN_FLIGHT_MAX);
         guards.push(Arc::clone(&guard));
         Ok(Http(Arc::new(Service {
-            user: endpoint("user")?,
+            user: endpoint("user", &settings.user_path)?,
             checks: [
-                endpoint("vhost")?,
-                endpoint("resource")?,
-                endpoint("topic")?,
+                endpoint("vhost", &settings.vhost_path)?,
+                endpoint("resource", &settings.resource_path)?,
+                endpoint("topic", &settings.topic_path)?,
             ],
-            posts: settings.get("http_method") == Some("post"),
-            discloses_reasons: settings
-                .flag("authorization_failure_disclosure")
-                .unwrap_or(false),
+            posts: settings.posts,
+            discloses_reasons: settings.authorization_failure_disclosure,
             guard,
         })))
     }

@@ -18,14 +18,17 @@
 mod backend;
 mod cache;
 mod chain;
+mod compat;
 mod decisions;
 mod guard;
 mod http;
 mod identity;
-mod internal;
+#[doc(hidden)]
+pub mod internal;
 mod ldap;
 mod oauth;
 mod recheck;
+mod stored_users;
 mod task;
 #[cfg(test)]
 mod tests;

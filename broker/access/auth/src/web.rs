@@ -3,10 +3,8 @@
 mod endpoint;
 mod pool;
 
-use std::path::PathBuf;
-
 use leveret_client::tls::{Connector, CrlCheck, TlsOptions};
-use leveret_config::Section;
+use leveret_config::internal::ClientTls;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 
 pub(crate) use endpoint::{Call, Endpoint};
@@ -18,27 +16,23 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b
 pub(crate) type Tls = Result<Connector, String>;
 
 /// Loads the TLS client that `options` describes. It verifies servers unless told otherwise.
-pub(crate) fn load_tls(options: &Section) -> Tls {
-    let path = |key| options.get(key).map(PathBuf::from);
-    let verify = options.get("verify").or(options.get("peer_verification"));
+/// An error names `key`.
+pub(crate) fn load_tls(options: &ClientTls, key: &str) -> Tls {
     let mut tls = TlsOptions {
-        ca_file: path("cacertfile"),
-        cert_file: path("certfile"),
-        key_file: path("keyfile"),
-        verify: Some(verify != Some("verify_none")),
-        server_name: options
-            .get("sni")
-            .filter(|name| *name != "none")
-            .map(str::to_owned),
+        ca_file: options.cacertfile.clone(),
+        cert_file: options.certfile.clone(),
+        key_file: options.keyfile.clone(),
+        verify: Some(options.verify.unwrap_or(true)),
+        server_name: options.sni.clone().filter(|name| name != "none"),
     };
-    let files = options.tls_file_options();
+    let files = &options.files;
     if let Some(password) = &files.password {
         tls.set_key_password(password);
     }
     let check = CrlCheck::from_setting(files.crl_check.as_deref());
-    Connector::with_revocation(&tls, check, files.crl_sources)
+    Connector::with_revocation(&tls, check, files.crl_sources.clone())
         .inspect(Connector::watch)
-        .map_err(|why| format!("`{}`: {why}", options.key("")))
+        .map_err(|why| format!("`{key}`: {why}"))
 }
 
 /// Percent-encodes one value.

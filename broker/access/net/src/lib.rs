@@ -15,8 +15,11 @@
 #![forbid(unsafe_code)]
 
 mod bind;
+mod compat;
 mod descriptors;
 mod gate;
+#[doc(hidden)]
+pub mod internal;
 mod listeners;
 pub mod proxy;
 mod stats;

@@ -8,7 +8,8 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use leveret_config::{Config, NetConfig, TlsLimits};
+use leveret_config::NetConfig;
+use leveret_config::internal::ListenerSettings;
 use leveret_host::net::{TcpListener, TcpStream};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
@@ -91,36 +92,28 @@ struct Shared {
     outer_limit: OnceLock<ConnectionLimit>,
 }
 
+/// Listens on every address of `settings`, and reads the certificates if any is for TLS.
+///
+/// # Errors
+/// The first address or file that cannot be used.
+pub async fn bind_listeners(settings: &ListenerSettings) -> Result<Listeners, ListenError> {
+    let tls = match settings.net.tls_listeners.is_empty() {
+        true => None,
+        false => Some(TlsState::load_with(&settings.tls, &settings.limits)?),
+    };
+    let stats = Arc::default();
+    let shared = Shared {
+        net: settings.net.clone(),
+        tls,
+        handshakes: Handshakes::new(),
+        gate: Gate::new(&stats, settings.net.connection_max),
+        stats,
+        outer_limit: OnceLock::new(),
+    };
+    Ok(Listeners::listen(Arc::new(shared)).await?)
+}
+
 impl Listeners {
-    /// Listens on every address of `config`, and reads the certificates if any is for TLS.
-    ///
-    /// # Errors
-    /// The first address or file that cannot be used.
-    pub async fn bind(config: &Config) -> Result<Self, ListenError> {
-        Self::bind_with(config, &config.restrictions().amqp_tls).await
-    }
-
-    /// Like [`Listeners::bind`], with `limits` in place of those that `config` has for AMQP.
-    ///
-    /// # Errors
-    /// As [`Listeners::bind`].
-    pub async fn bind_with(config: &Config, limits: &TlsLimits) -> Result<Self, ListenError> {
-        let tls = match config.net.tls_listeners.is_empty() {
-            true => None,
-            false => Some(TlsState::load_with(&config.tls, limits)?),
-        };
-        let stats = Arc::default();
-        let shared = Shared {
-            net: config.net.clone(),
-            tls,
-            handshakes: Handshakes::new(),
-            gate: Gate::new(&stats, config.net.connection_max),
-            stats,
-            outer_limit: OnceLock::new(),
-        };
-        Ok(Self::listen(Arc::new(shared)).await?)
-    }
-
     /// Reopens stopped listeners. Open connections still count towards the limit, and the loaded
     /// certificates stay in use until valid new ones replace them.
     ///
@@ -460,7 +453,7 @@ async fn prepare<S: Transport>(
 
 #[cfg(test)]
 mod tests {
-    use leveret_config::ListenAddr;
+    use leveret_config::{Config, ListenAddr};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;

@@ -1,10 +1,12 @@
-//! The chains of authentication backends. The crate `leveret-auth` reads each backend's settings.
+//! The chains of authentication backends.
 
-use crate::config::{Config, IgnoredSetting};
+use crate::auth::{AuthSettings, ChainStep};
+use crate::config::IgnoredSetting;
+use crate::configuration::Configuration;
 use crate::files::{Setting, Settings};
 use crate::keys::find;
+use crate::named::Named;
 use crate::reader::Key;
-use crate::section::Section;
 
 const AMQP_CHAIN: &str = "auth_backends";
 const HTTP_CHAIN: &str = "http_dispatch.auth_backends";
@@ -26,7 +28,7 @@ pub enum BackendKind {
 }
 
 impl BackendKind {
-    fn named(name: &str) -> Option<BackendKind> {
+    pub(crate) fn named(name: &str) -> Option<BackendKind> {
         Some(match name.trim_start_matches("rabbit_auth_backend_") {
             "internal" => BackendKind::Internal,
             "ldap" => BackendKind::Ldap,
@@ -54,10 +56,9 @@ impl BackendPair {
         authz: BackendKind::Internal,
     };
 
-    /// Reads `key`, `key.authn` and `key.authz`. As in RabbitMQ, a missing half equals the other.
-    fn of(section: &Section) -> Option<BackendPair> {
-        let [both, authn, authz] =
-            ["", "authn", "authz"].map(|path| section.get(path).and_then(BackendKind::named));
+    /// As in RabbitMQ, a missing half equals the other.
+    fn of(step: &ChainStep) -> Option<BackendPair> {
+        let ChainStep { both, authn, authz } = *step;
         Some(BackendPair {
             authn: authn.or(both).or(authz)?,
             authz: authz.or(both).or(authn)?,
@@ -65,39 +66,32 @@ impl BackendPair {
     }
 }
 
-impl Config {
-    fn chain(&self, key: &str) -> Option<Vec<BackendPair>> {
-        let steps = self.section(key).children("");
-        let steps = steps.iter().filter_map(|(_, step)| BackendPair::of(step));
-        Some(steps.collect::<Vec<_>>()).filter(|chain| !chain.is_empty())
-    }
+fn chain(steps: &Named<ChainStep>) -> Option<Vec<BackendPair>> {
+    (!steps.is_empty()).then(|| steps.values().filter_map(BackendPair::of).collect())
+}
 
+impl AuthSettings {
     /// The backends of AMQP logins, in the order in which they are tried.
-    pub fn auth_backends(&self) -> Vec<BackendPair> {
-        let chain = self.chain(AMQP_CHAIN);
-        chain.unwrap_or_else(|| vec![BackendPair::INTERNAL])
+    pub fn amqp_chain(&self) -> Vec<BackendPair> {
+        chain(&self.amqp_steps).unwrap_or_else(|| vec![BackendPair::INTERNAL])
     }
 
     /// The backends of HTTP logins.
-    pub fn http_auth_backends(&self) -> Vec<BackendPair> {
-        let chain = self.chain(HTTP_CHAIN);
-        chain.unwrap_or_else(|| self.auth_backends())
+    pub fn http_chain(&self) -> Vec<BackendPair> {
+        chain(&self.http_steps).unwrap_or_else(|| self.amqp_chain())
     }
 
     /// The backends behind the cache.
     pub fn cached_backend(&self) -> BackendPair {
-        let pair = BackendPair::of(&self.section("auth_cache.cached_backend"));
-        pair.unwrap_or(BackendPair::INTERNAL)
+        BackendPair::of(&self.cache.backend).unwrap_or(BackendPair::INTERNAL)
     }
 
     /// Whether the HTTP API accepts OAuth 2 tokens.
     pub(crate) fn http_accepts_tokens(&self) -> bool {
-        self.http_auth_backends()
-            .iter()
-            .any(|step| match step.authn {
-                BackendKind::Cache => self.cached_backend().authn == BackendKind::OAuth2,
-                kind => kind == BackendKind::OAuth2,
-            })
+        self.http_chain().iter().any(|step| match step.authn {
+            BackendKind::Cache => self.cached_backend().authn == BackendKind::OAuth2,
+            kind => kind == BackendKind::OAuth2,
+        })
     }
 }
 
@@ -141,12 +135,12 @@ pub(crate) fn set_aside_unused(all: &mut Vec<Setting>, settings: &mut Settings) 
 }
 
 /// Reports settings that need another one.
-pub(crate) fn conflicts(config: &Config, problem: &mut impl FnMut(&str, &str)) {
+pub(crate) fn conflicts(config: &Configuration, problem: &mut impl FnMut(&str, &str)) {
     let ldap = config.given.iter().find(|(key, value)| {
         BackendKind::named(value) == Some(BackendKind::Ldap) && is_chain_key(&Key::from_shown(key))
     });
     if let Some((key, value)) = ldap
-        && config.section("auth_ldap").list("servers").is_empty()
+        && config.auth.ldap.servers.is_empty()
     {
         let chain = if key.starts_with(AMQP_CHAIN) {
             AMQP_CHAIN
@@ -159,7 +153,7 @@ pub(crate) fn conflicts(config: &Config, problem: &mut impl FnMut(&str, &str)) {
         );
     }
     let key = "management.oauth_enabled";
-    if config.section(key).flag("") == Some(true) && !config.http_accepts_tokens() {
+    if config.auth.sso.enabled && !config.auth.http_accepts_tokens() {
         problem(
             key,
             &format!("`{key} = true` needs `oauth2` in `auth_backends`"),
@@ -177,6 +171,7 @@ pub fn has_url_credentials(value: &str) -> bool {
 mod tests {
     use super::BackendKind::{Cache, Http, Internal, Ldap, OAuth2};
     use super::*;
+    use crate::Config;
 
     fn pairs(chain: Vec<BackendPair>) -> Vec<(BackendKind, BackendKind)> {
         chain.iter().map(|step| (step.authn, step.authz)).collect()
@@ -186,7 +181,9 @@ mod tests {
         let mut settings = Settings::text_only();
         settings.add_terms(text, "advanced.config");
         let loaded = crate::load::apply(settings, &|_| None);
-        loaded.map(|it| it.config).map_err(|e| e.to_string())
+        loaded
+            .map(|config| config.to_released())
+            .map_err(|e| e.to_string())
     }
 
     #[test]

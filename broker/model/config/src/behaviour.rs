@@ -2,9 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use crate::config::Config;
-use crate::restrictions::Draft;
-
 /// The variable that gives `leveret.compatibility` to the programs with RabbitMQ's names, for an
 /// image that is asked for its version before it has a configuration.
 pub const COMPATIBILITY_VARIABLE: &str = "LEVERET_COMPATIBILITY";
@@ -25,11 +22,4 @@ pub struct Behaviour {
     pub routing_node: Option<bool>,
     /// The Erlang term of each static shovel, by name.
     pub static_shovels: BTreeMap<String, String>,
-}
-
-impl Config {
-    /// The configured behaviour. Call it once and keep the result.
-    pub fn behaviour(&self) -> Behaviour {
-        Draft::of_given(self).behaviour
-    }
 }

@@ -1,12 +1,12 @@
 //! Checks of settings that depend on each other, and warnings about valid but surprising ones.
 
-use crate::config::Config;
+use crate::draft::Draft;
 use crate::files::Setting;
 use crate::keys::PATTERN_VALIDATOR;
 use crate::reader::is_invisible;
 
 /// Reports each conflict to `problem`, with the first words of the key at fault and the error.
-pub(crate) fn conflicts(config: &Config, mut problem: impl FnMut(&str, &str)) {
+pub(crate) fn conflicts(config: &Draft, mut problem: impl FnMut(&str, &str)) {
     tls(config, &mut problem);
     crate::backends::conflicts(config, &mut problem);
     if (1..4096).contains(&config.limits.frame_max) {
@@ -19,21 +19,14 @@ pub(crate) fn conflicts(config: &Config, mut problem: impl FnMut(&str, &str)) {
         let key = "journal.segment_size_bytes";
         problem(key, &format!("`{key}` must be a multiple of 4096"));
     }
-    let has = |prefix: &str, wanted: Option<&str>| {
-        let mut given = config.given.iter();
-        given.any(|(key, value)| key.starts_with(prefix) && wanted.is_none_or(|w| w == value))
-    };
+
     let backend = "credential_validator.validation_backend";
-    if has(backend, Some(PATTERN_VALIDATOR)) && !has("credential_validator.regexp", None) {
+    if config.needs_password_pattern && config.restrictions.passwords.pattern.is_none() {
         let text = format!("`{backend} = {PATTERN_VALIDATOR}` needs `credential_validator.regexp`");
         problem(backend, &text);
     }
-    for key in [
-        "trust_store.directory",
-        "trust_store.providers",
-        "trust_store.url",
-    ] {
-        if has(key, None) && !config.net.tls_listeners.is_empty() {
+    if !config.net.tls_listeners.is_empty() {
+        for key in &config.trust_store_keys {
             let text = format!(
                 "`{key}` is not supported. Leveret has no list of trusted client certificates; \
                  use `ssl_options.cacertfile` and `ssl_options.verify = verify_peer`"
@@ -49,7 +42,7 @@ pub(crate) fn conflicts(config: &Config, mut problem: impl FnMut(&str, &str)) {
     }
 }
 
-fn tls(config: &Config, problem: &mut impl FnMut(&str, &str)) {
+fn tls(config: &Draft, problem: &mut impl FnMut(&str, &str)) {
     let tls = &config.tls;
     let has_listener = !config.net.tls_listeners.is_empty();
     for (file, key) in [(&tls.cert_file, "certfile"), (&tls.key_file, "keyfile")] {
@@ -71,22 +64,30 @@ fn tls(config: &Config, problem: &mut impl FnMut(&str, &str)) {
         );
     }
     let management = config.management.tls(tls).verify_peer;
-    for (prefix, verifies) in [
-        ("ssl_options", tls.verify_peer),
-        ("management.ssl", management),
-        ("management.listener.ssl_opts", management),
-        ("prometheus.ssl", config.prometheus.tls(tls).verify_peer),
+    for (prefix, files, verifies) in [
+        ("ssl_options", &config.amqp_files, tls.verify_peer),
+        ("management.ssl", &config.management_files, management),
+        (
+            "management.listener.ssl_opts",
+            &config.old_management_files,
+            management,
+        ),
+        (
+            "prometheus.ssl",
+            &config.prometheus_files,
+            config.prometheus.tls(tls).verify_peer,
+        ),
     ] {
         let key = format!("{prefix}.crl_check");
-        if !verifies && config.section(&key).get("").is_some_and(|it| it != "false") {
+        if !verifies && files.crl_check.as_ref().is_some_and(|mode| mode != "false") {
             problem(
                 &key,
                 &format!("`{key}` needs `{prefix}.verify = verify_peer`"),
             );
         }
     }
-    let all = config.restrictions();
-    let mut unusable = Vec::from_iter(config.inter_node_tls().limits.problem());
+    let all = &config.restrictions;
+    let mut unusable = Vec::from_iter(config.inter_node_tls.limits.problem());
     unusable.extend(all.amqp_tls.problem().filter(|_| has_listener));
     for (name, http, limits) in [
         ("management", &config.management, &all.management),

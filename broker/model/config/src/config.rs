@@ -1,4 +1,5 @@
-//! The typed configuration, and its defaults.
+//! The groups of settings that programs can build by literal. They cannot gain a field, so a new
+//! setting goes into `Configuration`.
 //!
 //! Defaults are RabbitMQ 3.10's where the meaning is the same. Three are not: a node listens on loopback
 //! only unless configured otherwise, it logs to the console, and its partition handling is
@@ -7,45 +8,6 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
-
-/// The settings that a node starts with.
-///
-/// Plain data: [`Config::load`](crate::Config::load) fills and checks it, the server reads it.
-#[derive(Debug, Clone, PartialEq)]
-pub struct Config {
-    /// The sockets and what is allowed before a connection is open.
-    pub net: NetConfig,
-    /// Certificates of the TLS listeners.
-    pub tls: TlsConfig,
-    /// Login mechanisms and the default user.
-    pub access: AccessConfig,
-    /// Negotiated limits and other bounds.
-    pub limits: LimitsConfig,
-    /// When publishers are blocked, and when bodies leave memory.
-    pub resources: ResourcesConfig,
-    /// Defaults of new queues, timers of consumers.
-    pub queues: QueuesConfig,
-    /// Definitions to import at startup.
-    pub definitions: DefinitionsConfig,
-    /// Where the log goes and how much of it.
-    pub log: LogConfig,
-    /// Names and data of this node.
-    pub node: NodeConfig,
-    /// The journal.
-    pub journal: JournalConfig,
-    /// The other nodes.
-    pub cluster: ClusterConfig,
-    /// The HTTP API.
-    pub management: HttpConfig,
-    /// The metrics endpoint.
-    pub prometheus: HttpConfig,
-    /// Settings that were accepted and have no effect, for the server to log. In file order.
-    pub ignored: Vec<IgnoredSetting>,
-    /// The file that was named, if one was, with its whole path.
-    pub files: Vec<String>,
-    /// The configured keys and values as written, in the order of the key table.
-    pub given: Vec<(String, String)>,
-}
 
 /// A setting that RabbitMQ knows and that has no meaning here.
 #[derive(Debug, Clone, PartialEq, Eq)]

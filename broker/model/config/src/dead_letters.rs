@@ -1,8 +1,5 @@
 //! The bounds on dead letters and due messages in flight.
 
-use crate::config::Config;
-use crate::restrictions::Draft;
-
 /// How many dead letters and due messages a node moves at once. Further ones wait in their queues.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
@@ -25,12 +22,5 @@ impl Default for DeadLetterSettings {
             node_bytes: 32 << 20,
             targets: 4096,
         }
-    }
-}
-
-impl Config {
-    /// Derives the bounds from the given settings. Call it once and keep the result.
-    pub fn dead_letters(&self) -> DeadLetterSettings {
-        Draft::of_given(self).dead_letters
     }
 }

@@ -1,32 +1,9 @@
-//! Default values of the parts of [`Config`](crate::Config).
+//! Default values of the groups in `config`.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
 use crate::config::*;
-
-impl Default for Config {
-    fn default() -> Self {
-        Self {
-            net: NetConfig::default(),
-            tls: TlsConfig::default(),
-            access: AccessConfig::default(),
-            limits: LimitsConfig::default(),
-            resources: ResourcesConfig::default(),
-            queues: QueuesConfig::default(),
-            definitions: DefinitionsConfig::default(),
-            log: LogConfig::default(),
-            node: NodeConfig::default(),
-            journal: JournalConfig::default(),
-            cluster: ClusterConfig::default(),
-            management: HttpConfig::loopback(15672, ""),
-            prometheus: HttpConfig::loopback(15692, "/metrics"),
-            ignored: Vec::new(),
-            files: Vec::new(),
-            given: Vec::new(),
-        }
-    }
-}
 
 impl Default for NetConfig {
     fn default() -> Self {
@@ -173,7 +150,7 @@ impl Default for JournalConfig {
 
 impl HttpConfig {
     /// A plain listener on the loopback interface.
-    fn loopback(port: u16, path: &str) -> Self {
+    pub(crate) fn loopback(port: u16, path: &str) -> Self {
         Self {
             ip: Some(IpAddr::V4(Ipv4Addr::LOCALHOST)),
             port: Some(port),

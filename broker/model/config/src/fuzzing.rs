@@ -1,9 +1,10 @@
 //! Invariants that hold for any bytes given as a configuration. Run by the fuzzer
 //! (`fuzz/fuzz_targets`) and, on its corpus, by the tests.
 
+use crate::ConfigError;
+use crate::configuration::Configuration;
 use crate::files::Settings;
 use crate::reader::{Item, read};
-use crate::{Config, ConfigError};
 
 /// Reads `data` as a configuration and checks what must hold of the result.
 ///
@@ -25,7 +26,7 @@ pub fn config(data: &[u8]) {
         assert!(wrong.is_empty(), "{wrong:?}");
         assert_eq!(again.first().map(|line| &line.item), Some(&line.item));
     }
-    match Config::from_text(text, "fuzz.conf") {
+    match Configuration::from_text(text, "fuzz.conf") {
         Ok(config) => {
             assert!(errors.is_empty(), "{errors:?} passed over");
             assert!(config.ignored.len() <= lines.len());

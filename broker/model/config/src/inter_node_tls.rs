@@ -1,7 +1,5 @@
 //! The options of TLS between nodes, apart from its files.
 
-use crate::config::{Config, TlsVersion};
-use crate::restrictions::Draft;
 use crate::tls_limits::TlsLimits;
 
 pub(crate) const VERSIONS: &str = "cluster.ssl_options.versions";
@@ -25,17 +23,5 @@ impl Default for InterNodeTls {
             checks_hostname: true,
             checks_purpose: true,
         }
-    }
-}
-
-impl Config {
-    /// Derives the options of TLS between nodes. Without a list of versions or cipher suites, the
-    /// only version is 1.3.
-    pub fn inter_node_tls(&self) -> InterNodeTls {
-        let mut tls = Draft::of_given(self).inter_node_tls;
-        if self.section(VERSIONS).is_empty() && tls.limits.ciphers_key().is_none() {
-            tls.limits.allow_version(VERSIONS, Some(TlsVersion::V1_3));
-        }
-        tls
     }
 }

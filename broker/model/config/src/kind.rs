@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use crate::config::{ListenAddr, ListenHost, LogLevel, Network};
-use crate::restrictions::Draft;
+use crate::draft::Draft;
 
 /// The form of a value, with what it does to the configuration.
 ///
@@ -36,6 +36,8 @@ pub(crate) enum Kind {
     Existing(fn(&mut Draft, PathBuf)),
     /// One of these words.
     Choice(&'static [Word]),
+    /// One of these words, with one setter for all.
+    OneOf(&'static [&'static str], fn(&mut Draft, &str)),
     /// A key of an absent feature. It takes only these words, which leave the feature off.
     Absent(&'static [&'static str]),
     /// Milliseconds, written as Cuttlefish's durations are: `1h30m`.
@@ -93,7 +95,8 @@ impl Kind {
             Self::Ip(set) => set(config, ip(text)?),
             Self::Network(set) => set(config, network(text)?),
             Self::Absent(words) if words.contains(&text) => {}
-            Self::Absent(_) => return Err(WrongForm),
+            Self::OneOf(words, set) if words.contains(&text) => set(config, text),
+            Self::Absent(_) | Self::OneOf(..) => return Err(WrongForm),
             Self::Duration(set) => set(config, duration_ms(text)?),
             Self::Header(_) if text.contains(char::is_control) => return Err(WrongForm),
             Self::Header(set) => set(config, text.to_owned()),
@@ -114,7 +117,7 @@ impl Kind {
         let is_taken = match self {
             Self::Flag(_) | Self::NamedFlag(_) => true,
             Self::Choice(choices) => choices.iter().any(|(word, _)| *word == lower),
-            Self::Absent(words) => words.contains(&lower.as_str()),
+            Self::Absent(words) | Self::OneOf(words, _) => words.contains(&lower.as_str()),
             _ => false,
         };
         if is_taken && flag(&lower).is_ok() {
@@ -160,7 +163,7 @@ impl Kind {
                     .collect::<Vec<_>>(),
             ),
             Self::Listen(_) => "`port` or `address:port`".to_owned(),
-            Self::Absent(words) => {
+            Self::Absent(words) | Self::OneOf(words, _) => {
                 let words: Vec<_> = words.iter().map(|word| format!("`{word}`")).collect();
                 one_of(&words)
             }

@@ -1,22 +1,27 @@
 //! The configuration of a node: `rabbitmq.conf`, read, checked and typed.
 //!
-//! The server calls [`Loaded::for_server`] or [`Loaded::for_rabbitmq_server`] before it starts anything
-//! else. They combine the files, those of Erlang terms included, with the environment, and return
-//! plain data. [`Config::load`] reads only files in the syntax of `rabbitmq.conf`. The keys and their
-//! meanings are one table, [`keys`]; the page `docs/reference/configuration.md` is generated from
-//! it.
+//! A node combines its files, those of Erlang terms included, with the environment before it starts
+//! anything else. The keys, their meanings and the fields that they set are one table, [`keys`]; the
+//! page `docs/reference/configuration.md` is generated from it.
+//!
+//! Programs get a [`Config`] from [`Loaded::for_server`] or [`Loaded::for_rabbitmq_server`], or from
+//! [`Config::load`], which reads only files in the syntax of `rabbitmq.conf`. The node itself works
+//! with `internal::Configuration`, to which a function that takes a [`Config`] converts it.
 //!
 //! Deliberately absent: changing anything while the node runs.
 
 #![forbid(unsafe_code)]
 
+mod auth;
 mod backends;
 mod behaviour;
 mod checks;
-mod clock;
+mod compat;
 mod config;
+mod configuration;
 mod dead_letters;
 mod defaults;
+mod draft;
 mod erlang;
 mod error;
 mod events;
@@ -24,9 +29,13 @@ mod files;
 #[doc(hidden)]
 pub mod fuzzing;
 mod inter_node_tls;
+#[doc(hidden)]
+pub mod internal;
 pub mod keys;
 mod kind;
 mod load;
+mod macros;
+mod named;
 mod page;
 mod placement;
 mod protocols;
@@ -34,15 +43,14 @@ pub mod reader;
 mod report;
 mod restrictions;
 mod scrub;
-mod section;
 mod sources;
 mod tls_files;
 mod tls_limits;
 mod values;
-mod workers;
 
 pub use backends::{BackendKind, BackendPair, has_url_credentials};
 pub use behaviour::{Behaviour, COMPATIBILITY_VARIABLE};
+pub use compat::{Config, Loaded, Section};
 pub use config::*;
 pub use dead_letters::DeadLetterSettings;
 pub use erlang::Term;
@@ -59,7 +67,6 @@ pub use restrictions::{
     PasswordRules, Restrictions,
 };
 pub use scrub::ScrubSettings;
-pub use section::Section;
-pub use sources::{Loaded, Variables, setting_variables};
+pub use sources::{Variables, setting_variables};
 pub use tls_files::TlsFileOptions;
 pub use tls_limits::TlsLimits;

@@ -1,53 +1,35 @@
-//! From settings to a [`Config`]: later ones replace earlier ones, every key is known, every value has
+//! From settings to a [`Configuration`]: later ones replace earlier ones, every key is known, every value has
 //! its form, and what belongs together is together.
 
 use std::collections::HashMap;
 use std::path::Path;
 
-use crate::config::{Config, IgnoredSetting};
+use crate::config::IgnoredSetting;
+use crate::configuration::Configuration;
+use crate::draft::Draft;
 use crate::error::{ConfigError, escape};
 use crate::files::{Setting, Settings};
 use crate::keys::{Effect, KeySpec, find, is_tolerated, may_restrict, similar};
 use crate::kind::Kind;
-use crate::restrictions::Draft;
-use crate::sources::{Loaded, Variables};
+use crate::sources::Variables;
 use crate::{backends, checks, protocols, values};
 
 /// Unknown keys of one configuration that get a warning. Each costs a search for a similar key.
 const UNKNOWN_WARNINGS_MAX: usize = 20;
 
-impl Config {
-    /// Reads the configuration file at `path`, `conf.d/*.conf` beside it in the order of their names,
-    /// and then `overrides` (the `--set key=value` of the command line). Later settings replace earlier
-    /// ones. Without a path there are the defaults and the overrides. `$(NAME)` is looked up in the
-    /// environment of the process.
-    ///
-    /// If a limit is given in both forms, the relative one counts here. A node starts with
-    /// [`Loaded`](crate::Loaded), where the absolute one counts.
-    ///
-    /// # Errors
-    /// Everything that is wrong, each with its file and line: lines that cannot be read, unknown keys
-    /// (with the key that may have been meant), values of the wrong form, settings that need others.
-    pub fn load(path: Option<&Path>, overrides: &[(String, String)]) -> Result<Self, ConfigError> {
-        let mut settings = Settings::default();
-        if let Some(path) = path {
-            settings.add_files(path);
-        }
-        settings.add_overrides(overrides);
-        let mut config = apply(settings, &|name| std::env::var(name).ok())?.config;
-        config.files = path.map(absolute).into_iter().collect();
-        Ok(config)
-    }
+/// The families of keys in which a unit of one letter is a power of 1024 in every compatibility mode.
+const BINARY_UNIT_FAMILIES: &[&str] = &["cluster.", "journal.", "leveret.", "mqtt.", "stomp."];
 
+impl Configuration {
     /// Reads a configuration from `text`, as if it were the file `name`. Other files are not read:
     /// `include` and `$(<file)` are errors, and `$(NAME)` can only name a key.
     ///
     /// # Errors
-    /// As [`Config::load`].
+    /// Every problem, each with its line.
     pub fn from_text(text: &str, name: &str) -> Result<Self, ConfigError> {
         let mut settings = Settings::text_only();
         settings.add_text(text, Path::new(name), 0);
-        apply(settings, &|_| None).map(|loaded| loaded.config)
+        apply(settings, &|_| None)
     }
 
     /// Every setting with its value as it would be written: what was given, and the defaults of keys that were not. Keys that have no
@@ -66,13 +48,16 @@ impl Config {
     }
 }
 
-/// A path as [`Config::files`] shows it.
+/// A path as [`Configuration::files`] shows it.
 pub(crate) fn absolute(path: &Path) -> String {
     let whole = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     whole.display().to_string()
 }
 
-pub(crate) fn apply(mut settings: Settings, variables: Variables) -> Result<Loaded, ConfigError> {
+pub(crate) fn apply(
+    mut settings: Settings,
+    variables: Variables,
+) -> Result<Configuration, ConfigError> {
     let mut draft = Draft::default();
     let mut known = Vec::new();
     let mut unknown_count = 0;
@@ -91,7 +76,7 @@ pub(crate) fn apply(mut settings: Settings, variables: Variables) -> Result<Load
                     Effect::NoEffect => ignore(spec.meaning),
                     Effect::Used => settings
                         .warnings
-                        .extend(stray.map(|it| format!("{origin}: {it}"))),
+                        .extend(stray.map(|warning| format!("{origin}: {warning}"))),
                 }
                 spec.kind.normalize(&mut setting.value);
                 known.push((place, spec, setting));
@@ -129,28 +114,28 @@ pub(crate) fn apply(mut settings: Settings, variables: Variables) -> Result<Load
         .map(|(.., setting)| (setting.key.to_string(), setting.value.clone()))
         .collect();
     // The meaning of other values depends on this one.
-    let is_rabbitmq_4 = known
-        .iter()
-        .any(|(.., it)| it.key.to_string() == "leveret.compatibility" && it.value == "rabbitmq-4");
+    let is_rabbitmq_4 = known.iter().any(|(.., setting)| {
+        setting.key.to_string() == "leveret.compatibility" && setting.value == "rabbitmq-4"
+    });
     let mut last_place = None;
     for (place, spec, setting) in &known {
         if let Some(reset) = spec.reset.filter(|_| last_place != Some(*place)) {
             reset(&mut draft);
         }
         last_place = Some(*place);
-        let name = spec.free_word(&setting.key);
-        let is_own = |prefix: &&str| spec.name.starts_with(prefix);
+        let is_binary = |prefix: &&str| spec.name.starts_with(prefix);
         let is_decimal = is_rabbitmq_4
             && matches!(spec.kind, crate::kind::Kind::Bytes(..))
-            && !["cluster.", "journal.", "leveret."].iter().any(is_own);
+            && !BINARY_UNIT_FAMILIES.iter().any(is_binary);
         let decimal = crate::kind::with_decimal_unit(&setting.value).filter(|_| is_decimal);
         let value = decimal.as_ref().unwrap_or(&setting.value);
-        if spec.kind.set(&mut draft, name, value).is_err() {
+        if spec.apply(&mut draft, &setting.key, value).is_err() {
             settings.refuse(&setting.key, &setting.origin, refused(spec, setting));
         }
     }
     settings.check_requested_protocols(&draft.protocols);
     draft.ignored.append(&mut settings.ignored);
+    draft.complete();
     if settings.problems.is_empty() {
         checks::conflicts(&draft, |key, message| {
             let named = |exactly: bool| {
@@ -166,10 +151,10 @@ pub(crate) fn apply(mut settings: Settings, variables: Variables) -> Result<Load
         let problems = settings.problems;
         return Err(ConfigError { problems });
     }
-    Ok(Loaded {
-        config: draft.config,
+    Ok(Configuration {
         warnings: settings.warnings.iter().map(|line| escape(line)).collect(),
         origins: known.into_iter().map(|(.., set)| set.origin).collect(),
+        ..draft.config
     })
 }
 

@@ -1,8 +1,5 @@
 //! The settings of replica placement.
 
-use crate::config::Config;
-use crate::restrictions::Draft;
-
 /// Where replicas go, and when they move.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -25,12 +22,5 @@ impl Default for PlacementSettings {
             replace_after_ms: None,
             move_interval_ms: 1000,
         }
-    }
-}
-
-impl Config {
-    /// Derives the placement settings from the given settings. Call it once and keep the result.
-    pub fn placement(&self) -> PlacementSettings {
-        Draft::of_given(self).placement
     }
 }

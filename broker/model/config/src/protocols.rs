@@ -6,11 +6,12 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use crate::config::{Config, IgnoredSetting, ListenAddr, ListenHost, TcpOptions, TlsConfig};
+use crate::config::{IgnoredSetting, ListenAddr, ListenHost, TcpOptions, TlsConfig};
+use crate::configuration::{Configuration, ListenerSettings};
 use crate::files::Settings;
+use crate::macros::settings;
 use crate::reader::Key;
-use crate::restrictions::Draft;
-use crate::{CertLogin, SanKind, TlsLimits};
+use crate::{CertLogin, SanKind, TlsFileOptions, TlsLimits};
 
 const PORTS_CLOSED: &str = "The ports of this protocol stay closed until the setting is corrected.";
 const NO_ANONYMOUS: &str = "Anonymous logins are refused until the setting is corrected.";
@@ -64,7 +65,9 @@ impl Protocol {
 
     /// The optional protocol of a plugin.
     pub fn of_plugin(name: &str) -> Option<Self> {
-        Self::OPTIONAL.into_iter().find(|it| it.plugin() == name)
+        Self::OPTIONAL
+            .into_iter()
+            .find(|protocol| protocol.plugin() == name)
     }
 
     /// The first word of the protocol's keys.
@@ -80,7 +83,7 @@ impl Protocol {
     /// The protocol of the listener with this name, if it serves clients of queues.
     pub fn of_listener(name: &str) -> Option<Self> {
         let mut all = Self::OPTIONAL.into_iter().chain([Self::Amqp]);
-        all.find(|it| it.listener(false) == name || it.listener(true) == name)
+        all.find(|protocol| protocol.listener(false) == name || protocol.listener(true) == name)
     }
 
     /// The protocol without WebSockets.
@@ -103,30 +106,9 @@ impl Protocol {
     }
 }
 
-/// Defines a struct of settings together with its defaults.
-macro_rules! settings {
-    ($($(#[$about:meta])* struct $name:ident {
-        $($(#[$doc:meta])* $vis:vis $field:ident: $kind:ty $(= $default:expr)?,)*
-    })*) => {$(
-        $(#[$about])*
-        #[derive(Debug, Clone, PartialEq, Eq)]
-        #[non_exhaustive]
-        pub struct $name {
-            $($(#[$doc])* $vis $field: $kind,)*
-        }
-
-        impl Default for $name {
-            fn default() -> Self {
-                Self { $($field: settings!(@default $($default)?),)* }
-            }
-        }
-    )*};
-    (@default) => { Default::default() };
-    (@default $value:expr) => { $value };
-}
-
 settings! {
     /// The settings of all protocols beside AMQP 0-9-1.
+    #[derive(Eq)]
     struct Protocols {
         /// AMQP 1.0.
         pub amqp10: Amqp10Settings,
@@ -142,6 +124,7 @@ settings! {
     }
 
     /// The settings of AMQP 1.0.
+    #[derive(Eq)]
     struct Amqp10Settings {
         /// Maximum sessions of a connection.
         pub session_max: u16 = 64,
@@ -158,6 +141,7 @@ settings! {
     }
 
     /// The settings of MQTT.
+    #[derive(Eq)]
     struct MqttSettings {
         /// The virtual host of a client that names none.
         pub vhost: String = "/".into(),
@@ -194,6 +178,7 @@ settings! {
     }
 
     /// The settings of STOMP.
+    #[derive(Eq)]
     struct StompSettings {
         /// The virtual host of a client that names none.
         pub default_vhost: String = "/".into(),
@@ -218,6 +203,7 @@ settings! {
     }
 
     /// The listeners and logins of one protocol.
+    #[derive(Eq)]
     struct ServiceSettings {
         /// The protocol's plugin is enabled.
         pub is_enabled: bool,
@@ -234,8 +220,10 @@ settings! {
         pub(crate) proxy_protocol: bool,
         /// The limit on the open connections of this protocol.
         pub connections_max: Option<u64>,
-        pub(crate) tcp: TcpOptions = Config::default().net.tcp,
-        pub(crate) tls: TlsConfig = Config::default().tls,
+        pub(crate) tcp: TcpOptions,
+        pub(crate) tls: TlsConfig,
+        /// `tls.verify_peer` is given, and replaces that of AMQP.
+        pub(crate) has_own_verify: bool,
         pub(crate) tls_limits: TlsLimits,
         pub(crate) allows_anonymous: bool = true,
         pub(crate) anonymous_user: Option<String>,
@@ -308,36 +296,72 @@ impl Protocols {
     }
 
     fn is_requested(&self, protocol: Protocol) -> bool {
-        self.addresses(protocol).iter().any(|it| !it.is_empty())
+        self.addresses(protocol).iter().any(|list| !list.is_empty())
     }
 
-    /// The bad setting that keeps the requested listeners of `protocol` closed.
-    pub fn obstacle<'a>(
+    /// Refuses anonymous logins over AMQP unless they are offered, and over every protocol if one
+    /// of their settings is bad.
+    pub(crate) fn restrict_anonymous(&mut self, is_offered: bool, ignored: &[IgnoredSetting]) {
+        self.service_mut(Protocol::Amqp).allows_anonymous = is_offered;
+        let is_refused = ignored.iter().any(|setting| setting.why == NO_ANONYMOUS);
+        for service in &mut self.services {
+            service.allows_anonymous &= !is_refused;
+        }
+    }
+
+    /// The file options of every protocol's TLS listener.
+    pub(crate) fn tls_files(&mut self) -> impl Iterator<Item = &mut TlsFileOptions> {
+        self.services
+            .iter_mut()
+            .map(|service| &mut service.tls_limits.files)
+    }
+
+    pub(crate) fn obstacle_among<'a>(
         &self,
         protocol: Protocol,
-        config: &'a Config,
+        ignored: &'a [IgnoredSetting],
     ) -> Option<&'a IgnoredSetting> {
-        let closes = |it: &&IgnoredSetting| {
-            let family = it.key.split('.').next().unwrap_or_default();
-            it.why == PORTS_CLOSED && protocol.has_keys_in(family)
-        };
-        let found = config.ignored.iter().find(closes);
+        let found = ignored.iter().find(|setting| {
+            let family = setting.key.split('.').next().unwrap_or_default();
+            setting.why == PORTS_CLOSED && protocol.has_keys_in(family)
+        });
         found.filter(|_| self.is_requested(protocol))
     }
+}
 
-    /// `config` with the listeners of an optional protocol in place of AMQP's, if it has any.
-    pub fn listener(&self, protocol: Protocol, config: &Config) -> Option<(Config, TlsLimits)> {
-        if !self.is_requested(protocol) || self.obstacle(protocol, config).is_some() {
+impl Configuration {
+    /// Whether the interface of the protocol's listener without TLS is given.
+    pub fn names_interface(&self, protocol: Protocol) -> bool {
+        let [plain, _] = &self.protocols.service(protocol).endpoints;
+        plain.listed.is_some() || plain.ip.is_some()
+    }
+
+    /// The bad setting that keeps the listeners of `protocol` closed, if `protocols` requests them.
+    pub fn obstacle(&self, protocol: Protocol, protocols: &Protocols) -> Option<&IgnoredSetting> {
+        protocols.obstacle_among(protocol, &self.ignored)
+    }
+
+    /// The configured listeners of an optional protocol, if it has any.
+    pub fn listener(&self, protocol: Protocol) -> Option<ListenerSettings> {
+        self.listener_with(protocol, &self.protocols)
+    }
+
+    /// Like [`Self::listener`], with the plugins that `protocols` enables.
+    pub fn listener_with(
+        &self,
+        protocol: Protocol,
+        protocols: &Protocols,
+    ) -> Option<ListenerSettings> {
+        if !protocols.is_requested(protocol) || self.obstacle(protocol, protocols).is_some() {
             return None;
         }
-        let (service, [plain, secure]) = (self.service(protocol), self.addresses(protocol));
-        let (own, keys) = (&service.tls, config.section(protocol.key()).section("ssl"));
+        let (service, [plain, secure]) =
+            (protocols.service(protocol), protocols.addresses(protocol));
+        let own = &service.tls;
         let has_certificate = own.cert_file.is_some() || own.key_file.is_some();
         let mut limits = service.tls_limits.clone();
-        limits.files = keys.tls_file_options();
-        limits.inherit(&config.restrictions().amqp_tls, has_certificate);
-        let mut config = config.clone();
-        let (net, tls) = (&mut config.net, &mut config.tls);
+        limits.inherit(&self.restrictions.amqp_tls, has_certificate);
+        let (mut net, mut tls) = (self.net.clone(), self.tls.clone());
         (net.tcp_listeners, net.tls_listeners) = (plain, secure);
         net.proxy_protocol = service.proxy_protocol;
         net.connection_max = service.connections_max;
@@ -347,28 +371,13 @@ impl Protocols {
         if has_certificate {
             (tls.cert_file, tls.key_file) = (own.cert_file.clone(), own.key_file.clone());
         }
-        if has_certificate || keys.get("verify").is_some() {
+        if has_certificate || service.has_own_verify {
             (tls.verify_peer, tls.require_peer_cert) = (own.verify_peer, false);
         }
         tls.require_peer_cert |= own.require_peer_cert;
         tls.verify_peer |= own.require_peer_cert;
         tls.ca_file = own.ca_file.clone().or(tls.ca_file.take());
-        Some((config, limits))
-    }
-}
-
-impl Config {
-    /// Derives the settings of the protocols. Call it once and keep the result.
-    pub fn protocols(&self) -> Protocols {
-        let mut all = Draft::of_given(self).protocols;
-        let mechanisms = self.section("auth_mechanisms").list("");
-        all.service_mut(Protocol::Amqp).allows_anonymous =
-            mechanisms.is_empty() || mechanisms.iter().any(|it| it == "ANONYMOUS");
-        let is_refused = self.ignored.iter().any(|it| it.why == NO_ANONYMOUS);
-        for service in &mut all.services {
-            service.allows_anonymous &= !is_refused;
-        }
-        all
+        Some(ListenerSettings { net, tls, limits })
     }
 }
 
@@ -394,8 +403,9 @@ impl Settings {
         for (key, origin, message) in std::mem::take(&mut self.protocol_problems) {
             let words = key.words();
             let names_address = |word: &String| word.contains("listener") || word == "port";
-            let is_kept_closed = |it: Protocol| {
-                protocols.is_requested(it) && words.first().is_some_and(|word| it.has_keys_in(word))
+            let is_kept_closed = |protocol: Protocol| {
+                protocols.is_requested(protocol)
+                    && words.first().is_some_and(|word| protocol.has_keys_in(word))
             };
             if words.iter().any(names_address) || Protocol::OPTIONAL.into_iter().any(is_kept_closed)
             {

@@ -2,42 +2,47 @@
 
 use std::fmt::Write;
 
-use crate::config::Config;
+use crate::configuration::{Configuration, ListenerSettings};
+use crate::draft::Draft;
 use crate::error::escape;
 use crate::files::OVERRIDE;
 use crate::keys::{Effect, KeySpec, all, find};
 use crate::kind::Kind;
 use crate::reader::Key;
-use crate::restrictions::Draft;
-use crate::sources::Loaded;
 use crate::values::is_secret;
 
 const HIDDEN: &str = "********";
 
-impl Loaded {
+impl Configuration {
     /// Lists the files, the listeners, the settings with their origins, the defaults in effect, the
     /// ignored settings and the warnings. Secrets are hidden. `overrides` names the origin of the
     /// settings that the caller passed as overrides.
     pub fn report(&self, overrides: &str) -> String {
-        let config = &self.config;
         let named = |origin: &str| match origin {
             OVERRIDE => overrides.to_owned(),
             origin => origin.to_owned(),
         };
-        let settings = config.given.iter().zip(&self.origins);
+        let settings = self.given.iter().zip(&self.origins);
         let settings = settings.filter_map(|((key, value), origin)| {
             let (_, spec) = find(&Key::from_shown(key))?;
             let line = format!("{}  # {}", line(spec, key, value), named(origin));
             (spec.effect == Effect::Used).then_some(line)
         });
-        let ignored = config.ignored.iter();
-        let ignored = ignored.map(|it| format!("{}  # {}: {}", it.key, named(&it.origin), it.why));
+        let ignored = self.ignored.iter();
+        let ignored = ignored.map(|setting| {
+            format!(
+                "{}  # {}: {}",
+                setting.key,
+                named(&setting.origin),
+                setting.why
+            )
+        });
         let mut text = String::new();
         for (title, lines) in [
-            ("Files", config.files.clone()),
-            ("Listeners", listeners(config)),
+            ("Files", self.files.clone()),
+            ("Listeners", listeners(self)),
             ("Settings", settings.collect()),
-            ("Defaults", defaults(config)),
+            ("Defaults", defaults(self)),
             ("Ignored", ignored.collect()),
             ("Warnings", self.warnings.clone()),
         ] {
@@ -70,7 +75,7 @@ fn line(spec: &KeySpec, key: &str, value: &str) -> String {
     }
 }
 
-fn listeners(config: &Config) -> Vec<String> {
+fn listeners(config: &Configuration) -> Vec<String> {
     let (net, api, metrics) = (&config.net, &config.management, &config.prometheus);
     let mut all = vec![
         ("amqp", net.tcp_listeners.clone()),
@@ -80,9 +85,8 @@ fn listeners(config: &Config) -> Vec<String> {
         ("http/prometheus", Vec::from_iter(metrics.tcp_listener())),
         ("https/prometheus", Vec::from_iter(metrics.tls_listener())),
     ];
-    let protocols = config.protocols();
     for protocol in crate::Protocol::OPTIONAL {
-        if let Some((Config { net, .. }, _)) = protocols.listener(protocol, config) {
+        if let Some(ListenerSettings { net, .. }) = config.listener(protocol) {
             all.push((protocol.listener(false), net.tcp_listeners));
             all.push((protocol.listener(true), net.tls_listeners));
         }
@@ -98,20 +102,10 @@ fn listeners(config: &Config) -> Vec<String> {
 }
 
 /// The defaults that are in effect: their key is not given, and no other key has replaced them.
-fn defaults(config: &Config) -> Vec<String> {
+fn defaults(config: &Configuration) -> Vec<String> {
     let actual = Draft {
-        events: Draft::of_given(config).events,
         config: config.clone(),
-        restrictions: config.restrictions(),
-        clock_settle_ms: crate::clock::SettleMs(config.clock_settle_ms()),
-        scrub: config.scrub(),
-        dead_letters: config.dead_letters(),
-        behaviour: config.behaviour(),
-        never_busy_polls: !config.busy_polls(),
-        placement: config.placement(),
-        protocols: Draft::of_given(config).protocols,
-        inter_node_tls: config.inter_node_tls(),
-        name: String::new(),
+        ..Draft::default()
     };
     let given = config.given.iter();
     let given = given.filter_map(|(key, _)| find(&Key::from_shown(key)));
@@ -125,6 +119,7 @@ fn defaults(config: &Config) -> Vec<String> {
             Kind::NamedFlag(_) => spec.kind.set(&mut draft, value, "true").is_ok(),
             _ => spec.kind.set(&mut draft, "", value).is_ok(),
         });
+        draft.explicit = config.explicit.clone();
         is_valid && draft == actual
     };
     all()

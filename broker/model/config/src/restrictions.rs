@@ -1,15 +1,8 @@
 //! The settings that restrict who may connect and what they may do.
-//!
-//! They are derived from [`Config::given`], because [`Config`] is built by literal outside this
-//! workspace and cannot gain a field.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::ops::{Deref, DerefMut};
 
-use crate::config::{Config, HttpConfig};
-use crate::keys::find;
-use crate::reader::Key;
 use crate::tls_limits::TlsLimits;
 
 /// The restrictions of a node. The default restricts nothing.
@@ -142,105 +135,6 @@ pub struct DefaultUser {
     pub write: Option<String>,
     /// The read permission. `None` is `.*`.
     pub read: Option<String>,
-}
-
-impl Config {
-    /// Derives the restrictions from the given settings. Call it once and keep the result.
-    pub fn restrictions(&self) -> Restrictions {
-        let mut all = Draft::of_given(self).restrictions;
-        for version in &self.tls.versions {
-            all.amqp_tls
-                .allow_version("ssl_options.versions", Some(*version));
-        }
-        let files = |prefix| self.section(prefix).tls_file_options();
-        all.amqp_tls.files = files("ssl_options");
-        all.prometheus.tls.files = files("prometheus.ssl");
-        all.management.tls.files = files("management.ssl");
-        let old_names = files("management.listener.ssl_opts");
-        all.management.tls.files.inherit(&old_names);
-        for (limits, http) in [
-            (&mut all.management, &self.management),
-            (&mut all.prometheus, &self.prometheus),
-        ] {
-            limits.tls.inherit(&all.amqp_tls, has_certificate(http));
-        }
-        all
-    }
-}
-
-fn has_certificate(http: &HttpConfig) -> bool {
-    http.cert_file.is_some() || http.key_file.is_some()
-}
-
-/// The target of the key table's setters. It dereferences to the [`Config`].
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Draft {
-    pub(crate) config: Config,
-    pub(crate) restrictions: Restrictions,
-    pub(crate) clock_settle_ms: crate::clock::SettleMs,
-    pub(crate) dead_letters: crate::DeadLetterSettings,
-    pub(crate) events: crate::EventExchangeSettings,
-    pub(crate) scrub: crate::ScrubSettings,
-    pub(crate) behaviour: crate::Behaviour,
-    pub(crate) never_busy_polls: bool,
-    pub(crate) placement: crate::PlacementSettings,
-    pub(crate) protocols: crate::Protocols,
-    pub(crate) inter_node_tls: crate::InterNodeTls,
-    /// The free word of the key that is being set.
-    pub(crate) name: String,
-}
-
-impl Draft {
-    /// Applies the given settings of `config` to the defaults.
-    pub(crate) fn of_given(config: &Config) -> Draft {
-        let mut draft = Draft::default();
-        for (key, value) in &config.given {
-            let key = Key::from_shown(key);
-            if let Some((_, spec)) = find(&key) {
-                // Loading has refused invalid values.
-                let _ = spec.kind.set(&mut draft, spec.free_word(&key), value);
-            }
-        }
-        draft
-    }
-
-    pub(crate) fn default_limits(&mut self) -> &mut DefaultLimits {
-        let all = &mut self.restrictions.default_limits;
-        all.entry(self.name.clone()).or_default()
-    }
-
-    pub(crate) fn default_policy(&mut self) -> &mut DefaultPolicy {
-        let all = &mut self.restrictions.default_policies;
-        all.entry(self.name.clone()).or_default()
-    }
-
-    pub(crate) fn default_user(&mut self) -> &mut DefaultUser {
-        let all = &mut self.restrictions.default_users;
-        all.entry(self.name.clone()).or_default()
-    }
-
-    pub(crate) fn set_policy_key(&mut self, key: &'static str, value: impl ToString) {
-        let definition = &mut self.default_policy().definition;
-        definition.insert(key, value.to_string());
-    }
-
-    pub(crate) fn set_header(&mut self, name: &'static str, value: String) {
-        self.restrictions.api.headers.insert(name, value);
-    }
-}
-
-impl Deref for Draft {
-    type Target = Config;
-
-    fn deref(&self) -> &Config {
-        &self.config
-    }
-}
-
-impl DerefMut for Draft {
-    fn deref_mut(&mut self) -> &mut Config {
-        &mut self.config
-    }
 }
 
 /// Lowers `limit` to `other`. `None` is unlimited.

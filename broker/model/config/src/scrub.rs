@@ -1,8 +1,5 @@
 //! The settings of the scrubber.
 
-use crate::config::Config;
-use crate::restrictions::Draft;
-
 /// How often and how fast a node verifies its stored data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
@@ -19,12 +16,5 @@ impl Default for ScrubSettings {
             interval_ms: 24 * 60 * 60 * 1000,
             bytes_per_second: 32 << 20,
         }
-    }
-}
-
-impl Config {
-    /// Derives the scrubber's settings from the given settings. Call it once and keep the result.
-    pub fn scrub(&self) -> ScrubSettings {
-        Draft::of_given(self).scrub
     }
 }

@@ -5,7 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::config::Config;
+use crate::configuration::Configuration;
 use crate::error::ConfigError;
 use crate::files::{OVERRIDE, Setting, Settings, directory_of};
 use crate::reader::Key;
@@ -31,30 +31,18 @@ const DEFAULT_VARIABLES: [(&str, &str); 3] = [
 const NO_HTTP_LOGIN: &str = "`management.disable_basic_auth` is set; nobody can log in to the \
     HTTP API or the web page, because no OAuth 2 backend is enabled";
 
-/// The environment variables from which [`Loaded::for_server`] takes settings.
+/// The environment variables from which a starting node takes settings.
 pub fn setting_variables() -> impl Iterator<Item = &'static str> {
     let defaults = DEFAULT_VARIABLES.map(|(_, name)| name);
     ARGUMENT_VARIABLES.into_iter().chain(defaults)
 }
 
-/// A configuration, with the warnings that the node logs once its log is open.
-#[derive(Debug, Clone, PartialEq)]
-#[non_exhaustive]
-pub struct Loaded {
-    /// The settings in effect.
-    pub config: Config,
-    /// One line for each setting or file that does not do what its author may expect.
-    pub warnings: Vec<String>,
-    /// The origin of each entry of [`Config::given`].
-    pub(crate) origins: Vec<String>,
-}
-
-impl Loaded {
+impl Configuration {
     /// Loads the configuration of `leveret server`: `path` with `conf.d` and `advanced.config`
     /// beside it, the environment, and `overrides`.
     ///
     /// # Errors
-    /// As [`Config::load`].
+    /// Every problem, each with its file and line.
     pub fn for_server(
         path: Option<&Path>,
         variables: Variables,
@@ -83,7 +71,8 @@ impl Loaded {
     /// `directory` is RabbitMQ's configuration directory, normally `/etc/rabbitmq`.
     ///
     /// # Errors
-    /// As [`Config::load`]. Also fails if `RABBITMQ_CONFIG_FILE` names a missing file and no other
+    /// As [`Self::for_server`].
+    /// Also fails if `RABBITMQ_CONFIG_FILE` names a missing file and no other
     /// file sets more than `loopback_users`, because the node would start with the user `guest`.
     pub fn for_rabbitmq_server(
         directory: &Path,
@@ -167,7 +156,7 @@ impl Loaded {
 #[derive(Default)]
 struct Sources {
     settings: Settings,
-    /// The value of [`Config::files`].
+    /// The value of [`Configuration::files`].
     files: Vec<PathBuf>,
     /// The files of Erlang terms, highest precedence first. They apply after all other files.
     term_files: Vec<PathBuf>,
@@ -222,7 +211,7 @@ impl Sources {
         self,
         variables: Variables,
         overrides: &[(String, String)],
-    ) -> Result<Loaded, ConfigError> {
+    ) -> Result<Configuration, ConfigError> {
         let Self {
             mut settings,
             files,
@@ -250,14 +239,12 @@ impl Sources {
         prefer_absolute(&mut settings);
         settings.add_distribution_tls(&arguments);
 
-        let mut loaded = load::apply(settings, variables)?;
-        loaded.config.files = files.iter().map(|path| load::absolute(path)).collect();
-        if loaded.config.restrictions().api.basic_auth_disabled
-            && !loaded.config.http_accepts_tokens()
-        {
-            loaded.warnings.push(NO_HTTP_LOGIN.to_owned());
+        let mut config = load::apply(settings, variables)?;
+        config.files = files.iter().map(|path| load::absolute(path)).collect();
+        if config.restrictions.api.basic_auth_disabled && !config.auth.http_accepts_tokens() {
+            config.warnings.push(NO_HTTP_LOGIN.to_owned());
         }
-        Ok(loaded)
+        Ok(config)
     }
 }
 

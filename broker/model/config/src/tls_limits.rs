@@ -67,6 +67,11 @@ impl TlsLimits {
         self.ciphers.as_ref().map(|list| list.key)
     }
 
+    /// Whether neither versions nor cipher suites are listed.
+    pub(crate) fn allows_all_suites(&self) -> bool {
+        self.versions.is_none() && self.ciphers.is_none()
+    }
+
     /// Adds a member of the list `key`. `None` is a version that Leveret does not have.
     pub(crate) fn allow_version(&mut self, key: &'static str, version: Option<TlsVersion>) {
         extend(&mut self.versions, key, version);
@@ -91,7 +96,7 @@ impl TlsLimits {
         if !has_own_certificate {
             self.depth = self.depth.or(amqp.depth);
             self.files.inherit(&amqp.files);
-            if self.versions.is_none() && self.ciphers.is_none() {
+            if self.allows_all_suites() {
                 self.ciphers.clone_from(&amqp.ciphers);
             }
         }

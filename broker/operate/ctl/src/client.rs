@@ -2,6 +2,8 @@
 
 use std::process::ExitCode;
 
+use leveret_config::internal::Configuration;
+
 use leveret_topology::{HashingAlgorithm, PasswordHash, RABBITMQ_4_VERSION, RABBITMQ_VERSION};
 use serde_json::json;
 
@@ -216,13 +218,15 @@ fn is_rabbitmq_4() -> bool {
         .and_then(|environment| {
             let variables = |name: &str| environment.variable(name).map(str::to_owned);
             let directory = environment.folder("etc/rabbitmq");
-            let loaded =
-                leveret_config::Loaded::for_rabbitmq_server(&directory, &variables, &[]).ok()?;
-            let mut given = loaded.config.given.into_iter();
-            given.find_map(|(key, value)| (key == "leveret.compatibility").then_some(value))
+            let config = Configuration::for_rabbitmq_server(&directory, &variables, &[]).ok()?;
+            config
+                .explicit
+                .compatibility
+                .then_some(config.behaviour.rabbitmq_4)
         });
-    let value = configured.or_else(|| std::env::var(leveret_config::COMPATIBILITY_VARIABLE).ok());
-    value.as_deref() == Some("rabbitmq-4")
+    configured.unwrap_or_else(|| {
+        std::env::var(leveret_config::COMPATIBILITY_VARIABLE).is_ok_and(|mode| mode == "rabbitmq-4")
+    })
 }
 
 fn hash_password(request: &Request, console: &mut Console<'_>) -> Result<(), Failure> {

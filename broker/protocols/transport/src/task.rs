@@ -18,6 +18,7 @@ use std::time::Duration;
 use leveret_config::Protocol;
 use leveret_net::worker;
 use leveret_node::Node;
+use leveret_node::internal::Configured;
 use leveret_node::scheduler::TrafficMeter;
 use leveret_node::session::{Flow, Lifecycle, ProtocolConnection, Reading};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -119,7 +120,7 @@ impl Start {
         let service = node.sessions().protocols().service(protocol.carried());
         let timeout = service
             .login_timeout_ms
-            .or(node.config().net.handshake_timeout_ms);
+            .or(node.configuration().net.handshake_timeout_ms);
         Start {
             login_by_ms: timeout.map_or(u64::MAX, |ms| node.now_ms() + ms),
             input: Vec::new(),

@@ -8,6 +8,7 @@ use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
 use leveret_node::admin::NodeStatus;
+use leveret_node::internal::Configured;
 use leveret_topology::NodeState;
 use serde_json::{Map, Value, json};
 
@@ -263,7 +264,7 @@ pub fn status(node: &Node) -> Result {
     let tags = node.topology().global_parameter("cluster_tags").cloned();
     let value = json!({
         "cluster_name": cluster,
-        "cluster_tags": tags.unwrap_or_else(|| json!(node.config().section("cluster_tags").pairs(""))),
+        "cluster_tags": tags.unwrap_or_else(|| json!(node.configuration().cluster_tags.to_pairs())),
         "cpu_cores": map(cores.collect()),
         "disk_nodes": nodes.iter().map(|n| n.name.as_str()).collect::<Vec<_>>(),
         "ram_nodes": [],

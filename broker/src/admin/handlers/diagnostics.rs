@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
+use leveret_node::internal::Configured;
 use serde_json::{Map, Value, json};
 
 use super::Result;
@@ -58,7 +59,7 @@ pub(super) fn is_secret(name: &str) -> bool {
 
 /// `environment`: the effective value of every setting, with secrets masked.
 pub fn environment(node: &Node) -> Result {
-    let mut all: Vec<(String, String)> = node.config().effective();
+    let mut all: Vec<(String, String)> = node.configuration().effective();
     for (name, value) in &mut all {
         if is_secret(name) || leveret_config::has_url_credentials(value) {
             "********".clone_into(value);
@@ -100,7 +101,7 @@ pub fn variables(node: &Node) -> Result {
 
 /// The node's log file, if it has one.
 fn log_file(node: &Node) -> Option<PathBuf> {
-    let log = &node.config().log;
+    let log = &node.configuration().log;
     let file = log.file.as_ref()?;
     Some(
         log.dir
@@ -187,7 +188,7 @@ fn tail(path: &Path, lines: usize) -> std::io::Result<String> {
 
 /// The log's destinations: the file and the console.
 pub fn log_destinations(node: &Node) -> Vec<String> {
-    let log = &node.config().log;
+    let log = &node.configuration().log;
     let file = log_file(node).map(|path| path.display().to_string());
     let mut paths: Vec<String> = file.into_iter().collect();
     if log.console {

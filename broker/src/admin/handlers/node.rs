@@ -7,6 +7,7 @@ use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_ctl::thresholds::{self, Threshold};
 use leveret_management::ListenerReport;
 use leveret_node::Node;
+use leveret_node::internal::Configured;
 use serde_json::{Value, json};
 
 use super::{Result, arg};
@@ -219,7 +220,7 @@ pub fn status(node: &Node) -> Result {
     let memory = leveret_node::process_memory();
     let space = node.store().journal().space();
     let free = space.map_or(0, |space| space.available_bytes);
-    let data_dir = node.config().node.data_dir.display().to_string();
+    let data_dir = node.configuration().node.data_dir.display().to_string();
     let (queues, vhosts) = {
         let topology = node.topology();
         (topology.queues().count(), topology.vhosts().count())
@@ -300,7 +301,7 @@ pub fn status(node: &Node) -> Result {
         "node_name": node.name(),
         "data_directory": data_dir,
         "active_plugins": active,
-        "config_files": node.config().files,
+        "config_files": node.configuration().files,
         "log_files": logs,
         "file_descriptors": {
             "total_used": fd_used, "total_limit": fd_total,

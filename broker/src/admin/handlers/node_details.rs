@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use leveret_config::Protocol;
 use leveret_node::Node;
+use leveret_node::internal::Configured;
 use leveret_stats::NodeDetails;
 use serde::{Deserialize, Serialize};
 
@@ -34,7 +35,7 @@ pub(crate) fn nodes(node: &Node, is_full: bool) -> BTreeMap<String, NodeDetails>
 
 /// This node's details. Without `is_full` they have only the counters.
 pub(crate) fn own(node: &Node, is_full: bool) -> NodeDetails {
-    let (mut details, config) = (NodeDetails::default(), node.config());
+    let (mut details, config) = (NodeDetails::default(), node.configuration());
     (details.disk_reads, details.disk_writes) = node.queue_reports().disk_messages();
     let syncs = node.store().journal().stats().sync_us;
     (details.syncs, details.sync_us) = (syncs.count(), syncs.sum);
@@ -50,8 +51,8 @@ pub(crate) fn own(node: &Node, is_full: bool) -> NodeDetails {
     let mechanisms = config.access.mechanisms.iter().map(|it| it.name());
     let mechanisms = mechanisms.chain(anonymous.map(|_| "ANONYMOUS"));
     details.mechanisms = mechanisms.map(str::to_owned).collect();
-    let tags = |key| config.section(key).pairs("").into_iter().collect();
-    (details.tags, details.cluster_tags) = (tags("node_tags"), tags("cluster_tags"));
+    details.tags = config.node_tags.to_pairs().into_iter().collect();
+    details.cluster_tags = config.cluster_tags.to_pairs().into_iter().collect();
     details.path_prefix.clone_from(&config.management.path);
     let (view, own_id) = (node.admin().overview(), node.admin().peers().own_id());
     let peers = view.nodes().into_iter();

@@ -11,6 +11,7 @@ use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_host::sync::WaitMutex;
 use leveret_node::Node;
 use leveret_node::events::{self, EXPLICIT_PLUGINS_FILE as EXPLICIT_FILE};
+use leveret_node::internal::Configured;
 use leveret_storage::disk::{RealDisk, small};
 use leveret_topology::Pattern;
 use serde_json::{Value, json};
@@ -27,7 +28,7 @@ fn file_error(error: std::io::Error) -> Failure {
 
 /// The plugins that the data directory names.
 fn stored(node: &Node) -> Result<BTreeSet<String>> {
-    events::explicit_plugins(&node.config().node.data_dir).map_err(file_error)
+    events::explicit_plugins(&node.configuration().node.data_dir).map_err(file_error)
 }
 
 /// The switched plugins in the list of `rabbitmq-server`.
@@ -62,7 +63,7 @@ fn change_explicit(node: &Node, request: &Request, events_on: Option<bool>) -> R
         names.retain(|name| !is_switched(name) || !request.args.contains(name));
     }
     if names != before {
-        let path = node.config().node.data_dir.join(EXPLICIT_FILE);
+        let path = node.configuration().node.data_dir.join(EXPLICIT_FILE);
         let text: String = names.iter().map(|name| format!("{name}\n")).collect();
         small::replace(&RealDisk, &path, text.as_bytes()).map_err(file_error)?;
     }
@@ -97,7 +98,8 @@ fn change_explicit(node: &Node, request: &Request, events_on: Option<bool>) -> R
         ));
     }
     let has_events = plugin_list::get().map(|list| list.has_events);
-    if events_on == Some(false) && has_events.unwrap_or(node.config().event_exchange().enabled) {
+    if events_on == Some(false) && has_events.unwrap_or(node.configuration().event_exchange.enabled)
+    {
         text.push_str(
             "\nThe next start enables the event exchange again. To prevent that, unset \
              leveret.event_exchange.",
@@ -302,7 +304,11 @@ pub fn disable(node: &Node, request: &Request) -> Result {
             .any(|name| name == it.plugin() || name == it.carried().plugin())
     };
     let configured = optional::configured(node);
-    let is_configured = |it| configured.listener(it, node.config()).is_some();
+    let is_configured = |protocol| {
+        node.configuration()
+            .listener_with(protocol, &configured)
+            .is_some()
+    };
     if let Some(kept) = Protocol::OPTIONAL
         .into_iter()
         .find(|it| is_named(*it) && is_configured(*it))

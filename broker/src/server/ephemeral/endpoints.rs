@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 
-use leveret_config::{Config, Protocol};
+use leveret_config::Protocol;
+use leveret_config::internal::Configuration;
 use leveret_node::Node;
+use leveret_node::internal::Configured;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Map, Value};
 
@@ -19,17 +21,20 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
 
 /// The settings that move each listener without a configured port to a free one, or to its port in
 /// `ports`. WebSockets listen only if they are enabled, because any web page could reach them.
-pub(super) fn settings(config: &Config, ports: &BTreeMap<String, u16>) -> Vec<(String, String)> {
+pub(super) fn settings(
+    config: &Configuration,
+    ports: &BTreeMap<String, u16>,
+) -> Vec<(String, String)> {
     let has = |prefix: &str| config.given.iter().any(|(key, _)| key.starts_with(prefix));
     let port = |listener: &str| ports.get(listener).copied().unwrap_or(0);
-    let protocols = config.protocols();
+    let protocols = &config.protocols;
     let mut settings = Vec::new();
     for (protocol, list) in [
         (Protocol::Amqp, "listeners.tcp"),
         (Protocol::Mqtt, "mqtt.listeners.tcp"),
         (Protocol::Stomp, "stomp.listeners.tcp"),
     ] {
-        let is_disabled = has(&format!("leveret.plugins.{}", protocol.key()))
+        let is_disabled = config.explicit.plugins.contains_key(&protocol)
             && !protocols.service(protocol).is_enabled;
         if !has(list) && !is_disabled {
             let address = format!("127.0.0.1:{}", port(protocol.listener(false)));
@@ -37,8 +42,8 @@ pub(super) fn settings(config: &Config, ports: &BTreeMap<String, u16>) -> Vec<(S
         }
     }
     let is_enabled = |protocol| {
-        let listener = protocols.listener(protocol, config);
-        listener.is_some_and(|(config, _)| !config.net.tcp_listeners.is_empty())
+        let listener = config.listener(protocol);
+        listener.is_some_and(|listener| !listener.net.tcp_listeners.is_empty())
     };
     for (listener, family, listens) in [
         ("http", "management", config.management.port.is_some()),
@@ -81,7 +86,7 @@ pub(super) fn listeners(node: &Node) -> BTreeMap<String, SocketAddr> {
 
 /// The JSON object that the node prints when it is ready. docs/clients/testing.md lists its keys.
 pub(super) fn describe(node: &Node, listeners: &BTreeMap<String, SocketAddr>) -> Value {
-    let (config, protocols) = (node.config(), node.sessions().protocols());
+    let (config, protocols) = (node.configuration(), node.sessions().protocols());
     let access = &config.access;
     let [user, password, vhost] = [
         &access.default_user,

@@ -12,7 +12,8 @@ mod wire;
 
 use std::sync::Arc;
 
-use leveret_config::{Section, Term};
+use leveret_config::Term;
+use leveret_config::internal::{LdapBind, LdapSettings};
 
 use crate::backend::{
     Authorizer, Backend, Boxed, Denial, Grant, Login, Request, Subject, allow_if, refused,
@@ -52,13 +53,13 @@ struct Directory {
 pub(crate) struct Ldap(Arc<Directory>);
 
 /// Reads `dn_lookup_bind` or `other_bind`. Returns `None` for `as_user`.
-fn account(settings: &Section) -> Result<Option<Account>, String> {
+fn account(bind: &LdapBind, key: &str) -> Result<Option<Account>, String> {
     match (
-        settings.get(""),
-        settings.get("user_dn"),
-        settings.get("password"),
+        bind.is_anonymous,
+        bind.user_dn.as_deref(),
+        bind.password.as_deref(),
     ) {
-        (Some("anon"), ..) => Ok(Some(Account::default())),
+        (Some(true), ..) => Ok(Some(Account::default())),
         (Some(_), ..) | (None, None, None) => Ok(None),
         (None, Some(name), Some(password)) => Ok(Some(Account {
             name: name.to_owned(),
@@ -66,8 +67,7 @@ fn account(settings: &Section) -> Result<Option<Account>, String> {
             is_user: false,
         })),
         _ => Err(format!(
-            "`{}` needs both `user_dn` and `password`",
-            settings.key("")
+            "`auth_ldap.{key}` needs both `user_dn` and `password`"
         )),
     }
 }
@@ -84,32 +84,38 @@ fn tag_queries(term: &Term, base: Option<&str>) -> Result<Vec<(String, Query)>, 
     items.iter().map(parse).collect()
 }
 
-/// Parses the query at `key` with `parse`.
+/// The value of a setting that `none` turns off.
+fn optional(value: &Option<String>) -> Option<&str> {
+    value.as_deref().filter(|value| *value != "none")
+}
+
+/// Parses the query `name` from `text`.
 fn read_query<T>(
-    settings: &Section,
-    (key, default): (&str, &str),
+    name: &str,
+    text: &str,
     parse: impl FnOnce(&Term) -> Result<T, String>,
 ) -> Result<T, String> {
-    let term = settings.get(key).unwrap_or(default).parse::<Term>();
+    let term = text.parse::<Term>();
     let parsed = term.map_err(str::to_owned).and_then(|term| parse(&term));
-    parsed.map_err(|why| format!("`{}`: {why}", settings.key(key)))
+    parsed.map_err(|why| format!("`auth_ldap.queries.{name}`: {why}"))
 }
 
 impl Ldap {
-    pub(crate) fn new(settings: &Section, guards: &mut Vec<Arc<Guard>>) -> Result<Ldap, String> {
-        let optional = |key| settings.get(key).filter(|value| *value != "none");
-        let base = optional("group_lookup_base").or(optional("dn_lookup_base"));
-        let check = |key| {
-            read_query(settings, (key, "{constant, true}"), |term| {
-                Query::parse(term, base)
-            })
-        };
-        let lookup = match (optional("dn_lookup_attribute"), optional("dn_lookup_base")) {
+    pub(crate) fn new(
+        settings: &LdapSettings,
+        guards: &mut Vec<Arc<Guard>>,
+    ) -> Result<Ldap, String> {
+        let base = optional(&settings.group_lookup_base).or(optional(&settings.dn_lookup_base));
+        let check = |name, text| read_query(name, text, |term| Query::parse(term, base));
+        let lookup = match (
+            optional(&settings.dn_lookup_attribute),
+            optional(&settings.dn_lookup_base),
+        ) {
             (None, _) => None,
             (Some(attribute), Some(base)) => Some(Lookup {
                 base: base.to_owned(),
                 attribute: attribute.to_owned(),
-                account: account(&settings.section("dn_lookup_bind"))?,
+                account: account(&settings.dn_lookup_bind, "dn_lookup_bind")?,
             }),
             (Some(_), None) => {
                 return Err(
@@ -117,27 +123,27 @@ impl Ldap {
                 );
             }
         };
-        let timeout = guard::timeout(settings.number("timeout"));
+        let timeout = guard::timeout(settings.timeout_ms);
         let pool = Arc::new(Pool::new(settings, timeout)?);
         let guard = Guard::new("ldap", timeout, pool.size);
         guards.push(Arc::clone(&guard));
-        let dn_pattern = settings.get("user_dn_pattern").unwrap_or("${username}");
+        let dn_pattern = settings.user_dn_pattern.as_str();
         Ok(Ldap(Arc::new(Directory {
             pool,
             accounts: QueryAccounts::default(),
             guard,
             dn_pattern: dn_pattern.to_owned(),
-            bind_pattern: optional("user_bind_pattern")
+            bind_pattern: optional(&settings.user_bind_pattern)
                 .unwrap_or(dn_pattern)
                 .to_owned(),
             lookup,
-            query_account: account(&settings.section("other_bind"))?,
+            query_account: account(&settings.other_bind, "other_bind")?,
             checks: [
-                check("queries.vhost_access")?,
-                check("queries.resource_access")?,
-                check("queries.topic_access")?,
+                check("vhost_access", &settings.queries.vhost_access)?,
+                check("resource_access", &settings.queries.resource_access)?,
+                check("topic_access", &settings.queries.topic_access)?,
             ],
-            tags: read_query(settings, ("queries.tags", "[]"), |term| {
+            tags: read_query("tags", &settings.queries.tags, |term| {
                 tag_queries(term, base)
             })?,
         })))

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use leveret_client::tls::Connector;
 use leveret_client::uri::host_and_port;
-use leveret_config::Section;
+use leveret_config::internal::LdapSettings;
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -18,8 +18,6 @@ use super::wire::{Connection, Scope, Search, Stream};
 use crate::backend::{Denial, failed};
 use crate::web::load_tls;
 
-const POOL_SIZE: u64 = 64;
-const IDLE_TIMEOUT_MS: u64 = 300_000;
 /// The result codes with which servers refuse a bind: constraintViolation (a locked account),
 /// noSuchObject, invalidDNSyntax, inappropriateAuthentication, invalidCredentials,
 /// insufficientAccessRights and unwillingToPerform (a disabled account).
@@ -58,28 +56,27 @@ pub(super) struct Pool {
 }
 
 impl Pool {
-    pub(super) fn new(settings: &Section, timeout: Duration) -> Result<Pool, String> {
-        let hosts = settings.list("servers");
+    pub(super) fn new(settings: &LdapSettings, timeout: Duration) -> Result<Pool, String> {
+        let hosts: Vec<String> = settings.servers.values().cloned().collect();
         if hosts.is_empty() {
             return Err("the LDAP backend needs `auth_ldap.servers.1`".to_owned());
         }
-        let [uses_ssl, uses_start_tls] =
-            ["use_ssl", "use_starttls"].map(|key| settings.flag(key).unwrap_or(false));
+        let (uses_ssl, uses_start_tls) = (settings.use_ssl, settings.use_starttls);
         if uses_ssl && uses_start_tls {
             return Err(
                 "`auth_ldap.use_ssl` and `auth_ldap.use_starttls` exclude each other".into(),
             );
         }
-        let tls = (uses_ssl || uses_start_tls).then(|| load_tls(&settings.section("ssl_options")));
-        let idle_ms = settings.number("idle_timeout").unwrap_or(IDLE_TIMEOUT_MS);
+        let tls =
+            (uses_ssl || uses_start_tls).then(|| load_tls(&settings.tls, "auth_ldap.ssl_options"));
         Ok(Pool {
-            port: settings.number("port").map_or(389, |port| port as u16),
+            port: settings.port,
             tls: tls.transpose()?,
             uses_start_tls,
             server_timeout: timeout / hosts.len() as u32,
-            idle_timeout: Duration::from_millis(idle_ms),
+            idle_timeout: Duration::from_millis(settings.idle_timeout_ms),
             preferred: AtomicUsize::new(0),
-            size: settings.number("connection_pool_size").unwrap_or(POOL_SIZE) as usize,
+            size: settings.connection_pool_size,
             idle: Mutex::default(),
             hosts,
         })

@@ -3,9 +3,10 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use leveret_config::Section;
+use leveret_config::internal::ResourceServerSettings;
 use serde_json::Value;
 
+use super::inherited;
 use super::jwt::Claims;
 use super::scopes::{Scopes, wildcard_matches};
 use crate::backend::{Denial, Grant, refused};
@@ -39,36 +40,33 @@ pub(super) fn words(value: Option<&Value>) -> Vec<&str> {
 
 impl ResourceServer {
     /// A key that `own` lacks comes from `root`.
-    pub(super) fn new(id: &str, own: &Section, root: &Section) -> ResourceServer {
-        let with = |key: &str| {
-            if own.section(key).is_empty() {
-                root
-            } else {
-                own
-            }
-        };
-        let get = |key| with(key).get(key);
-        let flag = |key| with(key).flag(key).unwrap_or(true);
-        let alias = |(name, entry): (String, Section)| {
-            let name = entry.get("alias").map_or(name, str::to_owned);
-            Some((name, entry.get("scope").or(entry.get(""))?.to_owned()))
-        };
-        let mut name_claims = with("preferred_username_claims").list("preferred_username_claims");
-        name_claims.extend(["sub", "client_id"].map(str::to_owned));
-        let paths = get("additional_scopes_key")
-            .unwrap_or_default()
-            .split_whitespace();
-        let aliases = with("scope_aliases").children("scope_aliases").into_iter();
+    pub(super) fn new(
+        id: &str,
+        own: &ResourceServerSettings,
+        root: &ResourceServerSettings,
+    ) -> ResourceServer {
+        let aliases = own.scope_aliases.or(&root.scope_aliases).iter();
+        let aliases = aliases.filter_map(|(name, entry)| {
+            let alias = entry.alias.as_deref().unwrap_or(name);
+            Some((alias.to_owned(), entry.scope.clone()?))
+        });
+        let preferred = &own.preferred_username_claims;
+        let preferred = preferred.or(&root.preferred_username_claims).values();
+        let name_claims = preferred.map(String::as_str).chain(["sub", "client_id"]);
+        let paths = inherited(&own.additional_scopes_key, &root.additional_scopes_key);
+        let paths = paths.unwrap_or_default().split_whitespace();
+        let prefix = inherited(&own.scope_prefix, &root.scope_prefix);
+        let details_type = inherited(&own.resource_server_type, &root.resource_server_type);
         ResourceServer {
             id: id.to_owned(),
-            verifies_audience: flag("verify_aud"),
-            requires_expiry: flag("require_exp"),
-            prefix: get("scope_prefix").map_or_else(|| format!("{id}."), str::to_owned),
-            uses_regex: get("scope_pattern_syntax") == Some("regex"),
-            details_type: get("resource_server_type").map(str::to_owned),
+            verifies_audience: own.verify_aud.or(root.verify_aud).unwrap_or(true),
+            requires_expiry: own.require_exp.or(root.require_exp).unwrap_or(true),
+            prefix: prefix.map_or_else(|| format!("{id}."), str::to_owned),
+            uses_regex: own.uses_regex.or(root.uses_regex).unwrap_or(false),
+            details_type: details_type.map(str::to_owned),
             scope_paths: paths.chain([PARTY_SCOPES]).map(str::to_owned).collect(),
-            aliases: aliases.filter_map(alias).collect(),
-            name_claims,
+            aliases: aliases.collect(),
+            name_claims: name_claims.map(str::to_owned).collect(),
         }
     }
 

@@ -10,7 +10,7 @@ pub(crate) mod sso;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use leveret_config::Section;
+use leveret_config::internal::{OAuthSettings, ProviderSettings, ResourceServerSettings};
 
 use crate::backend::{Backend, Boxed, Denial, Grant, Login, refused};
 use crate::guard::{self, Guard};
@@ -23,37 +23,45 @@ pub(crate) fn looks_like_token(secret: &[u8]) -> bool {
     secret.starts_with(b"eyJ") && secret.split(|byte| *byte == b'.').count() == 3
 }
 
+/// A resource server's own value of a setting, or else the value for all servers.
+fn inherited<'a>(own: &'a Option<String>, root: &'a Option<String>) -> Option<&'a str> {
+    own.as_deref().or(root.as_deref())
+}
+
 /// The settings of one resource server.
-struct Declared {
+struct Declared<'a> {
     id: String,
-    own: Section,
-    provider: Section,
+    own: &'a ResourceServerSettings,
+    provider: ProviderSettings,
+    /// The first words of the provider's keys.
+    provider_key: String,
 }
 
 /// The resource servers below `auth_oauth2`.
-fn declared(root: &Section) -> Result<Vec<Declared>, String> {
-    let mut servers = root.children("resource_servers");
-    servers.extend(
-        root.get("resource_server_id")
-            .map(|id| (id.to_owned(), root.clone())),
-    );
+fn declared(settings: &OAuthSettings) -> Result<Vec<Declared<'_>>, String> {
+    let root_id = settings.resource_server_id.as_deref();
+    let root = root_id.map(|id| (id, &settings.root_server));
+    let mut servers = Vec::new();
+    for (name, own) in settings.resource_servers.iter().chain(root) {
+        let default = settings.default_oauth_provider.as_ref();
+        let (provider, provider_key) = match own.oauth_provider_id.as_ref().or(default) {
+            Some(id) => (
+                settings.providers.get(id).cloned().unwrap_or_default(),
+                format!("auth_oauth2.oauth_providers.{id}"),
+            ),
+            None => (settings.root_provider.clone(), "auth_oauth2".to_owned()),
+        };
+        servers.push(Declared {
+            id: own.id.as_deref().unwrap_or(name).to_owned(),
+            own,
+            provider,
+            provider_key,
+        });
+    }
     if servers.is_empty() {
         return Err("the OAuth 2 backend needs `auth_oauth2.resource_server_id`".to_owned());
     }
-    let declare = |(name, own): (String, Section)| {
-        let provider = own
-            .get("oauth_provider_id")
-            .or(root.get("default_oauth_provider"));
-        Declared {
-            id: own.get("id").map_or(name, str::to_owned),
-            provider: provider.map_or_else(
-                || root.clone(),
-                |name| root.section("oauth_providers").child(name),
-            ),
-            own,
-        }
-    };
-    Ok(servers.into_iter().map(declare).collect())
+    Ok(servers)
 }
 
 pub(crate) struct OAuth {
@@ -62,16 +70,20 @@ pub(crate) struct OAuth {
 }
 
 impl OAuth {
-    pub(crate) fn new(settings: &Section, guards: &mut Vec<Arc<Guard>>) -> Result<OAuth, String> {
+    pub(crate) fn new(
+        settings: &OAuthSettings,
+        guards: &mut Vec<Arc<Guard>>,
+    ) -> Result<OAuth, String> {
         let mut providers: HashMap<String, Arc<Provider>> = HashMap::new();
         let mut servers = Vec::new();
-        for Declared { id, own, provider } in declared(settings)? {
-            let shared = match providers.get(&provider.key("")) {
+        for server in declared(settings)? {
+            let shared = match providers.get(&server.provider_key) {
                 Some(shared) => Arc::clone(shared),
-                None => Arc::new(Provider::new(&provider)?),
+                None => Arc::new(Provider::new(&server.provider, &server.provider_key)?),
             };
-            providers.insert(provider.key(""), Arc::clone(&shared));
-            servers.push((ResourceServer::new(&id, &own, settings), shared));
+            providers.insert(server.provider_key, Arc::clone(&shared));
+            let rules = ResourceServer::new(&server.id, server.own, &settings.root_server);
+            servers.push((rules, shared));
         }
         // Logins in flight have no limit: those that wait for a key must not delay the others.
         let guard = Guard::new("oauth2", guard::timeout(None), usize::MAX);

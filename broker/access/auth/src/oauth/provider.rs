@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey};
-use leveret_config::Section;
+use leveret_config::internal::ProviderSettings;
 use leveret_tls::{FileError, Loaded, Watched};
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -26,12 +26,6 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// The shortest time between two downloads, because any client can name an unknown key.
 const DOWNLOAD_INTERVAL_MIN: Duration = Duration::from_secs(1);
 const KEY_FORM: &str = "expected a public key or certificate in PEM, or a JWK";
-const ENDPOINTS: [&str; 4] = [
-    "jwks_uri",
-    "authorization_endpoint",
-    "token_endpoint",
-    "end_session_endpoint",
-];
 
 /// The URLs of a provider.
 pub(super) struct Discovery {
@@ -42,27 +36,33 @@ pub(super) struct Discovery {
 }
 
 impl Discovery {
-    /// `issuer` and `document` replace the provider's own issuer and discovery URL.
+    /// `issuer` and `document` replace the provider's own issuer and discovery URL. Errors name
+    /// keys below `prefix`.
     pub(super) fn new(
-        settings: &Section,
+        settings: &ProviderSettings,
+        prefix: &str,
         issuer: Option<&str>,
         document: Option<&str>,
     ) -> Result<Discovery, String> {
-        let pool = Pool::new(web::load_tls(&settings.section("https")), CONNECT_TIMEOUT);
+        let tls = web::load_tls(&settings.https, &format!("{prefix}.https"));
+        let pool = Pool::new(tls, CONNECT_TIMEOUT);
         let endpoint = |key: &str, url: &str| {
-            Endpoint::secure(url, &pool).map_err(|why| format!("`{}`: {why}", settings.key(key)))
+            Endpoint::secure(url, &pool).map_err(|why| format!("`{prefix}.{key}`: {why}"))
         };
         let mut configured = HashMap::new();
-        for name in ENDPOINTS {
-            let old = settings.get("jwks_url").filter(|_| name == "jwks_uri");
-            if let Some(url) = settings.get(name).or(old) {
+        for (name, url) in [
+            ("jwks_uri", &settings.jwks_uri),
+            ("authorization_endpoint", &settings.authorization_endpoint),
+            ("token_endpoint", &settings.token_endpoint),
+            ("end_session_endpoint", &settings.end_session_endpoint),
+        ] {
+            if let Some(url) = url {
                 endpoint(name, url)?;
                 configured.insert(name, url.to_owned());
             }
         }
-        let below_issuer = issuer.or(settings.get("issuer")).map(|issuer| {
-            let path = settings.get("discovery_endpoint_path");
-            let path = path.unwrap_or(".well-known/openid-configuration");
+        let below_issuer = issuer.or(settings.issuer.as_deref()).map(|issuer| {
+            let path = &settings.discovery_endpoint_path;
             let url = format!(
                 "{}/{}",
                 issuer.trim_end_matches('/'),
@@ -70,7 +70,7 @@ impl Discovery {
             );
             web::with_query(
                 &url,
-                &web::form(&settings.pairs("discovery_endpoint_params")),
+                &web::form(&settings.discovery_endpoint_params.to_pairs()),
             )
         });
         let document = document.or(below_issuer.as_deref());
@@ -161,45 +161,43 @@ impl KeyFile {
 }
 
 impl Provider {
-    pub(super) fn new(settings: &Section) -> Result<Provider, String> {
+    pub(super) fn new(settings: &ProviderSettings, prefix: &str) -> Result<Provider, String> {
         let mut configured = HashMap::new();
-        for (id, path) in settings.pairs("signing_keys") {
-            let paths = vec![path.clone().into()];
+        for (id, path) in settings.signing_keys.to_pairs() {
+            let paths = vec![path.clone()];
             let key = Watched::load("token signing keys", paths, move || {
                 KeyFile::load(path.as_ref())
             });
-            let key =
-                key.map_err(|why| format!("`{}.{id}`: {why}", settings.key("signing_keys")))?;
+            let key = key.map_err(|why| format!("`{prefix}.signing_keys.{id}`: {why}"))?;
             key.watch();
             configured.insert(id, key);
         }
         let mut inline = HashMap::new();
-        for (id, given) in settings.children("signing_keys") {
-            if let Some(text) = given.get("secret") {
-                let invalid = || format!("`{}.{id}`: {KEY_FORM}", settings.key("signing_keys"));
-                let key = key_from_file(text.as_bytes()).ok_or_else(invalid)?;
-                inline.insert(id, key);
-            }
+        for (id, text) in settings.inline_signing_keys.iter() {
+            let invalid = || format!("`{prefix}.signing_keys.{id}`: {KEY_FORM}");
+            let key = key_from_file(text.as_bytes()).ok_or_else(invalid)?;
+            inline.insert(id.to_owned(), key);
         }
-        let discovery = Discovery::new(settings, None, None)?;
+        let discovery = Discovery::new(settings, prefix, None, None)?;
         if configured.is_empty() && inline.is_empty() && !discovery.may_have("jwks_uri") {
             return Err(format!(
-                "`{}` needs `issuer`, `jwks_uri` or `signing_keys`",
-                settings.key("")
+                "`{prefix}` needs `issuer`, `jwks_uri` or `signing_keys`"
             ));
         }
-        let named = settings.list("algorithms");
-        let algorithms: Vec<Algorithm> = named.iter().filter_map(|it| it.parse().ok()).collect();
+        let named = &settings.algorithms;
+        let algorithms: Vec<Algorithm> = named
+            .values()
+            .filter_map(|name| name.parse().ok())
+            .collect();
         if algorithms.is_empty() && !named.is_empty() {
-            let key = settings.key("algorithms");
             return Err(format!(
-                "`{key}` names no supported algorithm, such as RS256"
+                "`{prefix}.algorithms` names no supported algorithm, such as RS256"
             ));
         }
         Ok(Provider {
             discovery,
             algorithms,
-            default_key: settings.get("default_key").unwrap_or_default().to_owned(),
+            default_key: settings.default_key.clone(),
             configured,
             inline,
             downloaded: Mutex::new(Downloaded {
@@ -310,7 +308,8 @@ mod tests {
             "auth_backends.1 = oauth2\nauth_oauth2.jwks_uri = {}",
             service.url
         );
-        let provider = Provider::new(&config(&text).section("auth_oauth2")).unwrap();
+        let provider =
+            Provider::new(&config(&text).auth.oauth.root_provider, "auth_oauth2").unwrap();
         let token = old.sign(&json!({}));
         let token = Jwt::parse(token.as_bytes()).unwrap();
         let age = async || {
@@ -336,7 +335,8 @@ mod tests {
             "auth_backends.1 = oauth2\nauth_oauth2.jwks_uri = {}",
             service.url
         );
-        let provider = Provider::new(&config(&text).section("auth_oauth2")).unwrap();
+        let provider =
+            Provider::new(&config(&text).auth.oauth.root_provider, "auth_oauth2").unwrap();
         let (mut first, mut second) =
             (Box::pin(provider.download()), Box::pin(provider.download()));
         let mut context = std::task::Context::from_waker(std::task::Waker::noop());

@@ -8,14 +8,14 @@ use std::sync::Arc;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use leveret_client::http::Response;
-use leveret_config::{Config, Section};
+use leveret_config::internal::{AuthSettings, Configuration};
 use ring::digest::{SHA256, digest};
 use ring::rand::{SecureRandom, SystemRandom};
 use serde_json::{Map, Value, json};
 use url::Url;
 
 use super::provider::Discovery;
-use super::{Declared, declared};
+use super::{Declared, declared, inherited};
 use crate::backend::{Denial, failed, refused};
 use crate::guard::{self, Guard};
 use crate::web::{self, Call};
@@ -49,53 +49,53 @@ struct Client {
 
 impl Client {
     /// Returns `None` if the resource server is disabled or has no client id.
-    fn new(
-        server: Declared,
-        root: &Section,
-        management: &Section,
-    ) -> Result<Option<Client>, String> {
-        let mut entries = management.children("oauth_resource_servers").into_iter();
-        let own = entries.find(|(name, entry)| entry.get("id").unwrap_or(name) == server.id);
-        let own = own.as_ref().map_or(management, |(_, entry)| entry);
-        let with = |key: &str| {
-            if own.section(key).is_empty() {
-                management
-            } else {
-                own
-            }
-        };
-        let get = |key| with(key).get(key);
-        let pairs = |key| with(key).pairs(key);
-        let Some(id) = get("oauth_client_id").filter(|_| own.flag("disabled") != Some(true)) else {
+    fn new(server: Declared<'_>, auth: &AuthSettings) -> Result<Option<Client>, String> {
+        let (root, mut entries) = (&auth.sso.root_client, auth.sso.clients.iter());
+        let own = entries.find(|(name, entry)| entry.id.as_deref().unwrap_or(name) == server.id);
+        let own = own.map_or(root, |(_, entry)| entry);
+        let Some(id) = inherited(&own.client_id, &root.client_id).filter(|_| !own.disabled) else {
             return Ok(None);
         };
         let discovery = Discovery::new(
             &server.provider,
-            get("oauth_provider_url"),
-            get("oauth_metadata_url"),
+            &server.provider_key,
+            inherited(&own.provider_url, &root.provider_url),
+            inherited(&own.metadata_url, &root.metadata_url),
         )?;
         if !discovery.may_have("authorization_endpoint") || !discovery.may_have("token_endpoint") {
             return Err(format!(
-                "`management.oauth_enabled` needs `{}`",
-                server.provider.key("issuer")
+                "`management.oauth_enabled` needs `{}.issuer`",
+                server.provider_key
             ));
         }
         // Auth0 issues an opaque token unless the request names an audience.
-        let mut authorization_parameters = pairs("oauth_authorization_endpoint_params");
+        let mut authorization_parameters = own
+            .authorization_endpoint_params
+            .or(&root.authorization_endpoint_params)
+            .to_pairs();
         let needs_audience =
-            server.own.flag("verify_aud").or(root.flag("verify_aud")) != Some(false);
-        if needs_audience && !authorization_parameters.iter().any(|it| it.0 == "audience") {
+            server.own.verify_aud.or(auth.oauth.root_server.verify_aud) != Some(false);
+        if needs_audience
+            && !authorization_parameters
+                .iter()
+                .any(|(name, _)| name == "audience")
+        {
             authorization_parameters.push(("audience".to_owned(), server.id.clone()));
         }
         authorization_parameters.retain(|(name, value)| name != "audience" || value != "none");
         Ok(Some(Client {
-            label: own.get("label").unwrap_or(&server.id).to_owned(),
+            label: own.label.as_deref().unwrap_or(&server.id).to_owned(),
             resource: server.id,
             id: id.to_owned(),
-            secret: get("oauth_client_secret").map(str::to_owned),
-            scopes: get("oauth_scopes").unwrap_or("openid profile").to_owned(),
+            secret: inherited(&own.client_secret, &root.client_secret).map(str::to_owned),
+            scopes: inherited(&own.scopes, &root.scopes)
+                .unwrap_or("openid profile")
+                .to_owned(),
             authorization_parameters,
-            token_parameters: pairs("oauth_token_endpoint_params"),
+            token_parameters: own
+                .token_endpoint_params
+                .or(&root.token_endpoint_params)
+                .to_pairs(),
             discovery,
         }))
     }
@@ -219,17 +219,15 @@ pub struct SingleSignOn {
 
 impl SingleSignOn {
     pub(crate) fn new(
-        config: &Config,
+        config: &Configuration,
         guards: &mut Vec<Arc<Guard>>,
     ) -> Result<Option<Self>, String> {
-        let management = config.section("management");
-        if management.flag("oauth_enabled") != Some(true) {
+        if !config.auth.sso.enabled {
             return Ok(None);
         }
         let mut clients = Vec::new();
-        let root = config.section("auth_oauth2");
-        for server in declared(&root)? {
-            clients.extend(Client::new(server, &root, &management)?);
+        for server in declared(&config.auth.oauth)? {
+            clients.extend(Client::new(server, &config.auth)?);
         }
         if clients.is_empty() {
             return Err("`management.oauth_enabled` needs `management.oauth_client_id`".to_owned());
@@ -238,8 +236,8 @@ impl SingleSignOn {
         guards.push(Arc::clone(&guard));
         Ok(Some(SingleSignOn {
             clients,
-            hides_password_form: management.flag("oauth_disable_basic_auth").unwrap_or(true)
-                || management.flag("disable_basic_auth").unwrap_or(false),
+            hides_password_form: config.auth.sso.disable_basic_auth
+                || config.restrictions.api.basic_auth_disabled,
             guard,
         }))
     }

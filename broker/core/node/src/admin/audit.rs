@@ -10,7 +10,7 @@ use std::time::Duration;
 use leveret_audit::{Entry, Query, Trail};
 use leveret_bytes::internal::{ClusterFeature, DataFeature};
 use leveret_cluster::LogStore;
-use leveret_config::Config;
+use leveret_config::internal::Configuration;
 use serde::{Deserialize, Serialize};
 
 use super::Peers;
@@ -26,7 +26,7 @@ enum Request {
     AuditCopy(Vec<Entry>),
 }
 
-pub(crate) fn open(name: &str, config: &Config, store: &Arc<LogStore>) -> Trail {
+pub(crate) fn open(name: &str, config: &Configuration, store: &Arc<LogStore>) -> Trail {
     let store = Arc::downgrade(store);
     let may_write = move || {
         store

@@ -109,7 +109,7 @@ impl DryRun<'_> {
         let base = &self.0.base;
         if let Some(why) = base.readiness().not_ready_reason()
             && leave_cluster
-            && is_member_dir(&base.config().node.data_dir)?
+            && is_member_dir(&base.config.node.data_dir)?
         {
             return Err(AdminError::CannotLeave(why));
         }

@@ -74,7 +74,7 @@ impl Admin {
         if starting.is_none() && self.base.serving_state().presence() != Presence::Stopped {
             return Err(AdminError::NotStopped);
         }
-        let dir = &self.base.config().node.data_dir;
+        let dir = &self.base.config.node.data_dir;
         reset::check(dir)?;
         let membership = (self.membership)();
         match (leave_cluster, starting, &membership) {

@@ -22,5 +22,5 @@ pub(crate) mod start_error;
 pub(crate) mod stop;
 pub(crate) mod topology;
 
-pub use shared::Base;
+pub use shared::{Base, Configured};
 pub(crate) use shared::{CLUSTER_MESSAGE_BYTES_MAX, DISK_FULL, KEPT_CLUSTER_NAME, default_name};

@@ -6,7 +6,7 @@ use leveret_bytes::internal::{ClusterFeature, DataFeature, HasClusterVersion, Ha
 use leveret_cluster::LogStore;
 use leveret_cluster::name::host_name;
 use leveret_cluster::version::Version;
-use leveret_config::Config;
+use leveret_config::internal::Configuration;
 use leveret_replication::BodyStore;
 use leveret_stats::Logins;
 use leveret_storage::Location;
@@ -37,8 +37,8 @@ pub(crate) const CLUSTER_MESSAGE_BYTES_MAX: u64 = 60 << 20;
 /// A node's configuration, clocks, stores, topology, alarms and counters. It knows no queue group
 /// and no peer, and each field guards its own state.
 pub struct Base {
-    pub(crate) config: Config,
-    pub(crate) behaviour: leveret_config::Behaviour,
+    pub(crate) config: Configuration,
+    pub(crate) released_config: crate::compat::config::ReleasedConfig,
     pub(crate) name: String,
     pub(crate) clock: Clock,
     pub(crate) queue_time: QueueTime,
@@ -62,6 +62,12 @@ pub struct Base {
     pub(crate) stop: Arc<Stop>,
 }
 
+/// Gives Leveret's other crates the configuration of a node.
+pub trait Configured {
+    /// The node's configuration.
+    fn configuration(&self) -> &Configuration;
+}
+
 impl std::fmt::Debug for Base {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Base({})", self.name)
@@ -83,24 +89,19 @@ impl HasDataVersion for Base {
 }
 
 impl Base {
-    /// The node's configuration.
-    pub fn config(&self) -> &Config {
-        &self.config
-    }
-
     /// The configured behaviour of new queues and published messages.
     pub fn behaviour(&self) -> &leveret_config::Behaviour {
-        &self.behaviour
+        &self.config.behaviour
     }
 
     /// Whether the quorum queues that this node declares behave as in RabbitMQ 4.
     pub fn declares_rabbitmq_4(&self) -> bool {
-        self.behaviour.rabbitmq_4 && ClusterFeature::RabbitMq4Queues.is_on(self)
+        self.config.behaviour.rabbitmq_4 && ClusterFeature::RabbitMq4Queues.is_on(self)
     }
 
     /// The RabbitMQ version that clients and tools see. It does not lock the topology.
     pub fn rabbitmq_version(&self) -> &'static str {
-        match self.behaviour.rabbitmq_4 && DataFeature::RabbitMq4Version.is_on(self) {
+        match self.config.behaviour.rabbitmq_4 && DataFeature::RabbitMq4Version.is_on(self) {
             true => leveret_topology::RABBITMQ_4_VERSION,
             false => leveret_topology::RABBITMQ_VERSION,
         }

@@ -7,7 +7,7 @@ pub mod compare {
 
 /// The cluster settings in the node's configuration.
 pub mod config {
-    pub use crate::base::cluster_config::{founders, port_between_nodes};
+    pub use crate::compat::config::{founders, port_between_nodes};
 }
 
 /// The delivery lease.

@@ -69,13 +69,13 @@ impl IdleWatch {
 
     /// Returns whether rounds are due now.
     pub(super) fn poll(&mut self, base: &Base) -> bool {
-        let interval = Duration::from_millis(base.config().journal.checkpoint_interval_ms);
+        let interval = Duration::from_millis(base.config.journal.checkpoint_interval_ms);
         if self.window_start.age() < WINDOW_MIN.max(interval / WINDOW_DIVISOR) {
             return false;
         }
         self.end_window(base);
         let journal = base.store().journal();
-        let segment_bytes = base.config().journal.segment_size_bytes;
+        let segment_bytes = base.config.journal.segment_size_bytes;
         let (sealed, backlog) = (sealed_bytes(journal), self.storage.backlog_bytes());
         let earlier = std::mem::replace(&mut self.backlog_bytes, backlog);
         self.burst_bytes = self.burst_bytes.max(sealed.min(earlier));
@@ -101,7 +101,7 @@ impl IdleWatch {
         self.window_start = leveret_host::now();
         let traffic = traffic_bytes(base);
         let written = traffic.saturating_sub(std::mem::replace(&mut self.traffic_bytes, traffic));
-        let is_idle = written < base.config().journal.segment_size_bytes / IDLE_DIVISOR;
+        let is_idle = written < base.config.journal.segment_size_bytes / IDLE_DIVISOR;
         let is_whole = self.storage.are_all_connected();
         let is_calm = is_idle && is_whole && base.alarms().others().is_empty();
         let count = |windows: u32, holds: bool| if holds { windows.saturating_add(1) } else { 0 };

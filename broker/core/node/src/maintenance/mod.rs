@@ -187,7 +187,7 @@ impl Drop for Maintenance {
 }
 
 fn alarm_interval(base: &Base) -> Duration {
-    Duration::from_millis(base.config().resources.monitor_interval_ms).min(ALARM_INTERVAL_MAX)
+    Duration::from_millis(base.config.resources.monitor_interval_ms).min(ALARM_INTERVAL_MAX)
 }
 
 /// Runs the maintenance thread: follows the host's clock, compacts the pager, removes expired

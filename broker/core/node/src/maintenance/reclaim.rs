@@ -143,7 +143,7 @@ impl Reclaimer {
             let is_replicated = self.storage.queues.is_replicated();
             self.owed = if is_replicated { 3 } else { 1 };
         }
-        let mut interval = Duration::from_millis(self.base.config().journal.checkpoint_interval_ms);
+        let mut interval = Duration::from_millis(self.base.config.journal.checkpoint_interval_ms);
         let elapsed = self.last_round.age();
         let skips_damage = self.must_skip_damage(interval);
         let is_requested = self.damage.take_checkpoint_request() || skips_damage;

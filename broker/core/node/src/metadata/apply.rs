@@ -120,7 +120,7 @@ impl MetadataLog {
         if owners.is_empty() {
             return;
         }
-        let exchange = self.base.config().protocols().mqtt.exchange;
+        let exchange = self.base.config.protocols.mqtt.exchange.as_str();
         owners.retain(|(_, source)| source.as_str() == exchange);
         owners.sort_unstable();
         owners.dedup();

@@ -67,7 +67,7 @@ impl MetadataLog {
                 &self.base, set,
             )));
         }
-        let behaviour = &self.base.behaviour;
+        let behaviour = &self.base.config.behaviour;
         if let Command::DeclareQueue(declare) = command
             && (behaviour.rabbitmq_4 || behaviour.defaults_to_quorum)
         {
@@ -93,7 +93,7 @@ impl MetadataLog {
 
     /// Applies `default_queue_type` and `leveret.compatibility`.
     fn with_defaults(&self, mut declare: DeclareQueue) -> DeclareQueue {
-        if self.base.behaviour.rabbitmq_4 {
+        if self.base.config.behaviour.rabbitmq_4 {
             declare.accept_as_rabbitmq_4();
         }
         let of_vhost = self
@@ -103,7 +103,7 @@ impl MetadataLog {
             .and_then(|it| it.default_queue_type());
         let fits = declare.durable && !declare.auto_delete && declare.exclusive_owner.is_none();
         let has_type = of_vhost.is_some() || declare.arguments.contains("x-queue-type");
-        if self.base.behaviour.defaults_to_quorum && fits && !has_type {
+        if self.base.config.behaviour.defaults_to_quorum && fits && !has_type {
             declare.arguments.insert("x-queue-type", "quorum");
         }
         if self.base.declares_rabbitmq_4() {

@@ -44,7 +44,7 @@ pub(crate) struct DeadLetters {
 
 impl DeadLetters {
     pub(super) fn new(base: &Arc<Base>) -> DeadLetters {
-        let limits = base.config.dead_letters();
+        let limits = base.config.dead_letters;
         DeadLetters {
             base: Arc::clone(base),
             cycles: Cycles::default(),
@@ -227,7 +227,7 @@ impl DeadLetters {
             Some(key) => vec![key.as_bytes().to_vec()],
             None => original_keys(&dead.message, &headers),
         };
-        let is_rabbitmq_4 = self.base.behaviour.rabbitmq_4;
+        let is_rabbitmq_4 = self.base.config.behaviour.rabbitmq_4;
         if is_rabbitmq_4
             && headers
                 .get("x-death")

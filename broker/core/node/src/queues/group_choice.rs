@@ -14,7 +14,7 @@ impl Queues {
     /// Makes a client's declare prefer a placed group of its class that this node leads. The
     /// metadata machine has the last word. See [`Self::reply_queue_group`] for `is_for_replies`.
     pub fn prefer_local_group(&self, declare: &mut DeclareQueue, is_for_replies: bool) {
-        let is_local = self.base.config().queues.leader_locator == LeaderLocator::ClientLocal
+        let is_local = self.base.config.queues.leader_locator == LeaderLocator::ClientLocal
             || (is_for_replies && self.leads_reply_queues());
         let Some(cluster) = self.cluster().filter(|_| is_local) else {
             return;
@@ -90,8 +90,7 @@ impl Queues {
 
     /// Whether reply queues prefer this node as their leader: no other locator is configured.
     pub(crate) fn leads_reply_queues(&self) -> bool {
-        let mut given = self.base.config.given.iter();
-        let is_chosen = given.any(|(key, _)| key.ends_with("_locator"));
+        let is_chosen = self.base.config.explicit.leader_locator;
         !is_chosen || self.base.config.queues.leader_locator == LeaderLocator::ClientLocal
     }
 }

@@ -143,7 +143,7 @@ impl ClientSession {
             let topology = self.base.topology();
             let queue = topology.queue_by_id(QueueId(queue));
             let own = queue.and_then(|queue| queue.settings.consumer_timeout_ms);
-            own.or(self.base.config().queues.consumer_timeout_ms)
+            own.or(self.base.config.queues.consumer_timeout_ms)
         };
         let timed_out = |channel: &SessionChannel| {
             let (tag, timeout_ms) = channel.timed_out_delivery(now_s, timeout_of)?;

@@ -282,7 +282,7 @@ impl ClientSession {
             user: Some(self.session.user.clone()),
             ..DeclareQueue::new(vhost, name)
         };
-        if self.base.behaviour.rabbitmq_4 {
+        if self.base.config.behaviour.rabbitmq_4 {
             declare.accept_as_rabbitmq_4();
         }
         queues.prefer_local_group(&mut declare, is_for_replies);

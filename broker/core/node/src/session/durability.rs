@@ -15,7 +15,7 @@ impl ClientSession {
         topology: &Topology,
         declare: &DeclareQueue,
     ) -> Option<DeclareQueue> {
-        if !self.base.behaviour.redeclare_ignores_durability {
+        if !self.base.config.behaviour.redeclare_ignores_durability {
             return None;
         }
         let durable = topology.queue(&declare.vhost, &declare.name)?.durable;
@@ -31,7 +31,7 @@ impl ClientSession {
         topology: &Topology,
         declare: &DeclareExchange,
     ) -> Option<DeclareExchange> {
-        if !self.base.behaviour.redeclare_ignores_durability {
+        if !self.base.config.behaviour.redeclare_ignores_durability {
             return None;
         }
         let durable = topology.exchange(&declare.vhost, &declare.name)?.durable;
@@ -47,7 +47,7 @@ impl ClientSession {
         let is_refusal = |fault: &Fault| {
             fault.cause() == Some(FaultCause::Refused(RefusalCause::OtherDurability))
         };
-        self.base.behaviour.redeclare_ignores_durability
+        self.base.config.behaviour.redeclare_ignores_durability
             && self.has_proposed()
             && result.as_ref().is_err_and(is_refusal)
     }

@@ -45,7 +45,7 @@ struct Keeper {
 impl Sessions {
     /// Looks after the stored sessions. Never returns.
     pub async fn keep_stored(self: Arc<Self>) {
-        let is_served = |it| self.protocols().listener(it, self.base.config()).is_some();
+        let is_served = |protocol| self.base.config.listener(protocol).is_some();
         if is_served(Protocol::Mqtt) || is_served(Protocol::WebMqtt) {
             tokio::join!(self.pauses.watch(&self.base), self.run_keeper());
         } else {

@@ -178,7 +178,8 @@ impl ClientSession {
             .anonymous_login(listener_of(opening.protocol));
         let (user, password) = login.ok_or("anonymous logins are turned off")?;
         let is_confined = self
-            .config()
+            .base
+            .config
             .access
             .loopback_users
             .iter()
@@ -264,7 +265,7 @@ impl ClientSession {
         } else {
             self.log_in_stored_user(user, secret)
         };
-        let loopback_users = &self.base.config().access.loopback_users;
+        let loopback_users = &self.base.config.access.loopback_users;
         Ok(match known {
             Ok((user, _)) if loopback_users.contains(&user) && !peer.peer.ip().is_loopback() => {
                 let why = format!("user '{user}' can only connect via localhost");

@@ -61,10 +61,11 @@ use std::borrow::BorrowMut;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use leveret_config::Config;
+use leveret_config::internal::Configuration;
 use leveret_topology::{Name, OwnerId};
 use leveret_trace::Tap;
 
+use crate::base::Configured;
 use crate::clients::outbox::{Event, Outbox};
 use crate::clients::pending_reply::Asked;
 use crate::session::principal::Principal;
@@ -110,7 +111,7 @@ const LIMITED_FAN_OUT_MAX: usize = 2048;
 /// [`driver`] and the session's own modules.
 #[derive(Debug)]
 pub struct ClientSession {
-    base: Arc<Base>,
+    pub(crate) base: Arc<Base>,
     parts: Arc<Sessions>,
     /// Receives deliveries and events for this connection from other threads.
     pub outbox: Arc<Outbox>,
@@ -207,6 +208,13 @@ pub struct ClientSession {
     /// their lease.
     has_filtered: bool,
     withheld: withheld::Withheld,
+}
+
+impl Configured for ClientSession {
+    #[inline]
+    fn configuration(&self) -> &Configuration {
+        &self.base.config
+    }
 }
 
 impl ClientSession {
@@ -463,11 +471,6 @@ impl ClientSession {
         };
         self.waits.memory_ms.store(since_ms, Ordering::Relaxed);
         reservation
-    }
-
-    /// The node's configuration.
-    pub fn config(&self) -> &Config {
-        self.base.config()
     }
 
     /// The settings of AMQP 1.0, MQTT and STOMP.

@@ -65,10 +65,10 @@ impl Sessions {
             releases: Default::default(),
             usages: Default::default(),
             in_flight_budget: InFlightBudget::new(
-                crate::base::scaling::worker_threads(base.config()),
+                crate::base::scaling::worker_threads(&base.config),
                 base.alarms().limits().memory_bytes(),
             ),
-            protocols: Arc::new(base.config().protocols()),
+            protocols: Arc::new(base.config.protocols.clone()),
             next_id: AtomicU64::new(base.now_ms()),
         }
     }

@@ -114,7 +114,7 @@ impl ClientSession {
         let limits = [
             (
                 "connections (connection_max)",
-                self.config().net.connection_max,
+                self.base.config.net.connection_max,
                 all,
             ),
             (

@@ -3,7 +3,7 @@
 use leveret_cluster::name::NodeName;
 use std::path::Path;
 
-use leveret_config::Config;
+use leveret_config::internal::Configuration;
 use leveret_topology::{
     Command, ImportOptions, ImportPlan, Topology, definitions_text, plan_import,
 };
@@ -19,8 +19,8 @@ use crate::tools::definitions::files as definition_files;
 ///
 /// # Errors
 /// Returns the reason why a node would not start, or could not connect to its peers.
-pub fn check_config(config: &Config) -> Result<(), String> {
-    crate::check_restrictions(config)?;
+pub fn check_config(config: &Configuration) -> Result<(), String> {
+    crate::metadata::restrictions::check_restrictions(config)?;
     if let Some(path) = &config.definitions.path {
         check_definitions(path)?;
     }
@@ -64,21 +64,21 @@ pub struct DefinitionsTrial {
     pub is_from_rabbitmq_4: bool,
 }
 
-impl DefinitionsTrial {
-    /// Imports the definitions as a starting node does, but continues after a refused object.
-    pub fn run(config: &Config, validate: ParameterValidator) -> DefinitionsTrial {
-        let mut trial = DefinitionsTrial::default();
-        if let Some(path) = &config.definitions.path
-            && let Err(error) = trial.import(config, path, validate)
-        {
-            trial.errors.push(error);
-        }
-        trial
+/// Imports the definitions as a starting node does, but continues after a refused object.
+pub fn try_definitions(config: &Configuration, validate: ParameterValidator) -> DefinitionsTrial {
+    let mut trial = DefinitionsTrial::default();
+    if let Some(path) = &config.definitions.path
+        && let Err(error) = trial.import(config, path, validate)
+    {
+        trial.errors.push(error);
     }
+    trial
+}
 
+impl DefinitionsTrial {
     fn import(
         &mut self,
-        config: &Config,
+        config: &Configuration,
         path: &Path,
         validate: ParameterValidator,
     ) -> Result<(), String> {

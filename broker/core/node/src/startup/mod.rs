@@ -4,7 +4,8 @@
 //! This folder may use every other.
 
 pub(crate) mod config_check;
-mod listed;
+pub(crate) mod listed;
+pub(crate) mod markers;
 pub(crate) mod member;
 mod open;
 mod overflowed;
@@ -12,75 +13,45 @@ mod overflowed;
 use std::sync::Arc;
 
 use leveret_cluster::{OpenError, Recovered};
-use leveret_config::Config;
+use leveret_config::internal::Configuration;
 use leveret_storage::disk::{Disk, RealDisk};
 
 use crate::{Node, StartError, StartReport};
 
-impl Node {
-    /// Opens the data directory and recovers a standalone node from it. Starts no task.
-    ///
-    /// # Errors
-    /// Returns an error if the store cannot be opened or is inconsistent, or if the definitions
-    /// cannot be imported.
-    pub fn start(config: Config, memory_bytes: u64) -> Result<(Node, StartReport), StartError> {
-        Self::start_on(config, memory_bytes, Arc::new(RealDisk))
+/// Opens the data directory and recovers a standalone node from it. Starts no task.
+///
+/// # Errors
+/// The store cannot be opened or is inconsistent, or the definitions cannot be imported.
+pub fn start_standalone(
+    config: Configuration,
+    memory_bytes: u64,
+    disk: Arc<dyn Disk>,
+    validator: crate::tools::definitions::ParameterValidator,
+) -> Result<(Node, StartReport), StartError> {
+    let (node, report, _) = Node::open_on(config, memory_bytes, disk, false)?;
+    node.definitions().set_validator(validator);
+    if let Err(error) = node.finish_standalone_start() {
+        // Close cleanly, or the next start would treat this as a crash.
+        node.storage.checkpoint_and_close_store();
+        return Err(error);
     }
+    if !report.recovery.clean {
+        node.storage.save_stream_offsets();
+    }
+    Ok((node, report))
+}
 
+impl Node {
     /// Opens the store of a cluster member. The caller starts the replicated groups.
-    ///
-    /// # Errors
-    /// As for [`Node::start`].
-    pub fn start_member(
-        config: Config,
+    pub(crate) fn open_member_store(
+        config: Configuration,
         memory_bytes: u64,
     ) -> Result<(Node, StartReport, Recovered), StartError> {
         Self::open_on(config, memory_bytes, Arc::new(RealDisk), true)
     }
 
-    /// Like [`Node::start`], on any disk, such as a simulated one in tests. Definitions are always
-    /// read from the real file system.
-    ///
-    /// # Errors
-    /// As for [`Node::start`].
-    pub fn start_on(
-        config: Config,
-        memory_bytes: u64,
-        disk: Arc<dyn Disk>,
-    ) -> Result<(Node, StartReport), StartError> {
-        Self::start_with(
-            config,
-            memory_bytes,
-            disk,
-            leveret_client::link::check_import,
-        )
-    }
-
-    /// [`Node::start_on`] with a check for the parameters in imported definitions.
-    ///
-    /// # Errors
-    /// As for [`Node::start`].
-    pub fn start_with(
-        config: Config,
-        memory_bytes: u64,
-        disk: Arc<dyn Disk>,
-        validator: crate::tools::definitions::ParameterValidator,
-    ) -> Result<(Node, StartReport), StartError> {
-        let (node, report, _) = Self::open_on(config, memory_bytes, disk, false)?;
-        node.definitions().set_validator(validator);
-        if let Err(error) = node.finish_standalone_start() {
-            // Close cleanly, or the next start would treat this as a crash.
-            node.storage.checkpoint_and_close_store();
-            return Err(error);
-        }
-        if !report.recovery.clean {
-            node.storage.save_stream_offsets();
-        }
-        Ok((node, report))
-    }
-
     pub(crate) fn open_on(
-        config: Config,
+        config: Configuration,
         memory_bytes: u64,
         disk: Arc<dyn Disk>,
         clustered: bool,

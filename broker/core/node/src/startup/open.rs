@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use leveret_cluster::{LogStore, LogStoreConfig, METADATA_GROUP, OpenError, Recovered};
-use leveret_config::Config;
+use leveret_config::internal::Configuration;
 use leveret_queue::entry::{MemoryGauge, Overflowed};
 use leveret_queue::{Effects, Machine};
 use leveret_replication::BodyStore;
@@ -32,7 +32,7 @@ pub(super) struct Opened {
 }
 
 pub(super) fn open(
-    config: Config,
+    config: Configuration,
     memory_bytes: u64,
     disk: &Arc<dyn Disk>,
     clustered: bool,
@@ -86,7 +86,7 @@ pub(super) fn open(
         config.resources.memory_budget(memory_bytes),
         Box::new(move |reason| on_failure.request(reason)),
     );
-    let limits = config.dead_letters();
+    let limits = config.dead_letters;
     let bodies = Arc::new(bodies.with_dead_letter_limits(leveret_queue::UnderWay::new(
         limits.queue_messages as usize,
         limits.queue_bytes,
@@ -139,16 +139,12 @@ pub(super) fn open(
     let name = config.node.name.clone().unwrap_or_else(default_name);
     let store = Arc::new(store);
     let alarms = Arc::new(Alarms::new(&config.resources, memory_bytes));
-    let events = Arc::new(Events::new(
-        &name,
-        &config.event_exchange().vhost,
-        &topology,
-    ));
+    let events = Arc::new(Events::new(&name, &config.event_exchange.vhost, &topology));
     let (connections, readiness) = (Arc::default(), Arc::default());
     let mode = Mode::new(&store);
     let peers = Arc::<Mode>::downgrade(&mode);
     let base = Arc::new(Base {
-        behaviour: config.behaviour(),
+        released_config: Default::default(),
         audit: crate::admin::audit::open(&name, &config, &store),
         blocker: Blocker::new(&name, &alarms, &connections, &events, &readiness, peers),
         topology: SharedTopology::new(metadata, topology),

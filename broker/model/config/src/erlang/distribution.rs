@@ -46,7 +46,7 @@ impl Settings {
         };
         let words = lines.iter().flat_map(|(_, line)| unquoted_words(line));
         let words: Vec<&str> = words.collect();
-        if words.windows(2).any(|it| it == ["fips_mode", "true"]) {
+        if words.windows(2).any(|pair| pair == ["fips_mode", "true"]) {
             self.warnings.push(format!(
                 "{variable}: `-crypto fips_mode true` has no effect; Leveret's cryptography is not \
                  FIPS-validated"
@@ -60,7 +60,8 @@ impl Settings {
             .unwrap_or(variable);
         match read_sides(&words).and_then(|[server, client]| merge(server, client)) {
             Ok(options) => {
-                self.ignored.retain(|it| !FLAGS.contains(&it.key.as_str()));
+                self.ignored
+                    .retain(|setting| !FLAGS.contains(&setting.key.as_str()));
                 for (name, values) in options {
                     self.add_option(&name, values, origin);
                 }
@@ -99,7 +100,7 @@ impl Settings {
 /// The words of a command line. A compose file or an env file may leave quotes around them.
 fn unquoted_words(line: &str) -> impl Iterator<Item = &str> {
     line.split_whitespace()
-        .map(|it| it.trim_matches(['\'', '"']))
+        .map(|word| word.trim_matches(['\'', '"']))
 }
 
 /// The word after each occurrence of `flag`.
@@ -158,11 +159,11 @@ fn arguments_of(words: &[&str], side: &str) -> Vec<Term> {
         let name = pair.first()?.strip_prefix(side)?.strip_prefix('_')?;
         let value = pair
             .get(1)
-            .map_or(Term::Opaque, |it| Term::Text((*it).to_owned()));
+            .map_or(Term::Opaque, |word| Term::Text((*word).to_owned()));
         Some(Term::Tuple(vec![Term::Atom(name.to_owned()), value]))
     };
     arguments
-        .flat_map(|it| it.chunks(2))
+        .flat_map(|words| words.chunks(2))
         .filter_map(option)
         .collect()
 }
@@ -171,7 +172,7 @@ fn read_side(options: &[Term]) -> Result<Side, String> {
     let mut side = Side::new();
     for option in options {
         let (name, value) = pair(option).ok_or_else(malformed)?;
-        let is_in = |names: &str| names.split(' ').any(|it| it == name);
+        let is_in = |names: &str| names.split(' ').any(|known| known == name);
         let is_https_match = || "[{match_fun, https}]".parse().as_ref() == Ok(value);
         if is_in(HARMLESS) || name == "customize_hostname_check" && is_https_match() {
             continue;
@@ -181,7 +182,7 @@ fn read_side(options: &[Term]) -> Result<Side, String> {
         let values = values.ok_or_else(|| format!("Leveret cannot follow the option `{shown}`"))?;
         if side
             .insert(name.to_owned(), values.clone())
-            .is_some_and(|it| it != values)
+            .is_some_and(|earlier| earlier != values)
         {
             return Err(format!("the option `{name}` is given twice"));
         }
@@ -223,11 +224,11 @@ fn merge(mut server: Side, mut client: Side) -> Result<Side, String> {
         let values = server.entry(name.clone()).or_insert_with(|| theirs.clone());
         match name.as_str() {
             _ if *values == theirs => {}
-            "ciphers" | "versions" => values.retain(|it| theirs.contains(it)),
+            "ciphers" | "versions" => values.retain(|value| theirs.contains(value)),
             "crl_cache" => values.extend(theirs),
             "depth" => {
                 let all = values.drain(..).chain(theirs);
-                *values = Vec::from_iter(all.min_by_key(|it| it.parse::<u32>().ok()));
+                *values = Vec::from_iter(all.min_by_key(|depth| depth.parse::<u32>().ok()));
             }
             _ => values.clear(),
         }

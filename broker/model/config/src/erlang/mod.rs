@@ -10,10 +10,10 @@ mod term;
 mod translate;
 
 use crate::config::IgnoredSetting;
+use crate::draft::Draft;
 use crate::files::{Setting, Settings};
 use crate::keys::{Effect, find};
 use crate::reader::Key;
-use crate::restrictions::Draft;
 use crate::values::ENCRYPTED;
 pub use term::Term;
 pub(crate) use term::looks_like_terms;

@@ -1,5 +1,5 @@
 //! RabbitMQ's keys that are harmless to ignore. They are accepted so that an existing configuration
-//! starts a node unchanged, and each is logged. Their values are not read.
+//! starts a node unchanged, and each is logged. Their values are not checked.
 //!
 //! A key that restricts who may connect or what they may do never belongs here. It is enforced, or
 //! listed with [`KeySpec::absent`].
@@ -8,14 +8,19 @@ use super::KeySpec;
 use super::cluster::ONE_NODE;
 use crate::kind::Kind;
 
-/// Builds the table from `reason => { "prefix" ["rest" ...] ... }`.
+/// Builds the table from `reason => { "prefix" ["rest" ...] ... }`. A key whose value reports
+/// show is written `"rest" => KIND`.
 macro_rules! ignored {
-    ($($why:expr => { $($prefix:literal [$($rest:literal)*])* })*) => {
-        &[$($($(KeySpec::accepted(concat!($prefix, $rest), UNREAD, $why),)*)*)*]
+    (@kind) => { UNREAD };
+    (@kind $kind:ident) => { $kind };
+    ($($why:expr => { $($prefix:literal [$($rest:literal $(=> $kind:ident)?)*])* })*) => {
+        &[$($($(KeySpec::accepted(concat!($prefix, $rest), ignored!(@kind $($kind)?), $why),)*)*)*]
     };
 }
 
 const UNREAD: Kind = Kind::Text(|_, _| ());
+const CLUSTER_TAG: Kind = Kind::Text(|c, text| *c.config.cluster_tags.entry(&c.name) = text);
+const NODE_TAG: Kind = Kind::Text(|c, text| *c.config.node_tags.entry(&c.name) = text);
 
 pub(super) const KEYS: &[KeySpec] = ignored! {
     "Connections are accepted by one task per listener." => {
@@ -165,7 +170,7 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
         "" ["motd_file" "product.name" "product.version"]
     }
     "Only shown, in the overview and the status." => {
-        "" ["cluster_tags.$tag" "node_tags.$tag"]
+        "" ["cluster_tags.$tag" => CLUSTER_TAG "node_tags.$tag" => NODE_TAG]
     }
     "Rotate the log with the system's tools; a moved or removed file is reopened." => {
         "log.$category.rotation." ["compress" "count" "date" "size"]

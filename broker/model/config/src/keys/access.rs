@@ -2,11 +2,17 @@
 
 use super::KeySpec;
 use crate::config::Mechanism;
+use crate::draft::Draft;
 use crate::kind::Kind;
 
 const SHA256: &str = "rabbit_password_hashing_sha256";
 const SHA512: &str = "rabbit_password_hashing_sha512";
 const MD5: &str = "rabbit_password_hashing_md5";
+
+fn offer(draft: &mut Draft, mechanism: Mechanism) {
+    draft.explicit.mechanisms = true;
+    draft.access.mechanisms.push(mechanism);
+}
 
 pub(super) const KEYS: &[KeySpec] = &[
     KeySpec::list(
@@ -15,14 +21,10 @@ pub(super) const KEYS: &[KeySpec] = &[
         (
             |c| c.access.mechanisms.clear(),
             Kind::Choice(&[
-                ("PLAIN", |c| c.access.mechanisms.push(Mechanism::Plain)),
-                ("AMQPLAIN", |c| {
-                    c.access.mechanisms.push(Mechanism::AmqPlain)
-                }),
-                ("EXTERNAL", |c| {
-                    c.access.mechanisms.push(Mechanism::External)
-                }),
-                ("ANONYMOUS", |_| ()),
+                ("PLAIN", |c| offer(c, Mechanism::Plain)),
+                ("AMQPLAIN", |c| offer(c, Mechanism::AmqPlain)),
+                ("EXTERNAL", |c| offer(c, Mechanism::External)),
+                ("ANONYMOUS", |c| c.lists_anonymous_mechanism = true),
             ]),
         ),
         "SASL mechanisms, in the order they are offered. `ANONYMOUS` is offered only over AMQP 1.0, also when no mechanism is given.",

@@ -2,28 +2,19 @@
 
 use super::KeySpec;
 use super::net::{CIPHERS, DEPTH_MAX};
-use crate::config::{Config, PartitionHandling, PeerDiscovery, TlsVersion};
+use crate::config::{PartitionHandling, PeerDiscovery, TlsVersion};
+use crate::draft::Draft;
 use crate::inter_node_tls::VERSIONS;
 use crate::kind::Kind;
-use crate::restrictions::Draft;
 
 pub(super) const ONE_NODE: &str =
     "Nodes find each other by `cluster_formation.classic_config.nodes.*` only.";
 const ALL_INTERFACES: &str = "RabbitMQ's default is every interface.";
 const SOME_CERTIFICATE: &str = "PEM file of the TLS port's certificate; that of `ssl_options` when neither it nor the key is given.";
 const PORT_MAX: u64 = u16::MAX as u64;
-const ALARM_SCOPE: &str = "cluster.alarm_scope";
 
 fn allow_between_nodes(draft: &mut Draft, version: Option<TlsVersion>) {
     draft.inter_node_tls.limits.allow_version(VERSIONS, version);
-}
-
-impl Config {
-    /// Whether an alarm on one node blocks the publishers of all nodes (`cluster.alarm_scope`).
-    pub fn has_cluster_wide_alarms(&self) -> bool {
-        let given = self.given.iter().rfind(|(key, _)| key == ALARM_SCOPE);
-        given.is_some_and(|(_, value)| value == "cluster")
-    }
 }
 
 pub(super) const KEYS: &[KeySpec] = &[
@@ -42,7 +33,7 @@ pub(super) const KEYS: &[KeySpec] = &[
     KeySpec::used(
         "cluster.second_cookie",
         "",
-        Kind::Text(|_, _| ()),
+        Kind::Text(|c, cookie| c.second_cookie = Some(cookie)),
         "Leveret's own: a further cookie that the node accepts, and tries on a peer that refuses the first. It serves to [rotate the cookie](../operate/clustering.md#rotate-the-cookie).",
     ),
     KeySpec::used(
@@ -63,8 +54,12 @@ pub(super) const KEYS: &[KeySpec] = &[
         Kind::Existing(|c, path| c.cluster.tls.key_file = Some(path)),
         "Leveret's own: PEM file of this node's private key.",
     ),
-    super::net::password("cluster.ssl_options.password"),
-    super::net::crl_check("cluster.ssl_options.crl_check"),
+    super::net::password("cluster.ssl_options.password", |c, text| {
+        c.inter_node_files.password = Some(text)
+    }),
+    super::net::crl_check("cluster.ssl_options.crl_check", |c, mode| {
+        c.inter_node_files.crl_check = Some(mode.into())
+    }),
     KeySpec::used(
         "cluster.ssl_options.versions.$version",
         "",
@@ -112,7 +107,10 @@ pub(super) const KEYS: &[KeySpec] = &[
     KeySpec::used(
         "cluster.queue_groups",
         "8",
-        Kind::Int(1, 32, "groups", |c, n| c.cluster.queue_groups = n as u8),
+        Kind::Int(1, 32, "groups", |c, n| {
+            c.explicit.queue_groups = true;
+            c.cluster.queue_groups = n as u8;
+        }),
         "Leveret's own: Raft groups that durable queues are spread over, and as many for the others. Each has one leader, which works on one core at a time. The cluster permanently uses the value of the initial member whose name sorts first. A standalone node spreads new queues over 4 groups, or over more if this is set higher.",
     ),
     KeySpec::used(
@@ -170,10 +168,12 @@ pub(super) const KEYS: &[KeySpec] = &[
         "Leveret's own: how long a node in a minority keeps its clients blocked before it disconnects them. Health checks do not wait for it. It cannot be longer: after 10 s the others count the node as down, and its clients must reconnect in any case.",
     ),
     KeySpec::used(
-        ALARM_SCOPE,
+        "cluster.alarm_scope",
         "node",
-        // `Config::has_cluster_wide_alarms` reads the value.
-        Kind::Choice(&[("node", |_| {}), ("cluster", |_| {})]),
+        Kind::Choice(&[
+            ("node", |c| c.has_cluster_wide_alarms = false),
+            ("cluster", |c| c.has_cluster_wide_alarms = true),
+        ]),
         "Leveret's own: whom a memory or disk alarm affects. With `node`, the other nodes continue without the node that has it, as long as they are a majority. With `cluster`, it blocks the publishers of all nodes, as in RabbitMQ. Set the same on all nodes.",
     ),
     KeySpec::used(
@@ -231,13 +231,13 @@ pub(super) const KEYS: &[KeySpec] = &[
     KeySpec::used(
         "cluster_formation.target_cluster_size_hint",
         "",
-        Kind::Int(0, u64::MAX, "nodes", |_, _| ()),
+        Kind::Int(0, u64::MAX, "nodes", |c, n| c.target_cluster_size = Some(n)),
         "With the backend `k8s` or `dns`: the number of pods of the StatefulSet that form the cluster. The health check `reached-target-cluster-size` also waits for this many members.",
     ),
     KeySpec::used(
         "cluster_formation.k8s.ordinal_start",
         "",
-        Kind::Int(0, u64::MAX, "an ordinal", |_, _| ()),
+        Kind::Int(0, u64::MAX, "an ordinal", |c, n| c.first_pod_ordinal = n),
         "The ordinal of the StatefulSet's first pod; 0 when not given.",
     ),
     KeySpec::accepted(
@@ -298,6 +298,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         "management.listener.port",
         "",
         Kind::Int(0, PORT_MAX, "a port", |c, n| {
+            c.explicit.management.port = true;
             c.management.port = u16::try_from(n).ok();
         }),
         "The old name of `management.tcp.port`.",
@@ -305,13 +306,17 @@ pub(super) const KEYS: &[KeySpec] = &[
     KeySpec::used(
         "management.listener.ip",
         "",
-        Kind::Ip(|c, ip| c.management.ip = Some(ip)),
+        Kind::Ip(|c, ip| {
+            c.explicit.management.shared_interface = true;
+            c.management.ip = Some(ip);
+        }),
         "The old name of `management.tcp.ip`.",
     ),
     KeySpec::used(
         "management.tcp.port",
         "15672",
         Kind::Int(0, PORT_MAX, "a port", |c, n| {
+            c.explicit.management.port = true;
             c.management.port = u16::try_from(n).ok();
         }),
         "The HTTP API; 0 takes any free port. Only with TLS when `management.ssl.port` is given and this is not.",
@@ -319,7 +324,10 @@ pub(super) const KEYS: &[KeySpec] = &[
     KeySpec::used(
         "management.tcp.ip",
         "127.0.0.1",
-        Kind::Ip(|c, ip| c.management.ip = Some(ip)),
+        Kind::Ip(|c, ip| {
+            c.explicit.management.interface = true;
+            c.management.ip = Some(ip);
+        }),
         ALL_INTERFACES,
     ),
     KeySpec::used(
@@ -400,6 +408,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         "prometheus.tcp.port",
         "15692",
         Kind::Int(0, PORT_MAX, "a port", |c, n| {
+            c.explicit.prometheus.port = true;
             c.prometheus.port = u16::try_from(n).ok();
         }),
         "Metrics for Prometheus; 0 takes any free port. Only with TLS when `prometheus.ssl.port` is given and this is not.",
@@ -407,7 +416,10 @@ pub(super) const KEYS: &[KeySpec] = &[
     KeySpec::used(
         "prometheus.tcp.ip",
         "127.0.0.1",
-        Kind::Ip(|c, ip| c.prometheus.ip = Some(ip)),
+        Kind::Ip(|c, ip| {
+            c.explicit.prometheus.interface = true;
+            c.prometheus.ip = Some(ip);
+        }),
         ALL_INTERFACES,
     ),
     KeySpec::used(

@@ -3,8 +3,9 @@
 use super::KeySpec;
 use super::net::{CIPHERS, DEPTH, DEPTH_MAX, crl_check, password};
 use crate::config::{ListenHost, TlsVersion};
+use crate::draft::Draft;
 use crate::kind::Kind;
-use crate::restrictions::{Draft, lower};
+use crate::restrictions::lower;
 
 const CONNECTIONS: &str = "Open connections, with and without TLS together. The lower of the two keys applies, and at most 256.";
 const OLD_NAME: &str = "The old name of the `management.ssl` key.";
@@ -148,8 +149,12 @@ pub(super) const KEYS: &[KeySpec] = &[
     depth("management.ssl.depth", |c, n| {
         lower(&mut c.restrictions.management.tls.depth, Some(n))
     }),
-    password("management.ssl.password"),
-    crl_check("management.ssl.crl_check"),
+    password("management.ssl.password", |c, text| {
+        c.management_files.password = Some(text)
+    }),
+    crl_check("management.ssl.crl_check", |c, mode| {
+        c.management_files.crl_check = Some(mode.into())
+    }),
     KeySpec::used(
         "management.listener.ssl_opts.certfile",
         "",
@@ -193,8 +198,12 @@ pub(super) const KEYS: &[KeySpec] = &[
     depth("management.listener.ssl_opts.depth", |c, n| {
         lower(&mut c.restrictions.management.tls.depth, Some(n))
     }),
-    password("management.listener.ssl_opts.password"),
-    crl_check("management.listener.ssl_opts.crl_check"),
+    password("management.listener.ssl_opts.password", |c, text| {
+        c.old_management_files.password = Some(text)
+    }),
+    crl_check("management.listener.ssl_opts.crl_check", |c, mode| {
+        c.old_management_files.crl_check = Some(mode.into())
+    }),
     flag(
         "prometheus.authentication.enabled",
         |c, on| c.restrictions.metrics_need_login = on,
@@ -204,6 +213,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         "prometheus.tcp.listener",
         "",
         Kind::AddressOrNone(|c, address| {
+            c.explicit.prometheus.interface = true;
             c.prometheus.port = address.as_ref().map(|address| address.port);
             if let Some(ListenHost::Ip(ip)) = address.map(|address| address.host) {
                 c.prometheus.ip = Some(ip);
@@ -230,6 +240,10 @@ pub(super) const KEYS: &[KeySpec] = &[
     depth("prometheus.ssl.depth", |c, n| {
         c.restrictions.prometheus.tls.depth = Some(n)
     }),
-    password("prometheus.ssl.password"),
-    crl_check("prometheus.ssl.crl_check"),
+    password("prometheus.ssl.password", |c, text| {
+        c.prometheus_files.password = Some(text)
+    }),
+    crl_check("prometheus.ssl.crl_check", |c, mode| {
+        c.prometheus_files.crl_check = Some(mode.into())
+    }),
 ];

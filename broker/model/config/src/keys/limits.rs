@@ -3,27 +3,23 @@
 use super::KeySpec;
 use super::net::TIME_MS_MAX;
 use crate::config::{LeaderLocator, Limit};
+use crate::draft::Draft;
 use crate::kind::Kind;
 
 /// A century. Longer timeouts count as this one, so that adding one to a time cannot overflow.
 const CONSUMER_TIMEOUT_MS_MAX: u64 = 100 * 365 * 86_400_000;
 
+fn locate(draft: &mut Draft, locator: LeaderLocator) {
+    draft.explicit.leader_locator = true;
+    draft.queues.leader_locator = locator;
+}
+
 const LEADER_LOCATOR: Kind = Kind::Choice(&[
-    ("client-local", |c| {
-        c.queues.leader_locator = LeaderLocator::ClientLocal
-    }),
-    ("balanced", |c| {
-        c.queues.leader_locator = LeaderLocator::Balanced
-    }),
-    ("min-masters", |c| {
-        c.queues.leader_locator = LeaderLocator::Balanced
-    }),
-    ("least-leaders", |c| {
-        c.queues.leader_locator = LeaderLocator::Balanced
-    }),
-    ("random", |c| {
-        c.queues.leader_locator = LeaderLocator::Random
-    }),
+    ("client-local", |c| locate(c, LeaderLocator::ClientLocal)),
+    ("balanced", |c| locate(c, LeaderLocator::Balanced)),
+    ("min-masters", |c| locate(c, LeaderLocator::Balanced)),
+    ("least-leaders", |c| locate(c, LeaderLocator::Balanced)),
+    ("random", |c| locate(c, LeaderLocator::Random)),
 ]);
 
 const LEADER_LOCATOR_MEANING: &str = "In a cluster. `client-local`: a client's new queue goes to a group that its node leads then, so that messages need not pass through another node. Other values spread queues over all groups. Without this key, only temporary queues and those named `reply_*` are client-local.";
@@ -49,6 +45,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         "initial_frame_max",
         "4096",
         Kind::FrameBytes(4096, 1 << 24, |c, n| {
+            c.explicit.initial_frame_max = true;
             c.limits.initial_frame_max = u32::try_from(n).unwrap_or(u32::MAX);
         }),
         "Largest frame until the client has tuned the connection.",

@@ -19,9 +19,9 @@ mod unknown;
 
 use std::sync::LazyLock;
 
-use crate::kind::Kind;
+use crate::draft::Draft;
+use crate::kind::{Kind, WrongForm};
 use crate::reader::Key;
-use crate::restrictions::Draft;
 pub(crate) use restrictions::PATTERN_VALIDATOR;
 pub(crate) use unknown::{is_tolerated, may_restrict};
 
@@ -105,12 +105,15 @@ impl KeySpec {
         self.kind.expected()
     }
 
-    /// The word of `key` where the table has `$name`; empty when there is none.
-    pub(crate) fn free_word<'k>(&self, key: &'k Key) -> &'k str {
-        let place = self.name.split('.').position(|word| word.starts_with('$'));
-        place
-            .and_then(|place| key.words().get(place))
-            .map_or("", String::as_str)
+    /// Parses `value`, and sets the field of `key`, which matches this row.
+    pub(crate) fn apply(&self, draft: &mut Draft, key: &Key, value: &str) -> Result<(), WrongForm> {
+        let words = self.name.split('.').zip(key.words());
+        let mut free = words
+            .filter(|(pattern, _)| pattern.starts_with('$'))
+            .map(|(_, word)| word.as_str());
+        let name = free.next().unwrap_or_default();
+        free.last().unwrap_or(name).clone_into(&mut draft.item);
+        self.kind.set(draft, name, value)
     }
 }
 

@@ -2,8 +2,8 @@
 
 use super::KeySpec;
 use crate::config::{CertLogin, SanKind, TlsVersion};
+use crate::draft::Draft;
 use crate::kind::Kind;
-use crate::restrictions::Draft;
 
 const PORT_MAX: u64 = u16::MAX as u64;
 /// A day: longer than any timeout that is meant.
@@ -14,21 +14,14 @@ pub(super) const DEPTH: &str = "Intermediate certificates that a client's chain 
 pub(super) const CIPHERS: &str = "A [cipher suite](../operate/tls.md#versions-and-cipher-suites) to offer, by its OpenSSL or IANA name. Only the listed ones are offered.";
 pub(super) const PASSWORD: &str = "The password of the private key, if it is encrypted.";
 pub(super) const REVOCATION: &str = "Which of a peer's certificates are checked against [revocation lists](../operate/tls.md#revocation-lists); none when not given.";
-pub(super) const CRL_CHECK: Kind = Kind::Choice(&[
-    ("true", |_| ()),
-    ("peer", |_| ()),
-    ("best_effort", |_| ()),
-    ("false", |_| ()),
-]);
+pub(super) const CRL_MODES: &[&str] = &["true", "peer", "best_effort", "false"];
 
-/// A `password` key. [`crate::Section::tls_file_options`] reads its value.
-pub(super) const fn password(name: &'static str) -> KeySpec {
-    KeySpec::used(name, "", Kind::Text(|_, _| ()), PASSWORD)
+pub(super) const fn password(name: &'static str, set: fn(&mut Draft, String)) -> KeySpec {
+    KeySpec::used(name, "", Kind::Text(set), PASSWORD)
 }
 
-/// A `crl_check` key. [`crate::Section::tls_file_options`] reads its value.
-pub(super) const fn crl_check(name: &'static str) -> KeySpec {
-    KeySpec::used(name, "", CRL_CHECK, REVOCATION)
+pub(super) const fn crl_check(name: &'static str, set: fn(&mut Draft, &str)) -> KeySpec {
+    KeySpec::used(name, "", Kind::OneOf(CRL_MODES, set), REVOCATION)
 }
 
 /// Records a listed TLS version that Leveret does not have.
@@ -237,8 +230,12 @@ pub(super) const TLS_KEYS: &[KeySpec] = &[
         }),
         DEPTH,
     ),
-    password("ssl_options.password"),
-    crl_check("ssl_options.crl_check"),
+    password("ssl_options.password", |c, text| {
+        c.amqp_files.password = Some(text)
+    }),
+    crl_check("ssl_options.crl_check", |c, mode| {
+        c.amqp_files.crl_check = Some(mode.into())
+    }),
     KeySpec::absent(
         "ssl_options.crl_sources.$index",
         &["dir"],
@@ -247,7 +244,7 @@ pub(super) const TLS_KEYS: &[KeySpec] = &[
     KeySpec::used(
         "ssl_options.crl_sources.$index.path",
         "",
-        Kind::Existing(|_, _| ()),
+        Kind::Existing(|c, path| c.crl_sources.push(path)),
         "A directory or file with revocation lists, for every `crl_check` key of the node.",
     ),
     KeySpec::absent(

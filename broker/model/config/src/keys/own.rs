@@ -33,20 +33,23 @@ pub(super) const KEYS: &[KeySpec] = &[
         "leveret.clock_settle_ms",
         "60000",
         Kind::Int(0, 86_400_000, "milliseconds", |c, ms| {
-            c.clock_settle_ms.0 = ms
+            c.clock_settle_ms = ms
         }),
         "After a reboot of all hosts, how long their clocks may take to be corrected. The downtime counts towards the age of messages only after this. 0 trusts the clocks at once.",
     ),
     KeySpec::used(
         "leveret.event_exchange",
         "false",
-        Kind::Flag(|c, on| c.events.enabled = on),
+        Kind::Flag(|c, on| {
+            c.explicit.event_exchange = true;
+            c.event_exchange.enabled = on;
+        }),
         "Enables the exchange `amq.rabbitmq.event` at the start, like `rabbitmq-plugins enable rabbitmq_event_exchange`. Only `rabbitmq-plugins disable` removes it.",
     ),
     KeySpec::used(
         "event_exchange.vhost",
         "",
-        Kind::Text(|c, text| c.events.vhost = text),
+        Kind::Text(|c, text| c.event_exchange.vhost = text),
         "The virtual host of `amq.rabbitmq.event`; `default_vhost` when not given. It must be the same on all nodes. (RabbitMQ's key.)",
     ),
     KeySpec::used(
@@ -60,10 +63,10 @@ pub(super) const KEYS: &[KeySpec] = &[
     KeySpec::used(
         "leveret.compatibility",
         "rabbitmq-3",
-        Kind::Choice(&[
-            ("rabbitmq-3", |c| c.behaviour.rabbitmq_4 = false),
-            ("rabbitmq-4", |c| c.behaviour.rabbitmq_4 = true),
-        ]),
+        Kind::OneOf(&["rabbitmq-3", "rabbitmq-4"], |c, mode| {
+            c.explicit.compatibility = true;
+            c.behaviour.rabbitmq_4 = mode == "rabbitmq-4";
+        }),
         "With `rabbitmq-4`, new quorum queues behave [as in RabbitMQ 4.2](compatibility.md#rabbitmq-4), and tools see that version.",
     ),
     KeySpec::used(
@@ -76,14 +79,15 @@ pub(super) const KEYS: &[KeySpec] = &[
         "leveret.static_shovels.$name",
         "",
         Kind::Text(|c, term| {
-            c.behaviour.static_shovels.insert(c.name.clone(), term);
+            let shovels = &mut c.config.behaviour.static_shovels;
+            shovels.insert(c.name.clone(), term);
         }),
         "The Erlang term of a [static shovel](../operate/shovels.md#static-shovels). The shovels of `advanced.config` appear under this key.",
     ),
     KeySpec::used(
         "leveret.busy_poll",
         "true",
-        Kind::Flag(|c, on| c.never_busy_polls = !on),
+        Kind::Flag(|c, on| c.busy_polls = on),
         "A worker of a standalone node polls its sockets for up to 100 µs before it sleeps, while small requests follow each other that closely. `false` saves that CPU time and adds the latency of a wakeup.",
     ),
     KeySpec::used(

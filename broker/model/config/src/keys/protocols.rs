@@ -1,12 +1,12 @@
 //! AMQP 1.0, MQTT, STOMP and WebSockets.
 
 use super::KeySpec;
-use super::net::{CIPHERS, CRL_CHECK, DEPTH, DEPTH_MAX, PASSWORD, REVOCATION, TIME_MS_MAX};
+use super::net::{CIPHERS, CRL_MODES, DEPTH, DEPTH_MAX, PASSWORD, REVOCATION, TIME_MS_MAX};
 use crate::Protocol::{self, Amqp, Mqtt, Stomp, WebMqtt, WebStomp};
+use crate::draft::Draft;
 use crate::kind::Kind::{
-    AddressOrNone, Bytes, Choice, Existing, Flag, Int, IntOrInfinity, Ip, Listen, Text,
+    AddressOrNone, Bytes, Choice, Existing, Flag, Int, IntOrInfinity, Ip, Listen, OneOf, Text,
 };
-use crate::restrictions::Draft;
 use crate::{CertLogin, SanKind, ServiceSettings, TlsVersion};
 
 const U16: u64 = u16::MAX as u64;
@@ -19,6 +19,7 @@ fn of(draft: &mut Draft, protocol: Protocol) -> &mut ServiceSettings {
 }
 
 fn enable(draft: &mut Draft, protocol: Protocol, on: bool) {
+    draft.explicit.plugins.insert(protocol, on);
     if on {
         draft.protocols.enable(protocol);
     }
@@ -67,9 +68,9 @@ macro_rules! socket {
         $key ".login_timeout" = "",
             Int(1, TIME_MS_MAX, "milliseconds", |c, n| of(c, $p).login_timeout_ms = Some(n)),
             "Replaces `handshake_timeout`.";
-        $key ".default_user" = "", Text(|c, it| of(c, $p).anonymous_user = Some(it)),
+        $key ".default_user" = "", Text(|c, text| of(c, $p).anonymous_user = Some(text)),
             "Replaces `anonymous_login_user`.";
-        $key ".default_pass" = "", Text(|c, it| of(c, $p).anonymous_password = Some(it)),
+        $key ".default_pass" = "", Text(|c, text| of(c, $p).anonymous_password = Some(text)),
             "Replaces `anonymous_login_pass`.";
         $key ".tcp_listen_options.backlog" = "128",
             Int(1, I32, "connections", |c, n| of(c, $p).tcp.backlog = n as u32),
@@ -109,32 +110,35 @@ macro_rules! web {
         |c| of(c, $p).tls_limits.allow_version(concat!($key, ".ssl.versions"), $version)
     };
     ($key:literal, $p:expr) => { keys! {
-        $key ".ws_path" = "/ws", Text(|c, it| of(c, $p).path = it), "The path of the WebSocket.";
+        $key ".ws_path" = "/ws", Text(|c, text| of(c, $p).path = text), "The path of the WebSocket.";
         $key ".allow_origins" = "", Choice(&[("none", |c| of(c, $p).origins.clear())]),
             "No list of origins, so pages of every origin may connect.";
-        $key ".allow_origins.$name" = "", Text(|c, it| of(c, $p).origins.push(it)),
+        $key ".allow_origins.$name" = "", Text(|c, text| of(c, $p).origins.push(text)),
             "An origin whose pages may connect; all when not given.";
         $key ".ws_opts.max_frame_size" = "infinity",
             IntOrInfinity(1, u64::MAX, "bytes", |c, n| of(c, $p).frame_bytes_max = n),
             "The largest WebSocket frame. The limits of the protocol inside always apply.";
-        $key ".ssl.certfile" = "", Existing(|c, it| of(c, $p).tls.cert_file = Some(it)),
+        $key ".ssl.certfile" = "", Existing(|c, path| of(c, $p).tls.cert_file = Some(path)),
             "The listener's certificate. Without one, the listener uses `ssl_options`.";
-        $key ".ssl.keyfile" = "", Existing(|c, it| of(c, $p).tls.key_file = Some(it)),
+        $key ".ssl.keyfile" = "", Existing(|c, path| of(c, $p).tls.key_file = Some(path)),
             "The certificate's private key.";
-        $key ".ssl.password" = "", Text(|_, _| ()), PASSWORD;
-        $key ".ssl.cacertfile" = "", Existing(|c, it| of(c, $p).tls.ca_file = Some(it)),
+        $key ".ssl.password" = "",
+            Text(|c, text| of(c, $p).tls_limits.files.password = Some(text)), PASSWORD;
+        $key ".ssl.cacertfile" = "", Existing(|c, path| of(c, $p).tls.ca_file = Some(path)),
             "The authorities of client certificates.";
-        $key ".ssl.verify" = "", Choice(&[
-            ("verify_none", |c| of(c, $p).tls.verify_peer = false),
-            ("verify_peer", |c| of(c, $p).tls.verify_peer = true),
-        ]), "Whether clients are asked for a certificate.";
+        $key ".ssl.verify" = "", OneOf(&["verify_none", "verify_peer"], |c, mode| {
+            of(c, $p).has_own_verify = true;
+            of(c, $p).tls.verify_peer = mode == "verify_peer";
+        }), "Whether clients are asked for a certificate.";
         $key ".ssl.fail_if_no_peer_cert" = "", Flag(|c, on| of(c, $p).tls.require_peer_cert = on),
             "Whether clients without a certificate are refused.";
-        $key ".ssl.crl_check" = "", CRL_CHECK, REVOCATION;
+        $key ".ssl.crl_check" = "",
+            OneOf(CRL_MODES, |c, mode| of(c, $p).tls_limits.files.crl_check = Some(mode.into())),
+            REVOCATION;
         $key ".ssl.depth" = "",
             Int(0, DEPTH_MAX, "certificates", |c, n| of(c, $p).tls_limits.depth = Some(n)), DEPTH;
         $key ".ssl.ciphers.$cipher" = "",
-            Text(|c, it| of(c, $p).tls_limits.allow_ciphers(concat!($key, ".ssl.ciphers"), &it)),
+            Text(|c, text| of(c, $p).tls_limits.allow_ciphers(concat!($key, ".ssl.ciphers"), &text)),
             CIPHERS;
         $key ".ssl.versions.$version" = "", Choice(&[
             ("tlsv1.3", web!(@version $key, $p, Some(TlsVersion::V1_3))),
@@ -146,13 +150,13 @@ macro_rules! web {
 }
 
 const AMQP: &[KeySpec] = keys! {
-    "anonymous_login_user" = "guest", Text(|c, it| c.protocols.anonymous_user = it),
+    "anonymous_login_user" = "guest", Text(|c, text| c.protocols.anonymous_user = text),
         "The user of [clients without credentials](../clients/protocols.md#logins); `none` refuses them.";
-    "anonymous_login_pass" = "guest", Text(|c, it| c.protocols.anonymous_password = it),
+    "anonymous_login_pass" = "guest", Text(|c, text| c.protocols.anonymous_password = text),
         "That user's password.";
-    "amqp1_0.default_user" = "", Text(|c, it| of(c, Amqp).anonymous_user = Some(it)),
+    "amqp1_0.default_user" = "", Text(|c, text| of(c, Amqp).anonymous_user = Some(text)),
         "Replaces `anonymous_login_user`.";
-    "amqp1_0.default_vhost" = "", Text(|c, it| c.protocols.amqp10.default_vhost = Some(it)),
+    "amqp1_0.default_vhost" = "", Text(|c, text| c.protocols.amqp10.default_vhost = Some(text)),
         "The virtual host of a client that names none; `default_vhost` when not given.";
     "session_max_per_connection" = "64",
         Int(1, U16, "sessions", |c, n| c.protocols.amqp10.session_max = n as u16),
@@ -172,7 +176,10 @@ const AMQP: &[KeySpec] = keys! {
 };
 
 const PLUGINS: &[KeySpec] = keys! {
-    "leveret.plugins.all_interfaces" = "false", Flag(|c, on| c.protocols.all_interfaces = on),
+    "leveret.plugins.all_interfaces" = "false", Flag(|c, on| {
+        c.explicit.all_interfaces = true;
+        c.protocols.all_interfaces = on;
+    }),
         "An enabled MQTT, STOMP or WebSocket plugin listens on all interfaces instead of loopback, unless its keys name one. The default of `rabbitmq-server` is `true`.";
 };
 
@@ -195,9 +202,9 @@ const MQTT: &[KeySpec] = keys! {
     "mqtt.ssl_cert_login_san_index" = "0",
         Int(0, 1000, "an index", |c, n| c.protocols.mqtt.client_id_name.2 = n as usize),
         "Which name of that kind, from 0.";
-    "mqtt.vhost" = "/", Text(|c, it| c.protocols.mqtt.vhost = it),
+    "mqtt.vhost" = "/", Text(|c, text| c.protocols.mqtt.vhost = text),
         "The virtual host of a client that names none.";
-    "mqtt.exchange" = "amq.topic", Text(|c, it| c.protocols.mqtt.exchange = it),
+    "mqtt.exchange" = "amq.topic", Text(|c, text| c.protocols.mqtt.exchange = text),
         "The topic exchange of all MQTT messages.";
     "mqtt.sparkplug" = "false", Flag(|c, on| c.protocols.mqtt.sparkplug = on),
         "A topic that starts with `spBv1.0/` has a routing key that starts with `spBv1___0.`.";
@@ -243,10 +250,10 @@ const STOMP: &[KeySpec] = keys! {
         "A client without credentials logs in with its certificate.";
     "stomp.implicit_connect" = "false", Flag(|c, on| c.protocols.stomp.implicit_connect = on),
         "A client may leave out CONNECT, and then logs in without credentials.";
-    "stomp.default_vhost" = "/", Text(|c, it| c.protocols.stomp.default_vhost = it),
+    "stomp.default_vhost" = "/", Text(|c, text| c.protocols.stomp.default_vhost = text),
         "The virtual host of a client without a `host` header.";
     "stomp.default_topic_exchange" = "amq.topic",
-        Text(|c, it| c.protocols.stomp.topic_exchange = it),
+        Text(|c, text| c.protocols.stomp.topic_exchange = text),
         "The exchange of `/topic/` destinations.";
     "stomp.default_nack_requeue" = "true", Flag(|c, on| c.protocols.stomp.nack_requeues = on),
         "Whether NACK without a `requeue` header requeues.";

@@ -1,8 +1,9 @@
 //! Password rules, limits on the number of objects, and the defaults of new virtual hosts.
 
 use super::KeySpec;
+use crate::draft::Draft;
 use crate::kind::Kind;
-use crate::restrictions::{Draft, lower};
+use crate::restrictions::lower;
 
 /// The largest number that limits and policies store.
 const STORED_MAX: u64 = i64::MAX as u64;
@@ -62,6 +63,7 @@ pub(super) const KEYS: &[KeySpec] = &[
                 rules.pattern = None;
             }),
             (PATTERN_VALIDATOR, |c| {
+                c.needs_password_pattern = true;
                 c.restrictions.passwords.length_min = None
             }),
             ("rabbit_credential_validator_accept_everything", |c| {
@@ -117,7 +119,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         "runtime_parameters.limits.$category",
         "",
         Kind::Int(0, u64::MAX, "parameters", |c, n| {
-            let limits = &mut c.restrictions.counts.parameters;
+            let limits = &mut c.config.restrictions.counts.parameters;
             limits.insert(c.name.clone(), n);
         }),
         "Runtime parameters of one component, such as `shovel`, in the cluster.",
@@ -271,9 +273,21 @@ pub(super) const KEYS: &[KeySpec] = &[
         &["false"],
         "Leveret has no marker file that stops a node which was reset.",
     ),
-    text("trust_store.directory", |_, _| (), TRUST_STORE),
-    text("trust_store.providers.$name", |_, _| (), TRUST_STORE),
-    text("trust_store.url", |_, _| (), TRUST_STORE),
+    text(
+        "trust_store.directory",
+        |c, _| c.trust_store_keys.extend(["trust_store.directory"]),
+        TRUST_STORE,
+    ),
+    text(
+        "trust_store.providers.$name",
+        |c, _| c.trust_store_keys.extend(["trust_store.providers"]),
+        TRUST_STORE,
+    ),
+    text(
+        "trust_store.url",
+        |c, _| c.trust_store_keys.extend(["trust_store.url"]),
+        TRUST_STORE,
+    ),
     KeySpec::absent("amqp_client.ssl_options.cacertfile", &[], SHOVEL_TLS),
     KeySpec::absent("amqp_client.ssl_options.cacerts.$name", &[], SHOVEL_TLS),
     KeySpec::absent("amqp_client.ssl_options.cert", &[], SHOVEL_TLS),

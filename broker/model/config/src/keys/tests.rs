@@ -3,20 +3,12 @@
 use std::collections::HashSet;
 
 use super::*;
+use crate::configuration::Configuration;
 use crate::reader::Key;
 
-/// Keys that change nothing by themselves. Their users read them from `Config::given`, or they
-/// modify another key.
+/// Keys that only modify another key.
 const PASSIVE: &[&str] = &[
-    "cluster.alarm_scope",
-    "cluster.second_cookie",
-    "cluster_formation.k8s.ordinal_start",
-    "cluster_formation.target_cluster_size_hint",
     "management.listener.ssl",
-    "ssl_options.crl_sources.$index.path",
-    "trust_store.directory",
-    "trust_store.providers.$name",
-    "trust_store.url",
     "web_mqtt.allow_origins",
     "web_stomp.allow_origins",
 ];
@@ -41,7 +33,7 @@ fn samples(kind: &Kind) -> Vec<String> {
         Kind::Text(_) | Kind::Path(_) | Kind::Header(_) => words(&["sample"]),
         Kind::Existing(_) => words(&["/"]),
         Kind::Choice(choices) => choices.iter().map(|(word, _)| (*word).to_owned()).collect(),
-        Kind::Absent(off) => words(off),
+        Kind::Absent(all) | Kind::OneOf(all, _) => words(all),
         Kind::Duration(_) => words(&["1h"]),
         Kind::AddressOrNone(_) => words(&["none", "192.0.2.1:1"]),
         Kind::Level(_) => words(&["debug", "none"]),
@@ -64,6 +56,7 @@ fn after(spec: &KeySpec, value: &str) -> Draft {
     if let Err(error) = spec.kind.set(&mut config, "name", value) {
         panic!("`{} = {value}`: {error:?}", spec.name);
     }
+    config.explicit = Default::default();
     config
 }
 
@@ -95,15 +88,34 @@ fn every_sample_is_taken_and_a_used_key_changes_the_configuration() {
             .any(|value| after(spec, value) != before());
         let expected = spec.effect == Effect::Used
             && !matches!(spec.kind, Kind::Absent(_))
-            && ![net::PASSWORD, net::REVOCATION].contains(&spec.meaning)
-            && !PASSIVE.contains(&spec.name)
-            && !backends::TABLES
-                .iter()
-                .copied()
-                .flatten()
-                .any(|key| key.name == spec.name);
+            && !PASSIVE.contains(&spec.name);
         assert!(changes || !expected, "{} changes nothing", spec.name);
     }
+}
+
+#[test]
+fn every_key_survives_the_conversion_to_the_released_type_and_back() {
+    let mut compared = 0;
+    for spec in all().filter(|spec| spec.effect == Effect::Used) {
+        // The meaning of this unit depends on the compatibility mode.
+        let with_unit = matches!(spec.kind, Kind::Bytes(..)).then(|| "2M".to_owned());
+        for value in samples(&spec.kind).into_iter().chain(with_unit) {
+            let line = format!("{} = {value}", written(spec.name));
+            let text =
+                format!("leveret.compatibility = rabbitmq-4\nauth_backends.1 = oauth2\n{line}");
+            // Some keys are refused without another one.
+            if let Ok(mut config) = Configuration::from_text(&text, "test") {
+                config.origins.clear();
+                config.warnings.clear();
+                assert!(
+                    Configuration::from_released(&config.to_released()) == config,
+                    "{line}"
+                );
+                compared += 1;
+            }
+        }
+    }
+    assert!(compared > 600, "{compared}");
 }
 
 #[test]
@@ -126,6 +138,7 @@ fn listed_defaults_are_the_default() {
         for value in values {
             spec.kind.set(&mut config, "", value).unwrap();
         }
+        config.explicit = Default::default();
         assert_eq!(config, Draft::default(), "{name}");
     }
     for (name, user) in [

@@ -1,4 +1,5 @@
 use super::*;
+use crate::Config;
 
 fn ports(config: &Config) -> Vec<String> {
     let of = |protocol: Protocol| {
@@ -77,7 +78,9 @@ fn erlang_terms_configure_the_protocols() {
         {rabbitmq_stomp, [{tcp_listeners, [8]}, {default_user, [{login, "a"}, {passcode, "b"}]}]},
         {rabbitmq_web_stomp, [{tcp_config, [{port, 9}]}]}]."#;
     settings.add_terms(terms, "advanced.config");
-    let config = crate::load::apply(settings, &|_| None).unwrap().config;
+    let config = crate::load::apply(settings, &|_| None)
+        .unwrap()
+        .to_released();
     assert_eq!(ports(&config), ["stomp 8", "web_stomp 127.0.0.1:9"]);
     assert_eq!(
         config.protocols().anonymous_login(Protocol::WebStomp),
@@ -99,7 +102,7 @@ fn anonymous_logins_follow_their_keys() {
         let all = conf(text).protocols();
         let protocols = [Protocol::Amqp, Protocol::WebMqtt, Protocol::Stomp];
         assert_eq!(
-            protocols.map(|it| all.anonymous_login(it).is_some()),
+            protocols.map(|protocol| all.anonymous_login(protocol).is_some()),
             expected,
             "{text}"
         );

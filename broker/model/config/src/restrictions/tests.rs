@@ -1,8 +1,8 @@
 //! Restrictions from `rabbitmq.conf` and from Erlang terms.
 
 use super::*;
+use crate::Loaded;
 use crate::files::Settings;
-use crate::sources::Loaded;
 
 const LISTENER: &str = "listeners.ssl.1 = 1\nssl_options.certfile = /\nssl_options.keyfile = /\n";
 const AES_128: u16 = 0x1301;
@@ -14,7 +14,9 @@ fn load(conf: &str, terms: &str) -> Result<Loaded, String> {
     let mut settings = Settings::text_only();
     settings.add_text(conf, "a.conf".as_ref(), 0);
     settings.add_terms(terms, "advanced.config");
-    crate::load::apply(settings, &|_| None).map_err(|error| error.to_string())
+    crate::load::apply(settings, &|_| None)
+        .map(Loaded::new)
+        .map_err(|error| error.to_string())
 }
 
 fn of(conf: &str, terms: &str) -> Restrictions {
@@ -189,7 +191,7 @@ fn metrics_listener_replaces_address_and_port() {
             .config
             .prometheus
             .tcp_listener()
-            .map(|it| it.to_string())
+            .map(|value| value.to_string())
     };
     assert_eq!(address("none"), None);
     assert_eq!(address("192.0.2.1:9").as_deref(), Some("192.0.2.1:9"));

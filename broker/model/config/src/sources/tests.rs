@@ -1,7 +1,7 @@
 //! Whole configurations: files in a directory, and an environment.
 
 use super::*;
-use crate::{Limit, Mechanism, TlsVersion};
+use crate::{Config, Limit, Loaded, Mechanism, TlsVersion};
 
 type Pairs<'a> = &'a [(&'a str, &'a str)];
 

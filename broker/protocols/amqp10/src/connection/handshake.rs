@@ -8,6 +8,7 @@ use leveret_amqp10_codec::encode::{self, SYMBOL};
 use leveret_amqp10_codec::message::table::to_table;
 use leveret_amqp10_codec::{AMQP_HEADER, SASL_HEADER};
 use leveret_config::Mechanism;
+use leveret_node::internal::Configured;
 use leveret_node::session::driver::Parsed;
 use leveret_node::session::{
     ClientSession, Credentials, Heartbeats, Negotiated, ProtocolConnection,
@@ -35,7 +36,7 @@ pub fn initial_frame_max(client: &ClientSession) -> usize {
     } else {
         LOGIN_FRAME_BYTES
     };
-    client.config().limits.initial_frame_max.max(least) as usize
+    client.configuration().limits.initial_frame_max.max(least) as usize
 }
 
 /// Reads a response of RFC 4616: an authorisation identity, a user and a password.
@@ -76,7 +77,13 @@ impl Connection {
             .client
             .peer()
             .is_some_and(|peer| peer.certificate_name.is_some());
-        let configured = self.client.config().access.mechanisms.iter().copied();
+        let configured = self
+            .client
+            .configuration()
+            .access
+            .mechanisms
+            .iter()
+            .copied();
         let usable = configured
             .filter(|it| *it == Mechanism::Plain || *it == Mechanism::External && has_certificate);
         usable
@@ -132,7 +139,7 @@ impl Connection {
             return Err(Error::connection(INVALID_FIELD, text));
         }
         self.client.require_v6("AMQP 1.0")?;
-        let (config, settings) = (self.client.config(), &self.client.protocols().amqp10);
+        let (config, settings) = (self.client.configuration(), &self.client.protocols().amqp10);
         let vhost = hostname.text().and_then(|it| it.strip_prefix("vhost:"));
         let vhost = Name::from(
             vhost
@@ -189,7 +196,7 @@ impl Connection {
             Null,
             Uint(self.frame_max as u32),
             Ushort(self.client.protocols().amqp10.session_max.saturating_sub(1)),
-            Uint(u32::from(self.client.config().limits.heartbeat_s) * 500),
+            Uint(u32::from(self.client.configuration().limits.heartbeat_s) * 500),
             Null,
             Null,
             Encoded(&capabilities),

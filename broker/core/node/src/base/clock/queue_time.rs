@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use leveret_config::Config;
+use leveret_config::internal::Configuration;
 use leveret_host::sync::WaitMutex;
 use leveret_queue::{QueueClock, Store};
 use leveret_replication::BodyStore;
@@ -67,7 +67,7 @@ fn read(clock: &Clock, boot: u64) -> Reading {
 impl QueueTime {
     /// Continues the time of the data directory. A saved time is ignored if the store `is_empty`.
     pub(crate) fn open(
-        config: &Config,
+        config: &Configuration,
         (clock, disk): (Clock, Arc<dyn Disk>),
         bodies: Arc<BodyStore>,
         is_empty: bool,
@@ -88,7 +88,7 @@ impl QueueTime {
             id => u64::from(id) << 32 | u64::from(crc32c::crc32c(pretended.as_encoded_bytes())),
         };
         let saved = saved.filter(|_| !is_empty);
-        let timeline = Timeline::start(saved, read(&clock, boot), config.clock_settle_ms());
+        let timeline = Timeline::start(saved, read(&clock, boot), config.clock_settle_ms);
         bodies.set_clock(timeline.clock);
         QueueTime {
             clock,

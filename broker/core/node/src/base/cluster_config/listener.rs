@@ -5,18 +5,19 @@ use std::sync::Arc;
 use leveret_cluster::name::NodeAddress;
 use leveret_cluster::peers::Peers;
 use leveret_cluster::wire::tls::{Tls, TlsPolicy};
-use leveret_config::{Config, ListenAddr, ListenHost, TcpOptions};
+use leveret_config::internal::Configuration;
+use leveret_config::{ListenAddr, ListenHost, TcpOptions};
 use leveret_tls::{CrlCheck, Files};
 
 use crate::default_name;
 
 /// Listens for peers on the configured address, or else on `port` of all interfaces.
 pub(crate) async fn listen_for_nodes(
-    config: &Config,
+    config: &Configuration,
     peers: &Peers,
     port: u16,
 ) -> Result<(), String> {
-    let interface = config.restrictions().inter_node_interface;
+    let interface = config.restrictions.inter_node_interface;
     let address = config.cluster.listen.clone().unwrap_or(ListenAddr {
         host: interface.map_or(ListenHost::All, ListenHost::Ip),
         port,
@@ -35,19 +36,19 @@ pub(crate) async fn listen_for_nodes(
 }
 
 /// Loads the inter-node TLS configuration, if any, and has its files watched.
-pub(crate) fn inter_node_tls(config: &Config) -> Result<Option<Arc<Tls>>, String> {
+pub(crate) fn inter_node_tls(config: &Configuration) -> Result<Option<Arc<Tls>>, String> {
     Ok(load_inter_node_tls(config)?
         .inspect(Tls::watch)
         .map(Arc::new))
 }
 
 /// Reads the inter-node certificates, if any are configured.
-pub(crate) fn load_inter_node_tls(config: &Config) -> Result<Option<Tls>, String> {
+pub(crate) fn load_inter_node_tls(config: &Configuration) -> Result<Option<Tls>, String> {
     let tls = &config.cluster.tls;
     match (&tls.ca_file, &tls.cert_file, &tls.key_file) {
         (None, None, None) => Ok(None),
         (Some(ca), Some(cert), Some(key)) => {
-            let options = config.section("cluster.ssl_options").tls_file_options();
+            let options = config.inter_node_files.clone();
             let mut files = Files::default();
             files.ca = Some(ca.clone());
             files.certificate = Some(cert.clone());
@@ -67,8 +68,8 @@ pub(crate) fn load_inter_node_tls(config: &Config) -> Result<Option<Tls>, String
     }
 }
 
-fn policy(config: &Config) -> TlsPolicy {
-    let (tls, mut policy) = (config.inter_node_tls(), TlsPolicy::default());
+fn policy(config: &Configuration) -> TlsPolicy {
+    let (tls, mut policy) = (&config.inter_node_tls, TlsPolicy::default());
     policy.suites = Some(tls.limits.suites());
     policy.depth = tls.limits.depth.and_then(|depth| depth.try_into().ok());
     policy.skips_hostname = !tls.checks_hostname;

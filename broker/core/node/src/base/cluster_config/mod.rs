@@ -7,7 +7,7 @@ use leveret_cluster::peers::{Me, PeersConfig};
 use leveret_cluster::raft::group::GroupConfig;
 use leveret_cluster::timeouts::FailureTimeout;
 use leveret_cluster::wire::hello::Cookie;
-use leveret_config::Config;
+use leveret_config::internal::Configuration;
 
 use crate::Base;
 
@@ -18,12 +18,12 @@ pub(crate) const PORT_DEFAULT: u16 = 25672;
 ///
 /// # Errors
 /// Returns an error if an entry is not a valid node address.
-pub fn founders(config: &Config) -> Result<Vec<NodeAddress>, String> {
+pub fn founders(config: &Configuration) -> Result<Vec<NodeAddress>, String> {
     listed_nodes(config).map_err(|error| error.to_string())
 }
 
 /// The inter-node port of the named node according to the configuration.
-pub fn port_between_nodes(config: &Config, name: &str) -> u16 {
+pub fn port_between_nodes(config: &Configuration, name: &str) -> u16 {
     if let Some(listen) = &config.cluster.listen {
         return listen.port;
     }
@@ -33,23 +33,22 @@ pub fn port_between_nodes(config: &Config, name: &str) -> u16 {
 }
 
 /// The configured failure-detection timeout.
-pub(crate) fn silence(config: &Config) -> FailureTimeout {
+pub(crate) fn silence(config: &Configuration) -> FailureTimeout {
     FailureTimeout::from_millis(config.cluster.silence_ms)
 }
 
 pub(crate) fn group_config(base: &Base, group: leveret_cluster::GroupId, me: u64) -> GroupConfig {
     GroupConfig {
-        log_keep_bytes: base.config().cluster.log_keep_bytes,
-        timing: leveret_cluster::raft::group::Timing::of(silence(base.config())),
+        log_keep_bytes: base.config.cluster.log_keep_bytes,
+        timing: leveret_cluster::raft::group::Timing::of(silence(&base.config)),
         ..GroupConfig::new(group, me)
     }
 }
 
 /// Loads the configured cookie, without which a node cannot talk to another.
-pub(crate) fn load_cookie(config: &Config) -> Result<Cookie, String> {
-    let cluster = config.section("cluster");
-    let second = cluster.get("second_cookie").map(str::trim);
-    let second = second.filter(|it| !it.is_empty()).map(Cookie::new);
+pub(crate) fn load_cookie(config: &Configuration) -> Result<Cookie, String> {
+    let second = config.second_cookie.as_deref().map(str::trim);
+    let second = second.filter(|cookie| !cookie.is_empty()).map(Cookie::new);
     match &config.cluster.cookie_file {
         Some(path) => Cookie::watch(path, second).map_err(|e| format!("cookie file {e}")),
         None => Err("cluster.cookie_file: a cluster needs a secret. Set this key to a file with the same content on all nodes".to_owned()),
@@ -59,7 +58,7 @@ pub(crate) fn load_cookie(config: &Config) -> Result<Cookie, String> {
 /// This node's inter-node address. A node that is not among the `configured` ones derives it from
 /// its name.
 pub(crate) fn own_address(
-    config: &Config,
+    config: &Configuration,
     name: &NodeName,
     configured: &[NodeAddress],
 ) -> NodeAddress {
@@ -91,13 +90,13 @@ pub enum SetupError {
 }
 
 /// The addresses in the configured list of nodes.
-pub(crate) fn listed_nodes(config: &Config) -> Result<Vec<NodeAddress>, BadName> {
+pub(crate) fn listed_nodes(config: &Configuration) -> Result<Vec<NodeAddress>, BadName> {
     let parse = |text: &String| NodeAddress::parse(text, PORT_DEFAULT);
     config.cluster.nodes.iter().map(parse).collect()
 }
 
 /// The settings for connections to other nodes, with the configured cookie and TLS.
-pub(crate) fn peers_config(config: &Config, me: Me) -> Result<PeersConfig, SetupError> {
+pub(crate) fn peers_config(config: &Configuration, me: Me) -> Result<PeersConfig, SetupError> {
     let mut peers = PeersConfig::new(me, load_cookie(config).map_err(SetupError::Credentials)?);
     peers.tls = listener::inter_node_tls(config).map_err(SetupError::Credentials)?;
     Ok(peers)

@@ -41,11 +41,11 @@ impl Formation {
         if target.name.as_str() == self.base.name() {
             return Err(JoinError::JoinsItself);
         }
-        if is_member_dir(&self.base.config().node.data_dir)? {
+        if is_member_dir(&self.base.config.node.data_dir)? {
             return Err(JoinError::AwaitsPeers);
         }
         self.check_empty()?;
-        let configured = listed_nodes(self.base.config())?;
+        let configured = listed_nodes(&self.base.config)?;
         if !configured.is_empty() {
             let known = configured
                 .into_iter()
@@ -88,16 +88,13 @@ impl Formation {
                 "join_cluster discards this node's own definitions; its user, exchanges, policies and parameters are replaced by the cluster's"
             );
         }
-        Ok(join_file::note(
-            &self.base.config().node.data_dir,
-            &[member],
-        )?)
+        Ok(join_file::note(&self.base.config.node.data_dir, &[member])?)
     }
 
     /// Fails if the node has queues, or more than one user or virtual host. A node with a list of
     /// nodes keeps its store across the restart, so it must have nothing at all.
     fn check_empty(&self) -> Result<(), JoinError> {
-        let keeps_data = !self.base.config().cluster.nodes.is_empty()
+        let keeps_data = !self.base.config.cluster.nodes.is_empty()
             && !self.definitions.has_only_default_content();
         let topology = self.base.topology();
         let what = if topology.queues().next().is_some() {

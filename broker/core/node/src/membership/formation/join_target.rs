@@ -36,7 +36,7 @@ pub(super) struct Target {
 pub(super) fn contact(base: &Base, addresses: Vec<NodeAddress>) -> Result<Target, JoinError> {
     let name = NodeName::parse(base.name())?;
     let me = Me::without_cluster(name)?;
-    let config = peers_config(base.config(), me)?;
+    let config = peers_config(&base.config, me)?;
     leveret_host::block_on(&tokio::runtime::Handle::current(), async {
         let mut contact = Contact {
             peers: Peers::new(config, Handlers::default()),

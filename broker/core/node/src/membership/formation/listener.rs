@@ -11,7 +11,7 @@ use std::time::Duration;
 use leveret_cluster::bootstrap::standalone::{Commands, Replaced, Standalone};
 use leveret_cluster::name::NodeName;
 use leveret_cluster::peers::{Handlers, Me, Peers};
-use leveret_config::Config;
+use leveret_config::internal::Configuration;
 
 use super::grow;
 use crate::base::cluster_config::listener::listen_for_nodes;
@@ -35,7 +35,10 @@ impl Listening {
     /// Starts the listener. Returns `None` if the node has no cookie, since it can then neither
     /// have been a member nor become one. Other failures are logged and do not keep the node from
     /// serving.
-    async fn start(config: &Config, handler: impl FnOnce(u64) -> Standalone) -> Option<Listening> {
+    async fn start(
+        config: &Configuration,
+        handler: impl FnOnce(u64) -> Standalone,
+    ) -> Option<Listening> {
         config.cluster.cookie_file.as_ref()?;
         match Self::listen(config, PORT_DEFAULT, handler).await {
             Ok(listening) => Some(listening),
@@ -51,7 +54,7 @@ impl Listening {
 
     /// Listens on `port` unless the configuration names an address. `handler` is given the disk id.
     pub(super) async fn listen(
-        config: &Config,
+        config: &Configuration,
         port: u16,
         handler: impl FnOnce(u64) -> Standalone,
     ) -> Result<Listening, JoinError> {
@@ -77,7 +80,7 @@ impl Listening {
 ///
 /// # Errors
 /// Returns an error if the join file cannot be written.
-pub async fn wait_before_first_start(config: &Config) -> Result<(), JoinError> {
+pub async fn wait_before_first_start(config: &Configuration) -> Result<(), JoinError> {
     let Some(listening) = Listening::start(config, |disk_id| Standalone::new(disk_id, None)).await
     else {
         return Ok(());
@@ -117,7 +120,7 @@ impl Formation {
                 .with_convert(self.conversion_handler())
                 .with_rosters(self.roster_handler(Arc::default()))
         };
-        match Listening::start(self.base.config(), handler).await {
+        match Listening::start(&self.base.config, handler).await {
             Some(listening) => {
                 listening
                     .peers
@@ -139,7 +142,7 @@ impl Formation {
         let rosters = self.roster_handler(Arc::clone(&is_sought));
         let handler = |disk_id| Standalone::new(disk_id, None).with_rosters(rosters);
         // This fails at once without a cookie. `wait_for_notice` logs the other failures.
-        let Ok(listening) = Listening::listen(self.base.config(), PORT_DEFAULT, handler).await
+        let Ok(listening) = Listening::listen(&self.base.config, PORT_DEFAULT, handler).await
         else {
             return Ok(());
         };

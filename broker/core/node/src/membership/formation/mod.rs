@@ -5,10 +5,10 @@
 //! - `listener` answers other nodes while this one is standalone.
 
 mod error;
-mod grow;
+pub(crate) mod grow;
 mod join;
 mod join_target;
-mod listener;
+pub(crate) mod listener;
 
 use std::sync::Arc;
 
@@ -17,11 +17,10 @@ use crate::membership::members::Membership;
 use crate::replicas::mode::MemberPart;
 use crate::{AdminLock, Base, Definitions, Queues, Storage};
 
+pub use crate::compat::config::{finish_conversion, wait_before_first_start};
 pub use error::{ConversionError, JoinError};
-pub use grow::finish_conversion;
 pub(crate) use grow::listed::report_waiting;
 pub use join::Prepared;
-pub use listener::wait_before_first_start;
 
 /// Takes this node into a cluster, or makes it a cluster of its own.
 pub struct Formation {

@@ -110,7 +110,7 @@ impl Membership {
         if self.detector.without_majority() < MINORITY_MIN {
             return Err(MembershipError::TooEarly(MINORITY_MIN.as_secs()));
         }
-        let dir = self.base.config().node.data_dir.join("cluster");
+        let dir = self.base.config.node.data_dir.join("cluster");
         let identity = Identity::read(&RealDisk, &dir)?;
         if identity.is_none_or(|identity| identity.phase != Phase::Member)
             || !self.has_all_durable_logs()

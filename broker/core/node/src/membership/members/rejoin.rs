@@ -53,7 +53,7 @@ pub(super) async fn order(base: Arc<Base>, roster: Roster) {
          Run `leveret ctl check_damage`"
     );
     let written = leveret_host::spawn_blocking(move || {
-        let data_dir = &base.config().node.data_dir;
+        let data_dir = &base.config.node.data_dir;
         match write(data_dir, base.now_ms(), &roster) {
             Ok(()) => base.stop().request_rejoin(base.serving_state().presence()),
             Err(error) => base
@@ -180,7 +180,7 @@ impl Order {
 
     /// Gives the node's empty store the identity and the peers of the member.
     pub(crate) fn adopt(&self, base: &Base) -> Result<(), DataDirError> {
-        let data_dir = &base.config().node.data_dir;
+        let data_dir = &base.config.node.data_dir;
         let (dir, cluster) = (data_dir.join("cluster"), &self.roster.cluster);
         let adopt = || -> Result<(), Cause> {
             let own = self.roster.member(base.name());
@@ -211,7 +211,7 @@ impl Order {
         damage: &Damage,
         standing: &Arc<Standing>,
     ) -> Result<(), DataDirError> {
-        let data_dir = &base.config().node.data_dir;
+        let data_dir = &base.config.node.data_dir;
         let finish = || -> Result<(), Cause> {
             standing.require_recovery();
             standing.replace_applied(self.roster.applied);

@@ -68,7 +68,7 @@ impl Placement {
         repair: Arc<Repair>,
     ) -> Arc<Placement> {
         Arc::new(Placement {
-            mover: Mutex::new(Mover::new(base.config.placement())),
+            mover: Mutex::new(Mover::new(base.config.placement.clone())),
             base,
             groups,
             holders,

@@ -88,7 +88,7 @@ impl Repair {
         if self.groups.is_ready() {
             return self.holders.is_outside(group);
         }
-        let dir = self.base.config().node.data_dir.join("checkpoints");
+        let dir = self.base.config.node.data_dir.join("checkpoints");
         is_placed(group)
             && self.groups.rafts().all(|raft| raft.group() != group)
             && checkpoint::list(&RealDisk, &dir)

@@ -11,7 +11,7 @@ use leveret_cluster::peers::{Handlers, Me, Peers};
 use leveret_cluster::repair::{Salvage, is_damage};
 use leveret_cluster::version;
 use leveret_cluster::{LogStoreConfig, METADATA_GROUP, address_book};
-use leveret_config::Config;
+use leveret_config::internal::Configuration;
 use leveret_host::Age;
 use leveret_replication::index::verify_checkpoint;
 use leveret_replication::lost::filler;
@@ -42,7 +42,10 @@ pub(crate) enum RepairError {
 }
 
 /// This member's identity and its peers' addresses, if they can answer its requests.
-fn find_peers(config: &Config, listed: &[NodeAddress]) -> Option<(Identity, Vec<NodeAddress>)> {
+fn find_peers(
+    config: &Configuration,
+    listed: &[NodeAddress],
+) -> Option<(Identity, Vec<NodeAddress>)> {
     let data_dir = &config.node.data_dir;
     let dir = data_dir.join("cluster");
     let name = config.node.name.clone().unwrap_or_else(default_name);
@@ -67,7 +70,7 @@ fn find_peers(config: &Config, listed: &[NodeAddress]) -> Option<(Identity, Vec<
 /// # Errors
 /// Returns an error if the store cannot be read or written, or the node cannot listen for peers.
 pub(crate) async fn repair_store(
-    config: &Config,
+    config: &Configuration,
     error: &StartError,
 ) -> Result<Option<Repaired>, RepairError> {
     if !matches!(error, StartError::Open(error) if is_damage(error)) {
@@ -129,7 +132,7 @@ async fn blocking<T: Send + 'static, E: Into<Cause> + Send + 'static>(
 
 /// Starts to answer peers, which may be waiting for their own repairs.
 async fn listen(
-    config: &Config,
+    config: &Configuration,
     identity: &Identity,
     listed: &[NodeAddress],
     salvage: &Arc<Salvage>,

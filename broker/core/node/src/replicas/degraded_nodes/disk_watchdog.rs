@@ -64,7 +64,7 @@ impl DegradedNodes {
     pub(crate) fn watch_disk(&self, watchdog: &mut DiskWatchdog) {
         let journal = self.base.store().journal();
         let committed = self.groups.rafts().map(|raft| raft.known_committed()).sum();
-        let sync_checks = (self.base.config().journal.sync_interval_ms / CHECK_INTERVAL_MS) as u32;
+        let sync_checks = (self.base.config.journal.sync_interval_ms / CHECK_INTERVAL_MS) as u32;
         if watchdog.is_stalled(journal.durable(), journal.end(), committed, sync_checks) {
             self.base.stop().request(
                 "the disk has completed no write for 20 s while the other nodes made \

@@ -175,7 +175,7 @@ impl LatencyWatch {
         if self.probe.is_some() {
             return Some(self.reported.latest_us());
         }
-        let dir = degraded.base.config().node.data_dir.clone();
+        let dir = degraded.base.config.node.data_dir.clone();
         self.probe = Some(leveret_host::spawn_blocking(move || probe_disk(&dir)));
         finished?.now_or_never()?.ok()?.ok()
     }

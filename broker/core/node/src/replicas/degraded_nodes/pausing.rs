@@ -122,7 +122,7 @@ impl Pausing {
         reports.retain(|(_, id), _| self.alarmed.contains_key(id));
         drop(reports);
         // A member that lacks more than the journal's reserve can take must not catch up by the log.
-        let reserve_bytes = degraded.base.config().journal.segment_size_bytes / 2;
+        let reserve_bytes = degraded.base.config.journal.segment_size_bytes / 2;
         self.is_pausing = false;
         for raft in degraded.groups.all_groups().filter_map(|m| m.raft.get()) {
             let wanted = self.wanted(degraded, &raft, &up);

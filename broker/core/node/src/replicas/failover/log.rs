@@ -49,7 +49,7 @@ impl Failover {
         }
         // Clients have waited for an unreachable peer since its last heartbeat.
         let undetected_ms = match state {
-            PeerState::Silent => self.base.config().cluster.silence_ms,
+            PeerState::Silent => self.base.config.cluster.silence_ms,
             _ => 0,
         };
         let now = leveret_host::now();

@@ -77,7 +77,7 @@ impl Deadlines {
         let topology = client.base.topology();
         let queue = topology.queue_by_id(leveret_topology::QueueId(holder.0));
         let timeout_ms = queue.and_then(|queue| own_ms.or(queue.settings.consumer_timeout_ms));
-        timeout_ms.or(client.config().queues.consumer_timeout_ms)
+        timeout_ms.or(client.base.config.queues.consumer_timeout_ms)
     }
 
     /// Whether there are consumers' own timeouts that do not apply yet.

@@ -8,7 +8,7 @@ use crate::Base;
 /// Whether any interceptor is configured.
 #[inline]
 pub(super) fn is_on(base: &Base) -> bool {
-    base.behaviour.timestamp.is_some() || base.behaviour.routing_node.is_some()
+    base.config.behaviour.timestamp.is_some() || base.config.behaviour.routing_node.is_some()
 }
 
 /// Returns `properties` with the interceptors' values; `None` if the headers cannot be decoded.
@@ -21,7 +21,7 @@ pub(super) fn apply(base: &Base, properties: &[u8]) -> Option<Vec<u8>> {
         }
     };
     let mut edit = PropertiesEdit::new(properties);
-    if let Some(overwrite) = base.behaviour.timestamp {
+    if let Some(overwrite) = base.config.behaviour.timestamp {
         let now_ms = crate::wall_ms();
         set(
             "timestamp_in_ms",
@@ -32,7 +32,7 @@ pub(super) fn apply(base: &Base, properties: &[u8]) -> Option<Vec<u8>> {
             edit = edit.set(Property::Timestamp, (now_ms / 1000).to_be_bytes().to_vec());
         }
     }
-    if let Some(overwrite) = base.behaviour.routing_node {
+    if let Some(overwrite) = base.config.behaviour.routing_node {
         set("x-routed-by", base.name().into(), overwrite);
     }
     Some(edit.headers(&headers).to_bytes())

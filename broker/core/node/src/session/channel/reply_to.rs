@@ -251,7 +251,7 @@ impl SessionChannel {
         };
         let plain = PropertiesRef::new(properties).without_original();
         let properties = plain.as_deref().unwrap_or(properties);
-        let is_rabbitmq_4 = client.base.behaviour.rabbitmq_4;
+        let is_rabbitmq_4 = client.base.config.behaviour.rabbitmq_4;
         // In RabbitMQ 3.10, a reply carries the next delivery tag without consuming it.
         let delivery_tag = match is_rabbitmq_4 {
             true => self.tags.skip(),

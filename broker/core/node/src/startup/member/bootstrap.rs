@@ -10,7 +10,7 @@ use leveret_cluster::name::NodeAddress;
 use leveret_cluster::peers::{Handlers, Me, Peers, PeersConfig};
 use leveret_cluster::wire::hello::Cookie;
 use leveret_cluster::{METADATA_GROUP, Recovered};
-use leveret_config::Config;
+use leveret_config::internal::Configuration;
 use leveret_queue::SessionId;
 
 use super::first_pod::request_conversion;
@@ -55,7 +55,7 @@ impl Joining {
             node: Arc::downgrade(node),
         });
         let names = InitialMembers::new(seeds.iter().map(|address| address.name.clone()))
-            .with_queue_groups(node.config().cluster.queue_groups);
+            .with_queue_groups(node.base.config.cluster.queue_groups);
         let boot = files.next_boot(node.now_ms())?;
         let founding = Arc::new(Bootstrap::new(
             identity.clone(),
@@ -87,7 +87,7 @@ impl Joining {
     /// Starts to accept peer connections, on `port` unless the configuration names an address.
     pub(super) async fn listen(
         &self,
-        config: &Config,
+        config: &Configuration,
         identity: &Identity,
         cookie: Cookie,
         port: u16,
@@ -140,7 +140,7 @@ impl Joining {
         generations: Generations,
         recovery: peer_repair::State,
     ) -> Arc<ClusterNode> {
-        if identity.queue_groups != node.config().cluster.queue_groups {
+        if identity.queue_groups != node.base.config.cluster.queue_groups {
             tracing::warn!(
                 "ignoring the configured cluster.queue_groups; the cluster was created with {}, which cannot change. Set the key to that value",
                 identity.queue_groups

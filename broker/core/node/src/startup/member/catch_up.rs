@@ -101,7 +101,7 @@ fn restart_if_boot_is_stale(node: &Node, groups: &Groups) -> Result<(), String> 
     let Some(Boot(known)) = known.filter(|known| *known > groups.session_id().boot()) else {
         return Ok(());
     };
-    ClusterFiles::create(&node.config().node.data_dir)?.next_boot(known)?;
+    ClusterFiles::create(&node.base.config.node.data_dir)?.next_boot(known)?;
     let reason = "the data directory is an older copy; restarting with a later boot number";
     tracing::info!("{reason}");
     node.stop().request_restart(node.serving_state().presence());

@@ -60,7 +60,7 @@ impl ClusterFiles {
         let mut identity = Identity::open(disk, dir, name, journal).map_err(|e| e.to_string())?;
         let is_forced = force_standalone::begin(disk, dir, &mut identity, node.store(), recovered)?;
         if identity.phase == Phase::Candidate && !fresh {
-            return Err(standalone_data_error(&node.config().node.data_dir));
+            return Err(standalone_data_error(&node.base.config.node.data_dir));
         }
         if identity.phase == Phase::Candidate && recovered.has_raft(METADATA_GROUP) {
             // The node would be admitted but could not take part, which would block later

@@ -29,7 +29,7 @@ pub(super) async fn request_conversion(
     pods: &[NodeAddress],
     names: &InitialMembers,
 ) -> Infallible {
-    let is_discovered = base.config().cluster.discovery != PeerDiscovery::ClassicConfig;
+    let is_discovered = base.config.cluster.discovery != PeerDiscovery::ClassicConfig;
     let is_other = |pod: &&NodeAddress| pod.name.as_str() != base.name();
     let Some(first) = pods.first().filter(is_other).filter(|_| is_discovered) else {
         return std::future::pending().await;

@@ -37,7 +37,7 @@ pub struct Services {
 /// The Raft transport over the peer connections.
 pub(crate) fn network(node: &Node, peers: &Peers) -> Network {
     let rate = NetworkConfig {
-        snapshot_bytes_per_second: node.config().cluster.catch_up_bytes_per_second,
+        snapshot_bytes_per_second: node.base.config.cluster.catch_up_bytes_per_second,
         ..NetworkConfig::default()
     };
     Network::new(peers.clone(), rate)

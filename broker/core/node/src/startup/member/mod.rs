@@ -18,7 +18,7 @@ use leveret_cluster::identity::{Identity, Phase};
 use leveret_cluster::name::{NodeAddress, NodeName};
 use leveret_cluster::wire::hello::Cookie;
 use leveret_cluster::{METADATA_GROUP, OpenError, Recovered};
-use leveret_config::Config;
+use leveret_config::internal::Configuration;
 use leveret_storage::JournalError;
 use leveret_storage::disk::RealDisk;
 
@@ -62,7 +62,7 @@ fn explain_open_error(data_dir: &Path, error: &StartError) -> String {
 }
 
 /// Checks the cluster settings, so that invalid ones are refused before any data are created.
-fn check_settings(config: &Config) -> Result<(), String> {
+pub(crate) fn check_settings(config: &Configuration) -> Result<(), String> {
     founders(config)?;
     crate::base::cluster_config::load_cookie(config).map(drop)
 }
@@ -78,53 +78,37 @@ pub struct Member {
     repaired: Option<Repaired>,
 }
 
+/// Opens the store of a cluster member, and first repairs a damaged one from the other members. It
+/// waits for as long as they cannot help. Cancel safe. `join_targets` lists the nodes to contact if
+/// the configuration names none.
+///
+/// # Errors
+/// The cluster settings are invalid, or the store cannot be opened.
+pub async fn open_member(
+    config: Configuration,
+    memory_bytes: u64,
+    join_targets: Vec<NodeAddress>,
+    presence: Presence,
+    validator: crate::tools::definitions::ParameterValidator,
+) -> Result<(Member, StartReport), String> {
+    check_settings(&config)?;
+    let mut opened = Node::open_member_store(config.clone(), memory_bytes);
+    let mut repaired = None;
+    if let Err(error) = &opened {
+        repaired = repair_store(&config, error).await?;
+    }
+    if repaired.is_some() {
+        opened = Node::open_member_store(config.clone(), memory_bytes);
+    }
+    let (member, report) = Member::new(&config, opened, join_targets, presence, validator)?;
+    withdraw_permit(&RealDisk, &config.node.data_dir)
+        .map_err(|e| format!("cannot remove the file damage/give-up: {e}"))?;
+    Ok((Member { repaired, ..member }, report))
+}
+
 impl Member {
-    /// Opens the store of a node that is configured as a cluster member. `join_targets` lists the
-    /// nodes to contact if the configuration names none.
-    ///
-    /// # Errors
-    /// The cluster settings are invalid, or the store cannot be opened.
-    pub fn open(
-        config: Config,
-        memory_bytes: u64,
-        join_targets: Vec<NodeAddress>,
-        presence: Presence,
-        validator: crate::tools::definitions::ParameterValidator,
-    ) -> Result<(Member, StartReport), String> {
-        check_settings(&config)?;
-        let opened = Node::start_member(config.clone(), memory_bytes);
-        Member::new(&config, opened, join_targets, presence, validator)
-    }
-
-    /// Like [`Member::open`], but first repairs a damaged store from the other members. It waits
-    /// for as long as they cannot help. Cancel safe.
-    ///
-    /// # Errors
-    /// As for [`Member::open`].
-    pub async fn open_or_repair(
-        config: Config,
-        memory_bytes: u64,
-        join_targets: Vec<NodeAddress>,
-        presence: Presence,
-        validator: crate::tools::definitions::ParameterValidator,
-    ) -> Result<(Member, StartReport), String> {
-        check_settings(&config)?;
-        let mut opened = Node::start_member(config.clone(), memory_bytes);
-        let mut repaired = None;
-        if let Err(error) = &opened {
-            repaired = repair_store(&config, error).await?;
-        }
-        if repaired.is_some() {
-            opened = Node::start_member(config.clone(), memory_bytes);
-        }
-        let (member, report) = Member::new(&config, opened, join_targets, presence, validator)?;
-        withdraw_permit(&RealDisk, &config.node.data_dir)
-            .map_err(|e| format!("cannot remove the file damage/give-up: {e}"))?;
-        Ok((Member { repaired, ..member }, report))
-    }
-
-    fn new(
-        config: &Config,
+    pub(crate) fn new(
+        config: &Configuration,
         opened: Result<(Node, StartReport, Recovered), StartError>,
         join_targets: Vec<NodeAddress>,
         presence: Presence,
@@ -189,9 +173,9 @@ impl Member {
             false => configured.clone(),
         };
         let name = NodeName::parse(node.name()).map_err(|e| e.to_string())?;
-        let own = own_address(node.config(), &name, &configured);
-        let files = ClusterFiles::create(&node.config().node.data_dir)?;
-        let rejoin = rejoin::Order::read(&node.config().node.data_dir)?;
+        let own = own_address(&node.base.config, &name, &configured);
+        let files = ClusterFiles::create(&node.base.config.node.data_dir)?;
+        let rejoin = rejoin::Order::read(&node.base.config.node.data_dir)?;
         rejoin
             .iter()
             .try_for_each(|order| order.adopt(node.base()))?;
@@ -199,7 +183,7 @@ impl Member {
 
         let bootstrap = Joining::new(&node, &files, &identity, &seeds, &recovered)?;
         let peers = bootstrap
-            .listen(node.config(), &identity, cookie, own.port)
+            .listen(&node.base.config, &identity, cookie, own.port)
             .await?;
         peers
             .start_heartbeat_thread(Arc::downgrade(node.store()))
@@ -286,7 +270,7 @@ mod tests {
     #[test]
     fn standalone_data_is_reported_as_such_not_as_damaged() {
         let dir = tempfile::tempdir().expect("a folder");
-        let mut config = Config::default();
+        let mut config = leveret_config::Config::default();
         config.node.data_dir = dir.path().to_owned();
         let begin = || Node::start_member(config.clone(), 1 << 30);
         for has_checkpoint in [false, true] {

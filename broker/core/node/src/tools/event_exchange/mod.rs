@@ -104,7 +104,7 @@ impl EventExchange {
     /// precedes the import of definitions, which may bind to it.
     pub(crate) fn enable_at_start(&self) {
         let plugins = explicit_plugins(&self.base.config.node.data_dir);
-        let is_wanted = self.base.config.event_exchange().enabled
+        let is_wanted = self.base.config.event_exchange.enabled
             || plugins.is_ok_and(|names| names.contains(PLUGIN));
         let is_due = is_wanted && !self.base.events.is_on();
         self.is_due.store(is_due, Ordering::Relaxed);

@@ -9,7 +9,7 @@ use std::any::Any;
 use std::sync::{Arc, OnceLock};
 
 use leveret_cluster::LogStore;
-use leveret_config::Config;
+use leveret_config::internal::Configuration;
 use leveret_replication::BodyStore;
 use leveret_stats::Logins;
 use leveret_topology::Topology;
@@ -19,6 +19,7 @@ use parking_lot::RwLockReadGuard;
 use self::admin_handler::AdminHandler;
 use crate::admin::Admin;
 use crate::base::Base;
+use crate::base::Configured;
 use crate::membership::formation::Formation;
 use crate::membership::placement::ReplicaCommands;
 use crate::recovery::local_damage::{Damage, Scrubber};
@@ -69,6 +70,13 @@ pub struct Node {
 impl std::fmt::Debug for Node {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Node({})", self.base.name)
+    }
+}
+
+impl Configured for Node {
+    #[inline]
+    fn configuration(&self) -> &Configuration {
+        &self.base.config
     }
 }
 
@@ -178,11 +186,6 @@ impl Node {
             &self.scrubber,
             &self.damage,
         )
-    }
-
-    /// The node's configuration.
-    pub fn config(&self) -> &Config {
-        &self.base.config
     }
 
     /// The node's name, `name@host`.

@@ -125,7 +125,7 @@ fn queue_states(
     machines: &[&Machine],
 ) -> Result<Vec<(GroupId, Vec<u8>)>, ConversionError> {
     // These groups are never started. They define the ids and the checkpoint format.
-    let groups_per_class = base.config().cluster.queue_groups.into();
+    let groups_per_class = base.config.cluster.queue_groups.into();
     let session = SessionId {
         node: files::NODE,
         incarnation: 0,
@@ -138,7 +138,7 @@ fn queue_states(
         transport,
         Default::default(),
     );
-    let default_replicas = base.config().placement().default_replicas;
+    let default_replicas = base.config.placement.default_replicas;
     let placed = topology.place_standalone_queues(index, files::NODE, default_replicas);
     let placed = BTreeMap::from_iter(placed);
     let mut in_base_groups = [0; 2];
@@ -216,7 +216,7 @@ pub(super) fn check_space(base: &Base, copied: u64) -> Result<(), ConversionErro
     let journal = base.store().journal();
     let space = journal.space()?;
     // The journal takes space in whole segments, and keeps one ready.
-    let needed = copied + base.config().journal.segment_size_bytes + CHECKPOINT_SPACE_BYTES;
+    let needed = copied + base.config.journal.segment_size_bytes + CHECKPOINT_SPACE_BYTES;
     if space.available_bytes >= needed && !journal.is_starved() {
         return Ok(());
     }

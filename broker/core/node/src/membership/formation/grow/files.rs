@@ -21,7 +21,8 @@ use leveret_cluster::raft::types::{
 };
 use leveret_cluster::wire::hello::random;
 use leveret_cluster::{GroupId, MIRRORED_DURABLE, address_book, is_placed};
-use leveret_config::{Config, PeerDiscovery};
+use leveret_config::PeerDiscovery;
+use leveret_config::internal::Configuration;
 use leveret_storage::Location;
 use leveret_storage::checkpoint::{self, Covers};
 use leveret_storage::disk::Disk;
@@ -38,11 +39,11 @@ const TERM: u64 = 1;
 /// Prefix of a staged checkpoint's name.
 const STAGED: &str = "next-";
 
-fn checkpoints_dir(config: &Config) -> PathBuf {
+fn checkpoints_dir(config: &Configuration) -> PathBuf {
     config.node.data_dir.join("checkpoints")
 }
 
-fn cluster_dir(config: &Config) -> PathBuf {
+fn cluster_dir(config: &Configuration) -> PathBuf {
     config.node.data_dir.join("cluster")
 }
 
@@ -54,7 +55,7 @@ pub(super) fn stage(
     index: u64,
     states: &[(GroupId, Vec<u8>)],
 ) -> Result<(), ConversionError> {
-    let (journal, dir) = (base.store().journal(), checkpoints_dir(base.config()));
+    let (journal, dir) = (base.store().journal(), checkpoints_dir(&base.config));
     let location = journal.end();
     journal.wait_durable(location)?;
     let write = |name: &str, covers: Covers, data: &[u8]| {
@@ -104,22 +105,22 @@ pub(super) fn commit(base: &Base, disk: &dyn Disk, name: NodeName) -> Result<(),
     let identity = Identity {
         phase: Phase::Member,
         cluster: random()?,
-        queue_groups: base.config().cluster.queue_groups,
+        queue_groups: base.config.cluster.queue_groups,
         node: NODE,
         incarnation: super::disk_id(base).0,
         ..candidate?
     };
-    let written = identity.write(disk, &cluster_dir(base.config()));
+    let written = identity.write(disk, &cluster_dir(&base.config));
     written.map_err(Into::into)
 }
 
 /// Installs or discards the staged checkpoints, if there are any.
-pub(super) fn finish(config: &Config, disk: &Arc<dyn Disk>) -> Result<(), DataDirError> {
+pub(super) fn finish(config: &Configuration, disk: &Arc<dyn Disk>) -> Result<(), DataDirError> {
     try_finish(config, disk)
         .map_err(|error| DataDirError::Conversion(config.node.data_dir.clone(), error))
 }
 
-fn try_finish(config: &Config, disk: &Arc<dyn Disk>) -> Result<(), Cause> {
+fn try_finish(config: &Configuration, disk: &Arc<dyn Disk>) -> Result<(), Cause> {
     let dir = checkpoints_dir(config);
     // A missing or unreadable folder is handled when the store is opened.
     if !staged(&**disk, &dir).is_ok_and(|files| !files.is_empty()) {
@@ -169,7 +170,7 @@ fn staged(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<String>> {
 
 /// Writes the files that a member has besides its identity, and makes the identity durable.
 fn write_member_files(
-    config: &Config,
+    config: &Configuration,
     disk: &Arc<dyn Disk>,
     identity: &Identity,
 ) -> Result<(), Cause> {

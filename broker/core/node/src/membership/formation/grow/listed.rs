@@ -83,7 +83,7 @@ impl Formation {
         &self,
         commands: standalone::Commands,
     ) -> Result<(), JoinError> {
-        let config = self.base.config();
+        let config = &self.base.config;
         let name = NodeName::parse(self.base.name())?;
         let listed = listed_nodes(config)?;
         let names = InitialMembers::new(listed.iter().map(|address| address.name.clone()));

@@ -68,7 +68,7 @@ impl Replicas {
     fn due_recreation(&self, group: GroupId) -> Option<FormGroup> {
         let leads = self.groups.metadata_leader().is_some();
         let mut losses = self.groups.generations().reports();
-        let silence = crate::base::cluster_config::silence(self.base.config());
+        let silence = crate::base::cluster_config::silence(&self.base.config);
         let topology = self.base.topology();
         losses.recreation_due(&topology, group, leads, silence, leveret_host::now())
     }

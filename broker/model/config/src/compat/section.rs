@@ -1,6 +1,9 @@
 //! The given settings below one key, for features whose keys contain names of the operator's choice.
 
-use crate::config::Config;
+use std::path::PathBuf;
+
+use super::Config;
+use crate::TlsFileOptions;
 use crate::reader::Key;
 
 /// The given settings that start with the same words. Paths are relative and separated by dots.
@@ -12,7 +15,7 @@ pub struct Section {
     /// The remaining words of each key, and its value.
     entries: Vec<(Vec<String>, String)>,
     /// The node-wide part of [`Section::tls_file_options`].
-    pub(crate) crl_sources: Vec<std::path::PathBuf>,
+    crl_sources: Vec<PathBuf>,
 }
 
 impl Config {
@@ -103,5 +106,26 @@ impl Section {
     /// The values of the list at `path`.
     pub fn list(&self, path: &str) -> Vec<String> {
         self.pairs(path).into_iter().map(|pair| pair.1).collect()
+    }
+}
+
+impl Config {
+    /// The paths of `ssl_options.crl_sources`, which serve every `crl_check` key.
+    fn crl_sources(&self) -> Vec<PathBuf> {
+        let is_path =
+            |key: &str| key.starts_with("ssl_options.crl_sources.") && key.ends_with(".path");
+        let given = self.given.iter().filter(|(key, _)| is_path(key));
+        given.map(|(_, path)| path.into()).collect()
+    }
+}
+
+impl Section {
+    /// The options of the TLS endpoint whose keys are in this section.
+    pub fn tls_file_options(&self) -> TlsFileOptions {
+        TlsFileOptions {
+            password: self.get("password").map(str::to_owned),
+            crl_check: self.get("crl_check").map(str::to_owned),
+            crl_sources: self.crl_sources.clone(),
+        }
     }
 }

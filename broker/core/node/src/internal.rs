@@ -1,0 +1,14 @@
+//! Interfaces between Leveret's own crates. They are not offered to programs, and may change in any
+//! release.
+
+pub use crate::base::Configured;
+pub use crate::base::cluster_config::port_between_nodes;
+pub use crate::base::scaling::worker_threads;
+pub use crate::membership::formation::grow::finish_conversion;
+pub use crate::membership::formation::listener::wait_before_first_start;
+pub use crate::metadata::restrictions::check_restrictions;
+pub use crate::startup::config_check::{check_config, try_definitions};
+pub use crate::startup::listed::open_listed;
+pub use crate::startup::markers::{apply_join_file, may_be_member};
+pub use crate::startup::member::open_member;
+pub use crate::startup::start_standalone;

@@ -1,0 +1,152 @@
+//! The configuration that a node works with.
+//!
+//! A new setting is one field here, with its default, and one row in [`crate::keys`].
+
+use std::collections::BTreeMap;
+
+use crate::auth::AuthSettings;
+use crate::config::*;
+use crate::macros::settings;
+use crate::named::Named;
+use crate::{
+    Behaviour, DeadLetterSettings, EventExchangeSettings, InterNodeTls, PlacementSettings,
+    Protocol, Protocols, Restrictions, ScrubSettings, TlsFileOptions, TlsLimits,
+};
+
+settings! {
+    /// Every setting of a node, parsed and checked.
+    struct Configuration {
+        /// The sockets and what is allowed before a connection is open.
+        pub net: NetConfig,
+        /// Certificates of the TLS listeners.
+        pub tls: TlsConfig,
+        /// Login mechanisms and the default user.
+        pub access: AccessConfig,
+        /// Negotiated limits and other bounds.
+        pub limits: LimitsConfig,
+        /// When publishers are blocked, and when bodies leave memory.
+        pub resources: ResourcesConfig,
+        /// Defaults of new queues, timers of consumers.
+        pub queues: QueuesConfig,
+        /// Definitions to import at startup.
+        pub definitions: DefinitionsConfig,
+        /// Where the log goes and how much of it.
+        pub log: LogConfig,
+        /// Names and data of this node.
+        pub node: NodeConfig,
+        /// The journal.
+        pub journal: JournalConfig,
+        /// The other nodes.
+        pub cluster: ClusterConfig,
+        /// The HTTP API.
+        pub management: HttpConfig = HttpConfig::loopback(15672, ""),
+        /// The metrics endpoint.
+        pub prometheus: HttpConfig = HttpConfig::loopback(15692, "/metrics"),
+        /// The authentication backends.
+        pub auth: AuthSettings,
+        /// The restrictions on clients and users.
+        pub restrictions: Restrictions,
+        /// The protocols beside AMQP 0-9-1.
+        pub protocols: Protocols,
+        /// The behaviour of new queues and published messages.
+        pub behaviour: Behaviour,
+        /// The bounds on dead letters in flight.
+        pub dead_letters: DeadLetterSettings,
+        /// The event exchange.
+        pub event_exchange: EventExchangeSettings,
+        /// The scrubber.
+        pub scrub: ScrubSettings,
+        /// The placement of replicas.
+        pub placement: PlacementSettings,
+        /// The versions, cipher suites and checks of TLS between nodes.
+        pub inter_node_tls: InterNodeTls,
+        /// The key password and the revocation lists of TLS between nodes.
+        pub inter_node_files: TlsFileOptions,
+        /// A further cookie that the node accepts during a rotation.
+        pub second_cookie: Option<String>,
+        /// An alarm on one node blocks the publishers of all nodes.
+        pub has_cluster_wide_alarms: bool,
+        /// The number of members that the cluster is to have.
+        pub target_cluster_size: Option<u64>,
+        /// The ordinal of the StatefulSet's first pod.
+        pub first_pod_ordinal: u64,
+        /// How long the host's clock may take to be corrected after a reboot, in milliseconds.
+        pub clock_settle_ms: u64 = 60_000,
+        /// A worker may busy-poll between closely spaced inputs.
+        pub busy_polls: bool = true,
+        /// The labels of this node, which reports show.
+        pub node_tags: Named<String>,
+        /// The labels of the cluster.
+        pub cluster_tags: Named<String>,
+        /// The settings that the operator has chosen, where that differs from leaving the default.
+        pub explicit: Explicit,
+        /// Settings that were accepted and have no effect, for the server to log. In file order.
+        pub ignored: Vec<IgnoredSetting>,
+        /// The file that was named, if one was, with its whole path.
+        pub files: Vec<String>,
+        /// The configured keys and values as written, in the order of the key table. They serve
+        /// reports, and sources of defaults that must not replace a given key.
+        pub given: Vec<(String, String)>,
+        /// The origin of each entry of `given`.
+        pub(crate) origins: Vec<String>,
+        /// One line for each setting or file that does not do what its author may expect.
+        pub warnings: Vec<String>,
+    }
+
+    /// Which settings are given, for those that act differently when they are absent.
+    struct Explicit {
+        /// The compatibility mode.
+        pub compatibility: bool,
+        /// The number of queue groups.
+        pub queue_groups: bool,
+        /// The leader locator.
+        pub leader_locator: bool,
+        /// The frame size before tuning.
+        pub initial_frame_max: bool,
+        /// The list of SASL mechanisms.
+        pub mechanisms: bool,
+        /// The switch of the event exchange.
+        pub event_exchange: bool,
+        /// Whether plugins listen on all interfaces.
+        pub all_interfaces: bool,
+        /// The given switches of the protocols' plugins.
+        pub plugins: BTreeMap<Protocol, bool>,
+        /// The address of the HTTP API.
+        pub management: ExplicitAddress,
+        /// The address of the metrics endpoint.
+        pub prometheus: ExplicitAddress,
+    }
+
+    /// Which parts of an HTTP service's address are given.
+    #[derive(Copy)]
+    struct ExplicitAddress {
+        /// The port without TLS.
+        pub port: bool,
+        /// The interface of that port.
+        pub interface: bool,
+        /// One interface for both ports, in the old form of the keys.
+        pub shared_interface: bool,
+    }
+}
+
+/// The settings of one protocol's listeners.
+#[derive(Debug, Clone)]
+pub struct ListenerSettings {
+    /// The addresses and the socket options.
+    pub net: NetConfig,
+    /// The certificates.
+    pub tls: TlsConfig,
+    /// The allowed TLS versions, cipher suites and client chains.
+    pub limits: TlsLimits,
+}
+
+impl Configuration {
+    /// The listeners of AMQP.
+    pub fn amqp_listener(&self) -> ListenerSettings {
+        ListenerSettings {
+            net: self.net.clone(),
+            tls: self.tls.clone(),
+            limits: self.restrictions.amqp_tls.clone(),
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! A configuration while its keys are applied, and the defaults that depend on other settings.
+
+use std::collections::BTreeSet;
+use std::ops::{Deref, DerefMut};
+use std::path::PathBuf;
+
+use crate::configuration::Configuration;
+use crate::inter_node_tls::VERSIONS;
+use crate::{DefaultLimits, DefaultPolicy, DefaultUser, TlsFileOptions, TlsVersion};
+
+/// The target of the key table's setters. It dereferences to the [`Configuration`]. Its own fields
+/// serve only the checks and [`Draft::complete`].
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(crate) struct Draft {
+    pub(crate) config: Configuration,
+    /// The first free word of the key that is being set.
+    pub(crate) name: String,
+    /// The last free word of that key, which names an item of a list.
+    pub(crate) item: String,
+    pub(crate) amqp_files: TlsFileOptions,
+    pub(crate) management_files: TlsFileOptions,
+    /// From the keys below `management.listener.ssl_opts`.
+    pub(crate) old_management_files: TlsFileOptions,
+    pub(crate) prometheus_files: TlsFileOptions,
+    /// The revocation lists of all TLS endpoints.
+    pub(crate) crl_sources: Vec<PathBuf>,
+    pub(crate) lists_anonymous_mechanism: bool,
+    pub(crate) needs_password_pattern: bool,
+    /// The given keys of RabbitMQ's trust store, which Leveret does not have.
+    pub(crate) trust_store_keys: BTreeSet<&'static str>,
+}
+
+impl Draft {
+    /// Fills in the values that default to other settings. Call it once, after the last key.
+    pub(crate) fn complete(&mut self) {
+        self.complete_tls();
+        let config = &mut self.config;
+        if config.event_exchange.vhost.is_empty() {
+            config.event_exchange.vhost = config.access.default_vhost.clone();
+        }
+        let offers_anonymous = self.lists_anonymous_mechanism || !config.explicit.mechanisms;
+        config
+            .protocols
+            .restrict_anonymous(offers_anonymous, &config.ignored);
+    }
+
+    fn complete_tls(&mut self) {
+        let config = &mut self.config;
+        let restrictions = &mut config.restrictions;
+        let amqp = &mut restrictions.amqp_tls;
+        let management = &mut restrictions.management.tls;
+        let prometheus = &mut restrictions.prometheus.tls;
+        for version in &config.tls.versions {
+            amqp.allow_version("ssl_options.versions", Some(*version));
+        }
+        amqp.files = self.amqp_files.clone();
+        prometheus.files = self.prometheus_files.clone();
+        management.files = self.management_files.clone();
+        management.files.inherit(&self.old_management_files);
+
+        let own = [
+            &mut amqp.files,
+            &mut management.files,
+            &mut prometheus.files,
+            &mut config.inter_node_files,
+        ];
+        let others = config.protocols.tls_files().chain(config.auth.tls_files());
+        for files in others.chain(own) {
+            files.crl_sources.clone_from(&self.crl_sources);
+        }
+        for (limits, http) in [
+            (management, &config.management),
+            (prometheus, &config.prometheus),
+        ] {
+            limits.inherit(amqp, http.cert_file.is_some() || http.key_file.is_some());
+        }
+        let inter_node = &mut config.inter_node_tls.limits;
+        if inter_node.allows_all_suites() {
+            inter_node.allow_version(VERSIONS, Some(TlsVersion::V1_3));
+        }
+    }
+
+    pub(crate) fn default_limits(&mut self) -> &mut DefaultLimits {
+        let all = &mut self.config.restrictions.default_limits;
+        all.entry(self.name.clone()).or_default()
+    }
+
+    pub(crate) fn default_policy(&mut self) -> &mut DefaultPolicy {
+        let all = &mut self.config.restrictions.default_policies;
+        all.entry(self.name.clone()).or_default()
+    }
+
+    pub(crate) fn default_user(&mut self) -> &mut DefaultUser {
+        let all = &mut self.config.restrictions.default_users;
+        all.entry(self.name.clone()).or_default()
+    }
+
+    pub(crate) fn set_policy_key(&mut self, key: &'static str, value: impl ToString) {
+        let definition = &mut self.default_policy().definition;
+        definition.insert(key, value.to_string());
+    }
+
+    pub(crate) fn set_header(&mut self, name: &'static str, value: String) {
+        self.restrictions.api.headers.insert(name, value);
+    }
+}
+
+impl Deref for Draft {
+    type Target = Configuration;
+
+    fn deref(&self) -> &Configuration {
+        &self.config
+    }
+}
+
+impl DerefMut for Draft {
+    fn deref_mut(&mut self) -> &mut Configuration {
+        &mut self.config
+    }
+}
