@@ -1,6 +1,30 @@
-//! The Leveret broker: this crate wires the node, the AMQP crate, the HTTP API, the shovels and the
-//! CLI into one process. `ARCHITECTURE.md` describes the crates.
+//! Leveret is an AMQP broker. This library runs it inside your program or test:
 //!
+//! ```
+//! #[tokio::main]
+//! async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let broker = leveret::Broker::start()?; // free ports, temporary data
+//!     let connection = lapin::Connection::connect(broker.url(), Default::default()).await?;
+//!     let channel = connection.create_channel().await?;
+//!     let declare = channel.queue_declare("jobs".into(), Default::default(), Default::default());
+//!     assert_eq!(declare.await?.name().as_str(), "jobs");
+//!     connection.close(200, "done".into()).await?;
+//!     broker.stop()?; // or drop it
+//!     Ok(())
+//! }
+//! ```
+//!
+//! A program needs only three items. They work with any client, and with or without a runtime.
+//!
+//! | item | purpose |
+//! |---|---|
+//! | [`Broker`] | Starts a broker, gives its URL, and stops it. |
+//! | [`BrokerBuilder`] | Adds a data directory or settings. |
+//! | [`BrokerError`] | Says why a start or a stop failed. |
+//!
+//! # The parts of the binary
+//!
+//! The modules make up the `leveret` binary; `ARCHITECTURE.md` describes the crates below them.
 //! Each module imports only those that follow it:
 //!
 //! - [`cli`]: the command line of the `leveret` binary.
@@ -34,4 +58,5 @@ mod version;
 
 #[doc(hidden)]
 pub use compat::*;
+pub use server::embedded::{Broker, BrokerBuilder, BrokerError};
 pub use version::set_commit;

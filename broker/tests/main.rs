@@ -3,6 +3,7 @@
 mod acks;
 mod connection;
 mod ctl;
+mod embedded;
 mod leader;
 mod node;
 mod power_cut;

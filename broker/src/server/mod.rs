@@ -4,6 +4,7 @@ mod announce;
 pub(crate) mod cluster_start;
 pub(crate) mod compat;
 pub(crate) mod discovery;
+pub(crate) mod embedded;
 mod ephemeral;
 mod lifecycle;
 mod listeners;
@@ -114,37 +115,14 @@ pub(crate) fn run_loaded_as(
 #[allow(clippy::disallowed_methods, reason = "only in a real process")]
 fn run_as(config: Configuration, ephemeral: Option<&Ephemeral>) -> Result<ExitCode, String> {
     let _flush_logs = logging::thread::Finish;
-    leveret_node::internal::check_restrictions(&config)?;
     leveret_cluster::ticks::align_beats();
-    let threads = leveret_node::internal::worker_threads(&config);
-    let busy_polls = config.busy_polls;
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(threads)
-        .global_queue_interval(GLOBAL_QUEUE_INTERVAL)
-        .thread_name("leveret")
-        .on_thread_park(move || {
-            leveret_node::release_thread_pages();
-            worker::on_park(busy_polls);
-        })
-        .enable_all()
-        .build()
-        .map_err(|e| format!("cannot start the runtime: {e}"))?;
-    runtime.spawn(worker::busy_poll());
+    let runtime = prepare(&config)?;
     let panic_guard = Mutex::new(Some(AbortOnPanic::install()));
-    for ignored in &config.ignored {
-        tracing::info!(
-            key = ignored.key,
-            origin = ignored.origin,
-            "setting has no effect: {}",
-            ignored.why
-        );
-    }
     // Check the lock first: a second process started by mistake would overwrite the running node's
     // pid file and then remove it.
     reset::check_unlocked(&config.node.data_dir)?;
     let pid_file = config.node.pid_file.as_deref().map(PidFile::write);
     let _pid_file = pid_file.transpose()?;
-    leveret_tls::poll_at_least_every(Duration::from_millis(config.tls.reload_interval_ms));
     let presence = initial_presence();
     let signals = match ephemeral {
         // A signal during the start must not leave the data directory behind.
@@ -170,4 +148,36 @@ fn run_as(config: Configuration, ephemeral: Option<&Ephemeral>) -> Result<ExitCo
     drop(process);
     runtime.shutdown_timeout(Duration::from_secs(1));
     exit.map(|_| ExitCode::SUCCESS)
+}
+
+/// Takes the steps that precede a node's run in any real process, and returns its runtime.
+#[allow(clippy::disallowed_methods, reason = "only in a real process")]
+fn prepare(config: &Configuration) -> Result<tokio::runtime::Runtime, String> {
+    leveret_node::internal::check_restrictions(config)?;
+    for ignored in &config.ignored {
+        tracing::info!(
+            key = ignored.key,
+            origin = ignored.origin,
+            "setting has no effect: {}",
+            ignored.why
+        );
+    }
+    leveret_tls::poll_at_least_every(Duration::from_millis(config.tls.reload_interval_ms));
+    let threads = leveret_node::internal::worker_threads(config);
+    let busy_polls = config.busy_polls;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(threads)
+        .global_queue_interval(GLOBAL_QUEUE_INTERVAL)
+        .thread_name("leveret")
+        .on_thread_park(move || {
+            leveret_node::release_thread_pages();
+            worker::on_park(busy_polls);
+        })
+        .enable_all()
+        .build()
+        .map_err(|e| format!("cannot start the runtime: {e}"))?;
+    if busy_polls {
+        runtime.spawn(worker::busy_poll());
+    }
+    Ok(runtime)
 }

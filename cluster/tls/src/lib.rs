@@ -17,6 +17,8 @@
 mod credentials;
 mod error;
 mod expiry;
+#[doc(hidden)]
+pub mod internal;
 mod key;
 mod pem;
 mod revocation;

@@ -4,6 +4,7 @@
 
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Once, Weak, mpsc};
 use std::time::{Duration, Instant, SystemTime};
 use std::{fmt, io};
@@ -25,6 +26,7 @@ const REVIEW_INTERVAL: Duration = Duration::from_secs(3600);
 static WATCHED: Mutex<Vec<Weak<dyn Watch>>> = Mutex::new(Vec::new());
 static INTERVAL: Mutex<Option<Duration>> = Mutex::new(None);
 static INTERVAL_CHANGED: Notify = Notify::const_new();
+static HANDLES_SIGHUP: AtomicBool = AtomicBool::new(true);
 
 /// A value that is built from files.
 pub trait Loaded: Send + Sync + 'static {
@@ -247,6 +249,11 @@ pub fn poll_at_least_every(interval: Duration) {
     INTERVAL_CHANGED.notify_one();
 }
 
+/// Keeps the first [`Watched::watch`] from installing a handler for SIGHUP. Files are still polled.
+pub fn leave_sighup_to_program() {
+    HANDLES_SIGHUP.store(false, Ordering::Relaxed);
+}
+
 /// Starts the thread, and waits until it handles SIGHUP.
 fn start_thread() {
     let failed = |error: io::Error| {
@@ -263,14 +270,18 @@ fn start_thread() {
 fn poll_forever(ready: mpsc::Sender<()>) -> io::Result<()> {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     runtime.enable_all().build()?.block_on(async {
-        let mut hangup = signal(SignalKind::hangup())?;
+        let listen = || signal(SignalKind::hangup());
+        let mut hangup = HANDLES_SIGHUP
+            .load(Ordering::Relaxed)
+            .then(listen)
+            .transpose()?;
         drop(ready);
         loop {
             let interval = INTERVAL.lock().unwrap_or(DEFAULT_INTERVAL);
             let always = tokio::select! {
                 () = tokio::time::sleep(interval) => false,
                 () = INTERVAL_CHANGED.notified() => continue,
-                _ = hangup.recv() => true,
+                Some(()) = async { hangup.as_mut()?.recv().await } => true,
             };
             watched().iter().for_each(|one| one.poll(always));
         }

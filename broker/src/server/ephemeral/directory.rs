@@ -18,14 +18,14 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(60);
 const REMOVE_ATTEMPTS: usize = 10;
 
 /// A locked directory. Dropping it removes the directory with its content.
-pub(super) struct Directory {
+pub(crate) struct Directory {
     path: PathBuf,
     _lock: File,
 }
 
 impl Directory {
     /// Creates a directory in `TMPDIR` that only this user can enter.
-    pub(super) fn create() -> Result<Directory, String> {
+    pub(crate) fn create() -> Result<Directory, String> {
         let random = getrandom::u64().map_err(|e| format!("cannot get a random name: {e}"))?;
         let path = std::env::temp_dir().join(format!("{PREFIX}{random:0SUFFIX_DIGITS$x}"));
         let created = std::path::absolute(&path).and_then(|path| {
@@ -40,13 +40,13 @@ impl Directory {
 
     /// Locks a directory that this process has created. Another node may hold the lock briefly,
     /// while it looks for abandoned directories.
-    pub(super) fn lock(path: PathBuf) -> Result<Directory, String> {
+    pub(crate) fn lock(path: PathBuf) -> Result<Directory, String> {
         let locked = File::open(&path).and_then(|file| file.lock_shared().map(|()| file));
         let lock = locked.map_err(|e| format!("cannot lock {}: {e}", path.display()))?;
         Ok(Directory { path, _lock: lock })
     }
 
-    pub(super) fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 }
@@ -64,7 +64,7 @@ impl Drop for Directory {
 
 /// Starts a thread that removes this user's abandoned directories from `TMPDIR`. The next node
 /// tries again after any failure.
-pub(super) fn remove_abandoned_in_background() {
+pub(crate) fn remove_abandoned_in_background() {
     let _ = std::thread::Builder::new()
         .name("cleanup".into())
         .spawn(|| {

@@ -21,7 +21,7 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
 
 /// The settings that move each listener without a configured port to a free one, or to its port in
 /// `ports`. WebSockets listen only if they are enabled, because any web page could reach them.
-pub(super) fn settings(
+pub(crate) fn settings(
     config: &Configuration,
     ports: &BTreeMap<String, u16>,
 ) -> Vec<(String, String)> {
@@ -68,7 +68,7 @@ pub(super) fn settings(
 }
 
 /// The first address of each kind of listener, by RabbitMQ's name for the kind.
-pub(super) fn listeners(node: &Node) -> BTreeMap<String, SocketAddr> {
+pub(crate) fn listeners(node: &Node) -> BTreeMap<String, SocketAddr> {
     let addresses = node.admin().addresses();
     let amqp = addresses.listeners().into_iter();
     let amqp = amqp.map(|(address, tls)| (address, Protocol::Amqp.listener(tls).to_owned()));
@@ -84,8 +84,11 @@ pub(super) fn listeners(node: &Node) -> BTreeMap<String, SocketAddr> {
     listeners
 }
 
-/// The JSON object that the node prints when it is ready. docs/clients/testing.md lists its keys.
-pub(super) fn describe(node: &Node, listeners: &BTreeMap<String, SocketAddr>) -> Value {
+/// The URL of each listener, by the names that docs/clients/testing.md lists.
+pub(crate) fn urls(
+    node: &Node,
+    listeners: &BTreeMap<String, SocketAddr>,
+) -> BTreeMap<String, String> {
     let (config, protocols) = (node.configuration(), node.sessions().protocols());
     let access = &config.access;
     let [user, password, vhost] = [
@@ -102,7 +105,7 @@ pub(super) fn describe(node: &Node, listeners: &BTreeMap<String, SocketAddr>) ->
     let metrics = &config.prometheus.path;
     let web = |protocol| &protocols.service(protocol).path;
 
-    let mut object = Map::new();
+    let mut urls = BTreeMap::new();
     for (name, address) in listeners {
         // RabbitMQ marks a listener with TLS in one of two ways.
         let plain = name.trim_end_matches("/ssl").replacen("https", "http", 1);
@@ -122,8 +125,17 @@ pub(super) fn describe(node: &Node, listeners: &BTreeMap<String, SocketAddr>) ->
         };
         let path = path.map(|path| format!("/{}", path.trim_start_matches('/')));
         let url = format!("{scheme}://{login}{address}{}", path.unwrap_or_default());
-        object.insert(key, url.into());
+        urls.insert(key, url);
     }
+    urls
+}
+
+/// The JSON object that the node prints when it is ready.
+pub(super) fn describe(node: &Node, listeners: &BTreeMap<String, SocketAddr>) -> Value {
+    let config = node.configuration();
+    let access = &config.access;
+    let urls = urls(node, listeners).into_iter();
+    let mut object: Map<_, _> = urls.map(|(name, url)| (name, url.into())).collect();
     let data_dir = config.node.data_dir.display().to_string();
     object.insert("user".into(), access.default_user.as_str().into());
     object.insert("password".into(), access.default_pass.as_str().into());

@@ -6,9 +6,9 @@
 
 #![allow(clippy::disallowed_methods, reason = "only in a real process")]
 
-mod directory;
-mod endpoints;
-mod unsynced;
+pub(super) mod directory;
+pub(super) mod endpoints;
+pub(super) mod unsynced;
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -27,15 +27,19 @@ use directory::Directory;
 /// The variable that carries the [`State`] across a restart in place, as JSON.
 const STATE_VARIABLE: &str = "LEVERET_EPHEMERAL_STATE";
 
-const DATA_DIR_KEY: &str = "leveret.data_dir";
+pub(super) const DATA_DIR_KEY: &str = "leveret.data_dir";
+
+/// A test often leaves a blocking client behind, which never acknowledges the close.
+pub(super) const SHORT_SHUTDOWN: (&str, &str) = ("leveret.shutdown_timeout", "100");
+
+/// The start waits until the first segment is filled with zeros.
+pub(super) const SMALL_SEGMENTS: (&str, &str) = ("journal.segment_size_bytes", "4MiB");
 
 /// The defaults that differ from those of `leveret server`.
 const DEFAULTS: [(&str, &str); 3] = [
     ("log.console.level", "warning"),
-    // A test often leaves a blocking client behind, which never acknowledges the close.
-    ("leveret.shutdown_timeout", "100"),
-    // The start waits until the first segment is filled with zeros.
-    ("journal.segment_size_bytes", "4MiB"),
+    SHORT_SHUTDOWN,
+    SMALL_SEGMENTS,
 ];
 
 /// The values that outlast a restart in place.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use leveret_storage::disk::{Advice, DirLock, Disk, DiskFile, EntryKind, HostDisk, Mapping, Space};
 
-pub(super) struct UnsyncedDisk;
+pub(crate) struct UnsyncedDisk;
 
 struct UnsyncedFile(Arc<dyn DiskFile>);
 
