@@ -259,3 +259,12 @@ def test_config_check_refuses_the_peer_discovery_that_a_start_refuses(run, tmp_p
     (tmp_path / "cookie").touch(0o600)
     (tmp_path / "cookie").write_text("cookie-of-the-test")
     assert "is valid" in run(*check, "--set", f"cluster.cookie_file={tmp_path}/cookie")
+
+
+@pytest.mark.parametrize("words", (["declare", "q"], ["publish", "q", "body"], ["consume", "q"]), ids=lambda words: words[0])
+def test_client_command_says_that_a_port_serves_http(run, launch, words):
+    port = free_port()
+    with launch("http-port", **{"management.tcp.port": port}) as node:
+        ctl(node.start(), "await_startup")
+        assert "the port serves HTTP, not AMQP" in run(*words, "--port", port, code=1)
+    assert "uses AMQP, not HTTP" in run(*words, "--url", f"http://127.0.0.1:{port}", code=1)

@@ -163,9 +163,15 @@ impl Client {
         client_properties: FieldTable,
     ) -> Result<(), Closed> {
         self.output.extend_from_slice(&PROTOCOL_HEADER);
-        let start = match self.answer().await? {
-            Method::ConnectionStart(start) => start,
-            other => return Err(unexpected(&other)),
+        let start = match self.answer().await {
+            Ok(Method::ConnectionStart(start)) => start,
+            Ok(other) => return Err(unexpected(&other)),
+            // Bytes that are no frame stay in the input buffer.
+            Err(_) if self.input.starts_with(b"HTTP/") => {
+                let reason = "the port serves HTTP, not AMQP; the default AMQP port is 5672";
+                return Err(Closed::Lost(reason.to_owned()));
+            }
+            Err(closed) => return Err(closed),
         };
         let cluster_name = start.server_properties.get("cluster_name");
         self.cluster_name = cluster_name

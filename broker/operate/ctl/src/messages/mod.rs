@@ -79,7 +79,13 @@ pub fn run(name: &str, matches: &ArgMatches) -> std::result::Result<ExitCode, St
 async fn connect(matches: &ArgMatches) -> Result<Client> {
     let from_environment = std::env::var(URL_VARIABLE).ok();
     let url = text(matches, "url").or(from_environment.as_deref());
-    let mut uri = Uri::parse(url.unwrap_or(DEFAULT_URL))
+    let url = url.unwrap_or(DEFAULT_URL);
+    if url.starts_with("http://") || url.starts_with("https://") {
+        return Err(Error(format!(
+            "the URL is invalid: this command uses AMQP, not HTTP. Example: {DEFAULT_URL}"
+        )));
+    }
+    let mut uri = Uri::parse(url)
         .map_err(|why| Error(format!("the URL is invalid: {why}. Example: {DEFAULT_URL}")))?;
     if let Some(port) = matches.get_one("port") {
         uri.port = *port;
