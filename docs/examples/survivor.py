@@ -8,6 +8,7 @@ Kill any node meanwhile: nothing that was confirmed is missing.
 """
 
 import contextlib
+import signal
 import socket
 import sys
 import time
@@ -51,4 +52,5 @@ def main():
 
 
 if __name__ == "__main__":
+    signal.signal(signal.SIGINT, signal.SIG_DFL)  # Ctrl-C ends the program without a traceback.
     main()

@@ -75,7 +75,7 @@ class Reader:
         *first, last = script.strip().splitlines()
         with open(self.folder / f"{role}.log", "wb") as log:
             self.running[role] = subprocess.Popen(
-                [*self.shell, "\n".join([self.exports, *first, f"exec {last}"])],
+                [*self.shell, "\n".join([self.exports, *first, f"exec env --default-signal=INT {last}"])],
                 cwd=self.folder,
                 env=self.environment,
                 stdin=subprocess.DEVNULL,
@@ -122,6 +122,9 @@ class Reader:
         assert "local-cluster restart 2" in log and "has ended: signal: 9" in log, log
         assert re.search(r"^leveret3@127.0.0.1 \| .*Server startup complete", log, re.MULTILINE), log
         assert "Running Nodes" in self.output
+        self.running["client"].send_signal(signal.SIGINT)
+        self.running["client"].wait(DEADLINE_S)
+        assert "KeyboardInterrupt" not in self.log("client")
 
     def close(self) -> None:
         for process in self.running.values():
