@@ -93,7 +93,10 @@ def eslint(files: list[str]) -> Command:
 
 def tsc(files: list[str]) -> Command:
     options = "--noEmit --pretty false --allowJs --checkJs --strict --target es2022 --module es2022 --moduleResolution bundler"
-    return [node_program("tsc"), *options.split(), *files]
+    # The course imports amqplib and the modules of Node.js.
+    modules = NODE_PROJECT / "node_modules"
+    libraries: Command = ["--baseUrl", modules, "--typeRoots", modules / "@types", "--skipLibCheck"]
+    return [node_program("tsc"), *options.split(), *libraries, *files]
 
 
 LINTERS: dict[str, Callable[[list[str]], Command]] = {

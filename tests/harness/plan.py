@@ -46,7 +46,7 @@ GATE_PROGRAMS = {
     "crash": ["strace"],
     "protocols": ["mosquitto_pub", "mosquitto_sub", "rhea", "openssl", "chromium", "slapd"],
     "judge": ["rabbitmq-4"],
-    "cluster": ["openssl", "ip", "curl", "faketime", "haproxy", "mkfs.btrfs"],
+    "cluster": ["openssl", "ip", "curl", "faketime", "haproxy", "mkfs.btrfs", "amqplib"],
     "http": ["openssl", "chromium", "curl", "slapd"],
     "partition": ["ip", "nft"],
     "growth": ["valgrind", "pkg-config"],
@@ -124,6 +124,11 @@ def builds(parts: Collection[str], full: bool, needs_binary: bool, chosen: Colle
         commands.append(["cargo", "build", "--release", "--locked", "-p", "leveret"])
     if needs_generator and full:
         commands.append(["cargo", "build", "--release", "--locked", "-p", "leveret-bench"])
+    if any(file.name == "test_course.py" for file in files):
+        if needs_binary and not full:
+            commands[0].append("--example=course")
+        else:
+            commands.append(["cargo", "build", *WORKSPACE, "--example=course"])
     return commands
 
 

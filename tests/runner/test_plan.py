@@ -16,6 +16,12 @@ def test_part_builds_the_load_generator_only_if_a_test_starts_it():
     assert targets(["protocols"], "protocols/test_stomp.py") == ["--bin=leveret"]
 
 
+@pytest.mark.parametrize("full", (False, True))
+def test_only_the_part_with_the_course_builds_its_programs(full):
+    assert "--example=course" in plan.builds(["cluster"], full, needs_binary=True)[-1]
+    assert "--example=course" not in plan.builds(["spec"], full, needs_binary=True)[-1]
+
+
 def test_test_is_named_from_the_root_or_from_the_tests_folder(monkeypatch):
     monkeypatch.chdir(TESTS.parent)
     for name in ("tests/spec/test_ack.py::test_a[b::c]", "spec/test_ack.py::test_a[b::c]"):
