@@ -6,7 +6,7 @@ from harness.manual import run, shell_blocks
 from harness.paths import ROOT
 from harness.servers import Leveret
 
-SHOW_VERSION, STOP, AWAIT_START, FINALIZE = shell_blocks(ROOT / "docs/operate/upgrade.md")
+STOP, AWAIT_START, FINALIZE, SHOW_VERSION = shell_blocks(ROOT / "docs/operate/upgrade.md")
 
 
 def replace_binary(node: Leveret, binary: Path | str) -> None:

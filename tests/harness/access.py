@@ -1,4 +1,4 @@
-"""The table of `docs/operate/access.md`, and a user who has exactly the permissions of one of its rows."""
+"""The table of `docs/reference/permissions.md`, and a user who has exactly the permissions of one of its rows."""
 
 import base64
 import fnmatch
@@ -39,7 +39,7 @@ class Cell(NamedTuple):
 
 def cells() -> list[Cell]:
     """The cells of the table that are not empty."""
-    section = (ROOT / "docs/operate/access.md").read_text().split("## What each operation needs")[1].split("\n#")[0]
+    section = (ROOT / "docs/reference/permissions.md").read_text().split("## What each operation needs")[1].split("\n#")[0]
     head, _, *rows = ([it.strip() for it in line.split("|")[1:-1]] for line in section.splitlines() if line.startswith("|"))
     return [Cell(row[0], protocol, tuple(row[1].split(", "))) for row in rows for protocol, how in zip(head[2:], row[2:], strict=True) if how]
 

@@ -31,7 +31,7 @@ def test_every_rule_has_a_test_and_a_row_in_the_manual():
     variants = (ROOT / "broker/operate/doctor/src/diagnosis.rs").read_text().partition("pub enum Kind {")[2].partition("}")[0]
     kinds = {re.sub(r"(?<!^)(?=[A-Z])", "_", name).lower() for name in re.findall(r"^    (\w+),$", variants, re.MULTILINE)}
     assert set(re.findall(r'\bcure\(\w+, "(\w+)"', Path(__file__).read_text())) == kinds
-    assert kinds <= set(re.findall(r"^\| `(\w+)` \|", (ROOT / "docs/operate/doctor.md").read_text(), re.MULTILINE))
+    assert kinds <= set(re.findall(r"^\| `(\w+)` \|", (ROOT / "docs/reference/findings.md").read_text(), re.MULTILINE))
 
 
 @pytest.fixture

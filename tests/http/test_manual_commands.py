@@ -12,7 +12,7 @@ import pika
 import pytest
 from harness.federation import running, take, until
 from harness.management import DEADLINE_S, start
-from harness.manual import adapted, shell_block, shell_blocks
+from harness.manual import adapted, code_blocks, shell_block, shell_blocks
 from harness.paths import ROOT
 
 pytestmark = pytest.mark.leveret_only
@@ -53,8 +53,7 @@ def follow(local, tmp_path):
             node = local if uri["host"] == "127.0.0.1" else remote
             return f"{uri['scheme']}://guest:guest@127.0.0.1:{node.server.port if uri['scheme'] == 'amqp' else node.api.port}"
 
-        # The bridge runs until it is stopped, so it has a test of its own.
-        script = script or "".join(block for block in shell_blocks(ROOT / "docs" / page) if "--live" not in block)
+        script = script or "".join(shell_blocks(ROOT / "docs" / page))
         script = URI.sub(address, LOCAL_HTTP.sub(f"127.0.0.1:{local.api.port}", script))
         command = ["bash", "-euo", "pipefail", "-c", script]
         done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=4 * DEADLINE_S)
@@ -72,10 +71,20 @@ def confirming_channel(connection):
 
 def test_pages_that_need_no_setup(follow):
     for page, expected in {
-        "clients/queues.md": ['Setting policy "limit"', "\nfirst\n", "name\tmessages\tmessages_dlx\n"],
+        "clients/queues.md": ["\ninvoice 17\n"],
+        "clients/exchanges.md": ["\norder 17\n"],
+        "clients/policies.md": ['Setting policy "limit"'],
+        "clients/length-limits.md": [".\n2\n3\n"],
+        "clients/ttl.md": ["\nprice 42\n"],
+        "clients/dead-letters.md": ["\nfirst\n"],
+        "clients/consumer-timeouts.md": ['Setting policy "deadline"'],
+        "clients/retries.md": ['Setting policy "retry"', 'Setting policy "mail"'],
+        "reference/dead-letters.md": ["name\tmessages\tmessages_dlx\n"],
         "clients/streams.md": ["\none\ntwo\nthree\nthree\n"],
-        "clients/deduplication.md": ['Setting policy "once"', "Listing deduplication keys"],
+        "clients/deduplication.md": ['Setting policy "once"'],
+        "reference/deduplication.md": ["Listing deduplication keys"],
         "operate/tracing.md": ["5 bytes, routed to orders\n", "routing_key: publish.\n"],
+        "clients/keys.md": ['Setting policy "orders"'],
         "reference/http-api.md": ['"openapi"'],
     }.items():
         output = follow(page)
@@ -88,7 +97,19 @@ def test_delays(local, follow):
         # The message must not become due, however slow the machine is.
         exec(example.replace("60_000", "3_600_000"), {"pika": pika, "channel": confirming_channel(connection)})
     output = follow("clients/delays.md")
-    assert "\nlater\t1\n" in output and "due in:" in output and 'Setting policy "retry"' in output
+    assert "\nlater\t1\n" in output and "due in:" in output
+
+
+def test_prefetch_and_direct_reply_to(local):
+    with local.connect() as connection:
+        channel, printed = connection.channel(), []
+        channel.queue_declare("requests")
+        for page in "flow", "direct-reply-to":
+            (example,) = code_blocks(ROOT / f"docs/clients/{page}.md", "python")
+            exec(example, {"pika": pika, "channel": channel, "print": printed.append})
+        channel.basic_publish("", take(channel, "requests")[1].reply_to, b"pong")
+        until(lambda: connection.process_data_events() or printed, "the reply arrives")
+        assert printed == [b"pong"]
 
 
 def test_definitions(local, follow, tmp_path):
@@ -106,7 +127,9 @@ def test_messages(local, follow):
         channel.basic_publish("", "orders", b"order-4711", pika.BasicProperties(headers={"tenant": "acme"}))
         channel.basic_reject(channel.basic_get("orders")[0].delivery_tag, requeue=False)
         until(lambda: channel.queue_declare("dlq", passive=True).method.message_count, "the dead letter arrives")
-        output = follow("operate/messages.md")
+        follow("operate/message-files.md")
+        assert take(channel, "parked")[2] == b"order-4711"
+        output = follow("operate/messages.md") + follow("reference/messages.md")
         assert "order-4711" in output and "Replayed 1 message." in output and '"cursor"' in output
         assert take(channel, "orders")[2] == b"order-4711"
 
@@ -125,6 +148,7 @@ def test_shovels(local, remote, follow):
 def test_federation(local, remote, follow):
     assert local.api.put("/exchanges/%2F/events", {"type": "topic", "durable": True}).status == 201
     follow("operate/federation.md", remote)
+    follow("reference/federation.md", remote)
     running(local.api, "%2F")
     remote.api.eventually("/queues", lambda queues: "federation: events -> paris" in [queue["name"] for queue in queues])
 
@@ -145,7 +169,7 @@ def test_migration(local, remote, follow, backlog):
 
 
 def test_live_migration(local, remote, follow, backlog):
-    page = "start/migration.md"
+    page = "start/live-migration.md"
     start_bridge = adapted(shell_block(ROOT / "docs" / page, "--live"), {"node1": "127.0.0.1", "node2": "127.0.0.1"})
     script = f"""{start_bridge.rstrip()} >bridge.log 2>&1 &
         trap 'cat bridge.log; kill $! 2>/dev/null || true' EXIT

@@ -65,15 +65,25 @@ def test_commands_work(launch, run, tmp_path):
         until(lambda: "Server startup complete" in node.server.log(), "all listeners are open")
         (tmp_path / "order.json").write_text('{"id": 1}')
         assert "what is wrong" in follow("operate/doctor.md")
-        assert "Bound it to exchange 'amq.rabbitmq.event'" in follow("operate/audit.md")
+        assert "Bound it to exchange 'amq.rabbitmq.event'" in follow("operate/events.md")
+        assert "rabbitmq_event_exchange" in follow("operate/audit.md")
         follow("operate/access.md")
         assert node.api.get("/users/nova").json["tags"] == ["monitoring"]
         run(f"leveret consume user-events --count 1 --url {node.server.url()}")
         assert re.search(r"^\| jobs +\|", follow("reference/cli.md"), re.MULTILINE)
         assert (tmp_path / "copy.json").read_text() == '{"id": 1}'
-        output = follow("operate/monitoring.md")
+        output = follow("operate/monitoring.md") + follow("operate/health-checks.md")
         assert output.count('"status":"ok"') == 2 and "rabbitmq_identity_info" in output
         assert "Running Nodes" in follow("operate/troubleshooting.md")
+        for page, expected in {
+            "failures": "what is wrong",
+            "memory": "message_bodies",
+            "moving-replicas": "name\tmembers",
+            "production": "name\tdurable\tpolicy",
+            "safe-steps": "Nothing was changed",
+            "vhost-bytes": "max-bytes",
+        }.items():
+            assert expected in follow(f"operate/{page}.md")
 
 
 def test_configuration_examples_pass_the_check(run, tmp_path):
@@ -81,14 +91,19 @@ def test_configuration_examples_pass_the_check(run, tmp_path):
         (tmp_path / "rabbitmq.conf").write_text("".join(blocks).replace("/etc/leveret", str(tmp_path)))
         return run("leveret config check --config /etc/leveret/rabbitmq.conf --node-name leveret@mq1.example")
 
-    (certificates,) = shell_blocks(DOCS / "operate/tls.md")
+    def settings(*pages):
+        return [block for page in pages for block in code_blocks(DOCS / f"operate/{page}.md", "ini")]
+
+    assert "amqp on port 5672 of all interfaces" in check(*settings("ports"))
+
+    (certificates,) = shell_blocks(DOCS / "operate/certificates.md")
     run(certificates + "cp server.pem node1.pem; cp server.key node1.key; mkdir crl")
     (tmp_path / "crl/list.pem").write_text(revocation_list(Authority(tmp_path / "authority", "other")))
-    output = check(*code_blocks(DOCS / "operate/tls.md", "ini"))
+    output = check(*settings("tls", "tls-nodes", "certificates"))
     assert "amqp/ssl on port 5671 of all interfaces" in output and "https on 127.0.0.1:15671" in output
     assert "http on " not in output
 
-    chain, oauth, sign_on, ldap, http = code_blocks(DOCS / "operate/external-logins.md", "ini")
+    chain, oauth, sign_on, ldap, http = settings("external-logins", "oauth2", "ldap", "http-logins")
     for blocks in ((ldap,), (ldap, chain), (oauth, sign_on), (http,)):
         check(*blocks)
 

@@ -1,4 +1,4 @@
-"""Nova moves from RabbitMQ to three nodes by the steps of docs/start/openstack.md, and boots an instance after each."""
+"""Nova moves from RabbitMQ to three nodes by the steps of docs/start/openstack-migration.md, and boots an instance after each."""
 
 from contextlib import ExitStack, closing
 

@@ -1,4 +1,4 @@
-"""Two oslo.messaging services change their queue options one at a time, as docs/start/openstack.md describes."""
+"""Two oslo.messaging services change their queue options one at a time, as docs/start/openstack-queues.md describes."""
 
 from contextlib import ExitStack, closing
 

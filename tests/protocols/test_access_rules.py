@@ -1,4 +1,4 @@
-"""Runs every cell of the table in docs/operate/access.md: with exactly its permissions, and without each of them."""
+"""Runs every cell of the table in docs/reference/permissions.md: with exactly its permissions, and without each of them."""
 
 import json
 import time

@@ -1,4 +1,4 @@
-"""One tenant cannot use up a limit of a node or a cluster. See "Shared limits" in docs/operate/access.md."""
+"""One tenant cannot use up a limit of a node or a cluster. See docs/reference/shared-limits.md."""
 
 import base64
 import http.client

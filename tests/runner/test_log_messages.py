@@ -1,4 +1,4 @@
-"""docs/operate/troubleshooting.md explains every warning and error that the broker can log."""
+"""docs/reference/log-messages.md explains every warning and error that the broker can log."""
 
 import re
 from collections.abc import Iterator
@@ -35,7 +35,7 @@ def key_phrase(message: str) -> str:
 
 
 def manual() -> str:
-    return (ROOT / "docs/operate/troubleshooting.md").read_text(encoding="utf-8")
+    return (ROOT / "docs/reference/log-messages.md").read_text(encoding="utf-8")
 
 
 def test_messages_are_found_behind_fields_and_across_lines():
@@ -53,7 +53,7 @@ def test_every_warning_and_error_is_in_the_manual():
     assert len(phrases) > 50
     page = manual()
     missing = sorted((path, phrase) for path, phrase in phrases if phrase not in page)
-    assert not missing, "add a row to docs/operate/troubleshooting.md for each of these"
+    assert not missing, "add a row to docs/reference/log-messages.md for each of these"
 
 
 @pytest.mark.parametrize("phrase", ("node is silent", "node was heard late"))

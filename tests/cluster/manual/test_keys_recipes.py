@@ -1,4 +1,4 @@
-"""Runs the recipes of docs/clients/keys.md word for word."""
+"""Runs the recipes of docs/clients/key-recipes.md word for word."""
 
 import os
 import re
@@ -18,7 +18,7 @@ from harness.keyed import running
 from harness.paths import ROOT
 from judge import application_runs
 
-PAGE = ROOT / "docs/clients/keys.md"
+PAGE = ROOT / "docs/clients/key-recipes.md"
 TEST_PROGRAMS = Path(sys.executable).parent
 
 

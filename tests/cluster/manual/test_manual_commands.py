@@ -2,13 +2,14 @@
 
 import pytest
 from harness.cluster import Cluster, ctl, name_of, rows, status, wait_for_voters, wipe
-from harness.manual import run, shell_block, shell_blocks
+from harness.manual import run, shell_block
 from harness.options import kind
 from harness.paths import ROOT
 from test_nodes import PERSISTENT, connect
 
 CLUSTERING, DAMAGE, PLACEMENT = (ROOT / f"docs/operate/{page}.md" for page in ("clustering", "damage", "placement"))
-OPENSTACK = ROOT / "docs/start/openstack.md"
+CHECK, GROW, NODES = (ROOT / f"docs/operate/{page}.md" for page in ("check", "grow", "nodes"))
+OPENSTACK = ROOT / "docs/start/openstack-queues.md"
 SMALL_SEGMENTS = {"journal.segment_size_bytes": "4MiB"}
 
 
@@ -38,6 +39,7 @@ def test_commands_for_a_standalone_node(launch):
         declare(node, "other", [b"m"])
         assert "name\trequested_replicas\tmembers" in run(node, shell_block(PLACEMENT, "list_queues"))
         assert run(node, shell_block(DAMAGE, "ctl scrub")).count("found no damage") == 3
+        run(node, shell_block(DAMAGE, "check_damage"))
 
         run(node, shell_block(OPENSTACK, "delete_queue"))
         assert queues(node) == {"other"}
@@ -47,7 +49,7 @@ def test_commands_for_a_standalone_node(launch):
         assert "openstack" in [row["user"] for row in rows(node, "list_permissions")]
 
         assert node.stop() == 0
-        check = shell_block(DAMAGE, "check --repair").replace("/var/lib/leveret", str(node.data_dir))
+        check = shell_block(CHECK, "check --repair").replace("/var/lib/leveret", str(node.data_dir))
         assert run(node, check).count("No damage") == 3
 
 
@@ -60,7 +62,7 @@ def test_commands_that_grow_and_shrink_a_cluster(pytestconfig, tmp_path):
     def follow(node, block):
         return run(node, block.replace("leveret@node1", f"{name_of(one)}:{cluster.ports[0]}").replace("leveret@node3", name_of(three)))
 
-    convert, add = [block for block in shell_blocks(CLUSTERING) if "join_cluster" in block]
+    convert, add = (shell_block(page, "join_cluster") for page in (GROW, NODES))
     try:
         cluster.start()
         declare(one, "kept", [b"m"])
@@ -70,9 +72,9 @@ def test_commands_that_grow_and_shrink_a_cluster(pytestconfig, tmp_path):
         wait_for_voters(one, 3)
 
         three.ask("told to stop")
-        assert "safe to stop" in follow(three, shell_block(CLUSTERING, "ctl drain"))
+        assert "safe to stop" in follow(three, shell_block(NODES, "ctl drain"))
         assert three.wait() == 0
-        follow(one, shell_block(CLUSTERING, "forget_cluster_node"))
+        follow(one, shell_block(NODES, "forget_cluster_node"))
         assert set(status(one)["membership"]) == {name_of(one), name_of(two)}
 
         wipe(three)

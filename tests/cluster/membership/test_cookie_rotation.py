@@ -57,7 +57,7 @@ def test_commands_of_the_manual_install_and_rotate_the_cookie(cluster_of):
     old, new = "a long secret, the same on each node", "the new secret"
 
     def follow(text):
-        run(first, adapted(shell_block(ROOT / "docs/operate/clustering.md", text), names))
+        run(first, adapted(shell_block(ROOT / "docs/operate/cookie.md", text), names))
 
     cluster.kill()
     follow(old)

@@ -81,7 +81,7 @@ def test_nodes_speak_tls_and_only_to_their_own(cluster_of, authority, tmp_path, 
 
 
 def test_tls_is_turned_on_and_off_by_a_restart_of_all_nodes(cluster_of, authority):
-    """The procedure of docs/operate/tls.md."""
+    """The procedure of docs/operate/tls-nodes.md."""
     cluster, queues = cluster_of({}), {"durable": True, "transient": False}
     files = settings(authority)
     for has_tls in (True, False):

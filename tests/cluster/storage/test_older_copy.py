@@ -168,7 +168,7 @@ def set_aside_bodies(cluster, node):
     with Leveret(node.binary, folder) as old:
         names = {"/var/lib/leveret/set-aside/NUMBER": folder, "leveret@node1": name_of(node), "/etc/leveret/cookie": cluster.cookie}
         ports = {"25673": free_port(), "15673": free_port(), "5673": old.port}
-        block = adapted(shell_block(ROOT / "docs/operate/damage.md", "set-aside"), names | ports)
+        block = adapted(shell_block(ROOT / "docs/operate/disk-images.md", "set-aside"), names | ports)
         old.command = lambda: [node.binary, *shlex.split(block.replace("\\\n", ""))[1:]]
         bodies = waiting(old.start())
     shutil.rmtree(folder.parent)

@@ -1,6 +1,6 @@
 //! MQTT 3.1, 3.1.1 and 5, as a state machine from bytes to bytes above `ClientSession`.
 //!
-//! `docs/clients/mqtt.md` has the mapping to exchanges and queues, and
+//! `docs/reference/mqtt.md` has the mapping to exchanges and queues, and
 //! `docs/internals/stored-sessions.md` the reasons why QoS 2 holds when a node fails. Section
 //! numbers refer to MQTT 5.0.
 

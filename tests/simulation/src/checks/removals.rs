@@ -1,6 +1,6 @@
 //! The model of the queue rules: it decides whether the reason of each removal was true then.
 //!
-//! It follows `docs/clients/queues.md`, `docs/clients/delays.md` and `docs/clients/streams.md`, and
+//! It follows the pages on queues, delays, retries and streams in `docs/clients`, and
 //! shares no code with the broker. Its inputs are the clients' history and the
 //! [ledger](super::ledger).
 

@@ -1,4 +1,4 @@
-//! The procedures of `docs/operate/clustering.md`: growth, adding and removing nodes, and
+//! The procedures of `docs/operate/grow.md` and `nodes.md`: growth, adding and removing nodes, and
 //! maintenance.
 
 use std::collections::BTreeMap;

@@ -1,4 +1,5 @@
-//! The procedure of `docs/start/migration.md`, with the real `leveret migrate --live` and HTTP API.
+//! The procedure of `docs/start/live-migration.md`, with the real `leveret migrate --live`
+//! and HTTP API.
 //!
 //! The nodes under test are the source or the destination, and the other side is a healthy
 //! standalone broker. The bridge is killed and stopped while clients move back and forth.

@@ -1,0 +1,34 @@
+"""The manual keeps its published addresses, and names earlier releases only on the upgrade page."""
+
+import re
+
+from harness.paths import ROOT, TESTS
+from test_links import anchors
+
+DOCS = ROOT / "docs"
+
+
+def test_published_pages_and_anchors_exist():
+    lines = (TESTS / "runner/published_anchors.txt").read_text().splitlines()
+    pages = [line.split() for line in lines if not line.startswith("#")]
+    assert pages
+    assert [f"{page}#{name}" for page, *names in pages for name in set(names) - set(anchors(DOCS / page))] == []
+
+
+def test_only_the_upgrade_page_names_earlier_releases():
+    # The benchmarks name the build that they have measured.
+    pages = [page for page in DOCS.glob("*/*.md") if page.parent.name != "internals" and page.name != "benchmarks.md"]
+    versions = re.findall(r"^## (\S+)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)
+    release = re.compile(rf"(?<![\w.])({'|'.join(map(re.escape, versions[1:]))})(?!\.?\d)")
+    assert [page for page in pages if release.search(page.read_text())] == [DOCS / "operate/upgrade.md"]
+
+
+def test_each_release_begins_with_a_summary_of_at_most_ten_lines():
+    for release in (ROOT / "CHANGELOG.md").read_text().split("\n## ")[1:]:
+        version, *summary = filter(None, release.split("\n### ")[0].splitlines())
+        assert 5 <= len(summary) <= 10, version
+
+
+def test_readme_begins_with_the_commands_to_run_and_to_test():
+    first_screen = (ROOT / "README.md").read_text().partition("![")[0].splitlines()[:24]
+    assert {"cargo run --release", "tests/run"} <= set(first_screen)
