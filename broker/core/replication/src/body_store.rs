@@ -421,7 +421,7 @@ impl Store for BodyStore {
 
     fn was_delayed(&self, properties: &[u8]) -> bool {
         let headers = PropertiesRef::new(properties).headers();
-        let delay = headers.and_then(|it| it.get(DELAY_HEADER.as_bytes())?.value().ok());
+        let delay = headers.and_then(|headers| headers.get(DELAY_HEADER.as_bytes())?.value().ok());
         matches!(delay, Some(FieldValue::Long(..0)))
     }
 

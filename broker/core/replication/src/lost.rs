@@ -39,7 +39,8 @@ pub fn filler(later: &mut dyn Iterator<Item = Bytes>) -> Bytes {
         } = part
         {
             firsts.entry(session).or_insert(number);
-            let has_duplicates = EntryReader::new(&entry).is_ok_and(|it| it.has_duplicates());
+            let has_duplicates =
+                EntryReader::new(&entry).is_ok_and(|reader| reader.has_duplicates());
             with_duplicates += u64::from(has_duplicates);
         }
     }

@@ -343,7 +343,11 @@ impl Proposals {
         let Some(leader) = leader else { return };
         inner.last_leader = Some(leader);
         let mut unapplied = 0;
-        for in_flight in inner.in_flight.iter_mut().filter(|it| it.applied.is_none()) {
+        for in_flight in inner
+            .in_flight
+            .iter_mut()
+            .filter(|proposal| proposal.applied.is_none())
+        {
             unapplied += 1;
             if !(in_flight.wanted)() {
                 // Send a no-op, since numbers must have no gaps. If a previous leader committed the

@@ -505,7 +505,7 @@ mod tests {
         let damaged = MANY + 1..6 * MANY + 1;
         note_lost(damaged.start..damaged.end - 1);
         let mut chunks = source(&leader).open(&[]).expect("a snapshot");
-        assert!(std::iter::from_fn(|| chunks.next_chunk().transpose()).any(|it| it.is_err()));
+        assert!(std::iter::from_fn(|| chunks.next_chunk().transpose()).any(|chunk| chunk.is_err()));
 
         note_lost(damaged.clone());
         send(&leader, &late);

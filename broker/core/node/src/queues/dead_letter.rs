@@ -112,7 +112,7 @@ impl DeadLetters {
     fn has_lease(&self, groups: &Queues) -> bool {
         groups
             .mode
-            .is_standalone_or(|it| it.leases.has_metadata_lease(self.base.now_ms()))
+            .is_standalone_or(|cluster| cluster.leases.has_metadata_lease(self.base.now_ms()))
     }
 
     /// Moves the letters that the pacer has kept. It never returns.
@@ -133,11 +133,11 @@ impl DeadLetters {
         let is_deleted = self.base.topology().queue_by_id(letter.source.id).is_none();
         let led = groups
             .mirrored(letter.source.group)
-            .filter(|it| letter.leader.is_some() && it.group.leader() == letter.leader);
+            .filter(|member| letter.leader.is_some() && member.group.leader() == letter.leader);
         if led.is_some() || is_deleted {
             // A deleted source cannot retry it.
             letter.is_admitted |= is_deleted;
-            letter.dead.again |= !led.is_some_and(|it| groups.has_leader_lease(it));
+            letter.dead.again |= !led.is_some_and(|member| groups.has_leader_lease(member));
             self.move_replicated(queues, letter, true);
         }
     }
@@ -231,7 +231,7 @@ impl DeadLetters {
         if is_rabbitmq_4
             && headers
                 .get("x-death")
-                .is_some_and(|it| it.as_array().is_none())
+                .is_some_and(|header| header.as_array().is_none())
         {
             headers.remove("x-death");
         }

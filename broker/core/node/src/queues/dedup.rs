@@ -78,7 +78,9 @@ impl DuplicateChecks {
         route: &[Arc<QueueInfo>],
         window_ms: u64,
     ) -> Option<Arc<DuplicateChecks>> {
-        let mut rules = checks.map(|it| it.rules.clone()).unwrap_or_default();
+        let mut rules = checks
+            .map(|checks| checks.rules.clone())
+            .unwrap_or_default();
         rules.extend(
             route
                 .iter()

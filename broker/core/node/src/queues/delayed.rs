@@ -92,8 +92,8 @@ impl DeadLetters {
             && !attempt.has_reached_a_target()
         {
             let queues = vec![Arc::clone(source)];
-            return message.with_new(|it| {
-                attempt.add(groups, queues, None, &it.delayed(left_ms, now_ms), deaths)
+            return message.with_new(|new| {
+                attempt.add(groups, queues, None, &new.delayed(left_ms, now_ms), deaths)
             });
         }
         let (published_to, routing_key, raw, body) = message.content();

@@ -128,7 +128,9 @@ impl GroupHandle<'_> {
     /// Says that a consumer's deliveries from number `first` on never reached its client.
     pub(crate) fn mark_unsent(self, queue: QueueId, slot: ConsumerSlot, first: u64) {
         match self {
-            Self::Local(_, group) => group.with_machine(|it| it.mark_unsent(queue, slot, first)),
+            Self::Local(_, group) => {
+                group.with_machine(|machine| machine.mark_unsent(queue, slot, first))
+            }
             Self::Replicated(group) => group.session().mark_unsent(slot, first),
         }
     }
@@ -136,7 +138,9 @@ impl GroupHandle<'_> {
     /// Says that a consumer leaves in order, so that its unacked deliveries have not failed.
     pub(crate) fn mark_detached(self, queue: QueueId, slot: ConsumerSlot) {
         match self {
-            Self::Local(_, group) => group.with_machine(|it| it.mark_detached(queue, slot)),
+            Self::Local(_, group) => {
+                group.with_machine(|machine| machine.mark_detached(queue, slot))
+            }
             Self::Replicated(group) => group.session().mark_detached(slot),
         }
     }

@@ -28,7 +28,9 @@ impl KeySweeper {
         // new, not deleted.
         let next_index = queues.base.topology.metadata_index();
         let topology = queues.base.topology();
-        let exchanges = topology.vhosts().flat_map(|it| it.dedup_exchanges().keys());
+        let exchanges = topology
+            .vhosts()
+            .flat_map(|vhost| vhost.dedup_exchanges().keys());
         let exchanges: FxHashSet<u64> = exchanges.copied().collect();
         drop(topology);
         let is_deleted = |id: u64| id < next_index && !exchanges.contains(&id);

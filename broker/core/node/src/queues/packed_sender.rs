@@ -79,7 +79,11 @@ impl PackedSenders {
         let (Some(link), Some(runtime)) = (rpc.link(to), rpc.runtime()) else {
             return true;
         };
-        if !connection.link.as_ref().is_some_and(|it| it.is_same(&link)) {
+        if !connection
+            .link
+            .as_ref()
+            .is_some_and(|known| known.is_same(&link))
+        {
             connection.packer.revoke(u64::MAX);
             connection.link = Some(link.clone());
         }

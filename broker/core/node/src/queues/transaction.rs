@@ -63,7 +63,7 @@ impl Transaction {
         message: &NewMessage<'_>,
     ) -> bool {
         self.may_have_duplicates |=
-            checks.is_some_and(|checks| queues.iter().any(|it| checks.may_refuse(it.id.0)));
+            checks.is_some_and(|checks| queues.iter().any(|queue| checks.may_refuse(queue.id.0)));
         enqueue_route(self, queues, checks, message)
     }
 
@@ -81,7 +81,8 @@ impl Transaction {
         let entries = self.parts.values().filter_map(|part| part.entry.as_ref());
         let ids = entries.flat_map(EntryBuilder::queues);
         let mut queues = ids.filter_map(|id| topology.queue_by_id(leveret_topology::QueueId(id)));
-        self.may_have_duplicates || queues.any(|it| it.settings.overflow != Overflow::DropHead)
+        self.may_have_duplicates
+            || queues.any(|queue| queue.settings.overflow != Overflow::DropHead)
     }
 
     /// Removes and returns the settlements if the transaction publishes, and spans several groups

@@ -27,7 +27,7 @@ struct Uncommitted {
 fn position(replica: &Replica, id: QueueId) -> (u64, u64) {
     replica
         .queue(id)
-        .map_or((1, 0), |it| (it.next_seq, it.messages()))
+        .map_or((1, 0), |queue| (queue.next_seq, queue.messages()))
 }
 
 /// Splits the counts of a leader's queue into the committed account and the rest.
@@ -106,7 +106,11 @@ impl ReplicatedGroup {
         let state = self.state.lock();
         let past = state.accounts.queues.get(&id);
         let mut account = past.map(Tally::account).unwrap_or_default();
-        if let Some(queue) = state.leading.as_ref().and_then(|it| it.machine.queue(id)) {
+        if let Some(queue) = state
+            .leading
+            .as_ref()
+            .and_then(|leading| leading.machine.queue(id))
+        {
             account.add(&split(&queue, &state.replica).0);
         }
         account
@@ -133,7 +137,11 @@ impl ReplicatedGroup {
     pub fn count_lost(&self) {
         let mut guard = self.state.lock();
         let state = &mut *guard;
-        for (id, queue) in state.replica.queues().filter(|(_, it)| it.messages() > 0) {
+        for (id, queue) in state
+            .replica
+            .queues()
+            .filter(|(_, queue)| queue.messages() > 0)
+        {
             let tally = state.accounts.queues.entry(id).or_default();
             tally.write_off(Reason::Damaged, queue.messages());
         }

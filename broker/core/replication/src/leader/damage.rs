@@ -34,7 +34,10 @@ impl ReplicatedGroup {
     pub fn note_lost(&self, segment: u32, lost: &[Unreadable]) {
         let live: BTreeSet<u32> = self.inspect_replica(|replica| {
             let levels = replica.queues().flat_map(|(_, state)| &state.levels);
-            levels.flat_map(|it| it.segments()).map(|it| it.0).collect()
+            levels
+                .flat_map(|level| level.segments())
+                .map(|segment| segment.0)
+                .collect()
         });
         let mut known = self.lost.lock();
         known.retain(|segment, _| live.contains(segment));

@@ -51,7 +51,7 @@ impl DeadLetterPause {
         }
         self.barrier
             .as_ref()
-            .map_or(0, |it| Arc::strong_count(it) - 1)
+            .map_or(0, |pause| Arc::strong_count(pause) - 1)
     }
 }
 

@@ -117,10 +117,12 @@ impl Lookup {
                 read_messages(payload, location, queue, wanted, max, &mut found)
                     .or(Err(LookupState::Missing))?;
             }
-            let has_first = found.first().is_some_and(|it| it.seq == wanted.start);
+            let has_first = found
+                .first()
+                .is_some_and(|stored| stored.seq == wanted.start);
             return has_first.then_some(found).ok_or(LookupState::Lagging);
         }
-        let run = group.inspect_replica(|it| first_run(it.queue(queue)?, wanted.clone()));
+        let run = group.inspect_replica(|replica| first_run(replica.queue(queue)?, wanted.clone()));
         let run = run.filter(|run| run.first == wanted.start);
         let mut run = run.ok_or(LookupState::Missing)?;
         run.location = group.cursors.start_of(queue, &run);

@@ -43,9 +43,13 @@ impl ReplicatedGroup {
         state.accounts.remove(id);
         if let Some(leading) = state.leading.as_mut() {
             let queue = leading.machine.queue(id);
-            for key in queue.iter().flat_map(|it| it.consumer_handles()) {
+            for key in queue.iter().flat_map(|queue| queue.consumer_handles()) {
                 for peer in leading.peers.values_mut() {
-                    if peer.consumers.get(&key).is_some_and(|it| it.queue == id) {
+                    if peer
+                        .consumers
+                        .get(&key)
+                        .is_some_and(|consumer| consumer.queue == id)
+                    {
                         peer.consumers.remove(&key);
                     }
                 }

@@ -232,7 +232,11 @@ impl ReplicatedGroup {
             None => DeleteStep::Keep,
             // The delete is committed already. Its repetition returns when this node has applied it.
             Some(_) if is_removed => DeleteStep::Propose,
-            Some(leading) => match leading.pending_deletes.get(&id).map(|it| it.cause) {
+            Some(leading) => match leading
+                .pending_deletes
+                .get(&id)
+                .map(|pending| pending.cause)
+            {
                 Some(Cause::Committed) => DeleteStep::Propose,
                 Some(Cause::Accepted) => DeleteStep::AwaitCommit,
                 Some(Cause::Unused) | None if is_pinned => {
@@ -257,7 +261,11 @@ impl ReplicatedGroup {
         }
         // An expiry of 0 marks a queue that is ending in the metadata, so no client can declare it.
         // It gets no decision in the log, because a declare of its exchange revives a delay queue.
-        if machine.queue(id).and_then(|it| it.settings().expires_ms) == Some(0) {
+        if machine
+            .queue(id)
+            .and_then(|queue| queue.settings().expires_ms)
+            == Some(0)
+        {
             return DeleteStep::Propose;
         }
         self.log_delete(leading, id, now_ms);

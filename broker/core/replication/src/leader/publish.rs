@@ -56,7 +56,7 @@ impl ReplicatedGroup {
         peer.received = number;
         // Copies before the matching one came after their batches, and settled nothing.
         let acks = settles.strip_suffix(&[SettleSeqs::UNAWAITED]);
-        let copy = acks.and_then(|acks| peer.early_acks.iter().position(|it| it == acks));
+        let copy = acks.and_then(|acks| peer.early_acks.iter().position(|copy| copy == acks));
         peer.early_acks.drain(..copy.map_or(0, |at| at + 1));
         if is_duplicate {
             let known = self.refusals.lock().of(session, number);
@@ -83,9 +83,16 @@ impl ReplicatedGroup {
             return;
         }
         let annotations = Annotations::decode(&entry);
-        if let Some(it) = &annotations {
+        if let Some(annotations) = &annotations {
             let (store, effects) = (&*self.store, &mut leading.effects);
-            (leading.machine).annotate(it.queue, it.seq, it.encoded, now_ms, store, effects);
+            (leading.machine).annotate(
+                annotations.queue,
+                annotations.seq,
+                annotations.encoded,
+                now_ms,
+                store,
+                effects,
+            );
         }
         let mut builder = match entry.is_empty() || annotations.is_some() {
             true => EntryBuilder::with_capacity(0),
@@ -123,7 +130,10 @@ impl ReplicatedGroup {
         // Whether a limit refuses a message depends on consumers that may not have reattached yet.
         let waits = leading.machine.is_armed()
             && (leading.machine.may_overflow(&builder)
-                || leading.unadmitted.iter().any(|it| it.session == session));
+                || leading
+                    .unadmitted
+                    .iter()
+                    .any(|waiting| waiting.session == session));
         let publishes = Publishes {
             session,
             number,

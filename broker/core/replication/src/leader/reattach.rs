@@ -125,7 +125,9 @@ impl ReplicatedGroup {
         // Drop its pending requests: replies have no receiver, and a delivery would have no holder.
         leading.deferred.retain(|(owner, _)| *owner != session);
         leading.suspects.forget(session);
-        leading.unadmitted.retain(|it| it.session != session);
+        leading
+            .unadmitted
+            .retain(|waiting| waiting.session != session);
         leading.after_batch.retain(|(owner, _)| *owner != session);
         leading
             .after_proposed

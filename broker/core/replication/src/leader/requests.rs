@@ -92,13 +92,15 @@ impl ReplicatedGroup {
             }
             ToLeader::Read { settle } if settle.first_unsent().is_some() => {
                 let consumers = leading.peers.get(&session).map(|peer| &peer.consumers);
-                let found = consumers.and_then(|it| it.get(&settle.consumer?));
-                if let Some((it, first)) = found.zip(settle.first_unsent()) {
+                let found = consumers.and_then(|consumers| consumers.get(&settle.consumer?));
+                if let Some((consumer, first)) = found.zip(settle.first_unsent()) {
                     match settle.how {
                         leveret_queue::Settle::Drop => {
-                            leading.machine.mark_detached(it.queue, it.slot)
+                            leading.machine.mark_detached(consumer.queue, consumer.slot)
                         }
-                        _ => leading.machine.mark_unsent(it.queue, it.slot, first),
+                        _ => leading
+                            .machine
+                            .mark_unsent(consumer.queue, consumer.slot, first),
                     }
                 }
             }

@@ -111,8 +111,12 @@ impl Throttle {
     ) {
         self.0.retain_mut(|watched| {
             // A backlog of blocked keys does not show that consumers are slow.
-            let queue = machine.queue(watched.queue).filter(|it| !it.is_limited());
-            let Some((depth, Some(consumed))) = queue.map(|it| (it.depth(), it.consumed())) else {
+            let queue = machine
+                .queue(watched.queue)
+                .filter(|queue| !queue.is_limited());
+            let Some((depth, Some(consumed))) =
+                queue.map(|queue| (queue.depth(), queue.consumed()))
+            else {
                 return false;
             };
             if let Some(pause_ms) = watched.lag.update(depth.ready, depth.ready_bytes, consumed) {

@@ -31,7 +31,7 @@ impl ReplicatedGroup {
         let state = self.state.lock();
         let (session, _) = state.leading.as_ref()?.peers.iter().find(|(_, peer)| {
             let consumer = peer.consumers.get(&handle);
-            consumer.is_some_and(|it| it.queue == queue && it.slot == slot)
+            consumer.is_some_and(|consumer| consumer.queue == queue && consumer.slot == slot)
         })?;
         Some((session.node, ConsumerSlot::from_key(handle)))
     }

@@ -128,7 +128,8 @@ impl Cache {
         let within = self
             .pieces
             .range((queue, passed.start)..(queue, passed.end));
-        let unused = within.filter(|(_, it)| it.is_ahead && it.piece.next <= passed.end);
+        let unused =
+            within.filter(|(_, cached)| cached.is_ahead && cached.piece.next <= passed.end);
         for key in unused.map(|(key, _)| *key).collect::<Vec<Key>>() {
             self.remove(key);
         }

@@ -52,7 +52,9 @@ impl Shared {
         let load = |position| {
             let has_room = self.cache.lock().has_room_ahead(queue);
             let piece = has_room.then(|| self.load(wanted, position, Mode::Cached))?;
-            let piece = piece.ok()?.filter(|it| it.reaches(wanted.seqs.start))?;
+            let piece = piece
+                .ok()?
+                .filter(|piece| piece.reaches(wanted.seqs.start))?;
             Some(self.keep(queue, piece, true))
         };
         while position.offset().saturating_sub(start.offset()) < AHEAD_BYTES

@@ -115,9 +115,8 @@ impl Consumer {
         let is_next = match self.spec.start {
             Some(_) => number == self.next,
             // The number follows the reattached messages, or the last delivery before the reconnect.
-            None => {
-                (self.next_before_reconnect).is_none_or(|it| number <= self.next || number == it)
-            }
+            None => (self.next_before_reconnect)
+                .is_none_or(|next| number <= self.next || number == next),
         };
         if is_next {
             (self.next, self.next_before_reconnect) = (number.saturating_add(1), None);

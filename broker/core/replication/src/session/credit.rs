@@ -88,7 +88,7 @@ impl SessionState {
 
     /// Returns what a consumer owes, now or when its connection has drained.
     fn return_credit(&mut self, group: GroupId, key: ConsumerKey) {
-        let Some(consumer) = self.consumer(key).filter(|it| it.owed > 0) else {
+        let Some(consumer) = self.consumer(key).filter(|consumer| consumer.owed > 0) else {
             return;
         };
         let waiter = Waiter {

@@ -35,8 +35,9 @@ impl SessionState {
             batch
                 .notify
                 .as_ref()
-                .is_some_and(|it| !same_target(it, connection))
-                || batch.entry.is_empty() && batch.settles.iter().all(|it| it.how == Settle::Ack)
+                .is_some_and(|submitter| !same_target(submitter, connection))
+                || batch.entry.is_empty()
+                    && batch.settles.iter().all(|settle| settle.how == Settle::Ack)
         };
         if !acks.is_empty()
             && self.uncommitted.len() <= BATCHES_MAX

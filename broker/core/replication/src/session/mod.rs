@@ -291,7 +291,9 @@ impl Session {
         let may_delay = may_delay && entry.is_empty() && inner.may_delay(&settles);
         if is_unawaited
             && inner.has_large_batch()
-            && inner.leader.is_some_and(|it| it.node != self.id.node)
+            && inner
+                .leader
+                .is_some_and(|leader| leader.node != self.id.node)
             && self.transport.takes_early_acks()
             && let Some(connection) = &notify
         {

@@ -283,7 +283,10 @@ impl SessionState {
                 let spec = &consumer.spec;
                 let is_wide =
                     spec.prefetch == 0 || taken * WINDOW_DIVISOR <= spec.prefetch as usize;
-                let has_window = spec.limiter.as_ref().is_some_and(|it| !it.is_credit());
+                let has_window = spec
+                    .limiter
+                    .as_ref()
+                    .is_some_and(|limiter| !limiter.is_credit());
                 let may_delay = settle.how == Settle::Ack && !has_window && is_wide;
                 if may_delay {
                     (consumer.delayed, consumer.delayed_in) = (delayed, next);
@@ -298,7 +301,8 @@ impl SessionState {
     pub(super) fn are_client_acks(&mut self, settles: &[SettleSeqs]) -> bool {
         settles.iter().all(|settle| {
             let consumer = settle.consumer.and_then(|key| self.consumer(key));
-            settle.how == Settle::Ack && consumer.is_some_and(|it| !it.spec.link.is_mover())
+            settle.how == Settle::Ack
+                && consumer.is_some_and(|consumer| !consumer.spec.link.is_mover())
         })
     }
 

@@ -247,9 +247,9 @@ fn acks_pass_only_the_large_message_of_another_connection() {
             None,
             false,
         );
-        let is_copy = |it: &ToLeader| {
+        let is_copy = |msg: &ToLeader| {
             matches!(
-                it,
+                msg,
                 ToLeader::Batch {
                     number: EARLY_ACKS,
                     ..
@@ -483,7 +483,10 @@ fn prefetch_window_is_reported_as_full_once_its_grants_are_used() {
         assert!(is_last_grant(first, 1));
     }
     delivers(&session, first, (1, 1), 1);
-    assert_eq!(sent.woken.lock().pop().map(|it| it.consumer), Some(second));
+    assert_eq!(
+        sent.woken.lock().pop().map(|waiter| waiter.consumer),
+        Some(second)
+    );
     session.resume(second);
     assert!(is_last_grant(second, 0));
 }

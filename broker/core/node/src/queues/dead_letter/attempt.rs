@@ -121,7 +121,7 @@ impl Attempt {
         let ask = |machine: &mut Machine| machine.dead_letter_state(dead.queue, dead.seq);
         let state = groups
             .group_handle(source.group)
-            .and_then(|it| it.with_machine(ask)?);
+            .and_then(|group| group.with_machine(ask)?);
         let (ahead, lacking) = state.unwrap_or_default();
         let mut done = std::mem::take(&mut dead.done);
         done.sort_unstable();
@@ -214,12 +214,12 @@ impl Attempt {
         }
         // A refusal names only the entry, so each queue that may refuse gets its own.
         let mut limited: Vec<_> = route
-            .extract_if(.., |it| self.waits_for(it, checks))
+            .extract_if(.., |queue| self.waits_for(queue, checks))
             .collect();
         if self.hand_on == HandOn::WhenRoom && !self.marks_entries {
             // Without the mark, these queues report a duplicate or a passed-on message as refused.
-            let ending = Vec::from_iter(route.extract_if(.., |it| {
-                passes_on(it) || checks.is_some_and(|checks| checks.may_refuse(it.id.0))
+            let ending = Vec::from_iter(route.extract_if(.., |queue| {
+                passes_on(queue) || checks.is_some_and(|checks| checks.may_refuse(queue.id.0))
             }));
             self.build(&ending, checks, message, deaths, OnRefusal::WaitIfRejecting);
         }
@@ -308,7 +308,7 @@ impl Attempt {
         let is_rejecting = |id: &QueueId| {
             let topology = groups.base.topology();
             let queue = topology.queue_by_id(leveret_topology::QueueId(*id));
-            queue.is_some_and(|it| refuses_at_limit(it) && !passes_on(it))
+            queue.is_some_and(|queue| refuses_at_limit(queue) && !passes_on(queue))
         };
         let waits = || match target.on_refusal {
             OnRefusal::End => false,

@@ -44,7 +44,7 @@ impl Backlog {
         if committed != self.committed {
             (self.committed, self.since, self.is_stalled) = (committed, None, false);
         }
-        while let Some((_, bytes, _)) = self.entries.front().filter(|it| it.0 <= committed) {
+        while let Some((_, bytes, _)) = self.entries.front().filter(|entry| entry.0 <= committed) {
             self.bytes -= bytes;
             self.entries.pop_front();
         }
@@ -120,7 +120,7 @@ impl InFlight {
             backlog.advance(queues.committed(*group));
             if backlog.since.get_or_insert_with(leveret_host::now).age() >= STALL_TIMEOUT {
                 (backlog.is_stalled, backlog.since) = (true, None);
-                let letters = backlog.entries.iter().filter_map(|it| it.2.upgrade());
+                let letters = backlog.entries.iter().filter_map(|entry| entry.2.upgrade());
                 stalled.extend(letters.map(|letter| (*group, letter)));
             }
             !backlog.entries.is_empty()
@@ -172,11 +172,11 @@ impl Notify for Pending {
         let is_uncharged = |sent: &Sent| sent.is_stalled || is_committed(sent);
         if guard
             .as_ref()
-            .is_some_and(|it| it.1.iter().all(is_uncharged))
+            .is_some_and(|state| state.1.iter().all(is_uncharged))
         {
             self.share.lock().1 = None;
         }
-        let state = guard.take_if(|it| it.1.iter().all(is_committed));
+        let state = guard.take_if(|state| state.1.iter().all(is_committed));
         drop(guard);
         let Some((mut attempt, sent)) = state else {
             return;

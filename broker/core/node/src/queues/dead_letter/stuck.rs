@@ -87,11 +87,12 @@ impl State {
             .is_none_or(|start| now - start >= LOG_INTERVAL)
         {
             (self.interval, self.lines) = (Some(now), 0);
-            self.queues.retain(|_, it| now - it.met_at < FORGET_AFTER);
+            self.queues
+                .retain(|_, record| now - record.met_at < FORGET_AFTER);
         }
         let known = self.queues.get(&queue.id.0);
-        let known = known.filter(|it| now - it.met_at < FORGET_AFTER);
-        let mut log_at = known.map_or(now + LOG_AFTER, |it| it.log_at);
+        let known = known.filter(|record| now - record.met_at < FORGET_AFTER);
+        let mut log_at = known.map_or(now + LOG_AFTER, |record| record.log_at);
         let is_due = now >= log_at && self.lines < LINES_MAX;
         if is_due {
             (log_at, self.lines) = (now + LOG_INTERVAL, self.lines + 1);

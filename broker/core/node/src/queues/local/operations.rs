@@ -147,7 +147,7 @@ impl Queues {
     fn resolves_failed_read(&self, failures: u64) -> bool {
         let repair = || self.read_repair.upgrade();
         self.base.bodies.read_failures().count() != failures
-            && repair().is_some_and(|it| it.resolves_failed_read(failures))
+            && repair().is_some_and(|repair| repair.resolves_failed_read(failures))
     }
 
     /// Fetches one message from a local queue, dropping any number of expired ones before it.

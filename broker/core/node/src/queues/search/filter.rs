@@ -36,7 +36,7 @@ const PATTERN_BYTES_MAX: usize = 1024;
 pub(crate) fn property_named(name: &str) -> Option<Property> {
     PROPERTY_NAMES
         .iter()
-        .position(|it| *it == name)
+        .position(|known| *known == name)
         .map(|at| Property::ALL[at])
 }
 
@@ -125,7 +125,7 @@ impl Filter {
         let values = self.headers.values().chain(self.properties.values());
         if values
             .chain(names.into_iter().flatten())
-            .any(|it| it.len() > PATTERN_BYTES_MAX)
+            .any(|pattern| pattern.len() > PATTERN_BYTES_MAX)
         {
             let text = format!("a pattern may have at most {PATTERN_BYTES_MAX} bytes");
             return Err(Refusal::precondition(text));
@@ -154,8 +154,8 @@ impl Filter {
             );
         }
         for (name, pattern) in &self.properties {
-            let Some(property) =
-                property_named(&name.replace('-', "_")).filter(|it| *it != Property::Headers)
+            let Some(property) = property_named(&name.replace('-', "_"))
+                .filter(|property| *property != Property::Headers)
             else {
                 let known = PROPERTY_NAMES.join(", ").replace(" headers,", "");
                 return Err(Refusal::precondition(format!(
@@ -204,8 +204,8 @@ impl Matcher<'_> {
                 Field::RoutingKey => pattern.matches(routing_key),
                 Field::Exchange => pattern.matches(exchange),
                 Field::Death(name) => Death::of(raw)
-                    .and_then(|it| it.text(name))
-                    .is_some_and(|it| pattern.matches(it)),
+                    .and_then(|properties| properties.text(name))
+                    .is_some_and(|text| pattern.matches(text)),
                 Field::Property(property) => properties.get(property).is_some_and(|raw| {
                     match property_number(property, raw) {
                         Some(number) => pattern.matches(number.to_string().as_bytes()),
@@ -216,7 +216,7 @@ impl Matcher<'_> {
                     let header = properties
                         .headers()
                         .and_then(|all| all.get(name.as_bytes()));
-                    header.is_some_and(|it| pattern.matches_field(it))
+                    header.is_some_and(|field| pattern.matches_field(field))
                 }
             };
         self.ages_ms.contains(&age_ms)
@@ -280,7 +280,7 @@ impl Pattern {
         };
         let inner = text
             .strip_prefix(first.as_bytes())
-            .and_then(|it| it.strip_suffix(last.as_bytes()));
+            .and_then(|rest| rest.strip_suffix(last.as_bytes()));
         let rest = inner.and_then(|inner| {
             middle.iter().try_fold(inner, |rest, part| {
                 rest.get(memmem::find(rest, part.as_bytes())? + part.len()..)
@@ -301,10 +301,10 @@ impl Pattern {
         let text = match value {
             FieldValue::LongStr(bytes) | FieldValue::Binary(bytes) => return self.matches(bytes),
             FieldValue::Array(all) if !all.is_empty() => {
-                return all.iter().any(|it| self.matches_value(it));
+                return all.iter().any(|element| self.matches_value(element));
             }
             FieldValue::Table(all) if !all.is_empty() => {
-                return all.iter().any(|(_, it)| self.matches_value(it));
+                return all.iter().any(|(_, element)| self.matches_value(element));
             }
             FieldValue::Bool(flag) => flag.to_string(),
             FieldValue::Float(number) => number.to_string(),
@@ -315,7 +315,7 @@ impl Pattern {
             }
             other => other
                 .as_integer()
-                .map(|it| it.to_string())
+                .map(|number| number.to_string())
                 .unwrap_or_default(),
         };
         self.matches(text.as_bytes())

@@ -163,7 +163,7 @@ impl Finder {
         if self
             .queues
             .replicated_group(queue.group)
-            .is_some_and(|it| !it.has_leader_lease())
+            .is_some_and(|group| !group.has_leader_lease())
         {
             return None;
         }
@@ -186,7 +186,7 @@ impl Finder {
         while !is_done() {
             let Some(left) = timeout
                 .checked_sub(started.age())
-                .filter(|it| !it.is_zero() && !self.base.stop().is_requested())
+                .filter(|left| !left.is_zero() && !self.base.stop().is_requested())
             else {
                 return false;
             };

@@ -116,9 +116,9 @@ pub(crate) struct Group {
 
 /// Adds `group` to `groups`, which are sorted by origin and reason.
 pub(crate) fn add_group(groups: &mut Vec<Group>, group: Group) {
-    match groups
-        .binary_search_by(|it| (&it.origin, &it.reason).cmp(&(&group.origin, &group.reason)))
-    {
+    match groups.binary_search_by(|known| {
+        (&known.origin, &known.reason).cmp(&(&group.origin, &group.reason))
+    }) {
         Ok(at) => {
             let sum = &mut groups[at];
             sum.messages += group.messages;

@@ -118,8 +118,8 @@ impl Account {
 
     fn block(&mut self, cause: Cause, blocker: &Blocker, now_ms: u64) {
         let (vhost, used) = (&self.vhost, self.used());
-        let is_logged = self.blocked.as_ref().is_some_and(|it| it.is_logged);
-        self.blocked.take_if(|it| it.cause != cause);
+        let is_logged = self.blocked.as_ref().is_some_and(|block| block.is_logged);
+        self.blocked.take_if(|block| block.cause != cause);
         let blocked = self.blocked.get_or_insert_with(|| {
             let block = VhostBlock::new(match cause {
                 Cause::Above(max) => format!("vhost is above its limit max-bytes ({max})"),

@@ -129,7 +129,7 @@ impl VhostBytes {
                 (cluster.rpc).broadcast(kind::VHOST_BYTES, METADATA_GROUP, &report);
             }
         }
-        let groups = limited.values().flat_map(|it| it.queues.values());
+        let groups = limited.values().flat_map(|vhost| vhost.queues.values());
         let queues = u32::try_from(groups.map(Vec::len).sum::<usize>()).unwrap_or(u32::MAX);
         (!limited.is_empty()).then(|| INTERVAL.max(INTERVAL_PER_QUEUE * queues))
     }
@@ -164,7 +164,7 @@ impl VhostBytes {
     fn measure_group(&self, group: GroupId, ids: &[QueueId], is_blocked: bool) -> Option<Figure> {
         let group = self.queues.group_handle(group)?;
         // A node in a minority may have been replaced as leader without knowing it.
-        if matches!(group, GroupHandle::Replicated(it) if it.is_cut_off()) {
+        if matches!(group, GroupHandle::Replicated(member) if member.is_cut_off()) {
             return None;
         }
         let mut figure = Figure::default();

@@ -35,7 +35,7 @@ pub struct Packing {
 impl Packing {
     /// Whether packing can save bytes of `reply`, or of a later one. It reads only headers.
     pub fn pays_for(self, reply: &FromLeader) -> bool {
-        self.uses_references(reply) || items(reply).any(|(_, it)| self.may_repeat(&it.message))
+        self.uses_references(reply) || items(reply).any(|(_, item)| self.may_repeat(&item.message))
     }
 
     fn uses_references(self, reply: &FromLeader) -> bool {
@@ -53,7 +53,7 @@ impl Packing {
 fn items(reply: &FromLeader) -> impl Iterator<Item = (u64, &Item)> {
     let (delivered, got) = match reply {
         FromLeader::Deliver { items } => (&items[..], None),
-        FromLeader::Got { request, got } => (&[][..], got.as_ref().map(|it| (*request, &it.0))),
+        FromLeader::Got { request, got } => (&[][..], got.as_ref().map(|got| (*request, &got.0))),
         _ => (&[][..], None),
     };
     delivered.iter().map(|(key, item)| (*key, item)).chain(got)

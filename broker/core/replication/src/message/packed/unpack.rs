@@ -79,7 +79,11 @@ impl Unpacker {
         if is_get && items.len() != 1 || self.kept.len() > TOKENS_MAX {
             return Err(Malformed(0));
         }
-        let mut missing: Vec<_> = references.iter().map(|it| it.seq).zip(0..).collect();
+        let mut missing: Vec<_> = references
+            .iter()
+            .map(|reference| reference.seq)
+            .zip(0..)
+            .collect();
         missing.sort_unstable_by(|a, b| b.cmp(a));
         reader.end((
             Unpacked {
@@ -116,12 +120,15 @@ impl Unpacked {
 
     /// The request's id, if the frame is a reply to `basic.get`.
     pub fn request(&self) -> Option<u64> {
-        self.items.first().filter(|_| self.is_get).map(|it| it.0)
+        self.items
+            .first()
+            .filter(|_| self.is_get)
+            .map(|item| item.0)
     }
 
     /// Whether all its messages are there.
     pub fn is_complete(&self) -> bool {
-        self.items.iter().rev().all(|it| it.2.get().is_some())
+        self.items.iter().rev().all(|item| item.2.get().is_some())
     }
 
     /// The leader's reply, or `None` if a message is missing.
@@ -159,7 +166,7 @@ pub struct References {
 impl References {
     /// The bytes that they stand for.
     pub fn bytes(&self) -> usize {
-        self.all.iter().map(|it| it.length).sum()
+        self.all.iter().map(|reference| reference.length).sum()
     }
 
     /// The range that covers the missing messages, or `None` if all are found.
@@ -169,14 +176,21 @@ impl References {
 
     /// Takes a message of the replica if it is the first missing one and has the leader's content.
     pub(crate) fn offer(&mut self, seq: Seq, message: &Message, received: &ReceivedBodies) {
-        while let Some(&(_, at)) = self.missing.last().filter(|it| it.0 == seq) {
-            let (it, [_, content, _]) = (&self.all[at], message.split_op());
+        while let Some(&(_, at)) = self.missing.last().filter(|missing| missing.0 == seq) {
+            let (reference, [_, content, _]) = (&self.all[at], message.split_op());
             run_blocking(content.len(), || {
-                if content.len() == it.length && crc32c::crc32c(content) == it.checksum {
-                    fill(&it.slot, message, [&it.head, content, &it.tail], received);
+                if content.len() == reference.length
+                    && crc32c::crc32c(content) == reference.checksum
+                {
+                    fill(
+                        &reference.slot,
+                        message,
+                        [&reference.head, content, &reference.tail],
+                        received,
+                    );
                 }
             });
-            if it.slot.get().is_none() {
+            if reference.slot.get().is_none() {
                 return;
             }
             self.missing.pop();
