@@ -16,10 +16,10 @@ use leveret_queue::{
     QueueId, Replica, Seq, SessionId, Settings, Settle, Standing, Start, Waiter,
 };
 use leveret_replication::BodyStore;
-use leveret_replication::internal::suspend_node;
+use leveret_replication::internal::{self, GroupExt, LeaderHost, suspend_node};
 use leveret_replication::leader::{
-    ACKS_HELD_MS, DeleteStep, DeliveryPause, Flow, GroupHost, LeaderInit, ReplicatedGroup,
-    SETTLES_HELD_BYTES, SETTLES_HELD_MS,
+    ACKS_HELD_MS, DeleteStep, DeliveryPause, Flow, LeaderInit, ReplicatedGroup, SETTLES_HELD_BYTES,
+    SETTLES_HELD_MS,
 };
 use leveret_replication::message::{Attach, Claim, FromLeader, SettleSeqs, ToLeader};
 use leveret_replication::session::{
@@ -76,15 +76,15 @@ struct World {
     busy: OnceLock<(Weak<ReplicatedGroup>, Leader)>,
 }
 
-impl GroupHost for World {
+impl LeaderHost for World {
     fn propose(&self, _: GroupId, _: u64, payload: Bytes) {
         self.proposed.lock().push(payload);
     }
 
-    fn tell(&self, to: SessionId, _: GroupId, _: Leader, down: FromLeader) {
+    fn send_reply(&self, to: SessionId, _: GroupId, _: Leader, reply: internal::FromLeader) {
         let told = {
             let mut told = self.told.lock();
-            told.push((to, down));
+            told.push((to, reply.into()));
             told.len()
         };
         if let Some((group, leader)) = self.busy.get()
@@ -102,7 +102,7 @@ impl GroupHost for World {
         self.unused.lock().push(queue);
     }
 
-    fn is_sure(&self, _: GroupId) -> bool {
+    fn has_leader_lease(&self, _: GroupId) -> bool {
         !self.lacks_lease.load(Ordering::Relaxed)
     }
 
@@ -157,9 +157,9 @@ impl Group {
             u64::MAX >> 1,
             Box::new(|error| panic!("{error}")),
         );
-        let surroundings = world.clone() as Arc<dyn GroupHost>;
+        let surroundings = world.clone() as Arc<dyn LeaderHost>;
         let replica = Replica::new();
-        let group = ReplicatedGroup::new(256, 1, replica, Arc::new(bodies), surroundings);
+        let group = ReplicatedGroup::with_host(256, 1, replica, Arc::new(bodies), surroundings);
         Group {
             group: Arc::new(group),
             world,
@@ -866,6 +866,22 @@ fn with_message_held_on_node_2() -> (Group, SessionId) {
     group.commit();
     assert_eq!(group.delivered(), [(holder, 1)]);
     (group, own)
+}
+
+#[test]
+fn lease_probe_is_answered_only_under_the_leader_lease() {
+    let (group, own) = with_message_held_on_node_2();
+    let (request, got) = (4, None);
+    group.world.lacks_lease.store(true, Ordering::Relaxed);
+    let probe = internal::ToLeader::LeaseProbe { request };
+    group.group.handle_message(own, group.leader, probe, NOW_MS);
+    assert_eq!(*group.world.told.lock(), []);
+    group.world.lacks_lease.store(false, Ordering::Relaxed);
+    group.group.retry_blocked_actions();
+    assert_eq!(
+        *group.world.told.lock(),
+        [(own, FromLeader::Got { request, got })]
+    );
 }
 
 #[test]

@@ -17,7 +17,7 @@ use leveret_cluster::reclaim::{LIVE_SHARE, Live, RELOCATE_BYTES_MAX, ReclaimErro
 use leveret_host::Age;
 use leveret_protocol::{FieldValue, PropertiesRef};
 use leveret_queue::entry::MemoryGauge;
-use leveret_queue::internal::Tenant;
+use leveret_queue::internal::with_budgets;
 use leveret_queue::memory::Area;
 use leveret_queue::{
     EntryBuilder, Location, Message, QueueClock, QueueId, QueueState, Retry, Seq, Store,
@@ -68,7 +68,7 @@ pub struct BodyStore {
     annotations_dropped: AtomicU64,
     retries: Retries,
     dispatch: DispatchRules,
-    tenants: Tenants,
+    pub(crate) tenants: Arc<Tenants>,
     discards: Mutex<leveret_queue::Discards>,
 }
 
@@ -116,24 +116,25 @@ impl BodyStore {
         budget_bytes: u64,
         fatal: Fatal,
     ) -> Self {
+        let budget = Arc::new(MemoryBudget {
+            gauge: Arc::clone(&gauge),
+            limit_bytes: AtomicU64::new(budget_bytes),
+            other_bytes: AtomicU64::new(0),
+            watermark_bytes: AtomicU64::new(u64::MAX),
+            is_critical: AtomicBool::new(false),
+        });
+        let tenants = Arc::new(Tenants::new(Arc::clone(&budget)));
         BodyStore {
             reader: Reader::new(Arc::clone(&journal), Arc::clone(&pager)),
             journal,
             pager,
-            budget: Arc::new(MemoryBudget {
-                gauge: Arc::clone(&gauge),
-                limit_bytes: AtomicU64::new(budget_bytes),
-                other_bytes: AtomicU64::new(0),
-                watermark_bytes: AtomicU64::new(u64::MAX),
-                is_critical: AtomicBool::new(false),
-            }),
+            budget,
             gauge,
             failed: AtomicBool::new(false),
             counts_ahead: AtomicBool::new(false),
             annotations_dropped: AtomicU64::new(0),
             retries: Retries::default(),
             dispatch: DispatchRules::default(),
-            tenants: Tenants::default(),
             discards: Mutex::default(),
             fatal,
             read_failures: ReadFailures::default(),
@@ -141,7 +142,8 @@ impl BodyStore {
             compactor: Compactor::default(),
             pager_compactor: Compactor::default(),
             pager_pause: Mutex::new(leveret_host::now()),
-            under_way: Arc::default(),
+            under_way: with_budgets(UnderWay::default(), tenants.clone()),
+            tenants,
             clock: AtomicCell::default(),
             pins: Pins::default(),
             index: IndexStore::default(),
@@ -151,7 +153,7 @@ impl BodyStore {
     /// Replaces the default limits on dead letters in flight.
     #[must_use]
     pub fn with_dead_letter_limits(mut self, limits: UnderWay) -> Self {
-        self.under_way = Arc::new(limits);
+        self.under_way = with_budgets(limits, self.tenants.clone());
         self
     }
 
@@ -174,12 +176,6 @@ impl BodyStore {
     /// The queues' rules for message keys, rates and backoff.
     pub fn dispatch(&self) -> &DispatchRules {
         &self.dispatch
-    }
-
-    /// The virtual hosts' shares of the node's budgets.
-    #[doc(hidden)]
-    pub fn tenants(&self) -> &Tenants {
-        &self.tenants
     }
 
     /// Adds the messages that a group's queues have discarded to the node's counts.
@@ -456,15 +452,7 @@ impl Store for BodyStore {
     }
 
     fn key_indexes_are_full(&self) -> bool {
-        Area::MessageKeys.bytes() as u64 >= self.key_indexes_limit()
-    }
-
-    fn key_indexes_limit(&self) -> u64 {
-        self.budget.key_indexes_limit()
-    }
-
-    fn tenant(&self, queue: QueueId) -> Option<Arc<Tenant>> {
-        self.tenants.get(queue)
+        Area::MessageKeys.bytes() as u64 >= self.budget.key_indexes_limit()
     }
 
     fn resends_expired(&self, queue: QueueId) -> bool {
@@ -536,10 +524,6 @@ impl Store for BodyStore {
     }
 
     fn keys_are_full(&self) -> bool {
-        Area::Deduplication.bytes() as u64 >= self.deduplication_limit()
-    }
-
-    fn deduplication_limit(&self) -> u64 {
-        self.budget.deduplication_limit()
+        Area::Deduplication.bytes() as u64 >= self.budget.deduplication_limit()
     }
 }

@@ -1,5 +1,14 @@
 //! Interfaces between Leveret's own crates. They are not offered to programs, and can change in any
 //! release.
 
+pub use crate::leader::ext::GroupExt;
+pub use crate::leader::host::LeaderHost;
 pub use crate::leader::suspects::suspend_node;
+pub use crate::protocol::{
+    Annotations, Attach, BatchContent, Claim, ConsumerEvent, FromLeader, InitialCredit,
+    RefusedPublishes, SettleMode, Settlement, ToLeader,
+};
+pub use crate::session::ext::SessionExt;
 pub use crate::session::lease::{LeasePeriod, SessionLease};
+pub use crate::session::transport::SessionTransport;
+pub use crate::tenants::Tenants;

@@ -8,17 +8,20 @@
 //! The module comments define the terms: [`session`] has *session*, *batch* and *reattach*,
 //! [`leader`] has *era*, and [`message`] has *sequence number* and *delivery number*.
 //!
+//! The broker itself uses the message types in `protocol/`, through `internal.rs`. The types in
+//! [`message`], and the traits and methods that name them, convert to those (`compat/`).
+//!
 //! # A publish
 //!
 //! 1. A connection calls [`Session::submit_for_client`]. The session numbers the batch, keeps it,
 //!    and sends it to the leader (`session/mod.rs`).
-//! 2. [`ReplicatedGroup::receive`] checks the term and the era (`leader/receive.rs`).
+//! 2. The leader checks the term and the era (`leader/receive.rs`).
 //! 3. The queue machine assigns sequence numbers and applies length limits. The batch joins those
 //!    of other sessions in the next Raft entry (`leader/publish.rs`), which goes to
 //!    [`GroupHost::propose`] once the group lock is released (`leader/actions.rs`).
 //! 4. Raft commits the entry, and every member calls [`ReplicatedGroup::apply`] (`leader/raft.rs`).
 //!    The leader delivers the messages to consumers (`leader/link.rs`) and reports the commit.
-//! 5. [`Session::receive`] drops the batch, advances [`Session::committed`] and wakes the
+//! 5. The session drops the batch, advances [`Session::committed`] and wakes the
 //!    connection, which sends the confirm (`session/receive.rs`).
 //!
 //! Acks take the same path, but no client waits for them.
@@ -52,7 +55,6 @@
 //!
 //! [`Session`]: session::Session
 //! [`Session::committed`]: session::Session::committed
-//! [`Session::receive`]: session::Session::receive
 //! [`Session::set_leader`]: session::Session::set_leader
 //! [`Session::submit_for_client`]: session::Session::submit_for_client
 //! [`Transport`]: session::Transport
@@ -61,7 +63,6 @@
 //! [`ReplicatedGroup`]: leader::ReplicatedGroup
 //! [`ReplicatedGroup::apply`]: leader::ReplicatedGroup::apply
 //! [`ReplicatedGroup::become_leader`]: leader::ReplicatedGroup::become_leader
-//! [`ReplicatedGroup::receive`]: leader::ReplicatedGroup::receive
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]
@@ -80,9 +81,9 @@ pub mod internal;
 pub mod leader;
 mod live;
 pub mod lost;
-pub mod message;
 mod pins;
 pub mod proposals;
+mod protocol;
 mod reader;
 mod relocate;
 mod reply;
@@ -95,10 +96,8 @@ pub mod transfer;
 
 pub use body_store::BodyStore;
 pub use budget::MemoryBudget;
+pub use compat::message;
 pub use pins::{Pins, SegmentPin};
 pub use reader::LocatorBuilder;
 pub use relocate::{RELOCATE_SLICE, Relocate, relocate_segments};
 pub use reply::{QueueReply, Reply};
-
-/// The bit of a consumer's key that marks a mover. Older leaders treat the key as opaque.
-const MOVER_KEY: u32 = 1 << 31;

@@ -5,14 +5,19 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
 
 use leveret_queue::QueueId;
-use leveret_queue::internal::Tenant;
+use leveret_queue::internal::{Budgets, Tenant};
 use leveret_topology::{Name, Outcome, QueueInfo, Topology};
 use parking_lot::RwLock;
 use rustc_hash::FxHashMap;
 
+use crate::{BodyStore, MemoryBudget};
+
 /// The virtual hosts that have queues. No other lock is taken while its lock is held.
-#[derive(Debug, Default)]
-pub struct Tenants(RwLock<Tables>);
+#[derive(Debug)]
+pub struct Tenants {
+    tables: RwLock<Tables>,
+    budget: Arc<MemoryBudget>,
+}
 
 #[derive(Debug, Default)]
 struct Tables {
@@ -32,14 +37,34 @@ impl Tables {
     }
 }
 
+impl Budgets for Tenants {
+    fn tenant(&self, queue: QueueId) -> Option<Arc<Tenant>> {
+        self.tables.read().by_queue.get(&queue).cloned()
+    }
+
+    fn key_indexes_limit(&self) -> u64 {
+        self.budget.key_indexes_limit()
+    }
+
+    fn deduplication_limit(&self) -> u64 {
+        self.budget.deduplication_limit()
+    }
+}
+
 impl Tenants {
-    pub(crate) fn get(&self, queue: QueueId) -> Option<Arc<Tenant>> {
-        self.0.read().by_queue.get(&queue).cloned()
+    pub(crate) fn new(budget: Arc<MemoryBudget>) -> Tenants {
+        let tables = RwLock::default();
+        Tenants { tables, budget }
+    }
+
+    /// The tenants that share the budgets of a store.
+    pub fn of(store: &BodyStore) -> &Tenants {
+        &store.tenants
     }
 
     /// Takes the queues of a topology that replaces the previous one.
     pub fn load(&self, topology: &Topology) {
-        let mut tables = self.0.write();
+        let mut tables = self.tables.write();
         tables.by_queue.clear();
         tables
             .by_vhost
@@ -49,7 +74,7 @@ impl Tenants {
 
     /// Follows an applied command.
     pub fn update(&self, outcome: &Outcome) {
-        let mut tables = self.0.write();
+        let mut tables = self.tables.write();
         for queue in &outcome.queues_created {
             tables.add(queue);
         }

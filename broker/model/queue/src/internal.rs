@@ -1,5 +1,8 @@
 //! Interfaces between Leveret's own crates. They are not offered to programs, and can change in any
 //! release.
 
+pub use crate::machine::ext::MachineExt;
 pub use crate::machine::late_reattach::LateReattach;
-pub use crate::tenant::Tenant;
+pub use crate::queue::with_budgets;
+pub use crate::settled::{SettleCause, SettledRange};
+pub use crate::tenant::{Budgets, Tenant};

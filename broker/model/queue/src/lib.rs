@@ -18,6 +18,7 @@ pub mod amendment;
 pub mod capture;
 pub mod checkpoint;
 mod clock;
+mod compat;
 mod consumer;
 pub mod dedup;
 mod delay;
@@ -40,6 +41,7 @@ mod ready;
 mod replica;
 mod runs;
 mod settings;
+mod settled;
 mod state;
 mod tags;
 mod tenant;
@@ -47,6 +49,7 @@ mod ttl;
 pub mod varint;
 
 pub use clock::{QueueClock, Rewind};
+pub use compat::SeqRange;
 pub use consumer::{ConsumerSlot, ConsumerSpec, ConsumerView, Standing, Start, UnackedRange};
 pub use delay::{FAILED, Retry};
 pub use discards::Discards;
@@ -59,7 +62,7 @@ pub use link::{
 };
 pub use machine::{
     DeadLetter, Effects, FrozenQueues, GetResult, Gone, Machine, Outcome, QueueRef, Removed,
-    SeqRange, Settle, Shed,
+    Settle, Shed,
 };
 pub use queue::{
     Counters, Depth, Measurements, Obstacle, QueueView, Share, TargetFilter, UnderWay,

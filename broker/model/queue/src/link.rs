@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use crate::tenant::Tenant;
 use crate::{ConsumerSlot, Message, QueueId, Run, Seq, Standing, UnderWay};
 
 /// Where a message is on disk: `segment << 32 | offset` of its record, bit 63 set when it is in the pager.
@@ -247,24 +246,6 @@ pub trait Store: Send + Sync {
     /// Whether the indexes of message keys use all the memory that they may.
     fn key_indexes_are_full(&self) -> bool {
         false
-    }
-
-    /// The bytes at which [`Store::key_indexes_are_full`] holds.
-    #[doc(hidden)]
-    fn key_indexes_limit(&self) -> u64 {
-        u64::MAX
-    }
-
-    /// The bytes at which [`Store::keys_are_full`] holds.
-    #[doc(hidden)]
-    fn deduplication_limit(&self) -> u64 {
-        u64::MAX
-    }
-
-    /// The account of a queue's virtual host. A queue without one has no share of a full budget.
-    #[doc(hidden)]
-    fn tenant(&self, _queue: QueueId) -> Option<Arc<Tenant>> {
-        None
     }
 
     /// Whether a message that a consumer has returned to this queue outlives its own expiration.

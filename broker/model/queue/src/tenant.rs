@@ -7,6 +7,50 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use crate::{QueueId, Store};
+
+/// A node's budgets and tenants. A store offers them through [`crate::internal::with_budgets`].
+pub trait Budgets: Send + Sync {
+    /// The account of a queue's virtual host. A queue without one has no share of a full budget.
+    fn tenant(&self, queue: QueueId) -> Option<Arc<Tenant>>;
+
+    /// The bytes at which [`Store::key_indexes_are_full`] holds.
+    fn key_indexes_limit(&self) -> u64 {
+        u64::MAX
+    }
+
+    /// The bytes at which [`Store::keys_are_full`] holds.
+    fn deduplication_limit(&self) -> u64 {
+        u64::MAX
+    }
+}
+
+impl std::fmt::Debug for dyn Budgets {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Budgets")
+    }
+}
+
+/// A store without [`Budgets`] has no tenants and no limits.
+impl dyn Store + '_ {
+    fn budgets(&self) -> Option<&dyn Budgets> {
+        self.under_way()?.budgets.0.as_deref()
+    }
+
+    pub(crate) fn tenant(&self, queue: QueueId) -> Option<Arc<Tenant>> {
+        self.budgets()?.tenant(queue)
+    }
+
+    pub(crate) fn key_indexes_limit(&self) -> u64 {
+        self.budgets().map_or(u64::MAX, Budgets::key_indexes_limit)
+    }
+
+    pub(crate) fn deduplication_limit(&self) -> u64 {
+        self.budgets()
+            .map_or(u64::MAX, Budgets::deduplication_limit)
+    }
+}
+
 /// A node-wide budget of bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Budget {

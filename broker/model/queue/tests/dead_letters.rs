@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock};
 
-use leveret_queue::internal::Tenant;
+use leveret_queue::internal::{Tenant, with_budgets};
 use leveret_queue::{
     DeadLetter, DeadReason, Effects, EntryBuilder, NewMessage, Overflow, QueueId, Seq, Settings,
     UnackedRange, UnderWay,
@@ -386,8 +386,12 @@ fn tenant_sends_its_share_while_another_fills_the_in_flight_limit() {
     let count = Arc::default();
     let [first, second] = [(); 2].map(|()| Arc::new(Tenant::new(&count)));
     let store = Arc::get_mut(&mut sender.node.store).unwrap();
-    store.tenants = [(1, first.clone()), (2, first), (3, second)].into();
-    store.under_way = Arc::new(UnderWay::new(100, QUEUE_BYTES_MAX, 80_000));
+    let budgets = crate::common::FakeBudgets {
+        key_indexes_limit: u64::MAX,
+        tenants: [(1, first.clone()), (2, first), (3, second)].into(),
+    };
+    let limits = UnderWay::new(100, QUEUE_BYTES_MAX, 80_000);
+    store.under_way = with_budgets(limits, Arc::new(budgets));
     for id in 1..4 {
         sender.publish(id, 0..10, 10_000);
         sender.update(

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
 use leveret_queue::dispatch::{Rate, Rules};
-use leveret_queue::internal::Tenant;
+use leveret_queue::internal::{Tenant, with_budgets};
 use leveret_queue::{
     ConsumerSlot, ConsumerSpec, EntryBuilder, NewMessage, QueueId, QueueRef, Retry, Seq, Settings,
     Settle, Shed, UnackedRange,
@@ -239,8 +239,11 @@ fn spent_keys_do_not_fill_the_budget() {
     let rules = by_routing_key(|keys| keys.rate = Some(Rate::per_second(0.001)));
     let mut keyed = Keyed::new(durable(), rules);
     let store = Arc::get_mut(&mut keyed.node.store).unwrap();
-    store.key_indexes_limit = Some(100);
-    store.tenants = [(Q, Arc::new(Tenant::new(&Arc::default())))].into();
+    let budgets = crate::common::FakeBudgets {
+        key_indexes_limit: 100,
+        tenants: [(Q, Arc::new(Tenant::new(&Arc::default())))].into(),
+    };
+    store.under_way = with_budgets(Default::default(), Arc::new(budgets));
     keyed.consume(0);
     keyed.put("a");
     assert_eq!(keyed.after(0), [1]);

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use leveret_queue::internal::MachineExt;
 use leveret_queue::{ConsumerSlot, ConsumerSpec, QueueId, Seq, Settings, Settle, UnackedRange};
 
 use crate::common::{FakeLink, Node, durable, message, spec};

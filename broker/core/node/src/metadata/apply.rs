@@ -3,6 +3,7 @@
 //! order.
 
 use leveret_queue::history;
+use leveret_replication::internal::Tenants;
 use leveret_topology::{
     Command, DeleteVhost, Destination, HOLD_POLICY, Outcome, OwnerId, PutVhost, SESSION_TAKEN_OVER,
     Topology,
@@ -31,7 +32,7 @@ impl MetadataLog {
             .topology
             .record_changes(command, outcome, topology);
         self.update_retries(command, topology);
-        self.base.bodies.tenants().update(outcome);
+        Tenants::of(&self.base.bodies).update(outcome);
         super::dispatch::update(self.base.bodies.dispatch(), outcome, topology);
         match command {
             Command::PutVhost(PutVhost { name, .. })

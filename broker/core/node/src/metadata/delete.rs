@@ -1,5 +1,6 @@
 //! Conditional deletes of local queues. The check and the delete share the topology's write lock.
 
+use leveret_queue::internal::MachineExt;
 use leveret_storage::Location;
 use leveret_topology::{QueueInfo, Refusal, pins};
 

@@ -3,6 +3,7 @@
 use leveret_bytes::internal::ClusterFeature;
 use leveret_queue::SessionId;
 use leveret_replication::digests::{CheckId, ReplicaDigest};
+use leveret_replication::internal::Tenants;
 use leveret_replication::proposals::{Applied, NumberedCommand};
 use leveret_topology::{Refusal, Topology};
 
@@ -164,7 +165,7 @@ impl MetadataLog {
         self.base.topology.set_latest_command(index);
         self.base.topology.begin_epoch(&current);
         self.load_retries(&current);
-        self.base.bodies.tenants().load(&current);
+        Tenants::of(&self.base.bodies).load(&current);
         super::dispatch::load(self.base.bodies.dispatch(), &current);
         self.sessions_changed.notify_one();
         self.set_version(&current);

@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
+use leveret_queue::internal::MachineExt;
 use leveret_queue::{
     ConsumerSlot, ConsumerSpec, GetResult, Limiter, QueueId, QueueView, Settings, StoreError,
 };
+use leveret_replication::internal::SessionExt;
 use leveret_storage::AppendError;
 
 use super::follow_up::FollowUp;
@@ -145,7 +147,7 @@ impl GroupHandle<'_> {
         }
     }
 
-    /// See [`leveret_queue::Machine::set_late`].
+    /// See [`MachineExt::set_late`].
     pub(crate) fn set_late(
         self,
         queue: QueueId,
@@ -200,7 +202,7 @@ impl GroupHandle<'_> {
                 let backlog = group.with_machine(|machine| machine.queue(queue)?.backlog(slot));
                 reply.set(Answer::Counts(backlog.unwrap_or(0), 1));
             }
-            Self::Replicated(group) => group.session().get(queue, Some(slot), reply),
+            Self::Replicated(group) => group.session().backlog(queue, slot, reply),
         }
     }
 
@@ -217,7 +219,7 @@ impl GroupHandle<'_> {
                 Some(Answer::Got(queues.get_local(group, queue, holder, now_ms)))
             }
             Self::Replicated(group) => {
-                group.session().get(queue, holder, reply);
+                group.session().fetch(queue, holder, reply);
                 None
             }
         }

@@ -13,7 +13,7 @@ use leveret_cluster::peers::Link;
 use leveret_cluster::wire::hello::NodeId;
 use leveret_cluster::wire::sender::BARRIER_GROUP;
 use leveret_queue::Message;
-use leveret_replication::message::FromLeader;
+use leveret_replication::internal::FromLeader;
 use leveret_replication::message::packed::{Packer, Packing, encode_bodies};
 use parking_lot::Mutex;
 
@@ -72,7 +72,7 @@ impl PackedSenders {
         let peer = Arc::clone(self.0.lock().entry(to).or_default());
         // Each request in flight holds a reference.
         packing.has_replica &= Arc::strong_count(&peer) < REQUESTS_MAX && !peer.backs_off(group);
-        if !packing.pays_for(reply) {
+        if !reply.is_worth_packing(packing) {
             return false;
         }
         let connection = &mut *peer.connection.lock();
@@ -87,7 +87,7 @@ impl PackedSenders {
             connection.packer.revoke(u64::MAX);
             connection.link = Some(link.clone());
         }
-        let mut packed = connection.packer.pack(reply, packing);
+        let mut packed = reply.pack(&mut connection.packer, packing);
         let id = (!packed.referenced.is_empty()).then(|| rpc.requests().next_id());
         let head = [head, &id.map_or(0, |id| id.0).to_le_bytes()].concat();
         packed.parts.insert(0, head.into());

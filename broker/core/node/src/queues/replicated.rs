@@ -9,6 +9,7 @@ use std::time::Duration;
 use leveret_cluster::{GroupId, Notify};
 use leveret_queue::{ConsumerSpec, DeadLetter};
 use leveret_replication::blocking::{LONG_BYTES, run_blocking};
+use leveret_replication::internal::GroupExt;
 use leveret_replication::leader::{DeleteStep, ReplicatedGroup};
 use leveret_replication::session::{Refused, Session};
 use leveret_topology::{Outcome, QueueId, Refusal};

@@ -9,12 +9,13 @@ use leveret_cluster::raft::types::{Payload, raft_term};
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_host::Age;
 use leveret_queue::{DeadLetter, QueueId, SessionId};
-use leveret_replication::internal::LeasePeriod;
-use leveret_replication::leader::{Flow, GroupHost};
+use leveret_replication::internal::{
+    FromLeader, GroupExt, LeaderHost, LeasePeriod, SessionExt, SessionTransport, ToLeader,
+};
+use leveret_replication::leader::Flow;
 use leveret_replication::message::packed::Packing;
-use leveret_replication::message::{FromLeader, ToLeader};
 use leveret_replication::proposals::Carrier;
-use leveret_replication::session::{EARLY_ACKS, Leader, Transport};
+use leveret_replication::session::Leader;
 
 use crate::queues::packed_sender::PackedSenders;
 use crate::replicas::groups::member_ids::global_term;
@@ -55,26 +56,25 @@ impl ClusterTransport {
         to: Leader,
         group: GroupId,
         from: SessionId,
-        up: ToLeader,
+        msg: ToLeader,
         may_delay: bool,
     ) {
         let Some(ends) = self.ends() else { return };
         if to.node == ends.groups.id() {
             if let Some(mirrored) = ends.groups.mirrored(group) {
-                mirrored.group.receive(from, to, up, ends.base.now_ms());
+                mirrored
+                    .group
+                    .handle_message(from, to, msg, ends.base.now_ms());
             }
             return;
         }
-        let sequence = match up {
-            ToLeader::Batch {
-                number: EARLY_ACKS, ..
-            }
-            | ToLeader::Credit { .. } => Some(FLOW_CONTROL),
+        let sequence = match msg {
+            ToLeader::EarlyAcks { .. } | ToLeader::Credit { .. } => Some(FLOW_CONTROL),
             ToLeader::Batch { .. } => Some(BATCHES),
             _ => None,
         };
         let mut head = encode_epoch(to);
-        let tail = up.encode(&mut head);
+        let tail = msg.encode(&mut head);
         let parts = std::iter::once(head.into()).chain(tail).collect();
         ends.rpc.push_in_sequence(
             to.node,
@@ -90,7 +90,7 @@ impl ClusterTransport {
         to: SessionId,
         (group, sequence): (GroupId, Option<u64>),
         from: Leader,
-        down: FromLeader,
+        reply: FromLeader,
         is_stream: bool,
     ) {
         let Some(ends) = self.ends() else { return };
@@ -98,7 +98,7 @@ impl ClusterTransport {
             if to == ends.groups.session_id()
                 && let Some(mirrored) = ends.groups.mirrored(group)
             {
-                mirrored.session.receive(from, down);
+                mirrored.session.handle_message(from, reply);
             }
             return;
         }
@@ -109,15 +109,19 @@ impl ClusterTransport {
             is_stream,
             has_replica: true,
         };
-        if packing.pays_for(&down)
+        if reply.is_worth_packing(packing)
             && DataFeature::PackedDeliveries.is_on(&ends.base)
-            && self
-                .1
-                .send(&ends.rpc, (to.node, group, sequence), &head, &down, packing)
+            && self.1.send(
+                &ends.rpc,
+                (to.node, group, sequence),
+                &head,
+                &reply,
+                packing,
+            )
         {
             return;
         }
-        let parts = down.encode_parts(head);
+        let parts = reply.encode_parts(head);
         ends.rpc
             .push_in_sequence(to.node, kind::FROM_LEADER, (group, sequence), parts, false);
     }
@@ -125,7 +129,7 @@ impl ClusterTransport {
 
 impl GroupTransport for ClusterTransport {}
 
-impl Transport for ClusterTransport {
+impl SessionTransport for ClusterTransport {
     fn has_credit_pools(&self) -> bool {
         // Unlike the cluster's version, the data version needs no lock.
         self.ends()
@@ -136,12 +140,12 @@ impl Transport for ClusterTransport {
         self.has_credit_pools()
     }
 
-    fn send(&self, to: Leader, group: GroupId, from: SessionId, up: ToLeader) {
-        self.send_to_leader(to, group, from, up, false);
+    fn send(&self, to: Leader, group: GroupId, from: SessionId, msg: ToLeader) {
+        self.send_to_leader(to, group, from, msg, false);
     }
 
-    fn send_later(&self, to: Leader, group: GroupId, from: SessionId, up: ToLeader) {
-        self.send_to_leader(to, group, from, up, true);
+    fn send_later(&self, to: Leader, group: GroupId, from: SessionId, msg: ToLeader) {
+        self.send_to_leader(to, group, from, msg, true);
     }
 
     fn lease_period(&self, node: u64) -> Option<LeasePeriod> {
@@ -184,7 +188,7 @@ impl Carrier for ClusterTransport {
     }
 }
 
-impl GroupHost for ClusterTransport {
+impl LeaderHost for ClusterTransport {
     fn propose(&self, group: GroupId, term: u64, payload: Bytes) {
         let Some(ends) = self.ends() else { return };
         let Some(mirrored) = ends.groups.mirrored(group) else {
@@ -228,9 +232,9 @@ impl GroupHost for ClusterTransport {
         ends.is_some_and(|ends| ends.groups.rounds_of(group).holds(group, flow))
     }
 
-    fn tell(&self, to: SessionId, group: GroupId, from: Leader, down: FromLeader) {
-        let sequence = matches!(down, FromLeader::Committed { .. }).then_some(COMMITS);
-        self.send_to_session(to, (group, sequence), from, down, false);
+    fn send_reply(&self, to: SessionId, group: GroupId, from: Leader, reply: FromLeader) {
+        let sequence = matches!(reply, FromLeader::Committed { .. }).then_some(COMMITS);
+        self.send_to_session(to, (group, sequence), from, reply, false);
     }
 
     fn deliver(
@@ -239,9 +243,9 @@ impl GroupHost for ClusterTransport {
         group: GroupId,
         from: Leader,
         queue: QueueId,
-        down: FromLeader,
+        reply: FromLeader,
     ) {
-        self.send_to_session(to, (group, Some(queue)), from, down, false);
+        self.send_to_session(to, (group, Some(queue)), from, reply, false);
     }
 
     fn deliver_stream(
@@ -250,9 +254,9 @@ impl GroupHost for ClusterTransport {
         group: GroupId,
         from: Leader,
         queue: QueueId,
-        down: FromLeader,
+        reply: FromLeader,
     ) {
-        self.send_to_session(to, (group, Some(queue)), from, down, true);
+        self.send_to_session(to, (group, Some(queue)), from, reply, true);
     }
 
     fn pause_publishers(&self, node: u64, group: GroupId, queue: QueueId, pause_ms: u8) {
@@ -287,7 +291,7 @@ impl GroupHost for ClusterTransport {
         }
     }
 
-    fn is_sure(&self, group: GroupId) -> bool {
+    fn has_leader_lease(&self, group: GroupId) -> bool {
         let Some(ends) = self.ends() else {
             return false;
         };

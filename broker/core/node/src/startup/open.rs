@@ -7,6 +7,7 @@ use leveret_config::internal::Configuration;
 use leveret_queue::entry::{MemoryGauge, Overflowed};
 use leveret_queue::{Effects, Machine};
 use leveret_replication::BodyStore;
+use leveret_replication::internal::Tenants;
 use leveret_storage::disk::Disk;
 use tokio::sync::Notify;
 
@@ -92,7 +93,7 @@ pub(super) fn open(
         limits.queue_bytes,
         limits.node_bytes,
     )));
-    bodies.tenants().load(&topology);
+    Tenants::of(&bodies).load(&topology);
     crate::metadata::dispatch::load(bodies.dispatch(), &topology);
     let is_empty = fresh && !recovered.has_raft(METADATA_GROUP);
     let host = (clock.clone(), Arc::clone(disk));

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use super::link::ConsumerLink;
 use super::{LeaderEpoch, ReplicatedGroup};
-use crate::message::{ConsumerKey, FromLeader, Item, SessionId};
+use crate::protocol::{ConsumerKey, FromLeader, Item, SessionId};
 
 /// Actions that one thread performs before it hands over to another task. In a busy group the queue
 /// of actions never runs empty.
@@ -28,6 +28,16 @@ pub(super) enum Action {
 }
 
 impl Action {
+    /// Whether the action may run only while the leader lease is valid.
+    fn needs_lease(&self) -> bool {
+        match self {
+            Action::Deliver(_) | Action::DeadLetter(_) | Action::DeleteQueue(_) => true,
+            Action::Send(_, _, FromLeader::Got { .. } | FromLeader::Empty { .. }) => true,
+            Action::Send(_, _, FromLeader::Attached { stream_start, .. }) => stream_start.is_some(),
+            Action::Send(..) | Action::Propose(..) | Action::PausePublishers(..) => false,
+        }
+    }
+
     /// Whether the action sends something to `session`.
     pub(super) fn is_for(&self, session: SessionId) -> bool {
         match self {
@@ -93,7 +103,7 @@ impl ActionQueue {
                 Action::Deliver(run) if run.is_open && run.queue == link.queue => Some(Some(run)),
                 // A request for prefetch slots may lie between the runs. Deliveries can safely
                 // overtake it.
-                Action::Send(_, _, FromLeader::Wanted { .. }) => Some(None),
+                Action::Send(_, _, FromLeader::SlotsWanted { .. }) => Some(None),
                 _ => None,
             });
         let of_session =
@@ -158,18 +168,8 @@ impl ReplicatedGroup {
                     if actions.front().is_some_and(is_open) {
                         break;
                     }
-                    let needs_lease = |action: &Action| {
-                        matches!(
-                            action,
-                            Action::Deliver(_)
-                                | Action::DeadLetter(_)
-                                | Action::DeleteQueue(_)
-                                | Action::Send(_, _, FromLeader::Got { .. })
-                                | Action::Send(_, _, FromLeader::Attached { next: Some(_), .. })
-                        )
-                    };
-                    if actions.front().is_some_and(needs_lease) {
-                        let has_lease = self.host.is_sure(self.id);
+                    if actions.front().is_some_and(Action::needs_lease) {
+                        let has_lease = self.host.has_leader_lease(self.id);
                         self.lease_blocked.store(!has_lease, Ordering::Release);
                         if !has_lease {
                             // Without the lease another leader may exist. It may have delivered or
@@ -190,7 +190,7 @@ impl ReplicatedGroup {
                 match action {
                     Action::Send(epoch, session, reply) => {
                         let from = self.leader_of(epoch);
-                        self.host.tell(session, self.id, from, reply);
+                        self.host.send_reply(session, self.id, from, reply);
                     }
                     Action::Deliver(run) => {
                         let (from, session) = (self.leader_of(run.epoch), run.session);

@@ -3,7 +3,7 @@
 use leveret_queue::Replica;
 
 use super::ReplicatedGroup;
-use crate::message::SessionId;
+use crate::protocol::SessionId;
 
 impl ReplicatedGroup {
     /// Starts a capture of the local replica: see [`Replica::start_capture`]. The caller must have

@@ -6,7 +6,7 @@ use leveret_queue::{Effects, Machine};
 
 use super::state::AfterCommit;
 use super::{LeaderEpoch, ReplicatedGroup};
-use crate::message::SessionId;
+use crate::protocol::SessionId;
 
 /// A change of [`ReplicatedGroup::change`] whose outcome is open.
 #[derive(Debug)]

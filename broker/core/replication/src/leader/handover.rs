@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::ReplicatedGroup;
 use super::state::AfterCommit;
-use crate::message::SessionId;
+use crate::protocol::SessionId;
 
 /// Keeps a leader from sending dead letters and due messages until it is dropped.
 #[derive(Debug)]

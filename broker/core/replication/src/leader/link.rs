@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use super::LeaderEpoch;
 use super::actions::{Action, DeliveryRun, SharedActions};
 use super::pool::Member;
-use crate::message::{ConsumerKey, FromLeader, Item, SessionId};
+use crate::protocol::{ConsumerKey, FromLeader, Item, SessionId};
 
 /// The credit of a closed link, which no grant makes positive.
 const CLOSED: i64 = i64::MIN / 2;
@@ -20,6 +20,7 @@ pub(super) struct ConsumerLink {
     pub(super) session: SessionId,
     pub(super) queue: QueueId,
     pub(super) is_stream: bool,
+    pub(super) is_mover: bool,
     pub(super) key: ConsumerKey,
     pub(super) credit: AtomicI64,
     /// The credit that it shares with the other consumers of its connection.
@@ -30,7 +31,7 @@ pub(super) struct ConsumerLink {
 
 impl Link for ConsumerLink {
     fn is_mover(&self) -> bool {
-        self.key & u64::from(crate::MOVER_KEY) != 0
+        self.is_mover
     }
 
     fn room(&self) -> usize {
@@ -97,7 +98,7 @@ impl Link for ConsumerLink {
 
     fn stands(&self, _: u64, standing: Option<Standing>) {
         let key = self.key;
-        self.send(FromLeader::Stands { key, standing });
+        self.send(FromLeader::Standing { key, standing });
     }
 }
 
@@ -138,7 +139,7 @@ pub(super) fn session_limiter(link: &Arc<ConsumerLink>) -> Arc<Limiter> {
     let weak = Arc::downgrade(link);
     Arc::new(Limiter::granted(Box::new(move || {
         if let Some(link) = weak.upgrade() {
-            link.send(FromLeader::Wanted { key: link.key });
+            link.send(FromLeader::SlotsWanted { key: link.key });
         }
     })))
 }

@@ -9,7 +9,7 @@ use leveret_queue::{Replica, Seq};
 
 use super::state::{LeaderState, PeerSession};
 use super::{REATTACH_TIMEOUT_MS, ReplicatedGroup};
-use crate::message::{Claim, SessionId, ToLeader};
+use crate::protocol::{Claim, SessionId, ToLeader};
 
 /// The unacked messages after which a slice reattaches no further consumer.
 const CLAIMED_MAX: usize = 8192;
@@ -97,8 +97,8 @@ impl ReplicatedGroup {
         };
         peer.loaded_batch = *number;
         for settle in settles {
-            let items = settle.items.iter();
-            let ranges = items.map(|(_, first, count)| range(*first, u64::from(*count)));
+            let ranges = settle.ranges.iter();
+            let ranges = ranges.map(|settled| range(settled.first, u64::from(settled.count)));
             peer.loading.extend(ranges.map(|seqs| (settle.queue, seqs)));
         }
         self.load_slice(leading, session, now_ms)

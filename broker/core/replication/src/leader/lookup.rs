@@ -1,4 +1,4 @@
-//! Finds the messages of a leader's [references](crate::message::packed) in a follower's replica.
+//! Finds the messages of a leader's [references](crate::protocol::packed) in a follower's replica.
 //! The caller never waits for the disk.
 
 use std::ops::Range;
@@ -12,8 +12,8 @@ use rustc_hash::FxHashMap;
 
 use super::ReplicatedGroup;
 use super::repair::first_run;
-use crate::message::ReceivedBodies;
-use crate::message::packed::References;
+use crate::protocol::ReceivedBodies;
+use crate::protocol::packed::References;
 
 /// Limit on the queues of a group that have a cursor.
 const CURSORS_MAX: usize = 1024;

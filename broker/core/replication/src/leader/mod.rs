@@ -3,7 +3,7 @@
 //! [`ReplicatedGroup`] is called by Raft (committed entries, leadership), by sessions (publishes,
 //! settles, requests) and by the node (metadata, timers). All state changes happen under the group
 //! lock. Side effects (replies, deliveries, dead letters, deletes, proposals) are queued under the
-//! lock and passed to the [`GroupHost`] outside it, in order.
+//! lock and passed to the group's host outside it, in order.
 //!
 //! An *era* is one lifetime of the leader state. A leader steps down and starts a new era within
 //! its Raft term when Raft has dropped one of its proposals, or when a session with consumers
@@ -27,7 +27,9 @@ mod check;
 mod checkpoint;
 mod damage;
 mod dedup;
+pub(crate) mod ext;
 mod handover;
+pub(crate) mod host;
 mod link;
 mod loading;
 mod lookup;
@@ -51,6 +53,7 @@ mod views;
 mod window;
 
 pub use self::change::PendingChange;
+pub use crate::compat::leader::GroupHost;
 pub use handover::{DeadLetterPause, DeliveryPause};
 pub use lookup::{Lookup, LookupState};
 pub use pending_delete::DeleteStep;
@@ -61,19 +64,19 @@ use std::collections::hash_map::Entry;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
-use bytes::Bytes;
 use leveret_cluster::GroupId;
 use leveret_queue::entry::MemoryGauge;
-use leveret_queue::{DeadLetter, Location, QueueId, Replica, Settings};
+use leveret_queue::{Location, QueueId, Replica, Settings};
 use parking_lot::Mutex;
 
 use self::accounts::PastAccounts;
 use self::actions::{Action, SharedActions};
 pub(crate) use self::checkpoint::replica_bytes;
+use self::host::LeaderHost;
 use self::pending_delete::PendingDelete;
 use self::refusals::Refusals;
 use self::state::LeaderState;
-use super::message::{FromLeader, SessionId};
+use super::protocol::SessionId;
 use super::session::Leader;
 use super::staging::Staging;
 use crate::BodyStore;
@@ -93,80 +96,6 @@ const BATCH_BYTES_MAX: usize = 1 << 20;
 /// How long a new leader waits for reachable nodes to reattach, in milliseconds. It does not wait
 /// for unreachable nodes. Independent of the failure-detection timeout.
 pub const REATTACH_TIMEOUT_MS: u64 = 2000;
-
-/// The services that a group needs from its node.
-pub trait GroupHost: Send + Sync {
-    /// Proposes an entry to Raft, preserving call order. Either this node applies the entry, or it
-    /// stops leading.
-    fn propose(&self, group: GroupId, term: u64, payload: Bytes);
-    /// Sends a message to a session, preserving call order.
-    fn tell(&self, to: SessionId, group: GroupId, from: Leader, reply: FromLeader);
-    /// Like `tell`, for deliveries from `queue`. They may change places with those of other queues
-    /// and with reports of commits.
-    fn deliver(
-        &self,
-        to: SessionId,
-        group: GroupId,
-        from: Leader,
-        _queue: QueueId,
-        deliveries: FromLeader,
-    ) {
-        self.tell(to, group, from, deliveries);
-    }
-    /// Like `deliver`, for a stream, whose other consumers may get the same messages.
-    fn deliver_stream(
-        &self,
-        to: SessionId,
-        group: GroupId,
-        from: Leader,
-        queue: QueueId,
-        deliveries: FromLeader,
-    ) {
-        self.deliver(to, group, from, queue, deliveries);
-    }
-    /// Routes a dead letter to its target queues.
-    fn dead_letter(&self, group: GroupId, dead: DeadLetter);
-    /// Continues the deletion of a queue with the step that [`ReplicatedGroup::prepare_delete`]
-    /// returns.
-    fn unused(&self, group: GroupId, queue: QueueId);
-    /// Whether the leader lease is valid, so that no other node can be leading.
-    fn is_sure(&self, group: GroupId) -> bool;
-    /// Whether a peer may have a valid delivery lease, even if this node cannot reach it. Called
-    /// with the group's lock held.
-    #[doc(hidden)]
-    fn may_hold_lease(&self, _node: u64) -> bool {
-        false
-    }
-    /// How far this node's clock is ahead of the session's, in milliseconds; `None` if unknown.
-    fn ahead_ms(&self, _of: SessionId) -> Option<i64> {
-        None
-    }
-    /// A node's name for the log. Called with the group's lock held.
-    fn node_name(&self, node: u64) -> String {
-        format!("node {node}")
-    }
-    /// Schedules [`ReplicatedGroup::tick`] for `at_ms`, which is earlier than the previous
-    /// deadline.
-    fn timer(&self, group: GroupId, at_ms: u64);
-    /// Asks another task to call [`ReplicatedGroup::pump`] soon. Returns `false` if there is none,
-    /// in which case the caller continues itself.
-    fn relieve(&self, _group: GroupId) -> bool {
-        false
-    }
-    /// Whether an entry with publishes is held for the node's next round of proposals. If so, the
-    /// host must call [`ReplicatedGroup::propose_held`] soon. `flow` is that of the entry's first
-    /// batch. Called with the group's lock held.
-    fn holds_proposal(&self, _group: GroupId, _flow: Flow) -> bool {
-        false
-    }
-    /// Called after the group has discarded its leader state, with the group's lock held.
-    fn stepped_down(&self, _group: GroupId) {}
-    /// Calls [`Session::pause_publishers`](crate::session::Session::pause_publishers) on `node`. The
-    /// call may be lost.
-    fn pause_publishers(&self, _node: u64, _group: GroupId, _queue: QueueId, _pause_ms: u8) {}
-    /// Called before this node applies a committed entry, for message tracing.
-    fn applied(&self, _group: GroupId, _index: u64, _payload: &Bytes, _now_ms: u64) {}
-}
 
 /// One period of leadership on this node: a Raft term and an era.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -219,7 +148,7 @@ pub struct ReplicatedGroup {
     pumping: Mutex<()>,
     store: Arc<BodyStore>,
     gauge: Arc<MemoryGauge>,
-    host: Arc<dyn GroupHost>,
+    host: Arc<dyn LeaderHost>,
     next_timer_ms: AtomicU64,
     term: AtomicU64,
     era: AtomicU64,
@@ -249,13 +178,12 @@ impl std::fmt::Debug for ReplicatedGroup {
 }
 
 impl ReplicatedGroup {
-    /// Creates a follower from a replica, usually that of a checkpoint. `node` is this node's id.
-    pub fn new(
+    fn follower(
         id: GroupId,
         node: u64,
         replica: Replica,
         store: Arc<BodyStore>,
-        host: Arc<dyn GroupHost>,
+        host: Arc<dyn LeaderHost>,
     ) -> ReplicatedGroup {
         ReplicatedGroup {
             id,

@@ -6,7 +6,7 @@ use leveret_queue::{QueueId, Settings};
 
 use super::ReplicatedGroup;
 use super::state::forget_before;
-use crate::message::{FromLeader, SessionId};
+use crate::protocol::{FromLeader, SessionId};
 
 impl ReplicatedGroup {
     /// Adds a queue that was created in the metadata.

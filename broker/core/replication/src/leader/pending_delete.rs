@@ -9,12 +9,13 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use leveret_queue::entry::EntryReader;
+use leveret_queue::internal::MachineExt;
 use leveret_queue::{EntryBuf, QueueId, QueueRef};
 
 use super::ReplicatedGroup;
 use super::actions::Action;
 use super::state::LeaderState;
-use crate::message::{FromLeader, SessionId, ToLeader};
+use crate::protocol::{BatchContent, FromLeader, SessionId, ToLeader};
 
 /// A client's request, as (session, request id).
 type Requester = (SessionId, u64);
@@ -107,10 +108,14 @@ fn counts(queue: &QueueRef<'_>) -> (u64, u32) {
 impl LeaderState {
     /// Whether the message publishes to a queue with a pending `if-empty` delete.
     pub(super) fn publishes_to_pending_delete(&self, msg: &ToLeader) -> bool {
-        let ToLeader::Batch { entry, .. } = msg else {
+        let ToLeader::Batch {
+            content: BatchContent::Publishes(entry),
+            ..
+        } = msg
+        else {
             return false;
         };
-        if self.pending_deletes.is_empty() || entry.is_empty() {
+        if self.pending_deletes.is_empty() {
             return false;
         }
         let is_filled = |id| self.pending_deletes.get(&id).is_some_and(|l| l.is_empty);
@@ -133,7 +138,7 @@ impl ReplicatedGroup {
         let (session, request) = requester;
         let Some(queue) = leading.machine.queue(id) else {
             let messages = 0;
-            return self.send(leading, session, FromLeader::Purged { request, messages });
+            return self.send(leading, session, FromLeader::Removed { request, messages });
         };
         let messages = queue.depth().ready;
         let (ready, consumers) = counts(&queue);
@@ -220,12 +225,11 @@ impl ReplicatedGroup {
     /// Decides the next step of a queue's deletion. An unused queue must have handed on its dead
     /// letters. It then makes no further ones until [`ReplicatedGroup::delete_finished`].
     pub fn prepare_delete(&self, id: QueueId, now_ms: u64) -> DeleteStep {
-        self.prepare_delete_unless(false, id, now_ms)
+        self.next_delete_step(false, id, now_ms)
     }
 
     /// Like [`Self::prepare_delete`], but a pinned queue is not deleted for being unused.
-    #[doc(hidden)]
-    pub fn prepare_delete_unless(&self, is_pinned: bool, id: QueueId, now_ms: u64) -> DeleteStep {
+    pub(super) fn next_delete_step(&self, is_pinned: bool, id: QueueId, now_ms: u64) -> DeleteStep {
         let mut guard = self.state.lock();
         let is_removed = guard.removed.contains(id);
         let step = match guard.leading.as_mut() {
@@ -309,7 +313,7 @@ impl ReplicatedGroup {
             leading.machine.reopen(id);
             let finished = leading.pending_deletes.remove(&id).unwrap_or_default();
             if let Some(((session, request), messages)) = finished.reply_to {
-                self.send(leading, session, FromLeader::Purged { request, messages });
+                self.send(leading, session, FromLeader::Removed { request, messages });
             }
             for (session, msg) in finished.waiting {
                 match msg {

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::credit::POOL_BYTES;
-use crate::message::SessionId;
+use crate::protocol::SessionId;
 
 /// Pools that have credit again while consumers wait.
 type Refilled = Mutex<Vec<Weak<Pool>>>;

@@ -8,8 +8,9 @@ use super::actions::Action;
 use super::refusals::ByBatch;
 use super::state::{Batch, LeaderState};
 use super::{BATCH_BYTES_MAX, LeaderEpoch, ReplicatedGroup};
-use crate::message::{Annotations, FromLeader, SessionId, SettleSeqs};
-use crate::session::{EARLY_ACKS, OUTCOME_UNKNOWN};
+use crate::protocol::{
+    BatchContent, FromLeader, RefusedPublishes, SessionId, SettleMode, Settlement,
+};
 
 /// The copies of one session's acks that may wait for their batches. Further ones are ignored.
 const EARLY_ACKS_MAX: usize = 1024;
@@ -20,10 +21,30 @@ pub(super) struct Publishes {
     number: u64,
     builder: EntryBuilder,
     /// The settles that apply only if no publish is refused.
-    conditional: Vec<SettleSeqs>,
+    conditional: Vec<Settlement>,
 }
 
 impl ReplicatedGroup {
+    /// Applies a copy of acks, and remembers it so that the batch with the same acks skips them.
+    pub(super) fn apply_early_acks(
+        &self,
+        leading: &mut LeaderState,
+        session: SessionId,
+        acks: &[Settlement],
+        now_ms: u64,
+    ) {
+        if let Some(peer) = leading.peers.get_mut(&session)
+            && peer.is_reattached
+            && peer.early_acks.len() < EARLY_ACKS_MAX
+        {
+            peer.early_acks.push_back(acks.to_vec());
+            for ack in acks {
+                leading.settle(session, ack, now_ms, &self.store);
+            }
+            self.collect_effects(leading, now_ms);
+        }
+    }
+
     /// Runs a session's next batch on the queue machine and adds it to the next Raft entry. A
     /// duplicate is only reported as committed again.
     pub(super) fn admit_batch(
@@ -37,41 +58,34 @@ impl ReplicatedGroup {
             number,
             is_duplicate,
             settles,
-            entry,
+            mode,
+            content,
         } = batch;
         let Some(peer) = leading.peers.get_mut(&session) else {
             return;
         };
-        if number == EARLY_ACKS && peer.is_reattached && peer.early_acks.len() < EARLY_ACKS_MAX {
-            peer.early_acks.push_back(settles.clone());
-            for ack in &settles {
-                leading.settle(session, ack, now_ms, &self.store);
-            }
-            return self.collect_effects(leading, now_ms);
-        }
         if number != peer.received + 1 {
             // A reconnect lost an earlier batch. The session will reattach and resend.
             return;
         }
         peer.received = number;
         // Copies before the matching one came after their batches, and settled nothing.
-        let acks = settles.strip_suffix(&[SettleSeqs::UNAWAITED]);
+        let acks = (mode == SettleMode::Unawaited).then_some(&settles);
         let copy = acks.and_then(|acks| peer.early_acks.iter().position(|copy| copy == acks));
         peer.early_acks.drain(..copy.map_or(0, |at| at + 1));
         if is_duplicate {
             let known = self.refusals.lock().of(session, number);
             // Unknown if the batch predates this replica's checkpoint or snapshot. If any of its
             // queues can refuse publishes, report all of them as refused.
-            let ops = known.unwrap_or_else(|| {
-                let mut ops = leading.may_refuse(&entry);
-                if !ops.is_empty() {
-                    ops.push(OUTCOME_UNKNOWN);
-                }
-                ops
-            });
-            let refused = match ops.is_empty() {
-                true => Vec::new(),
-                false => vec![(number, ops)],
+            let is_outcome_unknown = known.is_none();
+            let ops = known.or_else(|| Some(leading.may_refuse(content.publishes()?)));
+            let refused = match ops.filter(|ops| !ops.is_empty()) {
+                Some(ops) => vec![RefusedPublishes {
+                    batch: number,
+                    ops,
+                    is_outcome_unknown,
+                }],
+                None => Vec::new(),
             };
             let (first, last) = (number, number);
             let reply = FromLeader::Committed {
@@ -82,21 +96,15 @@ impl ReplicatedGroup {
             self.send(leading, session, reply);
             return;
         }
-        let annotations = Annotations::decode(&entry);
-        if let Some(annotations) = &annotations {
-            let (store, effects) = (&*self.store, &mut leading.effects);
-            (leading.machine).annotate(
-                annotations.queue,
-                annotations.seq,
-                annotations.encoded,
-                now_ms,
-                store,
-                effects,
-            );
-        }
-        let mut builder = match entry.is_empty() || annotations.is_some() {
-            true => EntryBuilder::with_capacity(0),
-            false => match EntryBuilder::reopen_shared(entry) {
+        let mut builder = match content {
+            BatchContent::Empty => EntryBuilder::with_capacity(0),
+            BatchContent::Annotations(added) => {
+                let (queue, seq) = (added.queue, added.seq);
+                let (machine, effects) = (&mut leading.machine, &mut leading.effects);
+                machine.annotate(queue, seq, &added.encoded, now_ms, &*self.store, effects);
+                EntryBuilder::with_capacity(0)
+            }
+            BatchContent::Publishes(entry) => match EntryBuilder::reopen_shared(entry) {
                 Ok(builder) => builder,
                 Err(error) => {
                     tracing::error!(
@@ -114,13 +122,14 @@ impl ReplicatedGroup {
         if let Some(ahead_ms) = self.host.ahead_ms(session) {
             builder.dated_by(ahead_ms);
         }
-        let held_until_ms = leading.hold_acks(&settles, now_ms);
-        let conditional = settles.strip_suffix(&[SettleSeqs::UNLESS_REFUSED]);
-        for settle in settles
-            .iter()
-            .filter(|_| copy.is_none() && conditional.is_none())
-        {
-            leading.settle(session, settle, now_ms, &self.store);
+        let held_until_ms = acks.and_then(|acks| leading.hold_acks(acks, now_ms));
+        let mut conditional = Vec::new();
+        if mode == SettleMode::UnlessRefused {
+            conditional = settles;
+        } else if copy.is_none() {
+            for settle in &settles {
+                leading.settle(session, settle, now_ms, &self.store);
+            }
         }
         if builder.ops() > 0
             && let Some(peer) = leading.peers.get_mut(&session)
@@ -138,7 +147,7 @@ impl ReplicatedGroup {
             session,
             number,
             builder,
-            conditional: conditional.unwrap_or_default().to_vec(),
+            conditional,
         };
         if waits {
             leading.unadmitted.push(publishes);

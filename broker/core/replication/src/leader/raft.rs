@@ -16,7 +16,7 @@ use super::pending_delete::PendingDelete;
 use super::state::{LeaderState, forget_before};
 use super::{LeaderEpoch, LeaderInit, REATTACH_TIMEOUT_MS, ReplicatedGroup};
 use crate::digests::{CheckId, ReplicaDigest};
-use crate::message::FromLeader;
+use crate::protocol::FromLeader;
 use crate::session::Leader;
 
 /// The queues that the entries of an applied batch name.
@@ -262,7 +262,7 @@ impl ReplicatedGroup {
         // A session that cannot reach the next leader must not renew its delivery lease here.
         for (session, leader) in consuming {
             self.host
-                .tell(session, self.id, leader, FromLeader::NotLeading);
+                .send_reply(session, self.id, leader, FromLeader::NotLeading);
         }
     }
 }

@@ -3,12 +3,14 @@
 //! A new leader delivers nothing until every reachable node has reattached or a timeout expires.
 //! Otherwise it could deliver a message that a consumer on another node still holds.
 
+use std::num::NonZeroU64;
+
 use leveret_queue::{QueueId, Replica};
 use rustc_hash::FxHashSet;
 
 use super::ReplicatedGroup;
 use super::state::LeaderState;
-use crate::message::{Claim, FromLeader, SessionId};
+use crate::protocol::{Claim, FromLeader, SessionId};
 
 impl ReplicatedGroup {
     /// Attaches a session's existing consumers and restores their unacked messages.
@@ -41,8 +43,11 @@ impl ReplicatedGroup {
             // Both sides number the unacked messages from 1. The session needs the numbers only if
             // some messages could not be restored.
             if got.contains(&None) {
-                let numbers = got.iter().map(|n| n.unwrap_or(0)).collect();
-                self.send(leading, session, FromLeader::Claimed { key, numbers });
+                let numbers = got
+                    .iter()
+                    .map(|number| number.and_then(NonZeroU64::new))
+                    .collect();
+                self.send(leading, session, FromLeader::Renumbered { key, numbers });
             }
         }
         if !leading.machine.is_armed() {

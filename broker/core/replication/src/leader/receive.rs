@@ -9,18 +9,18 @@ use leveret_queue::{EntryBuf, EntryBuilder, Replica};
 use super::state::LeaderState;
 use super::{LeaderEpoch, ReplicatedGroup};
 use crate::blocking::{LONG_BYTES, run_blocking};
-use crate::message::{FromLeader, SessionId, ToLeader};
+use crate::protocol::{BatchContent, FromLeader, SessionId, ToLeader};
 use crate::session::Leader;
 
 /// The size of a copy that takes about as long as a message's settles or claims.
 fn settled_bytes(msg: &ToLeader) -> usize {
     const BYTES_PER_MESSAGE: usize = 128;
     let messages: usize = match msg {
-        ToLeader::Batch { settles, .. } => {
-            let items = settles.iter().flat_map(|settle| &settle.items);
-            items.map(|(_, _, count)| *count as usize).sum()
+        ToLeader::Batch { settles, .. } | ToLeader::EarlyAcks { acks: settles } => {
+            let ranges = settles.iter().flat_map(|settle| &settle.ranges);
+            ranges.map(|range| range.count as usize).sum()
         }
-        ToLeader::Claim { claims, .. } => claims.iter().map(|claim| claim.held.len()).sum(),
+        ToLeader::Reattach { claims, .. } => claims.iter().map(|claim| claim.held.len()).sum(),
         _ => 0,
     };
     messages.saturating_mul(BYTES_PER_MESSAGE)
@@ -28,14 +28,21 @@ fn settled_bytes(msg: &ToLeader) -> usize {
 
 impl ReplicatedGroup {
     /// Handles a message that a local or remote session addressed to `leader`.
-    pub fn receive(&self, session: SessionId, leader: Leader, msg: ToLeader, now_ms: u64) {
+    pub(super) fn receive_message(
+        &self,
+        session: SessionId,
+        leader: Leader,
+        msg: ToLeader,
+        now_ms: u64,
+    ) {
         let bytes = match &msg {
-            ToLeader::Batch { entry, .. } => entry.len(),
+            ToLeader::Batch { content, .. } => content.encoded_len(),
             _ => 0,
         };
         run_blocking(bytes.max(settled_bytes(&msg)), || {
             let mut msg = msg;
-            if let ToLeader::Batch { entry, .. } = &mut msg
+            if let ToLeader::Batch { content, .. } = &mut msg
+                && let BatchContent::Publishes(entry) = content
                 && bytes >= LONG_BYTES
                 && !EntryBuilder::is_one_large_message(entry)
             {
@@ -48,10 +55,14 @@ impl ReplicatedGroup {
 
     fn receive_inline(&self, session: SessionId, leader: Leader, msg: ToLeader, now_ms: u64) {
         let mut guard = match msg {
-            ToLeader::Batch { .. } => self.state.lock_for("publish_and_settle"),
-            ToLeader::Claim { .. } => self.state.lock_for("reattach"),
+            ToLeader::Batch { .. } | ToLeader::EarlyAcks { .. } => {
+                self.state.lock_for("publish_and_settle")
+            }
+            ToLeader::Reattach { .. } => self.state.lock_for("reattach"),
             ToLeader::Release { .. } => self.state.lock_for("requeue"),
-            ToLeader::Get { queue, .. } => self.state.lock_queue("get", queue),
+            ToLeader::Get { queue, .. }
+            | ToLeader::Backlog { queue, .. }
+            | ToLeader::GetOrBacklog { queue, .. } => self.state.lock_queue("get", queue),
             ToLeader::Purge { queue, .. } => self.state.lock_queue("purge", queue),
             _ => self.state.lock_for("deliver"),
         };
@@ -64,7 +75,7 @@ impl ReplicatedGroup {
             drop(guard);
             // The session ignores this reply if it already follows another leader.
             self.host
-                .tell(session, self.id, leader, FromLeader::NotLeading);
+                .send_reply(session, self.id, leader, FromLeader::NotLeading);
             return;
         };
         if !self.accept(leading, &state.replica, session, msg, now_ms) {
@@ -92,7 +103,7 @@ impl ReplicatedGroup {
             // batches were applied.
             return true;
         }
-        let is_reattach = matches!(msg, ToLeader::Claim { .. });
+        let is_reattach = matches!(msg, ToLeader::Reattach { .. });
         if is_reattach {
             // A known session reattaches after a reconnect, and resends everything outstanding.
             let known = leading.peers.get(&session);
@@ -143,8 +154,14 @@ impl ReplicatedGroup {
                 return true;
             }
         }
-        let is_request = !matches!(msg, ToLeader::Claim { .. } | ToLeader::Batch { .. });
-        let is_flow_control = matches!(msg, ToLeader::Credit { .. } | ToLeader::Grant { .. });
+        let is_request = !matches!(
+            msg,
+            ToLeader::Reattach { .. } | ToLeader::Batch { .. } | ToLeader::EarlyAcks { .. }
+        );
+        let is_flow_control = matches!(
+            msg,
+            ToLeader::Credit { .. } | ToLeader::Grant { .. } | ToLeader::WindowFull { .. }
+        );
         if is_request && !is_flow_control && !leading.batch.is_empty() {
             // The reply may wait for held acks, and a consumer that ends may be on a node that stops.
             leading.propose_soon(now_ms);
@@ -228,25 +245,37 @@ impl ReplicatedGroup {
     pub(super) fn names_unknown_queue(&self, msg: &ToLeader) -> bool {
         let known = self.metadata.load(Ordering::SeqCst);
         match msg {
-            ToLeader::Claim { claims, .. } => claims.iter().any(|claim| claim.attach.queue > known),
-            ToLeader::Batch { entry, settles, .. } => {
-                settles.iter().any(|settle| settle.queue > known)
-                    || (!entry.is_empty()
-                        && EntryReader::new(&EntryBuf::shared(entry.clone()))
-                            .is_ok_and(|r| r.queues().any(|(id, _)| id > known)))
+            ToLeader::Reattach { claims, .. } => {
+                claims.iter().any(|claim| claim.attach.queue > known)
             }
+            ToLeader::Batch {
+                content, settles, ..
+            } => {
+                settles.iter().any(|settle| settle.queue > known)
+                    || content.publishes().is_some_and(|entry| {
+                        EntryReader::new(&EntryBuf::shared(entry.clone()))
+                            .is_ok_and(|reader| reader.queues().any(|(id, _)| id > known))
+                    })
+            }
+            ToLeader::EarlyAcks { acks } => acks.iter().any(|ack| ack.queue > known),
             ToLeader::Attach { attach, .. } => attach.queue > known,
             ToLeader::Get { queue, .. }
+            | ToLeader::Backlog { queue, .. }
+            | ToLeader::GetOrBacklog { queue, .. }
             | ToLeader::Purge { queue, .. }
             | ToLeader::Counts { queue, .. }
             | ToLeader::Delete { queue, .. }
             | ToLeader::DeadLettered { queue, .. } => *queue > known,
             ToLeader::Cancel { .. }
+            | ToLeader::StopDeliveries { .. }
+            | ToLeader::Report { .. }
+            | ToLeader::LeaseProbe { .. }
             | ToLeader::Release { .. }
             | ToLeader::Credit { .. }
             | ToLeader::Grant { .. }
-            | ToLeader::Share { .. }
-            | ToLeader::Read { .. } => false,
+            | ToLeader::WindowFull { .. }
+            | ToLeader::ShareWindow { .. }
+            | ToLeader::SettleStream { .. } => false,
         }
     }
 }

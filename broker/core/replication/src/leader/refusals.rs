@@ -10,12 +10,14 @@ use leveret_queue::entry::{EntryReader, Part};
 use leveret_queue::{Applied, PartOutcome, Replica, SessionId};
 use rustc_hash::FxHashMap;
 
+use crate::protocol::RefusedPublishes;
+
 /// Limit on refused publishes remembered per session. The session has long since been told of older
 /// ones.
 const MESSAGES_MAX: usize = 1 << 16;
 
-/// Refused publishes, as (batch number, op indexes).
-pub(super) type ByBatch = Vec<(u64, Vec<u32>)>;
+/// The refused publishes of one session's batches.
+pub(super) type ByBatch = Vec<RefusedPublishes>;
 
 #[derive(Debug, Default)]
 struct SessionRefusals {
@@ -57,7 +59,11 @@ impl Refusals {
                     let refused = EntryReader::new(entry).map(|reader| reader.refused());
                     if let Some(ops) = refused.ok().filter(|ops| !ops.is_empty()) {
                         let of_session = by_session.entry(*session).or_default();
-                        of_session.push((*number, ops.clone()));
+                        of_session.push(RefusedPublishes {
+                            batch: *number,
+                            ops: ops.clone(),
+                            is_outcome_unknown: false,
+                        });
                         self.0.entry(*session).or_default().add(*number, ops);
                     }
                 }

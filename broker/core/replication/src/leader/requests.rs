@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use leveret_queue::internal::MachineExt;
 use leveret_queue::{DeadReason, QueueId, Replica, Seq};
 
 use super::ReplicatedGroup;
 use super::actions::Action;
 use super::link::session_limiter;
 use super::state::{AfterCommit, Batch, LeaderState, PeerSession};
-use crate::message::{FromLeader, Item, SessionId, ToLeader};
+use crate::protocol::{ConsumerEvent, ConsumerKey, FromLeader, Item, SessionId, ToLeader};
 
 impl ReplicatedGroup {
     /// Settles a dead letter in its source queue, now that it is committed in its targets. Returns
@@ -50,7 +51,7 @@ impl ReplicatedGroup {
         now_ms: u64,
     ) {
         match msg {
-            ToLeader::Claim {
+            ToLeader::Reattach {
                 next,
                 last,
                 asked,
@@ -79,39 +80,35 @@ impl ReplicatedGroup {
             ToLeader::Batch {
                 number,
                 settles,
-                entry,
+                mode,
+                content,
             } => {
                 let is_duplicate = number <= replica.last_number(session);
                 let batch = Batch {
                     number,
                     is_duplicate,
                     settles,
-                    entry,
+                    mode,
+                    content,
                 };
                 self.admit_batch(leading, session, batch, now_ms);
             }
-            ToLeader::Read { settle } if settle.first_unsent().is_some() => {
-                let consumers = leading.peers.get(&session).map(|peer| &peer.consumers);
-                let found = consumers.and_then(|consumers| consumers.get(&settle.consumer?));
-                if let Some((consumer, first)) = found.zip(settle.first_unsent()) {
-                    match settle.how {
-                        leveret_queue::Settle::Drop => {
-                            leading.machine.mark_detached(consumer.queue, consumer.slot)
-                        }
-                        _ => leading
-                            .machine
-                            .mark_unsent(consumer.queue, consumer.slot, first),
+            ToLeader::EarlyAcks { acks } => self.apply_early_acks(leading, session, &acks, now_ms),
+            ToLeader::Report { key, event, .. } => {
+                let Some((queue, slot)) = leading.consumer(session, key) else {
+                    return;
+                };
+                let (machine, effects) = (&mut leading.machine, &mut leading.effects);
+                let store = &*self.store;
+                match event {
+                    ConsumerEvent::Unsent { first } => machine.mark_unsent(queue, slot, first),
+                    ConsumerEvent::Detached => machine.mark_detached(queue, slot),
+                    ConsumerEvent::Late { timeout_ms } => {
+                        machine.set_late(queue, slot, Some(timeout_ms), now_ms, store, effects);
                     }
-                }
-            }
-            ToLeader::Read { settle } if settle.exceeded_ms().is_some() => {
-                let peer = leading.peers.get(&session);
-                if let Some(consumer) = peer.and_then(|peer| peer.consumers.get(&settle.consumer?))
-                {
-                    let timeout_ms = settle.exceeded_ms().filter(|ms| *ms > 0);
-                    let (queue, slot) = (consumer.queue, consumer.slot);
-                    let (machine, effects) = (&mut leading.machine, &mut leading.effects);
-                    machine.set_late(queue, slot, timeout_ms, now_ms, &*self.store, effects);
+                    ConsumerEvent::Responded => {
+                        machine.set_late(queue, slot, None, now_ms, store, effects);
+                    }
                 }
             }
             // The remaining requests depend on which messages are ready, which is unknown until the
@@ -133,7 +130,7 @@ impl ReplicatedGroup {
         }
     }
 
-    /// Executes any message other than a reattach or a batch.
+    /// Executes any message that [`ReplicatedGroup::handle`] does not execute itself.
     pub(super) fn run_request(
         &self,
         leading: &mut LeaderState,
@@ -147,7 +144,10 @@ impl ReplicatedGroup {
             return;
         };
         match msg {
-            ToLeader::Claim { .. } | ToLeader::Batch { .. } => {}
+            ToLeader::Reattach { .. }
+            | ToLeader::Batch { .. }
+            | ToLeader::EarlyAcks { .. }
+            | ToLeader::Report { .. } => {}
             // Commit the first use before attaching, so that an auto-delete queue is deleted even
             // if the consumer's node and this one fail together.
             ToLeader::Attach { ref attach, .. } if leading.is_first_use(attach) => {
@@ -155,16 +155,15 @@ impl ReplicatedGroup {
             }
             ToLeader::Attach { request, attach } => {
                 let slot = leading.attach(session, &attach, &self.actions, now_ms);
-                let done = slot.is_some();
-                let next = slot.and_then(|slot| {
+                let stream_start = slot.and_then(|slot| {
                     let (machine, effects) = (&mut leading.machine, &mut leading.effects);
                     machine.goes_on_with(attach.queue, slot, now_ms, store, effects)
                 });
                 let reply = match leading.machine.queue(attach.queue) {
                     Some(_) => FromLeader::Attached {
                         request,
-                        done,
-                        next,
+                        is_accepted: slot.is_some(),
+                        stream_start,
                     },
                     None => FromLeader::Ended { request },
                 };
@@ -174,18 +173,18 @@ impl ReplicatedGroup {
                     .run(attach.queue, now_ms, store, &mut leading.effects);
             }
             ToLeader::Cancel { request, key } => {
-                let found = leading
-                    .peers
-                    .get(&session)
-                    .and_then(|p| p.consumers.get(&key));
-                if let Some((queue, slot)) = found.map(|c| (c.queue, c.slot)) {
+                if let Some((queue, slot)) = leading.consumer(session, key) {
                     let effects = &mut leading.effects;
-                    match request {
-                        0 => leading.machine.silence(queue, slot, now_ms, store, effects),
-                        _ => leading.machine.cancel(queue, slot, now_ms, store, effects),
-                    }
+                    leading.machine.cancel(queue, slot, now_ms, store, effects);
                 }
                 self.send(leading, session, FromLeader::Ended { request });
+            }
+            ToLeader::StopDeliveries { key } => {
+                if let Some((queue, slot)) = leading.consumer(session, key) {
+                    let effects = &mut leading.effects;
+                    leading.machine.silence(queue, slot, now_ms, store, effects);
+                }
+                self.send(leading, session, FromLeader::DeliveriesStopped);
             }
             ToLeader::Release { key } => {
                 let peer = leading.peers.get_mut(&session);
@@ -220,23 +219,9 @@ impl ReplicatedGroup {
                         .resume(waiter, now_ms, store, &mut leading.effects);
                 }
             }
-            ToLeader::Grant { key, places } => {
-                let found = leading
-                    .peers
-                    .get(&session)
-                    .and_then(|p| p.consumers.get(&key));
-                let Some((queue, slot)) = found.map(|c| (c.queue, c.slot)) else {
-                    return;
-                };
-                let effects = &mut leading.effects;
-                let places = leading
-                    .machine
-                    .grant(queue, slot, places, now_ms, store, effects);
-                if places > 0 {
-                    self.send(leading, session, FromLeader::Unused { key, places });
-                }
-            }
-            ToLeader::Share { key } => {
+            ToLeader::Grant { key, slots } => self.grant(leading, session, key, slots, now_ms),
+            ToLeader::WindowFull { key } => self.grant(leading, session, key, 0, now_ms),
+            ToLeader::ShareWindow { key } => {
                 let peer = leading.peers.get(&session);
                 if let Some(shared) = peer.and_then(|p| p.consumers.get(&key)) {
                     let window = session_limiter(&shared.link);
@@ -249,79 +234,42 @@ impl ReplicatedGroup {
                 request,
                 queue,
                 holder,
+            } => self.get(leading, (session, request), queue, holder, now_ms),
+            ToLeader::GetOrBacklog {
+                request,
+                queue,
+                key,
+            } if leading.backlog(session, queue, key).is_none() => {
+                self.get(leading, (session, request), queue, Some(key), now_ms);
+            }
+            ToLeader::Backlog {
+                request,
+                queue,
+                key,
+            }
+            | ToLeader::GetOrBacklog {
+                request,
+                queue,
+                key,
             } => {
-                let held = holder.map(|key| {
-                    let peer = leading.peers.get(&session)?;
-                    peer.consumers.get(&key).map(|c| c.slot)
-                });
-                let backlog = |slot| leading.machine.queue(queue)?.backlog(slot);
-                if let Some(ready) = held.flatten().and_then(backlog) {
-                    let reply = FromLeader::Counts {
+                let reply = match leading.backlog(session, queue, key) {
+                    Some(ready) => FromLeader::Counts {
                         request,
                         ready,
                         consumers: 1,
-                    };
-                    return self.send(leading, session, reply);
-                }
-                let got = match held {
-                    // The holder is released, so the channel that asked is closed.
-                    Some(None) => None,
-                    held => leading.machine.get(
-                        queue,
-                        held.flatten(),
-                        now_ms,
-                        store,
-                        &mut leading.effects,
-                    ),
+                    },
+                    None => FromLeader::Empty { request },
                 };
-                if std::mem::take(&mut leading.effects.is_unfinished) {
-                    let msg = ToLeader::Get {
-                        request,
-                        queue,
-                        holder,
-                    };
-                    return leading.defer(session, msg, now_ms);
-                }
-                let is_unreadable = got.is_none() && leading.effects.failure.is_some();
-                if is_unreadable && let Some(retry_ms) = store.read_failures().retry_get(now_ms) {
-                    let msg = ToLeader::Get {
-                        request,
-                        queue,
-                        holder,
-                    };
-                    leading.defer(session, msg, now_ms);
-                    leading.until_ms = retry_ms;
-                    return;
-                }
-                let machine = leading.machine.queue(queue);
-                let is_known = got.as_ref().is_none_or(|got| {
-                    machine.is_none_or(|queue| queue.may_have_delivered(got.seq))
-                });
-                let got = got.map(|got| {
-                    let item = Item {
-                        number: got.number,
-                        seq: got.seq,
-                        redelivered: got.redelivered,
-                        delivery_count: got.delivery_count,
-                        message: got.message,
-                    };
-                    (item, got.remaining)
-                });
-                let reply = FromLeader::Got { request, got };
-                match is_known {
-                    true => self.send(leading, session, reply),
-                    // Wait for the commit, or the next leader would not mark the message as
-                    // redelivered.
-                    false => {
-                        self.when_committed(leading, session, AfterCommit::Send(reply), now_ms)
-                    }
-                }
+                self.send(leading, session, reply);
+            }
+            ToLeader::LeaseProbe { request } => {
+                self.send(leading, session, FromLeader::Empty { request });
             }
             ToLeader::Purge { request, queue } => {
                 let effects = &mut leading.effects;
                 let messages = leading.machine.purge(queue, now_ms, store, effects);
                 // Reply after the commit, so that a failover cannot bring the messages back.
-                let reply = FromLeader::Purged { request, messages };
+                let reply = FromLeader::Removed { request, messages };
                 self.when_committed(leading, session, AfterCommit::Send(reply), now_ms);
             }
             ToLeader::Counts {
@@ -364,7 +312,83 @@ impl ReplicatedGroup {
                     .machine
                     .dead_lettered(queue, seq, reason, now_ms, store, effects);
             }
-            ToLeader::Read { settle } => leading.settle(session, &settle, now_ms, store),
+            ToLeader::SettleStream { settle } => leading.settle(session, &settle, now_ms, store),
+        }
+    }
+
+    /// Gives a consumer prefetch slots, and returns the unused ones to its session.
+    fn grant(
+        &self,
+        leading: &mut LeaderState,
+        session: SessionId,
+        key: ConsumerKey,
+        slots: u32,
+        now_ms: u64,
+    ) {
+        let Some((queue, slot)) = leading.consumer(session, key) else {
+            return;
+        };
+        let (machine, effects) = (&mut leading.machine, &mut leading.effects);
+        let slots = machine.grant(queue, slot, slots, now_ms, &*self.store, effects);
+        if slots > 0 {
+            self.send(leading, session, FromLeader::SlotsUnused { key, slots });
+        }
+    }
+
+    /// Executes `basic.get`, or defers it if the message cannot be read yet.
+    fn get(
+        &self,
+        leading: &mut LeaderState,
+        (session, request): (SessionId, u64),
+        queue: QueueId,
+        holder: Option<ConsumerKey>,
+        now_ms: u64,
+    ) {
+        let store = &*self.store;
+        let got = match holder.map(|key| leading.consumer(session, key)) {
+            // The holder is released, so the channel that asked is closed.
+            Some(None) => None,
+            consumer => {
+                let slot = consumer.flatten().map(|(_, slot)| slot);
+                let effects = &mut leading.effects;
+                leading.machine.get(queue, slot, now_ms, store, effects)
+            }
+        };
+        let retry = || ToLeader::Get {
+            request,
+            queue,
+            holder,
+        };
+        if std::mem::take(&mut leading.effects.is_unfinished) {
+            return leading.defer(session, retry(), now_ms);
+        }
+        let is_unreadable = got.is_none() && leading.effects.failure.is_some();
+        if is_unreadable && let Some(retry_ms) = store.read_failures().retry_get(now_ms) {
+            leading.defer(session, retry(), now_ms);
+            leading.until_ms = retry_ms;
+            return;
+        }
+        let Some(got) = got else {
+            return self.send(leading, session, FromLeader::Empty { request });
+        };
+        let source = leading.machine.queue(queue);
+        let is_known = source.is_none_or(|queue| queue.may_have_delivered(got.seq));
+        let item = Item {
+            number: got.number,
+            seq: got.seq,
+            redelivered: got.redelivered,
+            delivery_count: got.delivery_count,
+            message: got.message,
+        };
+        let reply = FromLeader::Got {
+            request,
+            item,
+            remaining: got.remaining,
+        };
+        match is_known {
+            true => self.send(leading, session, reply),
+            // Wait for the commit, or the next leader would not mark the message as redelivered.
+            false => self.when_committed(leading, session, AfterCommit::Send(reply), now_ms),
         }
     }
 

@@ -8,9 +8,9 @@ use bytes::Bytes;
 use leveret_cluster::ids::Boot;
 use leveret_cluster::wire::hello::NodeId;
 use leveret_queue::entry::{BatchBuilder, EntryReader, MemoryGauge};
+use leveret_queue::internal::MachineExt;
 use leveret_queue::{
     ConsumerSlot, ConsumerSpec, Effects, EntryBuf, Link, Machine, Overflow, QueueId, Replica,
-    SeqRange,
 };
 use parking_lot::Mutex;
 use rustc_hash::{FxHashMap, FxHashSet};
@@ -20,8 +20,10 @@ use super::link::{Attached, ConsumerLink, session_limiter};
 use super::pending_delete::PendingDelete;
 use super::{ACKS_HELD_MS, BATCH_BYTES_MAX, LeaderEpoch, SETTLES_HELD_BYTES, SETTLES_HELD_MS};
 use crate::BodyStore;
-use crate::credit::Pooled;
-use crate::message::{Attach, Claim, ConsumerKey, FromLeader, SessionId, SettleSeqs, ToLeader};
+use crate::protocol::{
+    Attach, BatchContent, Claim, ConsumerKey, FromLeader, InitialCredit, SessionId, SettleMode,
+    Settlement, ToLeader,
+};
 use crate::session::CONSUMER_CREDIT_BYTES;
 
 /// The leader's state for one session.
@@ -56,7 +58,7 @@ pub(super) struct PeerSession {
     /// Number of the last resent batch whose settles were added to `loading`.
     pub(super) loaded_batch: u64,
     /// Acks that were applied ahead of their batches, oldest first.
-    pub(super) early_acks: VecDeque<Vec<SettleSeqs>>,
+    pub(super) early_acks: VecDeque<Vec<Settlement>>,
     /// Number of the last batch that contained publishes.
     pub(super) published: u64,
     /// Requests that must see the session's earlier publishes, each with the number of the batch
@@ -69,8 +71,9 @@ pub(super) struct Batch {
     pub(super) number: u64,
     /// The replica has already applied this batch.
     pub(super) is_duplicate: bool,
-    pub(super) settles: Vec<SettleSeqs>,
-    pub(super) entry: Bytes,
+    pub(super) settles: Vec<Settlement>,
+    pub(super) mode: SettleMode,
+    pub(super) content: BatchContent,
 }
 
 /// An action to take after a commit.
@@ -140,6 +143,8 @@ pub(super) struct LeaderState {
 pub(super) fn reads_queue(msg: &ToLeader) -> Option<QueueId> {
     match msg {
         ToLeader::Get { queue, .. }
+        | ToLeader::Backlog { queue, .. }
+        | ToLeader::GetOrBacklog { queue, .. }
         | ToLeader::Purge { queue, .. }
         | ToLeader::Counts { queue, .. }
         | ToLeader::Delete { queue, .. } => Some(*queue),
@@ -206,11 +211,10 @@ impl LeaderState {
         self.due_ms = self.due_ms.min(now_ms + SETTLES_HELD_MS);
     }
 
-    /// Returns when `batch` is due with these settles, if they may wait for [`ACKS_HELD_MS`]. Call
-    /// this before they are applied.
-    pub(super) fn hold_acks(&self, settles: &[SettleSeqs], now_ms: u64) -> Option<u64> {
-        let acks = settles.strip_suffix(&[SettleSeqs::UNAWAITED])?;
-        let is_drained = |ack: &SettleSeqs| {
+    /// Returns when `batch` is due with these unawaited acks, if they may wait for
+    /// [`ACKS_HELD_MS`]. Call this before they are applied.
+    pub(super) fn hold_acks(&self, acks: &[Settlement], now_ms: u64) -> Option<u64> {
+        let is_drained = |ack: &Settlement| {
             let queue = self.machine.queue(ack.queue);
             queue.is_some_and(|queue| queue.depth().ready == 0)
         };
@@ -302,31 +306,40 @@ impl LeaderState {
         ready
     }
 
+    /// The queue and the slot of a session's consumer, if it is attached.
+    pub(super) fn consumer(
+        &self,
+        session: SessionId,
+        key: ConsumerKey,
+    ) -> Option<(QueueId, ConsumerSlot)> {
+        let consumer = self.peers.get(&session)?.consumers.get(&key)?;
+        Some((consumer.queue, consumer.slot))
+    }
+
+    /// The number of messages that a session's consumer could get, unless it is passive or gone.
+    pub(super) fn backlog(
+        &self,
+        session: SessionId,
+        queue: QueueId,
+        key: ConsumerKey,
+    ) -> Option<u64> {
+        let (_, slot) = self.consumer(session, key)?;
+        self.machine.queue(queue)?.backlog(slot)
+    }
+
     /// Runs a session's acks, rejects or requeues on the queue machine.
     pub(super) fn settle(
         &mut self,
         session: SessionId,
-        settle: &SettleSeqs,
+        settle: &Settlement,
         now_ms: u64,
         store: &BodyStore,
     ) {
-        let held = settle.consumer.and_then(|key| {
-            let peer = self.peers.get(&session)?;
-            peer.consumers.get(&key).map(|c| c.slot)
-        });
-        let ranges: Vec<SeqRange> = settle
-            .items
-            .iter()
-            .map(|&(number, first, count)| SeqRange {
-                number,
-                first,
-                count,
-            })
-            .collect();
-        self.machine.settle_seqs(
+        let holder = settle.consumer.and_then(|key| self.consumer(session, key));
+        self.machine.settle_ranges(
             settle.queue,
-            held,
-            &ranges,
+            holder.map(|(_, slot)| slot),
+            &settle.ranges,
             settle.how,
             now_ms,
             store,
@@ -353,22 +366,21 @@ impl LeaderState {
         actions: &SharedActions,
         now_ms: u64,
     ) -> Option<ConsumerSlot> {
-        let mut credit = attach.credit;
-        let pool = Pooled::decode(credit).map(|pooled| {
-            credit = if pooled.is_stalled {
-                0
-            } else {
-                CONSUMER_CREDIT_BYTES
-            };
-            let member = self.pools.join(session, pooled.pool);
-            member.charge((CONSUMER_CREDIT_BYTES - credit) as usize);
-            member
-        });
+        let (credit, pool) = match attach.credit {
+            InitialCredit::Bytes(bytes) => (bytes, None),
+            InitialCredit::Pooled { pool, is_stalled } => {
+                let credit = if is_stalled { 0 } else { CONSUMER_CREDIT_BYTES };
+                let member = self.pools.join(session, pool);
+                member.charge((CONSUMER_CREDIT_BYTES - credit) as usize);
+                (credit, Some(member))
+            }
+        };
         let link = Arc::new(ConsumerLink {
             epoch: self.epoch,
             session,
             queue: attach.queue,
             is_stream: attach.start.is_some(),
+            is_mover: attach.is_mover,
             key: attach.key,
             credit: AtomicI64::new(i64::from(credit)),
             pool,

@@ -15,7 +15,7 @@ use rustc_hash::FxHashSet;
 
 use super::state::{LeaderState, uses_queue};
 use super::{REATTACH_TIMEOUT_MS, ReplicatedGroup};
-use crate::message::{FromLeader, SessionId, ToLeader};
+use crate::protocol::{FromLeader, SessionId, ToLeader};
 
 /// The interval at which a waiting leader checks the suspects' leases.
 const POLL_INTERVAL_MS: u64 = 20;

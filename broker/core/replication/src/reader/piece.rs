@@ -93,7 +93,7 @@ impl Piece {
         if is_staged && self.staged.last() != Some(&stored.location) {
             self.staged.push(stored.location);
         }
-        crate::message::share_read(&mut stored.message);
+        crate::protocol::share_read(&mut stored.message);
         self.messages.push(stored);
     }
 
@@ -171,7 +171,7 @@ impl Piece {
             false => piece.buffer_bytes = read_bytes,
         }
         for stored in &mut piece.messages {
-            crate::message::share_read(&mut stored.message);
+            crate::protocol::share_read(&mut stored.message);
         }
         Ok(piece)
     }

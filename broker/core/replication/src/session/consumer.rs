@@ -1,23 +1,25 @@
 //! A session's state for one consumer: unacked messages, credit and prefetch slots.
 
-use leveret_queue::account::MOVED;
+use std::num::NonZeroU64;
+
+use leveret_queue::internal::SettleCause;
 use leveret_queue::{ConsumerSpec, QueueId, Seq, Standing, Start, Tags, Turn};
 
 use super::CONSUMER_CREDIT_BYTES;
-use crate::credit::Pooled;
-use crate::message::{Attach, ConsumerKey, Item};
+use crate::protocol::{Attach, ConsumerKey, InitialCredit, Item};
 
 /// An unacked message.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Unacked {
-    /// The leader's delivery number, or 0 if the consumer lost the message in a reattach.
-    pub(super) number: u64,
+    /// The leader's delivery number, or `None` if the consumer lost the message in a reattach.
+    pub(super) number: Option<NonZeroU64>,
     pub(super) seq: Seq,
 }
 
 impl Unacked {
     #[inline]
     pub(super) fn of(&Item { number, seq, .. }: &Item) -> Unacked {
+        let number = NonZeroU64::new(number);
         Unacked { number, seq }
     }
 }
@@ -38,6 +40,8 @@ pub(super) struct Consumer {
     pub(super) queue: QueueId,
     pub(super) spec: ConsumerSpec,
     pub(super) cancel_on_failover: bool,
+    /// The link was a mover when the consumer attached.
+    pub(super) is_mover: bool,
     pub(super) state: State,
     /// Unacked messages, by the numbers that the connection uses. These survive a failover.
     pub(super) held: Tags<Unacked>,
@@ -72,9 +76,12 @@ pub(super) struct Consumer {
 }
 
 impl Consumer {
-    /// The flag for the delivery numbers of this consumer's acks.
-    pub(super) fn ack_flag(&self) -> u64 {
-        if self.spec.link.is_mover() { MOVED } else { 0 }
+    /// The cause of this consumer's acks.
+    pub(super) fn ack_cause(&self) -> SettleCause {
+        match self.spec.link.is_mover() {
+            true => SettleCause::Moved,
+            false => SettleCause::Plain,
+        }
     }
 
     /// The slots of the channel's shared prefetch window that this consumer occupies.
@@ -96,13 +103,13 @@ impl Consumer {
             shared: self.spec.limiter.is_some() && !self.spec.no_ack,
             before: self.standing,
             credit: match self.pool {
-                Some(pool) => Pooled {
+                Some(pool) => InitialCredit::Pooled {
                     pool,
                     is_stalled: self.is_stalled,
-                }
-                .encode(),
-                None => CONSUMER_CREDIT_BYTES.saturating_sub(self.owed),
+                },
+                None => InitialCredit::Bytes(CONSUMER_CREDIT_BYTES.saturating_sub(self.owed)),
             },
+            is_mover: self.is_mover,
             start: self.spec.start,
         }
     }

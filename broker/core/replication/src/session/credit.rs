@@ -10,7 +10,7 @@ use super::CONSUMER_CREDIT_BYTES;
 use super::consumer::Consumer;
 use super::state::SessionState;
 use crate::credit::POOL_BYTES;
-use crate::message::{ConsumerKey, ToLeader};
+use crate::protocol::{ConsumerKey, ToLeader};
 
 /// The smallest amount of credit that one consumer returns by itself. Returning it per delivery
 /// would wake the leader's node each time.

@@ -6,15 +6,12 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use leveret_cluster::Notify;
 use leveret_queue::Settle;
 
 use super::state::{Batch, SessionState, same_target};
-use crate::message::{SettleSeqs, ToLeader};
+use crate::protocol::{BatchContent, Settlement, ToLeader};
 
-/// The number of a batch that is a copy of later acks. Real batches count from 1.
-pub const EARLY_ACKS: u64 = 0;
 /// An entry of this size holds a large message.
 pub(super) const LARGE_BYTES: usize = 2 << 20;
 /// With more uncommitted batches, acks wait for their turn.
@@ -30,23 +27,21 @@ impl SessionState {
 
     /// Sends the copy of a connection's `acks`, unless it would pass a publish, reject or requeue
     /// of that connection.
-    pub(super) fn send_early(&mut self, acks: &[SettleSeqs], connection: &Arc<dyn Notify>) {
+    pub(super) fn send_early(&mut self, acks: &[Settlement], connection: &Arc<dyn Notify>) {
         let may_pass = |batch: &Batch| {
             batch
                 .notify
                 .as_ref()
                 .is_some_and(|submitter| !same_target(submitter, connection))
-                || batch.entry.is_empty()
+                || batch.content == BatchContent::Empty
                     && batch.settles.iter().all(|settle| settle.how == Settle::Ack)
         };
         if !acks.is_empty()
             && self.uncommitted.len() <= BATCHES_MAX
             && self.uncommitted.iter().all(may_pass)
         {
-            self.send(ToLeader::Batch {
-                number: EARLY_ACKS,
-                settles: acks.to_vec(),
-                entry: Bytes::new(),
+            self.send(ToLeader::EarlyAcks {
+                acks: acks.to_vec(),
             });
         }
     }

@@ -11,16 +11,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use leveret_queue::QueueId;
-
 use super::Session;
 use super::state::SessionState;
-use crate::message::ToLeader;
+use crate::protocol::ToLeader;
 use crate::{QueueReply, Reply};
-
-/// The probe is a get from a queue that cannot exist. Leaders of all releases answer it, and only
-/// while their leader lease is valid.
-const NO_QUEUE: QueueId = 0;
 
 /// A period in which a leader's node and a majority have answered this node's polls without a gap.
 /// Times are milliseconds of this node's clock.
@@ -160,10 +154,6 @@ impl SessionState {
         self.last_request += 1;
         let request = self.last_request;
         self.verification.probe = Probe::InFlight { request, since_ms };
-        self.send(ToLeader::Get {
-            request,
-            queue: NO_QUEUE,
-            holder: None,
-        });
+        self.send(ToLeader::LeaseProbe { request });
     }
 }

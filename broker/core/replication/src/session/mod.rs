@@ -2,8 +2,8 @@
 //!
 //! All connections of a node use a group's queues through its [`Session`], whether the leader is
 //! local or remote. A session is identified by its node id and boot number, so it lasts as long as
-//! the process. It knows nothing of Raft. Connections call `submit`, `attach`, `get` and the like;
-//! the node calls [`Session::receive`] and [`Session::set_leader`].
+//! the process. It knows nothing of Raft. Connections call `submit`, `attach`, `purge` and the
+//! like; the node passes on the leader's messages, and calls [`Session::set_leader`].
 //!
 //! Publishes and settles travel in numbered *batches*, which the session keeps until the leader
 //! reports them committed. When the leader changes, the session *reattaches*: it reports its
@@ -21,6 +21,7 @@ mod amend;
 mod consumer;
 mod credit;
 mod early_acks;
+pub(crate) mod ext;
 mod flow;
 pub(crate) mod lease;
 mod reattach;
@@ -28,26 +29,29 @@ mod receive;
 mod state;
 #[cfg(test)]
 mod tests;
+pub(crate) mod transport;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Instant;
 
 use crate::{QueueReply, Reply};
-use bytes::Bytes;
 use leveret_cluster::{GroupId, Notify};
 use leveret_queue::{
     ConsumerSlot, ConsumerSpec, ConsumerView, DeadReason, EntryBuilder, Limiter, QueueId, Seq,
-    SettleRange, Tags, Waiter,
+    SettleRange, Tags,
 };
 use parking_lot::{Mutex, MutexGuard};
 
-use self::consumer::{Consumer, State, Unacked};
-pub use self::early_acks::EARLY_ACKS;
+use self::consumer::{Consumer, State};
 pub use self::flow::BULK_BYTES;
 pub(crate) use self::flow::PAUSED_QUEUES_MAX;
 use self::state::{Batch, SessionState};
-use super::message::{SessionId, SettleSeqs, ToLeader};
+use self::transport::SessionTransport;
+use super::protocol::{BatchContent, ConsumerEvent, SessionId, SettleMode, ToLeader};
+pub use crate::compat::session::Transport;
+use crate::protocol::overloads::key_generation;
+pub use crate::protocol::overloads::{EARLY_ACKS, OUTCOME_UNKNOWN};
 
 /// Limit on the bytes of deliveries in flight from the leader to one consumer.
 pub const CONSUMER_CREDIT_BYTES: u32 = 256 << 10;
@@ -57,10 +61,6 @@ const SENDS_MAX: u32 = 64;
 
 /// Receives the indexes of a batch's refused publishes when the batch is committed.
 pub type Refused = Arc<Mutex<Vec<u32>>>;
-
-/// Follows the indexes in [`Refused`] if the leader does not know the batch's outcome, so the queues
-/// may have its messages. No publish has this index, and older nodes ignore it.
-pub const OUTCOME_UNKNOWN: u32 = u32::MAX;
 
 /// The submitter of a batch.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -86,46 +86,6 @@ pub struct Leader {
     pub era: u64,
 }
 
-/// Carries a session's messages to its leader. Messages arrive in call order, except that credit
-/// and early acks may change places with batches. After a loss, the session
-/// is soon told to reattach.
-pub trait Transport: Send + Sync {
-    /// Sends a message, or drops it if the leader is unreachable. The next reattach resends what
-    /// matters.
-    fn send(&self, to: Leader, group: GroupId, from: SessionId, msg: ToLeader);
-    /// Like `send`, but may delay the message by a few milliseconds. Later messages do not overtake
-    /// it.
-    fn send_later(&self, to: Leader, group: GroupId, from: SessionId, msg: ToLeader) {
-        self.send(to, group, from, msg);
-    }
-    /// Whether every node that may lead can limit the credit of a connection's consumers together.
-    fn has_credit_pools(&self) -> bool {
-        false
-    }
-    /// Whether every node that may lead applies a batch with the number [`EARLY_ACKS`].
-    fn takes_early_acks(&self) -> bool {
-        false
-    }
-    /// The latest period of the delivery lease for the groups that a node leads. `None` if the
-    /// transport has no leases. Called with the session's lock held.
-    #[doc(hidden)]
-    fn lease_period(&self, _node: u64) -> Option<lease::LeasePeriod> {
-        None
-    }
-    /// The clock of [`Transport::lease_period`].
-    #[doc(hidden)]
-    fn now_ms(&self) -> u64 {
-        0
-    }
-    /// Resumes local consumers that waited for a slot in their channel's shared prefetch window.
-    fn wake(&self, waiters: Vec<Waiter>);
-    /// Asks another task to call [`Session::resume_sending`] soon. Returns `false` if there is
-    /// none, in which case the caller continues itself.
-    fn relieve(&self, _group: GroupId) -> bool {
-        false
-    }
-}
-
 /// A node's session with the leader of one queue group, shared by all of the node's connections.
 pub struct Session {
     id: SessionId,
@@ -136,7 +96,7 @@ pub struct Session {
     validity: lease::Validity,
     /// The queues whose bulk publishers the leader has paused, each with the end of its pause.
     paused: Mutex<Vec<(QueueId, Instant)>>,
-    transport: Arc<dyn Transport>,
+    transport: Arc<dyn SessionTransport>,
 }
 
 impl std::fmt::Debug for Session {
@@ -146,20 +106,6 @@ impl std::fmt::Debug for Session {
 }
 
 impl Session {
-    /// Creates a session that has no leader yet.
-    pub fn new(id: SessionId, group: GroupId, transport: Arc<dyn Transport>) -> Session {
-        Session {
-            id,
-            group,
-            inner: Mutex::default(),
-            committed: AtomicU64::new(0),
-            window: AtomicUsize::new(flow::WINDOW_INITIAL),
-            validity: lease::Validity::default(),
-            paused: Mutex::default(),
-            transport,
-        }
-    }
-
     /// The number up to which all batches are committed.
     #[inline]
     pub fn committed(&self) -> u64 {
@@ -244,7 +190,7 @@ impl Session {
     pub fn unacked_seq(&self, slot: ConsumerSlot, number: u64) -> Option<leveret_queue::Seq> {
         let mut inner = self.inner.lock();
         let held = inner.consumer(slot.key())?.held.get(number)?;
-        (held.number != 0).then_some(held.seq)
+        held.number.map(|_| held.seq)
     }
 
     /// Like [`Session::submit`], on behalf of a client.
@@ -280,16 +226,19 @@ impl Session {
         let is_awaited = origin == Origin::Client { is_awaited: true };
         let may_delay = origin == Origin::Client { is_awaited: false };
         let entry = entry.filter(|e| !e.is_empty());
-        let entry = entry.map_or_else(Bytes::new, |e| e.finish(None).to_bytes());
+        let entry = entry.map(|entry| entry.finish(None).to_bytes());
         let mut inner = self.inner.lock();
         let mut emptied = Vec::new();
-        let mut settles = inner.resolve(settles, &mut emptied);
-        if origin == Origin::Transaction && !entry.is_empty() && !settles.is_empty() {
-            settles.push(SettleSeqs::UNLESS_REFUSED);
-        }
-        let is_unawaited = may_delay && entry.is_empty() && inner.are_client_acks(&settles);
-        let may_delay = may_delay && entry.is_empty() && inner.may_delay(&settles);
-        if is_unawaited
+        let settles = inner.resolve(settles, &mut emptied);
+        let mode = if origin == Origin::Transaction && entry.is_some() && !settles.is_empty() {
+            SettleMode::UnlessRefused
+        } else if may_delay && entry.is_none() && inner.are_client_acks(&settles) {
+            SettleMode::Unawaited
+        } else {
+            SettleMode::Prompt
+        };
+        let may_delay = may_delay && entry.is_none() && inner.may_delay(&settles);
+        if mode == SettleMode::Unawaited
             && inner.has_large_batch()
             && inner
                 .leader
@@ -299,13 +248,14 @@ impl Session {
         {
             inner.send_early(&settles, connection);
         }
-        let number = match entry.is_empty() && settles.is_empty() {
+        let number = match entry.is_none() && settles.is_empty() {
             true => 0,
             false => inner.submit(
                 Batch {
                     number: 0,
                     settles,
-                    entry,
+                    mode,
+                    content: entry.map_or(BatchContent::Empty, BatchContent::Publishes),
                     is_marked: false,
                     is_awaited,
                     notify,
@@ -314,9 +264,6 @@ impl Session {
                 may_delay,
             ),
         };
-        if is_unawaited {
-            inner.mark_unawaited(number);
-        }
         for key in emptied {
             inner.release_if_empty(key);
         }
@@ -335,7 +282,7 @@ impl Session {
             match batch.is_abandoned() {
                 // Keep the empty batch, since numbers must have no gaps. If a previous leader
                 // committed the original, the original counts.
-                true => batch.entry = Bytes::new(),
+                true => batch.content = BatchContent::Empty,
                 false => batch.mark_possible_duplicates(),
             }
         }
@@ -352,16 +299,13 @@ impl Session {
         let mut inner = self.inner.lock();
         self.advance_lease(&mut inner);
         inner.generation = inner.generation.wrapping_add(1);
-        let mark = if spec.link.is_mover() {
-            crate::MOVER_KEY
-        } else {
-            0
-        };
-        let generation = inner.generation & !crate::MOVER_KEY | mark;
+        let is_mover = spec.link.is_mover();
+        let generation = key_generation(inner.generation, is_mover);
         let has_pool = self.transport.has_credit_pools() && !spec.passive;
         let consumer = Consumer {
             pool: has_pool.then(|| inner.pools.join(&spec.link)),
             is_stalled: false,
+            is_mover,
             generation,
             queue,
             spec,
@@ -415,18 +359,13 @@ impl Session {
 
     /// Stops deliveries to a consumer whose channel is closing. [`Session::release`] follows.
     pub fn stop_deliveries(&self, slot: ConsumerSlot) {
-        /// Request id 0 matches no pending request, so the reply is ignored.
-        const REQUEST: u64 = 0;
         let mut inner = self.inner.lock();
         let key = slot.key();
         if let Some(consumer) = inner.consumer(key)
             && consumer.state == State::Attached
         {
             consumer.state = State::Cancelled;
-            inner.send(ToLeader::Cancel {
-                request: REQUEST,
-                key,
-            });
+            inner.send(ToLeader::StopDeliveries { key });
         }
         self.pump(inner);
     }
@@ -437,24 +376,12 @@ impl Session {
         let mut inner = self.inner.lock();
         let key = slot.key();
         if let Some(consumer) = inner.consumer(key) {
-            let is_unsent = |(number, held): &(u64, &Unacked)| *number >= first && held.number > 0;
-            let found = consumer.held.iter().find(is_unsent);
-            let first = found.map_or(consumer.next, |(_, held)| held.number);
-            let settle = SettleSeqs::unsent(consumer.queue, key, first);
-            inner.send(ToLeader::Read { settle });
+            let found = (consumer.held.iter())
+                .find_map(|(number, held)| held.number.filter(|_| number >= first));
+            let first = found.map_or(consumer.next, u64::from);
+            let (queue, event) = (consumer.queue, ConsumerEvent::Unsent { first });
+            inner.send(ToLeader::Report { queue, key, event });
         }
-    }
-
-    /// Passes [`leveret_queue::Machine::set_late`] to the leader, and to each later one.
-    #[doc(hidden)]
-    pub fn set_late(&self, slot: ConsumerSlot, timeout_ms: Option<u64>) {
-        let mut inner = self.inner.lock();
-        if let Some(consumer) = inner.consumer(slot.key()) {
-            consumer.exceeded_ms = timeout_ms;
-            let settle = SettleSeqs::late(consumer.queue, slot.key(), timeout_ms);
-            inner.send(ToLeader::Read { settle });
-        }
-        self.pump(inner);
     }
 
     /// Removes a consumer whose channel has closed, and requeues its unacked messages.
@@ -465,16 +392,6 @@ impl Session {
             inner.send(ToLeader::Release { key });
         }
         self.pump(inner);
-    }
-
-    /// `basic.get`. `holder` is the passive consumer that is to hold the message until it is
-    /// settled.
-    pub fn get(&self, queue: QueueId, holder: Option<ConsumerSlot>, reply: &Arc<impl Reply>) {
-        self.request(reply, |request| ToLeader::Get {
-            request,
-            queue,
-            holder: holder.map(ConsumerSlot::key),
-        });
     }
 
     /// `queue.purge`. The reply carries the number of messages removed.
@@ -503,7 +420,7 @@ impl Session {
         });
     }
 
-    fn request(&self, reply: &Arc<impl Reply>, msg: impl FnOnce(u64) -> ToLeader) {
+    pub(crate) fn request(&self, reply: &Arc<impl Reply>, msg: impl FnOnce(u64) -> ToLeader) {
         let mut inner = self.inner.lock();
         inner.request(reply.clone(), msg);
         self.pump(inner);
@@ -539,7 +456,7 @@ impl Session {
             limiter.occupy(consumer.prefetch_slots());
             consumer.spec.limiter = Some(Arc::clone(limiter));
             if !consumer.spec.no_ack {
-                inner.send(ToLeader::Share { key });
+                inner.send(ToLeader::ShareWindow { key });
             }
         }
         self.pump(inner);

@@ -1,5 +1,7 @@
 //! Leader changes: reattaching consumers, and resending uncommitted batches and pending requests.
 
+use std::num::NonZeroU64;
+
 use leveret_queue::{Seq, Settle};
 use parking_lot::MutexGuard;
 use rustc_hash::FxHashSet;
@@ -8,7 +10,7 @@ use super::consumer::State;
 use super::lease::SessionLease;
 use super::state::{Batch, SessionState};
 use super::{CONSUMER_CREDIT_BYTES, Leader, Session};
-use crate::message::{Claim, ConsumerKey, SettleSeqs, ToLeader};
+use crate::protocol::{Claim, ConsumerEvent, ConsumerKey, ToLeader};
 
 impl SessionState {
     fn mark_unwritten_deliveries(&self) {
@@ -108,9 +110,9 @@ impl Session {
             let mut number = 0;
             let mut held = Vec::new();
             for message in consumer.held.iter_mut() {
-                if message.number > 0 {
+                if message.number.is_some() {
                     number += 1;
-                    message.number = number;
+                    message.number = NonZeroU64::new(number);
                     held.push(message.seq);
                     if has_requeues {
                         held_again.insert((key, message.seq));
@@ -128,9 +130,9 @@ impl Session {
             };
             let attach = consumer.attach(key);
             claims.push(Claim { attach, held });
-            if consumer.exceeded_ms.is_some() {
-                let settle = SettleSeqs::late(consumer.queue, key, consumer.exceeded_ms);
-                late.push(ToLeader::Read { settle });
+            if let Some(timeout_ms) = consumer.exceeded_ms {
+                let (queue, event) = (consumer.queue, ConsumerEvent::Late { timeout_ms });
+                late.push(ToLeader::Report { queue, key, event });
             }
         }
         for key in cancelled {
@@ -147,7 +149,7 @@ impl Session {
             .map_or(inner.last + 1, |b| b.number);
         let last = inner.last;
         let asked = u32::try_from(late.len() + inner.requests.len()).unwrap_or(u32::MAX);
-        inner.send(ToLeader::Claim {
+        inner.send(ToLeader::Reattach {
             next,
             last,
             asked,

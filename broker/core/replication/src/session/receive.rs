@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 
 use crate::QueueReply;
 use leveret_cluster::Notify;
+use leveret_queue::internal::SettleCause;
 use leveret_queue::{ConsumerSlot, Delivery, GetResult, Link, QueueId, Seq};
 use parking_lot::MutexGuard;
 
@@ -13,7 +14,7 @@ use super::consumer::{Consumer, State, Unacked};
 use super::lease::SessionLease;
 use super::state::{Batch, SessionState, add_auto_ack, same_target};
 use super::{Leader, Session};
-use crate::message::{ConsumerKey, FromLeader, Item, ToLeader};
+use crate::protocol::{ConsumerKey, FromLeader, Item, RefusedPublishes, ToLeader};
 
 /// Limit on connections for which deliveries are batched at a time. Thousands of stream consumers
 /// can get the same message, and a linear search through all of them would dominate.
@@ -35,13 +36,15 @@ impl Session {
     /// The queue of a pending `basic.get`.
     pub fn queue_of_get(&self, request: u64) -> Option<QueueId> {
         match self.inner.lock().requests.get(&request)?.msg {
-            ToLeader::Get { queue, .. } => Some(queue),
+            ToLeader::Get { queue, .. }
+            | ToLeader::Backlog { queue, .. }
+            | ToLeader::GetOrBacklog { queue, .. } => Some(queue),
             _ => None,
         }
     }
 
     /// Handles a message from a leader. Ignores it unless `from` is the current leader.
-    pub fn receive(&self, from: Leader, msg: FromLeader) {
+    pub(super) fn dispatch(&self, from: Leader, msg: FromLeader) {
         let mut inner = self.inner.lock();
         if inner.leader != Some(from) {
             return;
@@ -59,14 +62,14 @@ impl Session {
                     return self.commit(inner, last, refused);
                 }
             }
-            FromLeader::Claimed { key, numbers } => {
+            FromLeader::Renumbered { key, numbers } => {
                 if let Some(consumer) = inner.consumer(key) {
                     // The leader sends the numbers only if the consumer has lost a message.
                     consumer.spec.link.mark_redelivered();
                     // The reattach numbered the unacked messages from 1. Some may have been settled
                     // since.
                     for held in consumer.held.iter_mut() {
-                        let at = held.number.checked_sub(1).map(|at| at as usize);
+                        let at = held.number.map(|number| (number.get() - 1) as usize);
                         if let Some(number) = at.and_then(|at| numbers.get(at)) {
                             held.number = *number;
                         }
@@ -74,25 +77,25 @@ impl Session {
                 }
             }
             FromLeader::Deliver { items } => return self.deliver(inner, items),
-            FromLeader::Stands { key, standing } => {
+            FromLeader::Standing { key, standing } => {
                 if let Some(consumer) = inner.consumer(key) {
                     consumer.standing = standing;
                 }
             }
-            FromLeader::Wanted { key } => {
+            FromLeader::SlotsWanted { key } => {
                 if let Some(consumer) = inner.consumer(key) {
                     (consumer.wanted, consumer.is_declined) = (true, false);
                     inner.grant(self.group, key);
                 }
             }
-            FromLeader::Unused { key, places } => {
+            FromLeader::SlotsUnused { key, slots } => {
                 if let Some(consumer) = inner.consumer(key) {
-                    let places = places.min(consumer.granted);
-                    consumer.granted -= places;
+                    let slots = slots.min(consumer.granted);
+                    consumer.granted -= slots;
                     consumer.is_rationed = false;
                     let limiter = consumer.spec.limiter.clone();
-                    let is_repaid = places > 0 && consumer.granted == 0;
-                    inner.free_slots(&limiter, places);
+                    let is_repaid = slots > 0 && consumer.granted == 0;
+                    inner.free_slots(&limiter, slots);
                     if let Some(limiter) = limiter.filter(|_| is_repaid) {
                         inner.to_wake.extend(limiter.end_loan());
                     }
@@ -111,9 +114,9 @@ impl Session {
             }
             FromLeader::Attached {
                 request,
-                done,
-                next,
-            } => self.attached(&mut inner, request, done, next),
+                is_accepted,
+                stream_start,
+            } => self.attached(&mut inner, request, is_accepted, stream_start),
             FromLeader::Ended { request } => {
                 if let Some(pending) = inner.requests.remove(&request) {
                     match pending.msg {
@@ -124,8 +127,17 @@ impl Session {
                     pending.reply.complete(QueueReply::Ended);
                 }
             }
-            FromLeader::Got { request, got } => self.got(&mut inner, request, got),
-            FromLeader::Purged { request, messages } => {
+            FromLeader::DeliveriesStopped => {}
+            FromLeader::Got {
+                request,
+                item,
+                remaining,
+            } => self.got(&mut inner, request, Some((item, remaining))),
+            FromLeader::Empty { request } => {
+                self.probe_answered(&mut inner, request);
+                self.got(&mut inner, request, None);
+            }
+            FromLeader::Removed { request, messages } => {
                 if let Some(pending) = inner.requests.remove(&request) {
                     pending.reply.complete(QueueReply::Purged(messages));
                 }
@@ -153,7 +165,7 @@ impl Session {
         &self,
         mut inner: MutexGuard<'_, SessionState>,
         number: u64,
-        refused: Vec<(u64, Vec<u32>)>,
+        refused: Vec<RefusedPublishes>,
     ) {
         let mut wake: Vec<Arc<dyn Notify>> = Vec::new();
         while inner
@@ -165,9 +177,9 @@ impl Session {
                 break;
             };
             if let Some(cell) = &batch.refused
-                && let Some((_, ops)) = refused.iter().find(|(n, _)| *n == batch.number)
+                && let Some(refused) = refused.iter().find(|refused| refused.batch == batch.number)
             {
-                cell.lock().clone_from(ops);
+                *cell.lock() = refused.encode_ops().collect();
             }
             match batch.notify {
                 Some(notify) if wake.last().is_none_or(|last| !same_target(last, &notify)) => {
@@ -192,8 +204,8 @@ impl Session {
         &self,
         inner: &mut SessionState,
         request: u64,
-        done: bool,
-        next: Option<Seq>,
+        is_accepted: bool,
+        stream_start: Option<Seq>,
     ) {
         let Some(pending) = inner.requests.remove(&request) else {
             return;
@@ -202,7 +214,7 @@ impl Session {
             return;
         };
         let key = attach.key;
-        if !done {
+        if !is_accepted {
             inner.remove(key);
             return pending.reply.complete(QueueReply::Attached(None));
         }
@@ -214,7 +226,7 @@ impl Session {
         }
         if let Some(consumer) = inner.consumer(key) {
             consumer.state = State::Attached;
-            if let Some(next) = next {
+            if let Some(next) = stream_start {
                 // Record the start offset, so that a failover before the first delivery skips
                 // nothing.
                 consumer.advance_stream(next.saturating_sub(1));
@@ -226,10 +238,12 @@ impl Session {
 
     pub(super) fn got(&self, inner: &mut SessionState, request: u64, got: Option<(Item, u64)>) {
         let Some(pending) = inner.requests.remove(&request) else {
-            return self.probe_answered(inner, request);
-        };
-        let ToLeader::Get { holder, .. } = pending.msg else {
             return;
+        };
+        let holder = match pending.msg {
+            ToLeader::Get { holder, .. } => holder,
+            ToLeader::Backlog { key, .. } | ToLeader::GetOrBacklog { key, .. } => Some(key),
+            _ => return,
         };
         let result = got.map(|(item, remaining)| {
             let mut number = 0;
@@ -237,7 +251,7 @@ impl Session {
             {
                 if consumer.spec.no_ack && self.has_lease(self.transport.now_ms()) {
                     let (queue, mut auto_acks) = (consumer.queue, Vec::new());
-                    add_auto_ack(&mut auto_acks, queue, key, Unacked::of(&item));
+                    add_auto_ack(&mut auto_acks, queue, key, &item, SettleCause::Plain);
                     inner.submit_auto_acks(auto_acks);
                 } else {
                     number = consumer.held.add(Unacked::of(&item));
@@ -285,8 +299,8 @@ impl Session {
             if consumer.spec.no_ack && consumer.spec.start.is_none() && !*has_lease {
                 number = consumer.held.add(Unacked::of(&item));
             } else if consumer.spec.no_ack {
-                let (number, seq) = (item.number | consumer.ack_flag(), item.seq);
-                add_auto_ack(&mut auto_acks, consumer.queue, key, Unacked { number, seq });
+                let cause = consumer.ack_cause();
+                add_auto_ack(&mut auto_acks, consumer.queue, key, &item, cause);
             } else {
                 number = consumer.held.add(Unacked::of(&item));
                 if let Some(limiter) = &consumer.spec.limiter {

@@ -5,25 +5,26 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use crate::Reply;
-use bytes::Bytes;
 use leveret_cluster::{GroupId, Notify};
+use leveret_queue::internal::{SettleCause, SettledRange};
 use leveret_queue::{
-    ConsumerSlot, EntryBuilder, FAILED, Limiter, PLACES_MAX, QueueId, Seq, Settle, SettleRange,
+    ConsumerSlot, EntryBuilder, Limiter, PLACES_MAX, QueueId, Seq, Settle, SettleRange,
     UnackedRange, Waiter,
 };
 use rustc_hash::FxHashSet;
 
-use super::consumer::{Consumer, State, Unacked};
+use super::consumer::{Consumer, State};
 use super::early_acks::LARGE_BYTES;
 use super::flow::{BULK_BATCHES, BULK_BYTES, CommitTimer};
 use super::{Leader, Refused};
-use crate::message::{ConsumerKey, SettleSeqs, ToLeader};
+use crate::protocol::{BatchContent, ConsumerKey, Item, SettleMode, Settlement, ToLeader};
 
 /// A batch that is not known to be committed.
 pub(super) struct Batch {
     pub(super) number: u64,
-    pub(super) settles: Vec<SettleSeqs>,
-    pub(super) entry: Bytes,
+    pub(super) settles: Vec<Settlement>,
+    pub(super) mode: SettleMode,
+    pub(super) content: BatchContent,
     /// The batch's messages are marked as possible duplicates.
     pub(super) is_marked: bool,
     /// The client waits for the confirms of all messages in the batch.
@@ -33,6 +34,20 @@ pub(super) struct Batch {
 }
 
 impl Batch {
+    /// A batch whose outcome is reported to nobody. [`SessionState::submit`] numbers it.
+    pub(super) fn unobserved(settles: Vec<Settlement>, content: BatchContent) -> Batch {
+        Batch {
+            number: 0,
+            settles,
+            mode: SettleMode::Prompt,
+            content,
+            is_marked: false,
+            is_awaited: false,
+            notify: None,
+            refused: None,
+        }
+    }
+
     /// Whether the connection that waited to confirm this batch has closed.
     pub(super) fn is_abandoned(&self) -> bool {
         let refused = self.refused.as_ref();
@@ -43,12 +58,12 @@ impl Batch {
     /// them on another node.
     pub(super) fn mark_possible_duplicates(&mut self) {
         leveret_host::reached("unwritten deliveries are marked as redelivered");
-        if std::mem::replace(&mut self.is_marked, true) || self.entry.is_empty() {
-            return;
-        }
-        if let Ok(mut entry) = EntryBuilder::reopen(self.entry.to_vec()) {
-            entry.may_be_again();
-            self.entry = entry.finish(None).to_bytes();
+        if !std::mem::replace(&mut self.is_marked, true)
+            && let BatchContent::Publishes(entry) = &mut self.content
+            && let Ok(mut builder) = EntryBuilder::reopen(entry.to_vec())
+        {
+            builder.may_be_again();
+            *entry = builder.finish(None).to_bytes();
         }
     }
 
@@ -60,19 +75,24 @@ impl Batch {
                 continue;
             };
             let is_held = |seq: Seq| held.contains(&(key, seq));
-            let any = |&(_, first, count): &(u64, Seq, u32)| {
+            let any = |&SettledRange { first, count, .. }: &SettledRange| {
                 (first..first.saturating_add(u64::from(count))).any(is_held)
             };
-            if !settle.items.iter().any(any) {
+            if !settle.ranges.iter().any(any) {
                 continue;
             }
-            settle.items = settle
-                .items
+            settle.ranges = settle
+                .ranges
                 .iter()
-                .flat_map(|&(number, first, count)| {
-                    (0..u64::from(count)).map(move |at| (number + at, first + at, 1))
+                .flat_map(|range| {
+                    (0..u64::from(range.count)).map(move |at| SettledRange {
+                        number: range.number + at,
+                        first: range.first + at,
+                        count: 1,
+                        cause: range.cause,
+                    })
                 })
-                .filter(|(_, seq, _)| !is_held(*seq))
+                .filter(|range| !is_held(range.first))
                 .collect();
         }
     }
@@ -81,7 +101,8 @@ impl Batch {
         ToLeader::Batch {
             number: self.number,
             settles: self.settles.clone(),
-            entry: self.entry.clone(),
+            mode: self.mode,
+            content: self.content.clone(),
         }
     }
 }
@@ -127,35 +148,48 @@ const REQUESTS_SWEEP_MIN: usize = 1024;
 /// The most cells that a session without consumers keeps.
 const CELLS_KEPT: usize = 32;
 
-/// Appends a message to a list of (delivery number, sequence number, count) ranges.
-fn add(items: &mut Vec<(u64, Seq, u32)>, Unacked { number, seq }: Unacked) {
-    match items.last_mut() {
-        Some((first, first_seq, n))
-            if *first + u64::from(*n) == number && *first_seq + u64::from(*n) == seq =>
+/// The range of one message.
+fn single(number: u64, first: Seq, cause: SettleCause) -> SettledRange {
+    SettledRange {
+        number,
+        first,
+        count: 1,
+        cause,
+    }
+}
+
+/// Appends a range to others with the same cause, and merges it with an adjacent last one.
+fn add(ranges: &mut Vec<SettledRange>, next: SettledRange) {
+    match ranges.last_mut() {
+        Some(last)
+            if last.number + u64::from(last.count) == next.number
+                && last.first + u64::from(last.count) == next.first =>
         {
-            *n += 1;
+            last.count += next.count;
         }
-        _ => items.push((number, seq, 1)),
+        _ => ranges.push(next),
     }
 }
 
 /// Adds an ack for a message that has arrived at a no-ack consumer.
 pub(super) fn add_auto_ack(
-    settles: &mut Vec<SettleSeqs>,
+    settles: &mut Vec<Settlement>,
     queue: QueueId,
     key: ConsumerKey,
-    held: Unacked,
+    item: &Item,
+    cause: SettleCause,
 ) {
     /// With more consumers than this, a further settle costs less than the search.
     const SEARCH_MAX: usize = 256;
+    let range = single(item.number, item.seq, cause);
     let mut latest = settles.iter_mut().rev().take(SEARCH_MAX);
     match latest.find(|s| s.consumer == Some(key)) {
-        Some(settle) => add(&mut settle.items, held),
-        None => settles.push(SettleSeqs {
+        Some(settle) => add(&mut settle.ranges, range),
+        None => settles.push(Settlement {
             queue,
             consumer: Some(key),
             how: Settle::Ack,
-            items: vec![(held.number, held.seq, 1)],
+            ranges: vec![range],
         }),
     }
 }
@@ -191,9 +225,9 @@ impl SessionState {
     }
 
     /// Frees slots of a channel's shared prefetch window.
-    pub(super) fn free_slots(&mut self, limiter: &Option<Arc<Limiter>>, places: u32) {
-        if let Some(limiter) = limiter.as_ref().filter(|_| places > 0) {
-            limiter.release(places);
+    pub(super) fn free_slots(&mut self, limiter: &Option<Arc<Limiter>>, slots: u32) {
+        if let Some(limiter) = limiter.as_ref().filter(|_| slots > 0) {
+            limiter.release(slots);
             self.to_wake.extend(limiter.take_waiters());
         }
     }
@@ -232,14 +266,17 @@ impl SessionState {
             _ => PLACES_MAX,
         };
         let is_new = consumer.granted == 0;
-        let Some(places) = limiter.lend_in_turn(max, is_new, waiter, &mut consumer.turn) else {
+        let Some(slots) = limiter.lend_in_turn(max, is_new, waiter, &mut consumer.turn) else {
             return;
         };
-        if places > 0 || !std::mem::replace(&mut consumer.is_declined, true) {
-            consumer.wanted = places == 0;
-            consumer.is_rationed |= places == 0;
-            consumer.granted += places;
-            self.send(ToLeader::Grant { key, places });
+        if slots > 0 || !std::mem::replace(&mut consumer.is_declined, true) {
+            consumer.wanted = slots == 0;
+            consumer.is_rationed |= slots == 0;
+            consumer.granted += slots;
+            self.send(match slots {
+                0 => ToLeader::WindowFull { key },
+                _ => ToLeader::Grant { key, slots },
+            });
         }
     }
 
@@ -266,7 +303,7 @@ impl SessionState {
 
     /// Whether these settles can be delayed: they are all acks, and their consumers' prefetch
     /// windows are far from full.
-    pub(super) fn may_delay(&mut self, settles: &[SettleSeqs]) -> bool {
+    pub(super) fn may_delay(&mut self, settles: &[Settlement]) -> bool {
         /// Unacked messages and delayed acks may fill at most 1/8 of a consumer's window.
         const WINDOW_DIVISOR: usize = 8;
         let next = self.last + 1;
@@ -277,7 +314,7 @@ impl SessionState {
                 if consumer.delayed_in < first_uncommitted {
                     consumer.delayed = 0;
                 }
-                let settled = settle.items.iter().map(|(.., count)| *count as usize);
+                let settled = settle.ranges.iter().map(|range| range.count as usize);
                 let delayed = consumer.delayed + settled.sum::<usize>();
                 let taken = consumer.held.len() + delayed;
                 let spec = &consumer.spec;
@@ -298,27 +335,12 @@ impl SessionState {
 
     /// Whether these settles are all acks of clients. The lost ack of a shovel or link would put a
     /// second copy of its message into the target.
-    pub(super) fn are_client_acks(&mut self, settles: &[SettleSeqs]) -> bool {
+    pub(super) fn are_client_acks(&mut self, settles: &[Settlement]) -> bool {
         settles.iter().all(|settle| {
             let consumer = settle.consumer.and_then(|key| self.consumer(key));
             settle.how == Settle::Ack
                 && consumer.is_some_and(|consumer| !consumer.spec.link.is_mover())
         })
-    }
-
-    /// Tells the leader that nobody waits for the commit of the batch that was just submitted.
-    pub(super) fn mark_unawaited(&mut self, batch: u64) {
-        if let Some((
-            _,
-            ToLeader::Batch {
-                number, settles, ..
-            },
-            _,
-        )) = self.send_queue.back_mut()
-            && *number == batch
-        {
-            settles.push(SettleSeqs::UNAWAITED);
-        }
     }
 
     /// Numbers a batch, queues it for sending and keeps it until it is committed. Returns its
@@ -327,33 +349,32 @@ impl SessionState {
         self.last += 1;
         batch.number = self.last;
         self.enqueue(batch.to_message(), may_delay);
-        let bytes = batch.entry.len();
+        // A leader does not postpone the acks that a reattach resends.
+        if batch.mode == SettleMode::Unawaited {
+            batch.mode = SettleMode::Prompt;
+        }
+        let bytes = batch.content.encoded_len();
         if bytes >= LARGE_BYTES {
             self.last_large = self.last;
         }
         self.uncommitted.push_back(batch);
         let is_bulk = bytes >= BULK_BYTES || bytes > 0 && self.uncommitted.len() >= BULK_BATCHES;
         if is_bulk && self.timer.is_idle() {
-            let in_flight = self.uncommitted.iter().map(|batch| batch.entry.len()).sum();
+            let in_flight = self
+                .uncommitted
+                .iter()
+                .map(|batch| batch.content.encoded_len())
+                .sum();
             self.timer.start(self.last, in_flight);
         }
         self.last
     }
 
     /// Submits the acks for deliveries that have arrived at no-ack consumers.
-    pub(super) fn submit_auto_acks(&mut self, settles: Vec<SettleSeqs>) {
+    pub(super) fn submit_auto_acks(&mut self, settles: Vec<Settlement>) {
         if !settles.is_empty() {
-            let batch = Batch {
-                number: 0,
-                settles,
-                entry: Bytes::new(),
-                is_marked: false,
-                is_awaited: false,
-                notify: None,
-                refused: None,
-            };
             // No-ack consumers have no prefetch window, so the acks can be delayed.
-            self.submit(batch, true);
+            self.submit(Batch::unobserved(settles, BatchContent::Empty), true);
         }
     }
 
@@ -391,33 +412,32 @@ impl SessionState {
     /// cancelled consumers that now hold nothing to `emptied`.
     pub(super) fn resolve(
         &mut self,
-        ranges: &[SettleRange],
+        settled: &[SettleRange],
         emptied: &mut Vec<ConsumerKey>,
-    ) -> Vec<SettleSeqs> {
-        let mut settles: Vec<SettleSeqs> = Vec::new();
-        for SettleRange { queue, how, range } in ranges {
+    ) -> Vec<Settlement> {
+        let mut settles: Vec<Settlement> = Vec::new();
+        for SettleRange { queue, how, range } in settled {
             let UnackedRange { slot, first, count } = *range;
-            let (first, failed) = (first & !FAILED, first & FAILED);
+            let (first, cause) = SettleCause::split(first, *how);
             let key = slot.key();
             let Some(consumer) = self.consumer(key) else {
                 continue;
             };
-            let mut items: Vec<(u64, Seq, u32)> = Vec::new();
+            let cause = match how {
+                Settle::Ack => consumer.ack_cause(),
+                Settle::Drop | Settle::Requeue => cause,
+            };
+            let mut ranges = Vec::new();
             let mut taken = 0;
             for number in first..first.saturating_add(u64::from(count)) {
                 let Some(held) = consumer.held.take(number) else {
                     continue;
                 };
                 taken += 1;
-                if held.number == 0 {
-                    continue;
+                if let Some(number) = held.number {
+                    add(&mut ranges, single(number.get(), held.seq, cause));
                 }
-                add(&mut items, held);
             }
-            let flag = match how {
-                Settle::Ack => consumer.ack_flag(),
-                _ => failed,
-            };
             let over = consumer.state == State::Cancelled && consumer.held.is_empty();
             let is_stream = consumer.spec.start.is_some();
             let limiter = (consumer.spec.limiter.clone())
@@ -426,25 +446,24 @@ impl SessionState {
                 emptied.push(key);
             }
             self.free_slots(&limiter, taken);
-            if items.is_empty() {
+            if ranges.is_empty() {
                 continue;
             }
-            items.iter_mut().for_each(|(number, ..)| *number |= flag);
             // The leader delivers after each settle, so a consumer's requeues go in one.
             if let Some(last) = settles.last_mut().filter(|_| *how == Settle::Requeue)
                 && (last.consumer, last.how) == (Some(key), *how)
             {
-                last.items.append(&mut items);
+                last.ranges.append(&mut ranges);
                 continue;
             }
-            let settle = SettleSeqs {
+            let settle = Settlement {
                 queue: *queue,
                 consumer: Some(key),
                 how: *how,
-                items,
+                ranges,
             };
             match is_stream {
-                true => self.send(ToLeader::Read { settle }),
+                true => self.send(ToLeader::SettleStream { settle }),
                 false => settles.push(settle),
             }
         }

@@ -3,12 +3,13 @@
 use std::sync::{OnceLock, Weak};
 
 use leveret_queue::entry::EntryReader;
-use leveret_queue::{EntryBuf, Message, NewMessage, Settle, Start, UnackedRange};
+use leveret_queue::{EntryBuf, Message, NewMessage, Settle, Start, UnackedRange, Waiter};
 
 use super::credit::CREDIT_MIN_BYTES;
+use super::ext::SessionExt;
 use super::lease::{LeasePeriod, SessionLease};
 use super::*;
-use crate::message::{FromLeader, Item};
+use crate::protocol::{FromLeader, InitialCredit, Item};
 
 const LEADER: Leader = Leader {
     node: 1,
@@ -78,7 +79,7 @@ struct Sent {
     now_ms: AtomicU64,
 }
 
-impl Transport for Sent {
+impl SessionTransport for Sent {
     fn lease_period(&self, _: u64) -> Option<LeasePeriod> {
         *self.period.lock()
     }
@@ -110,7 +111,9 @@ impl Sent {
     fn asked(&self) -> u64 {
         let sent = self.messages.lock();
         let number = |msg: &ToLeader| match msg {
-            ToLeader::Get { request, .. } | ToLeader::Attach { request, .. } => Some(*request),
+            ToLeader::Get { request, .. }
+            | ToLeader::Attach { request, .. }
+            | ToLeader::LeaseProbe { request } => Some(*request),
             _ => None,
         };
         sent.iter().rev().find_map(number).expect("a question")
@@ -124,7 +127,7 @@ fn without_leader() -> (Session, Arc<Sent>) {
         node: 2,
         incarnation: 1,
     };
-    (Session::new(me, 256, sent.clone()), sent)
+    (Session::with_transport(me, 256, sent.clone()), sent)
 }
 
 fn with_leader() -> (Session, Arc<Sent>) {
@@ -158,11 +161,11 @@ fn spec(limiter: Option<Arc<Limiter>>) -> ConsumerSpec {
 }
 
 /// A successful reply to the last attach request.
-fn attached(sent: &Sent, next: Option<Seq>) -> FromLeader {
+fn attached(sent: &Sent, stream_start: Option<Seq>) -> FromLeader {
     FromLeader::Attached {
         request: sent.asked(),
-        done: true,
-        next,
+        is_accepted: true,
+        stream_start,
     }
 }
 
@@ -173,7 +176,7 @@ fn consumes(session: &Session, sent: &Sent, limiter: Option<Arc<Limiter>>) -> Co
 fn consumes_as(session: &Session, sent: &Sent, spec: ConsumerSpec) -> ConsumerSlot {
     let reply = Slot::new();
     session.attach(QUEUE, spec, false, &reply);
-    session.receive(LEADER, attached(sent, None));
+    session.handle_message(LEADER, attached(sent, None));
     match reply.get() {
         Some(QueueReply::Attached(Some(slot))) => slot,
         other => panic!("{other:?}"),
@@ -208,7 +211,7 @@ fn delivers(session: &Session, slot: ConsumerSlot, (number, seq): (u64, Seq), by
         message: message(bytes),
     };
     let items = vec![(slot.key(), item)];
-    session.receive(LEADER, FromLeader::Deliver { items });
+    session.handle_message(LEADER, FromLeader::Deliver { items });
 }
 
 fn ack(slot: ConsumerSlot, first: u64) -> SettleRange {
@@ -247,15 +250,7 @@ fn acks_pass_only_the_large_message_of_another_connection() {
             None,
             false,
         );
-        let is_copy = |msg: &ToLeader| {
-            matches!(
-                msg,
-                ToLeader::Batch {
-                    number: EARLY_ACKS,
-                    ..
-                }
-            )
-        };
+        let is_copy = |msg: &ToLeader| matches!(msg, ToLeader::EarlyAcks { .. });
         assert_eq!(sent.messages.lock().iter().any(is_copy), passes);
     }
 }
@@ -267,7 +262,11 @@ fn publishes_of_disconnected_clients_are_resent_as_possible_duplicates() {
     session.submit(Some(entry()), &[], None, None);
     let is_marked = || {
         let sent = sent.messages.lock();
-        let Some(ToLeader::Batch { entry, .. }) = sent.last() else {
+        let Some(ToLeader::Batch {
+            content: BatchContent::Publishes(entry),
+            ..
+        }) = sent.last()
+        else {
             panic!("no batch");
         };
         let entry = EntryBuf::shared(entry.clone());
@@ -293,7 +292,9 @@ fn awaited_publishes_of_disconnected_clients_are_dropped() {
     let has_message = || {
         let sent = sent.messages.lock();
         match sent.last() {
-            Some(ToLeader::Batch { number, entry, .. }) => (*number, !entry.is_empty()),
+            Some(ToLeader::Batch {
+                number, content, ..
+            }) => (*number, content.publishes().is_some()),
             other => panic!("{other:?}"),
         }
     };
@@ -332,14 +333,14 @@ fn abandoned_requests_are_swept_and_not_sent() {
     const MANY: usize = 5000;
     let (session, sent) = without_leader();
     let waits = Slot::new();
-    session.get(QUEUE, None, &waits);
+    session.fetch(QUEUE, None, &waits);
     for _ in 0..MANY {
         let reply = Slot::new();
         session.attach(QUEUE, spec(None), false, &reply);
     }
     assert!(session.inner.lock().requests.len() < MANY / 2);
     session.set_leader(Some(LEADER));
-    let is_question = |msg: &&ToLeader| !matches!(msg, ToLeader::Claim { .. });
+    let is_question = |msg: &&ToLeader| !matches!(msg, ToLeader::Reattach { .. });
     assert_eq!(sent.messages.lock().iter().filter(is_question).count(), 1);
     assert!(session.inner.lock().consumers.iter().all(Option::is_none));
     sent.asked();
@@ -349,10 +350,10 @@ fn abandoned_requests_are_swept_and_not_sent() {
 fn reply_to_a_request_from_before_a_reconnect_is_ignored() {
     let (session, sent) = with_leader();
     let reply = Slot::new();
-    session.get(QUEUE, None, &reply);
+    session.fetch(QUEUE, None, &reply);
     let first = sent.asked();
     reconnect(&session);
-    let answer = |request| session.receive(LEADER, FromLeader::Got { request, got: None });
+    let answer = |request| session.handle_message(LEADER, FromLeader::Empty { request });
     answer(first);
     assert!(!reply.is_answered());
     answer(sent.asked());
@@ -368,7 +369,10 @@ fn oversized_delivery_does_not_inflate_credit_after_reattach() {
     reconnect(&session);
     session.resume(slot);
     let credit = |msg: &ToLeader| match msg {
-        ToLeader::Claim { claims, .. } => claims.iter().map(|claim| claim.attach.credit).sum(),
+        ToLeader::Reattach { claims, .. } => match claims[0].attach.credit {
+            InitialCredit::Bytes(bytes) => bytes,
+            pooled => panic!("{pooled:?}"),
+        },
         ToLeader::Credit { bytes, .. } => *bytes,
         _ => 0,
     };
@@ -403,8 +407,8 @@ fn cancelled_consumer_is_released_after_settling_a_lost_message() {
     delivers(&session, slot, (1, 1), 10);
     session.cancel(slot, &Slot::new());
     reconnect(&session);
-    let numbers = vec![0];
-    session.receive(LEADER, FromLeader::Claimed { key, numbers });
+    let numbers = vec![None];
+    session.handle_message(LEADER, FromLeader::Renumbered { key, numbers });
     assert_eq!(session.submit(None, &[ack(slot, 1)], None, None), 0);
     assert_eq!(
         sent.messages.lock().last(),
@@ -444,14 +448,14 @@ fn stream_consumer_reattaches_after_its_last_message() {
         reconnect(&session);
         let sent = sent.messages.lock();
         let claims = sent.iter().rev().find_map(|msg| match msg {
-            ToLeader::Claim { claims, .. } => Some(claims.clone()),
+            ToLeader::Reattach { claims, .. } => Some(claims.clone()),
             _ => None,
         });
         let claims = claims.expect("a claim").into_iter();
         claims.map(|claim| claim.attach.start).collect::<Vec<_>>()
     };
     assert!(claimed().is_empty(), "it is asked for again");
-    session.receive(LEADER, attached(&sent, Some(8)));
+    session.handle_message(LEADER, attached(&sent, Some(8)));
     assert_eq!(claimed(), [Some(Start::After(7))]);
     let Some(QueueReply::Attached(Some(slot))) = reply.get() else {
         panic!("it is not attached");
@@ -465,7 +469,7 @@ fn stream_consumer_reattaches_after_its_last_message() {
     assert_eq!(session.submit(None, &[ack(slot, 1)], None, None), 0);
     assert!(matches!(
         sent.messages.lock().last(),
-        Some(ToLeader::Read { .. })
+        Some(ToLeader::SettleStream { .. })
     ));
 }
 
@@ -474,13 +478,11 @@ fn prefetch_window_is_reported_as_full_once_its_grants_are_used() {
     let (session, sent) = with_leader();
     let window = Arc::new(Limiter::new(1));
     let [first, second] = [(); 2].map(|()| consumes(&session, &sent, Some(Arc::clone(&window))));
-    let is_last_grant = |slot: ConsumerSlot, places| {
-        let key = slot.key();
-        sent.messages.lock().last() == Some(&ToLeader::Grant { key, places })
-    };
+    let last = || sent.messages.lock().last().cloned();
     for slot in [first, second] {
-        session.receive(LEADER, FromLeader::Wanted { key: slot.key() });
-        assert!(is_last_grant(first, 1));
+        session.handle_message(LEADER, FromLeader::SlotsWanted { key: slot.key() });
+        let (key, slots) = (first.key(), 1);
+        assert_eq!(last(), Some(ToLeader::Grant { key, slots }));
     }
     delivers(&session, first, (1, 1), 1);
     assert_eq!(
@@ -488,7 +490,7 @@ fn prefetch_window_is_reported_as_full_once_its_grants_are_used() {
         Some(second)
     );
     session.resume(second);
-    assert!(is_last_grant(second, 0));
+    assert_eq!(last(), Some(ToLeader::WindowFull { key: second.key() }));
 }
 
 #[test]
@@ -498,14 +500,14 @@ fn unusable_prefetch_slots_go_to_waiting_consumers() {
         let window = Arc::new(Limiter::new(1));
         let [gone, waits] = [(); 2].map(|()| consumes(&session, &sent, Some(Arc::clone(&window))));
         for slot in [gone, waits] {
-            session.receive(LEADER, FromLeader::Wanted { key: slot.key() });
+            session.handle_message(LEADER, FromLeader::SlotsWanted { key: slot.key() });
         }
         assert!(sent.woken.lock().is_empty());
         let msg = match queue_is_gone {
             true => FromLeader::Cancelled { key: gone.key() },
             false => FromLeader::NotLeading,
         };
-        session.receive(LEADER, msg);
+        session.handle_message(LEADER, msg);
         let woken = sent
             .woken
             .lock()
@@ -535,7 +537,7 @@ fn acks_are_delayed_unless_the_prefetch_window_fills() {
                     last,
                     refused,
                 };
-                session.receive(LEADER, committed);
+                session.handle_message(LEADER, committed);
             }
             delivers(&session, slot, (number, number), 10);
             let batch = session.submit_for_client(None, &[ack(slot, number)], None, None, false);
@@ -555,7 +557,7 @@ struct Busy {
     sent: AtomicU64,
 }
 
-impl Transport for Busy {
+impl SessionTransport for Busy {
     fn send(&self, _: Leader, _: GroupId, _: SessionId, _: ToLeader) {
         let sent = self.sent.fetch_add(1, Ordering::Relaxed) + 1;
         let session = self.session.get().and_then(Weak::upgrade);
@@ -579,7 +581,7 @@ fn sending_thread_hands_over_after_its_limit() {
         node: 2,
         incarnation: 1,
     };
-    let session = Arc::new(Session::new(me, 256, busy.clone()));
+    let session = Arc::new(Session::with_transport(me, 256, busy.clone()));
     session.set_leader(Some(LEADER));
     let set = busy.session.set(Arc::downgrade(&session));
     set.expect("the only one");
@@ -617,8 +619,8 @@ fn begin_period(sent: &Sent, since_ms: u64) {
 fn lease_after_a_gap_needs_the_answer_to_a_probe_of_the_same_period() {
     let (session, sent) = with_leader();
     let answer = || {
-        let (request, got) = (sent.asked(), None);
-        session.receive(LEADER, FromLeader::Got { request, got });
+        let request = sent.asked();
+        session.handle_message(LEADER, FromLeader::Empty { request });
     };
     begin_period(&sent, 1000);
     consumes(&session, &sent, None);

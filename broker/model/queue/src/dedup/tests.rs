@@ -7,7 +7,7 @@ use super::log::{KeyLog, Seen};
 use super::{Key, KeyCheck, Scope, SeenKeys};
 use crate::checkpoint::{self, Format};
 use crate::entry::EntryReader;
-use crate::tenant::Tenant;
+use crate::internal::{Budgets, Tenant, with_budgets};
 use crate::{
     BatchBuilder, ConsumerSpec, Effects, EntryBuf, EntryBuilder, Location, Machine, Message,
     NewMessage, NoStore, Overflow, PartOutcome, QueueId, Replica, Seq, SessionId, Settings, Store,
@@ -242,7 +242,17 @@ fn full_set_evicts_its_oldest_key_and_a_deleted_exchange_loses_all() {
 
 #[test]
 fn sets_stop_growing_when_keys_use_all_their_memory() {
-    struct Full(Option<Arc<Tenant>>);
+    struct OneTenant(Arc<Tenant>);
+    impl Budgets for OneTenant {
+        fn tenant(&self, _: QueueId) -> Option<Arc<Tenant>> {
+            Some(self.0.clone())
+        }
+
+        fn deduplication_limit(&self) -> u64 {
+            1 << 30
+        }
+    }
+    struct Full(Option<Arc<crate::UnderWay>>);
     impl Store for Full {
         fn read(
             &self,
@@ -264,12 +274,8 @@ fn sets_stop_growing_when_keys_use_all_their_memory() {
             false
         }
 
-        fn tenant(&self, _: QueueId) -> Option<Arc<Tenant>> {
-            self.0.clone()
-        }
-
-        fn deduplication_limit(&self) -> u64 {
-            1 << 30
+        fn under_way(&self) -> Option<&Arc<crate::UnderWay>> {
+            self.0.as_ref()
         }
 
         fn keys_are_full(&self) -> bool {
@@ -289,7 +295,8 @@ fn sets_stop_growing_when_keys_use_all_their_memory() {
     assert_eq!(encoded(&replayed), encoded(&keys));
 
     // A tenant's set grows until it has used its share, which is 16 KiB here.
-    let store = Full(Some(Arc::new(Tenant::new(&Arc::new(32_767.into())))));
+    let budgets = OneTenant(Arc::new(Tenant::new(&Arc::new(32_767.into()))));
+    let store = Full(Some(with_budgets(Default::default(), Arc::new(budgets))));
     let mut node = Standalone::new(durable());
     for keys in [0..1000, 1000..2000] {
         node.submit_to(entry_of(&Vec::from_iter(keys.map(cached))), &store);

@@ -47,21 +47,6 @@ impl Machine {
         }
     }
 
-    /// Declines the deletion of an unused queue. It appears in [`Effects::unused`] again: soon if it
-    /// has lost its last consumer, and otherwise after another `x-expires`.
-    #[doc(hidden)]
-    pub fn postpone_end(
-        &mut self,
-        id: QueueId,
-        now_ms: u64,
-        store: &dyn Store,
-        effects: &mut Effects,
-    ) {
-        self.with(id, now_ms, store, effects, |queue, ctx| {
-            queue.postpone_end(ctx)
-        });
-    }
-
     /// Lets a queue dead-letter again after a deletion that did not happen.
     pub fn reopen(&mut self, id: QueueId) {
         if let Some(queue) = self.queues.get_mut(&id) {

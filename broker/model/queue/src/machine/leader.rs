@@ -5,12 +5,13 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use super::{Effects, GetResult, Lead, MOVED_AT_ONCE, Machine};
-use crate::account::{MOVED, Reason};
+use crate::account::Reason;
 use crate::consumer::UnackedRange;
 use crate::entry::SETTLED_ACKED;
 use crate::history::{Event, report};
+use crate::settled::SettleCause;
 use crate::{
-    ConsumerSlot, ConsumerSpec, DeadReason, EntryBuilder, FAILED, Limiter, Location, QueueId, Seq,
+    ConsumerSlot, ConsumerSpec, DeadReason, EntryBuilder, Limiter, Location, QueueId, Seq,
     SettleRange, Standing, Store, Waiter,
 };
 
@@ -23,18 +24,6 @@ pub enum Settle {
     Drop,
     /// basic.reject or basic.nack with requeue, basic.recover.
     Requeue,
-}
-
-/// A range of consecutive sequence numbers that a consumer settles.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SeqRange {
-    /// The first message's delivery number, with the rest consecutive. It is only a lookup hint and
-    /// may be wrong.
-    pub number: u64,
-    /// The first sequence number.
-    pub first: Seq,
-    /// The number of messages.
-    pub count: u32,
 }
 
 impl Machine {
@@ -150,27 +139,6 @@ impl Machine {
         }
     }
 
-    /// Says that a consumer has exceeded `timeout_ms` and yields to the others, or with `None` that
-    /// its client has responded. The requeue of the late deliveries must follow this call.
-    #[doc(hidden)]
-    pub fn set_late(
-        &mut self,
-        id: QueueId,
-        slot: ConsumerSlot,
-        timeout_ms: Option<u64>,
-        now_ms: u64,
-        store: &dyn Store,
-        effects: &mut Effects,
-    ) {
-        self.with(id, now_ms, store, effects, |queue, ctx| {
-            queue.consumers.set_late(slot, timeout_ms);
-            // A run before the requeue could give newer messages to a consumer that stops yielding.
-            if timeout_ms.is_none() {
-                queue.run(ctx);
-            }
-        });
-    }
-
     /// Removes the consumer of a closed channel and requeues its unacked messages.
     pub fn release(
         &mut self,
@@ -244,18 +212,15 @@ impl Machine {
     ) {
         self.with(id, now_ms, store, effects, |queue, ctx| {
             // The ranges of one call come from one connection.
-            let consumer = ranges.first().and_then(|it| queue.consumers.find(it.slot));
-            let ack_reason = consumer.map_or(Reason::Acknowledged, |it| it.ack_reason);
-            let (mut held, mut flagged) = (Vec::new(), Vec::new());
+            let consumer = ranges
+                .first()
+                .and_then(|range| queue.consumers.find(range.slot));
+            let ack_reason = consumer.map_or(Reason::Acknowledged, |consumer| consumer.ack_reason);
+            let (mut held, mut exceptions) = (Vec::new(), Vec::new());
             for range in ranges {
-                if range.first & FAILED != 0 && how != Settle::Ack {
-                    queue.take_held(
-                        range.slot,
-                        range.first - FAILED,
-                        range.count,
-                        ctx,
-                        &mut flagged,
-                    );
+                let (first, cause) = SettleCause::split(range.first, how);
+                if cause != SettleCause::implied_by(how) && how != Settle::Ack {
+                    queue.take_held(range.slot, first, range.count, ctx, &mut exceptions);
                     continue;
                 }
                 match how == Settle::Requeue && queue.requeues_in_slices(range.count, ctx) {
@@ -265,8 +230,8 @@ impl Machine {
             }
             queue.count_rejections(&held, how, ctx);
             queue.settle(held, how, ack_reason, ctx);
-            if !flagged.is_empty() {
-                queue.settle_flagged(flagged, how, ctx);
+            if !exceptions.is_empty() {
+                queue.settle_exceptions(exceptions, how, ctx);
             }
             queue.run(ctx);
         });
@@ -293,68 +258,6 @@ impl Machine {
         for hot in held.filter(|hot| hot.location.is_journaled()) {
             entry.settle(settle.queue, SETTLED_ACKED, hot.seq, hot.size);
         }
-    }
-
-    /// Settles messages by sequence number, whether they are ready or held by `slot`. Skips
-    /// messages that are gone or held by another consumer. Returns the number settled.
-    #[allow(clippy::too_many_arguments, reason = "as the other calls, and where")]
-    pub fn settle_seqs(
-        &mut self,
-        id: QueueId,
-        slot: Option<ConsumerSlot>,
-        items: &[SeqRange],
-        how: Settle,
-        now_ms: u64,
-        store: &dyn Store,
-        effects: &mut Effects,
-    ) -> u64 {
-        let settled = self.with(id, now_ms, store, effects, |queue, ctx| {
-            let consumer = slot.and_then(|slot| queue.consumers.find(slot));
-            let no_ack = consumer.is_some_and(|c| c.spec.no_ack);
-            let (mut taken, mut flagged) = (Vec::new(), Vec::new());
-            for item in items {
-                let is_flagged = item.number & FAILED != 0 && how != Settle::Ack;
-                let taken = if is_flagged { &mut flagged } else { &mut taken };
-                let before = taken.len();
-                if let Some(slot) = slot {
-                    let number = item.number & !FAILED;
-                    queue.take_held_seqs(slot, SeqRange { number, ..*item }, ctx, taken);
-                }
-                if taken.len() - before < item.count as usize {
-                    let (held, is_requeue) = (taken.len(), how == Settle::Requeue);
-                    let result = queue.take_waiting(item.first, item.count, is_requeue, ctx, taken);
-                    if is_requeue {
-                        // The delivery of a claimable message was already counted as lost. That of
-                        // a mover was not, so its count can end one too low.
-                        for hot in taken.iter_mut().skip(held) {
-                            queue.uncount_delivery(hot, ctx);
-                        }
-                    }
-                    if let Err(error) = result {
-                        ctx.effects.failure.get_or_insert(error);
-                    }
-                }
-            }
-            let settled = (taken.len() + flagged.len()) as u64;
-            let ack_reason = match items.first() {
-                Some(item) if item.number & MOVED != 0 => Reason::Moved,
-                _ => Reason::Acknowledged,
-            };
-            queue.count_rejections(&taken, how, ctx);
-            queue.settle(taken, how, ack_reason, ctx);
-            if !flagged.is_empty() {
-                // A resent reject may name restored messages, which nobody is to claim now.
-                flagged.iter_mut().for_each(|hot| hot.claimable = false);
-                queue.settle_flagged(flagged, how, ctx);
-            }
-            if no_ack && how == Settle::Ack {
-                // No client has acknowledged these.
-                queue.counters.acked -= settled;
-            }
-            queue.run(ctx);
-            settled
-        });
-        settled.unwrap_or(0)
     }
 
     /// basic.get. The passive consumer `holder` holds the message until it is settled; without one

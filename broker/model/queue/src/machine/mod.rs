@@ -12,6 +12,7 @@ mod dead_letters;
 mod dedup;
 mod entries;
 mod export;
+pub(crate) mod ext;
 pub(crate) mod late_reattach;
 mod lead;
 mod leader;
@@ -21,7 +22,7 @@ mod queue_ref;
 mod recovery;
 mod shed;
 
-pub use leader::{SeqRange, Settle};
+pub use leader::Settle;
 pub use queue_ref::QueueRef;
 pub use recovery::FrozenQueues;
 pub use shed::Shed;

@@ -46,8 +46,8 @@ impl Queue {
         }
     }
 
-    /// Settles deliveries whose numbers had a flag: failed requeues, or drops that did not fail.
-    pub fn settle_flagged(&mut self, taken: Vec<Hot>, how: Settle, ctx: &mut Ctx<'_>) {
+    /// Settles requeued deliveries that failed, or dropped ones that did not.
+    pub fn settle_exceptions(&mut self, taken: Vec<Hot>, how: Settle, ctx: &mut Ctx<'_>) {
         if how == Settle::Requeue {
             self.count_failures(&taken, ctx);
             self.come_back(taken, true, ctx);

@@ -4,7 +4,8 @@ use super::{Ctx, Queue};
 use crate::consumer::{Consumers, Standing, State};
 use crate::history::{Event, report};
 use crate::ready::Hot;
-use crate::{ConsumerSlot, ConsumerSpec, DeadReason, Seq, SeqRange, StoreError};
+use crate::settled::SettledRange;
+use crate::{ConsumerSlot, ConsumerSpec, DeadReason, Seq, StoreError};
 
 impl Queue {
     /// Attaches a consumer; fails on an exclusivity conflict. `before` is its status under an
@@ -242,7 +243,7 @@ impl Queue {
     pub fn take_held_seqs(
         &mut self,
         slot: ConsumerSlot,
-        item: SeqRange,
+        range: &SettledRange,
         ctx: &mut Ctx<'_>,
         out: &mut Vec<Hot>,
     ) {
@@ -250,7 +251,7 @@ impl Queue {
             return;
         };
         let before = out.len();
-        consumer.take_seqs(item.number, item.first, item.count, out);
+        consumer.take_seqs(range.number, range.first, range.count, out);
         self.gave_up(slot, (out.len() - before) as u32, ctx);
     }
 

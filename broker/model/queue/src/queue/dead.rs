@@ -12,6 +12,7 @@ mod passed_on;
 mod stuck;
 
 use std::collections::BTreeMap;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -27,7 +28,7 @@ use super::{Ctx, Queue};
 use crate::history::{Event, report};
 use crate::machine::DeadLetter;
 use crate::ready::Hot;
-use crate::tenant::{Budget, Tenant, TenantCharge};
+use crate::tenant::{Budget, Budgets, Tenant, TenantCharge};
 use crate::{DeadReason, Message, QueueId, Run, Seq, Store, StoreError, Stored};
 
 /// The default limit on the bytes of one queue's in-flight dead letters.
@@ -56,6 +57,15 @@ pub struct UnderWay {
     bytes_max: u64,
     /// The most letters and bytes that one queue has in flight.
     queue_max: (usize, u64),
+    /// The tenants that share this limit and the node's other budgets. The wrapper keeps this
+    /// public type unwind safe.
+    pub(crate) budgets: AssertUnwindSafe<Option<Arc<dyn Budgets>>>,
+}
+
+/// Adds a node's tenants and budgets to the limits that its [`Store::under_way`] returns.
+pub fn with_budgets(limits: UnderWay, budgets: Arc<dyn Budgets>) -> Arc<UnderWay> {
+    let budgets = AssertUnwindSafe(Some(budgets));
+    Arc::new(UnderWay { budgets, ..limits })
 }
 
 impl Default for UnderWay {
@@ -75,6 +85,7 @@ impl UnderWay {
             bytes: AtomicU64::new(0),
             bytes_max: node_bytes,
             queue_max: (queue_messages, queue_bytes),
+            budgets: AssertUnwindSafe(None),
         }
     }
 

@@ -35,7 +35,7 @@ use rustc_hash::FxHashMap;
 pub(crate) use self::ahead::Ahead;
 use self::dead::Dead;
 pub(crate) use self::dead::marked;
-pub use self::dead::{Obstacle, Share, TargetFilter, UnderWay};
+pub use self::dead::{Obstacle, Share, TargetFilter, UnderWay, with_budgets};
 pub(crate) use self::deliver::{Place, Staging};
 use self::expiry::{Expire, Quota, Ttls};
 use self::parked::Parked;

@@ -164,10 +164,6 @@ impl Store for Bounded<'_> {
         self.store.memory_tight()
     }
 
-    fn tenant(&self, queue: QueueId) -> Option<Arc<crate::tenant::Tenant>> {
-        self.store.tenant(queue)
-    }
-
     fn under_way(&self) -> Option<&Arc<UnderWay>> {
         self.store.under_way()
     }

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use bytes::Bytes;
 use leveret_queue::dispatch::{KeyRules, KeySource, Rules};
 use leveret_queue::entry::{EntryReader, MemoryGauge, Op, SETTLED_PURGED, batch};
-use leveret_queue::internal::Tenant;
+use leveret_queue::internal::{Budgets, Tenant};
 use leveret_queue::{
     ConsumerSpec, Delivery, Effects, EntryBuf, EntryBuilder, Limiter, Link, Location, Machine,
     Message, NewMessage, Outcome, QueueId, QueueState, Run, Seq, Settings, Standing, Store,
@@ -64,8 +64,21 @@ pub struct FakeStore {
     /// The rules of all queues.
     pub rules: Mutex<Rules>,
     pub has_full_indexes: AtomicBool,
-    pub key_indexes_limit: Option<u64>,
+}
+
+pub struct FakeBudgets {
+    pub key_indexes_limit: u64,
     pub tenants: BTreeMap<QueueId, Arc<Tenant>>,
+}
+
+impl Budgets for FakeBudgets {
+    fn key_indexes_limit(&self) -> u64 {
+        self.key_indexes_limit
+    }
+
+    fn tenant(&self, queue: QueueId) -> Option<Arc<Tenant>> {
+        self.tenants.get(&queue).cloned()
+    }
 }
 
 #[derive(Debug)]
@@ -288,14 +301,6 @@ impl Store for FakeStore {
 
     fn dispatch_rules(&self, _: QueueId) -> Rules {
         lock(&self.rules).clone()
-    }
-
-    fn key_indexes_limit(&self) -> u64 {
-        self.key_indexes_limit.unwrap_or(u64::MAX)
-    }
-
-    fn tenant(&self, queue: QueueId) -> Option<Arc<Tenant>> {
-        self.tenants.get(&queue).cloned()
     }
 
     fn key_indexes_are_full(&self) -> bool {

@@ -204,7 +204,7 @@ impl Matcher<'_> {
                 Field::RoutingKey => pattern.matches(routing_key),
                 Field::Exchange => pattern.matches(exchange),
                 Field::Death(name) => Death::of(raw)
-                    .and_then(|properties| properties.text(name))
+                    .and_then(|death| death.text(name))
                     .is_some_and(|text| pattern.matches(text)),
                 Field::Property(property) => properties.get(property).is_some_and(|raw| {
                     match property_number(property, raw) {

@@ -6,9 +6,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use leveret_cluster::GroupId;
 use leveret_queue::SessionId;
 use leveret_replication::BodyStore;
-use leveret_replication::leader::{GroupHost, ReplicatedGroup};
-use leveret_replication::message::FromLeader;
-use leveret_replication::session::{Leader, Session, Transport};
+use leveret_replication::internal::{
+    FromLeader, GroupExt, LeaderHost, SessionExt, SessionTransport,
+};
+use leveret_replication::leader::ReplicatedGroup;
+use leveret_replication::session::{Leader, Session};
 use parking_lot::Mutex;
 
 use crate::replicas::groups::GroupTransport;
@@ -44,21 +46,21 @@ impl Mirrored {
         transport: &Arc<dyn GroupTransport>,
     ) -> Mirrored {
         Mirrored {
-            group: Arc::new(ReplicatedGroup::new(
+            group: Arc::new(ReplicatedGroup::with_host(
                 id,
                 session.node,
                 leveret_queue::Replica::new(),
                 Arc::clone(bodies),
-                Arc::clone(transport) as Arc<dyn GroupHost>,
+                Arc::clone(transport) as Arc<dyn LeaderHost>,
             )),
             raft: RaftSlot::default(),
             changes: Changes::default(),
             via: Mutex::default(),
             lease_until_ms: AtomicU64::new(0),
-            session: Arc::new(Session::new(
+            session: Arc::new(Session::with_transport(
                 session,
                 id,
-                Arc::clone(transport) as Arc<dyn Transport>,
+                Arc::clone(transport) as Arc<dyn SessionTransport>,
             )),
         }
     }
@@ -101,6 +103,6 @@ impl Mirrored {
         if matches!(message, FromLeader::NotLeading) && self.session.leader() == Some(leader) {
             self.changes.lost(leveret_host::now());
         }
-        self.session.receive(leader, message);
+        self.session.handle_message(leader, message);
     }
 }

@@ -31,9 +31,9 @@ use leveret_cluster::{
 use leveret_host::Age;
 use leveret_queue::SessionId;
 use leveret_replication::BodyStore;
-use leveret_replication::leader::GroupHost;
+use leveret_replication::internal::{LeaderHost, SessionTransport};
 use leveret_replication::proposals::{Carrier, Proposals};
-use leveret_replication::session::{Session, Transport};
+use leveret_replication::session::Session;
 use leveret_topology::{Command, Outcome, Refusal, Topology};
 use tokio::sync::oneshot;
 
@@ -50,7 +50,7 @@ pub use mirrored::Mirrored;
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Carries the messages between sessions and leaders, and the effects of the leaders.
-pub(crate) trait GroupTransport: Transport + Carrier + GroupHost {}
+pub(crate) trait GroupTransport: SessionTransport + Carrier + LeaderHost {}
 
 /// The Raft groups of one process.
 pub struct Groups {

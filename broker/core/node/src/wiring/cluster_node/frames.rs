@@ -9,7 +9,7 @@ use leveret_cluster::peers::{Handler, Inbound, Link, PeerId};
 use leveret_cluster::wire::frame::Frame;
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_queue::SessionId;
-use leveret_replication::message::ToLeader;
+use leveret_replication::internal::{FromLeader, GroupExt, ToLeader};
 
 use crate::replicas::groups::log_reports::LogReport;
 use crate::replicas::ids::{HasBoot, LinkId, RequestId};
@@ -35,10 +35,13 @@ pub(super) fn dispatch(
     match frame.header.kind {
         kind::TO_LEADER => {
             let leader = decode_leader(groups.id(), &mut input).ok_or(SHORT)?;
-            let up = ToLeader::decode(&body.slice(16..)).map_err(|_| "malformed up")?;
+            let msg = ToLeader::decode(&body.slice(16..))
+                .map_err(|_| "malformed message from a session to a queue group's leader")?;
             let mirrored = groups.mirrored(group).ok_or("unknown group")?;
 
-            mirrored.group.receive(session, leader, up, base.now_ms());
+            mirrored
+                .group
+                .handle_message(session, leader, msg, base.now_ms());
         }
         kind::FROM_LEADER => {
             let leader = decode_leader(from, &mut input).ok_or(SHORT)?;
@@ -46,10 +49,10 @@ pub(super) fn dispatch(
                 // Addressed to an earlier process of this node.
                 return Ok(());
             }
-            let down = parts.received_bodies.decode(body.slice(24..));
-            let down = down.map_err(|_| "malformed down")?;
+            let reply = FromLeader::decode_sharing(body.slice(24..), &parts.received_bodies);
+            let reply = reply.map_err(|_| "malformed message from a queue group's leader")?;
             let mirrored = groups.mirrored(group).ok_or("unknown group")?;
-            mirrored.receive(leader, connection, down);
+            mirrored.receive(leader, connection, reply);
         }
         kind::THROTTLE => {
             let session = groups.session(group).ok_or("unknown group")?;

@@ -12,8 +12,8 @@ use leveret_cluster::ids::Boot;
 use leveret_cluster::raft::types::raft_term;
 use leveret_cluster::wire::frame::Frame;
 use leveret_queue::SessionId;
+use leveret_replication::internal::FromLeader;
 use leveret_replication::leader::{Lookup, LookupState};
-use leveret_replication::message::FromLeader;
 use leveret_replication::message::packed::{References, Unpacked, Unpacker};
 use leveret_replication::session::Leader;
 use tokio::time::Instant;
@@ -173,7 +173,8 @@ impl<'a> Receiver<'a> {
             Held::Plain(frame) => dispatch(self.parts, self.peer, self.connection, &frame),
             Held::Packed(group, leader, frame) => {
                 let mirrored = self.parts.groups.mirrored(group).ok_or("unknown group")?;
-                mirrored.receive(leader, self.connection, frame.finish().ok_or(MALFORMED)?);
+                let reply = FromLeader::from_unpacked(frame).ok_or(MALFORMED)?;
+                mirrored.receive(leader, self.connection, reply);
                 Ok(())
             }
         }

@@ -1,23 +1,11 @@
-//! Encoding and decoding of session messages.
+//! Encoding and decoding of the released session messages.
 
 use bytes::Bytes;
-use leveret_queue::{DeadReason, Message, Standing, Start};
+use leveret_queue::{DeadReason, Settle, Standing, Start};
 
-use super::*;
-
-fn message(body: &[u8]) -> Message {
-    let new = leveret_queue::NewMessage {
-        exchange: b"x",
-        routing_key: b"key",
-        properties: &[0, 0],
-        body: &[body],
-        persistent: true,
-        expiration_ms: Some(5),
-        priority: 3,
-        time_ms: 77,
-    };
-    leveret_queue::EntryBuilder::single(&new).expect("a message")
-}
+use super::message::*;
+use crate::protocol;
+use crate::protocol::tests::item;
 
 fn attach() -> Attach {
     Attach {
@@ -49,16 +37,6 @@ fn starts() -> Vec<Option<Start>> {
         Some(Start::From(1)),
         Some(Start::After(u64::MAX)),
     ]
-}
-
-fn item() -> Item {
-    Item {
-        number: 4,
-        seq: 5,
-        redelivered: true,
-        delivery_count: Some(2),
-        message: message(b"body"),
-    }
 }
 
 fn to_leader_samples() -> Vec<ToLeader> {
@@ -248,4 +226,50 @@ fn count_beyond_the_input_is_rejected_before_allocating() {
     let mut out = vec![4];
     out.extend_from_slice(&u32::MAX.to_le_bytes());
     assert_eq!(FromLeader::decode(&Bytes::from(out)), Err(Malformed(1)));
+}
+
+#[test]
+fn conversions_keep_the_bytes_of_every_working_message() {
+    for (name, msg) in protocol::tests::to_leader_samples() {
+        assert_eq!(
+            bytes_of(&msg.into()),
+            protocol::tests::released_bytes(name),
+            "{name}"
+        );
+    }
+    for (name, msg) in protocol::tests::from_leader_samples() {
+        assert_eq!(
+            protocol::FromLeader::from(FromLeader::from(msg.clone())),
+            msg,
+            "{name}"
+        );
+    }
+}
+
+#[test]
+fn values_near_a_reserved_pattern_round_trip() {
+    let settle = |how, items| SettleSeqs {
+        queue: 0,
+        consumer: None,
+        how,
+        items,
+    };
+    for how in [Settle::Ack, Settle::Drop, Settle::Requeue] {
+        for (number, entry) in [(0, &[][..]), (0, &[1]), (1, &[0x80; 16]), (1, &[0x80; 17])] {
+            let msg = ToLeader::Batch {
+                number,
+                settles: vec![settle(how, Vec::new()); 2],
+                entry: Bytes::copy_from_slice(entry),
+            };
+            assert_eq!(ToLeader::decode(&bytes_of(&msg)), Ok(msg));
+        }
+        for range in [(0, 0, 0), (u64::MAX, 0, 0), (u64::MAX, 1, 0), (1, 2, 0)] {
+            let settle = SettleSeqs {
+                consumer: Some(7),
+                ..settle(how, vec![range])
+            };
+            let msg = ToLeader::Read { settle };
+            assert_eq!(ToLeader::decode(&bytes_of(&msg)), Ok(msg));
+        }
+    }
 }

@@ -129,12 +129,15 @@ struct Known {
     prune_at: usize,
 }
 
-impl ReceivedBodies {
+impl FromLeader {
     /// Decodes like [`FromLeader::decode`], and shares large messages with earlier deliveries.
     ///
     /// # Errors
     /// As [`FromLeader::decode`].
-    pub fn decode(&self, frame: Bytes) -> Result<FromLeader, Malformed> {
+    pub fn decode_sharing(
+        frame: Bytes,
+        received: &ReceivedBodies,
+    ) -> Result<FromLeader, Malformed> {
         if frame.len() < SHARED_BYTES_MIN {
             return FromLeader::decode(&frame);
         }
@@ -142,12 +145,14 @@ impl ReceivedBodies {
         let mut decoded = FromLeader::decode(&Bytes::from_owner(Counted { frame, _charge }))?;
         if let FromLeader::Deliver { items } = &mut decoded {
             for (_, item) in items {
-                self.share(&mut item.message);
+                received.share(&mut item.message);
             }
         }
         Ok(decoded)
     }
+}
 
+impl ReceivedBodies {
     /// Replaces a large message by an identical one that is still in memory.
     pub(super) fn share(&self, message: &mut Message) {
         let op = message.op_bytes();
@@ -235,7 +240,7 @@ mod tests {
         let receive = |body: &[u8]| {
             let sent = deliver(&[body]);
             let frame = sent.encode_parts(Vec::new()).concat();
-            let decoded = received.decode(frame.into()).unwrap();
+            let decoded = FromLeader::decode_sharing(frame.into(), &received).unwrap();
             assert!(decoded == sent);
             decoded
         };

@@ -5,9 +5,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use leveret_bytes::{ByteReader, Invalid};
-use leveret_queue::{DeadReason, EntryBuf, Message, Seq, Settle, Standing, Start};
+use leveret_queue::internal::SettledRange;
+use leveret_queue::{DeadReason, EntryBuf, Message, QueueId, Seq, Settle, Standing, Start};
 
-use super::{Attach, Item, Malformed, SettleSeqs};
+use super::overloads::is_mover;
+use super::{Attach, ConsumerKey, InitialCredit, Item, Malformed, SettleMode, Settlement};
 
 pub(super) struct Writer<'a>(pub(super) &'a mut Vec<u8>);
 
@@ -33,13 +35,16 @@ impl Writer<'_> {
     }
 
     pub(super) fn attach(&mut self, a: &Attach) {
+        debug_assert_eq!(a.is_mover, is_mover(a.key));
         let flags = u8::from(a.no_ack)
             | u8::from(a.exclusive) << 1
             | u8::from(a.passive) << 2
             | u8::from(a.cancelled) << 3
             | u8::from(a.shared) << 4;
         self.u64(a.key).u64(a.queue).u8(flags);
-        self.u32(a.priority as u32).u32(a.prefetch).u32(a.credit);
+        self.u32(a.priority as u32)
+            .u32(a.prefetch)
+            .u32(a.credit.encode());
         self.standing(a.before).start(a.start);
     }
 
@@ -63,14 +68,30 @@ impl Writer<'_> {
         self.u64(standing.map_or(0, |s| s.arrival << 1 | u64::from(s.active)))
     }
 
-    pub(super) fn settle(&mut self, settle: &SettleSeqs) {
+    pub(super) fn settle(&mut self, settle: &Settlement) {
         self.u64(settle.queue).u8(encode_settle(settle.how));
         self.u8(u8::from(settle.consumer.is_some()));
         self.u64(settle.consumer.unwrap_or(0));
-        self.count(settle.items.len());
-        for (hint, seq, count) in &settle.items {
-            self.u64(*hint).u64(*seq).u32(*count);
+        self.count(settle.ranges.len());
+        for range in &settle.ranges {
+            let (number, first, count) = range.encode(settle.how);
+            self.u64(number).u64(first).u32(count);
         }
+    }
+
+    /// Writes a batch up to its content.
+    pub(super) fn batch(&mut self, number: u64, settles: &[Settlement], mode: SettleMode) {
+        let marker = mode.marker();
+        self.u64(number)
+            .count(settles.len() + usize::from(marker.is_some()));
+        for settle in settles.iter().chain(&marker) {
+            self.settle(settle);
+        }
+    }
+
+    pub(super) fn get(&mut self, request: u64, queue: QueueId, holder: Option<ConsumerKey>) {
+        self.u64(request).u64(queue);
+        self.u8(u8::from(holder.is_some())).u64(holder.unwrap_or(0));
     }
 
     pub(super) fn item(&mut self, item: &Item) {
@@ -173,7 +194,8 @@ impl<'a> Reader<'a> {
             cancelled: flags & 8 != 0,
             priority: self.u32()? as i32,
             prefetch: self.u32()?,
-            credit: self.u32()?,
+            credit: InitialCredit::decode(self.u32()?),
+            is_mover: is_mover(key),
             shared: flags & 16 != 0,
             before: self.standing()?,
             start: self.start()?,
@@ -202,16 +224,19 @@ impl<'a> Reader<'a> {
         }))
     }
 
-    pub(super) fn settle(&mut self) -> Result<SettleSeqs, Malformed> {
+    pub(super) fn settle(&mut self) -> Result<Settlement, Malformed> {
         let queue = self.u64()?;
         let how = decode_settle(self.u8()?).ok_or(Malformed(self.offset() - 1))?;
         let held = self.flag()?;
         let key = self.u64()?;
-        Ok(SettleSeqs {
+        Ok(Settlement {
             queue,
             consumer: held.then_some(key),
             how,
-            items: self.many(20, |t| Ok((t.u64()?, t.u64()?, t.u32()?)))?,
+            ranges: self.many(20, |reader| {
+                let range = (reader.u64()?, reader.u64()?, reader.u32()?);
+                Ok(SettledRange::decode(range, how))
+            })?,
         })
     }
 

@@ -3,7 +3,7 @@ use leveret_queue::entry::EntryReader;
 use leveret_queue::{EntryBuilder, Message, NewMessage, QueueId};
 
 use super::*;
-use crate::message::{FromLeader, Item, ReceivedBodies};
+use crate::protocol::{FromLeader, Item, ReceivedBodies};
 
 const PLAIN: Packing = Packing {
     queue: 1,
@@ -58,7 +58,7 @@ fn unpack(unpacker: &mut Unpacker, packed: &Packed) -> (Unpacked, References) {
 
 #[test]
 fn small_call_is_not_packed() {
-    assert!(!WITH_REPLICA.pays_for(&deliver(&[&message(&[1], &[0; 30_000])])));
+    assert!(!deliver(&[&message(&[1], &[0; 30_000])]).is_worth_packing(WITH_REPLICA));
 }
 
 #[test]
@@ -66,7 +66,7 @@ fn reference_gives_the_exact_op_from_a_copy_with_another_head() {
     for size in [40_000, IN_PLACE_BYTES_MIN] {
         let body = vec![3; size];
         let sent = deliver(&[&message(&[1], b"small"), &message(&[1], &body)]);
-        let packed = Packer::default().pack(&sent, WITH_REPLICA);
+        let packed = sent.pack(&mut Packer::default(), WITH_REPLICA);
         assert!(packed.parts.concat().len() < 256);
         let (frame, mut references) = unpack(&mut Unpacker::default(), &packed);
         references.offer(
@@ -75,7 +75,7 @@ fn reference_gives_the_exact_op_from_a_copy_with_another_head() {
             &ReceivedBodies::default(),
         );
         assert_eq!(references.wanted(), None);
-        assert_eq!(frame.finish(), Some(sent));
+        assert_eq!(FromLeader::from_unpacked(frame), Some(sent));
     }
 }
 
@@ -83,29 +83,29 @@ fn reference_gives_the_exact_op_from_a_copy_with_another_head() {
 fn other_content_is_refused_and_the_leader_supplies_the_message() {
     let received = ReceivedBodies::default();
     let sent = deliver(&[&message(&[1], &[3; 40_000])]);
-    let packed = Packer::default().pack(&sent, WITH_REPLICA);
+    let packed = sent.pack(&mut Packer::default(), WITH_REPLICA);
     let (frame, mut references) = unpack(&mut Unpacker::default(), &packed);
     references.offer(1, &message(&[1], &[4; 40_000]), &received);
     assert!(!frame.is_complete());
     let bodies = encode_bodies(&packed.referenced).concat().into();
     references.supply(&bodies, &received).unwrap();
-    assert_eq!(frame.finish(), Some(sent));
+    assert_eq!(FromLeader::from_unpacked(frame), Some(sent));
 }
 
 #[test]
 fn repeat_may_overtake_its_message_and_outlive_its_token() {
     let (mut packer, mut unpacker) = (Packer::default(), Unpacker::default());
     let sent = deliver(&[&message(&[1, 2], &[3; 2000])]);
-    let [first, second] = [(); 2].map(|()| packer.pack(&sent, PLAIN));
+    let [first, second] = [(); 2].map(|()| sent.pack(&mut packer, PLAIN));
     assert!(second.parts.concat().len() < 64);
     let (repeat, _) = unpack(&mut unpacker, &second);
     assert!(!repeat.is_complete());
     unpack(&mut unpacker, &first);
     packer.revoke(1);
     unpacker.revoke(1);
-    let (later, _) = unpack(&mut unpacker, &packer.pack(&sent, PLAIN));
-    assert_eq!(repeat.finish().as_ref(), Some(&sent));
-    assert_eq!(later.finish(), Some(sent));
+    let (later, _) = unpack(&mut unpacker, &sent.pack(&mut packer, PLAIN));
+    assert_eq!(FromLeader::from_unpacked(repeat).as_ref(), Some(&sent));
+    assert_eq!(FromLeader::from_unpacked(later), Some(sent));
 }
 
 #[test]
@@ -115,8 +115,8 @@ fn messages_with_equal_ends_stay_apart_and_tokens_are_bounded() {
     for number in 0..20 {
         body[5000] = number;
         let sent = deliver(&[&message(&[1, 2], &body)]);
-        let (frame, _) = unpack(&mut unpacker, &packer.pack(&sent, PLAIN));
-        assert_eq!(frame.finish(), Some(sent));
+        let (frame, _) = unpack(&mut unpacker, &sent.pack(&mut packer, PLAIN));
+        assert_eq!(FromLeader::from_unpacked(frame), Some(sent));
         revoked = packer.excess().unwrap_or(revoked);
         packer.revoke(revoked);
         unpacker.revoke(revoked);
@@ -128,7 +128,10 @@ fn messages_with_equal_ends_stay_apart_and_tokens_are_bounded() {
 fn truncated_frame_is_refused_and_no_changed_byte_panics() {
     let large = message(&[1, 2], &[3; 40_000]);
     let sent = deliver(&[&large, &large, &message(&[1], b"small")]);
-    let frame = Packer::default().pack(&sent, WITH_REPLICA).parts.concat();
+    let frame = sent
+        .pack(&mut Packer::default(), WITH_REPLICA)
+        .parts
+        .concat();
     let received = ReceivedBodies::default();
     let unpack =
         |bytes: &[u8]| Unpacker::default().unpack(&Bytes::copy_from_slice(bytes), &received);
@@ -138,7 +141,7 @@ fn truncated_frame_is_refused_and_no_changed_byte_panics() {
         changed[at] ^= 0x81;
         if let Ok((frame, mut references)) = unpack(&changed) {
             references.offer(1, &large, &received);
-            frame.finish();
+            FromLeader::from_unpacked(frame);
         }
     }
 }

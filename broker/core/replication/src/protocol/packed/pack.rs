@@ -8,9 +8,9 @@ use rustc_hash::FxHashMap;
 
 use super::{IN_PLACE_BYTES_MIN, INLINE, REFERENCE, REPEAT};
 use crate::blocking::run_blocking;
-use crate::message::codec::Writer;
-use crate::message::sharing::{Parts, counted, sample};
-use crate::message::{FromLeader, Item};
+use crate::protocol::codec::Writer;
+use crate::protocol::sharing::{Parts, counted, sample};
+use crate::protocol::{FromLeader, Item};
 
 /// A smaller message gets no token, because leaving it out saves too little.
 const REPEATED_BYTES_MIN: usize = 512;
@@ -32,12 +32,21 @@ pub struct Packing {
     pub has_replica: bool,
 }
 
-impl Packing {
-    /// Whether packing can save bytes of `reply`, or of a later one. It reads only headers.
-    pub fn pays_for(self, reply: &FromLeader) -> bool {
-        self.uses_references(reply) || items(reply).any(|(_, item)| self.may_repeat(&item.message))
+impl FromLeader {
+    /// Whether packing can save bytes of this reply, or of a later one. It reads only headers.
+    pub fn is_worth_packing(&self, packing: Packing) -> bool {
+        packing.uses_references(self)
+            || items(self).any(|(_, item)| packing.may_repeat(&item.message))
     }
 
+    /// Encodes a reply for which [`FromLeader::is_worth_packing`] holds.
+    #[inline]
+    pub fn pack(&self, packer: &mut Packer, packing: Packing) -> Packed {
+        packer.encode(self, packing)
+    }
+}
+
+impl Packing {
     fn uses_references(self, reply: &FromLeader) -> bool {
         let sizes = items(reply).map(|(_, item)| item.message.encoded_len());
         let bytes: usize = sizes.filter(|size| *size >= MESSAGE_BYTES_MIN).sum();
@@ -53,7 +62,7 @@ impl Packing {
 fn items(reply: &FromLeader) -> impl Iterator<Item = (u64, &Item)> {
     let (delivered, got) = match reply {
         FromLeader::Deliver { items } => (&items[..], None),
-        FromLeader::Got { request, got } => (&[][..], got.as_ref().map(|got| (*request, &got.0))),
+        FromLeader::Got { request, item, .. } => (&[][..], Some((*request, item))),
         _ => (&[][..], None),
     };
     delivered.iter().map(|(key, item)| (*key, item)).chain(got)
@@ -79,14 +88,10 @@ pub struct Packer {
 }
 
 impl Packer {
-    /// Encodes a reply for which [`Packing::pays_for`] holds.
-    pub fn pack(&mut self, reply: &FromLeader, packing: Packing) -> Packed {
+    fn encode(&mut self, reply: &FromLeader, packing: Packing) -> Packed {
         let (mut out, mut referenced) = (Parts::default(), Vec::new());
         let (is_get, subject) = match reply {
-            FromLeader::Got {
-                got: Some((_, left)),
-                ..
-            } => (1, *left),
+            FromLeader::Got { remaining, .. } => (1, *remaining),
             _ => (0, packing.queue),
         };
         out.writer()

@@ -9,9 +9,9 @@ use leveret_queue::{Message, QueueId, Seq};
 
 use super::{IN_PLACE_BYTES_MIN, INLINE, REFERENCE, REPEAT};
 use crate::blocking::run_blocking;
-use crate::message::codec::{ITEM_BYTES, ItemHead, Reader};
-use crate::message::sharing::{counted, op_of};
-use crate::message::{FromLeader, Malformed, ReceivedBodies};
+use crate::protocol::codec::{ITEM_BYTES, ItemHead, Reader};
+use crate::protocol::sharing::{counted, op_of};
+use crate::protocol::{FromLeader, Malformed, ReceivedBodies};
 
 /// Limit on the tokens in use. A sender keeps about 16,384, and its revocations can be overtaken.
 const TOKENS_MAX: usize = 1 << 20;
@@ -130,15 +130,20 @@ impl Unpacked {
     pub fn is_complete(&self) -> bool {
         self.items.iter().rev().all(|item| item.2.get().is_some())
     }
+}
 
-    /// The leader's reply, or `None` if a message is missing.
-    pub fn finish(self) -> Option<FromLeader> {
-        let items = self.items.into_iter();
+impl FromLeader {
+    /// The reply in a packed frame, or `None` if a message is missing.
+    pub fn from_unpacked(frame: Unpacked) -> Option<FromLeader> {
+        let items = frame.items.into_iter();
         let mut items = items.map(|(key, head, slot)| Some((key, head.with(slot.get()?.clone()))));
-        if self.is_get {
+        if frame.is_get {
             let (request, item) = items.next()??;
-            let got = Some((item, self.subject));
-            return Some(FromLeader::Got { request, got });
+            return Some(FromLeader::Got {
+                request,
+                item,
+                remaining: frame.subject,
+            });
         }
         let items = items.collect::<Option<_>>()?;
         Some(FromLeader::Deliver { items })

@@ -9,24 +9,12 @@
 //! a *delivery number*, which the leader counts per consumer and which restarts at 1 on every
 //! reattach.
 
-mod codec;
-pub mod packed;
-mod sharing;
-#[cfg(test)]
-mod tests;
-mod wire;
-
 use bytes::Bytes;
 pub use leveret_queue::SessionId;
-use leveret_queue::{DeadReason, Message, QueueId, Seq, Standing, Start};
+use leveret_queue::{DeadReason, QueueId, Seq, Settle, Standing, Start};
 
-use leveret_queue::Settle;
-
-pub use self::sharing::ReceivedBodies;
-pub(crate) use self::sharing::share_read;
-
-/// Identifies a consumer within its session.
-pub type ConsumerKey = u64;
+use crate::protocol;
+pub use crate::protocol::{ConsumerKey, Item, Malformed, ReceivedBodies, packed};
 
 /// Acks, rejects or requeues messages of one queue by sequence number.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,103 +29,6 @@ pub struct SettleSeqs {
     /// consecutive within a range. The delivery number of a reject has [`leveret_queue::FAILED`],
     /// and that of a mover's ack has [`leveret_queue::account::MOVED`].
     pub items: Vec<(u64, Seq, u32)>,
-}
-
-impl SettleSeqs {
-    /// Ends the settles of a batch of acks whose commit nobody waits for. It names no queue and no
-    /// message, so a leader of an earlier release ignores it.
-    pub(crate) const UNAWAITED: SettleSeqs = SettleSeqs {
-        queue: 0,
-        consumer: None,
-        how: Settle::Ack,
-        items: Vec::new(),
-    };
-
-    /// Ends the settles of a transaction, which apply only if no queue refuses a publish of their
-    /// batch. A leader of an earlier release ignores it, and applies them in any case.
-    pub(crate) const UNLESS_REFUSED: SettleSeqs = SettleSeqs {
-        queue: 0,
-        consumer: None,
-        how: Settle::Drop,
-        items: Vec::new(),
-    };
-
-    /// Says that a consumer's deliveries from number `first` on never reached its client. It is
-    /// sent in [`ToLeader::Read`] and names no message, so a leader of an earlier release ignores it.
-    pub(crate) fn unsent(queue: QueueId, key: ConsumerKey, first: u64) -> SettleSeqs {
-        SettleSeqs {
-            queue,
-            consumer: Some(key),
-            how: Settle::Requeue,
-            items: vec![(first, 0, 0)],
-        }
-    }
-
-    /// Says that a consumer leaves in order. It precedes [`SettleSeqs::unsent`], and a leader of an
-    /// earlier release takes it for one without deliveries.
-    pub(crate) fn detached(queue: QueueId, key: ConsumerKey) -> SettleSeqs {
-        SettleSeqs {
-            how: Settle::Drop,
-            ..SettleSeqs::unsent(queue, key, u64::MAX)
-        }
-    }
-
-    /// Says that a consumer has exceeded `timeout_ms`, or with `None` that it is no longer late. It
-    /// is sent in [`ToLeader::Read`] and names no message, so a leader of an earlier release ignores it.
-    pub(crate) fn late(queue: QueueId, key: ConsumerKey, timeout_ms: Option<u64>) -> SettleSeqs {
-        SettleSeqs {
-            queue,
-            consumer: Some(key),
-            how: Settle::Ack,
-            items: vec![(timeout_ms.map_or(0, |ms| ms.max(1)), 1, 0)],
-        }
-    }
-
-    /// The `timeout_ms` of [`SettleSeqs::late`], or 0 for `None`, if this is one.
-    pub(crate) fn exceeded_ms(&self) -> Option<u64> {
-        match self.items[..] {
-            [(timeout_ms, 1, 0)] => Some(timeout_ms),
-            _ => None,
-        }
-    }
-
-    /// The `first` of [`SettleSeqs::unsent`], if this is one.
-    pub(crate) fn first_unsent(&self) -> Option<u64> {
-        match self.items[..] {
-            [(first, 0, 0)] => Some(first),
-            _ => None,
-        }
-    }
-}
-
-/// A consumer's annotations for one message. From cluster version 7 on, they may take the place of
-/// the entry in a [`ToLeader::Batch`].
-pub(crate) struct Annotations<'a> {
-    pub queue: QueueId,
-    pub seq: Seq,
-    pub encoded: &'a [u8],
-}
-
-impl<'a> Annotations<'a> {
-    /// The first byte, where an entry has its version.
-    const MARK: u8 = 0x80;
-
-    pub fn encode(&self) -> Bytes {
-        let (queue, seq) = (self.queue.to_le_bytes(), self.seq.to_le_bytes());
-        [&[Self::MARK][..], &queue, &seq, self.encoded]
-            .concat()
-            .into()
-    }
-
-    pub fn decode(entry: &'a [u8]) -> Option<Annotations<'a>> {
-        let (queue, rest) = entry.strip_prefix(&[Self::MARK])?.split_first_chunk()?;
-        let (seq, encoded) = rest.split_first_chunk()?;
-        Some(Annotations {
-            queue: u64::from_le_bytes(*queue),
-            seq: u64::from_le_bytes(*seq),
-            encoded,
-        })
-    }
 }
 
 /// A consumer's parameters, as sent to the leader.
@@ -306,6 +197,21 @@ pub enum ToLeader {
 }
 
 impl ToLeader {
+    /// Appends the encoded message to `out`. A batch's entry is returned instead of copied, and the
+    /// caller must send it directly after `out`.
+    #[must_use]
+    pub fn encode(&self, out: &mut Vec<u8>) -> Option<Bytes> {
+        protocol::ToLeader::from(self.clone()).encode(out)
+    }
+
+    /// Decodes the output of [`ToLeader::encode`].
+    ///
+    /// # Errors
+    /// Returns an error if the kind is unknown, a field is invalid or the lengths do not add up.
+    pub fn decode(bytes: &Bytes) -> Result<ToLeader, Malformed> {
+        protocol::ToLeader::decode(bytes).map(Into::into)
+    }
+
     /// Replaces the request id. Does nothing if the message is not a request.
     pub fn set_request_id(&mut self, number: u64) {
         match self {
@@ -324,28 +230,6 @@ impl ToLeader {
             | ToLeader::DeadLettered { .. }
             | ToLeader::Read { .. } => {}
         }
-    }
-}
-
-/// A message delivered to a session.
-#[derive(Debug, Clone)]
-pub struct Item {
-    /// The delivery number, or 0 if the message needs no acknowledgement.
-    pub number: u64,
-    /// The message's sequence number in its queue.
-    pub seq: Seq,
-    /// The message may have been delivered before.
-    pub redelivered: bool,
-    /// How often the message was requeued, if the queue counts that.
-    pub delivery_count: Option<u32>,
-    /// The message's routing data, properties and body.
-    pub message: Message,
-}
-
-impl PartialEq for Item {
-    fn eq(&self, other: &Item) -> bool {
-        let fixed = |i: &Item| (i.number, i.seq, i.redelivered, i.delivery_count);
-        fixed(self) == fixed(other) && self.message.op_bytes() == other.message.op_bytes()
     }
 }
 
@@ -447,7 +331,58 @@ pub enum FromLeader {
     NotLeading,
 }
 
-/// A decoding error, with the byte offset at which it occurred.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("malformed session message at byte {0}")]
-pub struct Malformed(pub usize);
+impl FromLeader {
+    /// Appends the encoded message to `out`.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        self.to_working().encode(out);
+    }
+
+    /// Returns `head` followed by the bytes of [`FromLeader::encode`], in parts. Large delivered
+    /// messages are parts of their own, and are not copied.
+    pub fn encode_parts(&self, head: Vec<u8>) -> Vec<Bytes> {
+        self.to_working().encode_parts(head)
+    }
+
+    /// Decodes the output of [`FromLeader::encode`].
+    ///
+    /// # Errors
+    /// Returns an error if the kind is unknown, a field is invalid or the lengths do not add up.
+    pub fn decode(bytes: &Bytes) -> Result<FromLeader, Malformed> {
+        protocol::FromLeader::decode(bytes).map(Into::into)
+    }
+
+    fn to_working(&self) -> protocol::FromLeader {
+        self.clone().into()
+    }
+}
+
+impl ReceivedBodies {
+    /// Decodes like [`FromLeader::decode`], and shares large messages with earlier deliveries.
+    ///
+    /// # Errors
+    /// As [`FromLeader::decode`].
+    pub fn decode(&self, frame: Bytes) -> Result<FromLeader, Malformed> {
+        protocol::FromLeader::decode_sharing(frame, self).map(Into::into)
+    }
+}
+
+impl packed::Packing {
+    /// Whether packing can save bytes of `reply`, or of a later one. It reads only headers.
+    pub fn pays_for(self, reply: &FromLeader) -> bool {
+        reply.to_working().is_worth_packing(self)
+    }
+}
+
+impl packed::Packer {
+    /// Encodes a reply for which [`packed::Packing::pays_for`] holds.
+    pub fn pack(&mut self, reply: &FromLeader, packing: packed::Packing) -> packed::Packed {
+        reply.to_working().pack(self, packing)
+    }
+}
+
+impl packed::Unpacked {
+    /// The leader's reply, or `None` if a message is missing.
+    pub fn finish(self) -> Option<FromLeader> {
+        protocol::FromLeader::from_unpacked(self).map(Into::into)
+    }
+}

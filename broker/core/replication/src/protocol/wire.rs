@@ -1,18 +1,21 @@
 //! The wire format of session messages: a kind byte, then the variant's fields.
 
+use std::num::NonZeroU64;
+
 use bytes::Bytes;
 
 use super::codec::{ATTACH_BYTES, ITEM_BYTES, Reader, Writer, decode_reason};
-use super::{Claim, FromLeader, Malformed, ToLeader};
+use super::overloads::{EARLY_ACKS, NO_QUEUE, NO_REQUEST, decode_batch, decode_stream_settle};
+use super::{Claim, FromLeader, Malformed, RefusedPublishes, SettleMode, ToLeader};
 
 impl ToLeader {
-    /// Appends the encoded message to `out`. A batch's entry is returned instead of copied, and the
-    /// caller must send it directly after `out`.
+    /// Appends the encoded message to `out`. A batch's content is returned instead of copied, and
+    /// the caller must send it directly after `out`.
     #[must_use]
     pub fn encode(&self, out: &mut Vec<u8>) -> Option<Bytes> {
         let mut writer = Writer(out);
         match self {
-            ToLeader::Claim {
+            ToLeader::Reattach {
                 next,
                 last,
                 asked,
@@ -31,13 +34,15 @@ impl ToLeader {
             ToLeader::Batch {
                 number,
                 settles,
-                entry,
+                mode,
+                content,
             } => {
-                writer.u8(2).u64(*number).count(settles.len());
-                for settle in settles {
-                    writer.settle(settle);
-                }
-                return Some(entry.clone());
+                writer.u8(2).batch(*number, settles, *mode);
+                return Some(content.encode());
+            }
+            ToLeader::EarlyAcks { acks } => {
+                writer.u8(2).batch(EARLY_ACKS, acks, SettleMode::Prompt);
+                return Some(Bytes::new());
             }
             ToLeader::Attach { request, attach } => {
                 writer.u8(3).u64(*request);
@@ -45,6 +50,9 @@ impl ToLeader {
             }
             ToLeader::Cancel { request, key } => {
                 writer.u8(4).u64(*request).u64(*key);
+            }
+            ToLeader::StopDeliveries { key } => {
+                writer.u8(4).u64(NO_REQUEST).u64(*key);
             }
             ToLeader::Release { key } => {
                 writer.u8(5).u64(*key);
@@ -56,12 +64,18 @@ impl ToLeader {
                 request,
                 queue,
                 holder,
-            } => {
-                writer.u8(7).u64(*request).u64(*queue);
-                writer
-                    .u8(u8::from(holder.is_some()))
-                    .u64(holder.unwrap_or(0));
+            } => writer.u8(7).get(*request, *queue, *holder),
+            ToLeader::Backlog {
+                request,
+                queue,
+                key,
             }
+            | ToLeader::GetOrBacklog {
+                request,
+                queue,
+                key,
+            } => writer.u8(7).get(*request, *queue, Some(*key)),
+            ToLeader::LeaseProbe { request } => writer.u8(7).get(*request, NO_QUEUE, None),
             ToLeader::Purge { request, queue } => {
                 writer.u8(8).u64(*request).u64(*queue);
             }
@@ -75,10 +89,13 @@ impl ToLeader {
             ToLeader::DeadLettered { queue, seq, reason } => {
                 writer.u8(10).u64(*queue).u64(*seq).u8(*reason as u8);
             }
-            ToLeader::Grant { key, places } => {
-                writer.u8(11).u64(*key).u32(*places);
+            ToLeader::Grant { key, slots } => {
+                writer.u8(11).u64(*key).u32(*slots);
             }
-            ToLeader::Share { key } => {
+            ToLeader::WindowFull { key } => {
+                writer.u8(11).u64(*key).u32(0);
+            }
+            ToLeader::ShareWindow { key } => {
                 writer.u8(12).u64(*key);
             }
             ToLeader::Delete {
@@ -90,9 +107,9 @@ impl ToLeader {
                 writer.u8(13).u64(*request).u64(*queue);
                 writer.u8(u8::from(*if_empty)).u8(u8::from(*if_unused));
             }
-            ToLeader::Read { settle } => {
-                writer.u8(14);
-                writer.settle(settle);
+            ToLeader::SettleStream { settle } => writer.u8(14).settle(settle),
+            ToLeader::Report { queue, key, event } => {
+                writer.u8(14).settle(&event.encode(*queue, *key));
             }
         }
         None
@@ -105,7 +122,7 @@ impl ToLeader {
     pub fn decode(bytes: &Bytes) -> Result<ToLeader, Malformed> {
         let mut reader = Reader::new(bytes);
         let msg = match reader.u8()? {
-            1 => ToLeader::Claim {
+            1 => ToLeader::Reattach {
                 next: reader.u64()?,
                 last: reader.u64()?,
                 asked: reader.u32()?,
@@ -119,35 +136,35 @@ impl ToLeader {
             2 => {
                 let number = reader.u64()?;
                 let settles = reader.many(22, Reader::settle)?;
-                let entry = bytes.slice(reader.offset()..);
-                return Ok(ToLeader::Batch {
-                    number,
-                    settles,
-                    entry,
-                });
+                let content = bytes.slice(reader.offset()..);
+                return Ok(decode_batch(number, settles, content));
             }
             3 => ToLeader::Attach {
                 request: reader.u64()?,
                 attach: reader.attach()?,
             },
-            4 => ToLeader::Cancel {
-                request: reader.u64()?,
-                key: reader.u64()?,
+            4 => match (reader.u64()?, reader.u64()?) {
+                (NO_REQUEST, key) => ToLeader::StopDeliveries { key },
+                (request, key) => ToLeader::Cancel { request, key },
             },
             5 => ToLeader::Release { key: reader.u64()? },
             6 => ToLeader::Credit {
                 key: reader.u64()?,
                 bytes: reader.u32()?,
             },
-            7 => {
-                let (request, queue, held) = (reader.u64()?, reader.u64()?, reader.flag()?);
-                let key = reader.u64()?;
-                ToLeader::Get {
+            7 => match (reader.u64()?, reader.u64()?, reader.flag()?, reader.u64()?) {
+                (request, NO_QUEUE, false, _) => ToLeader::LeaseProbe { request },
+                (request, queue, false, _) => ToLeader::Get {
                     request,
                     queue,
-                    holder: held.then_some(key),
-                }
-            }
+                    holder: None,
+                },
+                (request, queue, true, key) => ToLeader::GetOrBacklog {
+                    request,
+                    queue,
+                    key,
+                },
+            },
             8 => ToLeader::Purge {
                 request: reader.u64()?,
                 queue: reader.u64()?,
@@ -162,20 +179,18 @@ impl ToLeader {
                 seq: reader.u64()?,
                 reason: decode_reason(reader.u8()?).ok_or(Malformed(reader.offset() - 1))?,
             },
-            11 => ToLeader::Grant {
-                key: reader.u64()?,
-                places: reader.u32()?,
+            11 => match (reader.u64()?, reader.u32()?) {
+                (key, 0) => ToLeader::WindowFull { key },
+                (key, slots) => ToLeader::Grant { key, slots },
             },
-            12 => ToLeader::Share { key: reader.u64()? },
+            12 => ToLeader::ShareWindow { key: reader.u64()? },
             13 => ToLeader::Delete {
                 request: reader.u64()?,
                 queue: reader.u64()?,
                 if_empty: reader.flag()?,
                 if_unused: reader.flag()?,
             },
-            14 => ToLeader::Read {
-                settle: reader.settle()?,
-            },
+            14 => decode_stream_settle(reader.settle()?),
             _ => return Err(Malformed(0)),
         };
         reader.end(msg)
@@ -193,27 +208,29 @@ impl FromLeader {
                 refused,
             } => {
                 writer.u8(1).u64(*first).u64(*last).count(refused.len());
-                for (number, ops) in refused {
-                    writer.u64(*number).count(ops.len());
-                    for op in ops {
-                        writer.u32(*op);
+                for publishes in refused {
+                    writer
+                        .u64(publishes.batch)
+                        .count(publishes.encode_ops().count());
+                    for op in publishes.encode_ops() {
+                        writer.u32(op);
                     }
                 }
             }
-            FromLeader::Claimed { key, numbers } => {
+            FromLeader::Renumbered { key, numbers } => {
                 writer.u8(2).u64(*key).count(numbers.len());
                 for number in numbers {
-                    writer.u64(*number);
+                    writer.u64(number.map_or(0, NonZeroU64::get));
                 }
             }
             FromLeader::Attached {
                 request,
-                done,
-                next,
+                is_accepted,
+                stream_start,
             } => {
                 // Sequence numbers start at 1, so 0 encodes `None`.
-                writer.u8(3).u64(*request).u8(u8::from(*done));
-                writer.u64(next.unwrap_or(0));
+                writer.u8(3).u64(*request).u8(u8::from(*is_accepted));
+                writer.u64(stream_start.unwrap_or(0));
             }
             FromLeader::Deliver { items } => {
                 let bytes = items.iter().map(|(_, item)| item.message.encoded_len());
@@ -230,14 +247,15 @@ impl FromLeader {
             FromLeader::Cancelled { key } => {
                 writer.u8(5).u64(*key);
             }
-            FromLeader::Got { request, got } => {
-                writer.u8(6).u64(*request).u8(u8::from(got.is_some()));
-                if let Some((item, remaining)) = got {
-                    writer.u64(*remaining);
-                    writer.item(item);
-                }
+            FromLeader::Got {
+                request,
+                item,
+                remaining,
+            } => writer.u8(6).u64(*request).u8(1).u64(*remaining).item(item),
+            FromLeader::Empty { request } => {
+                writer.u8(6).u64(*request).u8(0);
             }
-            FromLeader::Purged { request, messages } => {
+            FromLeader::Removed { request, messages } => {
                 writer.u8(7).u64(*request).u64(*messages);
             }
             FromLeader::Counts {
@@ -253,14 +271,17 @@ impl FromLeader {
             FromLeader::Ended { request } => {
                 writer.u8(10).u64(*request);
             }
-            FromLeader::Stands { key, standing } => {
+            FromLeader::DeliveriesStopped => {
+                writer.u8(10).u64(NO_REQUEST);
+            }
+            FromLeader::Standing { key, standing } => {
                 writer.u8(11).u64(*key).standing(*standing);
             }
-            FromLeader::Wanted { key } => {
+            FromLeader::SlotsWanted { key } => {
                 writer.u8(12).u64(*key);
             }
-            FromLeader::Unused { key, places } => {
-                writer.u8(13).u64(*key).u32(*places);
+            FromLeader::SlotsUnused { key, slots } => {
+                writer.u8(13).u64(*key).u32(*slots);
             }
         }
     }
@@ -275,33 +296,34 @@ impl FromLeader {
             1 => FromLeader::Committed {
                 first: reader.u64()?,
                 last: reader.u64()?,
-                refused: reader.many(12, |t| Ok((t.u64()?, t.many(4, |t| Ok(t.u32()?))?)))?,
+                refused: reader.many(12, |reader| {
+                    let batch = reader.u64()?;
+                    let ops = reader.many(4, |reader| Ok(reader.u32()?))?;
+                    Ok(RefusedPublishes::decode((batch, ops)))
+                })?,
             },
-            2 => FromLeader::Claimed {
+            2 => FromLeader::Renumbered {
                 key: reader.u64()?,
-                numbers: reader.many(8, |t| Ok(t.u64()?))?,
+                numbers: reader.many(8, |reader| Ok(NonZeroU64::new(reader.u64()?)))?,
             },
             3 => FromLeader::Attached {
                 request: reader.u64()?,
-                done: reader.flag()?,
-                next: Some(reader.u64()?).filter(|next| *next > 0),
+                is_accepted: reader.flag()?,
+                stream_start: Some(reader.u64()?).filter(|seq| *seq > 0),
             },
             4 => FromLeader::Deliver {
                 items: reader.many(8 + ITEM_BYTES, |reader| Ok((reader.u64()?, reader.item()?)))?,
             },
             5 => FromLeader::Cancelled { key: reader.u64()? },
-            6 => {
-                let request = reader.u64()?;
-                let got = match reader.flag()? {
-                    false => None,
-                    true => {
-                        let remaining = reader.u64()?;
-                        Some((reader.item()?, remaining))
-                    }
-                };
-                FromLeader::Got { request, got }
-            }
-            7 => FromLeader::Purged {
+            6 => match (reader.u64()?, reader.flag()?) {
+                (request, false) => FromLeader::Empty { request },
+                (request, true) => FromLeader::Got {
+                    request,
+                    remaining: reader.u64()?,
+                    item: reader.item()?,
+                },
+            },
+            7 => FromLeader::Removed {
                 request: reader.u64()?,
                 messages: reader.u64()?,
             },
@@ -311,17 +333,18 @@ impl FromLeader {
                 consumers: reader.u32()?,
             },
             9 => FromLeader::NotLeading,
-            10 => FromLeader::Ended {
-                request: reader.u64()?,
+            10 => match reader.u64()? {
+                NO_REQUEST => FromLeader::DeliveriesStopped,
+                request => FromLeader::Ended { request },
             },
-            11 => FromLeader::Stands {
+            11 => FromLeader::Standing {
                 key: reader.u64()?,
                 standing: reader.standing()?,
             },
-            12 => FromLeader::Wanted { key: reader.u64()? },
-            13 => FromLeader::Unused {
+            12 => FromLeader::SlotsWanted { key: reader.u64()? },
+            13 => FromLeader::SlotsUnused {
                 key: reader.u64()?,
-                places: reader.u32()?,
+                slots: reader.u32()?,
             },
             _ => return Err(Malformed(0)),
         };

@@ -1,0 +1,84 @@
+//! The interface through which a group reaches its node and its sessions.
+
+use bytes::Bytes;
+use leveret_cluster::GroupId;
+use leveret_queue::{DeadLetter, QueueId};
+
+use super::Flow;
+#[cfg(doc)]
+use super::ReplicatedGroup;
+use crate::protocol::{FromLeader, SessionId};
+use crate::session::Leader;
+
+/// The services that a group needs from its node.
+pub trait LeaderHost: Send + Sync {
+    /// Proposes an entry to Raft, preserving call order. Either this node applies the entry, or it
+    /// stops leading.
+    fn propose(&self, group: GroupId, term: u64, payload: Bytes);
+    /// Sends a message to a session, preserving call order.
+    fn send_reply(&self, to: SessionId, group: GroupId, from: Leader, reply: FromLeader);
+    /// Like `send_reply`, for deliveries from `queue`. They may change places with those of other
+    /// queues and with reports of commits.
+    fn deliver(
+        &self,
+        to: SessionId,
+        group: GroupId,
+        from: Leader,
+        _queue: QueueId,
+        deliveries: FromLeader,
+    ) {
+        self.send_reply(to, group, from, deliveries);
+    }
+    /// Like `deliver`, for a stream, whose other consumers may get the same messages.
+    fn deliver_stream(
+        &self,
+        to: SessionId,
+        group: GroupId,
+        from: Leader,
+        queue: QueueId,
+        deliveries: FromLeader,
+    ) {
+        self.deliver(to, group, from, queue, deliveries);
+    }
+    /// Routes a dead letter to its target queues.
+    fn dead_letter(&self, group: GroupId, dead: DeadLetter);
+    /// Continues the deletion of a queue with the step that [`ReplicatedGroup::prepare_delete`]
+    /// returns.
+    fn unused(&self, group: GroupId, queue: QueueId);
+    /// Whether the leader lease is valid, so that no other node can be leading.
+    fn has_leader_lease(&self, group: GroupId) -> bool;
+    /// Whether a peer may have a valid delivery lease, even if this node cannot reach it. Called
+    /// with the group's lock held.
+    fn may_hold_lease(&self, _node: u64) -> bool {
+        false
+    }
+    /// How far this node's clock is ahead of the session's, in milliseconds; `None` if unknown.
+    fn ahead_ms(&self, _of: SessionId) -> Option<i64> {
+        None
+    }
+    /// A node's name for the log. Called with the group's lock held.
+    fn node_name(&self, node: u64) -> String {
+        format!("node {node}")
+    }
+    /// Schedules [`ReplicatedGroup::tick`] for `at_ms`, which is earlier than the previous
+    /// deadline.
+    fn timer(&self, group: GroupId, at_ms: u64);
+    /// Asks another task to call [`ReplicatedGroup::pump`] soon. Returns `false` if there is none,
+    /// in which case the caller continues itself.
+    fn relieve(&self, _group: GroupId) -> bool {
+        false
+    }
+    /// Whether an entry with publishes is held for the node's next round of proposals. If so, the
+    /// host must call [`ReplicatedGroup::propose_held`] soon. `flow` is that of the entry's first
+    /// batch. Called with the group's lock held.
+    fn holds_proposal(&self, _group: GroupId, _flow: Flow) -> bool {
+        false
+    }
+    /// Called after the group has discarded its leader state, with the group's lock held.
+    fn stepped_down(&self, _group: GroupId) {}
+    /// Calls [`Session::pause_publishers`](crate::session::Session::pause_publishers) on `node`. The
+    /// call may be lost.
+    fn pause_publishers(&self, _node: u64, _group: GroupId, _queue: QueueId, _pause_ms: u8) {}
+    /// Called before this node applies a committed entry, for message tracing.
+    fn applied(&self, _group: GroupId, _index: u64, _payload: &Bytes, _now_ms: u64) {}
+}

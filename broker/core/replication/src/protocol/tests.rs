@@ -1,0 +1,281 @@
+//! Compares the encoding of every session message with that of release 0.4.0.
+//!
+//! A program that included `message/mod.rs` and `credit.rs` of commit f5272a5a wrote
+//! `released_bytes.txt`. It built each sample with that release's types, constants and
+//! constructors, and printed the output of `encode` or `pack`. That release sends no `late`,
+//! `responded` or `lease_probe`; their lines hold the messages that it takes them for.
+
+use std::num::NonZeroU64;
+
+use bytes::Bytes;
+use leveret_queue::internal::{SettleCause, SettledRange};
+use leveret_queue::{DeadReason, Message, Settle, Standing, Start};
+
+use super::packed::{Packer, Packing, Unpacker};
+use super::{Attach as Consumer, *};
+
+/// Lists `name: pattern => sample`. The patterns must be exhaustive, so every variant has a sample.
+macro_rules! samples {
+    ($($name:ident: $pattern:pat => $sample:expr,)*) => {
+        Vec::from([$($sample),*].map(|sample| {
+            let name = match &sample {
+                $($pattern => stringify!($name),)*
+            };
+            (name, sample)
+        }))
+    };
+}
+
+const RELEASED: &str = include_str!("released_bytes.txt");
+
+pub(crate) fn released_bytes(name: &str) -> Bytes {
+    let mut lines = RELEASED.lines();
+    let hex = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    let hex = hex.expect(name);
+    let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
+    (0..hex.len()).step_by(2).map(byte).collect()
+}
+
+fn message(body: &[u8]) -> Message {
+    let new = leveret_queue::NewMessage {
+        exchange: b"x",
+        routing_key: b"key",
+        properties: &[0, 0],
+        body: &[body],
+        persistent: true,
+        expiration_ms: Some(5),
+        priority: 3,
+        time_ms: 77,
+    };
+    leveret_queue::EntryBuilder::single(&new).expect("a message")
+}
+
+pub(crate) fn item() -> Item {
+    Item {
+        number: 4,
+        seq: 5,
+        redelivered: true,
+        delivery_count: Some(2),
+        message: message(b"body"),
+    }
+}
+
+fn attach() -> Attach {
+    Attach {
+        key: 7,
+        queue: 9,
+        no_ack: true,
+        exclusive: false,
+        passive: true,
+        cancelled: true,
+        priority: -3,
+        prefetch: 100,
+        shared: true,
+        before: Some(Standing {
+            arrival: 5,
+            active: true,
+        }),
+        credit: InitialCredit::Bytes(65536),
+        is_mover: false,
+        start: Some(Start::Since(99)),
+    }
+}
+
+fn pooled_mover(is_stalled: bool) -> Attach {
+    Attach {
+        key: overloads::key_generation(7, true).into(),
+        is_mover: true,
+        credit: InitialCredit::Pooled {
+            pool: 6,
+            is_stalled,
+        },
+        ..attach()
+    }
+}
+
+fn every_cause() -> Vec<Settlement> {
+    let settle = |(how, cause)| Settlement {
+        queue: 9,
+        consumer: Some(7),
+        how,
+        ranges: vec![SettledRange {
+            number: 1,
+            first: 10,
+            count: 2,
+            cause,
+        }],
+    };
+    let causes = [
+        (Settle::Ack, SettleCause::Plain),
+        (Settle::Ack, SettleCause::Moved),
+        (Settle::Drop, SettleCause::Failed),
+        (Settle::Drop, SettleCause::Plain),
+        (Settle::Requeue, SettleCause::Plain),
+        (Settle::Requeue, SettleCause::Failed),
+    ];
+    causes.map(settle).into()
+}
+
+pub(crate) fn to_leader_samples() -> Vec<(&'static str, ToLeader)> {
+    use ConsumerEvent::*;
+    use InitialCredit::Pooled;
+    use SettleMode::*;
+    use ToLeader::*;
+    let (request, key, queue) = (2, 7, 9);
+    let claim = Claim {
+        attach: attach(),
+        held: vec![1, 5, 2],
+    };
+    let annotations = Annotations {
+        queue,
+        seq: 5,
+        encoded: Bytes::from_static(b"added"),
+    };
+    let acks = || every_cause()[..1].to_vec();
+    let publishes = || BatchContent::Publishes(Bytes::from_static(b"entry"));
+    let report = |event| Report { queue, key, event };
+    let batch = |settles, mode, content| Batch {
+        number: 8,
+        settles,
+        mode,
+        content,
+    };
+    samples! {
+        reattach: Reattach { .. } => Reattach { next: 3, last: 5, asked: 2, claims: vec![claim] },
+        unawaited: Batch { mode: Unawaited, .. } => batch(acks(), Unawaited, BatchContent::Empty),
+        transaction: Batch { mode: UnlessRefused, .. } => batch(acks(), UnlessRefused, publishes()),
+        settles: Batch { mode: Prompt, content: BatchContent::Empty, .. }
+            => batch(every_cause(), Prompt, BatchContent::Empty),
+        publishes: Batch { mode: Prompt, content: BatchContent::Publishes(_), .. }
+            => batch(Vec::new(), Prompt, publishes()),
+        annotations: Batch { mode: Prompt, content: BatchContent::Annotations(_), .. }
+            => batch(Vec::new(), Prompt, BatchContent::Annotations(Box::new(annotations))),
+        early_acks: EarlyAcks { .. } => EarlyAcks { acks: acks() },
+        attach: Attach { attach: Consumer { credit: InitialCredit::Bytes(_), .. }, .. }
+            => Attach { request, attach: attach() },
+        pooled: Attach { attach: Consumer { credit: Pooled { is_stalled: false, .. }, .. }, .. }
+            => Attach { request, attach: pooled_mover(false) },
+        stalled: Attach { attach: Consumer { credit: Pooled { is_stalled: true, .. }, .. }, .. }
+            => Attach { request, attach: pooled_mover(true) },
+        cancel: Cancel { .. } => Cancel { request, key },
+        stop_deliveries: StopDeliveries { .. } => StopDeliveries { key },
+        unsent: Report { event: Unsent { .. }, .. } => report(Unsent { first: 4 }),
+        detached: Report { event: Detached, .. } => report(Detached),
+        late: Report { event: Late { .. }, .. } => report(Late { timeout_ms: 500 }),
+        responded: Report { event: Responded, .. } => report(Responded),
+        release: Release { .. } => Release { key },
+        credit: Credit { .. } => Credit { key, bytes: 100 },
+        grant: Grant { .. } => Grant { key, slots: 3 },
+        window_full: WindowFull { .. } => WindowFull { key },
+        share_window: ShareWindow { .. } => ShareWindow { key },
+        get: Get { holder: None, .. } => Get { request, queue, holder: None },
+        get_held: Get { holder: Some(_), .. } => Get { request, queue, holder: Some(key) },
+        backlog: Backlog { .. } => Backlog { request, queue, key },
+        get_or_backlog: GetOrBacklog { .. } => GetOrBacklog { request, queue, key },
+        lease_probe: LeaseProbe { .. } => LeaseProbe { request },
+        purge: Purge { .. } => Purge { request, queue },
+        count: Counts { .. } => Counts { request, queue, touch: true },
+        delete: Delete { .. } => Delete { request, queue, if_empty: true, if_unused: false },
+        dead_lettered: DeadLettered { .. }
+            => DeadLettered { queue, seq: 3, reason: DeadReason::MaxLen },
+        settle_stream: SettleStream { .. } => SettleStream { settle: acks().remove(0) },
+    }
+}
+
+pub(crate) fn from_leader_samples() -> Vec<(&'static str, FromLeader)> {
+    use FromLeader::*;
+    let (request, key) = (2, 7);
+    let refused = |batch, is_outcome_unknown| RefusedPublishes {
+        batch,
+        ops: vec![0, 2],
+        is_outcome_unknown,
+    };
+    let refused = vec![refused(3, false), refused(4, true)];
+    samples! {
+        committed: Committed { .. } => Committed { first: 3, last: 4, refused },
+        renumbered: Renumbered { .. }
+            => Renumbered { key, numbers: vec![None, NonZeroU64::new(1)] },
+        attached: Attached { is_accepted: true, .. }
+            => Attached { request, is_accepted: true, stream_start: Some(8) },
+        conflict: Attached { is_accepted: false, .. }
+            => Attached { request, is_accepted: false, stream_start: None },
+        standing: Standing { .. } => Standing { key, standing: attach().before },
+        slots_wanted: SlotsWanted { .. } => SlotsWanted { key },
+        slots_unused: SlotsUnused { .. } => SlotsUnused { key, slots: 3 },
+        deliver: Deliver { .. } => Deliver { items: vec![(key, item())] },
+        cancelled: Cancelled { .. } => Cancelled { key },
+        ended: Ended { .. } => Ended { request },
+        deliveries_stopped: DeliveriesStopped => DeliveriesStopped,
+        got: Got { .. } => Got { request, item: item(), remaining: 17 },
+        empty: Empty { .. } => Empty { request },
+        removed: Removed { .. } => Removed { request, messages: 5 },
+        counts: Counts { .. } => Counts { request, ready: 6, consumers: 3 },
+        not_leading: NotLeading => NotLeading,
+    }
+}
+
+#[test]
+fn messages_to_the_leader_have_the_released_bytes() {
+    for (name, msg) in to_leader_samples() {
+        let mut out = Vec::new();
+        let tail = msg.encode(&mut out);
+        out.extend(tail.unwrap_or_default());
+        assert_eq!(out, released_bytes(name), "{name}");
+        let decoded = match msg {
+            ToLeader::Get {
+                request,
+                queue,
+                holder: Some(key),
+            }
+            | ToLeader::Backlog {
+                request,
+                queue,
+                key,
+            } => ToLeader::GetOrBacklog {
+                request,
+                queue,
+                key,
+            },
+            other => other,
+        };
+        assert_eq!(ToLeader::decode(&released_bytes(name)), Ok(decoded));
+    }
+}
+
+#[test]
+fn messages_from_the_leader_have_the_released_bytes() {
+    for (name, msg) in from_leader_samples() {
+        let mut out = Vec::new();
+        msg.encode(&mut out);
+        assert_eq!(out, released_bytes(name), "{name}");
+        assert_eq!(FromLeader::decode(&released_bytes(name)), Ok(msg));
+    }
+}
+
+#[test]
+fn packed_messages_have_the_released_bytes() {
+    let packing = Packing {
+        queue: 9,
+        is_stream: false,
+        has_replica: false,
+    };
+    let samples = std::collections::BTreeMap::from_iter(from_leader_samples());
+    for name in ["deliver", "got"] {
+        let (msg, bytes) = (&samples[name], released_bytes(&format!("packed_{name}")));
+        let packed = msg.pack(&mut Packer::default(), packing);
+        assert_eq!(packed.parts.concat(), bytes);
+        let unpacked = Unpacker::default().unpack(&bytes, &ReceivedBodies::default());
+        assert_eq!(
+            FromLeader::from_unpacked(unpacked.unwrap().0).as_ref(),
+            Some(msg)
+        );
+    }
+}
+
+/// Each message is moved through several queues.
+#[test]
+fn working_messages_are_no_larger_than_the_released_ones() {
+    assert!(size_of::<ToLeader>() <= size_of::<crate::message::ToLeader>());
+    assert!(size_of::<FromLeader>() <= size_of::<crate::message::FromLeader>());
+    assert_eq!(size_of::<SettledRange>(), size_of::<(u64, u64, u32)>());
+}

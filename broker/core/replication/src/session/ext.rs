@@ -1,0 +1,82 @@
+//! The operations of a session that only Leveret's own crates call.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+
+use leveret_cluster::GroupId;
+use leveret_queue::{ConsumerSlot, QueueId};
+use parking_lot::Mutex;
+
+use super::transport::SessionTransport;
+use super::{Leader, Session, flow, lease};
+use crate::Reply;
+use crate::protocol::{ConsumerEvent, FromLeader, SessionId, ToLeader};
+
+/// Further operations of a [`Session`].
+pub trait SessionExt {
+    /// Creates a session that has no leader yet.
+    fn with_transport(id: SessionId, group: GroupId, transport: Arc<dyn SessionTransport>) -> Self;
+
+    /// Handles a message from a leader. Ignores it unless `from` is the current leader.
+    fn handle_message(&self, from: Leader, msg: FromLeader);
+
+    /// `basic.get`. The passive consumer `holder` holds the message until it is settled.
+    fn fetch(&self, queue: QueueId, holder: Option<ConsumerSlot>, reply: &Arc<impl Reply>);
+
+    /// Asks how many messages a consumer could get. Any reply but counts means none.
+    fn backlog(&self, queue: QueueId, slot: ConsumerSlot, reply: &Arc<impl Reply>);
+
+    /// Tells the leader, and each later one, that a consumer has exceeded `timeout_ms`, or with
+    /// `None` that its client has responded.
+    fn set_late(&self, slot: ConsumerSlot, timeout_ms: Option<u64>);
+}
+
+impl SessionExt for Session {
+    fn with_transport(id: SessionId, group: GroupId, transport: Arc<dyn SessionTransport>) -> Self {
+        Session {
+            id,
+            group,
+            inner: Mutex::default(),
+            committed: AtomicU64::new(0),
+            window: AtomicUsize::new(flow::WINDOW_INITIAL),
+            validity: lease::Validity::default(),
+            paused: Mutex::default(),
+            transport,
+        }
+    }
+
+    #[inline]
+    fn handle_message(&self, from: Leader, msg: FromLeader) {
+        self.dispatch(from, msg);
+    }
+
+    fn fetch(&self, queue: QueueId, holder: Option<ConsumerSlot>, reply: &Arc<impl Reply>) {
+        self.request(reply, |request| ToLeader::Get {
+            request,
+            queue,
+            holder: holder.map(ConsumerSlot::key),
+        });
+    }
+
+    fn backlog(&self, queue: QueueId, slot: ConsumerSlot, reply: &Arc<impl Reply>) {
+        self.request(reply, |request| ToLeader::Backlog {
+            request,
+            queue,
+            key: slot.key(),
+        });
+    }
+
+    fn set_late(&self, slot: ConsumerSlot, timeout_ms: Option<u64>) {
+        let (mut inner, key) = (self.inner.lock(), slot.key());
+        if let Some(consumer) = inner.consumer(key) {
+            consumer.exceeded_ms = timeout_ms.map(|ms| ms.max(1));
+            let event = match consumer.exceeded_ms {
+                Some(timeout_ms) => ConsumerEvent::Late { timeout_ms },
+                None => ConsumerEvent::Responded,
+            };
+            let queue = consumer.queue;
+            inner.send(ToLeader::Report { queue, key, event });
+        }
+        self.pump(inner);
+    }
+}

@@ -1,0 +1,48 @@
+//! The interface through which a session reaches its node and its leader.
+
+use leveret_cluster::GroupId;
+use leveret_queue::Waiter;
+
+use super::Leader;
+#[cfg(doc)]
+use super::Session;
+use super::lease::LeasePeriod;
+use crate::protocol::{SessionId, ToLeader};
+
+/// Carries a session's messages to its leader. Messages arrive in call order, except that credit
+/// and early acks may change places with batches. After a loss, the session
+/// is soon told to reattach.
+pub trait SessionTransport: Send + Sync {
+    /// Sends a message, or drops it if the leader is unreachable. The next reattach resends what
+    /// matters.
+    fn send(&self, to: Leader, group: GroupId, from: SessionId, msg: ToLeader);
+    /// Like `send`, but may delay the message by a few milliseconds. Later messages do not overtake
+    /// it.
+    fn send_later(&self, to: Leader, group: GroupId, from: SessionId, msg: ToLeader) {
+        self.send(to, group, from, msg);
+    }
+    /// Whether every node that may lead can limit the credit of a connection's consumers together.
+    fn has_credit_pools(&self) -> bool {
+        false
+    }
+    /// Whether every node that may lead applies [`ToLeader::EarlyAcks`].
+    fn takes_early_acks(&self) -> bool {
+        false
+    }
+    /// The latest period of the delivery lease for the groups that a node leads. `None` if the
+    /// transport has no leases. Called with the session's lock held.
+    fn lease_period(&self, _node: u64) -> Option<LeasePeriod> {
+        None
+    }
+    /// The clock of [`SessionTransport::lease_period`].
+    fn now_ms(&self) -> u64 {
+        0
+    }
+    /// Resumes local consumers that waited for a slot in their channel's shared prefetch window.
+    fn wake(&self, waiters: Vec<Waiter>);
+    /// Asks another task to call [`Session::resume_sending`] soon. Returns `false` if there is
+    /// none, in which case the caller continues itself.
+    fn relieve(&self, _group: GroupId) -> bool {
+        false
+    }
+}
