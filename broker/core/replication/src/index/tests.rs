@@ -1,6 +1,7 @@
 use std::path::Path;
 
 use leveret_cluster::LogStoreConfig;
+use leveret_cluster::version::V3;
 use leveret_queue::checkpoint::{decode_with, encode_as};
 use leveret_queue::{Location, QueueId, RunSet};
 use leveret_storage::checkpoint::CheckpointError;
