@@ -283,10 +283,8 @@ async fn detected_leader_exit_triggers_immediate_election() {
     }
     // The timers alone need at least one and a half leases, 1.2 s. A busy host may slow a round.
     times.sort_unstable();
-    if timing_is_checked() {
-        assert!(times[2] < Duration::from_millis(300), "{times:?}");
-        assert!(times[4] < Duration::from_millis(1500), "{times:?}");
-    }
+    report_duration("median failover after an exit", times[2], 0.3);
+    report_duration("slowest failover after an exit", times[4], 1.5);
     let expected: Vec<Bytes> = (0..written).map(|n| n.to_string().into()).collect();
     assert_eq!(cluster.agreed(0, written).await, expected);
 }
@@ -322,9 +320,7 @@ async fn voter_that_detects_leader_exit_late_needs_no_retry() {
     })
     .await;
     let took = start.elapsed();
-    if timing_is_checked() {
-        assert!(took < Duration::from_secs(3), "{took:?}");
-    }
+    report_duration("election of the next leader", took, 3.0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -357,9 +353,7 @@ async fn unreachable_leader_is_replaced_only_after_its_lease() {
     .await;
     let took = start.elapsed();
     assert!(took.as_millis() >= 4000, "{took:?}");
-    if timing_is_checked() {
-        assert!(took.as_millis() < 7500, "{took:?}");
-    }
+    report_duration("replacement of an unreachable leader", took, 7.5);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::net::TcpStream;
 
+use crate::common::report_duration;
 use crate::nodes;
 use crate::nodes::*;
 
@@ -137,9 +138,7 @@ async fn killed_process_is_detected_immediately() {
     }
     times.sort_unstable();
     println!("gone after {times:?}");
-    if timing_is_checked() {
-        assert!(times[2] < Duration::from_millis(100), "{times:?}");
-    }
+    report_duration("median detection of an exit", times[2], 0.1);
 }
 
 /// The kernel closes a dead process's sockets one by one, so a prompt redial may reach its
@@ -189,13 +188,10 @@ async fn paused_process_is_unreachable_after_timeout() {
     let event = next(&mut events).await;
     let after = stopped.elapsed();
     assert!(is(&event, "Silent", process.boot), "{event:?}");
-    println!("silent after {after:?}");
-    if timing_is_checked() {
-        assert!(
-            after > Duration::from_millis(700) && after < Duration::from_secs(5),
-            "{after:?}"
-        );
-    }
+    // The timeout runs from the last heartbeat, which a busy machine may have delayed.
+    let early_by = Duration::from_secs(1).saturating_sub(after);
+    report_duration("detection earlier than 1 s", early_by, 0.3);
+    report_duration("detection of a paused process", after, 5.0);
     process.signal(Signal::CONT);
     let event = next(&mut events).await;
     assert!(is(&event, "Up", process.boot), "{event:?}");

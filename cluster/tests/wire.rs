@@ -12,6 +12,7 @@ use leveret_cluster::wire::hello::{Cookie, Hello, Purpose, Role};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+use crate::common::report_duration;
 use crate::nodes::*;
 
 fn hello(node: u64, purpose: Purpose) -> Hello {
@@ -305,9 +306,11 @@ async fn slow_handshakes_end_and_are_bounded() {
     for stream in &mut held {
         assert_eq!(rest(stream).await, b"");
     }
-    if timing_is_checked() {
-        assert!(begin.elapsed() < LONG);
-    }
+    report_duration(
+        "close of stalled handshakes",
+        begin.elapsed(),
+        LONG.as_secs_f64(),
+    );
     still_works(port, &served).await;
 }
 

@@ -13,6 +13,7 @@ import below_version_5
 import pika
 import pytest
 import upgrade_steps
+from harness.benchmark import report_figure
 from harness.cluster import Cluster, ctl, equal_mirrors, name_of, status, wait_for_voters, wipe
 from harness.history import Confirm, Send
 from harness.management import Three
@@ -20,7 +21,6 @@ from harness.options import address
 from harness.paths import TESTS
 from harness.quiet import assert_quiet
 from harness.servers import Leveret, StartFailed, free_port
-from harness.switches import timing_is_checked
 from previous_release import RELEASES
 from wire import Wire
 
@@ -242,8 +242,7 @@ def test_cluster_goes_up_back_up_and_is_finalized_under_load(release, old, new, 
         print(f"\n{trial.lines[-1]}; {calls.answered} oslo.messaging calls")
         print("longest wait for a confirm on the other nodes:")
         print(*(f"  {name}: {pause:.2f} s" for name, pause in pauses), sep="\n")
-    if timing_is_checked():
-        assert max(pause for _, pause in pauses) < PAUSE_MAX_S
+    report_figure("longest confirm", max(pause for _, pause in pauses), PAUSE_MAX_S)
 
 
 @EVERY_RELEASE

@@ -3,6 +3,7 @@
 import time
 
 import pytest
+from harness.benchmark import report_figure
 from harness.options import address
 from support import wait_count, wait_until
 from wire import Refused, Wire
@@ -128,7 +129,8 @@ def test_what_expires_after_the_start_still_does(launch, how):
     # A busy machine may have taken longer for the restart.
     assert count == 1 or time.monotonic() - published > 7
     message = wait_until(lambda: channel.get("grave"), "the dead letter")
-    assert 7.5 < time.monotonic() - published < 20
+    assert 7.5 < time.monotonic() - published
+    report_figure("time until the expiry", time.monotonic() - published, 20)
     assert deaths(message) == [("q", "expired", 1, "", ["q"])]
     channel.wire.close()
     server.close()

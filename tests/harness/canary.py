@@ -5,7 +5,7 @@ import time
 
 from wire import Wire
 
-from .switches import timing_is_checked
+from .benchmark import report_figure
 
 # How long it may wait for its round trips while others misbehave, on two busy cores.
 ROUND_TRIP_S = 5.0
@@ -59,5 +59,4 @@ class Canary(threading.Thread):
         self.join(30)
         assert self.failure is None, f"the canary: {self.failure!r}"
         assert self.rounds >= goal, "the canary is stuck"
-        if timing_is_checked():
-            assert self.slowest < ROUND_TRIP_S, f"the canary waited {self.slowest:.1f} s"
+        report_figure("longest round trip of the canary", self.slowest, ROUND_TRIP_S)

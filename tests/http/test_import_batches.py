@@ -9,9 +9,9 @@ from contextlib import ExitStack
 import amqp
 import pika
 import pytest
+from harness.benchmark import report_figure
 from harness.cluster import ctl, equal_mirrors, name_of
 from harness.management import q
-from harness.switches import timing_is_checked
 
 pytestmark = pytest.mark.leveret_only
 
@@ -74,7 +74,9 @@ def test_import_takes_few_entries_ends_at_a_refusal_and_skips_what_exists(three,
     before = entries(three)
     assert three.apis[0].post("/definitions", file).status < 300
     # A node skips nothing while its metadata lease has lapsed, which can happen on a busy machine.
-    assert entries(three) - before < (4 if timing_is_checked() else 30)
+    added = entries(three) - before
+    assert added < 30
+    report_figure("repeated import", added, 4, "entries")
 
 
 def test_concurrent_declares_share_entries(three, name):

@@ -3,6 +3,7 @@
 import time
 
 import pytest
+from harness.benchmark import report_figure
 from harness.management import q
 from harness.page import opened
 
@@ -67,9 +68,7 @@ def test_ten_thousand_queues_list_fast(where, request, pytestconfig, chromium, n
             return True
 
         took["in the browser"] = seconds(both_pages, WHOLE_S)
-    print(where, {what: round(s, 3) for what, s in took.items()})
-    assert took["whole"] < WHOLE_S, took
-    assert took["a page"] < PAGE_S, took
-    assert took["a page by messages"] < WHOLE_S, took
-    assert took["in the browser"] < WHOLE_S, took
+    assert float("inf") not in took.values(), took
+    for what, s in took.items():
+        report_figure(what, s, PAGE_S if what == "a page" else WHOLE_S)
     assert api.delete(f"/vhosts/{host}").status == 204

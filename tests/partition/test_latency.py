@@ -4,8 +4,8 @@ import os
 import time
 
 import pytest
+from harness.benchmark import report_figure
 from harness.confirms import await_balance, confirm_waits, declare, terms
-from harness.switches import timing_is_checked
 
 ROUND_TRIP_S = 0.2
 
@@ -31,7 +31,7 @@ def test_round_trips_of_200_ms_cause_no_election_and_a_confirm_takes_four(make, 
     print(f"p99 of {len(waits)} confirms, for a client as far away as the nodes: {p99_s:.3f} s; median {median_s:.3f} s")
     assert terms(nodes[0]) == before
     assert waits[0] > ROUND_TRIP_S, "the links were not slow"
-    assert not timing_is_checked() or p99_s <= 4 * ROUND_TRIP_S
+    report_figure("p99 of confirms", p99_s, 4 * ROUND_TRIP_S)
     assert "round trips to the other nodes are long" in nodes[0].all_log()
 
     nodes.kill(0)

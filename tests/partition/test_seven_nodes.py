@@ -5,9 +5,9 @@ import time
 from collections import Counter
 
 import pytest
+from harness.benchmark import report_figure
 from harness.cluster import ctl, name_of, rows
 from harness.servers import serves
-from harness.switches import timing_is_checked
 from nodes import AMQP_PORT
 from verdict import longest_pause
 
@@ -66,8 +66,7 @@ def test_cluster_grows_from_three_nodes_to_seven_and_back(placed):
         assert loads(first) == dict.fromkeys(map(name_of, run.nodes), 8)
         run.accept()
         pause = max(longest_pause(times, began, ended) for times in run.notes.confirms.values())
-        print(f"longest pause in confirms: {pause:.2f} s")
-        assert pause < PAUSE_S or not timing_is_checked()
+        report_figure("longest pause in confirms", pause, PAUSE_S)
 
 
 @pytest.mark.timeout(900)

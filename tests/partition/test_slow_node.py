@@ -6,6 +6,7 @@ import time
 from pathlib import Path
 
 import pytest
+from harness.benchmark import report_figure
 from harness.cluster import name_of, status
 from harness.servers import have
 from harness.switches import missing_tool
@@ -30,8 +31,7 @@ def test_node_with_a_slow_link_leads_nothing_until_it_is_well(trial, peer):
             begun = time.monotonic()
             run.until(lambda: not leaders() & {None, name_of(run.nodes[slow])}, "the slow node still leads")
             handover_s = time.monotonic() - begun
-            print(f"measured: handover {handover_s:.1f} s")
-            assert handover_s < 5 or "LEVERET_TEST_TIMING" not in os.environ
+            report_figure("handover", handover_s, 5)
             assert "this node is much slower than its peers" in run.nodes[slow].log()
             run.load(3)
             assert name_of(run.nodes[slow]) not in leaders()

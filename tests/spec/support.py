@@ -1,6 +1,5 @@
 """What the tests share: expected refusals, waiting on conditions, and the record of refusals seen."""
 
-import os
 import re
 import time
 import uuid
@@ -11,9 +10,6 @@ import pytest
 import methods
 from rabbitmq_4 import reworded
 from wire import DEADLINE_S, Disconnected, Refused
-
-# Whether tests assert their wall-clock bounds. `tests/run --full` and `--long` turn this on.
-TIMING = "LEVERET_TEST_TIMING" in os.environ
 
 UNIQUE = re.compile(r"spec-[0-9a-z_.]+-[0-9a-f]{8}")
 

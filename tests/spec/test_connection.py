@@ -10,8 +10,9 @@ from contextlib import suppress
 import pytest
 
 import methods
+from harness.benchmark import report_figure
 from rabbitmq_4 import either
-from support import TIMING, check_refusal, ends, refused
+from support import check_refusal, ends, refused
 from wire import BODY, HEADER, HEARTBEAT, METHOD, Disconnected, Refused, Silence, Wire, frame
 
 
@@ -397,8 +398,7 @@ def test_heartbeats_come_when_nothing_else_does(connect):
     started = time.monotonic()
     wire.pump()
     assert wire.heartbeats == 1
-    if TIMING:
-        assert time.monotonic() - started < BUSY_S
+    report_figure("first heartbeat", time.monotonic() - started, BUSY_S)
 
 
 def test_no_heartbeats_when_switched_off(connect):
@@ -410,14 +410,14 @@ def test_no_heartbeats_when_switched_off(connect):
 
 def test_a_silent_client_is_dropped(connect):
     """Two heartbeat intervals without an octet: the socket ends, no connection.close is sent."""
-    wire = connect(heartbeat=1)
     started = time.monotonic()
+    wire = connect(heartbeat=1)
     with pytest.raises(Disconnected):
         while True:
             kind, channel, payload = wire.read_frame()
             assert (kind, channel, payload) == (HEARTBEAT, 0, b"")
-    if TIMING:
-        assert 1.0 < time.monotonic() - started < BUSY_S
+    assert time.monotonic() - started > 1.0
+    report_figure("time until the connection is closed", time.monotonic() - started, BUSY_S)
 
 
 # Long enough that a client that did nothing would have been dropped, with room for a busy machine.

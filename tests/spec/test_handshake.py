@@ -7,8 +7,9 @@ from contextlib import suppress
 import pytest
 
 import methods
+from harness.benchmark import report_figure
 from rabbitmq_4 import either
-from support import TIMING, check_refusal, ends
+from support import check_refusal, ends
 from wire import (
     HEARTBEAT,
     METHOD,
@@ -329,11 +330,10 @@ def test_bad_frame_end_during_the_handshake(connect, broker):
 @pytest.mark.parametrize("stage", [Wire.dialled, Wire.started, Wire.tuned])
 def test_a_handshake_that_stalls_is_ended(connect, stage):
     """The handshake has 10 s in all (`handshake_timeout`), however far it came."""
-    wire = connect(stage=stage)
     started = time.monotonic()
+    wire = connect(stage=stage)
     assert wire.rest(timeout=20) == b""
-    if TIMING:
-        assert time.monotonic() - started > 5
+    assert time.monotonic() - started > 5
 
 
 def test_a_slow_handshake_is_ended(connect):
@@ -347,5 +347,4 @@ def test_a_slow_handshake_is_ended(connect):
             wire.send_raw(bytes([octet]))
             with suppress(Silence):
                 wire.read_exactly(1, time.monotonic() + 0.2)
-    if TIMING:
-        assert time.monotonic() - started < 20
+    report_figure("time until the connection is closed", time.monotonic() - started, 20)

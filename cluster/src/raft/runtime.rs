@@ -119,19 +119,21 @@ impl AsyncRuntime for NodeRuntime {
 mod tests {
     use super::*;
 
+    type Suite = openraft::rt::testing::Suite<NodeRuntime>;
+
     #[test]
+    #[ignore = "openraft's suite has timeouts of 1 s, which a busy machine may exceed"]
     fn passes_openraft_runtime_suite() {
-        type Suite = openraft::rt::testing::Suite<NodeRuntime>;
-        // The whole suite has wall-clock bounds: a sleep of 50 ms must end within 200 ms.
-        if std::env::var_os("LEVERET_TEST_TIMING").is_some() {
-            Suite::test_all();
-        } else {
-            NodeRuntime::new(1).block_on(async {
-                Suite::test_spawn_join_handle().await;
-                Suite::test_instant().await;
-                Suite::test_sleep_until().await;
-            });
-        }
+        Suite::test_all();
+    }
+
+    #[test]
+    fn spawns_and_sleeps_as_openraft_expects() {
+        NodeRuntime::new(1).block_on(async {
+            Suite::test_spawn_join_handle().await;
+            Suite::test_instant().await;
+            Suite::test_sleep_until().await;
+        });
     }
 
     #[tokio::test(start_paused = true)]

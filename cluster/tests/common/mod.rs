@@ -175,7 +175,19 @@ pub fn sim(disk: &SimDisk) -> Arc<dyn Disk> {
     Arc::new(disk.clone())
 }
 
-/// Whether tests assert their wall-clock bounds. `tests/run --full` and `--long` turn this on.
-pub fn timing_is_checked() -> bool {
-    std::env::var_os("LEVERET_TEST_TIMING").is_some()
+/// Prints a duration that depends on the machine, and records it for `tests/harness/benchmark.py`.
+pub fn report_duration(name: &str, took: std::time::Duration, target_s: f64) {
+    use std::io::Write as _;
+
+    println!("{name}: {took:?} (target {target_s} s)");
+    if let Some(path) = std::env::var_os("LEVERET_TEST_FIGURES") {
+        let (package, took_s) = (env!("CARGO_PKG_NAME"), took.as_secs_f64());
+        let line = format!("{package}\t{name}\t{took_s}\t{target_s}\ts\n");
+        let file = std::fs::File::options()
+            .create(true)
+            .append(true)
+            .open(path);
+        let written = file.and_then(|mut file| file.write_all(line.as_bytes()));
+        written.expect("the file of figures is writable");
+    }
 }

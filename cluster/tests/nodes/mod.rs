@@ -199,8 +199,3 @@ impl Certificates {
         Some(Arc::new(Tls::load(files).expect("a configuration")))
     }
 }
-
-/// Whether tests assert their wall-clock bounds. `tests/run --full` and `--long` turn this on.
-pub fn timing_is_checked() -> bool {
-    std::env::var_os("LEVERET_TEST_TIMING").is_some()
-}

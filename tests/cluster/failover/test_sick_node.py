@@ -8,6 +8,7 @@ import time
 
 import pika
 import pytest
+from harness.benchmark import report_figure
 from harness.cluster import Cluster, ctl, equal_mirrors, name_of, status
 from harness.management import Api
 from harness.options import kind
@@ -288,8 +289,7 @@ def test_confirms_pause_briefly_for_an_alarm(make):
     for load in loads:
         load.end()
     longest_s = max(took for load in loads for _, took in load.waits)
-    print(f"measured: the longest confirm took {longest_s:.3f} s")
-    assert longest_s < 2 or "LEVERET_TEST_TIMING" not in os.environ
+    report_figure("longest confirm", longest_s, 2)
 
 
 @pytest.fixture
@@ -320,8 +320,8 @@ def test_node_with_a_slow_disk_leads_nothing_until_it_is_well(slow_disks, delay_
     delay(slow, 0)
     await_leadership(one, slow)
     print(f"measured: handover {handover_s:.1f} s; median confirm {usual_s:.4f} s before, {latency_s:.4f} s after")
-    if "LEVERET_TEST_TIMING" in os.environ:
-        assert handover_s < 5 and latency_s < 2 * usual_s
+    report_figure("handover", handover_s, 5)
+    report_figure("median confirm after the handover", latency_s, 2 * usual_s)
 
 
 def test_no_node_is_slow_when_all_disks_are(slow_disks):

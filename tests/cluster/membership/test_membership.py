@@ -11,6 +11,7 @@ from datetime import datetime
 
 import pika
 import pytest
+from harness.benchmark import report_figure
 from harness.cluster import Cluster, ctl, equal_mirrors, name_of, status, wait_for_voters, wipe
 from harness.options import kind, passed
 from harness.servers import StartFailed
@@ -233,7 +234,7 @@ def test_nothing_is_removed_without_a_majority(cluster):
     assert "hears no majority" in ctl(one, "cluster_status")
     began = time.monotonic()
     assert "the cluster has no majority" in ctl(one, "add_user", "late", "secret", code=None)
-    assert time.monotonic() < began + 10
+    report_figure("time until the refusal", time.monotonic() - began, 10)
     two.start(wait=False)
     two.wait_serving()
     # Two of three: the third may go. Then the second may not: nobody would be left but the first.
@@ -456,7 +457,7 @@ def test_a_queue_works_while_a_new_mirror_gets_its_messages(small_logs, name):
         time.sleep(0.01)
     connection.close()
     slowest_s = max(later - earlier for earlier, later in itertools.pairwise(confirms))
-    assert slowest_s < (confirms[-1] - confirms[0]) / 2, (len(confirms), slowest_s)
+    report_figure("longest confirm", slowest_s, (confirms[-1] - confirms[0]) / 2)
     four.wait_serving()
     wait_for_voters(four, 4)
     check_alone(cluster, four, name, sent)

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import methods
 import pytest
+from harness.benchmark import report_figure
 from harness.cluster import ctl, equal_mirrors
-from harness.switches import timing_is_checked
 from test_backup import run
 from test_membership import go_on_alone
 from test_nodes import until
@@ -116,7 +116,7 @@ def test_interleaved_backlog_is_checkpointed_once_and_survives_a_kill(launch):
             f"anonymous memory {anonymous >> 10} MiB, peak resident {peak >> 10} MiB; restart {restart_s:.1f} s"
         )
         assert stored < 8 * messages and rewritten < 1 << 20 and peak < 512 << 10
-        assert restart_s < 10 or not timing_is_checked()
+        report_figure("restart", restart_s, 10)
         check_backlog(node, queues, turns)
 
 

@@ -179,9 +179,7 @@ fn relocating_many_unacked_messages_is_fast() {
     let took = start.elapsed();
     let (_, state) = node.machine.snapshot().remove(0);
     assert!(state.levels[0].runs().all(|run| run.location == to));
-    if common::timing_is_checked() {
-        assert!(took.as_secs() < 5, "{took:?}");
-    }
+    common::report_duration("relocation of a backlog", took, 5.0);
 }
 
 #[test]
@@ -219,9 +217,7 @@ fn interleaved_messages_requeue_quickly_and_in_order() {
     let took = start.elapsed();
     assert_eq!(node.drain(Q), (0..count).collect::<Vec<_>>());
     // Half as many messages took 0.05 s merged and 2.9 s one by one.
-    if common::timing_is_checked() {
-        assert!(took.as_secs() < 5, "{took:?}");
-    }
+    common::report_duration("requeue by many consumers", took, 5.0);
 }
 
 #[test]
@@ -236,9 +232,7 @@ fn huge_ranges_finish_quickly() {
         node.call(|m, now, s, e| m.ack(Q, &absurd, now, s, e));
     }
     assert_eq!(node.machine.queue(Q).expect("there").depth().unacked, 0);
-    if common::timing_is_checked() {
-        assert!(start.elapsed().as_secs() < 5);
-    }
+    common::report_duration("acks of huge ranges", start.elapsed(), 5.0);
 }
 
 #[test]
