@@ -6,6 +6,51 @@ on:
 permissions:
   contents: read
 jobs:
+  tests:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 360
+    strategy:
+      fail-fast: false
+      matrix:
+        # tests/runner/test_nightly.py checks that these jobs have every test.
+        arguments:
+          - --long --only format --only lint --only licences --only clippy --only docs --only runner
+          # `--long` would repeat the job `seeds`.
+          - --full --only cargo
+          - --long --only spec --only mirrored --only settings --only protocols
+          - --long --only spec --server rabbitmq
+          - --long --only crash --only abuse
+          - --long --only interop
+          - --long --only http
+          - --long --only growth
+          - --long --only judge --shard 1/3
+          - --long --only judge --shard 2/3
+          - --long --only judge --shard 3/3
+          - --long --only compat --shard 1/3
+          - --long --only compat --shard 2/3
+          - --long --only compat --shard 3/3
+          - --long --only cluster --shard 1/3
+          - --long --only cluster --shard 2/3
+          - --long --only cluster --shard 3/3
+          - --long --only partition --shard 1/3
+          - --long --only partition --shard 2/3
+          - --long --only partition --shard 3/3
+    # The tests install Debian's packages, and create network and mount namespaces.
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init
+    env:
+      PROPTEST_RNG_SEED: ${{ github.run_id }}
+    steps:
+      # The part `compat` builds the earlier releases from the history.
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: .ci/nightly ${{ matrix.arguments }}
   seeds:
     runs-on: ubuntu-24.04
     timeout-minutes: 300

@@ -1,11 +1,12 @@
 """AMQP 1.0 clients for tests: one on Qpid Proton, and one that sends single frames."""
 
+import functools
 import socket
 import struct
 import uuid
 from typing import Any
 
-from proton import Data, Delivery, Described, Link, Message, symbol, uint, ulong
+from proton import Data, Delivery, Described, Link, Message, _reactor, symbol, uint, ulong
 from proton.reactor import LinkOption
 from proton.utils import BlockingConnection
 
@@ -15,6 +16,9 @@ OPEN, BEGIN, ATTACH, FLOW, TRANSFER, DISPOSITION, DETACH, END, CLOSE = range(0x1
 ACCEPTED, REJECTED, RELEASED, MODIFIED, SOURCE, TARGET = range(0x24, 0x2A)
 SASL_MECHANISMS, SASL_INIT, SASL_OUTCOME = 0x40, 0x41, 0x44
 HEADER, ANNOTATIONS, PROPERTIES, APPLICATION, DATA, SEQUENCE, VALUE, FOOTER = 0x70, *range(0x72, 0x79)
+
+# Each of Proton's containers would load the system's certificates again, even for a connection without TLS.
+_reactor.SSLConfig = functools.cache(_reactor.SSLConfig)  # type: ignore[assignment, misc]
 
 
 class Paired(LinkOption):

@@ -24,10 +24,18 @@ class Outcome:
     code: int
     output: str
     seconds: float
+    processor_seconds: float
+
+
+def wait_measured(child: subprocess.Popen[str]) -> tuple[int, float]:
+    """Waits for a child. Returns its exit code, and the processor time of it and of the processes that it waited for."""
+    _, status, usage = os.wait4(child.pid, 0)
+    child.returncode = os.waitstatus_to_exitcode(status)
+    return child.returncode, usage.ru_utime + usage.ru_stime
 
 
 class Background:
-    """Commands that run one after another in a thread, from `start` until `finish`."""
+    """Commands that run one after another in a thread, from `start` until `finish`. A failure is printed at once."""
 
     def __init__(self, checks: Mapping[str, Sequence[Sequence[str]]], niceness: int = LOWEST_PRIORITY) -> None:
         self._niceness = niceness
@@ -62,15 +70,17 @@ class Background:
         for part, command in self._commands:
             started = time.monotonic()
             try:
-                code, output = self._run(command)
+                code, processor_seconds, output = self._run(command)
             except OSError as error:
-                code, output = 1, f"{error}\n"
-            self._outcomes.append(Outcome(part, command, code, output, time.monotonic() - started))
+                code, processor_seconds, output = 1, 0, f"{error}\n"
+            self._outcomes.append(Outcome(part, command, code, output, time.monotonic() - started, processor_seconds))
+            if code != 0 and not self._cancelled:
+                print(f"\n{output}== {part} FAILED in the background, with exit code {code}", flush=True)
 
-    def _run(self, command: Sequence[str]) -> tuple[int, str]:
+    def _run(self, command: Sequence[str]) -> tuple[int, float, str]:
         with self._lock:
             if self._cancelled:
-                return 1, "cancelled\n"
+                return 1, 0, "cancelled\n"
             child = self._child = subprocess.Popen(
                 ["nice", f"-n{self._niceness}", *command],
                 cwd=ROOT,
@@ -84,5 +94,7 @@ class Background:
         # A kernel with autogroups divides time between sessions first, and applies `nice` only within one.
         with contextlib.suppress(OSError):
             Path(f"/proc/{child.pid}/autogroup").write_text(str(self._niceness))
-        output, _ = child.communicate()
-        return child.returncode, output
+        assert child.stdout is not None
+        with child.stdout:
+            output = child.stdout.read()
+        return *wait_measured(child), output

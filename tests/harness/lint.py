@@ -11,9 +11,8 @@ import sys
 from collections.abc import Callable, Collection, Iterator
 from pathlib import Path
 
-from harness.paths import ROOT, TARGET, TESTS
+from harness.paths import ROOT, TARGET, TESTS, read_list
 from harness.programs import provide
-from harness.selection import read_list
 
 CONFIG = ROOT / ".ci" / "lint"
 NODE_PROJECT = TARGET / "tools" / "lint"

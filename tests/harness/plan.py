@@ -9,21 +9,30 @@ import random
 import sys
 from collections.abc import Collection, Iterable, Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
-from harness.paths import TESTS
+from harness.paths import TESTS, read_list
 
 WORKSPACE = ["--workspace", "--locked"]
 BUILD_TESTS = ["cargo", "build", *WORKSPACE, "--bins", "--tests"]
+QUICK_LIST = TESTS / "quick.txt"
+# Runs a command in the environment that `cargo clippy -- -D warnings` gives to cargo. `cargo doc` then reuses the metadata that
+# clippy wrote for the workspace's crates. If clippy changes its environment, the crates are only checked a second time.
+AS_CLIPPY = [
+    *("sh", "-c", 'RUSTC_WORKSPACE_WRAPPER="$(rustc --print sysroot)/bin/clippy-driver" exec env "$@"', "sh"),
+    "CLIPPY_ARGS=-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__",
+]
+# The tests named `write_the_corpus` check nothing: they write files of the repository.
+IGNORED_TESTS = ["--lib", "--bins", "--test=*", "--", "--ignored", "--skip=write_the_corpus"]
 
 # Parts that run no test and count as one check for each command.
 CHECKS = {
     "format": [["cargo", "fmt", "--all", "--check"]],
     "lint": [[sys.executable, "-m", "harness.lint"]],
     "licences": [[sys.executable, ".ci/licences.py"], [sys.executable, ".ci/licences.py", "--self-test"]],
-    "clippy": [["cargo", "clippy", *WORKSPACE, "--all-targets", "--", "-D", "warnings"]],
+    "clippy": [["cargo", "clippy", *WORKSPACE, "--all-targets", "--keep-going", "--", "-D", "warnings"]],
     # With `--examples` the dependencies have the same features as for clippy, and its metadata is reused.
-    "docs": [["env", "RUSTDOCFLAGS=-D warnings", "cargo", "doc", *WORKSPACE, "--no-deps", "--lib", "--bin", "leveret-bench", "--examples"]],
+    "docs": [[*AS_CLIPPY, "RUSTDOCFLAGS=-D warnings", "cargo", "doc", *WORKSPACE, "--no-deps", "--lib", "--bin", "leveret-bench", "--examples"]],
 }
 # Parts that start brokers, in the order in which they run. `cargo` is last, because the gate builds its tests beside the others.
 BROKER_PARTS = ("crash", "spec", "settings", "interop", "protocols", "judge", "compat", "cluster", "http", "mirrored", "partition", "abuse", "growth", "cargo")
@@ -39,6 +48,9 @@ MIRRORED_IN_GATE = ("test_ack", "test_confirm", "test_reply_to", "test_tx")
 
 # The worker threads of a test's broker, whatever the machine. The part `mirrored` and some tests choose one.
 BROKER_WORKERS = 4
+# The parts in which most tests start a cluster, and their pytest processes. More clusters on two cores could miss their heartbeats.
+CLUSTER_PARTS = ("protocols", "compat", "cluster")
+CLUSTERS_AT_ONCE = 2
 
 # The programs that a part needs in the gate, and those that its other tests need too.
 GATE_PROGRAMS = {
@@ -55,7 +67,7 @@ FULL_PROGRAMS = {
     "interop": ["epmd"],
     "cluster": ["ocf-tester", "xmllint"],
     "judge": ["prometheus"],
-    "http": ["prometheus", "epmd", "oauth2-mock-server"],
+    "http": ["prometheus", "epmd", "oauth2-mock-server", "rabbitmqadmin-2"],
     "partition": ["haproxy", "keepalived", "helm"],
 }
 
@@ -63,6 +75,33 @@ FULL_PROGRAMS = {
 GATE_SEEDS = 16
 FULL_SEEDS = 300
 LONG_SEEDS = 10_000
+
+
+class Shard(NamedTuple):
+    """Every `total`th file of a part, starting with the file `number`."""
+
+    number: int
+    total: int
+
+
+WHOLE = Shard(1, 1)
+
+
+def shard(text: str) -> Shard:
+    """Parses `NUMBER/TOTAL`."""
+    number, total = map(int, text.split("/"))
+    if not 1 <= number <= total:
+        raise ValueError(f"there is no shard {number} of {total}")
+    return Shard(number, total)
+
+
+def files_of(part: str, chosen: Shard = WHOLE) -> list[Path]:
+    """The Python test files of a part."""
+    return sorted((TESTS / part).rglob("test_*.py"))[chosen.number - 1 :: chosen.total]
+
+
+def quick_tests() -> list[str]:
+    return [str(file) for pattern in read_list(QUICK_LIST) for file in sorted(TESTS.glob(pattern))]
 
 
 def locate(test: str) -> str:
@@ -87,7 +126,7 @@ def simulation_command(long: bool) -> list[str]:
 
 
 def background_checks(parts: Collection[str], full: bool) -> dict[str, list[list[str]]]:
-    """The commands that run beside the other parts. There are none when tests assert wall-clock bounds."""
+    """The commands that run beside the other parts. There are none outside the gate, where they would distort the benchmarks."""
     if full or "cargo" not in parts:
         return {}
     tests = ["env", f"LEVERET_SIM_SEEDS={GATE_SEEDS}", "cargo", "test", *WORKSPACE, "--no-fail-fast"]
@@ -132,14 +171,15 @@ def builds(parts: Collection[str], full: bool, needs_binary: bool, chosen: Colle
     return commands
 
 
-def environment(full: bool, long: bool) -> dict[str, str]:
+def environment(full: bool, long: bool, timing: bool) -> dict[str, str]:
     """The seeds and switches of a run. Only `--long` chooses seeds at random; a variable that is set wins."""
     seed = str(random.SystemRandom().randrange(1, 2**32) if long else 1)
     variables = {"LEVERET_SEED": seed, "PYTHONHASHSEED": seed}
     variables["LEVERET_TEST_WORKERS"] = str(BROKER_WORKERS)
     if not long:
         variables["PROPTEST_RNG_SEED"] = seed
-    # rustc, clippy and rustdoc allocate with jemalloc, and need less processor time on huge pages. The broker ignores this variable.
-    variables["MALLOC_CONF"] = "thp:always,metadata_thp:always"
-    variables["LEVERET_TEST_TIMING" if full else "LEVERET_TEST_GATE"] = "1"
+    if timing:
+        variables["LEVERET_TEST_TIMING"] = "1"
+    if not full:
+        variables["LEVERET_TEST_GATE"] = "1"
     return {name: os.environ.get(name, value) for name, value in variables.items()}

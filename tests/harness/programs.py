@@ -2,6 +2,7 @@
 
 A package that contains a system service is never installed. It is unpacked under `target/tools`, where it has no unit, no
 user and no running process. A program that cannot be provided is left to its tests: see `switches.missing_tool`.
+Run as a program, this module provides everything that needs no compiling.
 """
 
 import fcntl
@@ -83,6 +84,8 @@ def provide(programs: Iterable[str]) -> None:
                 node_modules(program)
             elif program == "rabbitmq-4":
                 install_rabbitmq_4()
+            elif program == "rabbitmqadmin-2":
+                build_rabbitmqadmin_2()
             elif program in FROM_CONDA:
                 link_from_conda(program)
             elif program in FROM_NPM:
@@ -140,6 +143,14 @@ def install_rabbitmq_4() -> None:
             subprocess.run(["micromamba", "create", "-qy", "-p", RABBITMQ_4, "-c", "conda-forge", package], check=True)
 
 
+def build_rabbitmqadmin_2() -> None:
+    """Builds `rabbitmqadmin` 2 from crates.io, unless `RABBITMQADMIN_V2` names it. It stays off the PATH, which may have version 1."""
+    prefix = TOOLS / "rabbitmqadmin"
+    if "RABBITMQADMIN_V2" not in os.environ:
+        subprocess.run(["cargo", "install", "--quiet", "--locked", "--debug", "--root", prefix, "rabbitmqadmin@2.35.0"], check=True)
+        os.environ["RABBITMQADMIN_V2"] = str(prefix / "bin/rabbitmqadmin")
+
+
 def link_from_npm(program: str) -> None:
     provide(["npm"])
     prefix = TOOLS / program
@@ -185,3 +196,7 @@ def wrap(program: str) -> None:
     WRAPPERS.mkdir(exist_ok=True)
     (WRAPPERS / program).write_text(f'#!/bin/sh\nexec {command} "$@"\n')
     (WRAPPERS / program).chmod(0o755)
+
+
+if __name__ == "__main__":
+    provide([*INSTALLED, *PRIVATE, *FROM_CONDA, *FROM_NPM, *NPM_LIBRARIES, "rabbitmq-4"])

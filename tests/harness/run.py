@@ -15,12 +15,13 @@ import sys
 import tempfile
 import time
 import xml.etree.ElementTree as xml
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from harness import accounts, plan
-from harness.background import Background
+from harness import accounts, benchmark, plan
+from harness.background import Background, wait_measured
 from harness.cluster import Cluster, balance_leaders
 from harness.paths import ROOT, TARGET, TESTS
 from harness.plan import BROKER_PARTS, CHECKS, PARTS, WORKSPACE
@@ -30,7 +31,7 @@ from harness.servers import Leveret, RabbitMQ, StartFailed
 # Parts that start nothing of their own, and so can use a cluster that is shared.
 SHARED_PARTS = ("spec",)
 # The timeout of one command, in the gate and outside it. Each test has a shorter one of its own.
-PART_DEADLINE_S, PART_DEADLINE_LONG_S = 2700, 4 * 3600
+PART_DEADLINE_S, PART_DEADLINE_LONG_S = 2700, 5 * 3600
 CARGO_RESULT = re.compile(r"^test result: \w+\. (\d+) passed; (\d+) failed; (\d+) ignored", re.MULTILINE)
 # The heading of a failed test's output; it is there with --quiet too.
 CARGO_FAILED = re.compile(r"^---- (\S.*?) stdout ----$", re.MULTILINE)
@@ -64,6 +65,9 @@ class Run:
         self.background = Background({})
         self.early_build = Background({})
         self.early_oslo_suite = None
+        self.figures_file = self.folder / "figures.tsv"
+        self.processor_s = 0
+        self.seconds_by_file = Counter()
 
     def command(self, command, **environment):
         """Runs a command whose output is shown as it comes; returns (exit code, output). Ends it at the deadline."""
@@ -87,7 +91,8 @@ class Run:
             sys.stdout.write(line)
             sys.stdout.flush()
             output.append(line)
-        code = self.child.wait()
+        code, processor_s = wait_measured(self.child)
+        self.processor_s += processor_s
         signal.alarm(0)
         self.child = None
         return code, "".join(output)
@@ -145,6 +150,7 @@ class Run:
             targets = plan.foreground_targets(json.loads(metadata))
         count.add(self.cargo_test([*command, *targets], environment))
         if self.options.full:
+            count.add(self.cargo_test([*command, *plan.IGNORED_TESTS], environment))
             code, _ = self.command(plan.simulation_command(self.options.long))
             count.add(self.at_least_one_failure(Count(passed=int(code == 0)), code, "simulation"))
         return count
@@ -178,7 +184,7 @@ class Run:
         return count
 
     def protocols(self):
-        return self.pytest("protocols", TESTS / "protocols", self.server_options(), workers=1)
+        return self.pytest("protocols", TESTS / "protocols", self.server_options())
 
     def judge(self):
         # One process, so that all tests share one RabbitMQ.
@@ -189,13 +195,11 @@ class Run:
         return self.pytest("crash", TESTS / "crash", self.server_options())
 
     def compat(self):
-        return self.pytest("compat", TESTS / "compat", self.server_options(), workers=1)
+        return self.pytest("compat", TESTS / "compat", self.server_options())
 
     def cluster(self):
         options = self.server_options()
-        # Clusters that compete for the cores miss heartbeats, so the gate runs one at a time.
-        workers = min(self.options.workers, 2) if self.options.full else 1
-        count = self.pytest("cluster", TESTS / "cluster", [*options, "-k", "not test_oslo_suite"], workers)
+        count = self.pytest("cluster", TESTS / "cluster", [*options, "-k", "not test_oslo_suite"])
         # Beside no other cluster: it has twelve processes of its own.
         if self.early_oslo_suite is None:
             count.add(self.pytest("oslo", TESTS / "cluster", [*options, "-k", "test_oslo_suite"], workers=1))
@@ -203,7 +207,7 @@ class Run:
 
     def start_oslo_suite(self):
         """Starts the suite of the part `cluster` now, beside the next parts."""
-        command = self.pytest_command("oslo", TESTS / "cluster", [*self.server_options(), "-k", "test_oslo_suite"], workers=1)
+        command = self.pytest_command("oslo", TESTS / "cluster", self.server_options(), workers=1, only=["deployment/test_oslo_suite.py"])
         self.early_oslo_suite = Background({"oslo": [["env", "-C", str(TESTS / "cluster"), *map(str, command)]]}, niceness=0)
         self.early_oslo_suite.start()
 
@@ -258,12 +262,18 @@ class Run:
         """The tests of a part that the command line names, whether or not the gate has them."""
         tests = [test for test in self.options.tests if plan.part_of(test) == part]
         options = self.spec_options() if part == "spec" else [] if part == "runner" else self.server_options()
-        return self.pytest(part, TESTS / part, options, workers=1, only=tests)
+        return self.pytest(part, TESTS / part, options, workers=min(len(tests), self.workers(part)) if self.options.quick else 1, only=tests)
+
+    def workers(self, part):
+        # Outside the gate, the tests of `compat` share the builds of earlier releases.
+        if self.options.full and part == "compat" or self.options.timing and part in plan.CLUSTER_PARTS:
+            return 1
+        return min(self.options.workers, plan.CLUSTERS_AT_ONCE) if part in plan.CLUSTER_PARTS else self.options.workers
 
     def selection(self):
         if self.options.long:
             return ["--long"]
-        return [] if self.options.full or self.options.tests else ["--gate"]
+        return [] if self.options.full or (self.options.tests and not self.options.quick) else ["--gate"]
 
     def server_options(self):
         options = self.selection()
@@ -274,21 +284,23 @@ class Run:
         return [*options, "--server", self.options.server]
 
     def pytest(self, name, tests, options, workers=None, only=()):
-        code, _ = self.command(self.pytest_command(name, tests, options, workers or self.options.workers, only), cwd=tests)
+        code, _ = self.command(self.pytest_command(name, tests, options, workers or self.workers(tests.name), only), cwd=tests)
         return self.pytest_count(name, code)
 
     def pytest_command(self, name, tests, options, workers, only=()):
         # The protocol tests give way to the brokers, which this process has started.
         priority = ["nice"] if tests.name == "spec" else []
+        other_shards = set(plan.files_of(tests.name)) - set(plan.files_of(tests.name, self.options.shard))
         return [
             *(*priority, sys.executable, "-m", "pytest", *(only or [tests]), *options),
+            *(f"--ignore={file}" for file in sorted(other_shards)),
             *("-p", "no:cacheprovider", "-q", "--durations=5", "-n", str(workers if workers > 1 else 0)),
             *(f"--junitxml={self.folder / name}.xml", f"--basetemp={self.folder / name}"),
         ]
 
     def pytest_count(self, name, code):
         results = self.folder / f"{name}.xml"
-        count = read_junit(results, name) if results.exists() else Count()
+        count = read_junit(results, name, self.seconds_by_file) if results.exists() else Count()
         # Brokers' data: the next part needs the room.
         shutil.rmtree(self.folder / name, ignore_errors=True)
         # 5: nothing collected.
@@ -299,6 +311,14 @@ class Run:
         if code != 0 and count.failed == 0:
             count.add(Count(failed=1, names=[f"{what}: exit code {code}"]))
         return count
+
+    def list_figures(self):
+        """Prints the figures of the benchmarks. Their targets hold only for a release build, so the gate prints none."""
+        figures = benchmark.read_figures(self.figures_file) if self.options.full else []
+        for figure in figures:
+            print("figure:", figure)
+        missed = [str(figure) for figure in figures if figure.is_missed and self.options.timing]
+        return Count(failed=len(missed), names=missed)
 
     # The brokers.
 
@@ -311,13 +331,17 @@ class Run:
         return plan.builds(parts, options.full, needs_binary, options.tests)
 
     def start_early_build(self, parts):
-        """Builds at idle priority while packages are installed and the sources are checked."""
-        self.early_build = Background({"build": self.builds(parts)})
+        """Builds while packages are installed and the sources are checked."""
+        self.early_build = Background({"build": self.builds(parts)}, niceness=0)
         self.early_build.start()
 
     def build(self, parts):
-        # Cargo keeps the crates that the early build has finished.
-        self.early_build.cancel()
+        # Cargo keeps the crates that the early build has finished. The whole gate waits, and so loses no half-compiled crate.
+        if self.options.only:
+            self.early_build.cancel()
+        else:
+            print("+ waiting for the build", flush=True)
+        self.processor_s += sum(outcome.processor_seconds for outcome in self.early_build.finish())
         return all(self.command(command)[0] == 0 for command in self.builds(parts))
 
     def shared_url(self):
@@ -351,9 +375,10 @@ class Run:
             self.server.process = None
 
 
-def read_junit(path, part):
+def read_junit(path, part, seconds_by_file):
     count = Count()
     for case in xml.parse(path).iter("testcase"):
+        seconds_by_file[f"{part}: {case.get('classname')}"] += float(case.get("time", 0))
         kinds = {child.tag for child in case}
         name = f"{part}: {case.get('classname')}::{case.get('name')}"
         if kinds & {"failure", "error"}:
@@ -387,13 +412,20 @@ def parse(arguments):
         default="leveret",
         help="which broker the tests start; a cluster of three serves the part spec only",
     )
-    parser.add_argument("--full", action="store_true", help="also the tests of tests/long.txt and wall-clock bounds, on the release binary")
+    parser.add_argument("--quick", action="store_true", help="only the gate's tests in the files of tests/quick.txt; needs no root")
+    parser.add_argument("--full", action="store_true", help="also the tests of tests/long.txt, on the release binary")
+    parser.add_argument("--timing", action="store_true", help="as --full, and a figure that misses its target fails; needs an idle machine")
+    parser.add_argument("--shard", metavar="K/N", type=plan.shard, default=plan.WHOLE, help="every Nth Python file of a part, from the Kth on")
     parser.add_argument("--long", action="store_true", help="as --full, with hundreds of rounds and random seeds")
     parser.add_argument("--binary", metavar="PATH", help="test this leveret binary instead of building one")
     parser.add_argument("--workers", type=int, default=4, help="pytest processes at once, for tests without a cluster (default 4)")
     parser.add_argument("--quiet", action="store_true", help="cargo prints failures only")
     options = parser.parse_args(arguments)
-    options.full |= options.long
+    options.full |= options.long or options.timing
+    if options.quick:
+        if options.full or options.only or options.tests:
+            parser.error("--quick chooses its own tests")
+        options.tests = plan.quick_tests()
     if options.tests:
         if options.only:
             parser.error("name tests or use --only, not both")
@@ -412,26 +444,27 @@ def main():
     # A run against another broker checks the sources only on request.
     default = PARTS if options.server == "leveret" and not options.broker else BROKER_PARTS
     parts = [part for part in possible if part in (options.only or default)]
-    os.environ.update(plan.environment(options.full, options.long))
+    os.environ.update(plan.environment(options.full, options.long, options.timing))
     folder = tempfile.mkdtemp(prefix="leveret-tests-")
     run = Run(options, folder)
+    os.environ[benchmark.VARIABLE] = str(run.figures_file)
     for number in (signal.SIGTERM, signal.SIGHUP, signal.SIGINT):
         signal.signal(number, lambda *_: sys.exit(130))
     total, lines, began = Count(), [], time.monotonic()
 
-    def note(part, started, result=""):
-        lines.append(f"{part:10} {time.monotonic() - started:6.0f} s   {result}".rstrip())
+    def note(part, started, processor_s, result=""):
+        lines.append(f"{part:10} {time.monotonic() - started:6.0f} s {processor_s:6.0f} CPU s   {result}".rstrip())
         print("==", lines[-1], flush=True)
 
     def run_part(part):
-        started = time.monotonic()
+        started, run.processor_s = time.monotonic(), 0
         try:
             count = run.chosen(part) if options.tests else run.check(part) if part in CHECKS else getattr(run, part)()
         except StartFailed as failed:
             count = Count(failed=1, names=[f"{part}: {failed}"])
         run.look_at_shared(part, count)
         total.add(count)
-        note(part, started, count)
+        note(part, started, run.processor_s, count)
 
     def finish(background):
         for outcome in background.finish():
@@ -444,7 +477,7 @@ def main():
             else:
                 count = run.at_least_one_failure(Count(passed=int(outcome.code == 0 and outcome.part in CHECKS)), outcome.code, outcome.part)
             total.add(count)
-            note(outcome.part, time.monotonic() - outcome.seconds, f"{count} (in the background)")
+            note(outcome.part, time.monotonic() - outcome.seconds, outcome.processor_seconds, f"{count} (in the background)")
 
     try:
         with_broker = [part for part in parts if part in BROKER_PARTS]
@@ -452,19 +485,19 @@ def main():
         run.background = Background(in_background)
         run.start_early_build(with_broker)
         install_python_packages()
-        note("packages", began)
+        note("packages", began, sum(os.times()[:4]))
         for part in parts:
             if part not in with_broker and part not in in_background:
                 run_part(part)
-        started = time.monotonic()
+        started, run.processor_s = time.monotonic(), 0
         # Downloads wait for the network while the build has the processors.
         with ThreadPoolExecutor() as pool:
-            programs = pool.submit(provide, plan.programs(with_broker, options.full, options.server))
+            programs = pool.submit(provide, [] if options.quick else plan.programs(with_broker, options.full, options.server))
             if not run.build(with_broker):
                 total.add(Count(failed=1, names=["the build"]))
                 with_broker = []
             programs.result()
-        note("build", started)
+        note("build", started, run.processor_s)
         run.background.start()
         overlaps_oslo_suite = "cluster" in with_broker and not options.full and not options.tests
         for part in with_broker:
@@ -474,7 +507,10 @@ def main():
                 finish(run.early_oslo_suite)
             run_part(part)
         finish(run.background)
-        note("all", began)
+        total.add(run.list_figures())
+        for file, seconds in run.seconds_by_file.most_common(15):
+            print(f"slowest files: {seconds:4.0f} s  {file}")
+        note("all", began, sum(os.times()[:4]))
     finally:
         run.close()
         shutil.rmtree(folder, ignore_errors=True)

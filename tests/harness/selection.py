@@ -10,16 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from harness.paths import TESTS
+from harness.paths import TESTS, read_list
 from harness.switches import seed
 
 LONG_LIST = TESTS / "long.txt"
-
-
-def read_list(path: Path) -> list[str]:
-    """The lines of a file, without comments and blank lines."""
-    lines = (line.partition("#")[0].strip() for line in path.read_text().splitlines())
-    return [line for line in lines if line]
 
 
 def stale(entries: Iterable[str], folder: Path) -> list[str]:

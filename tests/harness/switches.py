@@ -15,7 +15,7 @@ def missing_tool(reason: str) -> NoReturn:
 
 
 def timing_is_checked() -> bool:
-    """Whether tests assert their wall-clock bounds. `tests/run --full` and `--long` turn this on."""
+    """Whether another project's suite keeps its wall-clock bounds. `tests/run --timing` turns this on."""
     return "LEVERET_TEST_TIMING" in os.environ
 
 

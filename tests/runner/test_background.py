@@ -1,5 +1,8 @@
 """Checks that run in the background report every outcome, failures included."""
 
+import io
+import time
+
 from harness import plan
 from harness.background import Background
 
@@ -31,3 +34,15 @@ def test_each_rust_test_binary_runs_in_the_foreground_or_in_the_background():
     metadata = {"packages": [{"targets": [*targets, {"name": "demo", "kind": ["example"], "test": False}]}]}
     assert plan.foreground_targets(metadata) == ["--lib", "--bins", "--bench=stages", "--test=wire"]
     assert "--test=seeds" in plan.background_checks(["cargo"], full=False)["cargo"][0]
+
+
+def test_failure_is_printed_while_later_commands_run(monkeypatch):
+    monkeypatch.setattr("sys.stdout", printed := io.StringIO())
+    background = Background({"one": [["sh", "-c", "echo broken; exit 3"]], "two": [["sleep", "600"]]}, niceness=0)
+    background.start()
+    try:
+        while "broken\n== one FAILED" not in printed.getvalue():
+            time.sleep(0.01)
+    finally:
+        background.cancel()
+    background.finish()

@@ -2,7 +2,7 @@
 
 import pytest
 from harness import plan
-from harness.paths import TESTS
+from harness.paths import TESTS, read_list
 
 
 def targets(parts, *chosen):
@@ -33,3 +33,12 @@ def test_test_is_named_from_the_root_or_from_the_tests_folder(monkeypatch):
 def test_name_of_no_test_file_is_refused(name):
     with pytest.raises(ValueError, match="not a Python test file"):
         plan.locate(name)
+
+
+def test_every_line_of_the_quick_list_names_files_of_a_part():
+    for pattern in read_list(plan.QUICK_LIST):
+        assert [plan.locate(str(file)) for file in TESTS.glob(pattern)], pattern
+
+
+def test_subject_of_the_cluster_tests_belongs_to_their_part():
+    assert {plan.part_of(plan.locate(name)) for name in ("cluster/storage", "cluster/storage/test_rot.py")} == {"cluster"}

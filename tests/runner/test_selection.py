@@ -6,8 +6,8 @@ import sys
 
 import pytest
 from harness import plan
-from harness.paths import TESTS
-from harness.selection import LONG_LIST, read_list, stale
+from harness.paths import TESTS, read_list
+from harness.selection import LONG_LIST, stale
 from harness.switches import missing_tool
 
 SAMPLE = """
