@@ -56,15 +56,15 @@ def test_commands_of_the_manual_install_and_rotate_the_cookie(cluster_of):
     names = {"/etc/leveret/cookie": cluster.cookie, "-o leveret -g leveret": f"-o {os.getuid()} -g {os.getgid()}"}
     old, new = "a long secret, the same on each node", "the new secret"
 
-    def follow(text):
-        run(first, adapted(shell_block(ROOT / "docs/operate/cookie.md", text), names))
+    def follow(page, text):
+        run(first, adapted(shell_block(ROOT / "docs/operate" / page, text), names))
 
     cluster.kill()
-    follow(old)
+    follow("clustering.md", old)
     cluster.start()
     assert accepts(first, old) and not accepts(first, new)
 
-    follow(new)
+    follow("cookie.md", new)
     until(lambda: all(accepts(node, new) for node in cluster.nodes), "all nodes have the new cookie")
     assert accepts(first, old)
     assert len({ctl(node, "-q", "erlang_cookie_hash") for node in cluster.nodes}) == 1
