@@ -60,7 +60,7 @@ impl MessageKey {
             "app-id" => Self::AppId,
             "group-id" => Self::GroupId,
             other => {
-                let is_name = |it: &&str| (1..=255).contains(&it.len()) && it.trim() == *it;
+                let is_name = |name: &&str| (1..=255).contains(&name.len()) && name.trim() == *name;
                 Self::Header(other.strip_prefix("header:").filter(is_name)?.to_owned())
             }
         })
@@ -113,11 +113,13 @@ pub struct Dispatch {
 }
 
 fn concurrency(value: &Value) -> Option<u32> {
-    u32::try_from(value.as_u64()?).ok().filter(|it| *it > 0)
+    u32::try_from(value.as_u64()?)
+        .ok()
+        .filter(|count| *count > 0)
 }
 
 fn rate(value: &Value) -> Option<f64> {
-    value.as_f64().filter(|it| (1e-6..=1e9).contains(it))
+    value.as_f64().filter(|rate| (1e-6..=1e9).contains(rate))
 }
 
 /// The arguments among [`KEYS`], in the form of a policy's definition. A number may be given as
@@ -129,8 +131,8 @@ fn definition_of(arguments: &Arguments) -> Map<String, Value> {
         let parse = |text: &str| text.parse().map_or_else(|_| text.into(), Value::Number);
         let value = match (value, value.as_text()) {
             (_, Some(text)) => parse(text),
-            (FieldValue::Float(it), _) => parse(&it.to_string()),
-            (FieldValue::Double(it), _) => parse(&it.to_string()),
+            (FieldValue::Float(number), _) => parse(&number.to_string()),
+            (FieldValue::Double(number), _) => parse(&number.to_string()),
             (FieldValue::Decimal { scale, value }, _) => parse(&format!("{value}e-{scale}")),
             (other, _) => other
                 .as_integer()
@@ -199,7 +201,8 @@ pub(crate) fn check_redeclare(queue: &QueueInfo, declare: &DeclareQueue) -> Resu
     let current = definition_of(&queue.arguments);
     for (key, received) in definition_of(&declare.arguments) {
         let own = current.get(&key);
-        let is_same = |own: &Value| *own == received || rate(own).is_some_and(|it| received == it);
+        let is_same =
+            |own: &Value| *own == received || rate(own).is_some_and(|rate| received == rate);
         if !own.is_some_and(is_same) {
             let own = own.map_or("none".to_owned(), Value::to_string);
             return Err(inequivalent(
@@ -263,10 +266,10 @@ impl Topology {
             (queue.policy.as_ref()).and_then(|name| vhost.policies.get(name)),
         ];
         let values = |key: &'static str| {
-            let of_policies = policies.iter().flatten().map(|it| &it.definition);
+            let of_policies = policies.iter().flatten().map(|policy| &policy.definition);
             std::iter::once(&arguments)
                 .chain(of_policies)
-                .filter_map(move |it| it.get(key))
+                .filter_map(move |definition| definition.get(key))
         };
         let word = |key| values(key).find_map(Value::as_str);
         let lowest_rate = |key| values(key).filter_map(rate).reduce(f64::min);

@@ -96,7 +96,7 @@ impl VHost {
                 return true;
             }
             let incoming = self.incoming.get(&destination);
-            for binding in incoming.into_iter().flat_map(|it| it.iter()) {
+            for binding in incoming.into_iter().flat_map(|bindings| bindings.iter()) {
                 let source = self.exchanges.get(&binding.id.source);
                 if source.is_some_and(|entry| entry.info.auto_delete)
                     && seen.insert(binding.id.source.clone())

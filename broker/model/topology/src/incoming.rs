@@ -54,7 +54,7 @@ impl Incoming {
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &Arc<Binding>> {
-        self.0.iter().map(|it| &it.0)
+        self.0.iter().map(|entry| &entry.0)
     }
 
     /// The bindings with this routing key, oldest first.
@@ -67,7 +67,7 @@ impl Incoming {
             arguments: Arguments::new(),
         };
         let from = self.0.range(ByKey(Arc::new(Binding { id, created: 0 }))..);
-        let found = from.take_while(|it| it.0.id.routing_key == *key);
-        found.map(|it| it.0.clone()).collect()
+        let found = from.take_while(|entry| entry.0.id.routing_key == *key);
+        found.map(|entry| entry.0.clone()).collect()
     }
 }

@@ -196,7 +196,7 @@ impl VHost {
         let declared = || {
             self.queues
                 .iter()
-                .filter(|it| !is_ownerless(&it.name))
+                .filter(|queue| !is_ownerless(&queue.name))
                 .count()
         };
         let limit = reached(self.limits().max_queues, self.queues.len() as u64);

@@ -261,13 +261,13 @@ impl VHost {
     /// creation.
     pub fn bindings_to(&self, destination: &Destination) -> Vec<Arc<Binding>> {
         let incoming = self.incoming.get(destination).into_iter();
-        in_order(incoming.flat_map(|it| it.iter()).cloned())
+        in_order(incoming.flat_map(|bindings| bindings.iter()).cloned())
     }
 
     /// Like [`VHost::bindings_to`], for one routing key.
     pub fn bindings_with_key(&self, destination: &Destination, key: &str) -> Vec<Arc<Binding>> {
         let incoming = self.incoming.get(destination);
-        incoming.map_or_else(Vec::new, |it| it.with_key(&key.into()))
+        incoming.map_or_else(Vec::new, |bindings| bindings.with_key(&key.into()))
     }
 
     /// The permissions in this vhost, sorted by user name.

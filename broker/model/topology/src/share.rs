@@ -99,6 +99,9 @@ mod tests {
     #[test]
     fn only_virtual_host_and_tiny_limit_keep_less() {
         assert_eq!(take(Topology::new().tenant(false), 100, 0), 95);
-        assert_eq!([0, 1, 2].map(|it| take(Tenant::ORDINARY, it, 0)), [0, 1, 2]);
+        assert_eq!(
+            [0, 1, 2].map(|limit| take(Tenant::ORDINARY, limit, 0)),
+            [0, 1, 2]
+        );
     }
 }

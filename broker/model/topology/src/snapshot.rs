@@ -157,7 +157,11 @@ impl Objects {
         let bindings = vhost.exchanges.iter().flat_map(|entry| &entry.bindings);
         let queue = |queue: &Arc<QueueInfo>| (Arc::clone(queue), vhost.kept_priority(queue));
         Objects {
-            exchanges: vhost.exchanges.iter().map(|it| it.info.clone()).collect(),
+            exchanges: vhost
+                .exchanges
+                .iter()
+                .map(|entry| entry.info.clone())
+                .collect(),
             queues: vhost.queues.iter().map(queue).collect(),
             bindings: bindings.map(|binding| Arc::clone(&binding.0)).collect(),
         }
@@ -174,8 +178,12 @@ impl FrozenTopology {
             objects.queues.sort_unstable_by_key(|(queue, _)| queue.id);
             let (exchanges, queues) = (objects.exchanges.iter(), objects.queues.iter());
             let bindings = in_order(objects.bindings.into_iter());
-            record.exchanges = exchanges.map(|it| ExchangeRecord::from(&**it)).collect();
-            record.queues = queues.map(|it| QueueRecord::of(&it.0, it.1)).collect();
+            record.exchanges = exchanges
+                .map(|exchange| ExchangeRecord::from(&**exchange))
+                .collect();
+            record.queues = queues
+                .map(|(queue, priority)| QueueRecord::of(queue, *priority))
+                .collect();
             record.bindings = bindings.into_iter().map(Arc::unwrap_or_clone).collect();
         }
         // This cannot fail: all map keys are valid in JSON, and no custom serializer returns an
@@ -193,14 +201,16 @@ impl Topology {
     /// The number of queues, exchanges and bindings. Stored sessions and retained messages count
     /// as one object for every 128 bytes.
     pub fn object_count(&self) -> usize {
-        let stored: u64 = self.vhosts().map(|it| it.stored.bytes() / 128).sum();
+        let stored: u64 = self.vhosts().map(|vhost| vhost.stored.bytes() / 128).sum();
         let exchanges = self
             .vhosts
             .values()
             .flat_map(|vhost| vhost.exchanges.iter());
         self.queues_by_id.len()
             + stored as usize
-            + exchanges.map(|it| 1 + it.bindings.len()).sum::<usize>()
+            + exchanges
+                .map(|entry| 1 + entry.bindings.len())
+                .sum::<usize>()
     }
 
     /// Takes the state for a snapshot. Queues, exchanges and bindings are shared and not copied, so

@@ -24,7 +24,7 @@ pub(crate) fn capture(topology: &Topology) -> Vec<Captured> {
         sessions: vhost
             .stored()
             .sessions()
-            .map(|(id, it)| (id.clone(), it.clone()))
+            .map(|(id, session)| (id.clone(), session.clone()))
             .collect(),
         retained: vhost
             .stored()
@@ -90,7 +90,7 @@ pub(crate) fn restored(set: &SetParameter, now_ms: u64) -> Result<Command, Refus
             ..
         } => retained
             .iter_mut()
-            .map(|it| &mut it.time_ms)
+            .map(|message| &mut message.time_ms)
             .for_each(shift),
         _ => {
             return Err(Refusal::precondition(

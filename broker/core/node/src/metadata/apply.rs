@@ -37,7 +37,7 @@ impl MetadataLog {
         match command {
             Command::PutVhost(PutVhost { name, .. })
             | Command::DeleteVhost(DeleteVhost { name, .. })
-                if topology.vhost(name).is_some_and(|it| it.tracing())
+                if topology.vhost(name).is_some_and(|vhost| vhost.tracing())
                     != self.base.tracing().has_firehose(name) =>
             {
                 self.set_version(topology)
@@ -112,9 +112,10 @@ impl MetadataLog {
                 (&id.destination, topology.vhost(&deleted.vhost))
             {
                 let sessions = vhost.stored().sessions_of(queue);
-                let others =
-                    sessions.filter(|it| it.left_ms.is_none() && Some(it.owner) != requester);
-                owners.extend(others.map(|it| (it.owner, &id.source)));
+                let others = sessions.filter(|session| {
+                    session.left_ms.is_none() && Some(session.owner) != requester
+                });
+                owners.extend(others.map(|session| (session.owner, &id.source)));
             }
         }
         drop(topology);
@@ -127,7 +128,7 @@ impl MetadataLog {
         owners.dedup();
         for connection in owners
             .iter()
-            .filter_map(|it| self.base.connections.get(it.0))
+            .filter_map(|(owner, _)| self.base.connections.get(*owner))
         {
             let text = "the binding of a subscription was deleted";
             connection.outbox.push(Event::Close(text.to_owned()));

@@ -100,7 +100,7 @@ impl MetadataLog {
             .base
             .topology()
             .vhost(&declare.vhost)
-            .and_then(|it| it.default_queue_type());
+            .and_then(|vhost| vhost.default_queue_type());
         let fits = declare.durable && !declare.auto_delete && declare.exclusive_owner.is_none();
         let has_type = of_vhost.is_some() || declare.arguments.contains("x-queue-type");
         if self.base.config.behaviour.defaults_to_quorum && fits && !has_type {

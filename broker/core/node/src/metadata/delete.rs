@@ -46,7 +46,7 @@ impl MetadataLog {
             let retrying = |machine: &mut leveret_queue::Machine| {
                 machine
                     .queue(queue.id.0)
-                    .map_or(0, |it| it.retrying() + it.stuck_dead_letters())
+                    .map_or(0, |state| state.retrying() + state.stuck_dead_letters())
             };
             let group = self.queues.group(queue.group);
             messages = ready + group.map_or(0, |group| group.with_machine(retrying));
@@ -75,7 +75,7 @@ impl UnusedQueues for MetadataLog {
                     machine.is_still_unused(id) && machine.close(id, now_ms, store, effects)
                 });
             }
-            let refusal = || Refusal::precondition("it is used again, or has dead letters");
+            let refusal = || Refusal::precondition("the queue is used again, or has dead letters");
             may_go.then_some(()).ok_or_else(refusal)
         };
         if let Err(error) = self.propose_if(&command, is_unused) {

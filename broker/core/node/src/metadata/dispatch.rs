@@ -18,11 +18,9 @@ fn header<'a>(properties: PropertiesRef<'a>, name: &str) -> Option<Cow<'a, [u8]>
     let field = properties.headers()?.get(name.as_bytes())?;
     let has_length = matches!(field.tag, b'S' | b'x' | b'A' | b'F');
     let number = (!has_length).then(|| field.value().ok()?.as_integer());
-    Some(
-        number
-            .flatten()
-            .map_or(field.raw.into(), |it| it.to_string().into_bytes().into()),
-    )
+    Some(number.flatten().map_or(field.raw.into(), |value| {
+        value.to_string().into_bytes().into()
+    }))
 }
 
 impl KeySource for Source {
@@ -65,13 +63,13 @@ pub(crate) fn load(rules: &DispatchRules, topology: &Topology) {
     rules.replace(
         topology
             .queues()
-            .map(|it| (it.id.0, rules_of(topology, it))),
+            .map(|queue| (queue.id.0, rules_of(topology, queue))),
     );
 }
 
 /// Follows an applied command.
 pub(super) fn update(rules: &DispatchRules, outcome: &Outcome, topology: &Topology) {
-    let changed = outcome.queues_changed.iter().map(|it| &it.after);
+    let changed = outcome.queues_changed.iter().map(|change| &change.after);
     for queue in outcome.queues_created.iter().chain(changed) {
         rules.set(queue.id.0, rules_of(topology, queue));
     }

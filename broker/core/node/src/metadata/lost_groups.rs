@@ -28,7 +28,8 @@ impl LostGroup {
         };
         let placed = topology.placed_group(group)?;
         let holders = placed.holders().filter_map(|id| topology.node(id));
-        let forgotten = holders.filter(|it| it.state == NodeState::Leaving && Some(it.id) != heir);
+        let forgotten =
+            holders.filter(|node| node.state == NodeState::Leaving && Some(node.id) != heir);
         (forgotten.count() * 2 >= placed.voters().count()).then_some(LostGroup { group, heir })
     }
 

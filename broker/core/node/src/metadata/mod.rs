@@ -115,12 +115,16 @@ impl MetadataLog {
             }
             queues += usize::from(matches!(command, Command::DeclareQueue(_)));
         }
-        let completed: Vec<_> = commands.iter().map(|it| self.completed(it)).collect();
-        let commands: Vec<&Command> = completed.iter().map(|it| &**it).collect();
+        let completed: Vec<_> = commands
+            .iter()
+            .map(|command| self.completed(command))
+            .collect();
+        let commands: Vec<&Command> = completed.iter().map(|command| &**command).collect();
         if let Some(cluster) = self.cluster() {
             return (self.replicate_chain_for(cluster, &commands, reply), None);
         }
-        let propose = |last: Option<_>, it: &&Command| Ok(last.max(self.propose_if_space(it)?.1));
+        let propose =
+            |last: Option<_>, command: &&Command| Ok(last.max(self.propose_if_space(command)?.1));
         let proposed = commands.iter().try_fold(None, propose);
         let proposed = proposed.map(|at| (Outcome::default(), at));
         (commands.len(), Some(Answer::Proposed(proposed)))
@@ -166,7 +170,7 @@ impl MetadataLog {
     pub fn restore_sessions(&self, commands: &[Command]) -> Result<(), Refusal> {
         let mut pending: Vec<&Command> = commands
             .iter()
-            .filter(|it| it.is_session_change())
+            .filter(|command| command.is_session_change())
             .collect();
         while let Some(first) = pending.first() {
             first.check_plugin_version(self.base.cluster_version())?;
@@ -180,8 +184,11 @@ impl MetadataLog {
     /// their outcomes are known. Returns a result for at least one command. Only the last result can
     /// be an error, and the commands after it are not applied.
     pub(crate) fn propose_chain(&self, commands: &[&Command]) -> Vec<Proposed> {
-        let completed: Vec<_> = commands.iter().map(|it| self.completed(it)).collect();
-        let commands: Vec<&Command> = completed.iter().map(|it| &**it).collect();
+        let completed: Vec<_> = commands
+            .iter()
+            .map(|command| self.completed(command))
+            .collect();
+        let commands: Vec<&Command> = completed.iter().map(|command| &**command).collect();
         if let Some(cluster) = self.cluster() {
             return self.replicate_chain(cluster, &commands);
         }

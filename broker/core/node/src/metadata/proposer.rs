@@ -70,7 +70,9 @@ impl MetadataLog {
                 refusals.extend(result.err().map(|refusal| (position, refusal)));
                 *missing -= 1;
                 if *missing == 0 {
-                    let first = refusals.pop_first().map(|it| as_retryable(it.1));
+                    let first = refusals
+                        .pop_first()
+                        .map(|(_, refusal)| as_retryable(refusal));
                     let proposed = first.map_or(Ok((Outcome::default(), None)), Err);
                     shared.0.answer(Answer::Proposed(proposed));
                 }

@@ -102,7 +102,7 @@ impl MetadataLog {
         let mut topology = self.base.topology.write();
         let is_own = self
             .cluster()
-            .is_some_and(|it| it.groups.session_id() == numbered.session);
+            .is_some_and(|cluster| cluster.groups.session_id() == numbered.session);
         let before = is_own.then(|| self.base.events.before(&numbered.command, &topology));
         let lost = LostGroup::of(&numbered.command, &topology);
         let result = topology.apply(index, &numbered.command);

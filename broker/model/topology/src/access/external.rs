@@ -64,7 +64,7 @@ pub fn with_external_permissions<R>(
 /// The external decision, or `None` if the stored permissions apply to `user`.
 pub(super) fn check(user: &str, request: AccessRequest<'_>) -> Option<Result<(), Refusal>> {
     let decided = CURRENT.with_borrow(|current| {
-        let permissions = current.as_ref().filter(|it| it.user() == user)?;
+        let permissions = current.as_ref().filter(|granted| granted.user() == user)?;
         Some(permissions.check(request))
     })?;
     Some(decided.map_err(|detail| {

@@ -134,7 +134,7 @@ impl VHost {
         let exchanges = exchanges.filter_map(|name| Some(&self.exchanges.get(name)?.info));
         changed.extend(
             exchanges
-                .filter(|it| it.policy.as_ref() == Some(name))
+                .filter(|object| object.policy.as_ref() == Some(name))
                 .cloned(),
         );
         changed.sort_by(|a, b| a.name.cmp(&b.name));

@@ -21,7 +21,7 @@ fn reached(
     let (mut found, mut pending) = (BTreeSet::new(), vec![start]);
     while let Some(exchange) = pending.pop() {
         let first = edges.partition_point(|(from, _)| *from < exchange);
-        let own = edges[first..].iter().take_while(|it| it.0 == exchange);
+        let own = edges[first..].iter().take_while(|edge| edge.0 == exchange);
         for (_, target) in own.filter(|_| !stops(exchange)) {
             if let (true, Target::Exchange(next)) = (found.insert(*target), target) {
                 pending.push(*next);
@@ -46,7 +46,7 @@ impl Topology {
         rules: &mut Vec<DedupRule>,
     ) -> Result<bool, Refusal> {
         rules.clear();
-        let Some(found) = self.vhosts.get(vhost).filter(|it| it.deduplicates()) else {
+        let Some(found) = self.vhosts.get(vhost).filter(|vhost| vhost.deduplicates()) else {
             return self.route(vhost, exchange, message, out);
         };
         let may_meet_one = !exchange.is_empty() && !found.dedup.exchanges.is_empty();

@@ -71,7 +71,7 @@ pub(crate) fn check_exchange(declare: &DeclareExchange) -> Result<(), Refusal> {
         "Missing or invalid argument, 'x-cache-size' must be an integer greater than 0"
     } else if get(CACHE_TTL).is_some_and(|ttl| positive(ttl).is_none()) {
         "Invalid argument, 'x-cache-ttl' must be an integer greater than 0"
-    } else if get(PERSISTENCE).is_some_and(|it| !it.as_text().is_some_and(is_persistence)) {
+    } else if get(PERSISTENCE).is_some_and(|value| !value.as_text().is_some_and(is_persistence)) {
         "Invalid argument, 'x-cache-persistence' must be either 'disk' or 'memory'"
     } else {
         return Ok(());

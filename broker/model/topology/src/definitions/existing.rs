@@ -29,23 +29,29 @@ impl ImportStep {
             Command::PutVhost(put) => in_vhost(&put.name, &|vhost| keeps_vhost(put, vhost)),
             Command::PutUser(put) => topology.user(&put.name).is_some_and(|user| {
                 !put.must_be_new
-                    && put.password.as_ref().is_none_or(|it| *it == user.password)
-                    && put.tags.as_ref().is_none_or(|it| *it == user.tags)
+                    && put
+                        .password
+                        .as_ref()
+                        .is_none_or(|hash| *hash == user.password)
+                    && put.tags.as_ref().is_none_or(|tags| *tags == user.tags)
             }),
             Command::SetUserLimits(set) => topology
                 .user(&set.user)
                 .is_some_and(|user| UserLimits::from_json(&set.limits) == Ok(user.limits)),
             Command::SetPermissions(set) => in_vhost(&set.vhost, &|vhost| {
-                vhost.permissions.get(&set.user).is_some_and(|it| {
-                    [it.configure.source(), it.write.source(), it.read.source()]
-                        == [&set.configure, &set.write, &set.read]
+                vhost.permissions.get(&set.user).is_some_and(|granted| {
+                    [
+                        granted.configure.source(),
+                        granted.write.source(),
+                        granted.read.source(),
+                    ] == [&set.configure, &set.write, &set.read]
                 })
             }),
             Command::SetTopicPermissions(set) => in_vhost(&set.vhost, &|vhost| {
                 let key = (set.user.clone(), set.exchange.clone());
                 let current = vhost.topic_permissions.get(&key);
-                current.is_some_and(|it| {
-                    [it.write.source(), it.read.source()] == [&set.write, &set.read]
+                current.is_some_and(|granted| {
+                    [granted.write.source(), granted.read.source()] == [&set.write, &set.read]
                 })
             }),
             Command::SetParameter(set) if set.component == VHOST_LIMITS => {
@@ -149,7 +155,7 @@ fn keeps_vhost(put: &PutVhost, vhost: &VHost) -> bool {
     let keeps_type = match put.default_queue_type.as_deref() {
         None | Some("" | "undefined") => true,
         Some(name) => {
-            QueueType::from_name(name).is_some_and(|it| Some(it) == vhost.default_queue_type)
+            QueueType::from_name(name).is_some_and(|kind| Some(kind) == vhost.default_queue_type)
         }
     };
     keeps_type

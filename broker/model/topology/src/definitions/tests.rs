@@ -308,7 +308,7 @@ fn errors_name_the_object() {
         ),
         (
             json!({"exchanges": [{"vhost": "/", "name": "x", "type": "direct",
-                                  "arguments": {"a": (0..40).fold(json!(1), |it, _| json!([it]))}}]}),
+                                  "arguments": {"a": (0..40).fold(json!(1), |inner, _| json!([inner]))}}]}),
             "exchange 'x' in vhost '/': argument 'a' is too deep",
         ),
         (

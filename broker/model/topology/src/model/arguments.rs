@@ -104,7 +104,10 @@ impl Arguments {
     }
 
     pub(crate) fn with_plugin(self, plugin: Option<PluginRecord>) -> Arguments {
-        Arguments(self.0, plugin.map(|it| Box::new(Hidden::Plugin(it))))
+        Arguments(
+            self.0,
+            plugin.map(|record| Box::new(Hidden::Plugin(record))),
+        )
     }
 }
 

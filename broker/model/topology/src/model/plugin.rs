@@ -41,7 +41,10 @@ impl ExchangePlugin {
 
     /// The type of this name, if there is one.
     pub fn from_name(name: &str) -> Option<ExchangePlugin> {
-        Self::ALL.iter().copied().find(|it| it.as_str() == name)
+        Self::ALL
+            .iter()
+            .copied()
+            .find(|plugin| plugin.as_str() == name)
     }
 }
 

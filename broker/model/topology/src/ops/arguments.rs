@@ -95,7 +95,7 @@ const ALSO: &[&str] = &[
 pub fn takes_queue_argument(name: &str) -> bool {
     let is_dispatch = name
         .strip_prefix("x-")
-        .is_some_and(|it| crate::dispatch::KEYS.contains(&it));
+        .is_some_and(|key| crate::dispatch::KEYS.contains(&key));
     is_dispatch || NOT_STREAM.contains(&name) || ALSO.contains(&name)
 }
 
@@ -208,7 +208,7 @@ pub(crate) fn check_equivalent_arguments(
             if crate::wording::either(false, true)
                 && compare_args(&current.arguments, received, "x-queue-type").is_some() =>
         {
-            let [received, own] = [kind, current.kind].map(|it| format!("'{}'", it.as_str()));
+            let [received, own] = [kind, current.kind].map(|kind| format!("'{}'", kind.as_str()));
             return Err(inequivalent(
                 "x-queue-type",
                 current.resource(),

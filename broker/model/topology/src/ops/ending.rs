@@ -92,7 +92,11 @@ impl Topology {
     ) -> Result<(), Refusal> {
         let may_outlive = self.has_ending_queues();
         for id in self.queues_of_owner(owner).to_vec() {
-            let Some(queue) = self.queue_by_id(id).filter(|it| !it.is_ending()).cloned() else {
+            let Some(queue) = self
+                .queue_by_id(id)
+                .filter(|queue| !queue.is_ending())
+                .cloned()
+            else {
                 continue;
             };
             let vhost = self.expect_vhost_mut(&queue.vhost)?;
@@ -108,14 +112,16 @@ impl VHost {
     pub(crate) fn end_queue(&mut self, name: &str, may_outlive: bool, outcome: &mut Outcome) {
         let queue = self.queues.get(name).cloned();
         self.remove_queue(name, outcome);
-        let Some(queue) = queue.filter(|it| may_outlive && it.passes_messages_on()) else {
+        let Some(queue) = queue.filter(|queue| may_outlive && queue.passes_messages_on()) else {
             return;
         };
         let name = format!("{PREFIX}{}", queue.id.0);
         if self.queues.get(&name).is_some() {
             return;
         }
-        outcome.queues_deleted.retain(|it| it.id != queue.id);
+        outcome
+            .queues_deleted
+            .retain(|deleted| deleted.id != queue.id);
         let ownerless = self.with_policies(&QueueInfo {
             name: name.into(),
             arguments: queue.ownerless_arguments(),
@@ -134,10 +140,10 @@ impl VHost {
     ) -> bool {
         // A non-durable exchange belongs to a temporary client. Without an alternate exchange, its
         // messages have no destination once that client's queues are gone.
-        let outlives = |it: &ExchangeInfo| it.durable || it.alternate_exchange.is_some();
+        let outlives = |info: &ExchangeInfo| info.durable || info.alternate_exchange.is_some();
         let entry = self.exchanges.get(exchange);
-        let entry = entry.filter(|it| !is_ending || outlives(&it.info));
-        let queue = entry.and_then(|it| self.queues.get(it.delay_queue.as_ref()?));
+        let entry = entry.filter(|entry| !is_ending || outlives(&entry.info));
+        let queue = entry.and_then(|entry| self.queues.get(entry.delay_queue.as_ref()?));
         let Some(before) = queue.filter(|queue| queue.auto_delete).cloned() else {
             return false;
         };

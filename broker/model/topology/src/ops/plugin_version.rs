@@ -51,13 +51,13 @@ impl Command {
     pub fn check_plugin_version(&self, version: u16) -> Result<(), Refusal> {
         let needs = |needed| needs_version(needed, version);
         match self {
-            Command::DeclareExchange(it)
+            Command::DeclareExchange(declare)
                 if !ClusterFeature::PluginExchanges.is_in(version)
-                    && ExchangePlugin::from_name(&it.kind).is_some() =>
+                    && ExchangePlugin::from_name(&declare.kind).is_some() =>
             {
                 let text = format!(
                     "unknown exchange type '{}': it {}",
-                    it.kind,
+                    declare.kind,
                     needs(ClusterFeature::PluginExchanges)
                 );
                 Err(Refusal::new(ReplyCode::CommandInvalid, text))

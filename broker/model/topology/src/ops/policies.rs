@@ -140,10 +140,12 @@ impl<'a> PolicyChange<'a> {
             false => (policy, operator),
         };
         let winner = if current == Some(self.name) {
-            let kept = self.policy.filter(|it| self.keeps_rank && matches(it));
+            let kept = self
+                .policy
+                .filter(|policy| self.keeps_rank && matches(policy));
             kept.or_else(|| best(self.rivals.values(), &matches))
         } else {
-            let changed = self.policy.filter(|it| matches(it))?;
+            let changed = self.policy.filter(|policy| matches(policy))?;
             let rank = |policy: &'a Policy| (policy.priority, Reverse(&policy.name));
             let current = current.and_then(|name| self.rivals.get(name));
             if current.is_some_and(|current| rank(current) > rank(changed)) {
@@ -246,7 +248,7 @@ impl VHost {
         let dispatches = policy
             .into_iter()
             .chain(previous)
-            .any(|it| dispatch::has_keys(&it.definition));
+            .any(|policy| dispatch::has_keys(&policy.definition));
         let priority = |policy: &Policy| policy.priority;
         let change = PolicyChange {
             name,

@@ -47,7 +47,7 @@ impl DeclareQueue {
             if let Some(number) = self
                 .arguments
                 .text(name)
-                .and_then(|it| it.parse::<i64>().ok())
+                .and_then(|text| text.parse::<i64>().ok())
             {
                 self.arguments.insert(name, number);
             }
@@ -82,7 +82,7 @@ impl Topology {
         }
         let kind = self
             .vhost(&declare.vhost)
-            .map(|it| it.declared_type(declare));
+            .map(|vhost| vhost.declared_type(declare));
         let mut arguments = declare.arguments.without(ARGUMENT);
         if is_strict {
             arguments = arguments.without(STRICT_ARGUMENT);

@@ -139,7 +139,7 @@ impl Merge<'_> {
     fn argument(&self, key: &str) -> Option<&FieldValue> {
         let mut arguments = self.arguments.iter();
         let found =
-            arguments.find(|it| it.0.as_bytes().strip_prefix(b"x-") == Some(key.as_bytes()));
+            arguments.find(|(name, _)| name.as_bytes().strip_prefix(b"x-") == Some(key.as_bytes()));
         found.map(|(_, value)| value)
     }
 

@@ -55,7 +55,7 @@ impl Choice {
         let rank = rank(binding);
         if let Ok(at) = self
             .0
-            .binary_search_by(|it| (&it.0, it.1).cmp(&(&rank, target)))
+            .binary_search_by(|entry| (&entry.0, entry.1).cmp(&(&rank, target)))
         {
             self.0.remove(at);
         }
@@ -122,7 +122,7 @@ impl ConsistentHash {
         let rank = rank(binding);
         let found = self
             .bindings
-            .binary_search_by(|it| (&it.0, it.1).cmp(&(&rank, target)));
+            .binary_search_by(|entry| (&entry.0, entry.1).cmp(&(&rank, target)));
         if let Ok(at) = found {
             self.bindings.remove(at);
             self.ends.take();

@@ -55,14 +55,15 @@ impl Topology {
                 bytes: part(limits.bytes.min(RETAINED_BYTES_MAX), bytes, own.bytes),
             }
         });
-        let replaces = |it: &StoredMessage| !it.body.is_empty() && stored.is_retained(&it.key);
+        let replaces =
+            |message: &StoredMessage| !message.body.is_empty() && stored.is_retained(&message.key);
         if !messages.iter().any(replaces) {
             return share;
         }
         // The size of each topic's message after the earlier `messages`.
         let mut topics = BTreeMap::new();
         for message in messages {
-            let present = stored.retained.get(&message.key).map(|it| it.bytes());
+            let present = stored.retained.get(&message.key).map(|old| old.bytes());
             let size = topics.entry(message.key.clone()).or_insert(present);
             let old = size.take();
             count -= u64::from(old.is_some());
@@ -209,7 +210,7 @@ impl Applying<'_> {
                 session,
                 is_clean,
             } => {
-                if self.vhost.stored.session(self.id).map(|it| it.owner) != previous {
+                if self.vhost.stored.session(self.id).map(|held| held.owner) != previous {
                     let text = "the session has changed hands since it was claimed";
                     return Err(Refusal::new(ReplyCode::ResourceLocked, text));
                 }
@@ -229,7 +230,9 @@ impl Applying<'_> {
                     self.check_size(&session, SESSION_BYTES_MAX / 4 * 5)?;
                     self.set(Some(session));
                 }
-                retained.into_iter().for_each(|it| self.retain(it, limits));
+                retained
+                    .into_iter()
+                    .for_each(|message| self.retain(message, limits));
             }
             SessionChange::SetQueue(owner, queue, note) => {
                 let mut session = self.held_by(owner)?;
@@ -259,8 +262,12 @@ impl Applying<'_> {
                 let stored = &mut self.vhost.stored;
                 stored
                     .retained
-                    .retain(|_, it| it.remaining_ms(self.now_ms) != Some(0));
-                stored.retained_bytes = stored.retained.values().map(|it| it.bytes()).sum();
+                    .retain(|_, message| message.remaining_ms(self.now_ms) != Some(0));
+                stored.retained_bytes = stored
+                    .retained
+                    .values()
+                    .map(|message| message.bytes())
+                    .sum();
             }
             SessionChange::WillPublished(owner) => {
                 self.vhost.stored.set_due((self.id.clone(), owner), None)
@@ -273,11 +280,11 @@ impl Applying<'_> {
         self.vhost
             .stored
             .session(self.id)
-            .map(|it| StoredSession::clone(it))
+            .map(|session| StoredSession::clone(session))
     }
 
     fn held_by(&self, owner: OwnerId) -> Result<StoredSession, Refusal> {
-        let session = self.session().filter(|it| it.is_held_by(owner));
+        let session = self.session().filter(|session| session.is_held_by(owner));
         session.ok_or_else(|| Refusal::new(ReplyCode::ConnectionForced, crate::SESSION_TAKEN_OVER))
     }
 
@@ -286,7 +293,7 @@ impl Applying<'_> {
             .vhost
             .stored
             .session(self.id)
-            .map_or(0, |it| it.bytes(self.id));
+            .map_or(0, |old| old.bytes(self.id));
         let growth = session.bytes(self.id).saturating_sub(old);
         if growth > 0 && self.session_bytes + growth > bytes_max {
             let text = format!("the stored sessions have reached their limit of {bytes_max} bytes");
@@ -296,10 +303,13 @@ impl Applying<'_> {
     }
 
     fn set(&mut self, session: Option<StoredSession>) {
-        let names = session.iter().flat_map(|it| &it.queues).map(|it| &it.0);
-        let new_names = names.filter(|it| !self.vhost.stored.has_queue(it));
+        let names = session
+            .iter()
+            .flat_map(|session| &session.queues)
+            .map(|(name, _)| name);
+        let new_names = names.filter(|name| !self.vhost.stored.has_queue(name));
         let adopted: Vec<_> = new_names
-            .filter_map(|it| self.vhost.queues.get(it).cloned())
+            .filter_map(|name| self.vhost.queues.get(name).cloned())
             .collect();
         for queue in self.vhost.stored.set_session(self.id, session) {
             self.vhost

@@ -24,7 +24,7 @@ const OVERHEAD_BYTES: u64 = 160;
 fn text_bytes(text: &str) -> u64 {
     let escaped = text
         .bytes()
-        .filter(|it| matches!(it, ..b' ' | b'"' | b'\\'));
+        .filter(|byte| matches!(byte, ..b' ' | b'"' | b'\\'));
     (text.len() + 5 * escaped.count()) as u64
 }
 
@@ -112,7 +112,9 @@ impl StoredSession {
 
     fn bytes(&self, id: &str) -> u64 {
         let queues = self.queues.iter();
-        let queues: u64 = queues.map(|it| text_bytes(&it.0) + text_bytes(&it.1)).sum();
+        let queues: u64 = queues
+            .map(|(name, note)| text_bytes(name) + text_bytes(note))
+            .sum();
         let will = self.will.as_ref().map_or(0, |will| will.message.bytes());
         OVERHEAD_BYTES + text_bytes(id) + queues + will + 8 * self.progress.len() as u64
     }
@@ -234,15 +236,15 @@ impl StoredState {
         };
         self.session_bytes += session.as_ref().map_or(0, |new| new.bytes(id));
         self.session_bytes -= old.as_ref().map_or(0, |old| old.bytes(id));
-        let old_queues = old.iter().flat_map(|old| &old.queues).map(|it| &it.0);
+        let old_queues = old.iter().flat_map(|old| &old.queues).map(|(name, _)| name);
         for queue in old_queues.clone() {
             self.members.remove(&(queue.clone(), id.clone()));
         }
         let queues = session.iter().flat_map(|new| &new.queues);
         self.members
-            .extend(queues.map(|it| (it.0.clone(), id.clone())));
+            .extend(queues.map(|(name, _)| (name.clone(), id.clone())));
         old_queues
-            .filter(|it| !self.has_queue(it))
+            .filter(|name| !self.has_queue(name))
             .cloned()
             .collect()
     }
@@ -258,7 +260,7 @@ impl StoredState {
         self.retained_bytes -= self.retained.remove(key).map_or(0, |old| old.bytes());
         self.retained_bytes += message.as_ref().map_or(0, StoredMessage::bytes);
         self.retained
-            .extend(message.map(|it| (key.clone(), Arc::new(it))));
+            .extend(message.map(|message| (key.clone(), Arc::new(message))));
     }
 }
 
@@ -305,10 +307,10 @@ impl StoredRecord {
         let (sessions, due) = (state.sessions.iter(), state.due.iter());
         (state.bytes() > 0).then(|| StoredRecord {
             sessions: sessions
-                .map(|(id, it)| (id.clone(), Shared(it.clone())))
+                .map(|(id, session)| (id.clone(), Shared(session.clone())))
                 .collect(),
             due: due
-                .map(|(owner, it)| (owner.clone(), Shared(it.clone())))
+                .map(|(owner, will)| (owner.clone(), Shared(will.clone())))
                 .collect(),
             retained: state.retained.values().cloned().map(Shared).collect(),
         })

@@ -187,7 +187,7 @@ fn retained_messages_stay_within_their_limits_and_expire() {
         vec![message("a", 1), brief, message("c", 1), message("a", 2)],
     );
     assert_eq!(
-        ["a", "b", "c"].map(|it| world.state().is_retained(it)),
+        ["a", "b", "c"].map(|topic| world.state().is_retained(topic)),
         [true, true, false]
     );
     world.save(None, vec![message("a", 1000)]);
@@ -222,7 +222,7 @@ fn replacement_gives_no_room_to_new_topics_of_the_same_change() {
         };
         world.change("c", 0, save).unwrap();
         let stored = world.0.vhost("/").unwrap().stored();
-        Vec::from_iter(stored.retained.values().map(|it| it.body.len()))
+        Vec::from_iter(stored.retained.values().map(|message| message.body.len()))
     };
     assert_eq!(retain(vec![message("a", 80_000)]), [80_000]);
     let mixed = [("b", 1000), ("c", 5000), ("a", 90_000), ("d", 1)];

@@ -48,7 +48,11 @@ impl VhostDefaults {
             compile(&key("configure"), user.configure.as_deref())?;
             compile(&key("write"), user.write.as_deref())?;
             compile(&key("read"), user.read.as_deref())?;
-            if let Some(Err(reason)) = user.password.as_deref().map(|it| passwords.check(it)) {
+            if let Some(Err(reason)) = user
+                .password
+                .as_deref()
+                .map(|password| passwords.check(password))
+            {
                 let key = key("password");
                 return Err(format!(
                     "`{key}` is refused by `credential_validator`: {reason}"
@@ -104,7 +108,10 @@ impl Rules {
     pub(crate) fn vhost_defaults(&self, base: &Base, vhost: &Name) -> Vec<Command> {
         let defaults = &self.vhost_defaults;
         let mut commands = Vec::new();
-        let limits = defaults.limits.iter().find(|(it, _)| it.is_match(vhost));
+        let limits = defaults
+            .limits
+            .iter()
+            .find(|(pattern, _)| pattern.is_match(vhost));
         commands.extend(limits.map(|(_, limits)| {
             let (vhost, limits) = (vhost.clone(), limits.clone());
             Command::SetVhostLimits(SetVhostLimits { vhost, limits })
@@ -112,7 +119,7 @@ impl Rules {
         for (_, set) in defaults
             .policies
             .iter()
-            .filter(|(it, _)| it.is_match(vhost))
+            .filter(|(pattern, _)| pattern.is_match(vhost))
         {
             let vhost = vhost.clone();
             commands.push(Command::SetPolicy(SetPolicy {
@@ -120,7 +127,11 @@ impl Rules {
                 ..set.clone()
             }));
         }
-        for (_, name, user) in defaults.users.iter().filter(|(it, ..)| it.is_match(vhost)) {
+        for (_, name, user) in defaults
+            .users
+            .iter()
+            .filter(|(pattern, ..)| pattern.is_match(vhost))
+        {
             if base.topology().user(name).is_none() {
                 let password = user.password.as_deref().unwrap_or_default();
                 commands.push(Command::PutUser(PutUser {
@@ -141,7 +152,7 @@ impl Rules {
                 }));
             }
             let or_everything =
-                |it: &Option<String>| it.as_deref().unwrap_or(EVERYTHING).to_owned();
+                |pattern: &Option<String>| pattern.as_deref().unwrap_or(EVERYTHING).to_owned();
             commands.push(Command::SetPermissions(SetPermissions {
                 user: name.clone(),
                 vhost: vhost.clone(),
