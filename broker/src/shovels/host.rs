@@ -4,8 +4,10 @@ use std::sync::Arc;
 
 use leveret_cluster::internal::ClusterFeature;
 use leveret_node::Node;
+use leveret_node::internal::SubmitCommands;
 use leveret_shovel::shovel::Host;
-use leveret_topology::{Command, QueueId, QueueType, SHOVEL_POSITION, SetGlobalParameter};
+use leveret_topology::internal::{Command, ShovelId, shovel_position};
+use leveret_topology::{QueueId, QueueType};
 use serde_json::Value;
 use tokio::io::DuplexStream;
 use tokio::runtime::Handle;
@@ -24,41 +26,26 @@ impl InProcess {
     }
 }
 
-/// The global parameter with a shovel's position. Its prefix keeps it out of exports.
-pub(super) fn position_name(vhost: &str, name: &str) -> String {
-    format!("{SHOVEL_POSITION}{}", serde_json::json!([vhost, name]))
-}
-
 impl InProcess {
     /// A static shovel has no virtual host. Every node runs its own, with its own position.
-    fn position_of(&self, vhost: &str, name: &str) -> String {
+    fn shovel_id(&self, vhost: &str, name: &str) -> ShovelId {
         match vhost.is_empty() {
-            true => position_name(vhost, &format!("{name} {}", self.node.name())),
-            false => position_name(vhost, name),
+            true => ShovelId::new(vhost, &format!("{name} {}", self.node.name())),
+            false => ShovelId::new(vhost, name),
         }
     }
 }
 
 impl Host for InProcess {
     fn position(&self, vhost: &str, name: &str) -> Option<Value> {
-        let stored = self
-            .node
-            .topology()
-            .global_parameter(&self.position_of(vhost, name))
-            .cloned();
+        let stored = shovel_position(&self.node.topology(), &self.shovel_id(vhost, name)).cloned();
         (ClusterFeature::ShovelPositions.is_on(self.node.base()))
             .then(|| stored.unwrap_or_default())
     }
 
     fn store_position(&self, vhost: &str, name: &str, value: Value) -> bool {
-        let name = self.position_of(vhost, name).as_str().into();
-        self.node
-            .metadata()
-            .propose_and_wait(&Command::SetGlobalParameter(SetGlobalParameter {
-                name,
-                value,
-            }))
-            .is_ok()
+        let set = Command::SetShovelPosition(self.shovel_id(vhost, name), value);
+        self.node.metadata().submit_and_wait(&set).is_ok()
     }
 
     fn stream_id(&self, vhost: &str, queue: &str) -> Option<u64> {

@@ -24,11 +24,12 @@ use leveret_host::spawn_on;
 use leveret_management::ShovelReport;
 use leveret_node::Node;
 use leveret_node::backup::is_held;
-use leveret_node::internal::Configured;
+use leveret_node::internal::{Configured, SubmitCommands};
 use leveret_shovel::definition::Definition;
 use leveret_shovel::registry::{Key, Running};
 use leveret_shovel::shovel::{End, Shovel, State, Status};
-use leveret_topology::{ClearParameter, Command, Name};
+use leveret_topology::internal::{Command, ShovelId, shovel_position};
+use leveret_topology::{ClearParameter, Name};
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::runtime::{Builder, Handle, Runtime};
@@ -194,12 +195,10 @@ async fn clean_up(node: Arc<Node>, host: Arc<InProcess>, (vhost, name): Key, old
         .topology()
         .vhost(&vhost)
         .and_then(|it| it.parameter(COMPONENT, &name).cloned());
-    let position = host::position_name(&vhost, &name);
-    if new.is_none() && node.topology().global_parameter(&position).is_some() {
-        let clear = Command::ClearGlobalParameter(leveret_topology::ClearGlobalParameter {
-            name: position.as_str().into(),
-        });
-        leveret_host::spawn_blocking(move || node.metadata().propose_and_wait(&clear).is_ok());
+    let id = ShovelId::new(&vhost, &name);
+    if new.is_none() && shovel_position(&node.topology(), &id).is_some() {
+        let clear = Command::ClearShovelPosition(id);
+        leveret_host::spawn_blocking(move || node.metadata().submit_and_wait(&clear).is_ok());
     }
     let parse = |value: Value| {
         let definition = Definition::parse(&vhost, &name, &value).ok()?;
@@ -300,7 +299,7 @@ async fn clear(node: Arc<Node>, vhost: Name, name: Name, value: Value) {
                 component: Name::from(COMPONENT),
                 name,
             });
-            node.metadata().propose_and_wait(&clear).map(|_| ())
+            node.metadata().submit_and_wait(&clear).map(|_| ())
         });
         match cleared.await {
             Ok(Err(refusal)) => {

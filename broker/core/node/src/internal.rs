@@ -7,6 +7,7 @@ pub use crate::base::scaling::worker_threads;
 pub use crate::membership::formation::grow::finish_conversion;
 pub use crate::membership::formation::listener::wait_before_first_start;
 pub use crate::metadata::restrictions::check_restrictions;
+pub use crate::metadata::submit::SubmitCommands;
 pub use crate::startup::config_check::{check_config, try_definitions};
 pub use crate::startup::listed::open_listed;
 pub use crate::startup::markers::{apply_join_file, may_be_member};

@@ -4,6 +4,8 @@
 pub use crate::leader::ext::GroupExt;
 pub use crate::leader::host::LeaderHost;
 pub use crate::leader::suspects::suspend_node;
+pub use crate::proposals::entry::head as metadata_entry_head;
+pub use crate::proposals::submit::Submit;
 pub use crate::protocol::{
     Annotations, Attach, BatchContent, Claim, ConsumerEvent, FromLeader, InitialCredit,
     RefusedPublishes, SettleMode, Settlement, ToLeader,

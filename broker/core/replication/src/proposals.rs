@@ -13,7 +13,9 @@
 //! node await their commit, further commands wait and then go as one batch. A lone command never
 //! waits.
 
-mod entry;
+mod compat;
+pub(crate) mod entry;
+pub(crate) mod submit;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -22,10 +24,12 @@ use bytes::Bytes;
 use leveret_bytes::ByteReader;
 use leveret_protocol::ReplyCode;
 use leveret_queue::SessionId;
-use leveret_topology::{ChangeNode, Command, Outcome, Refusal};
+use leveret_topology::internal::Command;
+use leveret_topology::{Outcome, Refusal};
 use parking_lot::Mutex;
 
-use self::entry::{BATCH_BYTES_MAX, HEADER_BYTES};
+pub use self::compat::{NumberedCommand, no_op};
+use self::entry::BATCH_BYTES_MAX;
 pub use self::entry::{BATCH_COMMANDS_MAX, EncodedCommand, split_entry};
 use super::session::Leader;
 
@@ -47,55 +51,6 @@ pub type StillWanted = Box<dyn Fn() -> bool + Send>;
 pub trait Carrier: Send + Sync {
     /// Sends a command, or drops it if the leader is unreachable. It is resent to the next leader.
     fn carry(&self, to: Leader, payload: Bytes);
-}
-
-/// An entry of the metadata group: a command with its session and number.
-#[derive(Debug, Clone, PartialEq)]
-pub struct NumberedCommand {
-    /// The session that proposed the command.
-    pub session: SessionId,
-    /// The command's number in that session.
-    pub number: u64,
-    /// The change to apply.
-    pub command: Command,
-}
-
-impl NumberedCommand {
-    /// Encodes an entry's payload.
-    pub fn encode(session: SessionId, number: u64, command: &Command) -> Bytes {
-        let command = EncodedCommand {
-            number,
-            is_chained: false,
-            json: &command.encode(),
-        };
-        entry::encode(session, &[command])
-    }
-
-    /// Decodes only the session and the number, which for a batch is that of its first command.
-    /// Returns `None` if the payload holds no commands.
-    pub fn head(payload: &[u8]) -> Option<(SessionId, u64)> {
-        entry::head(payload)
-    }
-
-    /// Decodes the payload of an entry with one command. [`split_entry`] also reads batches.
-    ///
-    /// # Errors
-    /// Returns an error if the payload is not a command, or is one that this version does not know.
-    pub fn decode(payload: &[u8]) -> Result<NumberedCommand, String> {
-        let (session, number) = Self::head(payload).ok_or("not a command of the metadata")?;
-        let json = payload.get(HEADER_BYTES..).unwrap_or_default();
-        let command = Command::decode(json).map_err(|e| e.to_string())?;
-        Ok(NumberedCommand {
-            session,
-            number,
-            command,
-        })
-    }
-}
-
-/// A command that changes nothing, since no node has id 0.
-pub fn no_op() -> Command {
-    Command::NodeJoined(ChangeNode { node: 0 })
 }
 
 struct InFlight {
@@ -202,32 +157,16 @@ impl Proposals {
         }
     }
 
-    /// Proposes a command. The callback runs on whichever thread learns the outcome.
-    pub fn propose(&self, command: &Command, on_done: OnOutcome) {
-        self.propose_while(command, Box::new(|| true), on_done);
-    }
-
-    /// Like [`Proposals::propose`], but a new leader gets a no-op instead if `wanted` returns
-    /// `false`. The callback may then receive the no-op's outcome, so nothing may depend on it.
-    pub fn propose_while(&self, command: &Command, wanted: StillWanted, on_done: OnOutcome) {
-        self.enqueue(vec![(command.encode(), (wanted, on_done))]);
-    }
-
-    /// Proposes the first of `commands` as a chain, and returns how many: those that fit into one
-    /// entry, and at least one. The commands that follow a refused one are refused too.
-    ///
-    /// `callbacks` is called for each proposed command in turn, and returns the arguments of
-    /// [`Proposals::propose_while`]. The outcomes may be reported by several threads, in any order.
-    pub fn propose_chain(
+    /// Enqueues as many of the encoded `commands` as fit into one entry, and returns how many.
+    fn enqueue_chain(
         &self,
-        commands: &[&Command],
+        commands: impl Iterator<Item = Vec<u8>>,
         mut callbacks: impl FnMut() -> (StillWanted, OnOutcome),
     ) -> usize {
         let is_batching = self.inner.lock().is_batching;
         let commands_max = if is_batching { BATCH_COMMANDS_MAX } else { 1 };
         let (mut chain, mut bytes) = (Vec::new(), 0);
-        for command in commands.iter().take(commands_max) {
-            let json = command.encode();
+        for json in commands.take(commands_max) {
             bytes += json.len();
             if bytes > BATCH_BYTES_MAX && !chain.is_empty() {
                 break;
@@ -300,12 +239,6 @@ impl Proposals {
         self.inner.lock().is_batching = true;
     }
 
-    /// Proposes a command to the current metadata leader only. For decisions that this node makes
-    /// as a leader: if one still holds after a leader change, it is made again.
-    pub fn propose_once(&self, command: &Command, on_done: OnOutcome) {
-        self.propose_while(command, Box::new(|| false), on_done);
-    }
-
     /// The current metadata leader, if one is known.
     pub fn leader(&self) -> Option<Leader> {
         self.inner.lock().leader
@@ -352,7 +285,7 @@ impl Proposals {
             if !(in_flight.wanted)() {
                 // Send a no-op, since numbers must have no gaps. If a previous leader committed the
                 // original, the original counts.
-                in_flight.json = no_op().encode();
+                in_flight.json = Command::NoOp.encode();
             }
         }
         // Commands are applied in order, so the unapplied ones are the last.
@@ -547,7 +480,7 @@ mod batch_tests;
 
 #[cfg(test)]
 mod tests {
-    use leveret_topology::{CloseConnection, OwnerId};
+    use leveret_topology::{CloseConnection, Command, OwnerId};
 
     use super::*;
 
@@ -597,7 +530,7 @@ mod tests {
             (numbered.session, numbered.number, numbered.command),
             (SESSION, 9, command())
         );
-        for end in 0..HEADER_BYTES {
+        for end in 0..entry::HEADER_BYTES {
             assert!(NumberedCommand::decode(&payload[..end]).is_err());
         }
     }

@@ -11,7 +11,6 @@ use crate::command::{Command, DeclareQueue};
 use crate::model::{Arguments, QueueInfo, QueueType, Resource};
 use crate::ops::arguments::inequivalent;
 use crate::ops::plugin_version::needs_version;
-use crate::placement::Given;
 use crate::refusal::Refusal;
 use crate::state::Topology;
 
@@ -216,23 +215,22 @@ pub(crate) fn check_redeclare(queue: &QueueInfo, declare: &DeclareQueue) -> Resu
     Ok(())
 }
 
-impl Topology {
+impl Command {
     /// Checks the arguments of a new queue that [`Topology::dispatch`] reads. Earlier releases take
     /// them with any value, so this runs before a proposal, and not for a queue in a backup.
     ///
     /// # Errors
     /// 406 for an invalid argument, and for any of them in a cluster at an older `version`.
-    pub fn check_dispatch(&self, command: &Command, version: u16) -> Result<(), Refusal> {
-        let Command::DeclareQueue(declare) = command else {
+    pub fn check_dispatch(&self, topology: &Topology, version: u16) -> Result<(), Refusal> {
+        let Command::DeclareQueue(declare) = self else {
             return Ok(());
         };
         let definition = definition_of(&declare.arguments);
-        let (Some(key), Some(vhost)) = (definition.keys().next(), self.vhost(&declare.vhost))
+        let (Some(key), Some(vhost)) = (definition.keys().next(), topology.vhost(&declare.vhost))
         else {
             return Ok(());
         };
-        let is_restored = declare.keep_existing && Given::is_in(&declare.arguments);
-        if is_restored || self.queue(&declare.vhost, &declare.name).is_some() {
+        if declare.is_restored() || topology.queue(&declare.vhost, &declare.name).is_some() {
             return Ok(());
         }
         let checked = match !ClusterFeature::MessageKeys.is_in(version) {
@@ -249,7 +247,9 @@ impl Topology {
         let queue = Resource::queue(&declare.vhost, &declare.name);
         checked.map_err(|error| Refusal::precondition(format!("invalid arg for {queue}: {error}")))
     }
+}
 
+impl Topology {
     /// The settings of a queue. Of several numbers the smallest counts. For a text, the argument
     /// comes first, then the operator policy. An invalid argument from an earlier release has
     /// no effect of its own.

@@ -21,7 +21,9 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod access;
+mod codec;
 mod command;
+mod compat;
 mod dedup;
 mod defaults;
 mod definitions;
@@ -29,14 +31,15 @@ mod delay;
 mod dispatch;
 mod durability;
 mod incoming;
+#[doc(hidden)]
+pub mod internal;
 mod limits;
 mod lookup;
 mod model;
 mod ops;
 mod outcome;
 mod pattern;
-#[doc(hidden)]
-pub mod pins;
+mod pins;
 mod placement;
 mod policy;
 mod refusal;
@@ -59,13 +62,17 @@ pub use access::{
     Actor, HashingAlgorithm, INTERNAL_USER, PasswordHash, Permission, SALT_SIZE, TopicPermissions,
     User, UserLimits, UserPermissions,
 };
-pub use command::*;
+pub use codec::parameters::SHOVEL_POSITION;
+pub use codec::restore_hold::{HOLD_POLICY, PAUSE_POLICY, is_restore_policy};
+pub use codec::{COMMAND_VERSION, DecodeError};
+pub use command::payloads::*;
+pub use compat::{Command, ImportPlan, ImportStep, plan_import};
 pub use dedup::{DedupBy, DedupRule};
 pub use defaults::DefaultContent;
 pub use definitions::{
-    DefinitionsError, Exported, ImportOptions, ImportPlan, ImportStep, RABBITMQ_4_VERSION,
-    RABBITMQ_VERSION, arguments_from_json, arguments_to_json, definitions_text, hide_exported,
-    hide_passwords, keep_passwords, plan_import, table_from_json,
+    DefinitionsError, Exported, ImportOptions, RABBITMQ_4_VERSION, RABBITMQ_VERSION,
+    arguments_from_json, arguments_to_json, definitions_text, hide_exported, hide_passwords,
+    keep_passwords, table_from_json,
 };
 pub use delay::{DELAY_HEADER, DelayedRetry, delay_ms};
 pub use dispatch::{Dispatch, MessageKey, TimeoutAction};
@@ -103,15 +110,3 @@ pub const SESSION_TAKEN_OVER: &str = "another connection has taken over the clie
 
 /// The reply text with which a mover gets a message back from an exchange without bindings.
 pub const NO_BINDINGS: &str = "NO_ROUTE - the exchange has no bindings";
-/// The prefix of the global parameter with a shovel's position. `["VHOST","NAME"]` follows.
-pub const SHOVEL_POSITION: &str = "internal_shovel ";
-/// The name of the operator policy with which a restore holds a virtual host's queues.
-pub const HOLD_POLICY: &str = "internal_restore";
-/// The name of the operator policy that replaces [`HOLD_POLICY`] in the last step of a restore. Its
-/// queues accept messages, but still pass none on.
-pub const PAUSE_POLICY: &str = "internal_restore_end";
-
-/// Whether an operator policy with this name belongs to a restore.
-pub fn is_restore_policy(name: &str) -> bool {
-    name == HOLD_POLICY || name == PAUSE_POLICY
-}

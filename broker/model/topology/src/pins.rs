@@ -1,7 +1,7 @@
 //! Pins, with which a live migration keeps a queue whose consumers are on the other broker.
 //!
 //! A pin is an ordinary binding, so it is stored and replicated like any other. A pinned queue
-//! neither expires nor is deleted with its last consumer. Only Leveret's crates use this module.
+//! neither expires nor is deleted with its last consumer.
 
 use crate::{Destination, ExchangeInfo, QueueInfo, Topology};
 

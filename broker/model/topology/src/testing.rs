@@ -3,7 +3,7 @@
 use leveret_protocol::FieldValue;
 
 use crate::command::{ChangeBinding, Command, DeclareExchange, DeclareQueue, SetPolicy};
-use crate::defaults::DefaultContent;
+use crate::defaults::{DefaultContent, default_commands};
 use crate::model::{Arguments, Destination, Key, Name, OwnerId};
 use crate::outcome::Outcome;
 use crate::policy::ApplyTo;
@@ -23,7 +23,7 @@ impl State {
             topology: Topology::new(),
             index: 0,
         };
-        for command in DefaultContent::default().commands([1, 2, 3, 4]) {
+        for command in default_commands(&DefaultContent::default(), [1, 2, 3, 4]) {
             state.apply(command);
         }
         state
@@ -36,7 +36,7 @@ impl State {
 
     pub fn try_apply(&mut self, command: impl Into<Command>) -> Result<Outcome, Refusal> {
         self.index += 1;
-        let outcome = self.topology.apply(self.index, &command.into());
+        let outcome = command.into().apply(&mut self.topology, self.index);
         self.topology.check_invariants();
         outcome
     }
@@ -155,18 +155,6 @@ impl DeclareExchange {
     pub(crate) fn arg(mut self, name: &str, value: impl Into<FieldValue>) -> Self {
         self.arguments.insert(name, value);
         self
-    }
-}
-
-impl From<DeclareQueue> for Command {
-    fn from(declare: DeclareQueue) -> Self {
-        Command::DeclareQueue(declare)
-    }
-}
-
-impl From<DeclareExchange> for Command {
-    fn from(declare: DeclareExchange) -> Self {
-        Command::DeclareExchange(declare)
     }
 }
 

@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use leveret_protocol::ReplyCode;
+use leveret_topology::internal::{Command, RestoreHold, is_reserved_parameter, plan_import};
 use leveret_topology::{
-    Arguments, Binding, ChangeBinding, Command, DeclareExchange, DeclareQueue, Destination,
-    ExchangeInfo, Exported, Given, ImportOptions, Name, PutVhost, QueueInfo, Refusal, Topology,
-    is_restore_policy, plan_import,
+    Binding, ChangeBinding, DeclareExchange, DeclareQueue, Destination, ExchangeInfo, Exported,
+    Given, ImportOptions, Name, PutVhost, QueueInfo, Refusal, Topology,
 };
 use serde_json::Value;
 
@@ -26,11 +26,11 @@ pub(crate) enum Phase {
 /// The phase of a command, or `None` if a backup cannot contain it.
 pub(crate) fn phase(command: &Command) -> Option<Phase> {
     match command {
-        _ if crate::positions::vhost_of(command).is_some() => Some(Phase::Late),
+        Command::SetShovelPosition(..) => Some(Phase::Late),
         _ if command.is_session_change() => Some(Phase::Early),
         // These would change the restore's own state, or the cluster version.
-        Command::SetPolicy(set) if set.operator && is_restore_policy(&set.name) => None,
-        Command::SetGlobalParameter(set) if set.name.starts_with("internal_") => None,
+        _ if RestoreHold::imposed_by(command).is_some() => None,
+        Command::SetGlobalParameter(set) if is_reserved_parameter(&set.name) => None,
         Command::SetPolicy(_)
         | Command::DeclareExchange(_)
         | Command::DeclareQueue(_)
@@ -78,6 +78,8 @@ pub(crate) fn vhost_of(command: &Command) -> Option<&Name> {
         Command::SetPermissions(set) => Some(&set.vhost),
         Command::SetTopicPermissions(set) => Some(&set.vhost),
         Command::SetParameter(set) => Some(&set.vhost),
+        Command::ChangeSession(session) => Some(&session.vhost),
+        Command::SetShovelPosition(shovel, _) => Some(shovel.vhost()),
         _ => None,
     }
 }
@@ -102,6 +104,8 @@ pub(crate) fn describe(command: &Command) -> String {
         Command::Bind(bind) => format!("a binding of exchange {:?}", bind.source.as_str()),
         Command::SetParameter(set) => format!("parameter {:?}", set.name.as_str()),
         Command::SetGlobalParameter(set) => format!("global parameter {:?}", set.name.as_str()),
+        Command::ChangeSession(session) => format!("MQTT session {:?}", session.client_id.as_str()),
+        Command::SetShovelPosition(..) => "the position of a shovel".to_owned(),
         other => match user_of(other) {
             Some(user) => format!("user {:?}", user.as_str()),
             None => "the settings".to_owned(),
@@ -132,7 +136,6 @@ pub(crate) fn retain_vhost(commands: &mut Vec<Command>, vhost: &str) {
     let users: BTreeSet<Name> = inside.filter_map(user_of).cloned().collect();
     commands.retain(|command| {
         is_inside(command).unwrap_or_else(|| user_of(command).is_some_and(|u| users.contains(u)))
-            || crate::positions::vhost_of(command).is_some_and(|name| name == vhost)
     });
 }
 
@@ -203,23 +206,13 @@ impl Definitions {
                 commands.push(Command::Bind((vhost, &**binding).into()));
             }
         }
-        for (queue, arguments) in commands.iter_mut().filter_map(created_queue) {
-            // Empty settings still tell the node that the queue is restored.
-            let given = self.given.get(&queue);
-            given.unwrap_or(&Given::default()).add_to(arguments);
+        for command in &mut commands {
+            if let Some(queue) = command.declared_queue() {
+                // Empty settings still tell the node that the queue is restored.
+                command.set_given(Some(self.given.get(&queue).cloned().unwrap_or_default()));
+            }
         }
         Ok(commands)
-    }
-}
-
-/// The virtual host and name of the queue that a command creates, and the command's arguments.
-pub(crate) fn created_queue(command: &mut Command) -> Option<((Name, Name), &mut Arguments)> {
-    match command {
-        Command::DeclareQueue(it) => Some(((it.vhost.clone(), it.name.clone()), &mut it.arguments)),
-        Command::DeclareExchange(it) => {
-            Some(((it.vhost.clone(), it.delay_queue()?), &mut it.arguments))
-        }
-        _ => None,
     }
 }
 
@@ -229,7 +222,7 @@ pub(crate) fn is_built_in(exchange: &ExchangeInfo) -> bool {
 }
 
 fn declare_exchange(exchange: &ExchangeInfo) -> Command {
-    Command::DeclareExchange(DeclareExchange {
+    Command::from(DeclareExchange {
         durable: exchange.durable,
         auto_delete: exchange.auto_delete,
         internal: exchange.internal,
@@ -241,7 +234,7 @@ fn declare_exchange(exchange: &ExchangeInfo) -> Command {
 }
 
 fn declare_queue(queue: &QueueInfo) -> Command {
-    Command::DeclareQueue(DeclareQueue {
+    Command::from(DeclareQueue {
         server_named: queue.name.starts_with("amq."),
         durable: queue.durable,
         auto_delete: queue.auto_delete,

@@ -1,6 +1,7 @@
-//! The positions of shovels in streams, which a backup carries as global parameters.
+//! The positions of shovels in streams, which a backup carries as commands.
 
-use leveret_topology::{Command, Name, SHOVEL_POSITION, SetGlobalParameter, Topology, VHost};
+use leveret_topology::internal::{Command, ShovelId, shovel_positions};
+use leveret_topology::{Topology, VHost};
 use rustc_hash::FxHashSet;
 use serde_json::Value;
 
@@ -9,26 +10,15 @@ use serde_json::Value;
 pub(crate) fn capture(topology: &Topology) -> Vec<Command> {
     let queues = topology.vhosts().flat_map(VHost::queues);
     let ids: FxHashSet<u64> = queues.map(|queue| queue.id.0).collect();
-    let command = |(name, value): (&Name, &Value)| {
+    let command = |(shovel, value): (ShovelId, &Value)| {
         let mut fields = value.as_object()?.clone();
         // A restored stream gets a new id. An unknown id means that the stream was deleted.
         let id = fields.remove("stream_id").and_then(|id| id.as_u64());
         if id.is_some_and(|id| !ids.contains(&id)) {
             fields.insert("next".to_owned(), 0.into());
         }
-        let (name, value) = (name.clone(), fields.into());
-        let command = Command::SetGlobalParameter(SetGlobalParameter { name, value });
-        topology.vhost(&vhost_of(&command)?).map(|_| command)
+        topology.vhost(shovel.vhost())?;
+        Some(Command::SetShovelPosition(shovel, fields.into()))
     };
-    topology.shovel_positions().filter_map(command).collect()
-}
-
-/// The virtual host of the shovel whose position the command sets.
-pub(crate) fn vhost_of(command: &Command) -> Option<String> {
-    let Command::SetGlobalParameter(set) = command else {
-        return None;
-    };
-    let names = set.name.strip_prefix(SHOVEL_POSITION)?;
-    let [vhost, _]: [String; 2] = serde_json::from_str(names).ok()?;
-    Some(vhost)
+    shovel_positions(topology).filter_map(command).collect()
 }

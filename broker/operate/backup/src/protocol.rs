@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use leveret_ctl::protocol::{Failure, Output, Request, VERSION, exit};
 use leveret_node::GroupId;
 use leveret_queue::QueueId;
-use leveret_topology::Command;
+use leveret_topology::internal::Command;
 use serde::{Deserialize, Serialize};
 
 /// The control commands that [`crate::handle`] answers. The second and fourth move data, and come

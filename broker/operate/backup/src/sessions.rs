@@ -3,9 +3,9 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
+use leveret_topology::internal::Command;
 use leveret_topology::{
-    Command, Name, OwnerId, Refusal, RetainedLimits, SessionChange, SetParameter, StoredMessage,
-    StoredSession, Topology,
+    Name, OwnerId, Refusal, RetainedLimits, SessionChange, StoredMessage, StoredSession, Topology,
 };
 
 /// The size at which a command takes no further retained message.
@@ -51,7 +51,7 @@ impl Captured {
                 session,
                 is_clean: false,
             };
-            commands.push(claim.command(&self.vhost, &id, now_ms));
+            commands.push(Command::change_session(&self.vhost, &id, now_ms, claim));
         }
         let limits = RetainedLimits {
             messages: u64::MAX,
@@ -69,17 +69,25 @@ impl Captured {
                 retained,
                 limits,
             };
-            commands.push(save.command(&self.vhost, &Name::default(), now_ms));
+            commands.push(Command::change_session(
+                &self.vhost,
+                &Name::default(),
+                now_ms,
+                save,
+            ));
         }
         commands
     }
 }
 
 /// The command of a backup with its times moved to `now_ms`, so that nothing ages in a backup.
-pub(crate) fn restored(set: &SetParameter, now_ms: u64) -> Result<Command, Refusal> {
-    let (then_ms, mut change) = SessionChange::decode(set)?;
+pub(crate) fn restored(command: Command, now_ms: u64) -> Result<Command, Refusal> {
+    let Command::ChangeSession(mut moved) = command else {
+        return Err(Refusal::precondition("malformed session change"));
+    };
+    let then_ms = std::mem::replace(&mut moved.now_ms, now_ms);
     let shift = |ms: &mut u64| *ms = now_ms.saturating_sub(then_ms.saturating_sub(*ms));
-    match &mut change {
+    match &mut moved.change {
         SessionChange::Claim {
             session,
             is_clean: false,
@@ -98,5 +106,5 @@ pub(crate) fn restored(set: &SetParameter, now_ms: u64) -> Result<Command, Refus
             ));
         }
     }
-    Ok(change.command(&set.vhost, &set.name, now_ms))
+    Ok(Command::ChangeSession(moved))
 }

@@ -4,8 +4,10 @@ use leveret_ctl::protocol::{Failure, Output, exit};
 use leveret_management::internal::{Backend, OperationError, Operations, VhostHandle};
 use leveret_node::Node;
 use leveret_node::admin::AdminError;
+use leveret_node::internal::SubmitCommands;
 use leveret_protocol::ReplyCode;
-use leveret_topology::{Command, HashingAlgorithm, Refusal, Topology};
+use leveret_topology::internal::Command;
+use leveret_topology::{HashingAlgorithm, Refusal, Topology};
 use parking_lot::RwLockReadGuard;
 
 use super::{Handled, refused};
@@ -19,7 +21,7 @@ impl Backend for CliBackend<'_> {
     }
 
     fn commit(&self, command: Command) -> Result<(), OperationError> {
-        let (_, record) = self.0.metadata().propose_and_wait(&command)?;
+        let (_, record) = self.0.metadata().submit_and_wait(&command)?;
         let durable = self.0.admin().await_durable(record);
         durable.map_err(|error| match error {
             AdminError::NotYetDurable => OperationError::NotYetDurable,

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use leveret_replication::proposals::no_op;
-use leveret_topology::{Command, DeleteQueue, QueueInfo, Refusal};
+use leveret_topology::internal::Command;
+use leveret_topology::{DeleteQueue, QueueInfo, Refusal};
 
 use super::{Admin, AdminError, GroupCheck};
 use crate::clients::pending_reply::Answer;
@@ -36,7 +36,7 @@ impl Admin {
                     // A leader that finds the queue deleted answers at once. If this node still
                     // has the queue, a no-op gives it an index after the delete to wait for.
                     if self.base.topology().queue_by_id(queue.id).is_some() {
-                        self.metadata.propose_and_wait(&no_op())?;
+                        self.metadata.submit_and_wait(&Command::NoOp)?;
                     } else {
                         self.metadata.wait_for_propagation()?;
                     }
@@ -56,7 +56,7 @@ impl Admin {
                 name: queue.name.clone(),
                 id: Some(queue.id),
             });
-            (ready, self.metadata.propose_and_wait(&delete)?.1)
+            (ready, self.metadata.submit_and_wait(&delete)?.1)
         };
         self.await_durable(record)?;
         Ok(messages)

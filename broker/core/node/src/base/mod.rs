@@ -23,4 +23,4 @@ pub(crate) mod stop;
 pub(crate) mod topology;
 
 pub use shared::{Base, Configured};
-pub(crate) use shared::{CLUSTER_MESSAGE_BYTES_MAX, DISK_FULL, KEPT_CLUSTER_NAME, default_name};
+pub(crate) use shared::{CLUSTER_MESSAGE_BYTES_MAX, DISK_FULL, default_name};

@@ -10,6 +10,7 @@ use leveret_config::internal::Configuration;
 use leveret_replication::BodyStore;
 use leveret_stats::Logins;
 use leveret_storage::Location;
+use leveret_topology::internal::kept_cluster_name;
 use leveret_topology::{Refusal, Topology};
 use leveret_trace::Tracing;
 use parking_lot::RwLockReadGuard;
@@ -23,10 +24,6 @@ use crate::base::topology::SharedTopology;
 use crate::{
     Alarms, Connections, Counters, ExchangeFlows, QueueTime, Readiness, ServingState, Stop,
 };
-
-/// The global parameter that holds the default name of the cluster. Its prefix keeps it out of
-/// exports and backups.
-pub(crate) const KEPT_CLUSTER_NAME: &str = "internal_default_cluster_name";
 
 /// The error text for a client's change that is refused because the disk is full.
 pub(crate) const DISK_FULL: &str = "no room on the disk";
@@ -235,10 +232,9 @@ impl Base {
         let topology = self.topology();
         let set = topology.global_parameter("cluster_name");
         let name = set.and_then(|name| name.as_str());
-        let kept = topology.global_parameter(KEPT_CLUSTER_NAME);
         let first = topology.nodes().next().map(|node| &*node.name);
         name.or(self.config.node.cluster_name.as_deref())
-            .or(kept.and_then(|name| name.as_str()))
+            .or(kept_cluster_name(&topology))
             .or(first)
             .unwrap_or(&self.name)
             .to_owned()

@@ -24,6 +24,7 @@ mod base;
 mod cluster;
 mod cluster_names;
 pub(crate) mod cluster_paths;
+pub(crate) mod commands;
 pub(crate) mod config;
 pub(crate) mod members;
 mod queues;

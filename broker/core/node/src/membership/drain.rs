@@ -14,7 +14,8 @@ use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::node_of;
 use leveret_host::Age;
 use leveret_protocol::ReplyCode;
-use leveret_topology::{Command, OtherVoters, Refusal, SetMaintenance};
+use leveret_topology::internal::Command;
+use leveret_topology::{OtherVoters, Refusal, SetMaintenance};
 
 use crate::replicas::failure_detector::FailureDetector;
 use crate::replicas::group_majorities::Majorities;
@@ -202,7 +203,7 @@ impl Drainer {
             beside,
         });
         let number = self.proposed.fetch_add(1, Ordering::AcqRel) + 1;
-        let result = self.metadata.propose_and_wait(&set).map(drop);
+        let result = self.metadata.submit_and_wait(&set).map(drop);
         let code = result.as_ref().err().map(|refusal| refusal.reply_code);
         // These two errors do not come from the state machine.
         if !matches!(

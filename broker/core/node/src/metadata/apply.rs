@@ -4,9 +4,9 @@
 
 use leveret_queue::history;
 use leveret_replication::internal::Tenants;
+use leveret_topology::internal::{Command, RestoreHold};
 use leveret_topology::{
-    Command, DeleteVhost, Destination, HOLD_POLICY, Outcome, OwnerId, PutVhost, SESSION_TAKEN_OVER,
-    Topology,
+    DeleteVhost, Destination, Outcome, OwnerId, PutVhost, SESSION_TAKEN_OVER, Topology,
 };
 
 use crate::base::topology::settings;
@@ -171,13 +171,10 @@ impl MetadataLog {
             Command::DeleteExchange(_) => self.close_unsubscribed(outcome, None),
             _ => {}
         }
-        if let Command::SetPolicy(set) = command
-            && set.operator
-            && set.name == HOLD_POLICY
-        {
+        if let Some((RestoreHold::Held, vhost)) = RestoreHold::imposed_by(command) {
             self.base.connections.close_where(
-                |c| c.vhost == set.vhost,
-                &format!("vhost '{}' is being restored from a backup", set.vhost),
+                |c| c.vhost == *vhost,
+                &format!("vhost '{vhost}' is being restored from a backup"),
             );
         }
         if let Some(vhost) = &outcome.vhost_deleted

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use leveret_bytes::internal::ClusterFeature;
 use leveret_storage::Location;
-use leveret_topology::{Command, DeclareQueue, Name, Pattern, Refusal, SetPolicy};
+use leveret_topology::internal::{Command, NewQueue};
+use leveret_topology::{Name, Pattern, Refusal, SetPolicy};
 
 use crate::MetadataLog;
 
@@ -14,10 +15,10 @@ use crate::MetadataLog;
 const PATTERN_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl MetadataLog {
-    /// The checks of [`Self::propose_and_wait`] that the state machine does not make. `pending` is
+    /// The checks of [`Self::submit_and_wait`] that the state machine does not make. `pending` is
     /// the number of objects that may be created before the command is applied.
     pub(crate) fn check_proposal(&self, command: &Command, pending: usize) -> Result<(), Refusal> {
-        command.check_keeps_cluster_version()?;
+        command.check_not_reserved()?;
         self.check_features(command)?;
         if !ClusterFeature::PcrePatterns.is_on(&self.base)
             && let Some(pattern) = command.pcre_pattern()
@@ -37,7 +38,7 @@ impl MetadataLog {
     pub(super) fn check_features(&self, command: &Command) -> Result<(), Refusal> {
         let version = self.base.cluster_version();
         command.check_plugin_version(version)?;
-        self.base.topology().check_dispatch(command, version)
+        command.check_dispatch(&self.base.topology(), version)
     }
 
     /// The virtual host that a command would create.
@@ -50,7 +51,7 @@ impl MetadataLog {
         }
     }
 
-    /// Whether [`Self::propose_and_wait`] would follow a command with a virtual host's defaults.
+    /// Whether [`Self::submit_and_wait`] would follow a command with a virtual host's defaults.
     pub(crate) fn adds_vhost_defaults(&self, command: &Command) -> bool {
         let vhost = self.new_vhost(command);
         vhost.is_some_and(|vhost| !self.rules.vhost_defaults(&self.base, vhost).is_empty())
@@ -83,7 +84,7 @@ impl MetadataLog {
         match declare.with_delay_group(group) {
             Some(mut declare) => {
                 if declare.auto_delete && ClusterFeature::EndingQueues.is_on(&self.base) {
-                    declare.outlive_bindings();
+                    declare.choices.outlives_bindings = true;
                 }
                 Cow::Owned(Command::DeclareExchange(declare))
             }
@@ -92,7 +93,7 @@ impl MetadataLog {
     }
 
     /// Applies `default_queue_type` and `leveret.compatibility`.
-    fn with_defaults(&self, mut declare: DeclareQueue) -> DeclareQueue {
+    fn with_defaults(&self, mut declare: NewQueue) -> NewQueue {
         if self.base.config.behaviour.rabbitmq_4 {
             declare.accept_as_rabbitmq_4();
         }
@@ -107,7 +108,7 @@ impl MetadataLog {
             declare.arguments.insert("x-queue-type", "quorum");
         }
         if self.base.declares_rabbitmq_4() {
-            declare.choose_rabbitmq_4(true);
+            declare.choices.rabbitmq_4.get_or_insert(true);
             if ClusterFeature::StrictPolicies.is_on(&self.base) {
                 declare.choose_strict_policies();
             }
@@ -117,10 +118,10 @@ impl MetadataLog {
 
     /// Proposes the defaults of a virtual host that was just created. Returns the location that must
     /// be durable before the caller reports success.
-    pub(super) fn propose_vhost_defaults(&self, vhost: &Name) -> Result<Option<Location>, Refusal> {
+    pub(super) fn submit_vhost_defaults(&self, vhost: &Name) -> Result<Option<Location>, Refusal> {
         let mut durable = None;
         for command in self.rules.vhost_defaults(&self.base, vhost) {
-            match (self.propose_and_wait(&command), &command) {
+            match (self.submit_and_wait(&command), &command) {
                 (Ok((_, at)), _) => durable = durable.max(at),
                 // A concurrent request has created the user.
                 (Err(_), Command::PutUser(put))

@@ -2,7 +2,8 @@
 
 use leveret_queue::internal::MachineExt;
 use leveret_storage::Location;
-use leveret_topology::{QueueInfo, Refusal, pins};
+use leveret_topology::internal::is_pinned;
+use leveret_topology::{QueueInfo, Refusal};
 
 use crate::queues::UnusedQueues;
 use crate::{FollowUp, MetadataLog};
@@ -41,7 +42,7 @@ impl MetadataLog {
             return Ok((0, self.unsynced_change()));
         };
         let mut messages = 0;
-        let (_, at) = self.propose_if(&command, || {
+        let (_, at) = self.submit_local_if(&command, || {
             let (ready, consumers) = self.queues.counts(queue);
             let retrying = |machine: &mut leveret_queue::Machine| {
                 machine
@@ -62,7 +63,7 @@ impl UnusedQueues for MetadataLog {
             return;
         };
         let (now_ms, mut follow_up) = (self.base.now_ms(), FollowUp::default());
-        let is_pinned = pins::is_pinned(&self.base.topology(), &queue);
+        let is_pinned = is_pinned(&self.base.topology(), &queue);
         if is_pinned && let Some(group) = self.queues.group(queue.group) {
             let ((), follow_up) = group
                 .with(|machine, store, effects| machine.postpone_end(id, now_ms, store, effects));
@@ -78,7 +79,7 @@ impl UnusedQueues for MetadataLog {
             let refusal = || Refusal::precondition("the queue is used again, or has dead letters");
             may_go.then_some(()).ok_or_else(refusal)
         };
-        if let Err(error) = self.propose_if(&command, is_unused) {
+        if let Err(error) = self.submit_local_if(&command, is_unused) {
             tracing::debug!(queue = %queue.name, %error, "unused queue was not deleted");
         }
         self.queues.run_follow_up(follow_up, now_ms);

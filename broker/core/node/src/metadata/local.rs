@@ -14,7 +14,8 @@ use leveret_cluster::reclaim::{Live, Reclaim, ReclaimError, Snapshot};
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_protocol::ReplyCode;
 use leveret_storage::Location;
-use leveret_topology::{Command, Outcome, Refusal};
+use leveret_topology::internal::Command;
+use leveret_topology::{Outcome, Refusal};
 
 use super::internal;
 use crate::base::topology::log::payload;
@@ -28,13 +29,16 @@ impl MetadataLog {
     /// # Errors
     /// Returns the topology's refusal, or an internal error if the node is not standalone. Nothing
     /// has changed then.
-    pub fn propose(&self, command: &Command) -> Result<(Outcome, Option<Location>), Refusal> {
-        self.propose_if(command, || Ok(()))
+    pub(crate) fn submit_local(
+        &self,
+        command: &Command,
+    ) -> Result<(Outcome, Option<Location>), Refusal> {
+        self.submit_local_if(command, || Ok(()))
     }
 
-    /// Like [`Self::propose`], but first calls `check` under the topology's write lock, where no
+    /// Like [`Self::submit_local`], but first calls `check` under the topology's write lock, where no
     /// connection can look a queue up. An error from `check` cancels the command.
-    pub(crate) fn propose_if(
+    pub(crate) fn submit_local_if(
         &self,
         command: &Command,
         check: impl FnOnce() -> Result<(), Refusal>,
@@ -53,7 +57,7 @@ impl MetadataLog {
         check()?;
         let durable = command.is_durable(&topology);
         let before = self.base.events.before(command, &topology);
-        let outcome = topology.apply(index, command)?;
+        let outcome = command.apply(&mut topology, index)?;
         if outcome.changed {
             self.set_version_after(command, &outcome, &topology);
             let may_be_unsynced = &self.base.topology.may_be_unsynced;
@@ -108,9 +112,9 @@ impl MetadataLog {
         unsynced.filter(|_| removes || command.is_durable(&self.base.topology()))
     }
 
-    /// Like [`Self::propose`], but refuses to create an object on a full disk. The journal's last
+    /// Like [`Self::submit_local`], but refuses to create an object on a full disk. The journal's last
     /// reserve is kept for deletes and other commands that cannot be refused.
-    pub(super) fn propose_if_space(&self, command: &Command) -> Proposed {
+    pub(super) fn submit_if_space(&self, command: &Command) -> Proposed {
         let creates = matches!(
             command,
             Command::DeclareExchange(_) | Command::DeclareQueue(_) | Command::Bind(_)
@@ -118,7 +122,7 @@ impl MetadataLog {
         if (creates || command.is_session_change()) && !self.base.store.journal().has_last_room(0) {
             return Err(Refusal::new(ReplyCode::ResourceError, crate::DISK_FULL));
         }
-        self.propose(command)
+        self.submit_local(command)
     }
 
     /// Applies the default content of an empty store as one atomic journal unit. After a crash the
@@ -126,13 +130,13 @@ impl MetadataLog {
     ///
     /// # Errors
     /// Returns the topology's refusal.
-    pub(crate) fn propose_default_content(&self, commands: &[Command]) -> Result<(), Refusal> {
+    pub(crate) fn submit_default_content(&self, commands: &[Command]) -> Result<(), Refusal> {
         let mut metadata = self.base.topology.lock_metadata();
         let mut topology = self.base.topology.write();
         let mut unit = Vec::with_capacity(commands.len());
         for command in commands {
             let index = metadata.next_index;
-            if topology.apply(index, command)?.changed {
+            if command.apply(&mut topology, index)?.changed {
                 metadata.next_index += 1;
                 let log_index = metadata.log.take_index();
                 unit.push((METADATA_GROUP, log_index, payload(index, command)));

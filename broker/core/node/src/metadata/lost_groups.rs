@@ -4,8 +4,8 @@
 //! out before it learns the outcome.
 
 use leveret_cluster::GroupId;
-use leveret_topology::{Command, NodeState, PlacementChange, Topology};
-use serde::Deserialize;
+use leveret_topology::internal::Command;
+use leveret_topology::{NodeState, PlacementChange, Topology};
 
 /// A group that a command continues without its forgotten majority.
 pub(super) struct LostGroup {
@@ -17,11 +17,10 @@ pub(super) struct LostGroup {
 impl LostGroup {
     /// `topology` is the state before `command`.
     pub(super) fn of(command: &Command, topology: &Topology) -> Option<LostGroup> {
-        let change = match command {
-            Command::SetGlobalParameter(set) if command.is_placement_change() => &set.value,
-            _ => return None,
+        let Command::ChangePlacement(change) = command else {
+            return None;
         };
-        let (group, heir) = match PlacementChange::deserialize(change).ok()? {
+        let (group, heir) = match *change {
             PlacementChange::Inherit { group, node, .. } => (group, Some(node)),
             PlacementChange::Recreate { group, .. } => (group, None),
             _ => return None,

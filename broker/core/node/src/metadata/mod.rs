@@ -1,7 +1,7 @@
 //! The metadata (virtual hosts, users, exchanges, queues, bindings, policies), and the one
 //! interface in front of its two logs.
 //!
-//! Every change is a [`Command`]. A standalone node applies and journals it at once (`local`). A
+//! Every change is a `Command`. A standalone node applies and journals it at once (`local`). A
 //! cluster member proposes it to the metadata leader (`proposer`) and applies it when Raft has
 //! committed it (`replicated`). `MetadataLog` chooses between the two. Both paths update the queue
 //! machines and connections through `apply`.
@@ -20,13 +20,15 @@ pub mod replicated;
 pub(crate) mod restore_hold;
 pub(crate) mod restrictions;
 mod retries;
+pub(crate) mod submit;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
-use leveret_topology::{CloseConnection, Command, Outcome, OwnerId, Refusal, SetGlobalParameter};
+use leveret_replication::internal::Submit;
+use leveret_topology::internal::{Command, kept_cluster_name};
+use leveret_topology::{CloseConnection, Outcome, OwnerId, Refusal};
 
-use crate::base::KEPT_CLUSTER_NAME;
 use crate::base::blocking_wait::{NoMajority, await_cluster};
 use crate::base::topology::log::internal;
 use crate::clients::pending_reply::{Answer, PendingReply, Proposed, Question};
@@ -84,7 +86,11 @@ impl MetadataLog {
     }
 
     /// Proposes a client's command. The answer is `Proposed`, at once or later through `reply`.
-    pub fn propose_for(&self, command: &Command, reply: &Arc<PendingReply>) -> Option<Answer> {
+    pub(crate) fn submit_for(
+        &self,
+        command: &Command,
+        reply: &Arc<PendingReply>,
+    ) -> Option<Answer> {
         let allowed = self.check_features(command);
         if let Err(refusal) =
             allowed.and_then(|()| self.rules.check_count_limits(&self.base, command, 0))
@@ -93,7 +99,7 @@ impl MetadataLog {
         }
         let command = self.completed(command);
         let Some(cluster) = self.cluster() else {
-            return Some(Answer::Proposed(self.propose_if_space(&command)));
+            return Some(Answer::Proposed(self.submit_if_space(&command)));
         };
         self.replicate(cluster, &command, reply);
         None
@@ -101,7 +107,7 @@ impl MetadataLog {
 
     /// Proposes the first of a client's `commands` as a chain, and returns how many. The answer is
     /// `Proposed`, with the first refusal or an empty outcome.
-    pub(crate) fn propose_chain_for(
+    pub(crate) fn submit_chain_for(
         &self,
         commands: &[Command],
         reply: &Arc<PendingReply>,
@@ -124,14 +130,14 @@ impl MetadataLog {
             return (self.replicate_chain_for(cluster, &commands, reply), None);
         }
         let propose =
-            |last: Option<_>, command: &&Command| Ok(last.max(self.propose_if_space(command)?.1));
+            |last: Option<_>, command: &&Command| Ok(last.max(self.submit_if_space(command)?.1));
         let proposed = commands.iter().try_fold(None, propose);
         let proposed = proposed.map(|at| (Outcome::default(), at));
         (commands.len(), Some(Answer::Proposed(proposed)))
     }
 
     /// Proposes a command without waiting for its outcome.
-    pub fn propose_quietly(&self, command: &Command) {
+    pub(crate) fn submit_quietly(&self, command: &Command) {
         let on_done = |result: Result<Outcome, Refusal>| {
             if let Err(error) = result {
                 tracing::debug!(%error, "a command was refused");
@@ -141,8 +147,8 @@ impl MetadataLog {
             Some(cluster) => cluster
                 .groups
                 .proposals()
-                .propose(command, Box::new(on_done)),
-            None => on_done(self.propose(command).map(|(outcome, _)| outcome)),
+                .submit(command, Box::new(on_done)),
+            None => on_done(self.submit_local(command).map(|(outcome, _)| outcome)),
         }
     }
 
@@ -152,29 +158,29 @@ impl MetadataLog {
     /// # Errors
     /// Returns the topology's refusal, or an internal error if there is no majority or none answers
     /// within a minute.
-    pub fn propose_and_wait(&self, command: &Command) -> Proposed {
+    pub(crate) fn submit_and_wait(&self, command: &Command) -> Proposed {
         self.check_proposal(command, 0)?;
         let new_vhost = self.new_vhost(command);
-        let proposed = self.propose_chain(&[command]).pop();
+        let proposed = self.submit_chain(&[command]).pop();
         let (outcome, mut durable) = proposed.ok_or_else(|| internal("no outcome"))??;
         if let Some(vhost) = new_vhost {
-            durable = durable.max(self.propose_vhost_defaults(vhost)?);
+            durable = durable.max(self.submit_vhost_defaults(vhost)?);
         }
         Ok((outcome, durable))
     }
 
-    /// Like [`Self::propose_and_wait`] for the session changes of a backup, which that refuses.
+    /// Like [`Self::submit_and_wait`] for the session changes of a backup, which that refuses.
     ///
     /// # Errors
-    /// As [`Self::propose_and_wait`].
-    pub fn restore_sessions(&self, commands: &[Command]) -> Result<(), Refusal> {
+    /// As [`Self::submit_and_wait`].
+    pub(crate) fn submit_sessions(&self, commands: &[Command]) -> Result<(), Refusal> {
         let mut pending: Vec<&Command> = commands
             .iter()
             .filter(|command| command.is_session_change())
             .collect();
         while let Some(first) = pending.first() {
             first.check_plugin_version(self.base.cluster_version())?;
-            let results: Result<Vec<_>, _> = self.propose_chain(&pending).into_iter().collect();
+            let results: Result<Vec<_>, _> = self.submit_chain(&pending).into_iter().collect();
             pending.drain(..results?.len());
         }
         Ok(())
@@ -183,7 +189,7 @@ impl MetadataLog {
     /// Proposes the first of `commands`, which have passed [`Self::check_proposal`], and blocks until
     /// their outcomes are known. Returns a result for at least one command. Only the last result can
     /// be an error, and the commands after it are not applied.
-    pub(crate) fn propose_chain(&self, commands: &[&Command]) -> Vec<Proposed> {
+    pub(crate) fn submit_chain(&self, commands: &[&Command]) -> Vec<Proposed> {
         let completed: Vec<_> = commands
             .iter()
             .map(|command| self.completed(command))
@@ -194,7 +200,7 @@ impl MetadataLog {
         }
         let mut results: Vec<Proposed> = Vec::with_capacity(commands.len());
         for command in commands {
-            results.push(self.propose(command));
+            results.push(self.submit_local(command));
             if results.last().is_some_and(Result::is_err) {
                 break;
             }
@@ -253,7 +259,7 @@ impl MetadataLog {
             return;
         }
         let command = Command::CloseConnection(CloseConnection { connection: owner });
-        self.propose_quietly(&command);
+        self.submit_quietly(&command);
     }
 
     /// Like [`Self::close_owner`], but answers once the queues are deleted.
@@ -262,19 +268,19 @@ impl MetadataLog {
             return Some(Answer::Ended);
         }
         let command = Command::CloseConnection(CloseConnection { connection: owner });
-        self.propose_for(&command, reply)
+        self.submit_for(&command, reply)
     }
 
     /// Stores the cluster's name if it is the default, so that it outlasts the first node. Needs
     /// cluster version 5, and does not wait for the outcome.
     pub fn keep_cluster_name(&self) {
-        let is_stored = |name| self.base.topology().global_parameter(name).is_some();
-        let is_given = is_stored("cluster_name") || self.base.config.node.cluster_name.is_some();
-        if !is_given && !is_stored(KEPT_CLUSTER_NAME) {
-            self.propose_quietly(&Command::SetGlobalParameter(SetGlobalParameter {
-                name: KEPT_CLUSTER_NAME.into(),
-                value: self.base.cluster_name().into(),
-            }));
+        let is_named = {
+            let topology = self.base.topology();
+            topology.global_parameter("cluster_name").is_some()
+                || kept_cluster_name(&topology).is_some()
+        };
+        if !is_named && self.base.config.node.cluster_name.is_none() {
+            self.submit_quietly(&Command::KeepClusterName(self.base.cluster_name()));
         }
     }
 

@@ -11,6 +11,7 @@ use super::lost_groups::LostGroup;
 use crate::FollowUp;
 use crate::MetadataLog;
 use crate::clients::outbox::ConsumerCheck;
+use crate::replicas::state_machines::CommittedCommand;
 pub use crate::replicas::state_machines::{MetadataHost, MetadataMachine, NowMs, QueueMachine};
 
 impl MetadataHost for MetadataLog {
@@ -27,11 +28,11 @@ impl MetadataHost for MetadataLog {
     }
 
     fn take_command(&self, index: u64, numbered: &NumberedCommand) {
-        self.try_apply_command(index, numbered);
+        self.try_apply_command(index, &numbered.into());
     }
 
     fn try_command(&self, index: u64, numbered: &NumberedCommand) -> bool {
-        self.try_apply_command(index, numbered)
+        self.try_apply_command(index, &numbered.into())
     }
 
     fn refuse_command(&self, index: u64, session: SessionId, number: u64, error: String) {
@@ -95,7 +96,7 @@ impl MetadataHost for MetadataLog {
 
 impl MetadataLog {
     /// Applies a committed command. Returns `false` if it was refused.
-    fn try_apply_command(&self, index: u64, numbered: &NumberedCommand) -> bool {
+    pub(crate) fn try_apply_command(&self, index: u64, numbered: &CommittedCommand) -> bool {
         let mut follow_up = FollowUp::default();
         let now_ms = self.base.now_ms();
         let mut metadata = self.base.topology.lock_metadata();
@@ -105,7 +106,7 @@ impl MetadataLog {
             .is_some_and(|cluster| cluster.groups.session_id() == numbered.session);
         let before = is_own.then(|| self.base.events.before(&numbered.command, &topology));
         let lost = LostGroup::of(&numbered.command, &topology);
-        let result = topology.apply(index, &numbered.command);
+        let result = numbered.command.apply(&mut topology, index);
         if let Some(lost) = lost.filter(|_| result.is_ok()) {
             lost.log(&topology);
         }

@@ -5,13 +5,12 @@
 //! policy is metadata, the hold survives restarts and leader changes.
 
 use leveret_protocol::ReplyCode;
-use leveret_topology::{Refusal, Topology, VHost, is_restore_policy};
+use leveret_topology::internal::RestoreHold;
+use leveret_topology::{Refusal, Topology, VHost};
 
 /// Whether an unfinished restore holds this virtual host.
 pub fn is_held(vhost: &VHost) -> bool {
-    vhost
-        .operator_policies()
-        .any(|p| is_restore_policy(&p.name))
+    RestoreHold::Held.is_on(vhost) || RestoreHold::Paused.is_on(vhost)
 }
 
 /// Checks that clients may connect to a virtual host.

@@ -1,7 +1,8 @@
 //! Passes the settings for requeued messages from the metadata to the queue machines.
 
 use leveret_queue::Retry;
-use leveret_topology::{Command, QueueInfo, Topology};
+use leveret_topology::internal::Command;
+use leveret_topology::{QueueInfo, Topology};
 
 use crate::MetadataLog;
 

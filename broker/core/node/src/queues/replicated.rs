@@ -9,7 +9,7 @@ use std::time::Duration;
 use leveret_cluster::{GroupId, Notify};
 use leveret_queue::{ConsumerSpec, DeadLetter};
 use leveret_replication::blocking::{LONG_BYTES, run_blocking};
-use leveret_replication::internal::GroupExt;
+use leveret_replication::internal::{GroupExt, Submit};
 use leveret_replication::leader::{DeleteStep, ReplicatedGroup};
 use leveret_replication::session::{Refused, Session};
 use leveret_topology::{Outcome, QueueId, Refusal};
@@ -192,7 +192,7 @@ impl Queues {
         if !cluster.leases.has_metadata_lease(self.base.now_ms()) {
             replica.restart_expiry(id, self.base.now_ms());
         }
-        let is_pinned = leveret_topology::pins::is_pinned(&self.base.topology(), &queue);
+        let is_pinned = leveret_topology::internal::is_pinned(&self.base.topology(), &queue);
         match replica.prepare_delete_unless(is_pinned, id, self.base.now_ms()) {
             DeleteStep::Propose => {}
             DeleteStep::AwaitCommit => return,
@@ -217,7 +217,7 @@ impl Queues {
         cluster
             .groups
             .proposals()
-            .propose_once(&command, Box::new(on_done));
+            .submit_once(&command, Box::new(on_done));
     }
 
     /// Reports the end of a delete proposal to the group, and schedules a retry if the group asks

@@ -6,7 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_topology::{Command, DeleteQueue, QueueId, QueueInfo};
+use leveret_topology::internal::Command;
+use leveret_topology::{DeleteQueue, QueueId, QueueInfo};
 
 use crate::Queues;
 use crate::clients::pending_reply::{Answer, PendingReply, Question};

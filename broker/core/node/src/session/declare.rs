@@ -5,12 +5,12 @@
 use std::sync::Arc;
 
 use leveret_protocol::{FieldTable, ReplyCode};
-use leveret_replication::proposals::no_op;
 use leveret_storage::Location;
+use leveret_topology::internal::Command;
 use leveret_topology::{
-    Actor, Arguments, ChangeBinding, Command, DeclareExchange, DeclareQueue, DeleteExchange,
-    DeleteQueue, Destination, Key, Name, Outcome, Permission, Placement, QueueInfo, Refusal,
-    Resource, in_use, not_empty,
+    Actor, Arguments, ChangeBinding, DeclareExchange, DeclareQueue, DeleteExchange, DeleteQueue,
+    Destination, Key, Name, Outcome, Permission, Placement, QueueInfo, Refusal, Resource, in_use,
+    not_empty,
 };
 
 use super::audit::Discard;
@@ -131,7 +131,7 @@ impl ClientSession {
             }
         }
         let declare = as_existing.unwrap_or_else(|| declare.clone());
-        self.propose_if(is_new, Command::DeclareExchange(declare))
+        self.propose_if(is_new, declare.into())
     }
 
     /// Deletes an exchange if it exists.
@@ -319,7 +319,7 @@ impl ClientSession {
             }
             self.check_queue_share(1)?;
         }
-        let (outcome, at) = self.propose_for_outcome(|| Command::DeclareQueue(declare.clone()))?;
+        let (outcome, at) = self.propose_for_outcome(|| declare.clone().into())?;
         Ok((outcome.queue, at))
     }
 
@@ -420,7 +420,7 @@ impl ClientSession {
             parts
                 .base
                 .events()
-                .on_behalf_of(&user, || parts.metadata.propose_for(&command(), reply))
+                .on_behalf_of(&user, || parts.metadata.submit_for(&command(), reply))
         })? {
             Answer::Proposed(proposed) => Ok(proposed?),
             other => Err(Fault::unexpected_answer(&other)),
@@ -542,7 +542,7 @@ impl ClientSession {
                     // has the queue, a no-op gives it an index after the delete to wait for.
                     let is_behind = self.asked.was_asked(Question::Proposal)
                         || self.base.topology().queue(&vhost, &queue).is_some();
-                    Ok((messages, self.propose_if(is_behind, no_op())?))
+                    Ok((messages, self.propose_if(is_behind, Command::NoOp)?))
                 }
                 Answer::Counts(messages, consumers) => {
                     check_conditions(messages, consumers)?;

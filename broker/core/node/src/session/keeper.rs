@@ -13,6 +13,7 @@ use leveret_config::Protocol;
 use leveret_protocol::PropertiesRef;
 use leveret_protocol::properties::{PropertiesEdit, Property};
 use leveret_queue::NewMessage;
+use leveret_topology::internal::Command;
 use leveret_topology::{Name, SessionChange, Will};
 
 use super::Sessions;
@@ -100,7 +101,7 @@ impl Keeper {
         let leads = self.parts.peers.leads_metadata();
         if self.parts.base.now_ms() >= self.next_scan_ms {
             for (vhost, id, change) in self.scan(leads) {
-                self.propose(&vhost, &id, &change);
+                self.propose(&vhost, &id, change);
             }
         }
         if leads && self.parts.base.store.journal().has_room(0) {
@@ -110,16 +111,17 @@ impl Keeper {
         }
         for (will, commits) in std::mem::take(&mut self.wills) {
             match commits.iter().all(|at| self.parts.queues.has_reached(*at)) {
-                true => self.propose(&will.0, &will.1, &SessionChange::WillPublished(will.2)),
+                true => self.propose(&will.0, &will.1, SessionChange::WillPublished(will.2)),
                 false => drop(self.wills.insert(will, commits)),
             }
         }
     }
 
-    fn propose(&mut self, vhost: &Name, id: &Name, change: &SessionChange) {
-        let command = change.command(vhost, id, self.parts.base.queue_time().now_ms());
+    fn propose(&mut self, vhost: &Name, id: &Name, change: SessionChange) {
+        let now_ms = self.parts.base.queue_time().now_ms();
+        let command = Command::change_session(vhost, id, now_ms, change);
         let reply = PendingReply::new(Question::Proposal, Arc::default());
-        if self.parts.metadata.propose_for(&command, &reply).is_none() {
+        if self.parts.metadata.submit_for(&command, &reply).is_none() {
             self.proposals.push(reply);
         }
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use leveret_bytes::internal::ClusterFeature;
 use leveret_protocol::ReplyCode;
+use leveret_topology::internal::Command;
 use leveret_topology::{
     Binding, Destination, Name, OwnerId, Permission, QueueInfo, Resource, RetainedLimits,
     SessionChange, StoredMessage, StoredSession, StoredState, Will, check_exclusive_access,
@@ -88,7 +89,7 @@ impl ClientSession {
             self.queue_time_ms(),
         );
         Ok(self
-            .propose_for_outcome(|| change().command(&vhost, &id, now_ms))?
+            .propose_for_outcome(|| Command::change_session(&vhost, &id, now_ms, change()))?
             .1)
     }
 

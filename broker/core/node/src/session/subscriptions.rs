@@ -6,8 +6,9 @@
 use std::collections::VecDeque;
 
 use leveret_replication::proposals::BATCH_COMMANDS_MAX;
+use leveret_topology::internal::Command;
 use leveret_topology::{
-    Actor, Command, Name, Permission, Refusal, Resource, SessionChange, StoredSession, Topology,
+    Actor, Name, Permission, Refusal, Resource, SessionChange, StoredSession, Topology,
     check_exclusive_access,
 };
 
@@ -45,7 +46,7 @@ impl SubscriptionChanges {
     pub fn declare(&mut self, client: &ClientSession, name: &Name, spec: QueueSpec) {
         let declare = client.placed_declare(name, spec, true);
         let as_existing = client.as_existing_queue(&client.base.topology(), &declare);
-        self.push(Command::DeclareQueue(as_existing.unwrap_or(declare)));
+        self.push(as_existing.unwrap_or(declare).into());
     }
 
     /// Adds a bind.
@@ -129,19 +130,17 @@ impl ClientSession {
                 return Ok(self.parts.metadata.unsynced_change());
             }
             let (vhost, id, now_ms) = (&self.session.vhost, self.stored_id(), self.queue_time_ms());
-            commands.extend(changes.range(..count).map(|change| {
-                match change {
-                    Change::SetQueue(queue, note) => {
-                        SessionChange::SetQueue(self.id, queue.clone(), note.clone())
-                            .command(vhost, &id, now_ms)
-                    }
-                    Change::Plain(command) => Command::clone(command),
+            commands.extend(changes.range(..count).map(|change| match change {
+                Change::SetQueue(queue, note) => {
+                    let change = SessionChange::SetQueue(self.id, queue.clone(), note.clone());
+                    Command::change_session(vhost, &id, now_ms, change)
                 }
+                Change::Plain(command) => Command::clone(command),
             }));
         }
         let user = self.session.user.clone();
         let answer = self.ask(Question::Proposal, |parts, reply| {
-            let propose = || parts.metadata.propose_chain_for(&commands, reply);
+            let propose = || parts.metadata.submit_chain_for(&commands, reply);
             let (count, answer) = parts.base.events().on_behalf_of(&user, propose);
             *in_flight = count;
             answer

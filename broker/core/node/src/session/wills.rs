@@ -14,6 +14,7 @@ use leveret_auth::{Login, Protocol, Task};
 use leveret_bytes::internal::ClusterFeature;
 use leveret_protocol::properties::{PropertiesEdit, Property};
 use leveret_protocol::{FieldValue, PropertiesRef};
+use leveret_topology::internal::Command;
 use leveret_topology::{Actor, Name, OwnerId, Resource, RetainedLimits, SessionChange, Will};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -151,7 +152,7 @@ impl ClientSession {
         let id: WillId = (self.session.vhost.clone(), client_id, self.id);
         let (parts, user) = (Arc::clone(&self.parts), self.session.user.clone());
         let check = will.map(|will| check_of(&self.base, &user, id.clone(), &will));
-        let mut propose = move |is_allowed: bool| {
+        let propose = move |is_allowed: bool| {
             if let SessionChange::Release { drops_will, .. } = &mut release
                 && !is_allowed
             {
@@ -159,7 +160,8 @@ impl ClientSession {
                 log_dropped(&user, &id);
             }
             let now_ms = parts.base.queue_time().now_ms();
-            (parts.metadata).propose_quietly(&release.command(&id.0, &id.1, now_ms));
+            (parts.metadata)
+                .submit_quietly(&Command::change_session(&id.0, &id.1, now_ms, release));
         };
         match (check, self.identity().zip(self.parts.rules.auth())) {
             (Some(check), Some((identity, auth))) => {
@@ -292,9 +294,9 @@ async fn retain(parts: &Sessions, author: &Author, (vhost, id, _): &WillId, will
         retained,
         limits,
     };
-    let command = save.command(vhost, id, parts.base.queue_time().now_ms());
+    let command = Command::change_session(vhost, id, parts.base.queue_time().now_ms(), save);
     let reply = PendingReply::new(Question::Proposal, Arc::default());
-    if parts.metadata.propose_for(&command, &reply).is_none() {
+    if parts.metadata.submit_for(&command, &reply).is_none() {
         while !reply.is_answered() {
             tokio::time::sleep(POLL_INTERVAL).await;
         }

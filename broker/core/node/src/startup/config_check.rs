@@ -4,9 +4,8 @@ use leveret_cluster::name::NodeName;
 use std::path::Path;
 
 use leveret_config::internal::Configuration;
-use leveret_topology::{
-    Command, ImportOptions, ImportPlan, Topology, definitions_text, plan_import,
-};
+use leveret_topology::internal::{Command, ImportPlan, plan_import};
+use leveret_topology::{ImportOptions, Topology, definitions_text};
 
 use crate::Rules;
 use crate::base::cluster_config::founders;
@@ -95,8 +94,10 @@ impl DefinitionsTrial {
                 }
                 _ => None,
             };
-            topology
-                .apply(index, delayed.as_ref().unwrap_or(command))
+            delayed
+                .as_ref()
+                .unwrap_or(command)
+                .apply(&mut topology, index)
                 .map(drop)
         };
         for (file, bytes) in definition_files::read(path).map_err(|e| e.to_string())? {
@@ -108,7 +109,7 @@ impl DefinitionsTrial {
             for step in steps {
                 let (command, object) = (&step.command, &step.object);
                 let is_federation = matches!(command, Command::SetParameter(set) if set.component.starts_with("federation-"));
-                match validate(command).map(|()| apply(command)) {
+                match validate(&command.released()).map(|()| apply(command)) {
                     Ok(Ok(())) => {}
                     // The reason can quote a password.
                     Err(_) if is_federation => {

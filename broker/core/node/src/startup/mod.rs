@@ -89,7 +89,7 @@ impl Node {
         if self.definitions.needs_default_content() {
             let commands = self.definitions.default_content()?;
             self.metadata
-                .propose_default_content(&commands)
+                .submit_default_content(&commands)
                 .map_err(StartError::Metadata)?;
         }
         self.event_exchange.enable_at_start();
@@ -105,7 +105,7 @@ impl Node {
         if first && self.definitions.needs_default_content() {
             for command in self.definitions.default_content()? {
                 self.metadata
-                    .propose_and_wait(&command)
+                    .submit_and_wait(&command)
                     .map_err(StartError::Metadata)?;
             }
         }

@@ -1,6 +1,6 @@
 //! Tests of how commands are grouped into entries.
 
-use leveret_topology::SetGlobalParameter;
+use leveret_topology::{Command, SetGlobalParameter};
 
 use super::*;
 

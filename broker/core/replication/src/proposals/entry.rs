@@ -58,7 +58,7 @@ pub(super) fn encode(session: SessionId, commands: &[EncodedCommand<'_>]) -> Byt
 }
 
 /// Decodes the session and the first number. Returns `None` if the entry holds no commands.
-pub(super) fn head(payload: &[u8]) -> Option<(SessionId, u64)> {
+pub fn head(payload: &[u8]) -> Option<(SessionId, u64)> {
     let mut input = ByteReader::new(payload);
     let Ok([1, SINGLE | BATCH, 0, 0, 0, 0, 0, 0]) = input.array() else {
         return None;

@@ -80,7 +80,7 @@ impl Definitions {
         let mut kept = Vec::new();
         for exchange in items(&mut value, "exchanges") {
             let name = key(&exchange, "name");
-            if name.1 == leveret_topology::pins::PIN_EXCHANGE {
+            if name.1 == leveret_topology::internal::PIN_EXCHANGE {
                 gone.insert(("exchange", name));
                 continue;
             }

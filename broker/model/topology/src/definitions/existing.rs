@@ -12,6 +12,33 @@ use crate::state::{Topology, VHost};
 /// The cost of compiling a pattern, in matches of one name.
 const COMPILE_MATCHES: usize = 2000;
 
+/// The body of [`ImportStep::replaced_object`]. The result borrows from the command, so the released
+/// step cannot convert its command first, and expands this too.
+macro_rules! replaced_object {
+    ($Command:ident, $command:expr) => {
+        Some(match $command {
+            $Command::PutVhost(put) => ["vhost", &put.name, "", ""],
+            $Command::PutUser(put) => ["user", &put.name, "", ""],
+            $Command::SetUserLimits(set) => ["user limits", &set.user, "", ""],
+            $Command::SetPermissions(set) => ["permissions", &set.user, &set.vhost, ""],
+            $Command::SetTopicPermissions(set) => {
+                ["topic permissions", &set.user, &set.vhost, &set.exchange]
+            }
+            $Command::SetPolicy(set) if set.operator => {
+                ["operator policy", &set.name, &set.vhost, ""]
+            }
+            $Command::SetPolicy(set) => ["policy", &set.name, &set.vhost, ""],
+            $Command::SetParameter(set) if set.component == $crate::ops::VHOST_LIMITS => {
+                ["vhost limits", &set.vhost, "", ""]
+            }
+            $Command::SetParameter(set) => ["parameter", &set.name, &set.vhost, &set.component],
+            $Command::SetGlobalParameter(set) => ["global parameter", &set.name, "", ""],
+            _ => return None,
+        })
+    };
+}
+pub(crate) use replaced_object;
+
 impl ImportStep {
     /// Whether the step would be accepted and would change nothing.
     pub fn is_in_effect(&self, topology: &Topology) -> bool {
@@ -71,25 +98,7 @@ impl ImportStep {
     /// The kind and the names of the object whose value the step replaces. `None` for a queue,
     /// exchange or binding, which an import only adds.
     pub fn replaced_object(&self) -> Option<[&str; 4]> {
-        Some(match &self.command {
-            Command::PutVhost(put) => ["vhost", &put.name, "", ""],
-            Command::PutUser(put) => ["user", &put.name, "", ""],
-            Command::SetUserLimits(set) => ["user limits", &set.user, "", ""],
-            Command::SetPermissions(set) => ["permissions", &set.user, &set.vhost, ""],
-            Command::SetTopicPermissions(set) => {
-                ["topic permissions", &set.user, &set.vhost, &set.exchange]
-            }
-            Command::SetPolicy(set) if set.operator => {
-                ["operator policy", &set.name, &set.vhost, ""]
-            }
-            Command::SetPolicy(set) => ["policy", &set.name, &set.vhost, ""],
-            Command::SetParameter(set) if set.component == VHOST_LIMITS => {
-                ["vhost limits", &set.vhost, "", ""]
-            }
-            Command::SetParameter(set) => ["parameter", &set.name, &set.vhost, &set.component],
-            Command::SetGlobalParameter(set) => ["global parameter", &set.name, "", ""],
-            _ => return None,
-        })
+        replaced_object!(Command, &self.command)
     }
 
     /// Estimates the work that the step's patterns or the policies cause on each node, in matches of
@@ -98,10 +107,8 @@ impl ImportStep {
         let policies = |vhost: &VHost| vhost.policies.len() + vhost.operator_policies.len();
         let names = |vhost: &VHost| vhost.queues.len() + vhost.exchanges.len();
         match &self.command {
-            Command::DeclareQueue(DeclareQueue { vhost, .. })
-            | Command::DeclareExchange(DeclareExchange { vhost, .. }) => {
-                topology.vhost(vhost).map_or(0, policies)
-            }
+            Command::DeclareQueue(new) => topology.vhost(&new.vhost).map_or(0, policies),
+            Command::DeclareExchange(new) => topology.vhost(&new.vhost).map_or(0, policies),
             Command::SetPolicy(set) => {
                 COMPILE_MATCHES + topology.vhost(&set.vhost).map_or(0, names)
             }
@@ -134,7 +141,7 @@ impl ImportStep {
                 topology.queue(&declare.vhost, &declare.name)?;
                 let strict = DeclareQueue {
                     keep_existing: false,
-                    ..declare.clone()
+                    ..DeclareQueue::clone(declare)
                 };
                 topology.check_declare_queue(&strict, None).err()
             }
@@ -142,7 +149,7 @@ impl ImportStep {
                 topology.exchange(&declare.vhost, &declare.name)?;
                 let strict = DeclareExchange {
                     keep_existing: false,
-                    ..declare.clone()
+                    ..DeclareExchange::clone(declare)
                 };
                 topology.check_declare_exchange(&strict, None).err()
             }

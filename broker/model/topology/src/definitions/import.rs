@@ -457,7 +457,7 @@ impl Plan<'_, '_> {
             user: self.options.user.map(Name::from),
             keep_existing: true,
         };
-        self.add(item, Command::DeclareExchange(declare));
+        self.add(item, declare.into());
         Ok(())
     }
 
@@ -543,7 +543,7 @@ impl Plan<'_, '_> {
             keep_existing: true,
             ..DeclareQueue::new(&vhost, &name)
         };
-        self.add(item, Command::DeclareQueue(declare));
+        self.add(item, declare.into());
         Ok(())
     }
 

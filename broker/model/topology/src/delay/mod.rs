@@ -8,15 +8,17 @@ mod retry;
 #[cfg(test)]
 mod tests;
 
+use std::borrow::Cow;
+
 use leveret_protocol::{FieldValue, ReplyCode};
 
 pub use self::retry::DelayedRetry;
 pub(crate) use self::retry::validate_retry;
+use crate::codec::arguments::{delay_choices, pass_on_given};
 use crate::command::{DeclareExchange, DeclareQueue};
 use crate::model::{ExchangeInfo, ExchangePlugin, ExchangeType, Name, QueueInfo, Resource};
 use crate::ops::exchanges::exchange_type;
 use crate::outcome::Outcome;
-use crate::placement::given;
 use crate::refusal::Refusal;
 use crate::state::Topology;
 
@@ -24,11 +26,6 @@ use crate::state::Topology;
 pub const DELAY_HEADER: &str = "x-delay";
 /// The argument that says how a delayed exchange routes.
 pub(crate) const TYPE_ARGUMENT: &str = "x-delayed-type";
-/// The argument in which a proposer names the group of the delay queue. It is not stored.
-pub(crate) const GROUP_ARGUMENT: &str = "x-internal-delay-group";
-/// The argument with which a proposer makes an auto-delete exchange wait for its messages. It is not
-/// stored. Without it, a standalone node replays the journal of an earlier release as it was applied.
-pub(crate) const OUTLIVES_ARGUMENT: &str = "x-internal-delay-outlives";
 /// The argument of the exchange that sets the number of its delay queue's replicas.
 const REPLICAS_ARGUMENT: &str = "x-quorum-initial-group-size";
 /// The start of a delay queue's name. The exchange's name follows.
@@ -104,24 +101,6 @@ impl DeclareExchange {
         let is_delayed = self.kind == ExchangePlugin::Delayed.as_str();
         is_delayed.then(|| format!("{QUEUE_PREFIX}{}", self.name).into())
     }
-
-    /// The declare of a delayed exchange with the group of its delay queue, which a cluster needs.
-    /// Returns `None` for an exchange of another type.
-    pub fn with_delay_group(&self, group: impl FnOnce() -> u32) -> Option<DeclareExchange> {
-        (self.kind == ExchangePlugin::Delayed.as_str()).then(|| {
-            let mut declare = self.clone();
-            declare.arguments = self.arguments.without(GROUP_ARGUMENT);
-            let group = FieldValue::UnsignedInt(group());
-            declare.arguments.insert(GROUP_ARGUMENT, group);
-            declare
-        })
-    }
-
-    /// Makes an auto-delete delayed exchange outlive its last binding while it has messages. Needs
-    /// cluster version 7.
-    pub fn outlive_bindings(&mut self) {
-        self.arguments.insert(OUTLIVES_ARGUMENT, true);
-    }
 }
 
 /// How a delayed exchange routes.
@@ -162,9 +141,11 @@ impl Topology {
         name: &Name,
         exchange: &DeclareExchange,
     ) -> Result<Outcome, Refusal> {
-        let number = |key: &str| exchange.arguments.get(key)?.as_integer();
-        let named = number(GROUP_ARGUMENT).and_then(|group| u32::try_from(group).ok());
-        let Some(group) = named.or(self.nodes.is_empty().then_some(FIRST_LOCAL_GROUP)) else {
+        let choices = delay_choices(exchange);
+        let Some(group) = choices
+            .group
+            .or(self.nodes.is_empty().then_some(FIRST_LOCAL_GROUP))
+        else {
             let text = "the declare of a delayed exchange names no queue group";
             return Err(Refusal::new(ReplyCode::InternalError, text));
         };
@@ -172,9 +153,8 @@ impl Topology {
         (declare.server_named, declare.durable) = (true, true);
         (declare.placement.local, declare.placement.mirrored) = (group, group);
         declare.user.clone_from(&exchange.user);
-        declare.auto_delete = exchange.auto_delete
-            && exchange.arguments.contains(OUTLIVES_ARGUMENT)
-            && self.has_ending_queues();
+        declare.auto_delete =
+            exchange.auto_delete && choices.outlives_bindings && self.has_ending_queues();
         // The virtual host's default type could make it a stream.
         declare.arguments.insert("x-queue-type", "classic");
         if let Some(replicas) = exchange.arguments.get(REPLICAS_ARGUMENT) {
@@ -182,14 +162,10 @@ impl Topology {
                 .arguments
                 .insert(REPLICAS_ARGUMENT, replicas.clone());
         }
-        if let Some(value) = exchange.arguments.text(given::ARGUMENT)
-            && exchange.keep_existing
-            && self.keeps_given()
-        {
-            declare.arguments.insert(given::ARGUMENT, value);
-            declare.keep_existing = true;
+        if exchange.keep_existing && self.keeps_given() {
+            pass_on_given(exchange, &mut declare);
         }
-        let mut outcome = self.apply_declare_queue(index, &declare)?;
+        let mut outcome = self.apply_declare_queue(index, Cow::Owned(declare))?;
         outcome.queue = None;
         Ok(outcome)
     }

@@ -111,7 +111,7 @@ fn cluster_below_version_5_refuses_the_type_and_the_keys() {
     let mut state = State::new();
     let up = json!({"NodeUp": {"node": 1, "name": "a@b", "incarnation": 1}});
     state.apply(serde_json::from_value::<Command>(up).unwrap());
-    state.apply(Command::set_cluster_version(4));
+    state.apply(Command::SetClusterVersion(4));
     let commands: [Command; 2] = [
         later("direct").with_delay_group(|| 256).unwrap().into(),
         policy("p", ".*", json!({"delayed-retry-min": 5})).into(),
@@ -119,7 +119,7 @@ fn cluster_below_version_5_refuses_the_type_and_the_keys() {
     for command in &commands {
         assert!(state.refused(command.clone()).contains("cluster version 5"));
     }
-    state.apply(Command::set_cluster_version(5));
+    state.apply(Command::SetClusterVersion(5));
     for command in commands {
         state.apply(command);
     }

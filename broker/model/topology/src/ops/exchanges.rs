@@ -6,13 +6,13 @@ use leveret_bytes::internal::ClusterFeature;
 use leveret_protocol::{FieldValue, ReplyCode};
 
 use crate::access::{Actor, Permission};
+use crate::codec;
 use crate::command::{DeclareExchange, DeleteExchange};
 use crate::delay;
 use crate::model::{ExchangeInfo, ExchangePlugin, ExchangeType, PluginRecord, Resource};
 use crate::ops::arguments::check_equivalent;
 use crate::ops::queues::{check_equal, check_reserved, exchange_argument, in_use};
 use crate::outcome::Outcome;
-use crate::placement::Given;
 use crate::refusal::Refusal;
 use crate::state::{Topology, VHost};
 
@@ -114,13 +114,7 @@ impl Topology {
             let vhost = self.expect_vhost(&declare.vhost)?;
             let mut exchange = vhost.new_exchange(kind, declare);
             if let Some(plugin) = ExchangePlugin::from_name(&declare.kind) {
-                let mut arguments = declare.arguments.without(delay::GROUP_ARGUMENT);
-                if self.has_ending_queues() {
-                    arguments = arguments.without(delay::OUTLIVES_ARGUMENT);
-                }
-                if declare.keep_existing && self.keeps_given() {
-                    Given::remove_from(&mut arguments);
-                }
+                let arguments = codec::arguments::of_plugin_exchange(declare, self);
                 let record = PluginRecord { plugin, id: index };
                 exchange.arguments = arguments.with_plugin(Some(record));
             }

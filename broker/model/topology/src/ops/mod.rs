@@ -7,7 +7,7 @@ pub(crate) mod ending;
 pub(crate) mod exchanges;
 pub(crate) mod nodes;
 mod parameters;
-mod pattern_version;
+pub(crate) mod pattern_version;
 mod pause;
 pub(crate) mod plugin_version;
 mod policies;
@@ -19,28 +19,40 @@ mod vhosts;
 
 pub(crate) use parameters::VHOST_LIMITS;
 
+use crate::codec;
 use crate::command::Command;
 use crate::outcome::Outcome;
 use crate::refusal::Refusal;
 use crate::state::Topology;
 
-impl Topology {
-    /// Applies a command. `index` is its position in the log, and must be strictly increasing. A
+impl Command {
+    /// Applies the command. `index` is its position in the log, and must be strictly increasing. A
     /// new queue gets it as its id.
     ///
     /// Any command on any state yields an outcome or a refusal, which is the same on every node.
     ///
     /// # Errors
     /// A refusal changes nothing.
-    pub fn apply(&mut self, index: u64, command: &Command) -> Result<Outcome, Refusal> {
-        self.check_pattern_version(command)?;
-        self.check_plugin_version(command)?;
-        let mut outcome = match command {
-            Command::DeclareExchange(command) => self.apply_declare_exchange(index, command),
+    pub fn apply(&self, topology: &mut Topology, index: u64) -> Result<Outcome, Refusal> {
+        topology.check_pattern_version(self)?;
+        topology.check_plugin_version(self)?;
+        let resolved = codec::parameters::resolve(self, topology)?;
+        let mut outcome = topology.apply_resolved(index, &resolved)?;
+        topology.note(&mut outcome);
+        Ok(outcome)
+    }
+}
+
+impl Topology {
+    fn apply_resolved(&mut self, index: u64, command: &Command) -> Result<Outcome, Refusal> {
+        match command {
+            Command::DeclareExchange(command) => {
+                self.apply_declare_exchange(index, &command.written())
+            }
             Command::DeleteExchange(command) => self.apply_delete_exchange(command),
             Command::Bind(command) => self.apply_bind(index, command),
             Command::Unbind(command) => self.apply_unbind(command),
-            Command::DeclareQueue(command) => self.apply_declare_queue(index, command),
+            Command::DeclareQueue(command) => self.apply_declare_queue(index, command.written()),
             Command::DeleteQueue(command) => self.apply_delete_queue(command),
             Command::CloseConnection(command) => self.apply_close_connection(command),
             Command::PutVhost(command) => self.apply_put_vhost(command),
@@ -55,24 +67,8 @@ impl Topology {
             Command::ClearTopicPermissions(command) => self.apply_clear_topic_permissions(command),
             Command::SetPolicy(command) => self.apply_set_policy(command),
             Command::DeletePolicy(command) => self.apply_delete_policy(command),
-            Command::SetParameter(set) if command.is_session_change() => {
-                self.apply_session_change(set)
-            }
             Command::SetParameter(command) => self.apply_set_parameter(command),
             Command::ClearParameter(command) => self.apply_clear_parameter(command),
-            Command::SetGlobalParameter(command) if command.name == cluster_version::PARAMETER => {
-                self.apply_set_cluster_version(command)
-            }
-            Command::SetGlobalParameter(set)
-                if command.is_placement_change() && self.has_placement() =>
-            {
-                self.apply_placement_change(index, set)
-            }
-            Command::SetGlobalParameter(set)
-                if set.name == pause::PARAMETER && self.keeps_given() =>
-            {
-                self.apply_set_paused(set)
-            }
             Command::SetGlobalParameter(command) => self.apply_set_global_parameter(command),
             Command::ClearGlobalParameter(command) => self.apply_clear_global_parameter(command),
             Command::FormGroup(command) => self.apply_form_group(index, command),
@@ -84,8 +80,24 @@ impl Topology {
             Command::KeepNode(command) => self.apply_keep_node(command),
             Command::NodeRemoved(command) => self.apply_node_removed(command),
             Command::SetMaintenance(command) => self.apply_set_maintenance(command),
-        }?;
-        self.note(&mut outcome);
-        Ok(outcome)
+            Command::NoOp => self.apply_node_joined(&codec::NO_NODE),
+            Command::ChangePlacement(change) => self.apply_placement_change(index, change.clone()),
+            Command::PauseQueue(queue) => self.apply_set_paused(*queue, true),
+            Command::ResumeQueue(queue) => self.apply_set_paused(*queue, false),
+            Command::ChangeSession(command) => self.apply_session_change(command),
+            Command::SetClusterVersion(version)
+                if self.has_raised_version() && *version <= self.cluster_version() =>
+            {
+                Ok(Outcome::default())
+            }
+            // These values are stored as they are written: among the global parameters.
+            Command::SetClusterVersion(_)
+            | Command::SetShovelPosition(..)
+            | Command::ClearShovelPosition(_)
+            | Command::KeepClusterName(_)
+            | Command::SetImportedHash(_)
+            | Command::SetRestoreMarker(_)
+            | Command::ClearRestoreMarker => self.apply_resolved(index, &command.written()),
+        }
     }
 }

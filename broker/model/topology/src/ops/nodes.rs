@@ -349,16 +349,14 @@ mod tests {
             protected_from_deletion: None,
             user: None,
         };
-        topology.apply(1, &Command::PutVhost(vhost)).unwrap();
+        Command::PutVhost(vhost).apply(&mut topology, 1).unwrap();
         let owners = [(1, 7, 1), (1, 7, 2), (1, 8, 1), (2, 7, 1)];
         for (index, (node, incarnation, number)) in (2..).zip(owners) {
             let declare = DeclareQueue {
                 exclusive_owner: Some(OwnerId::of_node(node, incarnation, number)),
                 ..DeclareQueue::new("/", &format!("q{index}"))
             };
-            topology
-                .apply(index, &Command::DeclareQueue(declare))
-                .unwrap();
+            Command::from(declare).apply(&mut topology, index).unwrap();
         }
         topology
     }
@@ -376,7 +374,7 @@ mod tests {
             node: 1,
             incarnation: 7,
         });
-        let outcome = topology.apply(10, &down).unwrap();
+        let outcome = down.apply(&mut topology, 10).unwrap();
         assert_eq!(outcome.queues_deleted.len(), 2);
         assert_eq!(names(&topology), ["q4", "q5"]);
         topology.check_invariants();
@@ -387,14 +385,14 @@ mod tests {
         let mut topology = with_queues();
         let mut late = |index, incarnation, command: Option<Command>| {
             if let Some(command) = command {
-                topology.apply(index, &command).unwrap();
+                command.apply(&mut topology, index).unwrap();
             }
             let declare = DeclareQueue {
                 exclusive_owner: Some(OwnerId::of_node(1, incarnation, 9)),
                 ..DeclareQueue::new("/", &format!("late{index}"))
             };
-            let command = Command::DeclareQueue(declare);
-            topology.apply(index + 1, &command).is_ok()
+            let command = Command::from(declare);
+            command.apply(&mut topology, index + 1).is_ok()
         };
         let down = NodeDown {
             node: 1,
@@ -411,20 +409,20 @@ mod tests {
     #[test]
     fn restart_deletes_exclusive_queues_of_earlier_boots() {
         let mut topology = with_queues();
-        topology.apply(10, &up(1, 8)).unwrap();
+        up(1, 8).apply(&mut topology, 10).unwrap();
         assert_eq!(names(&topology), ["q4", "q5"]);
         assert!(topology.node(1).is_some_and(|n| n.up));
         // A late `NodeUp` of an earlier boot is ignored.
-        assert!(!topology.apply(11, &up(1, 7)).unwrap().changed);
+        assert!(!up(1, 7).apply(&mut topology, 11).unwrap().changed);
         assert_eq!(topology.node(1).map(|n| n.incarnation), Some(8));
         // A late `NodeDown` of an earlier boot is ignored.
         let late = Command::NodeDown(NodeDown {
             node: 1,
             incarnation: 7,
         });
-        assert!(!topology.apply(11, &late).unwrap().changed);
+        assert!(!late.apply(&mut topology, 11).unwrap().changed);
         assert!(topology.node(1).is_some_and(|n| n.up));
-        assert!(!topology.apply(12, &up(1, 8)).unwrap().changed);
+        assert!(!up(1, 8).apply(&mut topology, 12).unwrap().changed);
     }
 
     #[test]
@@ -442,27 +440,27 @@ mod tests {
                 founders: founders.iter().map(name).collect(),
             })
         };
-        topology.apply(1, &said(2, &[1, 2, 3])).unwrap();
-        topology.apply(2, &said(1, &[1, 2, 3, 4])).unwrap();
+        said(2, &[1, 2, 3]).apply(&mut topology, 1).unwrap();
+        said(1, &[1, 2, 3, 4]).apply(&mut topology, 2).unwrap();
         let nodes = topology.nodes().map(|n| (n.id, n.up, n.state));
         let members = [(1, true), (2, true), (3, false)];
         let members = members.map(|(id, up)| (id, up, NodeState::Member));
         assert_eq!(nodes.collect::<Vec<_>>(), members);
         // Node 3 lost its disk before it announced itself, so it must join as a new node.
-        assert!(topology.apply(3, &admit(4, "n3@h", 33)).is_err());
+        assert!(admit(4, "n3@h", 33).apply(&mut topology, 3).is_err());
         let lost = ChangeNode { node: 3 };
-        topology
-            .apply(4, &Command::ForgetNode(lost.clone()))
+        Command::ForgetNode(lost.clone())
+            .apply(&mut topology, 4)
             .unwrap();
-        topology.apply(5, &Command::NodeRemoved(lost)).unwrap();
-        assert!(topology.apply(6, &said(3, &[1, 2, 3])).is_err());
-        topology.apply(7, &admit(4, "n3@h", 33)).unwrap();
+        Command::NodeRemoved(lost).apply(&mut topology, 5).unwrap();
+        assert!(said(3, &[1, 2, 3]).apply(&mut topology, 6).is_err());
+        admit(4, "n3@h", 33).apply(&mut topology, 7).unwrap();
     }
 
     #[test]
     fn nodes_are_in_the_snapshot() {
         let mut topology = with_queues();
-        topology.apply(10, &up(3, 9)).unwrap();
+        up(3, 9).apply(&mut topology, 10).unwrap();
         let again = Topology::restore(&topology.snapshot()).unwrap();
         assert_eq!(again.node(3), topology.node(3));
         assert_eq!(again.snapshot(), topology.snapshot());
@@ -480,68 +478,83 @@ mod tests {
     #[test]
     fn removed_node_cannot_rejoin_with_its_id_or_disk() {
         let mut topology = with_queues();
-        topology.apply(10, &up(1, 7)).unwrap();
-        assert!(topology.apply(11, &admit(4, "d@h", 40)).unwrap().changed);
-        assert!(!topology.apply(12, &admit(5, "d@h", 40)).unwrap().changed);
-        let other = topology.apply(13, &admit(5, "d@h", 41)).unwrap_err();
+        up(1, 7).apply(&mut topology, 10).unwrap();
+        assert!(
+            admit(4, "d@h", 40)
+                .apply(&mut topology, 11)
+                .unwrap()
+                .changed
+        );
+        assert!(
+            !admit(5, "d@h", 40)
+                .apply(&mut topology, 12)
+                .unwrap()
+                .changed
+        );
+        let other = admit(5, "d@h", 41).apply(&mut topology, 13).unwrap_err();
         assert!(other.text.contains("forget_cluster_node d@h"), "{other}");
-        assert!(topology.apply(14, &admit(4, "e@h", 50)).is_err());
+        assert!(admit(4, "e@h", 50).apply(&mut topology, 14).is_err());
         let node = ChangeNode { node: 4 };
-        topology
-            .apply(15, &Command::NodeJoined(node.clone()))
+        Command::NodeJoined(node.clone())
+            .apply(&mut topology, 15)
             .unwrap();
         assert_eq!(topology.node(4).unwrap().state, NodeState::Member);
         // Only a leaving node can be removed.
         let removed = Command::NodeRemoved(node.clone());
-        assert!(!topology.apply(16, &removed).unwrap().changed);
-        topology.apply(17, &Command::ForgetNode(node)).unwrap();
-        assert!(topology.apply(18, &admit(5, "d@h", 41)).is_err());
-        assert!(topology.apply(19, &removed).unwrap().changed);
+        assert!(!removed.apply(&mut topology, 16).unwrap().changed);
+        Command::ForgetNode(node).apply(&mut topology, 17).unwrap();
+        assert!(admit(5, "d@h", 41).apply(&mut topology, 18).is_err());
+        assert!(removed.apply(&mut topology, 19).unwrap().changed);
         assert!(topology.node(4).is_none());
         let again = Topology::restore(&topology.snapshot()).unwrap();
         assert_eq!(again.snapshot(), topology.snapshot());
         assert_eq!(again.last_node(), 4);
         // The name can be reused, but neither the node id nor the disk id.
-        assert!(topology.apply(20, &up(4, 9)).is_err());
-        assert!(topology.apply(21, &admit(5, "d@h", 40)).is_err());
-        assert!(topology.apply(22, &admit(4, "d@h", 41)).is_err());
-        assert!(topology.apply(23, &admit(5, "d@h", 41)).unwrap().changed);
+        assert!(up(4, 9).apply(&mut topology, 20).is_err());
+        assert!(admit(5, "d@h", 40).apply(&mut topology, 21).is_err());
+        assert!(admit(4, "d@h", 41).apply(&mut topology, 22).is_err());
+        assert!(
+            admit(5, "d@h", 41)
+                .apply(&mut topology, 23)
+                .unwrap()
+                .changed
+        );
         let last = Command::ForgetNode(ChangeNode { node: 1 });
-        assert!(topology.apply(24, &last).is_err());
+        assert!(last.apply(&mut topology, 24).is_err());
     }
 
     #[test]
     fn removal_can_be_cancelled_until_it_completes() {
         let mut topology = Topology::new();
         let state = |topology: &Topology| topology.node(2).map(|node| node.state);
-        topology.apply(1, &up(1, 7)).unwrap();
-        topology.apply(2, &up(2, 7)).unwrap();
+        up(1, 7).apply(&mut topology, 1).unwrap();
+        up(2, 7).apply(&mut topology, 2).unwrap();
         let node = ChangeNode { node: 2 };
         let (forget, keep) = (
             Command::ForgetNode(node.clone()),
             Command::KeepNode(node.clone()),
         );
         // `KeepNode` has no effect on a node that is not leaving.
-        assert!(!topology.apply(3, &keep).unwrap().changed);
+        assert!(!keep.apply(&mut topology, 3).unwrap().changed);
         assert_eq!(state(&topology), Some(NodeState::Member));
-        topology.apply(4, &forget).unwrap();
-        assert!(topology.apply(5, &keep).unwrap().changed);
+        forget.apply(&mut topology, 4).unwrap();
+        assert!(keep.apply(&mut topology, 5).unwrap().changed);
         assert_eq!(state(&topology), Some(NodeState::Joining));
         // A `NodeRemoved` that was proposed before the cancellation arrives late.
         let removed = Command::NodeRemoved(node.clone());
-        assert!(!topology.apply(6, &removed).unwrap().changed);
-        topology.apply(7, &Command::NodeJoined(node)).unwrap();
+        assert!(!removed.apply(&mut topology, 6).unwrap().changed);
+        Command::NodeJoined(node).apply(&mut topology, 7).unwrap();
         assert_eq!(state(&topology), Some(NodeState::Member));
-        topology.apply(8, &forget).unwrap();
-        topology.apply(9, &removed).unwrap();
-        assert!(topology.apply(10, &keep).is_err());
+        forget.apply(&mut topology, 8).unwrap();
+        removed.apply(&mut topology, 9).unwrap();
+        assert!(keep.apply(&mut topology, 10).is_err());
     }
 
     #[test]
     fn concurrent_drains_leave_a_majority() {
         let mut topology = Topology::new();
         for node in 1..=3 {
-            topology.apply(node, &up(node, 7)).unwrap();
+            up(node, 7).apply(&mut topology, node).unwrap();
         }
         // Each drain was proposed without knowledge of the others.
         let drain = |node| {
@@ -552,9 +565,9 @@ mod tests {
                 beside: Some(OtherVoters { heard, of: 3 }),
             })
         };
-        topology.apply(4, &drain(2)).unwrap();
+        drain(2).apply(&mut topology, 4).unwrap();
         for node in [1, 3] {
-            let refused = topology.apply(5, &drain(node)).unwrap_err();
+            let refused = drain(node).apply(&mut topology, 5).unwrap_err();
             assert!(refused.text.contains("is drained too"), "{refused}");
             assert!(topology.node(node).is_some_and(|info| !info.maintenance));
         }
@@ -563,7 +576,7 @@ mod tests {
             on: true,
             beside: None,
         });
-        assert!(topology.apply(6, &stop).unwrap().changed);
+        assert!(stop.apply(&mut topology, 6).unwrap().changed);
     }
 
     #[test]
@@ -574,7 +587,9 @@ mod tests {
             other => other,
         };
         for (index, (incarnation, epoch)) in (1..).zip([(7, 0), (8, 2), (8, 0), (9, 1)]) {
-            topology.apply(index, &said(incarnation, epoch)).unwrap();
+            said(incarnation, epoch)
+                .apply(&mut topology, index)
+                .unwrap();
         }
         assert_eq!(topology.node(1).map(|n| n.epoch), Some(2));
         let restored = Topology::restore(&topology.snapshot()).unwrap();
@@ -591,7 +606,8 @@ mod tests {
                 members: members.to_vec(),
             })
         };
-        let mut changed = |index, command| topology.apply(index, &command).unwrap().changed;
+        let mut changed =
+            |index, command: Command| command.apply(&mut topology, index).unwrap().changed;
         assert!(!changed(1, form(2, &[1, 2])));
         assert!(!changed(1, form(1, &[])));
         assert!(changed(2, form(1, &[1, 2])));

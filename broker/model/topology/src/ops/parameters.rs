@@ -111,27 +111,6 @@ impl Topology {
             None => Err(no_such_parameter()),
         }
     }
-
-    /// A global parameter, such as `cluster_name`.
-    pub fn global_parameter(&self, name: &str) -> Option<&Value> {
-        let value = self.global_parameters.get(name);
-        value.filter(|_| name != super::cluster_version::PARAMETER)
-    }
-
-    /// The global parameters in the order of their names, without the positions of shovels.
-    pub fn global_parameters(&self) -> impl Iterator<Item = (&str, &Value)> {
-        self.global_parameters
-            .iter()
-            .map(|(name, value)| (name.as_str(), value))
-            .filter(|(name, _)| *name != super::cluster_version::PARAMETER)
-            .filter(|(name, _)| !name.starts_with(crate::SHOVEL_POSITION))
-    }
-
-    /// The global parameters that hold the positions of shovels.
-    pub fn shovel_positions(&self) -> impl Iterator<Item = (&crate::Name, &Value)> {
-        let all = self.global_parameters.iter();
-        all.filter(|(name, _)| name.starts_with(crate::SHOVEL_POSITION))
-    }
 }
 
 fn changed() -> Outcome {

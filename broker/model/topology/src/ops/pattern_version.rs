@@ -11,19 +11,19 @@ impl Command {
     /// The first pattern of this command that is valid only as PCRE, and so needs cluster
     /// version 2.
     pub fn pcre_pattern(&self) -> Option<&str> {
-        let sources: &[&String] = match self {
-            Command::SetPolicy(set) => &[&set.pattern],
-            Command::SetPermissions(set) => &[&set.configure, &set.write, &set.read],
-            Command::SetTopicPermissions(set) => &[&set.write, &set.read],
-            _ => return None,
-        };
-        let is_pcre = |source: &str| Pattern::new(source).is_ok_and(|p| p.syntax() == Syntax::Pcre);
-        sources
-            .iter()
-            .copied()
-            .map(String::as_str)
-            .find(|source| is_pcre(source))
+        match self {
+            Command::SetPolicy(set) => first_pcre(&[&set.pattern]),
+            Command::SetPermissions(set) => first_pcre(&[&set.configure, &set.write, &set.read]),
+            Command::SetTopicPermissions(set) => first_pcre(&[&set.write, &set.read]),
+            _ => None,
+        }
     }
+}
+
+/// The first of `sources` that is valid only as PCRE.
+pub(crate) fn first_pcre<'s>(sources: &[&'s str]) -> Option<&'s str> {
+    let is_pcre = |source: &&str| Pattern::new(source).is_ok_and(|p| p.syntax() == Syntax::Pcre);
+    sources.iter().copied().find(is_pcre)
 }
 
 impl Topology {
@@ -89,7 +89,7 @@ mod tests {
             assert!(state.refused(command.clone()).contains("cluster version 2"));
         }
         state.apply(policy("native", r"^[\w.-]+$", json!({"max-length": 1})));
-        state.apply(Command::set_cluster_version(2));
+        state.apply(Command::SetClusterVersion(2));
         for command in commands {
             state.apply(command);
         }

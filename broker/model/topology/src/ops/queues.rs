@@ -1,10 +1,12 @@
 //! queue.declare, queue.delete, and the deletion of a closed connection's exclusive queues.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use leveret_protocol::{FieldValue, ReplyCode};
 
 use crate::access::{Actor, Permission};
+use crate::codec::arguments::take_queue_choices;
 use crate::command::{CloseConnection, DeclareQueue, DeleteQueue};
 use crate::delay::check_not_delay_queue;
 use crate::model::{
@@ -93,21 +95,22 @@ impl Topology {
     pub(crate) fn apply_declare_queue(
         &mut self,
         index: u64,
-        declare: &DeclareQueue,
+        mut declare: Cow<'_, DeclareQueue>,
     ) -> Result<Outcome, Refusal> {
         let owner = declare.exclusive_owner;
         if owner.is_some_and(|owner| self.has_gone(owner)) {
             let text = "the connection has gone with its node";
             return Err(Refusal::new(ReplyCode::InternalError, text));
         }
-        let existing = self.check_declare_queue(declare, None)?.cloned();
+        let existing = self.check_declare_queue(&declare, None)?.cloned();
         let mut outcome = Outcome {
             queue: existing,
             ..Outcome::default()
         };
         if outcome.queue.is_none() {
-            let (given, mut declare) = self.take_given(declare)?;
-            self.take_rabbitmq_4(&mut declare, &given);
+            let choices = take_queue_choices(&mut declare, self)?;
+            self.mark_choices(&mut declare, &choices);
+            let given = choices.given.unwrap_or_default();
             let class = self.class_of(&declare, &given);
             let placed = self.place_queue(index, &declare, class);
             let vhost = self.expect_vhost_mut(&declare.vhost)?;

@@ -1,21 +1,15 @@
 //! The commands that change the group table.
-//!
-//! [`Command`] is a closed list, so a change travels as the value of a reserved global parameter,
-//! which is not stored.
 
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
 use super::{ADMISSIONS_MAX, PlacedGroup, PlacedReplica, ReplicaState};
-use crate::command::{Command, FormGroup, SetGlobalParameter};
+use crate::command::FormGroup;
 use crate::model::{Name, NodeInfo, NodeState};
 use crate::outcome::Outcome;
 use crate::refusal::Refusal;
 use crate::state::Topology;
-
-/// The name of the global parameter.
-pub(crate) const PARAMETER: &str = "internal_placement";
 
 /// A change of the group table. One that names a `revision` is refused unless the group still has
 /// it, so a late or repeated proposal does nothing.
@@ -112,31 +106,12 @@ pub enum PlacementChange {
     },
 }
 
-impl From<PlacementChange> for Command {
-    fn from(change: PlacementChange) -> Command {
-        Command::SetGlobalParameter(SetGlobalParameter {
-            name: PARAMETER.into(),
-            // The type has no map, and no serializer that fails.
-            value: serde_json::to_value(change).unwrap_or_default(),
-        })
-    }
-}
-
-impl Command {
-    /// Whether this command carries a [`PlacementChange`].
-    pub fn is_placement_change(&self) -> bool {
-        matches!(self, Command::SetGlobalParameter(set) if set.name == PARAMETER)
-    }
-}
-
 impl Topology {
     pub(crate) fn apply_placement_change(
         &mut self,
         index: u64,
-        set: &SetGlobalParameter,
+        change: PlacementChange,
     ) -> Result<Outcome, Refusal> {
-        let change = PlacementChange::deserialize(&set.value)
-            .map_err(|error| Refusal::precondition(format!("not a placement change: {error}")))?;
         match change {
             PlacementChange::Describe {
                 node,

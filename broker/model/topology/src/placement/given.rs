@@ -1,20 +1,14 @@
 //! Keeps what a declare fixes for good, such as the replica class and the priorities, when a
 //! restore declares the queue again and when a standalone node becomes a cluster.
 
-use std::borrow::Cow;
-
 use leveret_bytes::internal::ClusterFeature;
 use serde::{Deserialize, Serialize};
 
 use super::ReplicaClass;
 use crate::command::DeclareQueue;
-use crate::model::{Arguments, NodeInfo, NodeState, QueueInfo};
+use crate::model::{NodeInfo, NodeState, QueueInfo};
 use crate::ops::nodes::unseen;
-use crate::refusal::Refusal;
 use crate::state::Topology;
-
-/// The argument of a declare with `keep_existing` that holds a [`Given`] as JSON. It is not stored.
-pub(crate) const ARGUMENT: &str = "x-internal-given";
 
 /// The settings that an existing queue got at its declare. Policies and defaults decide a missing
 /// field.
@@ -40,25 +34,6 @@ enum Replicas {
     Class(ReplicaClass),
 }
 
-impl Given {
-    /// Makes the declare of a queue or a delayed exchange ask for these values, whatever the policies
-    /// and defaults are. The declare must have `keep_existing`.
-    pub fn add_to(&self, arguments: &mut Arguments) {
-        Given::remove_from(arguments);
-        arguments.insert(ARGUMENT, serde_json::json!(self).to_string().as_str());
-    }
-
-    /// Whether [`Given::add_to`] has added to `arguments`.
-    pub(crate) fn is_in(arguments: &Arguments) -> bool {
-        arguments.contains(ARGUMENT)
-    }
-
-    /// Undoes [`Given::add_to`].
-    pub fn remove_from(arguments: &mut Arguments) {
-        *arguments = arguments.without(ARGUMENT);
-    }
-}
-
 impl Topology {
     /// Whether a declare may carry a [`Given`], and a queue's record keeps its priorities when its
     /// policy changes. A standalone node has no peer that could apply a command differently.
@@ -81,22 +56,6 @@ impl Topology {
             strict_policies: queue.arguments.marks().has_strict_policies,
         };
         (given != Given::default()).then_some(given)
-    }
-
-    /// Splits [`ARGUMENT`] from a declare.
-    pub(crate) fn take_given<'d>(
-        &self,
-        declare: &'d DeclareQueue,
-    ) -> Result<(Given, Cow<'d, DeclareQueue>), Refusal> {
-        let given = declare.arguments.text(ARGUMENT);
-        let Some(given) = given.filter(|_| declare.keep_existing && self.keeps_given()) else {
-            return Ok((Given::default(), Cow::Borrowed(declare)));
-        };
-        let given = serde_json::from_str(given)
-            .map_err(|error| Refusal::precondition(format!("invalid arg '{ARGUMENT}': {error}")))?;
-        let mut declare = declare.clone();
-        Given::remove_from(&mut declare.arguments);
-        Ok((given, Cow::Owned(declare)))
     }
 
     /// The class of a new queue; `None` if it is not to be placed.

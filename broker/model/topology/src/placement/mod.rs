@@ -25,7 +25,6 @@ use std::ops::Range;
 use leveret_bytes::internal::ClusterFeature;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::change::PARAMETER;
 pub use self::change::PlacementChange;
 pub use self::class::{ReplicaClass, ReplicaRequest};
 pub use self::given::Given;

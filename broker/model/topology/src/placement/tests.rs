@@ -21,7 +21,7 @@ fn cluster(nodes: u64, version: u16) -> State {
             founders: BTreeMap::new(),
         }));
     }
-    state.apply(Command::set_cluster_version(version));
+    state.apply(Command::SetClusterVersion(version));
     state
 }
 
@@ -44,7 +44,7 @@ fn sized(name: &str, size: i32) -> DeclareQueue {
 }
 
 fn declare(state: &mut State, declare: DeclareQueue) -> u32 {
-    state.apply(Command::DeclareQueue(declare)).queues_created[0].group
+    state.apply(Command::from(declare)).queues_created[0].group
 }
 
 fn down(state: &mut State, node: u64) {
@@ -214,5 +214,5 @@ fn operators_cannot_send_a_change() {
         node: 1,
         vacated: true,
     });
-    assert!(change.check_keeps_cluster_version().is_err());
+    assert!(change.check_not_reserved().is_err());
 }

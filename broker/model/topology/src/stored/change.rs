@@ -1,7 +1,4 @@
 //! The changes of stored sessions and retained messages.
-//!
-//! A change travels as a `SetParameter` of a reserved component, which earlier releases refuse.
-//! The parameter's name is the client id.
 
 use std::collections::BTreeMap;
 
@@ -9,14 +6,13 @@ use leveret_protocol::ReplyCode;
 use serde::{Deserialize, Serialize};
 
 use super::{StoredMessage, StoredSession};
-use crate::command::{Command, SetParameter};
+use crate::command::ChangeSession;
 use crate::model::{Name, OwnerId};
 use crate::outcome::Outcome;
 use crate::refusal::Refusal;
 use crate::share::Tenant;
 use crate::state::{Topology, VHost};
 
-const COMPONENT: &str = "internal_session";
 /// Limits on all virtual hosts together. They keep a snapshot well below its limit of 1 GiB.
 pub const SESSION_BYTES_MAX: u64 = 128 << 20;
 const RETAINED_BYTES_MAX: u64 = 256 << 20;
@@ -130,35 +126,6 @@ pub enum SessionChange {
     },
 }
 
-impl SessionChange {
-    /// The command that makes this change at the queue time `now_ms`.
-    pub fn command(&self, vhost: &Name, id: &Name, now_ms: u64) -> Command {
-        Command::SetParameter(SetParameter {
-            vhost: vhost.clone(),
-            component: COMPONENT.into(),
-            name: id.clone(),
-            // This cannot fail: no value is a map, and no serializer returns an error.
-            value: serde_json::to_value((now_ms, self)).unwrap_or_default(),
-        })
-    }
-
-    /// The time and the change in the parameter of a [`SessionChange::command`].
-    ///
-    /// # Errors
-    /// 406 if the value is malformed.
-    pub fn decode(set: &SetParameter) -> Result<(u64, SessionChange), Refusal> {
-        Deserialize::deserialize(&set.value)
-            .map_err(|_| Refusal::precondition("malformed session change"))
-    }
-}
-
-impl Command {
-    /// Whether this is a [`SessionChange::command`].
-    pub fn is_session_change(&self) -> bool {
-        matches!(self, Command::SetParameter(set) if set.component == COMPONENT)
-    }
-}
-
 /// One change while it is applied.
 struct Applying<'a> {
     vhost: &'a mut VHost,
@@ -175,26 +142,30 @@ struct Applying<'a> {
 
 impl Topology {
     /// A displaced connection is reported as [`Outcome::connection_closed`].
-    pub(crate) fn apply_session_change(&mut self, set: &SetParameter) -> Result<Outcome, Refusal> {
-        let (now_ms, change) = SessionChange::decode(set)?;
+    pub(crate) fn apply_session_change(
+        &mut self,
+        command: &ChangeSession,
+    ) -> Result<Outcome, Refusal> {
         let (has_ending_queues, session_bytes) = (self.has_ending_queues(), self.session_bytes());
-        if let Some(vhost) = self.vhosts.get(&set.vhost) {
+        if let Some(vhost) = self.vhosts.get(&command.vhost) {
             self.stored.subtract(vhost);
         }
         let mut applying = Applying {
-            id: &set.name,
-            now_ms,
+            id: &command.client_id,
+            now_ms: command.now_ms,
             has_ending_queues,
             session_bytes,
             retained_elsewhere: (self.stored.retained_messages, self.stored.retained_bytes),
-            vhost: self.expect_vhost_mut(&set.vhost)?,
+            vhost: self.expect_vhost_mut(&command.vhost)?,
             outcome: Outcome {
                 changed: true,
                 ..Outcome::default()
             },
         };
-        let result = applying.apply(change).map(|()| applying.outcome);
-        if let Some(vhost) = self.vhosts.get(&set.vhost) {
+        let result = applying
+            .apply(command.change.clone())
+            .map(|()| applying.outcome);
+        if let Some(vhost) = self.vhosts.get(&command.vhost) {
             self.stored.add(vhost);
         }
         result

@@ -218,11 +218,11 @@ impl Op {
         let command = match self.r#do.as_str() {
             "queue" => {
                 topology.check_declare_queue(&self.declare_queue(), Some(&actor))?;
-                Command::DeclareQueue(self.declare_queue())
+                Command::from(self.declare_queue())
             }
             "exchange" => {
                 topology.check_declare_exchange(&self.declare_exchange(), Some(&actor))?;
-                Command::DeclareExchange(self.declare_exchange())
+                Command::from(self.declare_exchange())
             }
             "bind" => {
                 topology.check_bind(&self.change_binding(), Some(&actor))?;

@@ -140,8 +140,8 @@ fn command() -> impl Strategy<Value = Command> {
         json!({"alternate-exchange": "a"}),
     ]);
     prop_oneof![
-        8 => declare_queue().prop_map(Command::DeclareQueue),
-        8 => declare_exchange().prop_map(Command::DeclareExchange),
+        8 => declare_queue().prop_map(Command::from),
+        8 => declare_exchange().prop_map(Command::from),
         16 => change_binding().prop_map(Command::Bind),
         4 => change_binding().prop_map(Command::Unbind),
         2 => (vhost(), name())

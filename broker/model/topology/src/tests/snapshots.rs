@@ -3,10 +3,8 @@
 use leveret_protocol::FieldValue;
 use serde_json::json;
 
-use crate::command::{
-    COMMAND_VERSION, Command, DecodeError, PutVhost, SetGlobalParameter, SetParameter,
-    SetTopicPermissions,
-};
+use crate::codec::{COMMAND_VERSION, DecodeError};
+use crate::command::{Command, PutVhost, SetGlobalParameter, SetParameter, SetTopicPermissions};
 use crate::model::Name;
 use crate::snapshot::SnapshotError;
 use crate::state::Topology;
@@ -118,7 +116,7 @@ fn damaged_snapshots_are_refused() {
 #[test]
 fn commands_survive_their_encoding() {
     let commands = [
-        Command::DeclareQueue(queue("q").exclusive(7).arg("x-expires", 5)),
+        Command::from(queue("q").exclusive(7).arg("x-expires", 5)),
         Command::Bind(bind("x", "q", "k")),
         Command::SetPolicy(policy("p", "^a", json!({"max-length": 5}))),
     ];
@@ -157,7 +155,7 @@ fn depth_limit_keeps_accepted_parameters_decodable() {
 fn decode_ignores_unknown_fields_and_refuses_newer_versions() {
     let old = json!({"v": 1, "command": {"DeclareQueue": {"vhost": "/", "name": "q", "new": 1}}});
     let decoded = Command::decode(old.to_string().as_bytes()).unwrap();
-    assert_eq!(decoded, Command::DeclareQueue(queue("q")));
+    assert_eq!(decoded, Command::from(queue("q")));
     let newer = json!({"v": COMMAND_VERSION + 1, "command": {"Unheard": {}}});
     let error = Command::decode(newer.to_string().as_bytes()).unwrap_err();
     assert!(matches!(error, DecodeError::Version(2)));

@@ -3,7 +3,7 @@
 use std::io::Read;
 
 use leveret_protocol::{PropertiesError, PropertiesRef};
-use leveret_topology::Command;
+use leveret_topology::internal::Command;
 
 use super::{Kind, MAGIC, MessageRecord, PAYLOAD_BYTES_MAX, QueueRecord, Start, VERSION};
 

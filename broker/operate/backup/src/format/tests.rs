@@ -1,4 +1,5 @@
-use leveret_topology::{ApplyTo, Command, DeclareQueue, DeleteVhost, HOLD_POLICY, SetPolicy};
+use leveret_topology::internal::Command;
+use leveret_topology::{ApplyTo, DeclareQueue, DeleteVhost, HOLD_POLICY, SetPolicy};
 use proptest::prelude::*;
 
 use super::*;
@@ -166,8 +167,8 @@ fn contradictions_are_refused_despite_correct_checksums() {
     };
     let define = |command| Record::Definition(Box::new(command));
     let delete = Command::DeleteVhost(DeleteVhost { name: "/".into() });
-    let declare = Command::DeclareQueue(DeclareQueue::new("/", "q"));
-    let version = Command::set_cluster_version(9);
+    let declare = Command::from(DeclareQueue::new("/", "q"));
+    let version = Command::SetClusterVersion(9);
     let hold = Command::SetPolicy(SetPolicy {
         vhost: "/".into(),
         name: HOLD_POLICY.into(),

@@ -8,7 +8,8 @@ use leveret_ctl::protocol::Failure;
 use leveret_node::Node;
 use leveret_node::backup::is_held;
 use leveret_queue::QueueId;
-use leveret_topology::{Command, QueueInfo, QueueType, VHost};
+use leveret_topology::internal::Command;
+use leveret_topology::{QueueInfo, QueueType, VHost};
 use rustc_hash::FxHashMap;
 
 use super::holders::Holder;

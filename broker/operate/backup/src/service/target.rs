@@ -1,6 +1,6 @@
 //! Runs the steps of a restore on the target node.
 //!
-//! All progress is on the target, so a restore resumes through any node. A global parameter names
+//! All progress is on the target, so a restore resumes through any node. A marker names
 //! the restore, an operator policy holds its virtual hosts, and the length of a held queue says how
 //! many of its messages are there.
 
@@ -12,25 +12,19 @@ use leveret_cluster::internal::ClusterFeature;
 use leveret_ctl::protocol::Failure;
 use leveret_node::Node;
 use leveret_node::backup::is_held;
+use leveret_node::internal::SubmitCommands;
 use leveret_protocol::ReplyCode;
 use leveret_queue::{EntryBuilder, NewMessage};
-use leveret_topology::{
-    ApplyTo, ClearGlobalParameter, Command, DeclareQueue, DeletePolicy, DeleteUser, Given,
-    HOLD_POLICY, Name, PAUSE_POLICY, QueueInfo, QueueType, SetGlobalParameter, SetPolicy, Topology,
-    VHost,
-};
+use leveret_topology::internal::{Command, NewQueue, RestoreHold, restore_marker};
+use leveret_topology::{DeleteUser, Name, QueueInfo, QueueType, Topology, VHost};
 use serde::{Deserialize, Serialize};
 
 use super::leases::Leases;
 use super::{batch, refused, temporary};
-use crate::definitions::{
-    Phase, created_queue, describe, is_built_in, may_skip, phase, user_of, vhost_of,
-};
+use crate::definitions::{Phase, describe, is_built_in, may_skip, phase, user_of, vhost_of};
 use crate::format::PAYLOAD_BYTES_MAX;
 use crate::protocol::{Done, QueueName, RestoreId, RestoreStep};
 
-/// The global parameter that holds the [`Marker`]. Its prefix keeps it out of exports.
-const MARKER: &str = "internal_restore";
 /// How long staged parts of a batch wait for the next one.
 const STAGE_LEASE: Duration = Duration::from_secs(60);
 /// Limit on a batch: the largest record, and the smaller messages before it.
@@ -47,7 +41,7 @@ struct Marker {
 }
 
 fn marker(topology: &Topology) -> Option<Marker> {
-    Marker::deserialize(topology.global_parameter(MARKER)?).ok()
+    Marker::deserialize(restore_marker(topology)?).ok()
 }
 
 pub(super) fn run(
@@ -94,7 +88,7 @@ pub(super) fn run(
 }
 
 fn apply(node: &Node, command: &Command) -> Result<(), Failure> {
-    match node.metadata().propose_and_wait(command) {
+    match node.metadata().submit_and_wait(command) {
         Ok(_) => Ok(()),
         Err(refusal) if may_skip(command, &refusal) => Ok(()),
         Err(refusal) => Err(failure(&describe(command), &refusal)),
@@ -111,11 +105,8 @@ fn failure(object: &str, refusal: &leveret_topology::Refusal) -> Failure {
 
 fn set_marker(node: &Node, id: &RestoreId, is_filled: bool) -> Result<(), Failure> {
     let restore = id.clone();
-    let set = SetGlobalParameter {
-        name: MARKER.into(),
-        value: serde_json::json!(Marker { restore, is_filled }),
-    };
-    apply(node, &Command::SetGlobalParameter(set))
+    let marker = serde_json::json!(Marker { restore, is_filled });
+    apply(node, &Command::SetRestoreMarker(marker))
 }
 
 fn is_occupied(vhost: &VHost) -> bool {
@@ -168,17 +159,15 @@ fn define(node: &Node, commands: Vec<Command>) -> Result<(), Failure> {
     let (sessions, commands): (Vec<_>, Vec<_>) =
         commands.into_iter().partition(Command::is_session_change);
     for mut command in commands {
-        // An earlier release would store the argument.
-        if !ClusterFeature::GivenSettings.is_on(node.base())
-            && let Some((_, arguments)) = created_queue(&mut command)
-        {
-            Given::remove_from(arguments);
+        // An earlier release would store the settings as an argument.
+        if !ClusterFeature::GivenSettings.is_on(node.base()) {
+            command.set_given(None);
         }
         match &mut command {
             Command::PutVhost(put) => {
                 let vhost = put.name.clone();
                 apply(node, &command)?;
-                command = restore_policy(vhost, HOLD_POLICY);
+                command = RestoreHold::Held.impose(&vhost);
             }
             Command::DeclareQueue(declare) => adapt(node, declare),
             other => expect_phase(other, Phase::Early)?,
@@ -186,13 +175,11 @@ fn define(node: &Node, commands: Vec<Command>) -> Result<(), Failure> {
         apply(node, &command)?;
     }
     let now_ms = node.queue_time().now_ms();
-    let sessions = sessions.iter().filter_map(|command| match command {
-        Command::SetParameter(set) => Some(crate::sessions::restored(set, now_ms)),
-        _ => None,
-    });
     let restored = sessions
+        .into_iter()
+        .map(|command| crate::sessions::restored(command, now_ms))
         .collect::<Result<Vec<_>, _>>()
-        .and_then(|all| node.metadata().restore_sessions(&all));
+        .and_then(|all| node.metadata().submit_sessions(&all));
     restored.map_err(|refusal| failure("the MQTT sessions", &refusal))
 }
 
@@ -205,29 +192,14 @@ fn expect_phase(command: &Command, expected: Phase) -> Result<(), Failure> {
     }
 }
 
-/// The policy that holds or pauses a virtual host. Only its name matters; its key is one that
-/// applies to every queue type.
-fn restore_policy(vhost: Name, name: &str) -> Command {
-    let definition = [("max-length-bytes".to_owned(), i64::MAX.into())];
-    Command::SetPolicy(SetPolicy {
-        vhost,
-        name: name.into(),
-        operator: true,
-        pattern: ".*".to_owned(),
-        definition: definition.into_iter().collect(),
-        priority: i64::MAX,
-        apply_to: ApplyTo::Queues,
-    })
-}
-
 /// Chooses a queue's group, and keeps the target's defaults from changing its type or behaviour.
-fn adapt(node: &Node, declare: &mut DeclareQueue) {
+fn adapt(node: &Node, declare: &mut NewQueue) {
     let group = node
         .queues()
         .choose_group(&declare.vhost, &declare.name, declare.durable, false);
     (declare.placement.local, declare.placement.mirrored) = (group, group);
     if node.base().declares_rabbitmq_4() {
-        declare.choose_rabbitmq_4(false);
+        declare.choices.rabbitmq_4.get_or_insert(false);
     }
     let topology = node.topology();
     let vhost = topology.vhost(&declare.vhost);
@@ -244,11 +216,12 @@ fn held_queues(node: &Node, names: &[QueueName]) -> Result<Vec<Arc<QueueInfo>>, 
     let topology = node.topology();
     let held = |(vhost, name): &QueueName| {
         let queue = topology.queue(vhost, name);
-        let queue = queue.filter(|queue| queue.operator_policy.as_deref() == Some(HOLD_POLICY));
+        let queue = queue.filter(|queue| RestoreHold::of_queue(queue) == Some(RestoreHold::Held));
         queue.cloned().ok_or_else(|| {
             temporary(format!(
-                "queue {name:?} of vhost {vhost:?} is gone, or the operator policy {HOLD_POLICY} \
-                 does not apply to it"
+                "queue {name:?} of vhost {vhost:?} is gone, or the operator policy {} \
+                 does not apply to it",
+                RestoreHold::Held.policy_name()
             ))
         })
     };
@@ -362,27 +335,21 @@ fn finish(node: &Node, id: &RestoreId, commands: &[Command]) -> Result<(), Failu
     for vhost in held {
         release(node, &vhost)?;
     }
-    let name = MARKER.into();
-    apply(
-        node,
-        &Command::ClearGlobalParameter(ClearGlobalParameter { name }),
-    )
+    apply(node, &Command::ClearRestoreMarker)
 }
 
 /// Releases a virtual host's queues. A released queue passes on its expired and overdue messages at
 /// once, and a target that is still held would drop them. All queues are therefore paused first.
 fn release(node: &Node, vhost: &Name) -> Result<(), Failure> {
-    apply(node, &restore_policy(vhost.clone(), PAUSE_POLICY))?;
-    for name in [HOLD_POLICY, PAUSE_POLICY] {
-        let has_policy = |vhost: &VHost| vhost.operator_policies().any(|p| p.name == name);
-        // An interrupted release may have deleted the first policy.
-        if node.topology().vhost(vhost).is_some_and(has_policy) {
-            let delete = DeletePolicy {
-                vhost: vhost.clone(),
-                name: name.into(),
-                operator: true,
-            };
-            apply(node, &Command::DeletePolicy(delete))?;
+    apply(node, &RestoreHold::Paused.impose(vhost))?;
+    for hold in [RestoreHold::Held, RestoreHold::Paused] {
+        // An interrupted release may have lifted the first hold.
+        if node
+            .topology()
+            .vhost(vhost)
+            .is_some_and(|vhost| hold.is_on(vhost))
+        {
+            apply(node, &hold.lift(vhost))?;
         }
     }
     Ok(())

@@ -7,7 +7,8 @@ use std::fs::File;
 use std::io::{self, BufReader, IsTerminal, Read, Seek};
 
 use leveret_ctl::protocol::{Failure, exit};
-use leveret_topology::{Command, QueueType, Topology};
+use leveret_topology::internal::Command;
+use leveret_topology::{QueueType, Topology};
 
 use super::{Options, Progress};
 use crate::definitions::{describe, may_skip, retain_vhost, split};
@@ -164,7 +165,7 @@ impl Input {
 fn rehearse(contents: &Contents) -> Result<(), String> {
     let mut topology = Topology::new();
     for (index, command) in (1..).zip(contents.early.iter().chain(&contents.late)) {
-        if let Err(refusal) = topology.apply(index, command)
+        if let Err(refusal) = command.apply(&mut topology, index)
             && !may_skip(command, &refusal)
         {
             let (object, reason) = (describe(command), refusal.text);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use leveret_ctl::protocol::{Failure, exit};
-use leveret_topology::Command;
+use leveret_topology::internal::Command;
 use rustc_hash::FxHashMap;
 
 use super::input::{Contents, Input};
@@ -98,8 +98,10 @@ impl Restore {
     /// Creates the queues and sends the messages that they lack.
     fn fill(&self, progress: &mut Progress) -> Result<(), Failure> {
         // Retained messages can be large, so each command with them is a request of its own.
-        let is_small =
-            |it: &Command| !matches!(it, Command::SetParameter(set) if set.name.is_empty());
+        let is_small = |command: &Command| match command {
+            Command::ChangeSession(session) => !session.client_id.is_empty(),
+            _ => true,
+        };
         let runs = self
             .contents
             .early

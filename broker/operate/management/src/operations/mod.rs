@@ -12,7 +12,8 @@ pub(crate) mod replicas;
 pub(crate) mod users;
 pub(crate) mod vhosts;
 
-use leveret_topology::{Command, HashingAlgorithm, Name, Topology};
+use leveret_topology::internal::Command;
+use leveret_topology::{HashingAlgorithm, Name, Topology};
 use parking_lot::RwLockReadGuard;
 use serde_json::{Map, Value, json};
 
@@ -46,7 +47,7 @@ impl Backend for ApiBackend<'_> {
     }
 
     fn commit(&self, command: Command) -> Result {
-        Ok(self.0.propose(command)?)
+        Ok(self.0.propose(command.released())?)
     }
 
     fn check_password(&self, password: &str) -> std::result::Result<(), String> {

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use leveret_topology::internal::Command;
 use leveret_topology::{
-    ClearGlobalParameter, ClearParameter, Command, Name, SetGlobalParameter, SetParameter, VHost,
+    ClearGlobalParameter, ClearParameter, Name, SetGlobalParameter, SetParameter, VHost,
 };
 use serde_json::{Value, json};
 

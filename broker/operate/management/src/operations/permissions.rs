@@ -1,7 +1,8 @@
 //! Permissions and topic permissions.
 
+use leveret_topology::internal::Command;
 use leveret_topology::{
-    ClearPermissions, ClearTopicPermissions, Command, Name, SetPermissions, SetTopicPermissions,
+    ClearPermissions, ClearTopicPermissions, Name, SetPermissions, SetTopicPermissions,
     UserPermissions, VHost,
 };
 use serde_json::{Value, json};

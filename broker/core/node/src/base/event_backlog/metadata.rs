@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use leveret_audit::without_secrets;
+use leveret_topology::internal::{Command, is_reserved_parameter};
 use leveret_topology::{
-    BindingChange, Command, Destination, ExchangeInfo, Name, Outcome, PutUser, PutVhost,
-    QueueChange, QueueInfo, SetPolicy, Topology, VHost,
+    BindingChange, Destination, ExchangeInfo, Name, Outcome, PutUser, PutVhost, QueueChange,
+    QueueInfo, SetPolicy, Topology, VHost,
 };
 use serde_json::{Value, json};
 
@@ -230,7 +231,6 @@ fn delete_vhost(vhost: &VHost) -> Vec<Draft> {
 }
 
 fn of_command(command: &Command, topology: &Topology) -> Vec<Draft> {
-    let is_internal = |name: &Name| name.starts_with("internal_");
     match command {
         Command::PutUser(it) => put_user(it, topology),
         Command::DeleteUser(it) => vec![("user.deleted", json!({"name": it.name}))],
@@ -271,14 +271,14 @@ fn of_command(command: &Command, topology: &Topology) -> Vec<Draft> {
                 json!({"name": it.name, "vhost": it.vhost}),
             )]
         }
-        Command::SetParameter(it) if !command.is_session_change() => {
+        Command::SetParameter(it) => {
             parameter(Some(&it.vhost), &it.component, &it.name, Some(&it.value))
         }
         Command::ClearParameter(it) => parameter(Some(&it.vhost), &it.component, &it.name, None),
-        Command::SetGlobalParameter(it) if !is_internal(&it.name) => {
+        Command::SetGlobalParameter(it) if !is_reserved_parameter(&it.name) => {
             parameter(None, "global", &it.name, Some(&it.value))
         }
-        Command::ClearGlobalParameter(it) if !is_internal(&it.name) => {
+        Command::ClearGlobalParameter(it) if !is_reserved_parameter(&it.name) => {
             parameter(None, "global", &it.name, None)
         }
         _ => Vec::new(),

@@ -18,7 +18,8 @@ use std::time::{Duration, Instant};
 use leveret_audit::{Origin, Via};
 use leveret_host::Age;
 use leveret_storage::disk::{RealDisk, small};
-use leveret_topology::{Command, EVENT_EXCHANGE, INTERNAL_USER, Name, Topology};
+use leveret_topology::internal::Command;
+use leveret_topology::{EVENT_EXCHANGE, INTERNAL_USER, Name, Topology};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::Notify;
@@ -60,7 +61,7 @@ pub struct Events {
     backlog: Mutex<Backlog>,
     pub(crate) added: Notify,
     /// This node's replicated commands in flight, with their users.
-    proposed: Mutex<VecDeque<(Command, String, Instant)>>,
+    proposed: Mutex<VecDeque<(Vec<u8>, String, Instant)>>,
 }
 
 impl std::fmt::Debug for Events {
@@ -144,7 +145,7 @@ impl Events {
     /// Remembers the user of a replicated command, which another thread will apply.
     pub(crate) fn proposing(&self, command: &Command) {
         if self.is_on() {
-            let item = (command.clone(), acting_user(), leveret_host::now());
+            let item = (command.encode(), acting_user(), leveret_host::now());
             let mut proposed = self.proposed.lock();
             if proposed.len() == PROPOSED_MAX {
                 proposed.pop_front();
@@ -157,7 +158,9 @@ impl Events {
         let mut proposed = self.proposed.lock();
         let expired = proposed.partition_point(|(.., at)| at.age() > PROPOSED_TIMEOUT);
         proposed.drain(..expired);
-        let at = proposed.iter().position(|(it, ..)| it == command);
+        // Decoding can move a reserved name into a field, so only the bytes are sure to be equal.
+        let encoded = command.encode();
+        let at = proposed.iter().position(|(bytes, ..)| *bytes == encoded);
         let found = at.and_then(|at| proposed.remove(at));
         found.map_or_else(acting_user, |(_, user, _)| user)
     }
@@ -203,7 +206,7 @@ mod tests {
 
     #[test]
     fn nothing_is_built_while_off_and_the_backlog_is_bounded_while_on() {
-        let (events, command) = (Events::default(), Command::set_cluster_version(1));
+        let (events, command) = (Events::default(), Command::SetClusterVersion(1));
         events.emit("a", || unreachable!());
         events.proposing(&command);
         assert!(events.before(&command, &Topology::new()).is_none());

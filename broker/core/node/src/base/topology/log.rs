@@ -7,7 +7,8 @@ use bytes::Bytes;
 use leveret_cluster::GroupLog;
 use leveret_protocol::ReplyCode;
 use leveret_storage::{Location, Record, ReplayError};
-use leveret_topology::{Command, Outcome, Refusal, Topology};
+use leveret_topology::internal::Command;
+use leveret_topology::{Outcome, Refusal, Topology};
 
 const COMMAND: u8 = 1;
 const RESTARTED: u8 = 2;
@@ -88,7 +89,7 @@ impl Replayed {
                 let index = u64::from_le_bytes(*index);
                 self.next_index = self.next_index.max(index + 1);
                 let command = Command::decode(command)?;
-                match self.topology.apply(index, &command) {
+                match command.apply(&mut self.topology, index) {
                     Ok(outcome) => Ok(Some(outcome)),
                     Err(refusal) => Err(format!("command {index} is refused: {refusal}").into()),
                 }

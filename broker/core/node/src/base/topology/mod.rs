@@ -11,7 +11,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use leveret_cluster::GroupId;
 use leveret_host::sync::WaitMutex;
 use leveret_queue::{SessionId, Settings};
-use leveret_topology::{Command, NodeInfo, Outcome, Topology};
+use leveret_topology::internal::Command;
+use leveret_topology::{NodeInfo, Outcome, Topology};
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use self::changes::RouteChanges;

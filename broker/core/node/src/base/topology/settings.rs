@@ -1,7 +1,8 @@
 //! Derives the settings of a queue's state machine from its metadata.
 
 use leveret_queue::{Overflow, Settings};
-use leveret_topology::{HOLD_POLICY, PAUSE_POLICY, QueueInfo, QueueType};
+use leveret_topology::internal::RestoreHold;
+use leveret_topology::{QueueInfo, QueueType};
 
 /// Converts a queue's metadata into the settings of its state machine.
 pub(crate) fn settings(queue: &QueueInfo) -> Settings {
@@ -45,9 +46,9 @@ pub(crate) fn settings(queue: &QueueInfo) -> Settings {
     if queue.is_ending() {
         settings.expires_ms = Some(0);
     }
-    match queue.operator_policy.as_deref() {
-        Some(HOLD_POLICY) => settings.held(),
-        Some(PAUSE_POLICY) => settings.paused(),
-        _ => settings.with_pause(queue.is_paused()),
+    match RestoreHold::of_queue(queue) {
+        Some(RestoreHold::Held) => settings.held(),
+        Some(RestoreHold::Paused) => settings.paused(),
+        None => settings.with_pause(queue.is_paused()),
     }
 }

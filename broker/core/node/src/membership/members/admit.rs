@@ -6,7 +6,8 @@ use std::time::Duration;
 use leveret_cluster::bootstrap::Member;
 use leveret_cluster::bootstrap::message::{Joined, Joiner};
 use leveret_cluster::peers::Peer;
-use leveret_topology::{AdmitNode, Command, NodeState, Topology};
+use leveret_topology::internal::Command;
+use leveret_topology::{AdmitNode, NodeState, Topology};
 
 use crate::membership::members::{Membership, MembershipError};
 use crate::replicas::ids::HasDisk;
@@ -52,7 +53,7 @@ impl Membership {
                 address: joiner.address.to_string().as_str().into(),
                 disk: joiner.incarnation,
             });
-            match self.groups.propose(&admit, ADMIT_TIMEOUT).await {
+            match self.groups.submit(&admit, ADMIT_TIMEOUT).await {
                 Ok(_) => tracing::info!(node = id, name, "admitted a node to the cluster"),
                 // Another node was admitted under this id meanwhile.
                 Err(_) if self.base.topology().last_node() >= id => {}

@@ -18,11 +18,14 @@ use leveret_cluster::ticks::next_beat;
 use leveret_cluster::timeouts::METADATA_LEASE;
 use leveret_cluster::{METADATA_GROUP, is_placed};
 use leveret_host::Age;
-use leveret_topology::{Command, Topology};
+use leveret_topology::Topology;
+use leveret_topology::internal::Command;
 use parking_lot::Mutex;
 
 use crate::membership::members::Membership;
-use crate::membership::members::plan::{completion, keeps_metadata, next_learner, returned_leaver};
+use crate::membership::members::plan::{
+    completing_command, keeps_metadata, next_learner, returned_leaver,
+};
 use crate::membership::placement::{metadata_target, settlement, target_members};
 use crate::replicas::leadership::handover;
 
@@ -184,7 +187,7 @@ impl Membership {
         if let Some(command) = command
             && self.proposed.is_new(&command)
         {
-            self.metadata.propose_quietly(&command);
+            self.metadata.submit_quietly(&command);
         }
     }
 
@@ -235,7 +238,7 @@ impl Membership {
     fn completion_command(&self, topology: &Topology) -> Option<Command> {
         self.groups.metadata_leader()?;
         let groups = self.groups.rafts();
-        completion(
+        completing_command(
             topology,
             groups.map(|r| (r.group(), r.committed_membership())),
         )

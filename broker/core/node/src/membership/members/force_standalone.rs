@@ -17,9 +17,9 @@ use leveret_cluster::identity::{Identity, Phase};
 use leveret_cluster::wire::hello::random;
 use leveret_cluster::{LogStore, Recovered, is_durable};
 use leveret_storage::disk::{Disk, RealDisk};
+use leveret_topology::internal::Command;
 use leveret_topology::{
-    ChangeNode, Command, NodeInfo, NodeState, PlacedReplica, PlacementChange, ReplicaState,
-    Topology,
+    ChangeNode, NodeInfo, NodeState, PlacedReplica, PlacementChange, ReplicaState, Topology,
 };
 
 use crate::base::data_dir::DataDirError;
@@ -218,7 +218,7 @@ impl Membership {
             let keep = Command::KeepNode(ChangeNode {
                 node: self.groups.id(),
             });
-            self.groups.propose(&keep, COMMAND_TIMEOUT).await?;
+            self.groups.submit(&keep, COMMAND_TIMEOUT).await?;
         }
         let next = || {
             let topology = self.base.topology();
@@ -237,7 +237,7 @@ impl Membership {
             let forget = Command::ForgetNode(ChangeNode { node: other });
             // Retry: if this node was still joining, it becomes a member shortly, now that all
             // groups have it.
-            if let Err(refusal) = self.groups.propose(&forget, COMMAND_TIMEOUT).await {
+            if let Err(refusal) = self.groups.submit(&forget, COMMAND_TIMEOUT).await {
                 if leveret_host::now() >= until {
                     return Err(refusal.into());
                 }
@@ -247,7 +247,7 @@ impl Membership {
         let next = || claim_placed_group(&self.base.topology(), self.groups.id());
         let mut until = leveret_host::now() + COMMAND_TIMEOUT;
         while let Some(change) = next() {
-            match self.groups.propose(&change.into(), COMMAND_TIMEOUT).await {
+            match self.groups.submit(&change.into(), COMMAND_TIMEOUT).await {
                 Ok(_) => until = leveret_host::now() + COMMAND_TIMEOUT,
                 Err(refusal) if leveret_host::now() >= until => return Err(refusal.into()),
                 Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,

@@ -6,7 +6,8 @@ use std::time::Duration;
 use leveret_cluster::bootstrap::driver::is_forgotten;
 use leveret_cluster::name::NodeAddress;
 use leveret_cluster::{METADATA_GROUP, MIRRORED_DURABLE};
-use leveret_topology::{ChangeNode, Command, NodeState};
+use leveret_topology::internal::Command;
+use leveret_topology::{ChangeNode, NodeState};
 
 use crate::membership::members::{Membership, MembershipError};
 use crate::membership::placement::removal_obstacle;
@@ -29,7 +30,7 @@ impl Membership {
     ) -> Result<(), MembershipError> {
         let (id, is_given_up) = self.prepare_forget(name)?;
         let forget = Command::ForgetNode(ChangeNode { node: id });
-        self.metadata.propose_and_wait(&forget)?;
+        self.metadata.submit_and_wait(&forget)?;
         let until = leveret_host::now() + timeout;
         while self.base.topology().node(id).is_some() {
             if is_given_up {

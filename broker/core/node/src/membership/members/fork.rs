@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_cluster::peers::Peers;
-use leveret_replication::proposals::no_op;
+use leveret_replication::internal::Submit;
+use leveret_topology::internal::Command;
 
 use crate::membership::members::Membership;
 
@@ -25,7 +26,9 @@ impl Membership {
         while !self.groups.is_stopping() {
             let (refused, applied) = (metadata.forked_requests(), metadata.figures().applied_index);
             if was_refusing {
-                self.groups.proposals().propose(&no_op(), Box::new(|_| ()));
+                self.groups
+                    .proposals()
+                    .submit(&Command::NoOp, Box::new(|_| ()));
             }
             tokio::time::sleep(INTERVAL).await;
             let is_refusing = metadata.forked_requests() > refused;

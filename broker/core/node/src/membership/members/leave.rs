@@ -9,7 +9,9 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use leveret_topology::{ChangeNode, Command, NodeState};
+use leveret_replication::internal::Submit;
+use leveret_topology::internal::Command;
+use leveret_topology::{ChangeNode, NodeState};
 
 use crate::membership::members::{Membership, MembershipError};
 
@@ -103,7 +105,7 @@ impl Membership {
             // The caller may have timed out.
             let _ = sender.send(result.map(drop));
         };
-        self.groups.proposals().propose(forget, Box::new(on_done));
+        self.groups.proposals().submit(forget, Box::new(on_done));
         loop {
             if let Ok(Err(refusal)) = outcome.try_recv() {
                 return Err(refusal.into());
@@ -127,7 +129,7 @@ impl Membership {
         let keep = Command::KeepNode(ChangeNode {
             node: self.groups.id(),
         });
-        let kept = leveret_host::block_on(runtime, self.groups.propose(&keep, WITHDRAW_TIMEOUT));
+        let kept = leveret_host::block_on(runtime, self.groups.submit(&keep, WITHDRAW_TIMEOUT));
         if kept.is_err() {
             leveret_host::block_on(runtime, self.ask_whether_forgotten());
         }

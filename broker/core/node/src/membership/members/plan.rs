@@ -3,7 +3,8 @@
 
 use leveret_cluster::raft::types::{MemberId, Membership as Members, node_of};
 use leveret_cluster::{GroupId, METADATA_GROUP, is_placed};
-use leveret_topology::{ChangeNode, Command, NodeInfo, NodeState, Topology};
+use leveret_topology::internal::Command;
+use leveret_topology::{ChangeNode, NodeInfo, NodeState, Topology};
 
 use crate::membership::placement::metadata_target;
 use crate::replicas::groups::member_ids::{current_change, member};
@@ -53,7 +54,7 @@ fn holds_placed(topology: &Topology, node: u64) -> bool {
 
 /// The command that ends the current change, once all groups have completed it. Each group comes
 /// with its committed membership, or `None` while a change is uncommitted.
-pub fn completion(
+pub(crate) fn completing_command(
     topology: &Topology,
     groups: impl Iterator<Item = (GroupId, Option<Members>)>,
 ) -> Option<Command> {
@@ -107,7 +108,7 @@ mod tests {
     fn topology(commands: &[Command]) -> Topology {
         let mut topology = Topology::new();
         for (index, command) in (1..).zip(commands) {
-            topology.apply(index, command).expect("applied");
+            command.apply(&mut topology, index).expect("applied");
         }
         topology
     }

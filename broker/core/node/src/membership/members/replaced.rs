@@ -9,8 +9,8 @@ use futures_util::future::join_all;
 use leveret_cluster::bootstrap::standalone::{self, Replaced};
 use leveret_cluster::peers::{Peer, PeerState, Peers};
 use leveret_cluster::ticks::beat_within;
-use leveret_replication::proposals::no_op;
 use leveret_topology::NodeState;
+use leveret_topology::internal::Command;
 
 use crate::membership::members::Membership;
 
@@ -47,7 +47,11 @@ impl Membership {
         // Commit a no-op first: the member may have been removed before it got that disk, and the
         // local metadata may be stale.
         let has_majority = self.detector.missing_majority().is_none()
-            && self.groups.propose(&no_op(), PROPOSE_TIMEOUT).await.is_ok();
+            && self
+                .groups
+                .submit(&Command::NoOp, PROPOSE_TIMEOUT)
+                .await
+                .is_ok();
         let state = self.base.topology().node(peer.node).map(|info| info.state);
         let stays = match state {
             Some(state) => state != NodeState::Leaving,

@@ -37,9 +37,11 @@ pub(crate) use self::commands::removal_obstacle;
 pub use self::commands::{GrowSelection, ReplicaCommands, ReplicaError};
 pub use self::planner::{Conditions, Move, Reason, next_move};
 pub(crate) use self::replicas::{LifecycleError, Replicas};
-pub use self::steps::{ReplicaStep, Running, recreation, replica_step, settlement};
+pub(crate) use self::steps::recreating_command;
+pub use self::steps::{ReplicaStep, Running, replica_step, settlement};
 pub use self::target::target_members;
 pub use self::voters::{MetadataTarget, metadata_target};
+pub use crate::compat::commands::recreation;
 pub use crate::replicas::groups::member_ids::METADATA_VOTERS_MAX;
 
 /// How long an operator's change may take to commit.
@@ -93,7 +95,7 @@ impl Placement {
             return Err(Refusal::precondition(reason));
         }
         let outcome =
-            leveret_host::block_on(runtime, self.groups.propose(&change.into(), CHANGE_TIMEOUT));
+            leveret_host::block_on(runtime, self.groups.submit(&change.into(), CHANGE_TIMEOUT));
         outcome.map(drop)
     }
 }

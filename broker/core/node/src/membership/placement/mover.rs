@@ -108,7 +108,7 @@ impl Placement {
         );
         if let Some(change) = change {
             // `move_replicas` retries after a failure.
-            let _ = self.groups.propose(&change.into(), DESCRIBE_TIMEOUT).await;
+            let _ = self.groups.submit(&change.into(), DESCRIBE_TIMEOUT).await;
         }
     }
 
@@ -183,7 +183,8 @@ impl Placement {
 
 #[cfg(test)]
 mod tests {
-    use leveret_topology::{Command, NodeDown};
+    use leveret_topology::NodeDown;
+    use leveret_topology::internal::Command;
 
     use super::*;
     use crate::replicas::groups::node_up;
@@ -196,7 +197,7 @@ mod tests {
         let (node, incarnation) = (2, 1);
         let down = Command::NodeDown(NodeDown { node, incarnation });
         let absent = Command::from(PlacementChange::MarkAbsent { node });
-        let idle = Command::set_cluster_version(4);
+        let idle = Command::SetClusterVersion(4);
         let start = Instant::now();
         let steps = [
             (0, node_up(2, 0), None),
@@ -209,7 +210,7 @@ mod tests {
             (112, absent, None),
         ];
         for (index, (seconds, command, expected)) in (1..).zip(steps) {
-            topology.apply(index, &command).expect("applied");
+            command.apply(&mut topology, index).expect("applied");
             let now = start + Duration::from_secs(seconds);
             assert_eq!(mover.overdue_node(&topology, now), expected, "{seconds} s");
         }

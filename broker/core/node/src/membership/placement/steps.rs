@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use leveret_cluster::raft::reconcile::Wanted;
 use leveret_cluster::raft::types::{MemberId, admission_of, member_of, node_of, with_admission};
 use leveret_cluster::{GroupId, is_durable};
+use leveret_topology::internal::Command;
 use leveret_topology::{
-    Command, FormGroup, InitialMember, NodeState, PlacedGroup, PlacementChange, ReplicaState,
-    Topology,
+    FormGroup, InitialMember, NodeState, PlacedGroup, PlacementChange, ReplicaState, Topology,
 };
 
 use crate::replicas::groups::member_ids::{generation, member};
@@ -165,7 +165,7 @@ pub fn settlement(topology: &Topology, group: GroupId) -> Option<PlacementChange
 }
 
 /// The command that recreates a base group or a placed group as `form` says.
-pub fn recreation(topology: &Topology, form: FormGroup) -> Command {
+pub(crate) fn recreating_command(topology: &Topology, form: FormGroup) -> Command {
     let Some(placed) = topology.placed_group(form.group) else {
         return Command::FormGroup(form);
     };
@@ -212,21 +212,24 @@ mod tests {
         fn new() -> Cluster {
             let mut cluster = Cluster(Topology::new(), 0);
             (1..=4).for_each(|node| cluster.apply(up(node, 0)));
-            cluster.apply(Command::set_cluster_version(4));
-            for command in DefaultContent::default().commands([1, 2, 3, 4]) {
+            cluster.apply(Command::SetClusterVersion(4));
+            for command in leveret_topology::internal::default_commands(
+                &DefaultContent::default(),
+                [1, 2, 3, 4],
+            ) {
                 cluster.apply(command);
             }
             let mut declare = DeclareQueue::new("/", "q");
             declare.durable = true;
             declare.arguments.insert("x-queue-type", "quorum");
             declare.arguments.insert("x-quorum-initial-group-size", 3);
-            cluster.apply(Command::DeclareQueue(declare));
+            cluster.apply(Command::from(declare));
             cluster
         }
 
         fn apply(&mut self, command: impl Into<Command>) {
             self.1 += 1;
-            self.0.apply(self.1, &command.into()).expect("applied");
+            command.into().apply(&mut self.0, self.1).expect("applied");
         }
 
         fn change(&mut self, node: u64, adds: bool) {
@@ -337,7 +340,7 @@ mod tests {
             generation: 1,
             members: Vec::new(),
         };
-        cluster.apply(recreation(&cluster.0, form));
+        cluster.apply(recreating_command(&cluster.0, form));
         let placed = cluster.0.placed_group(GROUP).expect("placed");
         assert!(placed.voters().eq([4]));
     }

@@ -66,7 +66,8 @@ fn choose(topology: &Topology, staying: Vec<u64>, voters: &BTreeSet<u64>) -> BTr
 #[cfg(test)]
 mod tests {
     use leveret_cluster::raft::types::member_id;
-    use leveret_topology::{ChangeNode, Command, NodeDown, PlacementChange};
+    use leveret_topology::internal::Command;
+    use leveret_topology::{ChangeNode, NodeDown, PlacementChange};
 
     use super::*;
     use crate::replicas::groups::node_up as up;
@@ -75,9 +76,9 @@ mod tests {
     fn target(version: u16, more: &[Command], voters: &[u64]) -> (Vec<u64>, Vec<u64>) {
         let mut topology = Topology::new();
         let ups = (1..=7).map(|node| up(node, 0));
-        let commands = ups.chain([Command::set_cluster_version(version)]);
+        let commands = ups.chain([Command::SetClusterVersion(version)]);
         for (index, command) in (1..).zip(commands.chain(more.iter().cloned())) {
-            topology.apply(index, &command).expect("applied");
+            command.apply(&mut topology, index).expect("applied");
         }
         let voters = voters.iter().map(|node| member_id(*node, 0)).collect();
         let all = (1..=7).map(|node| member_id(node, 0));

@@ -12,7 +12,7 @@ use leveret_cluster::version::{
 };
 use leveret_cluster::wire::hello::ClusterId;
 use leveret_stats::NodeVersion;
-use leveret_topology::Command;
+use leveret_topology::internal::Command;
 
 use super::{POLL_INTERVAL, build, range};
 use crate::replicas::groups::Groups;
@@ -122,8 +122,8 @@ impl Upgrade {
         }
         let version = stored_by_all(&self.member_ranges());
         if version > self.base.cluster_version() {
-            let raise = Command::set_cluster_version(version);
-            groups.propose(&raise, COMMIT_TIMEOUT).await?;
+            let raise = Command::SetClusterVersion(version);
+            groups.submit(&raise, COMMIT_TIMEOUT).await?;
             tracing::info!(version, "committed the cluster version");
         }
         Ok(())

@@ -13,7 +13,8 @@ use leveret_bytes::internal::{ClusterFeature, DataFeature};
 use leveret_cluster::version::{NEWEST, Version, VersionRange, supported_by_all};
 use leveret_stats::{NodeVersion, VersionReport};
 use leveret_storage::checkpoint::CheckpointError;
-use leveret_topology::{Command, Refusal, SetParameter};
+use leveret_topology::internal::Command;
+use leveret_topology::{Refusal, SetParameter};
 
 use crate::replicas::mode::Mode;
 use crate::{Base, MetadataLog, metadata::link_tls};
@@ -195,7 +196,7 @@ impl Upgrade {
 
     /// Sets a parameter and waits until that is durable. Blocks.
     fn set_durably(&self, set: SetParameter) -> Result<(), UpgradeError> {
-        let proposed = self.metadata.propose_and_wait(&Command::SetParameter(set));
+        let proposed = self.metadata.submit_and_wait(&Command::SetParameter(set));
         if let (_, Some(location)) = proposed? {
             self.base.store.journal().wait_durable(location)?;
         }

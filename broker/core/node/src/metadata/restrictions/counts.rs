@@ -4,7 +4,8 @@
 //! a limit. The error texts are RabbitMQ's.
 
 use leveret_protocol::ReplyCode;
-use leveret_topology::{Command, DeclareQueue, Refusal, VHost};
+use leveret_topology::internal::Command;
+use leveret_topology::{DeclareQueue, Refusal, VHost};
 
 use super::Rules;
 use crate::Base;
@@ -32,7 +33,7 @@ impl Rules {
             && let Some(name) = declare.delay_queue()
         {
             let queue = DeclareQueue::new(&declare.vhost, &name);
-            self.check_count_limits(base, &Command::DeclareQueue(queue), pending)?;
+            self.check_count_limits(base, &queue.into(), pending)?;
         }
         // Each count is `None` if the object exists, because the command then creates nothing.
         let refusal = match command {

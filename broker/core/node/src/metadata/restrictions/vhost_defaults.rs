@@ -1,9 +1,10 @@
 //! The limits, operator policies and users that a new virtual host gets.
 
 use leveret_config::{DefaultPolicy, DefaultUser, Restrictions};
+use leveret_topology::internal::{Command, default_commands};
 use leveret_topology::{
-    ApplyTo, Command, DefaultContent, Name, PasswordHash, Pattern, PutUser, Refusal,
-    SetPermissions, SetPolicy, SetVhostLimits, Topology,
+    ApplyTo, DefaultContent, Name, PasswordHash, Pattern, PutUser, Refusal, SetPermissions,
+    SetPolicy, SetVhostLimits, Topology,
 };
 use serde_json::{Map, Value};
 
@@ -92,12 +93,12 @@ fn valid_policy(id: &str, policy: &DefaultPolicy) -> Result<SetPolicy, String> {
         apply_to: ApplyTo::from_name(apply_to)
             .ok_or_else(|| format!("`{apply_to}` is not a value of `apply_to`"))?,
     };
-    let mut commands = content.commands(Default::default());
+    let mut commands = default_commands(&content, Default::default());
     commands.push(Command::SetPolicy(set.clone()));
     let mut scratch = Topology::new();
     for (index, command) in (1..).zip(&commands) {
         let one_line = |refusal: Refusal| refusal.text.trim().replace("\n\n", ": ");
-        scratch.apply(index, command).map_err(one_line)?;
+        command.apply(&mut scratch, index).map_err(one_line)?;
     }
     Ok(set)
 }

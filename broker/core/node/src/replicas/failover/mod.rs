@@ -10,8 +10,9 @@ use std::time::{Duration, Instant};
 use leveret_cluster::peers::{PeerEvent, PeerState, Peers};
 use leveret_cluster::timeouts::METADATA_LEASE;
 use leveret_host::Age;
-use leveret_replication::internal::suspend_node;
-use leveret_topology::{Command, NodeDown, NodeUp};
+use leveret_replication::internal::{Submit, suspend_node};
+use leveret_topology::internal::Command;
+use leveret_topology::{NodeDown, NodeUp};
 use parking_lot::Mutex;
 
 use crate::Base;
@@ -231,9 +232,7 @@ impl Failover {
                     node: id,
                     incarnation: boot.0,
                 });
-                self.groups
-                    .proposals()
-                    .propose_once(&down, Box::new(|_| ()));
+                self.groups.proposals().submit_once(&down, Box::new(|_| ()));
             }
         }
     }
@@ -269,7 +268,7 @@ impl Failover {
         let groups = Arc::clone(&self.groups);
         leveret_host::spawn_on(
             runtime,
-            async move { groups.proposals().propose(&up, on_done) },
+            async move { groups.proposals().submit(&up, on_done) },
         );
     }
 

@@ -47,7 +47,8 @@ pub(crate) fn can_elect(topology: &Topology, group: GroupId, logs: &BTreeMap<u64
 mod tests {
     use leveret_cluster::MIRRORED_TRANSIENT;
     use leveret_cluster::raft::types::{LeaderId, member_of};
-    use leveret_topology::{AdmitNode, ChangeNode, Command, NodeDown};
+    use leveret_topology::internal::Command;
+    use leveret_topology::{AdmitNode, ChangeNode, NodeDown};
     use openraft::vote::RaftLeaderId;
 
     use super::*;
@@ -78,7 +79,7 @@ mod tests {
         ];
         let mut topology = Topology::new();
         for (index, command) in (1..).zip(&commands) {
-            topology.apply(index, command).unwrap();
+            command.apply(&mut topology, index).unwrap();
         }
         let logs = logs.iter().map(|(node, index, configs)| {
             let voters = |nodes: &&[u64]| nodes.iter().map(|id| member_of(0, *id, 0)).collect();

@@ -8,6 +8,7 @@ use leveret_cluster::raft::types::node_of;
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_host::Age;
 use leveret_queue::SessionId;
+use leveret_replication::internal::Submit;
 use leveret_topology::PlacementChange;
 use parking_lot::Mutex;
 
@@ -125,7 +126,7 @@ impl Holders {
             drop(reported);
             self.groups
                 .proposals()
-                .propose_once(&change.into(), Box::new(|_| ()));
+                .submit_once(&change.into(), Box::new(|_| ()));
         }
     }
 }

@@ -9,7 +9,7 @@ use leveret_cluster::raft::types::Payload;
 use leveret_cluster::timeouts::LEADER_LEASE;
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_host::Age;
-use leveret_replication::proposals::NumberedCommand;
+use leveret_replication::internal::metadata_entry_head;
 use leveret_replication::session::Leader;
 use leveret_storage::Histogram;
 
@@ -61,7 +61,7 @@ impl Groups {
         let (Some(raft), Some(payload)) = (self.metadata.get(), Payload::new(payload)) else {
             return;
         };
-        if led != term || NumberedCommand::head(payload.encoded()).is_none() {
+        if led != term || metadata_entry_head(payload.encoded()).is_none() {
             return;
         }
         // A session resends unapplied commands to the next leader, or when this leader announces

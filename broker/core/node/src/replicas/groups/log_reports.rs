@@ -196,7 +196,8 @@ pub(crate) fn has_lost_majority(
 #[cfg(test)]
 mod tests {
     use leveret_cluster::MIRRORED_TRANSIENT;
-    use leveret_topology::{AdmitNode, ChangeNode, Command, NodeDown};
+    use leveret_topology::internal::Command;
+    use leveret_topology::{AdmitNode, ChangeNode, NodeDown};
 
     use super::*;
     use crate::replicas::groups::node_up as up;
@@ -207,7 +208,7 @@ mod tests {
         let mut topology = Topology::new();
         let ups = (1..=nodes).map(|node| up(node, 0));
         for (index, command) in (1..).zip(ups.chain(more.iter().cloned())) {
-            topology.apply(index, &command).expect("applied");
+            command.apply(&mut topology, index).expect("applied");
         }
         topology
     }

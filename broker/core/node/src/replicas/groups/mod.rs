@@ -31,10 +31,11 @@ use leveret_cluster::{
 use leveret_host::Age;
 use leveret_queue::SessionId;
 use leveret_replication::BodyStore;
-use leveret_replication::internal::{LeaderHost, SessionTransport};
+use leveret_replication::internal::{LeaderHost, SessionTransport, Submit};
 use leveret_replication::proposals::{Carrier, Proposals};
 use leveret_replication::session::Session;
-use leveret_topology::{Command, Outcome, Refusal, Topology};
+use leveret_topology::internal::Command;
+use leveret_topology::{Outcome, Refusal, Topology};
 use tokio::sync::oneshot;
 
 use crate::clients::pending_reply::Orphans;
@@ -187,13 +188,17 @@ impl Groups {
     }
 
     /// Proposes a metadata command and waits for its outcome, up to the given timeout.
-    pub async fn propose(&self, command: &Command, timeout: Duration) -> Result<Outcome, Refusal> {
+    pub(crate) async fn submit(
+        &self,
+        command: &Command,
+        timeout: Duration,
+    ) -> Result<Outcome, Refusal> {
         let (sender, outcome) = oneshot::channel();
         let on_done = move |result| {
             // The caller may have timed out.
             let _ = sender.send(result);
         };
-        self.proposals().propose(command, Box::new(on_done));
+        self.proposals().submit(command, Box::new(on_done));
         match tokio::time::timeout(timeout, outcome).await {
             Ok(Ok(result)) => result,
             _ => Err(Refusal::precondition(
@@ -334,8 +339,8 @@ impl Groups {
 
 /// Builds a `NodeUp` command for tests.
 #[cfg(test)]
-pub(crate) fn node_up(node: u64, epoch: u16) -> leveret_topology::Command {
-    leveret_topology::Command::NodeUp(leveret_topology::NodeUp {
+pub(crate) fn node_up(node: u64, epoch: u16) -> leveret_topology::internal::Command {
+    leveret_topology::internal::Command::NodeUp(leveret_topology::NodeUp {
         node,
         name: format!("n{node}@h").as_str().into(),
         incarnation: 1,

@@ -14,7 +14,8 @@ use leveret_queue::SessionId;
 use leveret_replication::blocking::{LONG_BYTES, run_blocking};
 use leveret_replication::digests::{CheckId, ReplicaDigest};
 use leveret_replication::proposals::{Applied, EncodedCommand, NumberedCommand, split_entry};
-use leveret_topology::{Command, DecodeError, FrozenTopology, Topology};
+use leveret_topology::internal::Command;
+use leveret_topology::{DecodeError, FrozenTopology, Topology};
 
 /// Size from which a batch is applied off the runtime's worker, in commands. A chain always is.
 const LONG_BATCH_COMMANDS: usize = 128;
@@ -75,6 +76,17 @@ pub trait MetadataHost: Send + Sync + 'static {
     fn checked(&self, _id: CheckId, _look: &dyn Fn() -> ReplicaDigest) {}
 }
 
+/// A committed command with its proposer.
+pub(crate) struct CommittedCommand {
+    pub(crate) session: SessionId,
+    /// The command's number in that session.
+    pub(crate) number: u64,
+    pub(crate) command: Command,
+}
+
+/// Applies a command at a metadata index. Returns `false` if the command was refused.
+type Apply = Box<dyn Fn(u64, &CommittedCommand) -> bool + Send + Sync>;
+
 /// The state machine of the metadata group. The host owns the topology; this type adds command
 /// deduplication and the metadata index.
 ///
@@ -83,6 +95,7 @@ pub trait MetadataHost: Send + Sync + 'static {
 /// that is higher. The two indexes are equal until the first batch.
 pub struct MetadataMachine {
     host: Weak<dyn MetadataHost>,
+    apply: Apply,
     sessions: Applied,
     /// The last metadata index that was applied.
     index: u64,
@@ -146,10 +159,18 @@ fn check_supported(cluster_version: Version) -> Result<(), String> {
 
 impl MetadataMachine {
     /// Creates the machine for a host whose metadata is still empty.
-    pub fn new<K: MetadataHost>(host: &Arc<K>) -> MetadataMachine {
+    /// Commands go to `apply`, because [`MetadataHost::try_command`] takes only the released ones.
+    pub(crate) fn with_apply<K: MetadataHost>(
+        host: &Arc<K>,
+        apply: fn(&K, u64, &CommittedCommand) -> bool,
+    ) -> MetadataMachine {
         let host: Weak<K> = Arc::downgrade(host);
         MetadataMachine {
-            host,
+            host: host.clone(),
+            apply: Box::new(move |index, committed| {
+                host.upgrade()
+                    .is_some_and(|host| apply(&host, index, committed))
+            }),
             sessions: Applied::default(),
             index: 0,
             state_bytes: 0,
@@ -229,7 +250,7 @@ impl MetadataMachine {
                 }
                 Ok(command) => {
                     command.cluster_version().map_or(Ok(()), check_supported)?;
-                    let numbered = NumberedCommand {
+                    let numbered = CommittedCommand {
                         session,
                         number,
                         command,
@@ -249,7 +270,7 @@ impl MetadataMachine {
 
     /// Applies a command and its side effects on nodes and their sessions. Returns `false` if the
     /// command was refused.
-    fn take_command(&mut self, host: &dyn MetadataHost, numbered: &NumberedCommand) -> bool {
+    fn take_command(&mut self, host: &dyn MetadataHost, numbered: &CommittedCommand) -> bool {
         // The connections must be told to close before their queues cancel any consumer.
         if let Command::NodeDown(down) = &numbered.command {
             let over = SessionId {
@@ -260,7 +281,7 @@ impl MetadataMachine {
                 host.told_down();
             }
         }
-        let is_accepted = host.try_command(self.index, numbered);
+        let is_accepted = (self.apply)(self.index, numbered);
         if let Command::NodeUp(up) = &numbered.command {
             let life = SessionId {
                 node: up.node,

@@ -3,5 +3,6 @@
 mod metadata;
 mod queue;
 
+pub(crate) use metadata::CommittedCommand;
 pub use metadata::{MetadataHost, MetadataMachine};
 pub use queue::{NowMs, QueueMachine};

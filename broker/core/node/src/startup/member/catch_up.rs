@@ -10,7 +10,9 @@ use leveret_cluster::name::NodeAddress;
 use leveret_cluster::peers::Peer;
 use leveret_cluster::raft::group::Role;
 use leveret_protocol::ReplyCode;
-use leveret_topology::{Command, NodeUp};
+use leveret_replication::internal::Submit;
+use leveret_topology::NodeUp;
+use leveret_topology::internal::Command;
 
 use super::files::ClusterFiles;
 use crate::Node;
@@ -54,7 +56,7 @@ pub async fn announce_and_catch_up(
     // Once this command is applied here, so is everything that was committed before it.
     let propose = || {
         let (proposals, refusal_slot) = (groups.proposals(), Arc::clone(&refused));
-        proposals.propose(
+        proposals.submit(
             &up,
             Box::new(move |result| *refusal_slot.lock() = result.err()),
         );

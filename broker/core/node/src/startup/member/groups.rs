@@ -60,7 +60,10 @@ pub(crate) async fn start(
         group_config(node.base(), METADATA_GROUP, me),
         Arc::clone(node.store()),
         recovered.take_raft(METADATA_GROUP),
-        Box::new(MetadataMachine::new(node.metadata())),
+        Box::new(MetadataMachine::with_apply(
+            node.metadata(),
+            crate::MetadataLog::try_apply_command,
+        )),
         network.group(METADATA_GROUP, me),
     )
     .await

@@ -8,7 +8,8 @@ use std::hash::BuildHasher;
 use std::mem::discriminant;
 
 use leveret_replication::proposals::BATCH_COMMANDS_MAX;
-use leveret_topology::{Command, ImportStep, PutUser, Refusal};
+use leveret_topology::internal::{Command, ImportStep};
+use leveret_topology::{PutUser, Refusal};
 use rustc_hash::{FxBuildHasher, FxHashSet};
 
 use super::{ImportError, Imported};
@@ -115,7 +116,7 @@ impl<'a> Import<'a> {
         if checked.is_err() || self.metadata.adds_vhost_defaults(&step.command) {
             // The check took each waiting step for a new object, so it is repeated after them.
             self.flush()?;
-            let proposed = self.metadata.propose_and_wait(&step.command);
+            let proposed = self.metadata.submit_and_wait(&step.command);
             return self.record(step, proposed);
         }
         self.matches += matches;
@@ -132,7 +133,7 @@ impl<'a> Import<'a> {
         let mut steps = std::mem::take(&mut self.batch).into_iter();
         while !steps.as_slice().is_empty() {
             let commands: Vec<_> = steps.as_slice().iter().map(|step| &step.command).collect();
-            let results = self.metadata.propose_chain(&commands);
+            let results = self.metadata.submit_chain(&commands);
             for (proposed, step) in results.into_iter().zip(&mut steps) {
                 self.record(step, proposed)?;
             }

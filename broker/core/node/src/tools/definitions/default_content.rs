@@ -1,6 +1,7 @@
 //! The default virtual host and user that an empty node or a new cluster gets.
 
-use leveret_topology::{Command, DefaultContent, PutUser, Topology};
+use leveret_topology::internal::{Command, default_commands};
+use leveret_topology::{DefaultContent, PutUser, Topology};
 
 use crate::StartError;
 use crate::base::start_error::refused;
@@ -30,7 +31,7 @@ impl Definitions {
             write: access.default_permissions.write.clone(),
             read: access.default_permissions.read.clone(),
         };
-        let mut commands = content.commands(random::bytes());
+        let mut commands = default_commands(&content, random::bytes());
         // An existing user keeps its password and tags.
         if self.base.topology().user(&access.default_user).is_some() {
             commands.retain(|command| !matches!(command, Command::PutUser(_)));
@@ -78,7 +79,7 @@ impl Definitions {
                 .filter(|command| !matches!(command, Command::PutUser(_)));
             let mut expected = Topology::new();
             let mut commands = (1..).zip(std::iter::once(&put_user).chain(others));
-            commands.all(|(index, command)| expected.apply(index, command).is_ok())
+            commands.all(|(index, command)| command.apply(&mut expected, index).is_ok())
                 && expected.snapshot() == snapshot
         };
         snapshot == Topology::new().snapshot()
@@ -86,7 +87,7 @@ impl Definitions {
             || matches(
                 &built_in.user,
                 &built_in.password,
-                built_in.commands([0; 4]),
+                default_commands(&built_in, [0; 4]),
             )
     }
 }
@@ -109,16 +110,18 @@ mod tests {
         };
         let node = start();
         let password = PasswordHash::new("other", [1; 4], HashingAlgorithm::Sha256);
-        node.propose(&Command::PutUser(PutUser {
-            name: Name::from("guest"),
-            password: Some(password),
-            tags: None,
-            must_be_new: false,
-            must_exist: true,
-        }))
-        .unwrap();
+        node.metadata()
+            .submit_local(&Command::PutUser(PutUser {
+                name: Name::from("guest"),
+                password: Some(password),
+                tags: None,
+                must_be_new: false,
+                must_exist: true,
+            }))
+            .unwrap();
         let name = Name::from("/");
-        node.propose(&Command::DeleteVhost(DeleteVhost { name }))
+        node.metadata()
+            .submit_local(&Command::DeleteVhost(DeleteVhost { name }))
             .unwrap();
         drop(node);
         let node = start();

@@ -10,10 +10,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use leveret_audit::{Action, Origin, Pending, Verdict, Via};
 use leveret_storage::Location;
-use leveret_topology::{
-    Command, ImportOptions, ImportPlan, Name, Refusal, SetGlobalParameter, definitions_text,
-    keep_passwords,
-};
+use leveret_topology::internal::{Command, ImportPlan, imported_hash};
+use leveret_topology::{ImportOptions, Refusal, definitions_text, keep_passwords};
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
@@ -21,10 +19,6 @@ use self::batch::Import;
 use self::files::failed;
 use crate::StartError;
 use crate::{Base, MetadataLog, Queues, Rules, base::random};
-
-/// The global parameter that holds the hash of the last imported definitions. Its `internal_`
-/// prefix keeps it out of exports.
-const IMPORTED_HASH: &str = "internal_imported_definitions_hash";
 
 /// The result of a definitions import.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -39,7 +33,7 @@ pub struct Imported {
 const WARNINGS_MAX: usize = 100;
 
 /// Checks a command of a definitions import before the node proposes it.
-pub type ParameterValidator = fn(&Command) -> Result<(), Refusal>;
+pub type ParameterValidator = fn(&leveret_topology::Command) -> Result<(), Refusal>;
 
 /// The reason why an import stopped.
 #[derive(Debug, thiserror::Error)]
@@ -120,9 +114,9 @@ impl Definitions {
             let hasher = files
                 .iter()
                 .fold(hasher, |h, (_, text)| h.chain_update(text));
-            serde_json::Value::from(STANDARD.encode(hasher.finalize()))
+            STANDARD.encode(hasher.finalize())
         });
-        if hash.is_some() && self.base.topology().global_parameter(IMPORTED_HASH) == hash.as_ref() {
+        if hash.is_some() && imported_hash(&self.base.topology()) == hash.as_deref() {
             tracing::info!(path = %path.display(), "definitions skipped: they are unchanged");
             return Ok(());
         }
@@ -140,11 +134,9 @@ impl Definitions {
         }
         self.finish_import(import)
             .map_err(|reason| failed(path, reason))?;
-        if let Some(value) = hash {
-            let name = Name::from(IMPORTED_HASH);
-            let set = Command::SetGlobalParameter(SetGlobalParameter { name, value });
+        if let Some(hash) = hash {
             self.metadata
-                .propose_and_wait(&set)
+                .submit_and_wait(&Command::SetImportedHash(hash))
                 .map_err(StartError::Metadata)?;
         }
         Ok(())
@@ -222,7 +214,7 @@ impl Definitions {
                     crate::metadata::link_tls::keep_exempt_passwords(&mut set.value, present);
                 }
             }
-            let mut checked = validate(&step.command);
+            let mut checked = validate(&step.command.released());
             // Release 0.1.0 stores and exports any federation parameter, valid or not.
             // The warning omits the reason, which can quote a password.
             if let Command::SetParameter(set) = &step.command
@@ -286,7 +278,7 @@ mod tests {
     use std::path::Path;
 
     use leveret_config::Config;
-    use leveret_topology::DeleteUser;
+    use leveret_topology::{DeleteUser, Name};
     use serde_json::{Value, json};
 
     use super::*;
@@ -314,7 +306,8 @@ mod tests {
         let node = start(dir.path(), true);
         assert_eq!(users(&node), ["ann", "bob"]);
         let name = Name::from("bob");
-        node.propose(&Command::DeleteUser(DeleteUser { name }))
+        node.metadata()
+            .submit_local(&Command::DeleteUser(DeleteUser { name }))
             .unwrap();
         drop(node);
         let node = start(dir.path(), true);
@@ -325,7 +318,8 @@ mod tests {
         let node = start(dir.path(), true);
         assert_eq!(users(&node), ["ann", "bob"]);
         let name = Name::from("ann");
-        node.propose(&Command::DeleteUser(DeleteUser { name }))
+        node.metadata()
+            .submit_local(&Command::DeleteUser(DeleteUser { name }))
             .unwrap();
         drop(node);
         write(r#"{"users": [{"name": "ann"}]}"#);

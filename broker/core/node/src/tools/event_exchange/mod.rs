@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use leveret_bytes::internal::ClusterFeature;
 use leveret_storage::Location;
+use leveret_topology::internal::Command;
 use leveret_topology::{
-    Command, DeclareExchange, DeleteExchange, EVENT_EXCHANGE, INTERNAL_USER, PutVhost, Refusal,
+    DeclareExchange, DeleteExchange, EVENT_EXCHANGE, INTERNAL_USER, PutVhost, Refusal,
 };
 
 use crate::base::event_backlog::{PLUGIN, explicit_plugins};
@@ -54,24 +55,23 @@ impl EventExchange {
             .require_version(ClusterFeature::EventExchange.since(), "the event exchange")?;
         let vhost = &self.base.events.vhost;
         if self.base.topology().vhost(vhost).is_none() {
-            self.metadata
-                .propose_and_wait(&Command::PutVhost(PutVhost {
-                    name: vhost.clone(),
-                    description: String::new(),
-                    tags: Vec::new(),
-                    default_queue_type: None,
-                    tracing: None,
-                    protected_from_deletion: None,
-                    user: None,
-                }))?;
+            self.metadata.submit_and_wait(&Command::PutVhost(PutVhost {
+                name: vhost.clone(),
+                description: String::new(),
+                tags: Vec::new(),
+                default_queue_type: None,
+                tracing: None,
+                protected_from_deletion: None,
+                user: None,
+            }))?;
         }
-        let declare = Command::DeclareExchange(DeclareExchange {
+        let declare = Command::from(DeclareExchange {
             durable: true,
             internal: true,
             user: Some(INTERNAL_USER.into()),
             ..DeclareExchange::new(vhost, EVENT_EXCHANGE, "topic")
         });
-        Ok(self.metadata.propose_and_wait(&declare)?.1)
+        Ok(self.metadata.submit_and_wait(&declare)?.1)
     }
 
     /// Deletes the exchange with its bindings. Otherwise like [`Self::enable`].
@@ -88,7 +88,7 @@ impl EventExchange {
             name: EVENT_EXCHANGE.into(),
             if_unused: false,
         });
-        Ok(self.metadata.propose_and_wait(&delete)?.1)
+        Ok(self.metadata.submit_and_wait(&delete)?.1)
     }
 
     fn enable_if_due(&self) -> Result<(), Refusal> {

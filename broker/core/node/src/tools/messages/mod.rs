@@ -23,7 +23,8 @@ use std::time::Duration;
 use leveret_audit::{Action, Origin, Pending, Verdict, Via};
 use leveret_bytes::internal::ClusterFeature;
 use leveret_protocol::ReplyCode;
-use leveret_topology::{Command, QueueId, QueueInfo, Refusal};
+use leveret_topology::internal::Command;
+use leveret_topology::{QueueId, QueueInfo, Refusal};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -250,7 +251,7 @@ impl Messages {
         }
         for proposed in self
             .metadata
-            .propose_chain(&[&Command::set_paused(queue.id, is_paused)])
+            .submit_chain(&[&Command::set_paused(queue.id, is_paused)])
         {
             if proposed?.1.is_some() {
                 let journal = self.base.store.journal();

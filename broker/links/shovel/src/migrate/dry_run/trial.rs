@@ -1,6 +1,7 @@
 //! A copy of the destination's definitions in memory, into which a dry run imports the source's.
 
-use leveret_topology::{Command, ImportOptions, Topology, plan_import};
+use leveret_topology::internal::{Command, plan_import};
+use leveret_topology::{ImportOptions, Topology};
 use serde_json::{Value, json};
 
 use crate::migrate::definitions::Definitions;
@@ -65,7 +66,7 @@ impl Trial {
                 _ => None,
             };
             let command = placed.as_ref().unwrap_or(&step.command);
-            if let Err(refusal) = self.topology.apply(self.index, command)
+            if let Err(refusal) = command.apply(&mut self.topology, self.index)
                 && !step.may_be_skipped(&refusal)
             {
                 refused.push(format!(

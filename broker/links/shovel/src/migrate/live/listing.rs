@@ -8,7 +8,7 @@ use leveret_protocol::method::{
     ExchangeBind, ExchangeDeclare, ExchangeUnbind, QueueBind, QueueDeclare, QueueUnbind,
 };
 use leveret_protocol::{FieldTable, Method};
-use leveret_topology::pins::PIN_EXCHANGE;
+use leveret_topology::internal::PIN_EXCHANGE;
 use leveret_topology::table_from_json;
 use serde_json::{Value, json};
 

@@ -14,7 +14,8 @@ use leveret_queue::{Location, Machine, Replica, SessionId, StoreError};
 use leveret_replication::proposals::Applied;
 use leveret_storage::disk::Disk;
 use leveret_storage::{Journal, RecordKind};
-use leveret_topology::{CloseConnection, Command, DeleteQueue, QueueId, Topology};
+use leveret_topology::internal::Command;
+use leveret_topology::{CloseConnection, DeleteQueue, QueueId, Topology};
 
 use super::files;
 use crate::Base;
@@ -74,8 +75,8 @@ impl Formation {
         }
         // The features that the node uses must work from the cluster's first moment.
         if ClusterFeature::StoredClusterVersion.is_on(&self.base) {
-            let keep_version = Command::set_cluster_version(self.base.cluster_version());
-            topology.apply(index, &keep_version)?;
+            let keep_version = Command::SetClusterVersion(self.base.cluster_version());
+            keep_version.apply(&mut topology, index)?;
         }
         let machines_by_id: Vec<&Machine> = machines.iter().map(|machine| &**machine).collect();
         let mut states = queue_states(&self.base, &mut topology, index, &machines_by_id)?;
@@ -94,10 +95,7 @@ impl Formation {
 fn end_exclusive_queues(topology: &mut Topology, index: u64) -> Result<(), ConversionError> {
     let owners = topology.queues().filter_map(|queue| queue.exclusive_owner);
     for connection in owners.collect::<BTreeSet<_>>() {
-        topology.apply(
-            index,
-            &Command::CloseConnection(CloseConnection { connection }),
-        )?;
+        Command::CloseConnection(CloseConnection { connection }).apply(topology, index)?;
     }
     Ok(())
 }
@@ -111,7 +109,7 @@ fn delete_exclusive_queues(topology: &mut Topology, index: u64) -> Result<(), Co
         id: Some(queue.id),
     });
     for delete in deletes.collect::<Vec<_>>() {
-        topology.apply(index, &Command::DeleteQueue(delete))?;
+        Command::DeleteQueue(delete).apply(topology, index)?;
     }
     Ok(())
 }
@@ -272,22 +270,22 @@ mod tests {
     #[test]
     fn conversion_keeps_the_queues_that_may_owe_dead_letters() {
         let mut topology = Topology::new();
-        let vhost = serde_json::from_str(r#"{"PutVhost": {"name": "/"}}"#).unwrap();
-        topology.apply(1, &vhost).unwrap();
+        let vhost: Command = serde_json::from_str(r#"{"PutVhost": {"name": "/"}}"#).unwrap();
+        vhost.apply(&mut topology, 1).unwrap();
         for (index, name) in [(2, "ending"), (3, "open"), (4, "plain")] {
             let mut declare = DeclareQueue::new("/", name);
             declare.exclusive_owner = Some(OwnerId(index.into()));
             if name != "plain" {
                 declare.arguments.insert("x-dead-letter-exchange", "dlx");
             }
-            topology
-                .apply(index, &Command::DeclareQueue(declare))
-                .unwrap();
+            Command::from(declare).apply(&mut topology, index).unwrap();
         }
         let close = CloseConnection {
             connection: OwnerId(2),
         };
-        topology.apply(5, &Command::CloseConnection(close)).unwrap();
+        Command::CloseConnection(close)
+            .apply(&mut topology, 5)
+            .unwrap();
         end_exclusive_queues(&mut topology, 6).unwrap();
         let left = topology
             .queues()

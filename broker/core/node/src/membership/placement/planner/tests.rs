@@ -5,9 +5,10 @@ use std::time::{Duration, Instant};
 
 use leveret_cluster::raft::types::{Membership, log_id, member_id};
 use leveret_config::PlacementSettings;
+use leveret_topology::internal::Command;
 use leveret_topology::{
-    AdmitNode, ChangeNode, Command, DeclareQueue, DefaultContent, NodeDown, NodeState,
-    PLACED_DURABLE, PlacedGroup,
+    AdmitNode, ChangeNode, DeclareQueue, DefaultContent, NodeDown, NodeState, PLACED_DURABLE,
+    PlacedGroup,
 };
 use proptest::prelude::*;
 
@@ -38,8 +39,10 @@ impl Cluster {
             created: 0,
         };
         cluster.add_node("");
-        cluster.apply(Command::set_cluster_version(4));
-        for command in DefaultContent::default().commands([1, 2, 3, 4]) {
+        cluster.apply(Command::SetClusterVersion(4));
+        for command in
+            leveret_topology::internal::default_commands(&DefaultContent::default(), [1, 2, 3, 4])
+        {
             cluster.apply(command);
         }
         cluster.describe(1, zones[0]);
@@ -49,7 +52,7 @@ impl Cluster {
 
     fn try_apply(&mut self, command: impl Into<Command>) -> bool {
         self.index += 1;
-        self.topology.apply(self.index, &command.into()).is_ok()
+        command.into().apply(&mut self.topology, self.index).is_ok()
     }
 
     fn apply(&mut self, command: impl Into<Command>) {
@@ -96,7 +99,7 @@ impl Cluster {
         for _ in 0..queues {
             let mut declare = DeclareQueue::new("/", format!("q{}", self.index).as_str());
             prepare(&mut declare);
-            self.apply(Command::DeclareQueue(declare));
+            self.apply(Command::from(declare));
         }
     }
 

@@ -97,7 +97,7 @@ impl Replicas {
                 if !is_noted
                     || self
                         .groups
-                        .propose(&command, START_RETRY_INTERVAL)
+                        .submit(&command, START_RETRY_INTERVAL)
                         .await
                         .is_err()
                 {

@@ -11,6 +11,7 @@ use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{MemberId, generation_of, node_of};
 use leveret_cluster::{GroupId, RecoveredGroup, is_durable, is_placed};
 use leveret_host::Age;
+use leveret_replication::internal::Submit;
 use leveret_topology::{FormGroup, NodeState, Topology};
 
 use crate::membership::placement::{LifecycleError, Replicas};
@@ -105,7 +106,7 @@ impl Replicas {
                 "a group of non-durable queues has no leader, but a majority may still have its log; waiting for an election"
             );
         }
-        let form = crate::membership::placement::recreation(&topology, due);
+        let form = crate::membership::placement::recreating_command(&topology, due);
         drop(topology);
         tracing::warn!(
             group,
@@ -113,9 +114,7 @@ impl Replicas {
             "a majority of the nodes lost the log of a group in a power cut; recreating the group, whose non-durable queues have lost their messages"
         );
         // Never resend it: a late command would empty a group that has recovered.
-        self.groups
-            .proposals()
-            .propose_once(&form, Box::new(|_| ()));
+        self.groups.proposals().submit_once(&form, Box::new(|_| ()));
     }
 
     /// Starts the new generation of each group that the metadata has recreated.
@@ -239,10 +238,10 @@ mod tests {
     fn only_member_does_not_start_its_generation_again_after_growth() {
         let members = |count| BTreeSet::from_iter((1..=count).map(|node| member_of(1, node, 1)));
         let mut topology = Topology::new();
-        topology.apply(1, &node_up(1, 1)).unwrap();
+        node_up(1, 1).apply(&mut topology, 1).unwrap();
         assert!(may_initialise(&topology, true, &members(1)));
         assert!(!may_initialise(&topology, false, &members(1)));
-        topology.apply(2, &node_up(2, 1)).unwrap();
+        node_up(2, 1).apply(&mut topology, 2).unwrap();
         assert!(!may_initialise(&topology, true, &members(1)));
         assert!(may_initialise(&topology, false, &members(2)));
     }

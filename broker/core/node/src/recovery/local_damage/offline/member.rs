@@ -17,7 +17,8 @@ use leveret_replication::lost::Gaps;
 use leveret_replication::proposals::{Applied, split_entry};
 use leveret_stats::Loss;
 use leveret_storage::disk::{Disk, small};
-use leveret_topology::{Command, QueueId, Topology};
+use leveret_topology::internal::Command;
+use leveret_topology::{QueueId, Topology};
 
 use super::{Error, Verdict, is_confirmed, list};
 use crate::recovery::local_damage::ledger::{Ledger, general_loss, queue_loss};
@@ -60,7 +61,7 @@ fn readable_topology(salvage: &Salvage) -> Topology {
         for encoded in commands.iter().filter(|c| sessions.take(session, c.number)) {
             index = log_index.max(index + 1);
             if let Ok(command) = Command::decode(encoded.json) {
-                let _ = topology.apply(index, &command);
+                let _ = command.apply(&mut topology, index);
             }
         }
     });

@@ -28,7 +28,7 @@ fn apply(machine: &mut MetadataMachine, index: u64, first: u64, names: &[&str]) 
     let mut data = [0x201, 1, 1, first].map(u64::to_le_bytes).concat();
     for name in names {
         let declare = DeclareQueue::new("/", name.trim_start_matches('+'));
-        let json = Command::DeclareQueue(declare).encode();
+        let json = Command::from(declare).encode();
         data.push(u8::from(name.starts_with('+')));
         data.extend((json.len() as u32).to_le_bytes());
         data.extend(json);

@@ -3,16 +3,20 @@ use std::collections::BTreeSet;
 use leveret_cluster::raft::types::log_id;
 use leveret_queue::Location;
 use leveret_queue::{BatchBuilder, ConsumerSpec};
-use leveret_topology::{ChangeNode, SetGlobalParameter};
+use leveret_topology::{ChangeNode, Command, SetGlobalParameter};
 use parking_lot::Mutex;
 
 use super::*;
 use crate::Node;
 use crate::clients::pending_reply::{PendingReply, Question};
-use crate::replicas::groups::node_up as up;
+use crate::replicas::groups::node_up;
 use crate::replicas::state_machines::QueueMachine;
 use crate::wiring::cluster_node::ClusterNode;
 use leveret_replication::leader::LeaderInit;
+
+fn up(node: u64, epoch: u16) -> Command {
+    node_up(node, epoch).released()
+}
 
 /// A host that records the node and number of each applied or refused command.
 #[derive(Default)]

@@ -1,12 +1,4 @@
-//! The commands of the metadata state machine, and their encoding.
-//!
-//! A command carries all nondeterministic inputs, such as time, random values and placement, so
-//! every node that applies it reaches the same state.
-//!
-//! The encoding is versioned JSON: `{"v":1,"command":{"DeclareQueue":{...}}}`. Unknown fields are
-//! ignored and missing fields get defaults, so a field that older builds may ignore needs no new
-//! version. A replica stops at a command that it cannot decode, so any other change must wait for
-//! the cluster version.
+//! The fields of the ordinary commands. These structs are released, so they cannot gain a field.
 
 use std::collections::BTreeMap;
 
@@ -14,104 +6,12 @@ use leveret_protocol::FieldTable;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
+#[cfg(doc)]
+use crate::Command;
 use crate::access::PasswordHash;
 use crate::model::{Arguments, Binding, BindingId, Destination, Key, Name, OwnerId, QueueId};
 use crate::policy::ApplyTo;
 use crate::state::VHost;
-
-/// The version that [`Command::encode`] writes and the newest that
-/// [`Command::decode`] reads.
-pub const COMMAND_VERSION: u32 = 1;
-
-/// A change of the metadata.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub enum Command {
-    /// exchange.declare, not passive.
-    DeclareExchange(DeclareExchange),
-    /// exchange.delete.
-    DeleteExchange(DeleteExchange),
-    /// queue.bind and exchange.bind.
-    Bind(ChangeBinding),
-    /// queue.unbind and exchange.unbind.
-    Unbind(ChangeBinding),
-    /// queue.declare, not passive.
-    DeclareQueue(DeclareQueue),
-    /// queue.delete, auto-delete and expiry.
-    DeleteQueue(DeleteQueue),
-    /// Deletes the exclusive queues of a closed connection.
-    CloseConnection(CloseConnection),
-    /// Creates a vhost, or changes its description and tags.
-    PutVhost(PutVhost),
-    /// Deletes a vhost and its contents.
-    DeleteVhost(DeleteVhost),
-    /// Replaces the limits of a vhost.
-    SetVhostLimits(SetVhostLimits),
-    /// Creates a user, or replaces its password and tags.
-    PutUser(PutUser),
-    /// Deletes a user with its permissions.
-    DeleteUser(DeleteUser),
-    /// Replaces the limits of a user.
-    SetUserLimits(SetUserLimits),
-    /// Sets what a user may do in a vhost.
-    SetPermissions(SetPermissions),
-    /// Removes a user's permissions in a vhost.
-    ClearPermissions(ClearPermissions),
-    /// Sets what a user may do with a topic exchange's keys.
-    SetTopicPermissions(SetTopicPermissions),
-    /// Removes a user's topic permissions, for one exchange or for the whole vhost.
-    ClearTopicPermissions(ClearTopicPermissions),
-    /// Creates or replaces a policy or operator policy.
-    SetPolicy(SetPolicy),
-    /// Deletes a policy or operator policy.
-    DeletePolicy(DeletePolicy),
-    /// Sets a runtime parameter.
-    SetParameter(SetParameter),
-    /// Deletes a runtime parameter.
-    ClearParameter(ClearParameter),
-    /// Sets a global parameter, such as `cluster_name`.
-    SetGlobalParameter(SetGlobalParameter),
-    /// Deletes a global parameter.
-    ClearGlobalParameter(ClearGlobalParameter),
-    /// A node of the cluster has started.
-    NodeUp(NodeUp),
-    /// Marks a node down, and deletes the exclusive queues of its connections.
-    NodeDown(NodeDown),
-    /// Admits a node to the cluster.
-    AdmitNode(AdmitNode),
-    /// Completes a join, once the groups have added the node.
-    NodeJoined(ChangeNode),
-    /// Starts the removal of a node from the cluster.
-    ForgetNode(ChangeNode),
-    /// Cancels a node's removal, unless it is already complete.
-    KeepNode(ChangeNode),
-    /// Completes a removal, once no group has the node. Its node id and disk id cannot rejoin.
-    NodeRemoved(ChangeNode),
-    /// Marks a node as drained, or revives it.
-    SetMaintenance(SetMaintenance),
-    /// Recreates a group, empty, after a majority of its members lost their logs.
-    FormGroup(FormGroup),
-}
-
-impl Command {
-    /// Whether the command may change the cluster's membership, a node's state or placement.
-    pub fn is_about_nodes(&self) -> bool {
-        if self.is_placement_change() {
-            return true;
-        }
-        matches!(
-            self,
-            Command::NodeUp(_)
-                | Command::NodeDown(_)
-                | Command::AdmitNode(_)
-                | Command::NodeJoined(_)
-                | Command::ForgetNode(_)
-                | Command::KeepNode(_)
-                | Command::NodeRemoved(_)
-                | Command::SetMaintenance(_)
-                | Command::FormGroup(_)
-        )
-    }
-}
 
 /// See [`Command::DeclareExchange`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -578,62 +478,6 @@ pub struct OtherVoters {
     pub heard: Vec<u64>,
     /// The total number of voters, including the node itself and unreachable ones.
     pub of: u64,
-}
-
-/// Why a command could not be decoded.
-#[derive(Debug, thiserror::Error)]
-pub enum DecodeError {
-    /// The bytes are not a valid JSON command.
-    #[error("not a metadata command: {0}")]
-    Json(#[from] serde_json::Error),
-    /// The command has a newer version than this build supports.
-    #[error("metadata command of version {0}, newer than {COMMAND_VERSION}")]
-    Version(u32),
-}
-
-#[derive(Serialize)]
-struct EnvelopeRef<'a> {
-    v: u32,
-    command: &'a Command,
-}
-
-#[derive(Deserialize)]
-struct Version {
-    v: u32,
-}
-
-#[derive(Deserialize)]
-struct Envelope {
-    command: Command,
-}
-
-impl Command {
-    /// Encodes the command for the journal and for replication.
-    pub fn encode(&self) -> Vec<u8> {
-        let envelope = EnvelopeRef {
-            v: COMMAND_VERSION,
-            command: self,
-        };
-        // This cannot fail: all map keys are valid in JSON, and no custom serializer returns an
-        // error.
-        serde_json::to_vec(&envelope).unwrap_or_default()
-    }
-
-    /// Decodes the output of [`Command::encode`].
-    ///
-    /// # Errors
-    /// The bytes have a newer version or are not a valid command.
-    pub fn decode(octets: &[u8]) -> Result<Command, DecodeError> {
-        // Recognising the usual prefix saves a pass over the whole command.
-        if !octets.starts_with(br#"{"v":1,"#) {
-            let Version { v } = serde_json::from_slice(octets)?;
-            if v > COMMAND_VERSION {
-                return Err(DecodeError::Version(v));
-            }
-        }
-        let Envelope { command } = serde_json::from_slice(octets)?;
-        Ok(command)
-    }
 }
 
 impl DeclareQueue {

@@ -1,0 +1,138 @@
+//! Compares commands and their effects with those of release 0.4.0.
+//!
+//! `captures/write_commands.rs`, linked with the crates of f5272a5a, has written the captured file.
+
+use serde_json::{from_value, json};
+
+use crate::internal::*;
+use crate::{
+    DeclareExchange, DeclareQueue, Given, Outcome, PlacementChange, QueueId, Refusal,
+    SessionChange, Topology,
+};
+
+include!("../../captures/replay.rs");
+
+/// The digests and the bytes of each captured command.
+fn captured() -> impl Iterator<Item = (&'static str, &'static str)> {
+    let lines = include_str!("../../captures/commands-0.4.0.txt").lines();
+    lines.map(|line| line.split_once(' ').unwrap())
+}
+
+fn decode(entry: &str) -> Command {
+    Command::decode(entry.as_bytes()).unwrap()
+}
+
+/// Asserts that each variant occurs in `$samples`. It does not compile unless all are listed.
+macro_rules! assert_all_variants {
+    ($samples:expr, $Enum:ident: $($variant:ident)*) => {
+        let seen = Vec::from_iter($samples.map(|sample| match sample {
+            $($Enum::$variant { .. } => stringify!($variant),)*
+        }));
+        for variant in [$(stringify!($variant)),*] {
+            assert!(seen.contains(&variant), "{variant} has no sample");
+        }
+    };
+}
+
+#[test]
+fn every_variant_has_a_captured_sample() {
+    let commands = || captured().map(|(_, entry)| decode(entry));
+    assert_all_variants! { commands(), Command:
+        DeclareExchange DeleteExchange Bind Unbind DeclareQueue DeleteQueue CloseConnection PutVhost
+        DeleteVhost SetVhostLimits PutUser DeleteUser SetUserLimits SetPermissions ClearPermissions
+        SetTopicPermissions ClearTopicPermissions SetPolicy DeletePolicy SetParameter ClearParameter
+        SetGlobalParameter ClearGlobalParameter NodeUp NodeDown AdmitNode NodeJoined ForgetNode
+        KeepNode NodeRemoved SetMaintenance FormGroup NoOp SetClusterVersion ChangePlacement
+        PauseQueue ResumeQueue ChangeSession SetShovelPosition ClearShovelPosition KeepClusterName
+        SetImportedHash SetRestoreMarker ClearRestoreMarker
+    }
+    let (mut placements, mut sessions) = (Vec::new(), Vec::new());
+    for command in commands() {
+        match command {
+            Command::ChangePlacement(change) => placements.push(change),
+            Command::ChangeSession(session) => sessions.push(session.change),
+            _ => {}
+        }
+    }
+    assert_all_variants! { placements.iter(), PlacementChange:
+        Describe Vacate MarkAbsent Pin Exclude Add Remove Settle Started Recreate Inherit
+    }
+    assert_all_variants! { sessions.iter(), SessionChange:
+        Claim Save SetQueue Release Expire ExpireRetained WillPublished ClaimFrom
+    }
+}
+
+#[test]
+fn both_command_types_keep_the_captured_bytes() {
+    for (_, entry) in captured() {
+        let (working, released) = (
+            decode(entry),
+            crate::Command::decode(entry.as_bytes()).unwrap(),
+        );
+        assert_eq!(working.encode(), entry.as_bytes(), "{entry}");
+        assert_eq!(released.encode(), entry.as_bytes(), "{entry}");
+        assert_eq!(working.released(), released);
+        assert_eq!(Command::from(&released), working);
+    }
+}
+
+#[test]
+fn reserved_names_decode_to_their_variants_and_fields() {
+    let given: Option<Given> = from_value(json!({"replicas": "all", "max_priority": 3})).unwrap();
+    let mut queue = NewQueue::from(DeclareQueue::new("/", "new"));
+    queue.arguments.insert("x-queue-type", "quorum");
+    (queue.choices.rabbitmq_4, queue.choices.strict_policies) = (Some(true), true);
+    let mut restored = NewQueue::from(DeclareQueue::new("/", "restored"));
+    restored.keep_existing = true;
+    (restored.choices.given, restored.choices.rabbitmq_4) = (given.clone(), Some(false));
+    let mut exchange = NewExchange::from(DeclareExchange::new("/", "later", "x-delayed-message"));
+    (exchange.auto_delete, exchange.keep_existing) = (true, true);
+    exchange.arguments.insert("x-delayed-type", "direct");
+    exchange.choices = DelayChoices {
+        given,
+        group: Some(2),
+        outlives_bindings: true,
+    };
+    let decoded = Vec::from_iter(captured().map(|(_, entry)| decode(entry)));
+    for command in [
+        Command::DeclareQueue(queue),
+        Command::DeclareQueue(restored),
+        Command::DeclareExchange(exchange),
+        Command::SetClusterVersion(4),
+        Command::ChangePlacement(PlacementChange::MarkAbsent { node: 2 }),
+        Command::PauseQueue(QueueId(11)),
+        Command::change_session(&"/".into(), &"client".into(), 5, SessionChange::Expire),
+        Command::SetShovelPosition(ShovelId::new("/", "s"), json!({"next": 4})),
+        Command::KeepClusterName("a@h".to_owned()),
+        Command::SetImportedHash("hash".to_owned()),
+        Command::SetRestoreMarker(json!({"is_filled": true})),
+    ] {
+        assert!(decoded.contains(&command), "{command:?}");
+    }
+}
+
+#[test]
+fn every_entry_gives_the_captured_result_and_snapshot_at_every_version() {
+    let (mut of_working, mut of_released) = (replicas(), replicas());
+    for (index, (expected, entry)) in (FIRST_INDEX..).zip(captured()) {
+        let (working, released) = (
+            decode(entry),
+            crate::Command::decode(entry.as_bytes()).unwrap(),
+        );
+        let found = [
+            digests(&mut of_working, |topology| working.apply(topology, index)),
+            digests(&mut of_released, |topology| {
+                topology.apply(index, &released)
+            }),
+        ];
+        assert_eq!(found, [expected; 2], "{entry}");
+    }
+}
+
+#[test]
+fn variant_with_a_reserved_form_does_not_decode_under_its_own_name() {
+    for command in [json!("NoOp"), json!({"SetClusterVersion": 7})] {
+        let entry = json!({"v": 1, "command": command}).to_string();
+        assert!(Command::decode(entry.as_bytes()).is_err(), "{entry}");
+    }
+}

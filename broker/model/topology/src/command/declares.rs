@@ -1,0 +1,153 @@
+//! A client's declare together with the choices of the proposing node.
+//!
+//! The command carries these choices, so a queue is the same on all nodes, whatever their own
+//! settings are.
+
+use std::ops::{Deref, DerefMut};
+
+use serde::{Deserialize, Serialize};
+
+use super::{Command, DeclareExchange, DeclareQueue};
+use crate::model::{ExchangePlugin, Name};
+use crate::placement::Given;
+
+/// See [`Command::DeclareQueue`].
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct NewQueue {
+    /// The request of the client.
+    pub declare: DeclareQueue,
+    /// The choices of the proposer.
+    #[serde(skip)]
+    pub choices: QueueChoices,
+}
+
+/// The properties of a new queue that its proposer decides.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct QueueChoices {
+    /// The settings of a queue in a backup. They count only with `keep_existing`.
+    pub given: Option<Given>,
+    /// Whether a quorum queue behaves as in RabbitMQ 4. `None` leaves that to the proposing node.
+    pub rabbitmq_4: Option<bool>,
+    /// Policies apply to the queue by RabbitMQ 4's rule for its type.
+    pub strict_policies: bool,
+}
+
+/// See [`Command::DeclareExchange`].
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct NewExchange {
+    /// The request of the client.
+    pub declare: DeclareExchange,
+    /// The choices of the proposer, for a delayed exchange.
+    #[serde(skip)]
+    pub choices: DelayChoices,
+}
+
+/// The properties of a new delay queue that its proposer decides.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct DelayChoices {
+    /// The settings of a queue in a backup. They count only with `keep_existing`.
+    pub given: Option<Given>,
+    /// The queue's group. A cluster refuses a delayed exchange without one.
+    pub group: Option<u32>,
+    /// An auto-delete exchange outlives its last binding while the queue has messages.
+    pub outlives_bindings: bool,
+}
+
+impl NewQueue {
+    /// Chooses strict policies if RabbitMQ 4's behaviour is chosen. A restored queue keeps the rule
+    /// that its [`Given`] names.
+    pub fn choose_strict_policies(&mut self) {
+        self.choices.strict_policies |= !self.is_restored() && self.asks_for_rabbitmq_4();
+    }
+}
+
+impl NewExchange {
+    /// A copy that names the group of its delay queue, or `None` unless the exchange is delayed.
+    pub fn with_delay_group(&self, group: impl FnOnce() -> u32) -> Option<NewExchange> {
+        (self.kind == ExchangePlugin::Delayed.as_str()).then(|| {
+            let mut exchange = self.clone();
+            exchange.choices.group = Some(group());
+            exchange
+        })
+    }
+}
+
+impl Command {
+    /// The vhost and name of the queue or delay queue that the command declares.
+    pub fn declared_queue(&self) -> Option<(Name, Name)> {
+        match self {
+            Command::DeclareQueue(queue) => Some((queue.vhost.clone(), queue.name.clone())),
+            Command::DeclareExchange(exchange) => {
+                Some((exchange.vhost.clone(), exchange.delay_queue()?))
+            }
+            _ => None,
+        }
+    }
+
+    /// Replaces the [`Given`] of the [declared queue](Command::declared_queue), if there is one.
+    pub fn set_given(&mut self, given: Option<Given>) {
+        let (arguments, slot) = match self {
+            Command::DeclareQueue(new) => (&mut new.declare.arguments, &mut new.choices.given),
+            Command::DeclareExchange(new) if new.delay_queue().is_some() => {
+                (&mut new.declare.arguments, &mut new.choices.given)
+            }
+            _ => return,
+        };
+        Given::remove_from(arguments);
+        *slot = given;
+    }
+}
+
+impl From<DeclareQueue> for NewQueue {
+    fn from(declare: DeclareQueue) -> NewQueue {
+        let choices = QueueChoices::default();
+        NewQueue { declare, choices }
+    }
+}
+
+impl From<DeclareQueue> for Command {
+    fn from(declare: DeclareQueue) -> Command {
+        Command::DeclareQueue(declare.into())
+    }
+}
+
+impl Deref for NewQueue {
+    type Target = DeclareQueue;
+    fn deref(&self) -> &DeclareQueue {
+        &self.declare
+    }
+}
+
+impl DerefMut for NewQueue {
+    fn deref_mut(&mut self) -> &mut DeclareQueue {
+        &mut self.declare
+    }
+}
+
+impl From<DeclareExchange> for NewExchange {
+    fn from(declare: DeclareExchange) -> NewExchange {
+        let choices = DelayChoices::default();
+        NewExchange { declare, choices }
+    }
+}
+
+impl From<DeclareExchange> for Command {
+    fn from(declare: DeclareExchange) -> Command {
+        Command::DeclareExchange(declare.into())
+    }
+}
+
+impl Deref for NewExchange {
+    type Target = DeclareExchange;
+    fn deref(&self) -> &DeclareExchange {
+        &self.declare
+    }
+}
+
+impl DerefMut for NewExchange {
+    fn deref_mut(&mut self) -> &mut DeclareExchange {
+        &mut self.declare
+    }
+}

@@ -1,0 +1,14 @@
+//! Interfaces between Leveret's own crates. They are not offered to programs, and can change in any
+//! release.
+
+pub use crate::codec::parameters::{
+    ShovelId, imported_hash, is_reserved_parameter, kept_cluster_name, restore_marker,
+    shovel_position, shovel_positions,
+};
+pub use crate::codec::restore_hold::RestoreHold;
+pub use crate::command::{
+    ChangeSession, Command, DelayChoices, NewExchange, NewQueue, QueueChoices,
+};
+pub use crate::defaults::default_commands;
+pub use crate::definitions::{ImportPlan, ImportStep, plan_import};
+pub use crate::pins::{PIN_EXCHANGE, is_pinned, pins_queues};
