@@ -178,7 +178,7 @@ pub fn nodes(node: &Node) -> Vec<NodeReport> {
     all
 }
 
-fn close_local(node: &Node, id: OwnerId, reason: &str) -> bool {
+pub(crate) fn close_local(node: &Node, id: OwnerId, reason: &str) -> bool {
     let found = node.connections().get(id);
     found
         .inspect(|it| it.outbox.push(Event::Close(reason.to_owned())))

@@ -159,6 +159,11 @@ pub enum EventKind {
 }
 
 impl EventKind {
+    /// Whether a purge removed the messages. Nodes exchange the reason by its name.
+    pub(crate) fn is_purge(&self) -> bool {
+        matches!(self, EventKind::Gone { why, .. } if why == reason(SETTLED_PURGED))
+    }
+
     /// The (queue, sequence number) of the event's first message, if it has one.
     pub fn place(&self) -> Option<(QueueId, Seq)> {
         match self {

@@ -143,7 +143,7 @@ impl Timeline {
         if !is_deleted && !matches!(what, EventKind::Gone { .. }) {
             return true;
         }
-        let is_purge = matches!(what, EventKind::Gone { why, .. } if why == "purged");
+        let is_purge = what.is_purge();
         let mut is_new = !is_deleted && !is_purge;
         let places: Vec<_> = self.known(what).copied().collect();
         for place in places {

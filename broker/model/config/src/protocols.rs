@@ -13,9 +13,31 @@ use crate::macros::settings;
 use crate::reader::Key;
 use crate::{CertLogin, SanKind, TlsFileOptions, TlsLimits};
 
-const PORTS_CLOSED: &str = "The ports of this protocol stay closed until the setting is corrected.";
-const NO_ANONYMOUS: &str = "Anonymous logins are refused until the setting is corrected.";
-const DEFAULT_APPLIES: &str = "The default applies until the setting is corrected.";
+/// The effect of a bad setting with which the node still starts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Consequence {
+    PortsClosed,
+    NoAnonymous,
+    DefaultApplies,
+}
+
+impl Consequence {
+    fn text(self) -> &'static str {
+        match self {
+            Self::PortsClosed => {
+                "The ports of this protocol stay closed until the setting is corrected."
+            }
+            Self::NoAnonymous => "Anonymous logins are refused until the setting is corrected.",
+            Self::DefaultApplies => "The default applies until the setting is corrected.",
+        }
+    }
+
+    /// Parses the consequence, which the released [`IgnoredSetting`] holds only as text.
+    fn of(setting: &IgnoredSetting) -> Option<Consequence> {
+        let all = [Self::PortsClosed, Self::NoAnonymous, Self::DefaultApplies];
+        all.into_iter().find(|known| known.text() == setting.why)
+    }
+}
 
 /// What a client listener speaks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -303,7 +325,9 @@ impl Protocols {
     /// of their settings is bad.
     pub(crate) fn restrict_anonymous(&mut self, is_offered: bool, ignored: &[IgnoredSetting]) {
         self.service_mut(Protocol::Amqp).allows_anonymous = is_offered;
-        let is_refused = ignored.iter().any(|setting| setting.why == NO_ANONYMOUS);
+        let is_refused = ignored
+            .iter()
+            .any(|setting| Consequence::of(setting) == Some(Consequence::NoAnonymous));
         for service in &mut self.services {
             service.allows_anonymous &= !is_refused;
         }
@@ -323,7 +347,8 @@ impl Protocols {
     ) -> Option<&'a IgnoredSetting> {
         let found = ignored.iter().find(|setting| {
             let family = setting.key.split('.').next().unwrap_or_default();
-            setting.why == PORTS_CLOSED && protocol.has_keys_in(family)
+            Consequence::of(setting) == Some(Consequence::PortsClosed)
+                && protocol.has_keys_in(family)
         });
         found.filter(|_| self.is_requested(protocol))
     }
@@ -385,11 +410,12 @@ impl Settings {
     /// Reports a setting that cannot be followed. It stops the start unless it is a protocol's; see
     /// [`Self::check_requested_protocols`].
     pub(crate) fn refuse(&mut self, key: &Key, origin: &str, message: String) {
-        let Some(why) = consequence(key) else {
+        let Some(consequence) = consequence(key) else {
             return self.problem(origin, message);
         };
+        let why = consequence.text();
         self.warnings.push(format!("{origin}: {message}. {why}"));
-        if why == PORTS_CLOSED {
+        if consequence == Consequence::PortsClosed {
             let problem = (key.clone(), origin.to_owned(), message);
             self.protocol_problems.push(problem);
         }
@@ -417,19 +443,19 @@ impl Settings {
 
 /// Whether `key` belongs to a protocol with ports of its own.
 pub(crate) fn is_optional(key: &Key) -> bool {
-    consequence(key) == Some(PORTS_CLOSED)
+    consequence(key) == Some(Consequence::PortsClosed)
 }
 
 /// What follows from a bad value of `key`, if the node still starts.
-fn consequence(key: &Key) -> Option<&'static str> {
+fn consequence(key: &Key) -> Option<Consequence> {
     match key.words().first()?.as_str() {
-        "mqtt" | "stomp" | "web_mqtt" | "web_stomp" => Some(PORTS_CLOSED),
-        "anonymous_login_pass" | "amqp1_0" => Some(NO_ANONYMOUS),
+        "mqtt" | "stomp" | "web_mqtt" | "web_stomp" => Some(Consequence::PortsClosed),
+        "anonymous_login_pass" | "amqp1_0" => Some(Consequence::NoAnonymous),
         "deprecated_features"
         | "link_max_per_session"
         | "max_incoming_window"
         | "max_link_credit"
-        | "session_max_per_connection" => Some(DEFAULT_APPLIES),
+        | "session_max_per_connection" => Some(Consequence::DefaultApplies),
         _ => None,
     }
 }

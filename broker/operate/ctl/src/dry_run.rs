@@ -24,7 +24,7 @@ pub(crate) fn rewrite(request: &mut Request) {
 pub(crate) fn run(target: &Target, request: &Request, limit: Duration) -> Result<Reply, NoReply> {
     let mut reply = send(target, request, limit)?;
     if let Answer::Error(failure) = &mut reply.result
-        && failure.text.contains(&format!("'{COMMAND}' not found"))
+        && failure.unknown_command() == Some(COMMAND)
     {
         let text = "nothing was done: --dry-run needs a node of release 0.5.0 or later";
         *failure = Failure::new(exit::UNAVAILABLE, text);

@@ -183,6 +183,12 @@ impl Failure {
         Failure::new(exit::UNAVAILABLE, format!("{UNREADABLE_MESSAGE}: {why}"))
     }
 
+    /// Parses the name of the command, if the node does not know it.
+    pub(crate) fn unknown_command(&self) -> Option<&str> {
+        let rest = self.text.trim().strip_prefix("Command '")?;
+        rest.strip_suffix("' not found.")
+    }
+
     /// Parses the cause. A node of any release sends only an exit code and a text.
     pub fn cause(&self) -> Option<FailureCause> {
         let text = &self.text;
@@ -258,6 +264,17 @@ mod tests {
         let line = serde_json::to_string(&reply).unwrap();
         assert!(!line.contains('\n'), "{line}");
         assert_eq!(serde_json::from_str::<Reply>(&line).unwrap(), reply);
+    }
+
+    #[test]
+    fn object_name_cannot_pose_as_an_unknown_command() {
+        let unknown = Failure::plain(exit::USAGE, "\nCommand 'dry_run' not found. \n");
+        assert_eq!(unknown.unknown_command(), Some("dry_run"));
+        let other = "Virtual host 'Command 'dry_run' not found.' does not exist";
+        assert_eq!(
+            Failure::plain(exit::DATA_ERROR, other).unknown_command(),
+            None
+        );
     }
 
     #[test]

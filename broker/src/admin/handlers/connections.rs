@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use leveret_ctl::protocol::{Failure, Output, Request, cell, exit};
-use leveret_node::outbox::{ConsumerReport, Event};
+use leveret_node::outbox::ConsumerReport;
 use leveret_node::{ConnectionInfo, Node};
 use leveret_protocol::FieldTable;
 use leveret_queue::ConsumerView;
@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 
 use super::listing::{connection_of, pid, stream};
 use super::{Result, arg};
+use crate::status::queries::close_local;
 
 /// `list_connections`, and `list_PROTOCOL_connections`.
 pub fn list(node: &Node, request: &Request) -> Result {
@@ -153,9 +154,14 @@ pub fn list_consumers(node: &Node, request: &Request) -> Result {
     })
 }
 
-fn close_each(connections: impl Iterator<Item = Arc<ConnectionInfo>>, why: &str) -> usize {
-    let close = |c: Arc<ConnectionInfo>| c.outbox.push(Event::Close(why.to_owned()));
-    connections.map(close).count()
+fn close_each(
+    node: &Node,
+    connections: impl Iterator<Item = Arc<ConnectionInfo>>,
+    why: &str,
+) -> usize {
+    connections
+        .filter(|connection| close_local(node, connection.id, why))
+        .count()
 }
 
 pub fn close(node: &Node, request: &Request) -> Result {
@@ -164,8 +170,7 @@ pub fn close(node: &Node, request: &Request) -> Result {
         let text = format!("Error:\n{{:invalid_pid_syntax, \"{name}\"}}");
         return Err(Failure::new(exit::UNAVAILABLE, text));
     };
-    let wanted = node.connections().list().into_iter().filter(|c| c.id == id);
-    close_each(wanted, why);
+    close_local(node, id, why);
     Ok(Output::Done.into())
 }
 
@@ -180,7 +185,7 @@ pub fn close_all(node: &Node, request: &Request) -> Result {
         .into_iter()
         .filter(|c| all_vhosts || *c.vhost == *request.vhost())
         .take(limit);
-    let closed = close_each(wanted, arg(request, 0)?);
+    let closed = close_each(node, wanted, arg(request, 0)?);
     Ok(Output::Value(format!("Closed {closed} connections")).into())
 }
 
@@ -191,6 +196,6 @@ pub fn close_all_of_user(node: &Node, request: &Request) -> Result {
         .sorted()
         .into_iter()
         .filter(|c| *c.user == *user);
-    close_each(wanted, why);
+    close_each(node, wanted, why);
     Ok(Output::Done.into())
 }

@@ -6,6 +6,7 @@ use leveret_protocol::method::BasicAck;
 use tokio::time::Instant;
 
 use super::in_flight::{InFlight, State};
+use super::retry::ReturnCause;
 use super::{Failure, REFUSED_PAUSE, Transfer, Watch};
 
 impl<W: Watch> Transfer<'_, W> {
@@ -40,7 +41,7 @@ impl<W: Watch> Transfer<'_, W> {
                     .settle(nack.delivery_tag, nack.multiple, state);
             }
             Some(Event::Returned(_, text)) if !self.in_flight.kept.needs_route => {
-                self.returned(&text);
+                self.returned(ReturnCause::parse(&text));
             }
             Some(Event::Returned(code, text)) => {
                 return Err(Failure::Unroutable(format!("{code} {text}")));

@@ -9,9 +9,28 @@ use leveret_protocol::method::{BasicReject, ChannelOpen, ConfirmSelect};
 use super::in_flight::{InFlight, State};
 use super::{Failure, Transfer, Watch};
 
+/// Why the destination has returned a message.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ReturnCause {
+    /// The exchange has no bindings at all. Only Leveret reports this.
+    NoBindings,
+    /// No binding or queue matches the message.
+    NoMatch,
+}
+
+impl ReturnCause {
+    /// Parses the text of a `basic.return`. Both causes have the same reply code.
+    pub(super) fn parse(text: &str) -> ReturnCause {
+        match text {
+            leveret_topology::NO_BINDINGS => ReturnCause::NoBindings,
+            _ => ReturnCause::NoMatch,
+        }
+    }
+}
+
 impl<W: Watch> Transfer<'_, W> {
     /// Handles a message that the destination routed to no queue. Only a filter may drop it.
-    pub(super) fn returned(&mut self, text: &str) {
+    pub(super) fn returned(&mut self, cause: ReturnCause) {
         let returned = self.destination.take_returned().filter(|(method, _)| {
             match method.exchange.is_empty() {
                 // The client that asked for a direct reply never returns under that name.
@@ -19,7 +38,7 @@ impl<W: Watch> Transfer<'_, W> {
                     .routing_key
                     .as_bytes()
                     .starts_with(b"amq.rabbitmq.reply-to"),
-                false => text == leveret_topology::NO_BINDINGS,
+                false => cause == ReturnCause::NoBindings,
             }
         });
         let Some((method, content)) = returned.filter(|_| self.watch.waits_for_routes()) else {
@@ -39,7 +58,10 @@ impl<W: Watch> Transfer<'_, W> {
         // A return has no sequence number, and a broker may have changed its properties. Unless a
         // message is equal to it, all that have its route and body are published again.
         let mut similar = Vec::new();
-        for (tag, state) in messages.iter_mut().filter(|it| it.1 == State::Waits) {
+        for (tag, state) in messages
+            .iter_mut()
+            .filter(|(_, state)| *state == State::Waits)
+        {
             if let Some((publish, sent)) = kept.messages.get(tag)
                 && (&publish.exchange, &publish.routing_key)
                     == (&method.exchange, &method.routing_key)
