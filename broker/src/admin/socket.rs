@@ -240,7 +240,11 @@ async fn read(stream: &mut UnixStream) -> Result<Option<Request>, Failure> {
     let mut line = Vec::new();
     let mut reader = BufReader::new(stream.take(REQUEST_BYTES_MAX as u64));
     match timeout(CLIENT_TIMEOUT, reader.read_until(b'\n', &mut line)).await {
-        Err(_) => return Err(malformed("timed out reading it".to_owned())),
+        Err(_) => {
+            return Err(malformed(
+                "the client did not send its command in time".to_owned(),
+            ));
+        }
         Ok(Err(error)) => return Err(malformed(error.to_string())),
         Ok(Ok(0)) => return Ok(None),
         Ok(Ok(_)) => {}
@@ -253,8 +257,9 @@ async fn read(stream: &mut UnixStream) -> Result<Option<Request>, Failure> {
         return Err(malformed(why));
     }
     // Drop the parser's error: it quotes the input, which may contain a password.
-    let request: Request =
-        serde_json::from_slice(&line).map_err(|_| malformed("not a request".to_owned()))?;
+    let request: Request = serde_json::from_slice(&line).map_err(|_| {
+        malformed("not a request in the JSON format of the control protocol".to_owned())
+    })?;
     dispatch::check_version(&request)?;
     Ok(Some(request))
 }

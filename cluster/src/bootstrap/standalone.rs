@@ -128,7 +128,9 @@ impl Standalone {
             kind::REPLACED => {
                 let notice = message::decode_replaced(&frame.body).map_err(|e| e.to_string())?;
                 if notice.incarnation != self.incarnation {
-                    return Err("that was another process".into());
+                    return Err(
+                        "the replacement notice names another incarnation of this node".into(),
+                    );
                 }
                 self.last_notice.send_replace(Some(notice));
                 Ok(Vec::new())

@@ -321,7 +321,9 @@ pub fn install(group: &ReplicatedGroup, received: Box<dyn Any + Send>) -> io::Re
         Err(received) => received,
     };
     let Ok(received) = received.downcast::<Received>() else {
-        return Err(io::Error::other("not a snapshot of queues"));
+        return Err(io::Error::other(
+            "the received snapshot is not that of a queue group",
+        ));
     };
     let Received { replica, _own } = *received;
     group.replace(replica);

@@ -281,7 +281,9 @@ impl Store for NoStore {
     }
 
     fn page_out(&self, _: QueueId, _: Seq, _: &Message) -> Result<Location, StoreError> {
-        Err(StoreError("no pager".into()))
+        Err(StoreError(
+            "this store cannot page messages out to disk".into(),
+        ))
     }
 
     fn memory_tight(&self) -> bool {

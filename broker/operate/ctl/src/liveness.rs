@@ -33,7 +33,11 @@ pub(crate) fn check(
             exit::UNAVAILABLE,
             "the node's worker threads hang. If this repeats, kill the process and restart it",
         )),
-        Ok(other) => return Err(NoReply::Malformed(format!("unknown answer {other}"))),
+        Ok(other) => {
+            return Err(NoReply::Malformed(format!(
+                "the liveness socket sent the unknown byte {other}"
+            )));
+        }
         Err(error) if error.kind() == ErrorKind::WouldBlock => return Err(NoReply::Timeout),
         Err(error) => return Err(NoReply::Unreachable(path.display().to_string(), error)),
     };

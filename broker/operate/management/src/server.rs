@@ -233,7 +233,9 @@ async fn body_of(request: Request, bytes_max: usize) -> Result<Bytes, Failure> {
     match tokio::time::timeout(BODY_TIMEOUT, limited.collect()).await {
         Ok(Ok(collected)) => Ok(collected.to_bytes()),
         Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_long()),
-        Ok(Err(_)) => Err(Failure::bad_request("the body was not read")),
+        Ok(Err(_)) => Err(Failure::bad_request(
+            "the request's body is incomplete or malformed",
+        )),
         Err(_) => Err(Failure::new(
             408,
             "timeout",

@@ -170,7 +170,7 @@ impl RaftService {
         let group = self.group(frame.header.group, target)?;
         let current = streams.get(&frame.header.group).map_or(0, |s| s.number);
         if number < current {
-            return Err("another stream has begun".into());
+            return Err("a newer replication stream has replaced this one".into());
         }
         if number > current {
             let streaming = Streaming::begin(number, &group, answers.clone());
@@ -183,8 +183,8 @@ impl RaftService {
             Some(streaming) => streaming
                 .input
                 .try_send((frame.header, request))
-                .map_err(|_| "the stream has ended".into()),
-            None => Err("there is no stream".into()),
+                .map_err(|_| "the replication stream has ended".into()),
+            None => Err("the group has no open replication stream".into()),
         }
     }
 
@@ -358,7 +358,7 @@ fn part(transfers: &HashMap<u64, Receiving>, frame: &Frame) -> Result<(), String
     let (transfer, chunk) = rpc::decode_part(&frame.body).map_err(text)?;
     let receiving = transfers
         .get(&transfer)
-        .ok_or("there is no such transfer")?;
+        .ok_or("the chunk belongs to no running snapshot transfer")?;
     let chunk = (frame.header.kind == kind::CHUNK).then_some(chunk);
     let part = (frame.header, chunk);
     receiving

@@ -61,12 +61,15 @@ impl PartialMessage {
     /// The header is malformed or repeated, or the message is too large.
     pub fn header(&mut self, payload: &[u8], may_have_original: bool) -> Result<bool, String> {
         if self.size.is_some() {
-            return Err("a second header".to_owned());
+            return Err("the peer sent two content headers for one message".to_owned());
         }
         let header = ContentHeaderRef::parse_from(payload, may_have_original);
         let header = header.map_err(|e| e.to_string())?;
         if header.body_size > MESSAGE_BYTES_MAX {
-            return Err(format!("a message of {} bytes", header.body_size));
+            return Err(format!(
+                "the peer announced a message of {} bytes; the limit is {MESSAGE_BYTES_MAX}",
+                header.body_size
+            ));
         }
         self.size = Some(header.body_size);
         self.content.properties = header.properties.to_vec();
@@ -80,7 +83,9 @@ impl PartialMessage {
     /// # Errors
     /// The header is missing, or the body exceeds the size that it announced.
     pub fn body(&mut self, part: &[u8]) -> Result<bool, String> {
-        let size = self.size.ok_or("a body without a header")?;
+        let size = self
+            .size
+            .ok_or("the peer sent a message body before its content header")?;
         self.content.body.extend_from_slice(part);
         let received = self.content.body.len() as u64;
         match received > size {

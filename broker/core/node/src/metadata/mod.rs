@@ -162,7 +162,8 @@ impl MetadataLog {
         self.check_proposal(command, 0)?;
         let new_vhost = self.new_vhost(command);
         let proposed = self.submit_chain(&[command]).pop();
-        let (outcome, mut durable) = proposed.ok_or_else(|| internal("no outcome"))??;
+        let (outcome, mut durable) = proposed
+            .ok_or_else(|| internal("the metadata log returned no result for the change"))??;
         if let Some(vhost) = new_vhost {
             durable = durable.max(self.submit_vhost_defaults(vhost)?);
         }

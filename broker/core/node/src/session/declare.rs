@@ -242,7 +242,10 @@ impl ClientSession {
             return self.declare_queue(spec);
         }
         let (Some(queue), at) = result? else {
-            return Err(Fault::new(ReplyCode::InternalError, "no queue"));
+            return Err(Fault::new(
+                ReplyCode::InternalError,
+                "the metadata accepted the declare but returned no queue",
+            ));
         };
         let declared = self.describe(&queue, true, at)?;
         self.counts.queues_declared += 1;

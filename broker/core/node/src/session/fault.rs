@@ -82,7 +82,10 @@ impl Fault {
             "a pending request got a reply of the wrong type; closing with 541 INTERNAL_ERROR. \
              Check that all nodes run the same version, or report a bug"
         );
-        Fault::new(ReplyCode::InternalError, "unexpected answer")
+        Fault::new(
+            ReplyCode::InternalError,
+            "a request within the broker got a reply of the wrong type",
+        )
     }
 
     /// Creates a 406 PRECONDITION_FAILED channel exception.

@@ -172,7 +172,10 @@ impl ClientSession {
     /// The anonymous user and its password, or why the client cannot have them. Whichever user is
     /// configured, an anonymous client connects only from where `guest` may.
     fn anonymous_login(&self) -> Result<(String, String), &'static str> {
-        let opening = self.opening.as_ref().ok_or("second login")?;
+        let opening = self
+            .opening
+            .as_ref()
+            .ok_or("the connection has already logged in")?;
         let login = self
             .protocols()
             .anonymous_login(listener_of(opening.protocol));
@@ -211,7 +214,10 @@ impl ClientSession {
     ) -> Result<(), Fault> {
         let opening = self.opening.as_deref().filter(|it| it.login.is_none());
         let Some((peer, protocol)) = opening.map(|it| (it.peer.clone(), it.protocol)) else {
-            return Err(Fault::hard(ReplyCode::NotAllowed, "second login"));
+            return Err(Fault::hard(
+                ReplyCode::NotAllowed,
+                "the connection has already logged in",
+            ));
         };
         let (user, outcome) = match (credentials, &peer.certificate_name) {
             (Credentials::Secret(user, secret), _) => self.identify(&peer, &user, Some(&secret))?,
@@ -336,7 +342,11 @@ impl ClientSession {
             ..
         }) = self.opening.as_deref()
         else {
-            return Err(Fault::hard(ReplyCode::NotAllowed, "expected a login").into());
+            return Err(Fault::hard(
+                ReplyCode::NotAllowed,
+                "the connection must log in before it opens a virtual host",
+            )
+            .into());
         };
         let (protocol, (user, auth_mechanism)) = (*protocol, login.clone());
         let info = Arc::new(ConnectionInfo {

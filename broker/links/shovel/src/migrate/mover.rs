@@ -228,7 +228,9 @@ impl<'a> Mover<'a> {
     async fn once(&mut self, queue: &Queue) -> Result<(), Trouble> {
         self.connected(&queue.vhost).await?;
         let Some(pair) = &mut self.pair else {
-            return Err(Trouble::Connection("no connection".to_owned()));
+            return Err(Trouble::Connection(
+                "the connections to the brokers are not open".to_owned(),
+            ));
         };
         let (source, destination) = (&mut pair.source, &mut pair.destination);
         let (vhost, name) = (&queue.vhost, &queue.name);

@@ -87,7 +87,10 @@ pub(super) async fn declare(client: &mut Client, queue: &Queue) -> Result<u64, C
     };
     match answer {
         Method::QueueDeclareOk(ok) => Ok(u64::from(ok.message_count)),
-        other => Err(Closed::Lost(format!("unexpected {}", other.name()))),
+        other => Err(Closed::Lost(format!(
+            "the broker answered queue.declare with {}",
+            other.name()
+        ))),
     }
 }
 
@@ -126,7 +129,12 @@ pub(super) async fn bind(
     };
     let queue = match client.call(declare).await? {
         Method::QueueDeclareOk(ok) => ok.queue,
-        other => return Err(Closed::Lost(format!("unexpected {}", other.name()))),
+        other => {
+            return Err(Closed::Lost(format!(
+                "the broker answered queue.declare with {}",
+                other.name()
+            )));
+        }
     };
     let name = queue.to_string_lossy().into_owned();
     client

@@ -412,13 +412,16 @@ impl Machine {
                 .sum();
             if held != q.unacked {
                 return Err(format!(
-                    "queue {}: {held} held but {} unacked",
+                    "queue {}: its consumers hold {held} messages, but it counts {} unacked",
                     q.id, q.unacked
                 ));
             }
             let promised = q.consumers.iter().map(|(_, c)| u64::from(c.promised));
             if promised.sum::<u64>() != q.consumers.promised {
-                return Err(format!("queue {}: not what is promised", q.id));
+                return Err(format!(
+                    "queue {}: its count of reserved messages differs from the sum over its consumers",
+                    q.id
+                ));
             }
             let parts: u64 = q
                 .ready
@@ -427,14 +430,14 @@ impl Machine {
                 .sum();
             if parts != q.ready.messages() {
                 return Err(format!(
-                    "queue {}: {parts} parts, {} ready",
+                    "queue {}: its ready lists hold {parts} messages, but it counts {}",
                     q.id,
                     q.ready.messages()
                 ));
             }
             if q.ready.is_empty() && q.ready.bytes() != 0 {
                 return Err(format!(
-                    "queue {}: empty with {} bytes",
+                    "queue {}: it has no ready messages, but counts {} ready bytes",
                     q.id,
                     q.ready.bytes()
                 ));
@@ -450,7 +453,7 @@ impl Machine {
             let journaled = q.count_journaled();
             if journaled != q.journaled_messages {
                 return Err(format!(
-                    "queue {}: {journaled} in the journal, not {}",
+                    "queue {}: {journaled} of its messages are in the journal, but it counts {}",
                     q.id, q.journaled_messages
                 ));
             }

@@ -197,7 +197,9 @@ impl Topology {
     pub(super) fn apply_forget_node(&mut self, forget: &ChangeNode) -> Result<Outcome, Refusal> {
         let stay = |n: &&NodeInfo| n.id != forget.node && n.state == NodeState::Member;
         if self.nodes.values().find(stay).is_none() {
-            return Err(Refusal::precondition("it is the only node"));
+            return Err(Refusal::precondition(
+                "the cluster's only node cannot be removed",
+            ));
         }
         match self.nodes.get_mut(&forget.node) {
             Some(info) => {
@@ -205,7 +207,9 @@ impl Topology {
                 info.state = NodeState::Leaving;
                 Ok(changed(first))
             }
-            None => Err(Refusal::precondition("it is no member")),
+            None => Err(Refusal::precondition(
+                "the node is not a member of the cluster",
+            )),
         }
     }
 
@@ -219,7 +223,9 @@ impl Topology {
                 }
                 Ok(changed(leaves))
             }
-            None => Err(Refusal::precondition("it is no member")),
+            None => Err(Refusal::precondition(
+                "the node is not a member of the cluster",
+            )),
         }
     }
 
@@ -259,7 +265,9 @@ impl Topology {
                 info.maintenance = set.on;
                 Ok(changed(differs))
             }
-            None => Err(Refusal::precondition("it is no member")),
+            None => Err(Refusal::precondition(
+                "the node is not a member of the cluster",
+            )),
         }
     }
 

@@ -71,7 +71,7 @@ fn parse(text: &str) -> Result<Address, Failure> {
         ))
     };
     let parts = Parts::parse_without_query(text).map_err(|error| match error {
-        SyntaxError::NoScheme => invalid("no address"),
+        SyntaxError::NoScheme => invalid("the scheme is missing"),
         SyntaxError::Host(_) => invalid("the host is malformed"),
         SyntaxError::Port(_) => invalid("the port is not a number"),
     })?;
@@ -90,9 +90,11 @@ fn parse(text: &str) -> Result<Address, Failure> {
         .iter()
         .any(|part| part.contains(|c: char| c.is_control() || c == ' '))
     {
-        return Err(invalid("not an address"));
+        return Err(invalid("the URI contains a space or a control character"));
     }
-    let decode = |part: String| uri::decode(&part).map_err(|_| invalid("not percent-encoded"));
+    let decode = |part: String| {
+        uri::decode(&part).map_err(|_| invalid("the URI has an invalid percent escape"))
+    };
     let password = parts.password.filter(|password| !password.is_empty());
     Ok(Address {
         tls,
@@ -110,7 +112,8 @@ fn read_password_file(path: &str) -> Result<String, Failure> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
     read.map_err(|error| bad(format!("{path}: {error}")))?;
-    let text = String::from_utf8(bytes).map_err(|_| bad(format!("{path}: no text")))?;
+    let text = String::from_utf8(bytes)
+        .map_err(|_| bad(format!("{path}: the password file is not UTF-8")))?;
     Ok(text.trim_end_matches(['\r', '\n']).to_owned())
 }
 

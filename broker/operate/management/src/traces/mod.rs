@@ -84,7 +84,7 @@ fn path(broker: &dyn Broker, file: &str) -> Option<PathBuf> {
 /// Opens the file of the trace with this name for appending.
 fn open(broker: &dyn Broker, name: &str) -> io::Result<File> {
     let path = path(broker, &format!("{name}.log")).filter(|_| name.len() <= NAME_BYTES_MAX);
-    let path = path.ok_or_else(|| io::Error::other("no file can have this name"))?;
+    let path = path.ok_or_else(|| io::Error::other("the trace's name is not a valid file name"))?;
     // The files contain message bodies, so other users may not read them.
     let mut folder = DirBuilder::new();
     folder.recursive(true).mode(0o750);

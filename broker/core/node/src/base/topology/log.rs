@@ -69,7 +69,7 @@ impl Replayed {
     pub fn restore(&mut self, state: &[u8]) -> Result<(), ReplayError> {
         let (index, snapshot) = state
             .split_first_chunk::<8>()
-            .ok_or("checkpoint is too short")?;
+            .ok_or("the metadata checkpoint is truncated")?;
         self.next_index = u64::from_le_bytes(*index);
         self.topology = Topology::restore(snapshot)?;
         Ok(())
@@ -85,7 +85,7 @@ impl Replayed {
             COMMAND => {
                 let (index, command) = rest
                     .split_first_chunk::<8>()
-                    .ok_or("short metadata record")?;
+                    .ok_or("a metadata record is truncated")?;
                 let index = u64::from_le_bytes(*index);
                 self.next_index = self.next_index.max(index + 1);
                 let command = Command::decode(command)?;

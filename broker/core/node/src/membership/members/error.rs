@@ -80,7 +80,7 @@ pub enum MembershipError {
     NeverJoined(PathBuf),
     #[error("this node has another disk")]
     OtherDisk,
-    #[error("the roster is too short")]
+    #[error("the encoded list of cluster members is truncated")]
     ShortRoster,
     #[error("{0}")]
     NoMajority(String),

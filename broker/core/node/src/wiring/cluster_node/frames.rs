@@ -37,7 +37,9 @@ pub(super) fn dispatch(
             let leader = decode_leader(groups.id(), &mut input).ok_or(SHORT)?;
             let msg = ToLeader::decode(&body.slice(16..))
                 .map_err(|_| "malformed message from a session to a queue group's leader")?;
-            let mirrored = groups.mirrored(group).ok_or("unknown group")?;
+            let mirrored = groups
+                .mirrored(group)
+                .ok_or("the frame names an unknown queue group")?;
 
             mirrored
                 .group
@@ -51,11 +53,15 @@ pub(super) fn dispatch(
             }
             let reply = FromLeader::decode_sharing(body.slice(24..), &parts.received_bodies);
             let reply = reply.map_err(|_| "malformed message from a queue group's leader")?;
-            let mirrored = groups.mirrored(group).ok_or("unknown group")?;
+            let mirrored = groups
+                .mirrored(group)
+                .ok_or("the frame names an unknown queue group")?;
             mirrored.receive(leader, connection, reply);
         }
         kind::THROTTLE => {
-            let session = groups.session(group).ok_or("unknown group")?;
+            let session = groups
+                .session(group)
+                .ok_or("the frame names an unknown queue group")?;
             session.pause_publishers(input.u64().or(Err(SHORT))?, input.u8().or(Err(SHORT))?);
         }
         kind::QUIET_DELAY => {
@@ -116,7 +122,9 @@ pub(super) fn dispatch(
             received.ok_or(SHORT)?;
         }
         kind::REPLICA => {
-            groups.mirrored(group).ok_or("unknown group")?;
+            groups
+                .mirrored(group)
+                .ok_or("the frame names an unknown queue group")?;
             let received = parts.degraded.replicas.receive(group, from, &frame.body);
             received.ok_or(SHORT)?;
         }

@@ -172,7 +172,11 @@ impl<'a> Receiver<'a> {
         match held {
             Held::Plain(frame) => dispatch(self.parts, self.peer, self.connection, &frame),
             Held::Packed(group, leader, frame) => {
-                let mirrored = self.parts.groups.mirrored(group).ok_or("unknown group")?;
+                let mirrored = self
+                    .parts
+                    .groups
+                    .mirrored(group)
+                    .ok_or("the frame names an unknown queue group")?;
                 let reply = FromLeader::from_unpacked(frame).ok_or(MALFORMED)?;
                 mirrored.receive(leader, self.connection, reply);
                 Ok(())

@@ -48,7 +48,7 @@ impl Control {
 
     pub async fn call(&self, method: impl Into<Method>) -> Result<Method, Closed> {
         let reply = self.request(Task::Call(method.into())).await?;
-        reply.ok_or_else(|| Closed::Lost("a method got no reply".to_owned()))
+        reply.ok_or_else(|| Closed::Lost("the broker did not answer an AMQP method".to_owned()))
     }
 
     /// Removes the oldest `count` messages of a queue.
@@ -84,7 +84,10 @@ impl Control {
                 ready: ok.message_count,
                 consumers: ok.consumer_count,
             })),
-            Ok(other) => Err(Closed::Lost(format!("unexpected {}", other.name()))),
+            Ok(other) => Err(Closed::Lost(format!(
+                "the broker answered queue.declare with {}",
+                other.name()
+            ))),
             Err(why) if why.cause() == Some(CloseCause::NoQueue) => Ok(None),
             Err(why) => Err(why),
         }

@@ -26,7 +26,7 @@ use crate::replicas::rpc::PeerRpc;
 /// Why this node's replica of a group did not start or stop.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LifecycleError {
-    #[error("no such group")]
+    #[error("the queue group does not exist")]
     NoSuchGroup,
     #[error("cannot continue from this replica: {0}")]
     Inherit(std::io::Error),
