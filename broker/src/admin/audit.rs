@@ -59,7 +59,9 @@ pub(super) fn run<T>(
 fn system_user(uid: u32) -> String {
     let users = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
     let uid = uid.to_string();
-    let line = users.lines().find(|it| it.split(':').nth(2) == Some(&uid));
+    let line = users
+        .lines()
+        .find(|line| line.split(':').nth(2) == Some(&uid));
     let name = line.and_then(|line| line.split(':').next());
     name.map_or_else(|| format!("uid {uid}"), str::to_owned)
 }

@@ -154,7 +154,10 @@ pub(crate) async fn sign_on(api: &Api, origin: Option<HeaderValue>, body: &[u8])
         .filter(|auth| auth.single_sign_on().is_some());
     let auth = auth.ok_or_else(Failure::missing)?;
     let (shared, mut request) = (Arc::clone(auth), Value::Object(crate::json::body(body)?));
-    request["origin"] = origin.as_ref().and_then(|it| it.to_str().ok()).into();
+    request["origin"] = origin
+        .as_ref()
+        .and_then(|header| header.to_str().ok())
+        .into();
     let step = async move {
         match shared.single_sign_on() {
             Some(sso) => sso.step(&request).await,

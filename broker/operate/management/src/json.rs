@@ -82,7 +82,7 @@ pub fn text<'a>(value: &'a Value, name: &str) -> Result<&'a str> {
 /// # Errors
 /// 400 if the value is not a string.
 pub fn optional_text<'a>(body: &'a Map<String, Value>, name: &str) -> Result<Option<&'a str>> {
-    let given = body.get(name).filter(|it| !it.is_null());
+    let given = body.get(name).filter(|value| !value.is_null());
     given.map(|value| text(value, name)).transpose()
 }
 

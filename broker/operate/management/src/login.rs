@@ -62,7 +62,9 @@ impl Caller {
 
     /// Whether a check was refused only because the backend has not been asked yet.
     pub fn has_unresolved(&self) -> bool {
-        self.identity.as_ref().is_some_and(|it| it.has_unresolved())
+        self.identity
+            .as_ref()
+            .is_some_and(|identity| identity.has_unresolved())
     }
 
     fn has(&self, tags: &[&str]) -> bool {

@@ -32,8 +32,8 @@ const CHURN: usize = Churn::NAMES.len();
 const DISK: [&str; 2] = ["disk_reads", "disk_writes"];
 
 fn disk_sums(nodes: &BTreeMap<String, NodeDetails>) -> [u64; 2] {
-    let add = |[reads, writes]: [u64; 2], it: &NodeDetails| {
-        [reads + it.disk_reads, writes + it.disk_writes]
+    let add = |[reads, writes]: [u64; 2], node: &NodeDetails| {
+        [reads + node.disk_reads, writes + node.disk_writes]
     };
     nodes.values().fold([0; 2], add)
 }
@@ -52,21 +52,23 @@ const NODE_GAUGES: usize = 5;
 
 /// The figures of a node that have a history.
 pub(crate) const NODE_FIGURES: [NodeFigure; 15] = [
-    ("mem_used", |it, _| it.mem_used),
-    ("disk_free", |it, _| it.disk_free),
-    ("fd_used", |it, _| it.fd_used),
+    ("mem_used", |node, _| node.mem_used),
+    ("disk_free", |node, _| node.disk_free),
+    ("fd_used", |node, _| node.fd_used),
     ("sockets_used", sockets),
     ("proc_used", sockets),
-    ("channel_closed", |it, _| it.churn.channel_closed),
-    ("channel_created", |it, _| it.churn.channel_created),
-    ("connection_closed", |it, _| it.churn.connection_closed),
-    ("connection_created", |it, _| it.churn.connection_created),
-    ("queue_created", |it, _| it.churn.queue_created),
-    ("queue_declared", |it, _| it.churn.queue_declared),
-    ("queue_deleted", |it, _| it.churn.queue_deleted),
-    ("io_write_count", |it, _| it.journal_writes),
-    ("io_write_bytes", |it, _| it.journal_written_bytes),
-    ("io_sync_count", |_, it| it.syncs),
+    ("channel_closed", |node, _| node.churn.channel_closed),
+    ("channel_created", |node, _| node.churn.channel_created),
+    ("connection_closed", |node, _| node.churn.connection_closed),
+    ("connection_created", |node, _| {
+        node.churn.connection_created
+    }),
+    ("queue_created", |node, _| node.churn.queue_created),
+    ("queue_declared", |node, _| node.churn.queue_declared),
+    ("queue_deleted", |node, _| node.churn.queue_deleted),
+    ("io_write_count", |node, _| node.journal_writes),
+    ("io_write_bytes", |node, _| node.journal_written_bytes),
+    ("io_sync_count", |_, details| details.syncs),
 ];
 
 fn with_depths(stats: [u64; STATS], ready: u64, unacked: u64) -> [u64; WITH_DEPTHS] {
@@ -109,16 +111,26 @@ const OF_PUBLISHERS: [&str; 4] = ["publish", "confirm", "drop_unroutable", "retu
 /// RabbitMQ, the counters of publishers appear together, and so do those of consumers.
 pub fn flow(numbers: &Numbers, window: Option<Window>) -> Value {
     let mut out = Map::new();
-    let samples = numbers.first().map_or(0, |(_, it)| it.samples.len());
+    let samples = numbers
+        .first()
+        .map_or(0, |(_, counted)| counted.samples.len());
     let zero = Counted {
         samples: vec![0; samples],
         ..Counted::default()
     };
     let publishes = |name: &str| OF_PUBLISHERS.contains(&name);
     for name in MessageStats::NAMES {
-        if numbers.iter().any(|it| publishes(&it.0) == publishes(name)) {
-            let counted = numbers.iter().find(|it| it.0 == *name);
-            put_counted(&mut out, name, counted.map_or(&zero, |it| &it.1), window);
+        if numbers
+            .iter()
+            .any(|entry| publishes(&entry.0) == publishes(name))
+        {
+            let counted = numbers.iter().find(|entry| entry.0 == *name);
+            put_counted(
+                &mut out,
+                name,
+                counted.map_or(&zero, |entry| &entry.1),
+                window,
+            );
         }
     }
     Value::Object(out)

@@ -77,7 +77,8 @@ pub(crate) fn check_import(
     };
     let steps = plan_import(file, options).map_err(|e| Failure::bad_request(e.to_string()))?;
     let mut commands = steps.iter().map(|step| &step.command);
-    let has_policy = commands.any(|it| matches!(it, Command::SetPolicy(set) if set.operator));
+    let has_policy =
+        commands.any(|command| matches!(command, Command::SetPolicy(set) if set.operator));
     refuse_if(has_policy, POLICIES_LOCKED)
 }
 

@@ -383,7 +383,9 @@ async fn answer(
         }
     };
     let limit = api.broker().restrictions().management.connections_max;
-    let limit = limit.map_or(CONNECTIONS_MAX, |it| it.min(CONNECTIONS_MAX));
+    let limit = limit.map_or(CONNECTIONS_MAX, |configured| {
+        configured.min(CONNECTIONS_MAX)
+    });
     if seat.is_some_and(|seat| !api.seats.take(&seat, &caller, limit)) {
         let reason = format!(
             "user '{}' has used its share of the {limit} connections to the HTTP API; close some",

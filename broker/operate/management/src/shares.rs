@@ -76,7 +76,10 @@ impl Seats {
         }
         let mut users = self.0.lock();
         users.retain(|_, token| token.strong_count() > 0);
-        let used = users.values().map(|it| it.strong_count() as u64).sum();
+        let used = users
+            .values()
+            .map(|slots| slots.strong_count() as u64)
+            .sum();
         let own = users.get(&caller.name).cloned().unwrap_or_default();
         if used >= Tenant::ORDINARY.ceiling(limit, used, own.strong_count() as u64) {
             return false;

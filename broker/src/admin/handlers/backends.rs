@@ -7,14 +7,20 @@ use serde_json::json;
 pub fn list(node: &Node) -> super::Result {
     let columns = ["name", "allowed", "refused", "failed", "failure"].map(str::to_owned);
     let (columns, mut rows) = (columns.into(), Vec::new());
-    for it in node
+    for report in node
         .rules()
         .auth()
         .into_iter()
         .flat_map(|auth| auth.status())
     {
-        let failure = it.failure.unwrap_or_default();
-        let row = json!([it.backend, it.allowed, it.refused, it.failed, failure]);
+        let failure = report.failure.unwrap_or_default();
+        let row = json!([
+            report.backend,
+            report.allowed,
+            report.refused,
+            report.failed,
+            failure
+        ]);
         rows.extend(row.as_array().cloned());
     }
     Ok(Output::Rows { columns, rows }.into())
@@ -32,5 +38,5 @@ pub fn is_in_use(node: &Node, plugin: &str) -> bool {
         .auth()
         .into_iter()
         .flat_map(|auth| auth.status());
-    all.any(|it| plugin.strip_prefix("rabbitmq_auth_backend_") == Some(it.backend))
+    all.any(|report| plugin.strip_prefix("rabbitmq_auth_backend_") == Some(report.backend))
 }

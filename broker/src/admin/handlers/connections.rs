@@ -23,7 +23,8 @@ pub fn list(node: &Node, request: &Request) -> Result {
         .trim_start_matches("list_")
         .strip_suffix("_connections");
     let mut connections = node.connections().sorted();
-    connections.retain(|it| family.is_none_or(|family| it.protocol().family() == family));
+    connections
+        .retain(|connection| family.is_none_or(|family| connection.protocol().family() == family));
     stream(
         request,
         connections,
@@ -139,7 +140,7 @@ pub fn list_consumers(node: &Node, request: &Request) -> Result {
         "active" => json!(row.view.active),
         "activity_status" => {
             let queue = node.topology().queue_by_id(row.consumer.queue.id).cloned();
-            let is_single = queue.is_some_and(|it| it.settings.single_active_consumer);
+            let is_single = queue.is_some_and(|queue| queue.settings.single_active_consumer);
             json!(leveret_stats::activity_status(row.view.active, is_single))
         }
         "arguments" => match (&row.arguments, row.view.priority) {

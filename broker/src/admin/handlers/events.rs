@@ -18,7 +18,7 @@ pub(super) fn list(node: &Node, request: &Request) -> Result {
         true => COLUMNS.to_vec(),
         false => request.args.iter().map(String::as_str).collect(),
     };
-    if let Some(unknown) = columns.iter().find(|it| !COLUMNS.contains(it)) {
+    if let Some(unknown) = columns.iter().find(|column| !COLUMNS.contains(column)) {
         let text = format!("unknown column '{unknown}'. Use: {}", COLUMNS.join(", "));
         return Err(Failure::new(exit::USAGE, text));
     }

@@ -88,13 +88,13 @@ pub fn queues(node: &Node, request: &Request) -> Result {
     let shows_ages = request
         .args
         .iter()
-        .any(|it| it.contains("oldest_message_age_ms"));
+        .any(|column| column.contains("oldest_message_age_ms"));
     let ages = match shows_ages {
         true => node.queue_reports().oldest_ages_everywhere(None),
         false => Default::default(),
     };
     let shows = |names: &[&str]| {
-        columns(request).is_ok_and(|all| all.iter().any(|it| names.contains(&it.as_str())))
+        columns(request).is_ok_and(|all| all.iter().any(|column| names.contains(&column.as_str())))
     };
     let details = match shows(DETAIL_COLUMNS) {
         true => details::queues(node, None),
@@ -113,11 +113,11 @@ pub fn queues(node: &Node, request: &Request) -> Result {
         let Some(report) = views.get(&id).map(report::queue) else {
             return json!("");
         };
-        let delayed = retrying.get(&id).map_or(0, |it| it.messages);
-        let stuck = stuck.get(&id).map_or(0, |it| it.messages);
+        let delayed = retrying.get(&id).map_or(0, |report| report.messages);
+        let stuck = stuck.get(&id).map_or(0, |report| report.messages);
         // The stuck messages of a delay queue count as ready.
         let aside = delayed + queue.delayed_exchange().map_or(stuck, |_| 0);
-        let exclusive = consumers.get(&id).filter(|it| it.is_exclusive);
+        let exclusive = consumers.get(&id).filter(|consumer| consumer.is_exclusive);
         let cell = match column {
             "messages" => json!(report.ready + report.unacked + aside),
             "messages_ready" => json!(report.ready),
@@ -125,13 +125,16 @@ pub fn queues(node: &Node, request: &Request) -> Result {
             "messages_delayed" => json!(delayed),
             "messages_dlx" => json!(stuck),
             "oldest_message_age_ms" => json!(ages.get(&id)),
-            "exclusive_consumer_pid" => json!(exclusive.map(|it| &it.channel_pid)),
-            "exclusive_consumer_tag" => json!(exclusive.map(|it| &it.tag)),
+            "exclusive_consumer_pid" => json!(exclusive.map(|consumer| &consumer.channel_pid)),
+            "exclusive_consumer_tag" => json!(exclusive.map(|consumer| &consumer.tag)),
             _ => {
                 let details = details.get(&id).cloned();
                 let details = details.unwrap_or_else(|| QueueDetails::estimated(&report));
                 let mut figures = details.figures(&report, queue.durable).into_iter();
-                figures.find(|it| it.0 == column).unwrap_or_default().1
+                figures
+                    .find(|figure| figure.0 == column)
+                    .unwrap_or_default()
+                    .1
             }
         };
         if cell.is_null() { json!("") } else { cell }
@@ -161,8 +164,10 @@ fn metadata_cell(node: &Node, queue: &QueueInfo, column: &str) -> Option<Value> 
     let pid_on = |member: &str| format!("<{member}.0.{}.0>", queue.id.0);
     let followers = |members: Vec<String>| {
         let leader = node.queue_reports().leader_of(queue);
-        let others = members.iter().filter(|it| Some(*it) != leader.as_ref());
-        let pids: Vec<String> = others.map(|it| pid_on(it)).collect();
+        let others = members
+            .iter()
+            .filter(|member| Some(*member) != leader.as_ref());
+        let pids: Vec<String> = others.map(|member| pid_on(member)).collect();
         match node.queues().is_replicated() {
             true => json!(pids),
             false => json!(""),

@@ -56,7 +56,7 @@ fn items(list: &Value) -> impl Iterator<Item = &Value> {
 fn table(node: &Node, listing: &Value) -> String {
     let blocked = || items(&listing["blocked"]);
     let others =
-        items(&listing["largest"]).filter(|key| blocked().all(|it| it["key"] != key["key"]));
+        items(&listing["largest"]).filter(|key| blocked().all(|other| other["key"] != key["key"]));
     let rows = Output::Rows {
         columns: COLUMNS.map(str::to_owned).into(),
         rows: blocked().chain(others).map(row).collect(),
@@ -77,8 +77,8 @@ fn row(key: &Value) -> Vec<Value> {
         () if key["rate_limited"] == true => "rate-limited",
         () => "running",
     };
-    let holder = |it: &Value| {
-        let parts = ["consumer_tag", "connection", "node"].map(|name| it[name].as_str());
+    let holder = |consumer: &Value| {
+        let parts = ["consumer_tag", "connection", "node"].map(|name| consumer[name].as_str());
         Vec::from_iter(parts.into_iter().flatten()).join(" on ")
     };
     vec![

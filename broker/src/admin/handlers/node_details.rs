@@ -48,7 +48,11 @@ pub(crate) fn own(node: &Node, is_full: bool) -> NodeDetails {
     let plugins = super::plugins::enabled(node).into_iter();
     details.plugins = plugins.map(str::to_owned).collect();
     let anonymous = node.sessions().protocols().anonymous_login(Protocol::Amqp);
-    let mechanisms = config.access.mechanisms.iter().map(|it| it.name());
+    let mechanisms = config
+        .access
+        .mechanisms
+        .iter()
+        .map(|mechanism| mechanism.name());
     let mechanisms = mechanisms.chain(anonymous.map(|_| "ANONYMOUS"));
     details.mechanisms = mechanisms.map(str::to_owned).collect();
     details.tags = config.node_tags.to_pairs().into_iter().collect();
@@ -57,7 +61,7 @@ pub(crate) fn own(node: &Node, is_full: bool) -> NodeDetails {
     let (view, own_id) = (node.admin().overview(), node.admin().peers().own_id());
     let peers = view.nodes().into_iter();
     let peers =
-        peers.filter(|it| own_id.is_some_and(|own| own != it.id) && view.is_reachable(it.id));
+        peers.filter(|peer| own_id.is_some_and(|own| own != peer.id) && view.is_reachable(peer.id));
     let address = |id| {
         node.topology()
             .node(id)?
@@ -67,7 +71,7 @@ pub(crate) fn own(node: &Node, is_full: bool) -> NodeDetails {
             .parse()
             .ok()
     };
-    details.links = peers.map(|it| (it.name, address(it.id))).collect();
+    details.links = peers.map(|peer| (peer.name, address(peer.id))).collect();
     details
 }
 
@@ -79,11 +83,12 @@ fn runnable_threads() -> u64 {
         return 0;
     }
     let threads = std::fs::read_dir("/proc/self/task").into_iter().flatten();
-    let stats = threads.filter_map(|it| std::fs::read_to_string(it.ok()?.path().join("stat")).ok());
+    let stats =
+        threads.filter_map(|thread| std::fs::read_to_string(thread.ok()?.path().join("stat")).ok());
     // The state follows the thread's name, which is in parentheses.
     let is_runnable = |stat: &String| {
         stat.rsplit_once(") ")
-            .is_some_and(|it| it.1.starts_with('R'))
+            .is_some_and(|parts| parts.1.starts_with('R'))
     };
     (stats.filter(is_runnable).count() as u64).saturating_sub(1)
 }

@@ -117,7 +117,9 @@ fn change_explicit(node: &Node, request: &Request, events_on: Option<bool>) -> R
 }
 
 fn is_switched(name: &str) -> bool {
-    enabled_plugins::SWITCHED.iter().any(|it| it.0 == name)
+    enabled_plugins::SWITCHED
+        .iter()
+        .any(|switched| switched.0 == name)
 }
 
 fn names_events(request: &Request) -> bool {
@@ -143,7 +145,7 @@ fn plugin_is_enabled(node: &Node, name: &str) -> bool {
     if let Some(protocol) = Protocol::of_plugin(name) {
         return optional::addresses(node)
             .iter()
-            .any(|it| protocol == it.0 || protocol == it.0.carried());
+            .any(|listener| protocol == listener.0 || protocol == listener.0.carried());
     }
     match name {
         _ if name.ends_with("_management") => serves("http"),
@@ -297,11 +299,11 @@ pub fn disable(node: &Node, request: &Request) -> Result {
     arg(request, 0)?;
     let explicit = explicit(node)?;
     // As in RabbitMQ, a protocol takes its WebSocket plugin with it.
-    let is_named = |it: Protocol| {
+    let is_named = |protocol: Protocol| {
         request
             .args
             .iter()
-            .any(|name| name == it.plugin() || name == it.carried().plugin())
+            .any(|name| name == protocol.plugin() || name == protocol.carried().plugin())
     };
     let configured = optional::configured(node);
     let is_configured = |protocol| {
@@ -311,7 +313,7 @@ pub fn disable(node: &Node, request: &Request) -> Result {
     };
     if let Some(kept) = Protocol::OPTIONAL
         .into_iter()
-        .find(|it| is_named(*it) && is_configured(*it))
+        .find(|protocol| is_named(*protocol) && is_configured(*protocol))
     {
         let text = format!(
             "nothing was done: the configuration turns {} on. Remove it there, and \

@@ -73,13 +73,13 @@ pub fn status(node: &Node, request: &Request) -> Result {
         ReplicaRole::Candidate => "candidate",
     };
     let mut row = vec![json!(node.name()), json!(state)];
-    if let Some(it) = figures {
+    if let Some(figures) = figures {
         row.extend(
             [
-                it.last_log_index,
-                it.committed_index,
-                it.snapshot_index,
-                it.term,
+                figures.last_log_index,
+                figures.committed_index,
+                figures.snapshot_index,
+                figures.term,
             ]
             .map(Value::from),
         );
@@ -196,7 +196,7 @@ const REBALANCE_COLUMNS: [&str; 3] = [
 /// The number of quorum queues and of other queues that each node leads.
 fn leader_counts(node: &Node) -> BTreeMap<String, [usize; 2]> {
     let nodes = node.admin().overview().nodes().into_iter();
-    let mut leader_counts = BTreeMap::from_iter(nodes.map(|it| (it.name, [0; 2])));
+    let mut leader_counts = BTreeMap::from_iter(nodes.map(|status| (status.name, [0; 2])));
     let queues = Vec::from_iter(node.topology().queues().cloned());
     for queue in queues {
         let leader = node.queue_reports().leader_of(&queue);

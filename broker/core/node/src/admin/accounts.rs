@@ -57,7 +57,9 @@ impl Accounts {
         visit(None, self.unroutable());
         for group in self.queues.group_handles() {
             match group {
-                GroupHandle::Local(_, group) => group.with_machine(|it| it.visit_accounts(visit)),
+                GroupHandle::Local(_, group) => {
+                    group.with_machine(|machine| machine.visit_accounts(visit))
+                }
                 GroupHandle::Replicated(group) => group.replica().visit_accounts(visit),
             }
         }
@@ -121,7 +123,7 @@ impl Accounts {
             .group_handle(group)
             .and_then(|group| match group {
                 GroupHandle::Local(_, group) => {
-                    group.with_machine(|it| Some(it.queue(id)?.account()))
+                    group.with_machine(|machine| Some(machine.queue(id)?.account()))
                 }
                 GroupHandle::Replicated(group) => Some(group.replica().account(id)),
             });

@@ -117,7 +117,7 @@ impl Overview {
     pub fn group_conditions(&self) -> Vec<GroupCondition> {
         self.mode
             .member()
-            .map_or_else(Vec::new, |it| it.majorities.group_conditions())
+            .map_or_else(Vec::new, |cluster| cluster.majorities.group_conditions())
     }
 
     /// A report for each replica on this node, and their commit latencies in microseconds.
@@ -135,7 +135,10 @@ impl Overview {
 
     /// The number of failovers, and their pauses in milliseconds.
     pub fn leader_changes(&self) -> (u64, Histogram) {
-        let changes = self.mode.member().map(|it| it.groups.leader_changes());
+        let changes = self
+            .mode
+            .member()
+            .map(|cluster| cluster.groups.leader_changes());
         changes.unwrap_or_default()
     }
 

@@ -87,7 +87,7 @@ impl Admin {
             _ => {}
         }
         if let Err(error) = reset::order(dir) {
-            if let Some(membership) = membership.filter(|it| it.was_forgotten()) {
+            if let Some(membership) = membership.filter(|membership| membership.was_forgotten()) {
                 membership.stop_as_forgotten();
             }
             return Err(DataDirError::io(dir, error).into());

@@ -103,19 +103,22 @@ impl Overview {
     pub fn is_reachable(&self, node: u64) -> bool {
         self.mode
             .member()
-            .is_none_or(|it| it.detector.up_nodes().contains(&node))
+            .is_none_or(|cluster| cluster.detector.up_nodes().contains(&node))
     }
 
     /// Whether the process of a peer that does not answer may still run.
     pub fn may_be_running(&self, node: u64) -> bool {
         self.mode
             .member()
-            .is_some_and(|it| it.detector.may_be_running(node))
+            .is_some_and(|cluster| cluster.detector.may_be_running(node))
     }
 
     /// The alarms and latencies of all nodes.
     pub fn conditions(&self) -> Vec<NodeCondition> {
-        degraded_nodes::conditions(&self.base, self.mode.member().map(|it| &*it.degraded))
+        degraded_nodes::conditions(
+            &self.base,
+            self.mode.member().map(|cluster| &*cluster.degraded),
+        )
     }
 
     /// Whether an operator has drained or stopped this node.
@@ -124,7 +127,7 @@ impl Overview {
             || self
                 .mode
                 .member()
-                .is_some_and(|it| it.leadership.is_drained())
+                .is_some_and(|cluster| cluster.leadership.is_drained())
     }
 
     /// The explanation for an operator if this node reaches no majority.
@@ -161,12 +164,14 @@ impl Overview {
     /// Returns a lookup of the state that the queues have of this node's consumers. It yields
     /// `None` for a consumer that has just been cancelled.
     pub fn consumer_views(&self) -> impl Fn(&ConsumerReport) -> Option<ConsumerView> {
-        move |it| match self.queues.session(it.queue.group) {
-            Some(session) => session.consumer_view(it.slot),
+        move |consumer| match self.queues.session(consumer.queue.group) {
+            Some(session) => session.consumer_view(consumer.slot),
             None => self
                 .queues
-                .group(it.queue.group)?
-                .with_machine(|machine| machine.queue(it.queue.id.0)?.consumer(it.slot)),
+                .group(consumer.queue.group)?
+                .with_machine(|machine| {
+                    machine.queue(consumer.queue.id.0)?.consumer(consumer.slot)
+                }),
         }
     }
 }

@@ -99,7 +99,10 @@ impl Peers {
 
     /// Asks the named peer for a report in JSON. Returns `None` without a decodable answer.
     pub fn ask<T: DeserializeOwned>(&self, name: &str, query: &impl Serialize) -> Option<T> {
-        let (node, body) = (self.find(|it| it == name)?, serde_json::to_vec(query).ok()?);
+        let (node, body) = (
+            self.find(|candidate| candidate == name)?,
+            serde_json::to_vec(query).ok()?,
+        );
         let answer = self.request(node, RequestKind::Report, &body, REQUEST_TIMEOUT)?;
         serde_json::from_slice(&answer).ok()
     }

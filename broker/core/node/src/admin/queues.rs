@@ -68,8 +68,12 @@ impl Admin {
     /// The node reaches no majority, so the balancing cannot continue.
     pub fn rebalance(&self) -> Result<Option<String>, AdminError> {
         let cluster = self.mode.member();
-        let unfinished =
-            cluster.and_then(|it| it.leadership.rebalance_leaders(REBALANCE_TIMEOUT).err());
+        let unfinished = cluster.and_then(|cluster| {
+            cluster
+                .leadership
+                .rebalance_leaders(REBALANCE_TIMEOUT)
+                .err()
+        });
         match self.overview.missing_majority() {
             Some(reason) => Err(AdminError::NoMajority(reason)),
             None => Ok(unfinished.map(|reason| reason.to_string())),

@@ -54,7 +54,7 @@ impl Admin {
     /// # Errors
     /// The metadata cannot be changed, or the listeners stay closed.
     pub fn revive(&self) -> Result<(), AdminError> {
-        if let Some(drainer) = (self.drainer)().filter(|it| it.may_be_drained()) {
+        if let Some(drainer) = (self.drainer)().filter(|drainer| drainer.may_be_drained()) {
             drainer.revive()?;
         }
         let state = self.base.serving_state();

@@ -182,7 +182,7 @@ fn find(call: &Call) -> Result<BindingId> {
         let has_arguments = match wanted_hash {
             None => id.arguments.is_empty(),
             Some(_) if id.arguments.is_empty() => false,
-            Some(it) => it == hash(&id.arguments) || it == released_hash(&id.arguments),
+            Some(given) => given == hash(&id.arguments) || given == released_hash(&id.arguments),
         };
         has_arguments && id.routing_key.to_string_lossy() == key.as_str()
     };

@@ -57,7 +57,7 @@ fn contexts(nodes: &[NodeReport], details: &Details) -> Value {
             .iter()
             .filter(|l| l.protocol.starts_with("http") && !l.protocol.contains("/web-"));
         all.extend(http.map(|l| {
-            let prefix = details.get(&node.name).map_or("", |it| &it.path_prefix);
+            let prefix = details.get(&node.name).map_or("", |details| &details.path_prefix);
             let (about, prefix) = match l.protocol.ends_with("prometheus") {
                 true => ("RabbitMQ Prometheus", ""),
                 false => ("RabbitMQ Management", prefix.trim_matches('/')),
@@ -247,7 +247,9 @@ fn node_value(
     if !node.running {
         set("silent", json!(node.silent));
         if range.is_some() {
-            with_samples(call, |it| it.put_node(&mut out, &node.name, range));
+            with_samples(call, |samples| {
+                samples.put_node(&mut out, &node.name, range)
+            });
         }
         return Ok(Value::Object(out));
     }
@@ -409,7 +411,10 @@ pub fn version(call: &Call) -> Result {
 
 pub fn whoami(call: &Call) -> Result {
     let caller = &call.caller;
-    let is_internal = caller.identity.as_ref().is_none_or(|it| it.is_internal());
+    let is_internal = caller
+        .identity
+        .as_ref()
+        .is_none_or(|identity| identity.is_internal());
     let mut user =
         json!({"name": caller.name, "tags": caller.tags, "is_internal_user": is_internal});
     let minutes = call.broker().restrictions().api.session_minutes;

@@ -38,7 +38,7 @@ fn connection_value(c: &ConnectionReport, window: Option<Window>) -> Value {
     if let Some(id) = c
         .client_properties
         .get("client_id")
-        .filter(|it| it.is_string())
+        .filter(|value| value.is_string())
     {
         out["client_id"] = id.clone();
     }
@@ -354,12 +354,12 @@ fn consumer_value(
     let queue = broker.topology().queue_by_id(QueueId(c.queue_id)).cloned();
     let settings = queue.as_ref().map(|queue| &queue.settings);
     let own = arguments.get("x-consumer-timeout");
-    let own_ms = own.and_then(|it| it.as_u64().or_else(|| it.as_str()?.parse().ok()));
+    let own_ms = own.and_then(|value| value.as_u64().or_else(|| value.as_str()?.parse().ok()));
     let own_ms = own_ms.filter(|ms| {
         *ms > 0 && ClusterFeature::OwnConsumerTimeouts.is_in(broker.versions().cluster_version)
     });
-    let timeout_ms = own_ms.or(settings.and_then(|it| it.consumer_timeout_ms));
-    let is_single = settings.is_some_and(|it| it.single_active_consumer);
+    let timeout_ms = own_ms.or(settings.and_then(|settings| settings.consumer_timeout_ms));
+    let is_single = settings.is_some_and(|settings| settings.single_active_consumer);
     let mut details = channel_details(channel);
     names.put(&mut details, channel);
     json!({

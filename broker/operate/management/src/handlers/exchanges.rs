@@ -99,7 +99,11 @@ pub fn list(call: &Call) -> Result {
     let vhosts = call.visible(&topology)?;
     let exchanges: Vec<_> = vhosts.into_iter().flat_map(|v| v.exchanges()).collect();
     drop(topology);
-    let queues = match with_stats && exchanges.iter().any(|it| it.delay_queue().is_some()) {
+    let queues = match with_stats
+        && exchanges
+            .iter()
+            .any(|exchange| exchange.delay_queue().is_some())
+    {
         true => call.broker().queues(Reach::Everywhere),
         false => FxHashMap::default(),
     };

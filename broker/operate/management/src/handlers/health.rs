@@ -237,10 +237,10 @@ pub fn ready(call: &Call) -> Result {
 
 fn is_ready(broker: &dyn Broker) -> Result {
     let node = &broker.node();
-    let serves_clients = |it: &ListenerReport| {
+    let serves_clients = |listener: &ListenerReport| {
         ["amqp", "mqtt", "stomp"]
             .iter()
-            .any(|name| it.protocol.contains(name))
+            .any(|name| listener.protocol.contains(name))
     };
     match is_in_service(node)? {
         failed @ Reply::Status(..) => Ok(failed),

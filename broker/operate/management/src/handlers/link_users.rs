@@ -39,7 +39,7 @@ pub(super) fn confine(call: &Call, set: &mut SetParameter) -> Result<()> {
 }
 
 fn confine_uri(call: &Call, text: &mut String, default_vhost: &str) -> Result<()> {
-    let Some(uri) = Uri::parse(text).ok().filter(|it| it.host.is_none()) else {
+    let Some(uri) = Uri::parse(text).ok().filter(|uri| uri.host.is_none()) else {
         return Ok(());
     };
     let (user, vhost) = (
@@ -47,10 +47,10 @@ fn confine_uri(call: &Call, text: &mut String, default_vhost: &str) -> Result<()
         uri.vhost.as_deref().unwrap_or(default_vhost),
     );
     let identity = call.caller.identity.as_ref();
-    let is_stored = identity.is_none_or(|it| it.has_stored_permissions());
+    let is_stored = identity.is_none_or(|identity| identity.has_stored_permissions());
     let topology = call.topology();
     let is_unrestricted = is_stored
-        && (topology.vhost(vhost)).is_some_and(|it| has_every_stored_permission(it, user));
+        && (topology.vhost(vhost)).is_some_and(|vhost| has_every_stored_permission(vhost, user));
     if is_unrestricted || uri.user.is_some() && uri.password.is_some() {
         return Ok(());
     }
@@ -58,7 +58,7 @@ fn confine_uri(call: &Call, text: &mut String, default_vhost: &str) -> Result<()
         let escaped: String = user.bytes().map(escape).collect();
         *text = text.replacen("://", &format!("://{escaped}@"), 1);
     }
-    if is_stored && Uri::parse(text).is_ok_and(|it| it.user.as_ref() == Some(user)) {
+    if is_stored && Uri::parse(text).is_ok_and(|uri| uri.user.as_ref() == Some(user)) {
         return Ok(());
     }
     let reason = match is_stored {
@@ -82,7 +82,11 @@ fn has_every_stored_permission(vhost: &VHost, user: &str) -> bool {
     let matches_all = |source: &str| matches!(source, ".*" | "^.*" | ".*$" | "^.*$");
     let own = vhost.permissions().find(|(name, _)| *name == user);
     let mut topics = vhost.topic_permissions().filter(|(name, ..)| *name == user);
-    own.is_some_and(|(_, it)| {
-        [&it.configure, &it.write, &it.read].map(|it| matches_all(it.source())) == [true; 3]
-    }) && topics.all(|(.., it)| matches_all(it.write.source()) && matches_all(it.read.source()))
+    own.is_some_and(|(_, granted)| {
+        [&granted.configure, &granted.write, &granted.read]
+            .map(|pattern| matches_all(pattern.source()))
+            == [true; 3]
+    }) && topics.all(|(.., granted)| {
+        matches_all(granted.write.source()) && matches_all(granted.read.source())
+    })
 }

@@ -35,7 +35,7 @@ fn find(call: &Call, operator: bool) -> Result<Value> {
     let vhost = topology.vhost(call.vhost()).ok_or_else(Failure::missing)?;
     let found = vhost.policy(call.param("name"), operator);
     found
-        .map(|it| value(vhost, it))
+        .map(|policy| value(vhost, policy))
         .ok_or_else(Failure::missing)
 }
 

@@ -244,7 +244,11 @@ fn put_stuck(
         return;
     };
     let report = reports.get(&queue.id.0);
-    set(out, "messages_dlx", report.map_or(0, |it| it.messages));
+    set(
+        out,
+        "messages_dlx",
+        report.map_or(0, |report| report.messages),
+    );
     if let Some(report) = report {
         set(out, "messages_dlx_cause", report.cause.as_str());
         if queue.delayed_exchange().is_none() {
@@ -436,7 +440,7 @@ pub fn put(call: &Call) -> Result {
     let body = call.json()?;
     let mut arguments = json::arguments(&body)?;
     // Newer API versions also accept the type outside the arguments.
-    if let Some(kind) = json::optional_text(&body, "type")?.filter(|it| !it.is_empty())
+    if let Some(kind) = json::optional_text(&body, "type")?.filter(|kind| !kind.is_empty())
         && !arguments.contains("x-queue-type")
     {
         arguments.insert("x-queue-type", kind);

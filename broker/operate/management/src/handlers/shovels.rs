@@ -45,7 +45,10 @@ fn item(report: &ShovelReport) -> Value {
         _ => {}
     }
     for name in ["pending", "remaining", "remaining_unacked"] {
-        if let Some(count) = item[name].as_str().and_then(|it| it.parse::<u64>().ok()) {
+        if let Some(count) = item[name]
+            .as_str()
+            .and_then(|text| text.parse::<u64>().ok())
+        {
             item[name] = json!(count);
         }
     }

@@ -116,7 +116,7 @@ fn limits(body: &Map<String, Value>) -> Result<Option<&Map<String, Value>>> {
 fn permissions<'a>(call: &Call, body: &'a Map<String, Value>) -> Result<Vec<[&'a str; 4]>> {
     let malformed = || Failure::bad_request("permissions are not an object for each virtual host");
     let given = body.get("permissions");
-    let Some(all) = given.filter(|it| !it.is_null() && **it != json!([])) else {
+    let Some(all) = given.filter(|value| !value.is_null() && **value != json!([])) else {
         return Ok(Vec::new());
     };
     let grant = |(vhost, grant): (&'a String, &'a Value)| {

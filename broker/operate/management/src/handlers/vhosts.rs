@@ -98,8 +98,8 @@ impl MessageSums {
     /// The counters that are not zero.
     pub(super) fn numbers(&self) -> Numbers {
         let all = MessageStats::NAMES.iter().zip(&self.0);
-        let used = all.filter(|(_, it)| it.count > 0);
-        used.map(|(name, it)| ((*name).into(), it.clone()))
+        let used = all.filter(|(_, counted)| counted.count > 0);
+        used.map(|(name, counted)| ((*name).into(), counted.clone()))
             .collect()
     }
 }
@@ -132,7 +132,7 @@ fn put_flow(
     rates::put_counted(out, "recv_oct", &flow.received_bytes, bytes);
     rates::put_counted(out, "send_oct", &flow.sent_bytes, bytes);
     // Omit `message_stats` if there are no queues and no messages.
-    if out.contains_key("messages") || sums.0.iter().any(|it| it.count > 0) {
+    if out.contains_key("messages") || sums.0.iter().any(|counted| counted.count > 0) {
         let mut stats = Map::new();
         for (name, counted) in MessageStats::NAMES.iter().zip(&sums.0) {
             rates::put_counted(&mut stats, name, counted, messages);

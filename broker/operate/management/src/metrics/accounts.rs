@@ -12,25 +12,25 @@ const TERMS: [Family<AccountReport>; 4] = [
         "received_total",
         "counter",
         "Messages that arrived, once for each queue, whether they entered it or not",
-        |it| it.received,
+        |account| account.received,
     ),
     (
         "inherited_total",
         "counter",
         "Messages that this node found at its start or on becoming the leader",
-        |it| it.inherited,
+        |account| account.inherited,
     ),
     (
         "waiting",
         "gauge",
         "Messages that are ready, unacknowledged or delayed, or wait to be dead-lettered",
-        |it| it.waiting,
+        |account| account.waiting,
     ),
     (
         "handed_over_total",
         "counter",
         "Messages that this node left to the next leader",
-        |it| it.handed_over,
+        |account| account.handed_over,
     ),
 ];
 const LEFT_HELP: &str = "Messages that left a queue or did not enter one, by reason";
@@ -74,6 +74,7 @@ pub(super) fn queues(text: &mut Text, broker: &dyn Broker, vhosts: &[&str]) {
     let values = |account| TERMS.map(|(.., value)| value(&account)).to_vec();
     text.table(
         families.map(|(name, (_, kind, help, _))| (name.as_str(), kind, help)),
-        rows.into_iter().map(|(labels, it)| (labels, values(it))),
+        rows.into_iter()
+            .map(|(labels, account)| (labels, values(account))),
     );
 }

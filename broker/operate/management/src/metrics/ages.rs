@@ -18,17 +18,18 @@ pub(super) fn write(text: &mut Text, broker: &dyn Broker, queues: &[Named], is_p
     let age = |queue: &Named| ages.get(&queue.report.id).map(|ms| *ms as f64 / 1000.0);
     let paused = queues
         .iter()
-        .filter(|queue| info(queue).is_some_and(|it| it.is_paused()));
+        .filter(|queue| info(queue).is_some_and(|queue| queue.is_paused()));
     let labels = |queue: &Named| labels(&[("vhost", &queue.vhost), ("queue", &queue.name)]);
     text.head(AGE, "gauge", "Age of the oldest message in a queue");
     if is_per_queue {
-        for (queue, seconds) in queues.iter().filter_map(|it| Some((it, age(it)?))) {
+        for (queue, seconds) in queues.iter().filter_map(|queue| Some((queue, age(queue)?))) {
             text.line(AGE, &labels(queue), seconds);
         }
     } else {
         let is_drained = |queue: &&Named| {
-            info(queue).is_some_and(|it| {
-                it.kind != leveret_topology::QueueType::Stream && it.delayed_exchange().is_none()
+            info(queue).is_some_and(|queue| {
+                queue.kind != leveret_topology::QueueType::Stream
+                    && queue.delayed_exchange().is_none()
             })
         };
         text.line(

@@ -12,32 +12,32 @@ const OF_PUBLISHERS: &[Counter<NodeReport>] = &[
     (
         "received",
         "Total number of messages received from publishers",
-        |it| it.stats.publish,
+        |report| report.stats.publish,
     ),
     (
         "received_confirm",
         "Total number of messages received from publishers using publisher confirms",
-        |it| it.received_confirm,
+        |report| report.received_confirm,
     ),
     (
         "confirmed",
         "Total number of messages confirmed to publishers",
-        |it| it.stats.confirm,
+        |report| report.stats.confirm,
     ),
     (
         "routed",
         "Total number of messages routed to queues or streams",
-        |it| it.routed,
+        |report| report.routed,
     ),
     (
         "unroutable_dropped",
         "Total number of messages published as non-mandatory into an exchange and dropped as unroutable",
-        |it| it.stats.drop_unroutable,
+        |report| report.stats.drop_unroutable,
     ),
     (
         "unroutable_returned",
         "Total number of messages published as mandatory into an exchange and returned to the publisher as unroutable",
-        |it| it.stats.return_unroutable,
+        |report| report.stats.return_unroutable,
     ),
 ];
 
@@ -45,42 +45,42 @@ const OF_CONSUMERS: &[Counter<MessageStats>] = &[
     (
         "delivered",
         "Total number of messages delivered to consumers",
-        |it| it.deliver_get,
+        |stats| stats.deliver_get,
     ),
     (
         "delivered_consume_auto_ack",
         "Total number of messages delivered to consumers using basic.consume with automatic acknowledgment",
-        |it| it.deliver_no_ack,
+        |stats| stats.deliver_no_ack,
     ),
     (
         "delivered_consume_manual_ack",
         "Total number of messages delivered to consumers using basic.consume with manual acknowledgment",
-        |it| it.deliver,
+        |stats| stats.deliver,
     ),
     (
         "delivered_get_auto_ack",
         "Total number of messages delivered to consumers using basic.get with automatic acknowledgment",
-        |it| it.get_no_ack,
+        |stats| stats.get_no_ack,
     ),
     (
         "delivered_get_manual_ack",
         "Total number of messages delivered to consumers using basic.get with manual acknowledgment",
-        |it| it.get,
+        |stats| stats.get,
     ),
     (
         "get_empty",
         "Total number of times basic.get operations fetched no message",
-        |it| it.get_empty,
+        |stats| stats.get_empty,
     ),
     (
         "redelivered",
         "Total number of messages redelivered to consumers",
-        |it| it.redeliver,
+        |stats| stats.redeliver,
     ),
     (
         "acknowledged",
         "Total number of message acknowledgements received from consumers",
-        |it| it.ack,
+        |stats| stats.ack,
     ),
 ];
 

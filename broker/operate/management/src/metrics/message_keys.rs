@@ -17,22 +17,24 @@ pub(super) fn write(text: &mut Text, broker: &dyn Broker, queues: &[Named]) {
             }
         }
     };
-    gauge("leveret_queue_keys", "Message keys in the index", |it| {
-        it.keys
-    });
+    gauge(
+        "leveret_queue_keys",
+        "Message keys in the index",
+        |totals| totals.keys,
+    );
     gauge(
         "leveret_queue_keys_blocked",
         "Keys at their concurrency limit, with messages waiting",
-        |it| it.blocked_keys,
+        |totals| totals.blocked_keys,
     );
     gauge(
         "leveret_queue_messages_unindexed",
         "Ready messages that are not in the key index yet",
-        |it| it.messages_unindexed,
+        |totals| totals.messages_unindexed,
     );
     gauge(
         "leveret_queue_key_index_full",
         "1 if the key index is at its memory limit",
-        |it| it.index_full.into(),
+        |totals| totals.index_full.into(),
     );
 }

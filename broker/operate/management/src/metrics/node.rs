@@ -79,7 +79,10 @@ pub(super) fn whole(text: &mut Text, api: &Api, node: &NodeReport, queues: &[Nam
         (
             "consumers",
             "Consumers currently connected",
-            queues.iter().map(|it| u64::from(it.report.consumers)).sum(),
+            queues
+                .iter()
+                .map(|queue| u64::from(queue.report.consumers))
+                .sum(),
         ),
     ] {
         text.gauge(name, help, value);
@@ -103,10 +106,12 @@ pub(super) fn whole(text: &mut Text, api: &Api, node: &NodeReport, queues: &[Nam
 fn links(text: &mut Text, api: &Api) {
     let broker = api.broker();
     let topology = broker.topology();
-    let peers = topology.nodes().filter(|it| it.name != broker.node_name());
-    let peers: Vec<_> = peers.map(|it| (it.id, it.name.clone())).collect();
+    let peers = topology
+        .nodes()
+        .filter(|peer| peer.name != broker.node_name());
+    let peers: Vec<_> = peers.map(|peer| (peer.id, peer.name.clone())).collect();
     drop(topology);
-    let unreachable = peers.iter().filter(|it| !broker.is_heard(it.0)).count();
+    let unreachable = peers.iter().filter(|peer| !broker.is_heard(peer.0)).count();
     let help = "Members that this node does not reach";
     text.gauge("unreachable_cluster_peers_count", help, unreachable);
     let name = "erlang_vm_dist_node_state";
@@ -271,16 +276,20 @@ pub(super) fn logins_by_source(text: &mut Text, api: &Api) {
             "Failed logins by source",
         ),
     ];
-    let rows = logins.iter().filter_map(|it| {
-        let (address, user) = it.from.as_ref()?;
+    let rows = logins.iter().filter_map(|login| {
+        let (address, user) = login.from.as_ref()?;
         let labels = labels(&[
             ("remote_address", &address.to_string()),
             ("username", user),
-            ("protocol", &it.protocol),
+            ("protocol", &login.protocol),
         ]);
         Some((
             labels,
-            vec![it.succeeded + it.failed, it.succeeded, it.failed],
+            vec![
+                login.succeeded + login.failed,
+                login.succeeded,
+                login.failed,
+            ],
         ))
     });
     text.table(
@@ -297,9 +306,11 @@ pub(super) fn shovels(text: &mut Text, api: &Api) {
     for (name, is_static) in [("shovel_dynamic", false), ("shovel_static", true)] {
         text.head(name, "gauge", "Number of shovels by status");
         // A static shovel has no virtual host.
-        let own = all.iter().filter(|it| it.vhost.is_empty() == is_static);
+        let own = all
+            .iter()
+            .filter(|shovel| shovel.vhost.is_empty() == is_static);
         let mut states = BTreeMap::new();
-        own.for_each(|it| *states.entry(&it.state).or_insert(0) += 1);
+        own.for_each(|shovel| *states.entry(&shovel.state).or_insert(0) += 1);
         for (state, count) in states {
             text.line(name, &labels(&[("status", state)]), count);
         }

@@ -161,43 +161,43 @@ pub(super) const DELIVERIES: &[Family<MessageStats>] = &[
         "queue_get_ack_total",
         "counter",
         "Messages fetched with basic.get in manual acknowledgement mode",
-        |it| it.get,
+        |stats| stats.get,
     ),
     (
         "queue_get_total",
         "counter",
         "Messages fetched with basic.get in automatic acknowledgement mode",
-        |it| it.get_no_ack,
+        |stats| stats.get_no_ack,
     ),
     (
         "queue_messages_delivered_ack_total",
         "counter",
         "Messages delivered to consumers in manual acknowledgement mode",
-        |it| it.deliver,
+        |stats| stats.deliver,
     ),
     (
         "queue_messages_delivered_total",
         "counter",
         "Messages delivered to consumers in automatic acknowledgement mode",
-        |it| it.deliver_no_ack,
+        |stats| stats.deliver_no_ack,
     ),
     (
         "queue_messages_redelivered_total",
         "counter",
         "Messages delivered again",
-        |it| it.redeliver,
+        |stats| stats.redeliver,
     ),
     (
         "queue_messages_acked_total",
         "counter",
         "Messages that consumers acknowledged",
-        |it| it.ack,
+        |stats| stats.ack,
     ),
     (
         "queue_get_empty_total",
         "counter",
         "basic.get requests that found no message",
-        |it| it.get_empty,
+        |stats| stats.get_empty,
     ),
 ];
 
@@ -209,7 +209,7 @@ const CAPACITY_HELP: &str = "Recent share of time in which a queue could deliver
 pub(super) fn summed_capacity(text: &mut Text, queues: &[Named]) {
     let sum = queues
         .iter()
-        .fold(0.0, |sum, it| sum + it.details.consumer_capacity);
+        .fold(0.0, |sum, queue| sum + queue.details.consumer_capacity);
     for name in CAPACITY {
         text.gauge(name, CAPACITY_HELP, sum);
     }
@@ -218,10 +218,10 @@ pub(super) fn summed_capacity(text: &mut Text, queues: &[Named]) {
 /// Writes the series of each queue that are no counts: its capacity and its head's timestamp.
 pub(super) fn each_measure(text: &mut Text, queues: &[Named]) {
     let rows = queues.iter();
-    let rows = rows.map(|it| {
+    let rows = rows.map(|queue| {
         (
-            it.labels(),
-            vec![it.details.consumer_capacity; CAPACITY.len()],
+            queue.labels(),
+            vec![queue.details.consumer_capacity; CAPACITY.len()],
         )
     });
     text.table(
@@ -232,7 +232,7 @@ pub(super) fn each_measure(text: &mut Text, queues: &[Named]) {
     );
     let help = "Timestamp of the first message in the queue, if it has one";
     let rows = queues.iter();
-    let rows = rows.filter_map(|it| Some((it.details.head_timestamp?, it.labels())));
+    let rows = rows.filter_map(|queue| Some((queue.details.head_timestamp?, queue.labels())));
     let head = std::iter::once(("queue_head_message_timestamp", "gauge", help));
     text.table(
         head,
@@ -305,7 +305,7 @@ pub(super) fn queue_info(text: &mut Text, api: &Api, vhosts: &[&str]) {
                 false => place
                     .members
                     .iter()
-                    .any(|it| it == own)
+                    .any(|candidate| candidate == own)
                     .then_some("follower"),
             }
         });

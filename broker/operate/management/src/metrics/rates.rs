@@ -13,25 +13,25 @@ pub(super) const PUBLISHES: &[Family<MessageStats>] = &[
         "exchange_messages_published_total",
         "counter",
         "Messages published to an exchange",
-        |it| it.publish,
+        |stats| stats.publish,
     ),
     (
         "exchange_messages_confirmed_total",
         "counter",
         "Messages published to an exchange and confirmed",
-        |it| it.confirm,
+        |stats| stats.confirm,
     ),
     (
         "exchange_messages_unroutable_returned_total",
         "counter",
         "Unroutable messages that were returned to their publishers",
-        |it| it.return_unroutable,
+        |stats| stats.return_unroutable,
     ),
     (
         "exchange_messages_unroutable_dropped_total",
         "counter",
         "Unroutable messages that were dropped",
-        |it| it.drop_unroutable,
+        |stats| stats.drop_unroutable,
     ),
 ];
 
@@ -45,17 +45,19 @@ pub(super) const ROUTED: &[Family<u64>] = &[(
 /// The exchanges to which clients of this node have published.
 pub(super) fn own_exchanges(api: &Api, vhosts: &[&str]) -> Vec<(ExchangeReport, MessageStats)> {
     let mut all = api.broker().own_exchanges();
-    all.retain(|(it, _)| vhosts.is_empty() || vhosts.contains(&it.vhost.as_str()));
+    all.retain(|(exchange, _)| vhosts.is_empty() || vhosts.contains(&exchange.vhost.as_str()));
     all
 }
 
 /// Writes RabbitMQ's family `exchange_metrics`.
 pub(super) fn publishes(text: &mut Text, all: &[(ExchangeReport, MessageStats)]) {
-    let named = |it: &ExchangeReport| labels(&[("vhost", &it.vhost), ("exchange", &it.name)]);
+    let named = |exchange: &ExchangeReport| {
+        labels(&[("vhost", &exchange.vhost), ("exchange", &exchange.name)])
+    };
     write_series(
         text,
         PUBLISHES,
-        all.iter().map(|(it, stats)| (named(it), stats)),
+        all.iter().map(|(exchange, stats)| (named(exchange), stats)),
     );
 }
 

@@ -26,7 +26,7 @@ pub(super) fn write(text: &mut Text, api: &Api, node: &NodeReport, channels: &Ch
     let counters = leveret_stats::MessageStats::NAMES.iter();
     let counters: Vec<_> = counters.zip(node.stats.values()).collect();
     for (name, help, number) in TO_EXCHANGES.iter().chain(FROM_QUEUES) {
-        if let Some((_, value)) = counters.iter().find(|it| it.0 == number) {
+        if let Some((_, value)) = counters.iter().find(|counter| counter.0 == number) {
             text.counter(name, help, value);
         }
     }
