@@ -35,7 +35,7 @@ pub(super) fn gather(node: &Node, scope: &Scope, facts: &mut Facts, more: &mut M
         let held = sessions
             .get(&*client.pid)
             .into_iter()
-            .flat_map(|it| &it.held);
+            .flat_map(|session| &session.held);
         client
             .channels
             .extend(held.map(|&(queue, unacked)| Channel {
@@ -44,7 +44,7 @@ pub(super) fn gather(node: &Node, scope: &Scope, facts: &mut Facts, more: &mut M
                 ..Channel::default()
             }));
     }
-    facts.channels_skipped = more.services.values().any(|it| it.is_truncated);
+    facts.channels_skipped = more.services.values().any(|service| service.is_truncated);
     facts.connections = clients.into_values().collect();
 }
 

@@ -26,7 +26,7 @@ pub(super) fn detect(data_dir: Option<&Path>) -> Deployment {
 }
 
 fn variable(name: &str) -> Option<String> {
-    std::env::var(name).ok().filter(|it| !it.is_empty())
+    std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
 fn launcher() -> Launcher {
@@ -49,7 +49,7 @@ fn launcher() -> Launcher {
             return Launcher::Kubernetes;
         }
         let is_podman = Path::new("/run/.containerenv").exists()
-            || variable("container").is_some_and(|it| it == "podman");
+            || variable("container").is_some_and(|engine| engine == "podman");
         if is_podman || std::process::id() == 1 || Path::new("/.dockerenv").exists() {
             let engine = if is_podman { "podman" } else { "docker" };
             let name = variable("KOLLA_SERVICE_NAME");

@@ -81,11 +81,13 @@ pub(crate) fn diagnose(
     message_keys::gather(node, window_s, shows_keys, &mut more);
     let shovels = queries::shovels(node)
         .into_iter()
-        .filter(|it| it.state == "terminated");
-    more.failed_shovels = shovels.map(|it| (it.vhost, it.name, it.reason)).collect();
+        .filter(|shovel| shovel.state == "terminated");
+    more.failed_shovels = shovels
+        .map(|shovel| (shovel.vhost, shovel.name, shovel.reason))
+        .collect();
     let stuck = node.queue_reports().stuck_reports_everywhere().into_iter();
     more.stuck_dead_letters = stuck
-        .map(|(id, it)| (id, (it.messages, it.cause)))
+        .map(|(id, report)| (id, (report.messages, report.cause)))
         .collect();
     leveret_doctor::diagnose_with(facts, &more, scope)
 }
@@ -99,7 +101,9 @@ fn tls(node: &Node, probes: &BTreeMap<String, probe::Answer>) -> leveret_doctor:
             .extend(answer.file_problems.iter().map(named));
     }
     let links = leveret_node::link_tls::unverified(node.base()).into_iter();
-    facts.unverified_links = links.map(|it| (it.vhost, it.component, it.name)).collect();
+    facts.unverified_links = links
+        .map(|link| (link.vhost, link.component, link.name))
+        .collect();
     facts
 }
 
@@ -178,7 +182,7 @@ fn nodes(
         clock: (report.running && report.name != node.name())
             .then(|| clock_offset(node, &report.name))
             .flatten(),
-        probe: probes.remove(&report.name).map(|it| it.probe),
+        probe: probes.remove(&report.name).map(|answer| answer.probe),
     };
     reports.iter().map(one).collect()
 }

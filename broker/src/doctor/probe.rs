@@ -104,7 +104,7 @@ fn own(node: &Node, window_s: u64) -> Answer {
         .auth()
         .into_iter()
         .flat_map(|auth| auth.status());
-    let failing = backends.filter_map(|it| Some((it.backend.to_owned(), it.failure?)));
+    let failing = backends.filter_map(|status| Some((status.backend.to_owned(), status.failure?)));
     let probe = Probe {
         syncs: syncs.saturating_sub(syncs_before),
         sync_us: sync_us.saturating_sub(sync_us_before),

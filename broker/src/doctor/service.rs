@@ -42,7 +42,7 @@ fn own(node: &Node, window_s: u64) -> Service {
     let mut service = Service::default();
     service.barriers = admission::barriers(node)
         .into_iter()
-        .map(|it| it.1)
+        .map(|barrier| barrier.1)
         .collect();
     service.barriers.dedup();
     service.refusals = refusals(node, window_s.saturating_mul(1000));
@@ -58,7 +58,7 @@ fn own(node: &Node, window_s: u64) -> Service {
     let owners: BTreeSet<_> = node
         .topology()
         .queues()
-        .filter_map(|it| it.exclusive_owner)
+        .filter_map(|queue| queue.exclusive_owner)
         .collect();
     for (info, channels, holds) in node.sessions().survey() {
         let mut session = session(node, (&info, &channels, &holds), window_s);
@@ -81,9 +81,9 @@ fn open_websockets(node: &Node) -> Vec<(String, String)> {
         let logins = settings.anonymous_login(protocol).into_iter();
         let mut logins = logins
             .chain([("guest", "guest")])
-            .filter(|it| it.0 == "guest");
+            .filter(|login| login.0 == "guest");
         protocol.is_web()
-            && (origins.is_empty() || origins.iter().any(|it| it == "*"))
+            && (origins.is_empty() || origins.iter().any(|origin| origin == "*"))
             && logins.any(|(user, password)| {
                 node.topology()
                     .authenticate(user, password.as_bytes())
@@ -162,9 +162,9 @@ fn session(
 fn has_acked(channel: &ChannelReport, queue: u64, window: Window) -> bool {
     // A channel has counters for a limited number of queues. Its total stands in for the others.
     let queues = channel.flow.queues();
-    let of_queue = queues.iter().find(|it| it.queue.id.0 == queue);
+    let of_queue = queues.iter().find(|flow| flow.queue.id.0 == queue);
     let numbers = of_queue
-        .map_or(&channel.flow.all, |it| &it.tally)
+        .map_or(&channel.flow.all, |flow| &flow.tally)
         .numbers(Some(window));
     counter(&numbers, "ack").is_some_and(|acks| increase(acks) != Some(0))
 }

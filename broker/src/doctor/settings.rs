@@ -11,14 +11,16 @@ use leveret_topology::{Overflow, Topology};
 pub(super) fn gather(node: &Node, connections: &[ConnectionReport], more: &mut MoreFacts) {
     let topology: &Topology = &node.topology();
     let mut used: HashMap<(Limited, &str), u64> = HashMap::new();
-    for it in connections {
+    for connection in connections {
         *used
-            .entry((Limited::VhostConnections, &it.vhost))
+            .entry((Limited::VhostConnections, &connection.vhost))
             .or_default() += 1;
         *used
-            .entry((Limited::UserConnections, &it.user))
+            .entry((Limited::UserConnections, &connection.user))
             .or_default() += 1;
-        *used.entry((Limited::UserChannels, &it.user)).or_default() += it.channels as u64;
+        *used
+            .entry((Limited::UserChannels, &connection.user))
+            .or_default() += connection.channels as u64;
     }
     for vhost in topology.vhosts() {
         used.insert(
@@ -51,17 +53,21 @@ pub(super) fn gather(node: &Node, connections: &[ConnectionReport], more: &mut M
         if leveret_node::backup::is_held(vhost) {
             more.held_vhosts.push(name.to_string());
         }
-        let regular = vhost.policies().map(|it| (Tier::Regular, it));
-        for (tier, it) in regular.chain(vhost.operator_policies().map(|it| (Tier::Operator, it))) {
+        let regular = vhost.policies().map(|policy| (Tier::Regular, policy));
+        for (tier, stored) in regular.chain(
+            vhost
+                .operator_policies()
+                .map(|stored| (Tier::Operator, stored)),
+        ) {
             let mut policy = Policy::default();
-            policy.priority = it.priority;
-            policy.definition = it
+            policy.priority = stored.priority;
+            policy.definition = stored
                 .definition
                 .iter()
                 .map(|(key, value)| (key.clone(), value.to_string()))
                 .collect();
             more.policies
-                .insert((tier, name.to_string(), it.name.to_string()), policy);
+                .insert((tier, name.to_string(), stored.name.to_string()), policy);
         }
     }
     for queue in topology.queues() {

@@ -42,7 +42,7 @@ pub fn tls_files(node: &Node) -> Vec<TlsFiles> {
         .collect();
     for (protocol, at) in crate::listeners::optional::addresses(node)
         .into_iter()
-        .filter(|it| it.1.tls)
+        .filter(|listener| listener.1.tls)
     {
         let listener = config.listener(protocol);
         all.extend(listener.and_then(|own| of(at.address.port(), &own.tls)));
@@ -74,9 +74,14 @@ pub fn certificate_ends(node: &Node) -> Vec<(u16, String, Option<u64>)> {
         ends.insert((files.port, files.certificate.clone()), end);
     }
     for (path, end) in in_use {
-        let uses =
-            |it: &&TlsFiles| it.certificate == path || it.authorities.as_ref() == Some(&path);
-        let mut ports: Vec<u16> = listeners.iter().filter(uses).map(|it| it.port).collect();
+        let uses = |files: &&TlsFiles| {
+            files.certificate == path || files.authorities.as_ref() == Some(&path)
+        };
+        let mut ports: Vec<u16> = listeners
+            .iter()
+            .filter(uses)
+            .map(|files| files.port)
+            .collect();
         if ports.is_empty() {
             ports.push(0);
         }

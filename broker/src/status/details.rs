@@ -59,7 +59,9 @@ pub(crate) fn sole_consumers(
     node: &Node,
     queues: &FxHashMap<u64, QueueDetails>,
 ) -> FxHashMap<u64, SoleConsumer> {
-    let queues = queues.iter().filter(|(_, it)| it.has_sole_consumer);
+    let queues = queues
+        .iter()
+        .filter(|(_, details)| details.has_sole_consumer);
     let queues: BTreeSet<u64> = queues.map(|(id, _)| *id).collect();
     if queues.is_empty() {
         return FxHashMap::default();
@@ -97,9 +99,13 @@ fn own_sole_consumers(node: &Node, queues: &BTreeSet<u64>) -> Vec<(u64, SoleCons
 pub(crate) fn channel_totals(node: &Node) -> ChannelTotals {
     let mut sum = ChannelTotals::default();
     let connections = node.connections();
-    for (connection, channels) in connections.channels_where(|it| !it.flows.lock().is_empty()) {
+    for (connection, channels) in
+        connections.channels_where(|connection| !connection.flows.lock().is_empty())
+    {
         let protocol = connection.protocol().label().to_owned();
-        let consumers = channels.iter().map(|it| it.consumers.len() as u64);
+        let consumers = channels
+            .iter()
+            .map(|channel| channel.consumers.len() as u64);
         *sum.consumers.entry(protocol).or_default() += consumers.sum::<u64>();
         for channel in channels {
             sum.unacknowledged += channel.unacknowledged as u64;

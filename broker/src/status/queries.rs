@@ -181,7 +181,7 @@ pub fn nodes(node: &Node) -> Vec<NodeReport> {
 pub(crate) fn close_local(node: &Node, id: OwnerId, reason: &str) -> bool {
     let found = node.connections().get(id);
     found
-        .inspect(|it| it.outbox.push(Event::Close(reason.to_owned())))
+        .inspect(|connection| connection.outbox.push(Event::Close(reason.to_owned())))
         .is_some()
 }
 

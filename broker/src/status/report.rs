@@ -304,13 +304,13 @@ pub(crate) fn by_protocol(node: &Node) -> Vec<(&'static str, NodeReport)> {
     let one = |(label, counts)| {
         let own = connections
             .iter()
-            .filter(|it| it.protocol().label() == label);
+            .filter(|connection| connection.protocol().label() == label);
         let report = NodeReport {
             stats: message_stats(&counts),
             routed: counts.messages_routed,
             received_confirm: counts.messages_received_confirm,
             message_bytes: message_bytes(&counts),
-            publishers: own.map(|it| publishers(it)).sum(),
+            publishers: own.map(|connection| publishers(connection)).sum(),
             ..NodeReport::default()
         };
         (label, report)

@@ -65,7 +65,7 @@ impl Logins {
     pub fn report(&self, by_source: bool) -> Vec<LoginReport> {
         let mut all = Vec::new();
         let others = self.amqp.others.lock();
-        let others = others.iter().map(|(protocol, it)| (*protocol, it));
+        let others = others.iter().map(|(protocol, counts)| (*protocol, counts));
         for (protocol, attempts) in self.both().into_iter().chain(others) {
             match by_source {
                 true => attempts.add_sources(protocol, &mut all),

@@ -90,7 +90,7 @@ impl ConnectionReport {
     /// The connection's details.
     pub fn details(&self) -> ConnectionDetails {
         let carried = self.client_properties.get(DETAILS).cloned();
-        let details = carried.and_then(|it| serde_json::from_value(it).ok());
+        let details = carried.and_then(|json| serde_json::from_value(json).ok());
         details.unwrap_or_default()
     }
 

@@ -88,7 +88,7 @@ fn runnable_threads() -> u64 {
     // The state follows the thread's name, which is in parentheses.
     let is_runnable = |stat: &String| {
         stat.rsplit_once(") ")
-            .is_some_and(|parts| parts.1.starts_with('R'))
+            .is_some_and(|halves| halves.1.starts_with('R'))
     };
     (stats.filter(is_runnable).count() as u64).saturating_sub(1)
 }

@@ -100,7 +100,7 @@ impl Peers {
     /// Asks the named peer for a report in JSON. Returns `None` without a decodable answer.
     pub fn ask<T: DeserializeOwned>(&self, name: &str, query: &impl Serialize) -> Option<T> {
         let (node, body) = (
-            self.find(|candidate| candidate == name)?,
+            self.find(|member| member == name)?,
             serde_json::to_vec(query).ok()?,
         );
         let answer = self.request(node, RequestKind::Report, &body, REQUEST_TIMEOUT)?;

@@ -39,7 +39,11 @@ impl Peers {
 
     /// Makes a connection's number on this node unique among all nodes and their restarts.
     pub(super) fn owner_id(&self, number: u64) -> OwnerId {
-        match self.mode.member().map(|it| it.groups.session_id()) {
+        match self
+            .mode
+            .member()
+            .map(|cluster| cluster.groups.session_id())
+        {
             Some(process) => OwnerId::of_node(process.node, process.incarnation, number),
             None => OwnerId::of_node(0, self.base.now_ms(), number),
         }
@@ -48,18 +52,18 @@ impl Peers {
     /// Whether a connection can only be open on this node.
     pub(super) fn is_local(&self, owner: OwnerId) -> bool {
         self.mode
-            .is_standalone_or(|it| it.groups.id() == owner.node())
+            .is_standalone_or(|cluster| cluster.groups.id() == owner.node())
     }
 
     /// Whether this node leads the metadata group, or is standalone.
     pub(super) fn leads_metadata(&self) -> bool {
         self.mode
-            .is_standalone_or(|it| it.groups.metadata_leader().is_some())
+            .is_standalone_or(|cluster| cluster.groups.metadata_leader().is_some())
     }
 
     /// The measured syncs and round trips of the cluster.
     pub(super) fn timings(&self) -> Timings {
-        let peers = self.mode.member().and_then(|it| it.rpc.peers());
+        let peers = self.mode.member().and_then(|cluster| cluster.rpc.peers());
         peers.map(|peers| peers.timings()).unwrap_or_default()
     }
 

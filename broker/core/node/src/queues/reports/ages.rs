@@ -36,7 +36,16 @@ impl QueueReports {
         };
         for group in self.queues.group_handles() {
             for (id, (seq, time_ms)) in group.with_machine(of_group).unwrap_or_default() {
-                let cached = || Some(self.oldest.0.lock().get(&id).filter(|it| it.0 == seq)?.1);
+                let cached = || {
+                    Some(
+                        self.oldest
+                            .0
+                            .lock()
+                            .get(&id)
+                            .filter(|cached| cached.0 == seq)?
+                            .1,
+                    )
+                };
                 let mut time_ms = time_ms.or_else(cached);
                 if time_ms.is_none() && reading < READ_TIME {
                     let started = leveret_host::now();

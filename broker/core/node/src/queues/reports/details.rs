@@ -107,7 +107,7 @@ impl QueueReports {
         let cold = measured.cold_heads.into_iter().enumerate();
         let cold = cold.filter_map(|(which, seq)| {
             let (seq, cached) = (seq?, self.heads.0.lock().get(&(id, which)).copied());
-            if let Some((_, timestamp)) = cached.filter(|it| it.0 == seq) {
+            if let Some((_, timestamp)) = cached.filter(|head| head.0 == seq) {
                 return timestamp;
             }
             if *reading >= READ_TIME {

@@ -137,8 +137,9 @@ impl QueueReports {
     fn own_key_listing(&self, id: QueueId, limit: usize) -> Option<KeyListing> {
         let group = self.queues.group_handle(self.queue_info(id)?.group)?;
         let now_ms = self.base.now_ms();
-        let report = group.with_machine(|it| it.queue(id)?.key_report(limit, now_ms))??;
-        let rows = |views: &[KeyView]| views.iter().map(|it| row(group, id, it)).collect();
+        let report =
+            group.with_machine(|machine| machine.queue(id)?.key_report(limit, now_ms))??;
+        let rows = |views: &[KeyView]| views.iter().map(|view| row(group, id, view)).collect();
         Some(KeyListing {
             totals: totals(&report.summary),
             largest: rows(&report.largest),
@@ -166,9 +167,9 @@ impl QueueReports {
         // Without a limit, the other messages of a key pass a failing one.
         self.base.topology().dispatch(&queue).key_concurrency?;
         let blocked = self.own_key_listing(id, EXAMINED_MAX)?.blocked;
-        let mut failing = blocked.into_iter().filter(|it| {
-            let has_failed = it.requeues >= REQUEUES_MIN || it.messages_delayed > 0;
-            it.key.is_some() && has_failed && it.held_ms >= Some(held_ms)
+        let mut failing = blocked.into_iter().filter(|row| {
+            let has_failed = row.requeues >= REQUEUES_MIN || row.messages_delayed > 0;
+            row.key.is_some() && has_failed && row.held_ms >= Some(held_ms)
         });
         let longest = failing.next()?;
         Some((1 + failing.count() as u64, longest))

@@ -55,7 +55,7 @@ impl QueueReports {
     /// The answers of the peers, of which a standalone node has none. Blocks.
     fn ask_peers(&self, kind: RequestKind, request: &[u8]) -> Vec<(u64, bytes::Bytes)> {
         let cluster = self.queues.cluster();
-        cluster.map_or_else(Vec::new, |it| it.rpc.request_all(kind, request))
+        cluster.map_or_else(Vec::new, |cluster| cluster.rpc.request_all(kind, request))
     }
 
     /// Stats snapshots of the queues that this node serves: in a cluster, those that it leads.

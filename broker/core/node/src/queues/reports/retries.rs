@@ -58,7 +58,8 @@ impl QueueReports {
     /// little-endian `u64`.
     pub(super) fn encode_retry_reports(&self) -> Vec<u8> {
         let reports = self.retry_reports().into_iter();
-        let words = reports.flat_map(|(queue, it)| [queue, it.messages, it.next_ms, it.last_ms]);
+        let words = reports
+            .flat_map(|(queue, report)| [queue, report.messages, report.next_ms, report.last_ms]);
         words.flat_map(u64::to_le_bytes).collect()
     }
 }

@@ -157,8 +157,8 @@ impl Messages {
         let mut replies = BTreeMap::new();
         // A policy may have changed since the job found the queue.
         let topology = self.base.topology();
-        let current = (queues.into_iter()).filter_map(|it| topology.queue_by_id(it.id));
-        let expiring = current.filter(|it| it.settings.expires_ms.is_some());
+        let current = (queues.into_iter()).filter_map(|queue| topology.queue_by_id(queue.id));
+        let expiring = current.filter(|queue| queue.settings.expires_ms.is_some());
         let expiring: Vec<_> = expiring.cloned().collect();
         drop(topology);
         for queue in &expiring {
@@ -198,7 +198,7 @@ impl Messages {
         }
         let topology = self.base.topology();
         crate::tools::backup::check_not_held(&topology, vhost)
-            .map_err(|it| unavailable(it.text))?;
+            .map_err(|refusal| unavailable(refusal.text))?;
         let queue = topology.expect_queue(vhost, name)?;
         let reads = matches!(
             operation,
@@ -226,7 +226,7 @@ impl Messages {
         let is_cut_off = || {
             self.queues
                 .cluster()
-                .is_some_and(|it| it.detector.is_cut_off())
+                .is_some_and(|cluster| cluster.detector.is_cut_off())
         };
         match self
             .finder
@@ -257,7 +257,7 @@ impl Messages {
                 let journal = self.base.store.journal();
                 journal
                     .wait_durable(journal.end())
-                    .map_err(|it| unavailable(it.to_string()))?;
+                    .map_err(|error| unavailable(error.to_string()))?;
             }
         }
         self.metadata.wait_for_propagation().map(|()| Value::Null)
@@ -273,7 +273,7 @@ impl Messages {
         let peers = self
             .queues
             .cluster()
-            .map(|it| it.rpc.request_all(RequestKind::Command, &request));
+            .map(|cluster| cluster.rpc.request_all(RequestKind::Command, &request));
         let answers = peers
             .into_iter()
             .flatten()
@@ -310,10 +310,12 @@ fn parse<T: DeserializeOwned>(request: &[u8]) -> Result<T> {
 fn record<T>(pending: Pending, result: &Result<T>) {
     let (verdict, reason) = match result {
         Ok(_) => (Verdict::Ok, ""),
-        Err(it) if it.reply_code == ReplyCode::AccessRefused => (Verdict::Refused, &*it.text),
-        Err(it) => (
+        Err(refusal) if refusal.reply_code == ReplyCode::AccessRefused => {
+            (Verdict::Refused, &*refusal.text)
+        }
+        Err(refusal) => (
             Verdict::Failed,
-            it.text.split(": ").next().unwrap_or_default(),
+            refusal.text.split(": ").next().unwrap_or_default(),
         ),
     };
     pending.finish_and_wait(verdict, reason);

@@ -30,7 +30,7 @@ impl<T> HeldFrames<T> {
     }
 
     pub(super) fn len(&self) -> usize {
-        self.groups.values().map(|it| it.frames.len()).sum()
+        self.groups.values().map(|group| group.frames.len()).sum()
     }
 
     /// Whether a new frame must wait for a held one.
@@ -56,7 +56,7 @@ impl<T> HeldFrames<T> {
         let fronts = || {
             self.groups
                 .iter()
-                .filter_map(|(id, it)| Some((*id, it.frames.front()?)))
+                .filter_map(|(id, group)| Some((*id, group.frames.front()?)))
         };
         let oldest = fronts().map(|(_, (arrival, ..))| *arrival).min()?;
         let (group, _) = fronts().find(|(group, (arrival, _, frame))| {
@@ -86,7 +86,7 @@ mod tests {
         assert!(!held.blocks(1, Some(8)) && !held.blocks(2, None));
         held.push(1, None, "cancel");
         assert!(held.blocks(1, Some(8)));
-        assert_eq!(held.pop(|it| *it == "cancel"), None);
+        assert_eq!(held.pop(|frame| *frame == "cancel"), None);
         assert_eq!(held.pop(|_| true), Some("delivery"));
         assert_eq!(held.pop(|_| true), Some("cancel"));
         assert!(!held.blocks(1, None) && !held.blocks(BARRIER_GROUP, None));
@@ -99,8 +99,8 @@ mod tests {
         assert!(held.blocks(BARRIER_GROUP, None));
         held.push(BARRIER_GROUP, None, "barrier");
         held.push(2, Some(8), "later");
-        assert_eq!(held.pop(|it| *it == "barrier"), None);
-        assert_eq!(held.pop(|it| *it == "earlier"), Some("earlier"));
-        assert_eq!(held.pop(|it| *it == "barrier"), Some("barrier"));
+        assert_eq!(held.pop(|frame| *frame == "barrier"), None);
+        assert_eq!(held.pop(|frame| *frame == "earlier"), Some("earlier"));
+        assert_eq!(held.pop(|frame| *frame == "barrier"), Some("barrier"));
     }
 }
