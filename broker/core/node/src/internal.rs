@@ -1,6 +1,8 @@
 //! Interfaces between Leveret's own crates. They are not offered to programs, and may change in any
 //! release.
 
+pub use crate::admin::dry_run::{DryRun, Extent, QueueLoss};
+pub use crate::admin::redundancy::{MirrorReport, await_stop_risk, check_mirrors, synchronise};
 pub use crate::base::Configured;
 pub use crate::base::cluster_config::port_between_nodes;
 pub use crate::base::scaling::worker_threads;
@@ -8,6 +10,10 @@ pub use crate::membership::formation::grow::finish_conversion;
 pub use crate::membership::formation::listener::wait_before_first_start;
 pub use crate::metadata::restrictions::check_restrictions;
 pub use crate::metadata::submit::SubmitCommands;
+pub use crate::replicas::group_majorities::risk::name_queues;
+pub use crate::session::channel::late::LateResponses;
+pub use crate::session::driver::vhost_block::MaxBytesBlock;
+pub use crate::session::returns::OrderedReturns;
 pub use crate::startup::config_check::{check_config, try_definitions};
 pub use crate::startup::listed::open_listed;
 pub use crate::startup::markers::{apply_join_file, may_be_member};

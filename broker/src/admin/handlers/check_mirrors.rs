@@ -6,8 +6,8 @@ use std::time::Duration;
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
-use leveret_node::admin::internal::{MirrorReport, check_mirrors};
 use leveret_node::admin::{GroupCheck, Peers, ReplicaCheck, Verdict};
+use leveret_node::internal::{MirrorReport, check_mirrors};
 use serde_json::{Value, json};
 
 use super::checks::queues_of;

@@ -9,7 +9,7 @@ use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_management::internal::{VISIBLE_VHOSTS, queue_at_risk};
 use leveret_management::{ListenerReport, checks, plain_time};
 use leveret_node::admin::StopRisk;
-use leveret_node::admin::internal::{await_stop_risk, name_queues};
+use leveret_node::internal::{await_stop_risk, name_queues};
 use leveret_node::{GroupId, Node};
 use leveret_topology::QueueInfo;
 use serde_json::{Value, json};

@@ -2,7 +2,7 @@
 
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
-use leveret_node::admin::internal::{DryRun, Extent, QueueLoss};
+use leveret_node::internal::{DryRun, Extent, QueueLoss};
 use serde_json::{Value, json};
 
 use super::{Result, arg, cluster, expect_vhost, failure, queues};

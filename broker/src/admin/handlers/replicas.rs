@@ -9,7 +9,7 @@ use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_management::internal::{check_membership, grows_only_even};
 use leveret_node::Node;
 use leveret_node::admin::ReplicaRole;
-use leveret_node::admin::internal::synchronise;
+use leveret_node::internal::synchronise;
 use leveret_node::placement::{GrowSelection, ReplicaError};
 use leveret_topology::{Pattern, QueueInfo, QueueType};
 use serde_json::{Value, json};

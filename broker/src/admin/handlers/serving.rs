@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
-use leveret_node::admin::internal::{DryRun, name_queues};
+use leveret_node::internal::{DryRun, name_queues};
 use leveret_node::{Node, Presence};
 use serde_json::json;
 

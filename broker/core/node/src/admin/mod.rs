@@ -9,7 +9,7 @@
 
 mod accounts;
 pub(crate) mod audit;
-mod dry_run;
+pub(crate) mod dry_run;
 mod error;
 mod groups;
 mod listeners;
@@ -17,7 +17,7 @@ mod membership;
 mod overview;
 mod peers;
 mod queues;
-mod redundancy;
+pub(crate) mod redundancy;
 mod serving;
 
 use std::sync::Arc;
@@ -43,14 +43,6 @@ pub use groups::{GroupStatus, ReplicaRole, ReplicaStatus};
 pub use listeners::ListenerAddresses;
 pub use overview::{NodeStatus, Overview, StopRisk};
 pub use peers::Peers;
-
-/// Items for the other crates of this workspace. They can change in any release.
-#[doc(hidden)]
-pub mod internal {
-    pub use super::dry_run::{DryRun, Extent, QueueLoss};
-    pub use super::redundancy::{MirrorReport, await_stop_risk, check_mirrors, synchronise};
-    pub use crate::replicas::group_majorities::risk::name_queues;
-}
 
 /// How long a change may take to become durable.
 const DURABLE_TIMEOUT: Duration = Duration::from_secs(120);

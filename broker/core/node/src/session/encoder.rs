@@ -53,13 +53,6 @@ pub trait Encoder {
 
     /// Returns a mandatory message that reached no queue. Its confirm follows.
     fn unroutable(&mut self, channel: u16, reason: &str, content: Content<'_>);
-
-    /// Whether a return must wait for the confirms of the channel's earlier publishes. Otherwise
-    /// the publish itself calls [`Encoder::unroutable`].
-    #[doc(hidden)]
-    fn orders_returns(&self) -> bool {
-        false
-    }
 }
 
 impl<E: Encoder> Encoder for &mut E {
@@ -83,9 +76,5 @@ impl<E: Encoder> Encoder for &mut E {
 
     fn unroutable(&mut self, channel: u16, reason: &str, content: Content<'_>) {
         E::unroutable(self, channel, reason, content);
-    }
-
-    fn orders_returns(&self) -> bool {
-        E::orders_returns(self)
     }
 }

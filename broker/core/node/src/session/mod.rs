@@ -20,7 +20,7 @@ mod audit;
 mod batch;
 mod bulk;
 mod bulk_window;
-mod channel;
+pub(crate) mod channel;
 mod channels;
 mod connection;
 mod consumer_checks;
@@ -46,7 +46,7 @@ pub mod principal;
 pub mod publisher;
 mod refusals;
 mod replies;
-mod returns;
+pub(crate) mod returns;
 mod routes;
 pub(crate) mod routing;
 mod shares;
@@ -134,6 +134,8 @@ pub struct ClientSession {
     pub crowded: bool,
     pacing: Pacing,
     returns: returns::Returns,
+    /// A return waits for the confirms of its channel's earlier publishes.
+    orders_returns: bool,
     driver: driver::DriverState,
     /// What the targets of fanouts add to the bytes in flight at the next submit.
     fanout_bytes: usize,
@@ -269,6 +271,7 @@ impl ClientSession {
             crowded: false,
             pacing: Pacing::default(),
             returns: returns::Returns::default(),
+            orders_returns: false,
             driver: driver::DriverState::new(),
             fanout_bytes: 0,
             places: 0,

@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use leveret_node::Node;
+use leveret_node::internal::OrderedReturns;
 use leveret_node::session::{ClientSession, Location, WriteProgress};
 use leveret_protocol::{Method, encode};
 
@@ -42,7 +43,8 @@ pub struct Core {
 }
 
 impl Core {
-    pub(crate) fn of(node: Arc<Node>, client: ClientSession, frame_max: u32) -> Core {
+    pub(crate) fn of(node: Arc<Node>, mut client: ClientSession, frame_max: u32) -> Core {
+        client.order_returns();
         Core {
             node,
             client,

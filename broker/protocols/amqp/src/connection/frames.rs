@@ -109,10 +109,6 @@ impl Encoder for Frames<'_> {
         encode::put_nack(self.out, channel, last, true);
     }
 
-    fn orders_returns(&self) -> bool {
-        true
-    }
-
     fn unroutable(&mut self, channel: u16, reason: &str, content: Content<'_>) {
         let (exchange, routing_key, properties, body) = content;
         let method = Return {

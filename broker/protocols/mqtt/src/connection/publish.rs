@@ -6,6 +6,7 @@
 
 use std::ops::Range;
 
+use leveret_node::internal::MaxBytesBlock;
 use leveret_node::session;
 use leveret_topology::{RetainedLimits, StoredMessage};
 use rustc_hash::{FxHashMap, FxHashSet};

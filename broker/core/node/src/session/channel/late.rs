@@ -54,16 +54,6 @@ impl SessionChannel {
         report(client, group, holder, Some(late.timeout_ms));
     }
 
-    /// Records that the client has responded to a delivery, or with `multiple` to all up to `tag`.
-    /// A protocol calls this for a late delivery whose settlement it does not pass on.
-    #[doc(hidden)]
-    #[inline]
-    pub fn note_response(&mut self, client: &ClientSession, tag: u64, multiple: bool) {
-        if !self.late.tags.is_empty() {
-            self.end_lateness(client, tag, multiple);
-        }
-    }
-
     #[cold]
     fn end_lateness(&mut self, client: &ClientSession, tag: u64, multiple: bool) {
         let holder = self.tags.get(tag).map(Unacked::holder);
@@ -77,6 +67,22 @@ impl SessionChannel {
             self.late.by_tag.remove(&last);
             self.late.tags.remove(&holder);
             report(client, group, holder, None);
+        }
+    }
+}
+
+/// Lets a protocol end the lateness of a consumer.
+pub trait LateResponses {
+    /// Records that the client has responded to a delivery, or with `multiple` to all up to `tag`.
+    /// A protocol calls this for a late delivery whose settlement it does not pass on.
+    fn note_response(&mut self, client: &ClientSession, tag: u64, multiple: bool);
+}
+
+impl LateResponses for SessionChannel {
+    #[inline]
+    fn note_response(&mut self, client: &ClientSession, tag: u64, multiple: bool) {
+        if !self.late.tags.is_empty() {
+            self.end_lateness(client, tag, multiple);
         }
     }
 }

@@ -8,7 +8,7 @@ pub(super) mod deadlines;
 mod deliver;
 mod inspect;
 mod intercept;
-mod late;
+pub(crate) mod late;
 mod mover;
 mod publish;
 mod reply_to;

@@ -531,7 +531,7 @@ impl SessionChannel {
         let (exchange, routing_key) = (message.exchange, message.routing_key);
         let content = (exchange, routing_key, message.properties, &*body);
         let reason = client.return_reason(content);
-        if let Some(mark) = mark.filter(|_| out.orders_returns()) {
+        if let Some(mark) = mark.filter(|_| client.orders_returns) {
             let is_oldest = client
                 .batch
                 .confirms

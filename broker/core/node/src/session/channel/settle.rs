@@ -5,6 +5,7 @@ use leveret_queue::{ConsumerSlot, FAILED, QueueId, Settle, Store, UnackedRange};
 use leveret_replication::blocking::run_blocking;
 
 use super::deadlines::Holder;
+use super::late::LateResponses;
 use super::{DELIVERY_BYTES, SessionChannel, tap};
 use crate::GroupId;
 use crate::clients::traffic::channel::Flow;

@@ -12,7 +12,7 @@
 mod backpressure;
 mod consumers;
 mod protocol;
-mod vhost_block;
+pub(crate) mod vhost_block;
 
 use std::io::IoSlice;
 
