@@ -273,8 +273,5 @@ pub(crate) mod management {
     pub use crate::status::report::{descriptors, listeners, own as own_report};
     pub use queries as everywhere;
 
-    pub mod queries {
-        pub use crate::admin::peers::answer_report as answer_here;
-        pub use crate::status::queries::*;
-    }
+    pub mod queries;
 }

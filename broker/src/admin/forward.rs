@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use leveret_audit::Origin;
 use leveret_cluster::internal::ClusterFeature;
 use leveret_ctl::commands::{Property, describe};
 use leveret_ctl::protocol::{Answer, Failure, Request, exit};
 use leveret_node::Node;
-use leveret_node::admin::RequestKind;
+use leveret_node::internal::{AdminRequest, PeerCalls};
 
 use super::audit;
 use super::handlers::Handled;
@@ -14,11 +15,39 @@ use super::handlers::Handled;
 /// Default `--timeout` of a forwarded command.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(300);
 /// The option in which a forwarded command names its sender, from cluster version 6.
-pub(super) const ORIGIN: &str = "origin";
+const ORIGIN: &str = "origin";
 /// The start of the JSON of an [`Answer::Ok`].
 pub(super) const OK_START: &[u8] = br#"{"ok":"#;
 /// A peer's answer of more bytes than this is passed on unparsed.
 const LONG_BYTES: usize = 64 << 10;
+
+/// A command for another node.
+pub(super) struct ForwardedCommand {
+    pub request: Request,
+    /// The sender, for the audit trail of the receiving node.
+    pub origin: Option<Origin>,
+}
+
+impl ForwardedCommand {
+    fn encode(mut self) -> Vec<u8> {
+        let options = &mut self.request.options;
+        options.remove("node");
+        // A client must not name the sender itself.
+        options.remove(ORIGIN);
+        if let Some(origin) = &self.origin {
+            let json = serde_json::to_string(origin).unwrap_or_default();
+            options.insert(ORIGIN.to_owned(), json);
+        }
+        serde_json::to_vec(&self.request).unwrap_or_default()
+    }
+
+    pub(super) fn decode(json: &[u8]) -> Option<Self> {
+        let mut request: Request = serde_json::from_slice(json).ok()?;
+        let origin = request.options.remove(ORIGIN);
+        let origin = origin.and_then(|json| serde_json::from_str(&json).ok());
+        Some(Self { request, origin })
+    }
+}
 
 /// Forwards a request to the node named by `--node`, and returns that node's name and result.
 /// Returns `None` if the request is for this node.
@@ -48,23 +77,20 @@ pub fn forward_if_remote(
         let text = format!("'{}' must be run on the host of node {name}", request.verb);
         return Err(Failure::new(exit::UNAVAILABLE, text));
     }
-    let mut request = request.clone();
-    request.options.remove("node");
-    // A client must not name the sender itself.
-    request.options.remove(ORIGIN);
-    if let Some(origin) =
-        leveret_audit::current_origin().filter(|_| ClusterFeature::AuditTrail.is_on(node.base()))
-    {
-        let json = serde_json::to_string(&origin).unwrap_or_default();
-        request.options.insert(ORIGIN.to_owned(), json);
+    let origin =
+        leveret_audit::current_origin().filter(|_| ClusterFeature::AuditTrail.is_on(node.base()));
+    let names_origin = origin.is_some();
+    let body = ForwardedCommand {
+        request: request.clone(),
+        origin,
     }
-    let body = serde_json::to_vec(&request).unwrap_or_default();
+    .encode();
     let seconds = request.option("timeout").and_then(|t| t.parse().ok());
     let timeout = seconds
         .filter(|s| *s > 0)
         .map_or(FORWARD_TIMEOUT, Duration::from_secs);
-    let mut answer = peers.request(id, RequestKind::Command, &body, timeout);
-    if answer.is_some() && request.flag(ORIGIN) && audit::is_audited(&request) {
+    let mut answer = peers.call(id, AdminRequest::Command(&body), timeout);
+    if answer.is_some() && names_origin && audit::is_audited(request) {
         leveret_audit::recorded_elsewhere();
     }
     let is_long = |json: &mut bytes::Bytes| json.len() > LONG_BYTES && json.starts_with(OK_START);
@@ -117,5 +143,18 @@ mod tests {
         ] {
             assert_eq!(name_matches("rabbit@host1", wanted), is, "{wanted}");
         }
+    }
+
+    /// The JSON was printed with the types of f5272a5a, by a copy of its lines that add the origin.
+    #[test]
+    fn forwarded_command_has_the_bytes_of_release_0_4_0() {
+        let released = r#"{"v":1,"verb":"stop_app","args":[],"options":{"origin":"{\"via\":\"http\",\"user\":\"ops\",\"source\":\"::1\"}"}}"#;
+        let command = ForwardedCommand::decode(released.as_bytes()).unwrap();
+        assert_eq!(
+            command.origin,
+            Some(Origin::new(leveret_audit::Via::Http, "ops", "::1"))
+        );
+        assert!(command.request.options.is_empty());
+        assert_eq!(command.encode(), released.as_bytes());
     }
 }

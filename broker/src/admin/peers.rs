@@ -6,31 +6,36 @@ use leveret_audit::{Origin, Via};
 use leveret_cluster::internal::ClusterFeature;
 use leveret_ctl::commands::{Property, describe};
 use leveret_ctl::protocol::{Answer, Request};
-use leveret_node::AdminHandler;
+use leveret_management::{ApiSlot, Reach, Traces};
 use leveret_node::Node;
-use leveret_node::admin::RequestKind;
+use leveret_node::internal::{
+    AdminRequest, RequestHandler, answer_message_tools, answer_node_query, set_request_handler,
+};
+use serde_json::to_vec;
 
-use super::forward::{OK_START, ORIGIN};
+use super::forward::{ForwardedCommand, OK_START};
 use super::{audit, dispatch, encode_remote, handlers};
+use crate::status::query::StatusQuery;
+use crate::status::{details, queries, report};
+use crate::{doctor, shovels};
 
 /// Makes a node answer the admin requests of other nodes and of remote CLIs.
 pub(crate) fn register(node: &Node) {
     leveret_node::set_build(crate::version::BUILD.as_str());
-    node.set_admin_handler(Arc::new(Handler));
+    set_request_handler(node, Arc::new(Handler));
 }
 
 struct Handler;
 
-impl AdminHandler for Handler {
-    fn handle(&self, node: &Node, kind: RequestKind, request: &[u8]) -> Option<Vec<u8>> {
-        match kind {
-            RequestKind::Verb => answer_here(node, request),
-            RequestKind::Report => answer_report(node, request),
-            RequestKind::Command => node
-                .messages()
-                .answer_peer(request)
-                .or_else(|| answer_command(node, request)),
-            _ => None,
+impl RequestHandler for Handler {
+    fn handle(&self, node: &Node, request: AdminRequest<'_>) -> Option<Vec<u8>> {
+        match request {
+            AdminRequest::Command(json) => answer_command(node, json),
+            AdminRequest::CommandPart(json) => answer_here(node, json),
+            AdminRequest::Query(json) => answer_query(node, json),
+            AdminRequest::SearchStep(_) | AdminRequest::ToolQuery(_) => {
+                answer_message_tools(node, request)
+            }
         }
     }
 
@@ -54,15 +59,12 @@ pub fn answer_here(node: &Node, request: &[u8]) -> Option<Vec<u8>> {
 /// Runs a command forwarded by a peer and returns the encoded answer once the change is durable.
 /// Returns `None` if the request is malformed or may not be forwarded.
 pub fn answer_command(node: &Node, request: &[u8]) -> Option<Vec<u8>> {
-    let request: Request = serde_json::from_slice(request).ok()?;
+    let ForwardedCommand { request, origin } = ForwardedCommand::decode(request)?;
     if describe(&request.verb).is(Property::SocketOnly) || request.flag("node") {
         return None;
     }
     let origin = || {
-        let json = request
-            .option(ORIGIN)
-            .filter(|_| ClusterFeature::AuditTrail.is_on(node.base()));
-        let named = json.and_then(|json| serde_json::from_str(json).ok());
+        let named = origin.filter(|_| ClusterFeature::AuditTrail.is_on(node.base()));
         named.unwrap_or_else(|| Origin::new(Via::Cookie, "", "another node"))
     };
     let run = || dispatch::run_here(node, &request);
@@ -73,20 +75,70 @@ pub fn answer_command(node: &Node, request: &[u8]) -> Option<Vec<u8>> {
             json.push(b'}');
             Some(json)
         }
-        Err(failure) => serde_json::to_vec(&Answer::Error(failure)).ok(),
+        Err(failure) => to_vec(&Answer::Error(failure)).ok(),
     }
 }
 
 /// Answers a peer's query in JSON, or returns `None` if it cannot be decoded. This blocks, so it
 /// must not run on a thread that serves connections.
-pub fn answer_report(node: &Node, body: &[u8]) -> Option<Vec<u8>> {
-    crate::status::queries::answer(node, body)
-        .or_else(|| crate::status::details::answer(node, body))
-        .or_else(|| handlers::node_details::answer(node, body))
-        .or_else(|| node.scrubber().answer_damage_request(body))
-        .or_else(|| node.queue_reports().answer_dedup_request(body))
-        .or_else(|| node.admin().accounts().answer_request(body))
-        .or_else(|| leveret_federation::answer_request(node, body))
-        .or_else(|| node.admin().audit().answer_request(body))
-        .or_else(|| crate::doctor::answer_probe(node, body))
+pub fn answer_query(node: &Node, body: &[u8]) -> Option<Vec<u8>> {
+    if let Ok(query) = serde_json::from_slice(body) {
+        answer_status_query(node, query)
+    } else if let Ok(query) = serde_json::from_slice(body) {
+        answer_node_query(node, query)
+    } else {
+        leveret_federation::answer_request(node, body)
+    }
+}
+
+fn answer_status_query(node: &Node, query: StatusQuery) -> Option<Vec<u8>> {
+    let (here, name) = (Reach::Here, node.name());
+    let answer = match query {
+        StatusQuery::Node => to_vec(&report::own(node)),
+        StatusQuery::Connections(samples) => to_vec(&queries::connections(node, here, samples)),
+        StatusQuery::Channels(which, window) => {
+            to_vec(&queries::channels(node, here, which, window))
+        }
+        StatusQuery::Exchanges(which, window) => {
+            to_vec(&queries::exchanges(node, here, which, window))
+        }
+        StatusQuery::Vhosts { bytes, messages } => {
+            to_vec(&queries::vhosts(node, here, bytes, messages))
+        }
+        StatusQuery::Trace(poll) => to_vec(&poll.execute(node)),
+        StatusQuery::CloseConnection(id, reason) => {
+            to_vec(&queries::close_local(node, id, &reason))
+        }
+        StatusQuery::Shovels => to_vec(&shovels::reports(node)),
+        StatusQuery::RestartShovel(vhost, shovel) => {
+            to_vec(&shovels::of(node).restart(&vhost, &shovel))
+        }
+        StatusQuery::Logins { by_source } => to_vec(&queries::logins_of(node, name, by_source)?),
+        StatusQuery::ForgetLogins => {
+            queries::forget_logins(node, name);
+            to_vec(&())
+        }
+        StatusQuery::ForgetSamples => {
+            queries::forget_samples(node, Some(name));
+            to_vec(&())
+        }
+        StatusQuery::Traces(request) => {
+            let api = node.extension::<ApiSlot>().get()?;
+            to_vec(&Traces::answer(&api, request))
+        }
+        StatusQuery::Peek(group, queue, peek) => {
+            to_vec(&queries::peek_local(node, group, queue, &peek)?)
+        }
+        StatusQuery::QueueDetails(only) => {
+            to_vec(&Vec::from_iter(details::queues(node, here, only)))
+        }
+        StatusQuery::SoleConsumers(queues) => to_vec(&details::own_sole_consumers(node, &queues)),
+        StatusQuery::VhostMessages(window) => to_vec(&node.connections().vhost_messages(window)),
+        StatusQuery::NodeDetails { is_full } => {
+            to_vec(&(name, handlers::node_details::own(node, is_full)))
+        }
+        StatusQuery::Probe { window_s } => to_vec(&doctor::probe::own(node, window_s)),
+        StatusQuery::Service { window_s } => to_vec(&doctor::service::own(node, window_s)),
+    };
+    answer.ok()
 }

@@ -4,13 +4,11 @@ use std::collections::BTreeMap;
 
 use leveret_doctor::facts::{Channel, Connection, MoreFacts, Publishing, Unroutable};
 use leveret_doctor::{Facts, Scope};
-use leveret_management::{
-    ChannelReport, Channels, ConnectionReport, Counted, Flow, Numbers, Window,
-};
+use leveret_management::{ChannelReport, Channels, Counted, Flow, Numbers, Reach, Window};
 use leveret_node::Node;
+use leveret_stats::internal::ConnectionStatus;
 
-use crate::status::queries::{self, Ask};
-use crate::status::report;
+use crate::status::queries;
 
 /// Connections by node and name. Two nodes can have the same name behind a proxy.
 type Clients = BTreeMap<(String, String), Connection>;
@@ -19,13 +17,11 @@ type Clients = BTreeMap<(String, String), Connection>;
 pub(super) fn gather(node: &Node, scope: &Scope, facts: &mut Facts, more: &mut MoreFacts) {
     let window = Window::at(node.now_ms().saturating_sub(facts.window_s * 1000));
     facts.unroutable = unroutable(node, scope, window);
-    let own = report::connections(node, None);
-    let reports = queries::gather(node, &Ask::Connections(None), own);
+    let reports = queries::connections(node, Reach::Everywhere, None);
     super::settings::gather(node, &reports, more);
     let mut clients: Clients = reports.iter().map(client).collect();
     if !facts.unroutable.is_empty() {
-        let own = report::channels(node, &Channels::All, None);
-        for channel in queries::gather(node, &Ask::Channels(Channels::All, None), own) {
+        for channel in queries::channels(node, Reach::Everywhere, Channels::All, None) {
             add_unroutable(&mut clients, &channel);
         }
     }
@@ -48,13 +44,16 @@ pub(super) fn gather(node: &Node, scope: &Scope, facts: &mut Facts, more: &mut M
     facts.connections = clients.into_values().collect();
 }
 
-fn client(report: &ConnectionReport) -> ((String, String), Connection) {
+fn client(report: &ConnectionStatus) -> ((String, String), Connection) {
     let connection = Connection {
         name: report.name.clone(),
-        client_name: report
-            .client_name
-            .clone()
-            .or_else(|| Some(report.client_properties["client_id"].as_str()?.to_owned())),
+        client_name: report.client_name.clone().or_else(|| {
+            Some(
+                report.profile.client_properties["client_id"]
+                    .as_str()?
+                    .to_owned(),
+            )
+        }),
         pid: leveret_node::events::pid(&report.node, report.id, 0),
         user: report.user.clone(),
         vhost: report.vhost.clone(),
@@ -87,9 +86,8 @@ pub(super) fn counter<'a>(numbers: &'a Numbers, name: &str) -> Option<&'a Counte
 /// The virtual hosts with unroutable publishes within the window.
 fn unroutable(node: &Node, scope: &Scope, window: Window) -> Vec<Unroutable> {
     let (bytes, messages) = (None, Some(window));
-    let own = node.connections().vhosts(bytes, messages);
     let mut sums: BTreeMap<String, (u64, u64)> = BTreeMap::new();
-    for report in queries::gather(node, &Ask::Vhosts { bytes, messages }, own) {
+    for report in queries::vhosts(node, Reach::Everywhere, bytes, messages) {
         let (dropped, returned) = sums.entry(report.name).or_default();
         *dropped += increase(&report.dropped).unwrap_or(0);
         *returned += increase(&report.returned).unwrap_or(0);

@@ -5,8 +5,8 @@
 mod clients;
 mod deployment;
 mod message_keys;
-mod probe;
-mod service;
+pub(crate) mod probe;
+pub(crate) mod service;
 mod settings;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -15,14 +15,14 @@ use std::time::Duration;
 
 use leveret_doctor::facts::{self, ClockOffset, Guest, Level, Presence, Sample};
 use leveret_doctor::{Diagnosis, Facts, Scope};
-use leveret_management::{ApiSlot, MessageStats, NodeReport, Past, entries_behind};
+use leveret_management::{ApiSlot, MessageStats, NodeReport, Past, Reach, entries_behind};
 use leveret_node::Node;
-use leveret_node::admin::RequestKind;
-use leveret_node::internal::Configured;
+use leveret_node::internal::{Configured, PeerCalls};
 use leveret_topology::{Overflow, QueueInfo, QueueType};
-pub(crate) use probe::{answer_probe, sample_disk};
+pub(crate) use probe::sample_disk;
 
-use crate::status::{queries, report};
+use crate::status::queries;
+use crate::status::query::StatusQuery;
 
 /// Timeout for a peer's clock. A slower answer would say little about the offset.
 const CLOCK_TIMEOUT: Duration = Duration::from_millis(500);
@@ -39,7 +39,11 @@ pub(crate) fn diagnose(
     let api = node.extension::<ApiSlot>().get();
     let past = |age_ms| api.as_ref().map(|api| api.past(age_ms)).unwrap_or_default();
     let (start, middle) = (past(window_s * 1000), past(window_s * 500));
-    let probes = probe::ask_all(node, window_s);
+    let probes = queries::by_node(
+        node,
+        &StatusQuery::Probe { window_s },
+        probe::own(node, window_s),
+    );
     let tls = tls(node, &probes);
     let mut facts = Facts {
         window_s,
@@ -76,7 +80,11 @@ pub(crate) fn diagnose(
     more.starting_nodes = node.admin().peers().starting();
     more.deployment =
         deployment::detect((!is_remote).then_some(&node.configuration().node.data_dir));
-    more.services = service::ask_all(node, window_s);
+    more.services = queries::by_node(
+        node,
+        &StatusQuery::Service { window_s },
+        service::own(node, window_s),
+    );
     clients::gather(node, scope, &mut facts, &mut more);
     message_keys::gather(node, window_s, shows_keys, &mut more);
     let shovels = queries::shovels(node)
@@ -192,11 +200,8 @@ fn clock_offset(node: &Node, peer: &str) -> Option<ClockOffset> {
     let peers = node.admin().peers();
     let id = peers.find(|name| name == peer)?;
     let asked_ms = node.now_ms();
-    let answer = peers.request(id, RequestKind::Clock, &[], CLOCK_TIMEOUT)?;
+    let clock_ms = peers.wall_ms_of(id, CLOCK_TIMEOUT)?;
     let error_ms = node.now_ms().saturating_sub(asked_ms) / 2;
-    // The third word is the wall time. Releases up to 0.2.0 send only their steady time.
-    let (words, _) = answer.as_chunks();
-    let clock_ms = u64::from_le_bytes(*words.get(2).or(words.first())?);
     let own_ms = node.queue_time().steady_to_wall(asked_ms + error_ms);
     let ahead_ms = clock_ms.wrapping_sub(own_ms).cast_signed();
     Some(ClockOffset { ahead_ms, error_ms })
@@ -219,7 +224,7 @@ fn queues(node: &Node, scope: &Scope, past: [&Past; 2]) -> Vec<facts::Queue> {
         let visible = topology.queues().filter(|queue| scope.has(&queue.vhost));
         visible.cloned().collect()
     };
-    let reports = report::queues(&node.queue_reports().views_everywhere());
+    let reports = queries::queues(node, Reach::Everywhere);
     let mut has_leader: HashMap<u32, bool> = HashMap::new();
     let one = |info: &Arc<QueueInfo>| {
         let (id, settings) = (info.id.0, &info.settings);

@@ -1,7 +1,6 @@
 //! The facts that only a node itself knows: its disk's latency, its certificates and its listeners.
 //!
-//! The request travels as a `Report` query. A node of release 0.1.0 cannot decode it and answers
-//! with nothing, which the diagnosis states.
+//! A node of release 0.1.0 does not answer the query, which the diagnosis states.
 
 use std::collections::BTreeMap;
 
@@ -19,15 +18,9 @@ use crate::status::report::listeners;
 /// The samples of the longest window, and one before it.
 const SAMPLES_MAX: usize = 123;
 
-/// The variant and field names are part of the wire format.
-#[derive(Serialize, Deserialize)]
-enum Request {
-    Probe { window_s: u64 },
-}
-
 /// The answer to a probe. Release 0.2.0 sends and reads only the fields of [`Probe`].
 #[derive(Serialize, Deserialize)]
-pub(super) struct Answer {
+pub(crate) struct Answer {
     #[serde(flatten)]
     pub probe: Probe,
     /// What is wrong with the node's certificate and cookie files.
@@ -85,7 +78,8 @@ fn takes_remote_logins(listener: &ListenerReport) -> bool {
     has_login && !listener.address.ip().to_canonical().is_loopback()
 }
 
-fn own(node: &Node, window_s: u64) -> Answer {
+/// This node's facts over the last `window_s` seconds.
+pub(crate) fn own(node: &Node, window_s: u64) -> Answer {
     let (now_ms, config) = (node.now_ms(), node.configuration());
     let ([syncs, sync_us], durable) = (sync_totals(node), node.store().journal().durable());
     let history = node.extension::<Mutex<DiskHistory>>().lock();
@@ -117,24 +111,6 @@ fn own(node: &Node, window_s: u64) -> Answer {
         probe,
         file_problems: leveret_tls::status().problems,
     }
-}
-
-/// Answers a peer's probe in JSON. Returns `None` if the request is something else.
-pub(crate) fn answer_probe(node: &Node, request: &[u8]) -> Option<Vec<u8>> {
-    let Ok(Request::Probe { window_s }) = serde_json::from_slice(request) else {
-        return super::service::answer(node, request);
-    };
-    serde_json::to_vec(&own(node, window_s)).ok()
-}
-
-/// The probes of this node and of the peers that answer, by node name.
-pub(super) fn ask_all(node: &Node, window_s: u64) -> BTreeMap<String, Answer> {
-    let mut probes = BTreeMap::from([(node.name().to_owned(), own(node, window_s))]);
-    let peers = node.admin().peers();
-    for (id, answer) in peers.ask_all(&Request::Probe { window_s }) {
-        probes.insert(peers.name_of(id), answer);
-    }
-    probes
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Asks each node which clients it refuses or holds. A node of release 0.2.0 does not answer.
+//! The clients that a node refuses or holds. A node of release 0.2.0 does not answer the query.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,6 @@ use leveret_management::Window;
 use leveret_node::outbox::ChannelReport;
 use leveret_node::session::{Holds, RefusedStep};
 use leveret_node::{ConnectionInfo, Node};
-use serde::{Deserialize, Serialize};
 
 use super::clients::{counter, increase};
 use crate::listeners::{admission, optional};
@@ -16,29 +15,8 @@ use crate::listeners::{admission, optional};
 /// Limit on the sessions in an answer.
 const SESSIONS_MAX: usize = 5_000;
 
-/// The variant and field names are part of the wire format.
-#[derive(Serialize, Deserialize)]
-enum Request {
-    Service { window_s: u64 },
-}
-
-/// Answers a peer in JSON. Returns `None` if the request is something else.
-pub(super) fn answer(node: &Node, request: &[u8]) -> Option<Vec<u8>> {
-    let Request::Service { window_s } = serde_json::from_slice(request).ok()?;
-    serde_json::to_vec(&own(node, window_s)).ok()
-}
-
-/// The answers of this node and its peers, by node name.
-pub(super) fn ask_all(node: &Node, window_s: u64) -> BTreeMap<String, Service> {
-    let mut all = BTreeMap::from([(node.name().to_owned(), own(node, window_s))]);
-    let peers = node.admin().peers();
-    for (id, answer) in peers.ask_all(&Request::Service { window_s }) {
-        all.insert(peers.name_of(id), answer);
-    }
-    all
-}
-
-fn own(node: &Node, window_s: u64) -> Service {
+/// This node's facts over the last `window_s` seconds.
+pub(crate) fn own(node: &Node, window_s: u64) -> Service {
     let mut service = Service::default();
     service.barriers = admission::barriers(node)
         .into_iter()

@@ -18,6 +18,7 @@ use leveret_node::admin::StopRisk;
 use leveret_node::internal::Configured;
 use leveret_node::messages::Caller;
 use leveret_protocol::ReplyCode;
+use leveret_stats::internal::ConnectionStatus;
 use leveret_stats::{
     ChannelTotals, Counted, DetailedChannel, MessageStats, NodeDetails, QueueDetails, SoleConsumer,
 };
@@ -29,8 +30,7 @@ use tokio::io::DuplexStream;
 use tokio::runtime::Handle;
 
 use crate::admin::node_details;
-use crate::status::queries::{self, Ask};
-use crate::status::{certificates, details, report};
+use crate::status::{certificates, details, queries, report};
 
 /// Gives the HTTP API access to a node.
 pub struct NodeBroker {
@@ -238,11 +238,7 @@ impl Broker for NodeBroker {
     }
 
     fn queues(&self, reach: Reach) -> FxHashMap<u64, QueueReport> {
-        let views = match reach {
-            Reach::Here => self.node.queue_reports().views(),
-            Reach::Everywhere => self.node.queue_reports().views_everywhere(),
-        };
-        report::queues(&views)
+        queries::queues(&self.node, reach)
     }
 
     fn queue(&self, queue: &QueueInfo) -> Option<QueueReport> {
@@ -251,10 +247,7 @@ impl Broker for NodeBroker {
     }
 
     fn queue_details(&self, reach: Reach, only: Option<u64>) -> FxHashMap<u64, QueueDetails> {
-        match reach {
-            Reach::Here => self.node.queue_reports().details(only),
-            Reach::Everywhere => details::queues(&self.node, only),
-        }
+        details::queues(&self.node, reach, only)
     }
 
     fn sole_consumers(&self, of: &FxHashMap<u64, QueueDetails>) -> FxHashMap<u64, SoleConsumer> {
@@ -273,8 +266,7 @@ impl Broker for NodeBroker {
     }
 
     fn detailed_channels(&self, which: Channels, window: Option<Window>) -> Vec<DetailedChannel> {
-        let own = report::detailed_channels(&self.node, &which, window);
-        queries::gather(&self.node, &Ask::Channels(which, window), own)
+        queries::channels(&self.node, Reach::Everywhere, which, window)
     }
 
     fn channel_totals(&self) -> ChannelTotals {
@@ -338,11 +330,8 @@ impl Broker for NodeBroker {
     }
 
     fn connections(&self, reach: Reach, samples: Option<Samples>) -> Vec<ConnectionReport> {
-        let own = report::connections(&self.node, samples.as_ref());
-        match reach {
-            Reach::Here => own,
-            Reach::Everywhere => queries::gather(&self.node, &Ask::Connections(samples), own),
-        }
+        let all = queries::connections(&self.node, reach, samples).into_iter();
+        all.map(ConnectionStatus::into_released).collect()
     }
 
     fn channels(
@@ -351,16 +340,12 @@ impl Broker for NodeBroker {
         which: Channels,
         window: Option<Window>,
     ) -> Vec<ChannelReport> {
-        let own = report::channels(&self.node, &which, window);
-        match reach {
-            Reach::Here => own,
-            Reach::Everywhere => queries::gather(&self.node, &Ask::Channels(which, window), own),
-        }
+        let all = queries::channels(&self.node, reach, which, window).into_iter();
+        all.map(|channel| channel.report).collect()
     }
 
     fn exchanges(&self, which: Exchanges, window: Option<Window>) -> Vec<ExchangeReport> {
-        let own = self.node.exchange_flows().reports(&which, window);
-        queries::gather(&self.node, &Ask::Exchanges(which, window), own)
+        queries::exchanges(&self.node, Reach::Everywhere, which, window)
     }
 
     fn own_exchanges(&self) -> Vec<(ExchangeReport, MessageStats)> {
@@ -368,8 +353,7 @@ impl Broker for NodeBroker {
     }
 
     fn vhosts(&self, bytes: Option<Window>, messages: Option<Window>) -> Vec<VhostReport> {
-        let own = self.node.connections().vhosts(bytes, messages);
-        queries::gather(&self.node, &Ask::Vhosts { bytes, messages }, own)
+        queries::vhosts(&self.node, Reach::Everywhere, bytes, messages)
     }
 
     fn peek(&self, queue: &QueueInfo, peek: &Peek) -> Option<Vec<serde_json::Value>> {

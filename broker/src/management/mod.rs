@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker::NodeBroker;
+use leveret_management::internal::set_connection_source;
 use leveret_management::{Api, Http};
 use leveret_node::Node;
 use leveret_node::internal::Configured;
@@ -17,6 +18,7 @@ use tokio::runtime::{Builder, Handle, Runtime};
 #[doc(hidden)]
 pub use crate::compat::management::*;
 use crate::listeners::http::{self, Endpoint, HttpListeners};
+use crate::status;
 
 /// Name of the threads that handle HTTP requests.
 pub const THREADS: &str = "management";
@@ -70,6 +72,9 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
         .transpose()?;
     let handle = runtime.as_ref().map_or(amqp, Runtime::handle).clone();
     let api = Api::new(Arc::new(NodeBroker::new(Arc::clone(node), amqp.clone())));
+    let source = Arc::clone(node);
+    let connections = move |reach, samples| status::queries::connections(&source, reach, samples);
+    set_connection_source(&api, Box::new(connections));
     node.extension::<leveret_management::ApiSlot>().set(&api);
     // From here on an early return shuts the runtime down in the background. A plain drop would
     // block, which is not allowed on a thread of another runtime.

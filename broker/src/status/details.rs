@@ -2,52 +2,26 @@
 //!
 //! A node of an earlier release cannot decode these queries, and gives no answer.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
+use leveret_management::Reach;
 use leveret_node::Node;
 use leveret_stats::{ChannelTotals, Counted, QueueDetails, SoleConsumer, Window};
 use rustc_hash::FxHashMap;
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 
-/// A query about one node. Each answer is a list. The variant names are part of the wire format.
-#[derive(Debug, Serialize, Deserialize)]
-enum Query {
-    /// The details of the queues that the node leads, or of one of them, with their ids.
-    QueueDetails(Option<u64>),
-    /// The node's exclusive or single active consumers of these queues, with the queues' ids.
-    SoleConsumers(BTreeSet<u64>),
-    /// The name and the message counters of each virtual host.
-    VhostMessages(Option<Window>),
-}
+use super::queries::gather;
+use super::query::StatusQuery;
 
-/// Answers a peer's query in JSON. Returns `None` for any other request. Blocks.
-pub(crate) fn answer(node: &Node, body: &[u8]) -> Option<Vec<u8>> {
-    let answer = match serde_json::from_slice(body).ok()? {
-        Query::QueueDetails(only) => {
-            serde_json::to_vec(&Vec::from_iter(node.queue_reports().details(only)))
-        }
-        Query::SoleConsumers(queues) => serde_json::to_vec(&own_sole_consumers(node, &queues)),
-        Query::VhostMessages(window) => {
-            serde_json::to_vec(&node.connections().vhost_messages(window))
-        }
-    };
-    answer.ok()
-}
-
-/// The items of all peers' answers.
-fn of_peers<T: DeserializeOwned>(node: &Node, query: &Query) -> impl Iterator<Item = T> + use<T> {
-    let answers: BTreeMap<u64, Vec<T>> = node.admin().peers().ask_all(query);
-    answers.into_values().flatten()
-}
-
-/// The details of all queues of the cluster, or of `only` one, by id.
-pub(crate) fn queues(node: &Node, only: Option<u64>) -> FxHashMap<u64, QueueDetails> {
+/// The details of the queues whose leaders are within `reach`, or of `only` one, by id.
+pub(crate) fn queues(node: &Node, reach: Reach, only: Option<u64>) -> FxHashMap<u64, QueueDetails> {
     let mut all = node.queue_reports().details(only);
     if only.is_none() || all.is_empty() {
-        all.extend(of_peers::<(u64, QueueDetails)>(
+        let query = StatusQuery::QueueDetails(only);
+        all.extend(gather::<(u64, QueueDetails)>(
             node,
-            &Query::QueueDetails(only),
+            reach,
+            &query,
+            Vec::new(),
         ));
     }
     all
@@ -66,12 +40,12 @@ pub(crate) fn sole_consumers(
     if queues.is_empty() {
         return FxHashMap::default();
     }
-    let own = own_sole_consumers(node, &queues).into_iter();
-    own.chain(of_peers(node, &Query::SoleConsumers(queues)))
-        .collect()
+    let own = own_sole_consumers(node, &queues);
+    let query = StatusQuery::SoleConsumers(queues);
+    FxHashMap::from_iter(gather(node, Reach::Everywhere, &query, own))
 }
 
-fn own_sole_consumers(node: &Node, queues: &BTreeSet<u64>) -> Vec<(u64, SoleConsumer)> {
+pub(crate) fn own_sole_consumers(node: &Node, queues: &BTreeSet<u64>) -> Vec<(u64, SoleConsumer)> {
     let connections = node.connections().channels();
     let view_of = node.admin().overview().consumer_views();
     let mut found = Vec::new();
@@ -121,7 +95,11 @@ pub(crate) fn channel_totals(node: &Node) -> ChannelTotals {
 
 /// The message counters of each virtual host, once for each node on which it has had a connection.
 pub(crate) fn vhost_messages(node: &Node, window: Option<Window>) -> Vec<(String, Vec<Counted>)> {
-    let own = node.connections().vhost_messages(window).into_iter();
-    own.chain(of_peers(node, &Query::VhostMessages(window)))
-        .collect()
+    let own = node.connections().vhost_messages(window);
+    gather(
+        node,
+        Reach::Everywhere,
+        &StatusQuery::VhostMessages(window),
+        own,
+    )
 }

@@ -3,6 +3,7 @@
 pub(crate) mod certificates;
 pub(crate) mod details;
 pub(crate) mod queries;
+pub(crate) mod query;
 pub(crate) mod report;
 
 use leveret_node::internal::Configured;

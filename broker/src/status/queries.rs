@@ -1,159 +1,145 @@
-//! Cluster-wide queries for the HTTP API and the CLI, sent as JSON over the inter-node connections.
+//! The queries behind the HTTP API, the metrics, the CLI and `doctor`. All of them block.
 //!
 //! A node that is down or does not answer in time is omitted from lists. In the list of nodes it
 //! appears by name, without statistics.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 
+use leveret_cluster::internal::ClusterFeature;
 use leveret_management::{
-    Channels, Exchanges, LoginReport, NodeReport, Peek, Samples, Shown, TraceQuestion, Traces,
+    Channels, Exchanges, LoginReport, NodeReport, Peek, Reach, Samples, Shown, TraceQuestion,
     Window,
 };
 use leveret_node::Node;
-use leveret_node::admin::RequestKind;
 use leveret_node::outbox::Event;
-use leveret_node::trace::TracePoll;
 use leveret_protocol::{BasicProperties, FieldValue};
 use leveret_queue::GetResult;
+use leveret_stats::internal::{ConnectionProfile, ConnectionStatus};
+use leveret_stats::{DetailedChannel, ExchangeReport, ProtocolName, QueueReport, VhostReport};
 use leveret_topology::{OwnerId, QueueInfo};
+use rustc_hash::FxHashMap;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 
+use super::query::StatusQuery;
 use super::report;
 
-/// Minimum interval between warnings about undecodable reports. The management page polls every few
-/// seconds.
-const WARNING_INTERVAL_MS: u64 = 600_000;
-/// The time of the last such warning, on the node's clock.
-static LAST_WARNING_MS: AtomicU64 = AtomicU64::new(0);
-
-/// A query about one node's local state. The variant names are part of the wire format.
-#[derive(Debug, Serialize, Deserialize)]
-pub enum Ask {
-    /// Returns a [`NodeReport`].
-    Node,
-    /// Returns a list of `ConnectionReport`, with time series for the selected connections.
-    Connections(Option<Samples>),
-    /// Returns a list of `DetailedChannel`, with time series for the window.
-    Channels(Channels, Option<Window>),
-    /// Returns a list of `ExchangeReport`, with time series for the window.
-    Exchanges(Exchanges, Option<Window>),
-    /// Returns a list of `VhostReport`, with time series of bytes and of messages.
-    Vhosts {
-        /// The window of the byte series.
-        bytes: Option<Window>,
-        /// The window of the message series.
-        messages: Option<Window>,
-    },
-    /// Renews a message watch and returns the node's trace events.
-    Trace(TracePoll),
-    /// Closes this connection with this reason. Returns whether the node has the connection.
-    Close(OwnerId, String),
-    /// Returns a list of `ShovelReport`.
-    Shovels,
-    /// Restarts the shovel with this virtual host and name. Returns whether the node runs it.
-    RestartShovel(String, String),
-    /// Returns a list of [`LoginReport`].
-    Logins {
-        /// Whether to break the counts down by address and user.
-        by_source: bool,
-    },
-    /// Resets the login counts. Returns nothing.
-    ForgetLogins,
-    /// Resets the samples from which rates are computed. Returns nothing.
-    ForgetSamples,
-    /// A request to the node's trace files. Returns the result or an error text.
-    Traces(TraceQuestion),
-    /// Peeks at ready messages, by group and queue id. Returns them in the API's format, or nothing
-    /// if the node is not the leader.
-    Peek(u32, u64, Peek),
-}
-
-/// Answers a peer's query in JSON, or returns `None` if it cannot be decoded. This blocks, so it
-/// must not run on a thread that serves connections.
-pub(crate) fn answer(node: &Node, body: &[u8]) -> Option<Vec<u8>> {
-    let answer = match serde_json::from_slice(body).ok()? {
-        Ask::Node => serde_json::to_vec(&report::own(node)),
-        Ask::Connections(samples) => {
-            serde_json::to_vec(&report::connections(node, samples.as_ref()))
-        }
-        Ask::Channels(which, window) => {
-            serde_json::to_vec(&report::detailed_channels(node, &which, window))
-        }
-        Ask::Exchanges(which, window) => {
-            serde_json::to_vec(&node.exchange_flows().reports(&which, window))
-        }
-        Ask::Vhosts { bytes, messages } => {
-            serde_json::to_vec(&node.connections().vhosts(bytes, messages))
-        }
-        Ask::Trace(look) => serde_json::to_vec(&look.execute(node)),
-        Ask::Shovels => serde_json::to_vec(&crate::shovels::reports(node)),
-        Ask::RestartShovel(vhost, name) => {
-            serde_json::to_vec(&crate::shovels::of(node).restart(&vhost, &name))
-        }
-        Ask::Close(id, reason) => serde_json::to_vec(&close_local(node, id, &reason)),
-        Ask::Logins { by_source } => serde_json::to_vec(&node.logins().report(by_source)),
-        Ask::Peek(group, queue, peek) => {
-            serde_json::to_vec(&peek_local(node, group, queue, &peek)?)
-        }
-        Ask::Traces(question) => serde_json::to_vec(&Traces::answer(
-            &node.extension::<leveret_management::ApiSlot>().get()?,
-            question,
-        )),
-        Ask::ForgetSamples => {
-            node.admin().sample_resets().fetch_add(1, Ordering::Relaxed);
-            serde_json::to_vec(&())
-        }
-        Ask::ForgetLogins => {
-            node.logins().reset();
-            serde_json::to_vec(&())
-        }
-    };
-    answer.ok()
-}
-
 /// Sends a query to all peers and returns their answers by node id.
-pub fn ask_all<T: DeserializeOwned>(node: &Node, ask: &Ask) -> BTreeMap<u64, T> {
-    let peers = node.admin().peers();
-    let answers = peers.request_all(RequestKind::Report, ask).into_iter();
-    let read = |(id, bytes): (u64, bytes::Bytes)| match serde_json::from_slice(&bytes) {
-        Ok(answer) => Some((id, answer)),
-        Err(error) => {
-            // The peer runs another version. Its reports are omitted until the versions match.
-            let now_ms = node.now_ms();
-            let last_ms = LAST_WARNING_MS.load(Ordering::Relaxed);
-            if now_ms.saturating_sub(last_ms) >= WARNING_INTERVAL_MS {
-                LAST_WARNING_MS.store(now_ms, Ordering::Relaxed);
-                tracing::warn!(
-                    peer = %peers.name_of(id),
-                    %error,
-                    "cannot decode a peer's statistics; the HTTP API and the CLI omit them. \
-                     Check that all nodes run the same version"
-                );
-            }
-            None
-        }
-    };
-    answers.filter_map(read).collect()
+pub(crate) fn ask_all<T: DeserializeOwned>(node: &Node, query: &StatusQuery) -> BTreeMap<u64, T> {
+    node.admin().peers().ask_all(query)
 }
 
 /// Sends a query to the named peer. Returns `None` if the peer is unknown or does not answer.
-fn ask_one<T: DeserializeOwned>(node: &Node, name: &str, ask: &Ask) -> Option<T> {
-    node.admin().peers().ask(name, ask)
+fn ask_one<T: DeserializeOwned>(node: &Node, name: &str, query: &StatusQuery) -> Option<T> {
+    node.admin().peers().ask(name, query)
 }
 
-/// Appends the peers' answers to this node's own list.
-pub fn gather<T: DeserializeOwned>(node: &Node, what: &Ask, own: Vec<T>) -> Vec<T> {
-    let others: BTreeMap<u64, Vec<T>> = ask_all(node, what);
-    own.into_iter()
-        .chain(others.into_values().flatten())
+/// Appends the lists of the peers within `reach` to this node's `own` list.
+pub(super) fn gather<T: DeserializeOwned>(
+    node: &Node,
+    reach: Reach,
+    query: &StatusQuery,
+    mut own: Vec<T>,
+) -> Vec<T> {
+    if reach == Reach::Everywhere {
+        own.extend(ask_all::<Vec<T>>(node, query).into_values().flatten());
+    }
+    own
+}
+
+/// This node's `own` answer and those of its peers, by node name.
+pub(crate) fn by_node<T: DeserializeOwned>(
+    node: &Node,
+    query: &StatusQuery,
+    own: T,
+) -> BTreeMap<String, T> {
+    let mut answers = BTreeMap::from([(node.name().to_owned(), own)]);
+    for (id, answer) in ask_all(node, query) {
+        answers.insert(node.admin().peers().name_of(id), answer);
+    }
+    answers
+}
+
+/// The statistics of each queue whose leader is within `reach`, by queue id.
+pub(crate) fn queues(node: &Node, reach: Reach) -> FxHashMap<u64, QueueReport> {
+    let views = match reach {
+        Reach::Here => node.queue_reports().views(),
+        Reach::Everywhere => node.queue_reports().views_everywhere(),
+    };
+    views
+        .iter()
+        .map(|view| (view.id, report::queue(view)))
         .collect()
+}
+
+/// The open connections, with time series for those that `samples` names.
+pub(crate) fn connections(
+    node: &Node,
+    reach: Reach,
+    samples: Option<Samples>,
+) -> Vec<ConnectionStatus> {
+    let own = report::connections(node, samples.as_ref());
+    let mut all = gather(node, reach, &StatusQuery::Connections(samples), own);
+    if reach == Reach::Everywhere && !ClusterFeature::ConnectionDetails.is_on(node.base()) {
+        for member in node.upgrade().version_report().nodes {
+            for connection in all
+                .iter_mut()
+                .filter(|connection| connection.node == member.name)
+            {
+                drop_unreported(&mut connection.profile, member.newest_version.unwrap_or(0));
+            }
+        }
+    }
+    all
+}
+
+/// Resets the fields that a build with this newest version does not report. Such a build passes on
+/// all properties, so a value in these fields comes from the client.
+fn drop_unreported(profile: &mut ConnectionProfile, newest_version: u16) {
+    if !ClusterFeature::ConnectionProtocols.is_in(newest_version) {
+        profile.protocol = ProtocolName::AMQP_0_9_1.0.into();
+    }
+    if !ClusterFeature::ConnectionDetails.is_in(newest_version) {
+        profile.details = Default::default();
+    }
+}
+
+/// The channels that match `which`, with their consumers and details.
+pub(crate) fn channels(
+    node: &Node,
+    reach: Reach,
+    which: Channels,
+    window: Option<Window>,
+) -> Vec<DetailedChannel> {
+    let own = report::channels(node, &which, window);
+    gather(node, reach, &StatusQuery::Channels(which, window), own)
+}
+
+/// The traffic of the exchanges that match `which`, once for each node that has used them.
+pub(crate) fn exchanges(
+    node: &Node,
+    reach: Reach,
+    which: Exchanges,
+    window: Option<Window>,
+) -> Vec<ExchangeReport> {
+    let own = node.exchange_flows().reports(&which, window);
+    gather(node, reach, &StatusQuery::Exchanges(which, window), own)
+}
+
+/// The traffic of each virtual host, once for each node on which it has had a connection.
+pub(crate) fn vhosts(
+    node: &Node,
+    reach: Reach,
+    bytes: Option<Window>,
+    messages: Option<Window>,
+) -> Vec<VhostReport> {
+    let own = node.connections().vhosts(bytes, messages);
+    gather(node, reach, &StatusQuery::Vhosts { bytes, messages }, own)
 }
 
 /// A report for each node, sorted by name. A node that does not answer has no statistics.
 pub fn nodes(node: &Node) -> Vec<NodeReport> {
-    let mut others: BTreeMap<u64, NodeReport> = ask_all(node, &Ask::Node);
+    let mut others: BTreeMap<u64, NodeReport> = ask_all(node, &StatusQuery::Node);
     // A node of release 0.1.0 reports an unknown lag as the length of the log.
     for group in others.values_mut().flat_map(|other| &mut other.groups) {
         group.drop_unknown_lags();
@@ -188,7 +174,8 @@ pub(crate) fn close_local(node: &Node, id: OwnerId, reason: &str) -> bool {
 /// Closes a connection on whichever node has it.
 pub fn close(node: &Node, id: OwnerId, reason: &str) {
     if !close_local(node, id, reason) {
-        let _: BTreeMap<u64, bool> = ask_all(node, &Ask::Close(id, reason.to_owned()));
+        let _: BTreeMap<u64, bool> =
+            ask_all(node, &StatusQuery::CloseConnection(id, reason.to_owned()));
     }
 }
 
@@ -197,13 +184,13 @@ pub fn restart_shovel(node: &Node, vhost: &str, name: &str) -> bool {
     if crate::shovels::of(node).restart(vhost, name) {
         return true;
     }
-    let question = Ask::RestartShovel(vhost.to_owned(), name.to_owned());
+    let question = StatusQuery::RestartShovel(vhost.to_owned(), name.to_owned());
     let answers: BTreeMap<u64, bool> = ask_all(node, &question);
     answers.into_values().any(|found| found)
 }
 
 /// Peeks at the ready messages of a queue that this node leads. A failed read gives `Some(None)`.
-fn peek_local(
+pub(crate) fn peek_local(
     node: &Node,
     group: u32,
     queue: u64,
@@ -259,7 +246,7 @@ fn peek_local(
 pub fn peek(node: &Node, queue: &QueueInfo, peek: &Peek) -> Option<Vec<serde_json::Value>> {
     /// The time for which a peek waits for a new leader.
     const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
-    let ask = Ask::Peek(queue.group, queue.id.0, *peek);
+    let ask = StatusQuery::Peek(queue.group, queue.id.0, *peek);
     node.queues()
         .ask_leader(queue, TIMEOUT, |peer| match peer {
             None => peek_local(node, queue.group, queue.id.0, peek),
@@ -271,7 +258,7 @@ pub fn peek(node: &Node, queue: &QueueInfo, peek: &Peek) -> Option<Vec<serde_jso
 pub fn logins_of(node: &Node, name: &str, by_source: bool) -> Option<Vec<LoginReport>> {
     match name == node.name() {
         true => Some(node.logins().report(by_source)),
-        false => ask_one(node, name, &Ask::Logins { by_source }),
+        false => ask_one(node, name, &StatusQuery::Logins { by_source }),
     }
 }
 
@@ -281,13 +268,13 @@ pub fn traces_of(
     name: &str,
     question: TraceQuestion,
 ) -> Option<Result<serde_json::Value, String>> {
-    ask_one(node, name, &Ask::Traces(question))
+    ask_one(node, name, &StatusQuery::Traces(question))
 }
 
 /// Resets the named node's login counts. Returns false if it does not answer.
 pub fn forget_logins(node: &Node, name: &str) -> bool {
     if name != node.name() {
-        return ask_one(node, name, &Ask::ForgetLogins) == Some(());
+        return ask_one(node, name, &StatusQuery::ForgetLogins) == Some(());
     }
     node.logins().reset();
     true
@@ -301,22 +288,25 @@ pub fn forget_samples(node: &Node, name: Option<&str>) {
     }
     // Failures are ignored: a node that is down has no samples.
     match (name, other) {
-        (None, _) => drop(ask_all::<()>(node, &Ask::ForgetSamples)),
-        (_, Some(other)) => drop(ask_one::<()>(node, other, &Ask::ForgetSamples)),
+        (None, _) => drop(ask_all::<()>(node, &StatusQuery::ForgetSamples)),
+        (_, Some(other)) => drop(ask_one::<()>(node, other, &StatusQuery::ForgetSamples)),
         (Some(_), None) => {}
     }
 }
 
 /// The shovels of all nodes.
 pub fn shovels(node: &Node) -> Vec<leveret_management::ShovelReport> {
-    gather(node, &Ask::Shovels, crate::shovels::reports(node))
+    gather(
+        node,
+        Reach::Everywhere,
+        &StatusQuery::Shovels,
+        crate::shovels::reports(node),
+    )
 }
 
 #[cfg(test)]
 mod tests {
-    use leveret_management::{
-        ChannelReport, ConnectionReport, GroupReport, Histogram, MessageStats,
-    };
+    use leveret_management::{ChannelReport, GroupReport, Histogram, MessageStats};
     use serde_json::json;
 
     use super::*;
@@ -354,6 +344,24 @@ mod tests {
     }
 
     #[test]
+    fn client_of_an_older_node_cannot_set_the_protocol_or_details() {
+        let sent =
+            json!({"x-leveret-protocol": "MQTT 5-0", "x-leveret-details": {"pending_bytes": 9}});
+        for (newest_version, expected) in [
+            (5, ("AMQP 0-9-1", 0)),
+            (6, ("MQTT 5-0", 0)),
+            (7, ("MQTT 5-0", 9)),
+        ] {
+            let mut profile = serde_json::from_value(sent.clone()).unwrap();
+            drop_unreported(&mut profile, newest_version);
+            assert_eq!(
+                (&*profile.protocol, profile.details.pending_bytes),
+                expected
+            );
+        }
+    }
+
+    #[test]
     fn channel_report_of_an_older_node_decodes() {
         let old = json!([{
             "number": 1, "connection": "a -> b", "node": "old@host", "user": "guest", "vhost": "/", "peer": "127.0.0.1:5",
@@ -362,17 +370,5 @@ mod tests {
         }]);
         let read: Vec<ChannelReport> = serde_json::from_value(old).expect("reads");
         assert_eq!((read.len(), read[0].publishes.len()), (1, 0));
-    }
-
-    #[test]
-    fn queries_round_trip_through_json() {
-        let id = OwnerId(u128::MAX - 5);
-        let bytes = serde_json::to_vec(&Ask::Close(id, "why".to_owned())).expect("writes");
-        let Ok(Ask::Close(read, reason)) = serde_json::from_slice(&bytes) else {
-            panic!("another question");
-        };
-        assert_eq!((read, reason.as_str()), (id, "why"));
-        let none: Vec<ConnectionReport> = serde_json::from_slice(b"[]").expect("reads");
-        assert!(none.is_empty());
     }
 }

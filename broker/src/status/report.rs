@@ -4,16 +4,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use leveret_management::{
-    AlarmReport, ChannelReport, Channels, Churn, ConnectionReport, ConsumerReport, Flow, Histogram,
-    ListenerReport, MessageStats, NodeReport, QueueReport, Samples, Window,
+    AlarmReport, ChannelReport, Channels, Churn, ConsumerReport, Flow, Histogram, ListenerReport,
+    MessageStats, NodeReport, QueueReport, Samples, Window,
 };
 use leveret_node::internal::Configured;
 use leveret_node::outbox::ChannelReport as ChannelState;
 use leveret_node::{ConnectionInfo, Node, process_memory};
 use leveret_queue::QueueView;
+use leveret_stats::internal::{ConnectionProfile, ConnectionStatus};
 use leveret_stats::{ChannelDetails, DetailedChannel, idle_since};
 use leveret_topology::arguments_to_json;
-use rustc_hash::{FxHashMap, FxHashSet};
+use rustc_hash::FxHashSet;
 
 /// Converts a queue's stats snapshot to a report.
 pub fn queue(view: &QueueView) -> QueueReport {
@@ -45,21 +46,15 @@ pub fn queue(view: &QueueView) -> QueueReport {
     }
 }
 
-/// Converts stats snapshots to reports, keyed by queue id.
-pub fn queues(views: &[QueueView]) -> FxHashMap<u64, QueueReport> {
-    let one = |view: &QueueView| (view.id, queue(view));
-    views.iter().map(one).collect()
-}
-
 /// This node's connections, with time series for those that `samples` names.
-pub fn connections(node: &Node, samples: Option<&Samples>) -> Vec<ConnectionReport> {
+pub fn connections(node: &Node, samples: Option<&Samples>) -> Vec<ConnectionStatus> {
     let now_ms = node.now_ms();
     let of = |c: &Arc<ConnectionInfo>| {
         let wanted = samples.filter(|samples| samples.of.contains(&c.name));
         let traffic = c
             .traffic
             .snapshot(now_ms, wanted.map(|samples| samples.window));
-        ConnectionReport {
+        ConnectionStatus {
             id: c.id,
             node: node.name().to_owned(),
             name: c.name.clone(),
@@ -69,7 +64,11 @@ pub fn connections(node: &Node, samples: Option<&Samples>) -> Vec<ConnectionRepo
             local: c.local,
             tls: c.tls,
             client_name: c.client_name.as_deref().map(str::to_owned),
-            client_properties: serde_json::from_str(&c.client_properties).unwrap_or_default(),
+            profile: ConnectionProfile::new(
+                c.protocol(),
+                c.details(),
+                serde_json::from_str(&c.client_properties).unwrap_or_default(),
+            ),
             auth_mechanism: c.auth_mechanism.to_owned(),
             flow: traffic.flow,
             received_bytes: traffic.received_bytes,
@@ -82,16 +81,8 @@ pub fn connections(node: &Node, samples: Option<&Samples>) -> Vec<ConnectionRepo
             channels: c.channels.load(Ordering::Relaxed),
             connected_at_ms: node.queue_time().steady_to_wall(c.opened_ms),
         }
-        .with_protocol(c.protocol())
-        .with_details(&c.details())
     };
     node.connections().sorted().iter().map(of).collect()
-}
-
-/// This node's channels that match `which`, with their consumers.
-pub fn channels(node: &Node, which: &Channels, window: Option<Window>) -> Vec<ChannelReport> {
-    let all = detailed_channels(node, which, window).into_iter();
-    all.map(|channel| channel.report).collect()
 }
 
 /// A channel's idle time, the arguments of its consumers, and its AMQP 1.0 session.
@@ -107,8 +98,8 @@ fn channel_details(node: &Node, channel: &ChannelState) -> ChannelDetails {
     details
 }
 
-/// Like [`channels`], with the details of each.
-pub(crate) fn detailed_channels(
+/// This node's channels that match `which`, with their consumers and details.
+pub(crate) fn channels(
     node: &Node,
     which: &Channels,
     window: Option<Window>,

@@ -100,6 +100,8 @@ features! {
         StuckReports = 6,
         /// Peers report the age of each queue's oldest message.
         MessageAges = 6,
+        /// Peers report the protocol of each connection.
+        ConnectionProtocols = 6,
         /// Messages may be searched and moved.
         MessageTools = 6,
         /// Queues may be paused.
@@ -124,6 +126,8 @@ features! {
         HandOnFlags = 7,
         /// Peers report the length that a queue's limit applies to.
         QueueLengths = 7,
+        /// Peers report the details of each connection.
+        ConnectionDetails = 7,
         /// Queues may dispatch by message keys and rates, and peers report the keys.
         MessageKeys = 7,
         /// A leader that refuses a publish of a transaction also skips its settlements.

@@ -80,6 +80,7 @@ pub use clients::traffic::channel::Route;
 pub use clients::traffic::counters::{Counters, Counts};
 pub use clients::traffic::exchange::{ExchangeFlow, ExchangeFlows};
 pub use compat::config::{check_config, check_restrictions, worker_threads};
+pub use compat::requests::AdminHandler;
 #[doc(hidden)]
 pub use compat::upper_layers::UpperLayers;
 pub use leveret_cluster::GroupId;
@@ -112,4 +113,4 @@ pub use tools::backup::Backup;
 pub use tools::definitions::{Definitions, ImportError, Imported};
 pub use tools::event_exchange::EventExchange;
 pub use wiring::node::Node;
-pub use wiring::node::admin_handler::{AdminHandler, external_commands};
+pub use wiring::node::admin_handler::external_commands;

@@ -115,3 +115,28 @@ pub fn restart_link(node: &Node, id: &str, vhost: Option<&str>) -> bool {
     let request = Request::RestartFederationLink(id.to_owned(), vhost.map(str::to_owned));
     restart_local(node, id, vhost) || ask_peers(node, &request).contains(&true)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The JSON was printed by the enums of f5272a5a, for the same values.
+    #[test]
+    fn requests_have_the_bytes_of_release_0_4_0() {
+        let samples = [
+            Request::FederationLinks,
+            Request::FederationDrops,
+            Request::RestartFederationLink("a1".into(), Some("/".into())),
+        ];
+        for sample in samples {
+            let released = match sample {
+                Request::FederationLinks => r#""FederationLinks""#,
+                Request::FederationDrops => r#""FederationDrops""#,
+                Request::RestartFederationLink(..) => r#"{"RestartFederationLink":["a1","/"]}"#,
+            };
+            assert_eq!(serde_json::to_string(&sample).unwrap(), released);
+            let decoded: Request = serde_json::from_str(released).unwrap();
+            assert_eq!(serde_json::to_string(&decoded).unwrap(), released);
+        }
+    }
+}

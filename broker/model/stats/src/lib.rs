@@ -7,13 +7,17 @@
 #![forbid(unsafe_code)]
 
 mod account;
+mod compat;
 mod condition;
+mod connection;
 mod counters;
 mod damage;
 mod dedup;
 mod details;
 mod federation;
 mod groups;
+#[doc(hidden)]
+pub mod internal;
 mod login_throttle;
 mod logins;
 mod message_keys;
@@ -26,6 +30,7 @@ mod stuck;
 mod versions;
 
 pub use account::AccountReport;
+pub use compat::ConnectionReport;
 pub use condition::NodeCondition;
 pub use counters::{Churn, Departures, MessageStats};
 pub use damage::{DamageReport, Loss, ScrubReport};
@@ -41,9 +46,9 @@ pub use logins::{Attempts, LoginReport, Logins};
 pub use message_keys::KeyTotals;
 pub use protocol::ProtocolName;
 pub use reports::{
-    AlarmReport, ChannelReport, Channels, ConnectionReport, ConsumerReport, ExchangeReport,
-    Exchanges, Flow, GroupReport, Histogram, ListenerReport, NodeReport, Numbers, Place,
-    QueueReport, Samples, ShovelReport, VhostReport,
+    AlarmReport, ChannelReport, Channels, ConsumerReport, ExchangeReport, Exchanges, Flow,
+    GroupReport, Histogram, ListenerReport, NodeReport, Numbers, Place, QueueReport, Samples,
+    ShovelReport, VhostReport,
 };
 pub use retries::RetryReport;
 pub use series::{

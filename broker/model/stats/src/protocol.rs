@@ -1,14 +1,8 @@
 //! The forms in which RabbitMQ's tools show the protocol of a connection.
 
+use std::borrow::Cow;
+
 use serde_json::{Value, json};
-
-use crate::{ConnectionDetails, ConnectionReport};
-
-/// The client property in which a [`ConnectionReport`] carries its protocol. The report's fields
-/// are fixed, and an older peer shows this one as any other property.
-const PROPERTY: &str = "x-leveret-protocol";
-/// The same for the connection's details.
-const DETAILS: &str = "x-leveret-details";
 
 /// A protocol with its version as the HTTP API shows it, such as `Web MQTT 3-1-1`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,6 +20,14 @@ impl ProtocolName {
 
     fn parts(self) -> (&'static str, &'static str) {
         self.0.rsplit_once(' ').unwrap_or((self.0, ""))
+    }
+
+    /// The name in the HTTP API. RabbitMQ writes only STOMP's version with a dot.
+    pub(crate) fn listed(self) -> Cow<'static, str> {
+        match self.label() {
+            "stomp" => self.0.replace('-', ".").into(),
+            _ => self.0.into(),
+        }
     }
 
     /// The Erlang term of the CLI and of events, and the CLI's JSON.
@@ -57,56 +59,5 @@ impl ProtocolName {
             label if label.starts_with("mqtt") => "mqtt",
             label => label,
         }
-    }
-}
-
-impl ConnectionReport {
-    /// Adds the connection's protocol to the report.
-    pub fn with_protocol(mut self, protocol: ProtocolName) -> Self {
-        if let Some(properties) = self.client_properties.as_object_mut() {
-            match protocol {
-                ProtocolName::AMQP_0_9_1 => properties.remove(PROPERTY),
-                // RabbitMQ writes only STOMP's version with a dot.
-                other if other.label() == "stomp" => {
-                    properties.insert(PROPERTY.to_owned(), other.0.replace('-', ".").into())
-                }
-                other => properties.insert(PROPERTY.to_owned(), other.0.into()),
-            };
-        }
-        self
-    }
-
-    /// Adds the connection's details to the report.
-    pub fn with_details(mut self, details: &ConnectionDetails) -> Self {
-        if let Some(properties) = self.client_properties.as_object_mut() {
-            match *details == ConnectionDetails::default() {
-                true => properties.remove(DETAILS),
-                false => properties.insert(DETAILS.to_owned(), json!(details)),
-            };
-        }
-        self
-    }
-
-    /// The connection's details.
-    pub fn details(&self) -> ConnectionDetails {
-        let carried = self.client_properties.get(DETAILS).cloned();
-        let details = carried.and_then(|json| serde_json::from_value(json).ok());
-        details.unwrap_or_default()
-    }
-
-    /// The connection's protocol.
-    pub fn protocol(&self) -> &str {
-        let carried = self.client_properties.get(PROPERTY).and_then(Value::as_str);
-        carried.unwrap_or(ProtocolName::AMQP_0_9_1.0)
-    }
-
-    /// The client's own properties.
-    pub fn own_properties(&self) -> Value {
-        let mut properties = self.client_properties.clone();
-        if let Some(fields) = properties.as_object_mut() {
-            fields.remove(PROPERTY);
-            fields.remove(DETAILS);
-        }
-        properties
     }
 }

@@ -1,4 +1,4 @@
-//! Reports about queues, connections, channels, exchanges, shovels and nodes.
+//! Reports about queues, channels, exchanges, shovels and nodes.
 //!
 //! Nodes send these to each other as JSON, so field names are part of the cluster protocol.
 
@@ -6,9 +6,7 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use leveret_topology::OwnerId;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use crate::counters::{Churn, MessageStats};
 use crate::series::{Counted, Window};
@@ -113,54 +111,6 @@ impl Flow {
             Flow::Blocked => "blocked",
         }
     }
-}
-
-/// A connection.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct ConnectionReport {
-    /// The connection's id.
-    pub id: OwnerId,
-    /// The node that the client is connected to.
-    pub node: String,
-    /// `peer -> local`.
-    pub name: String,
-    /// The user.
-    pub user: String,
-    /// The virtual host.
-    pub vhost: String,
-    /// The client's address.
-    pub peer: SocketAddr,
-    /// The node's address.
-    pub local: SocketAddr,
-    /// Whether the connection uses TLS.
-    pub tls: bool,
-    /// The `connection_name` client property.
-    pub client_name: Option<String>,
-    /// The client properties from the handshake.
-    pub client_properties: Value,
-    /// How the user was authenticated.
-    pub auth_mechanism: String,
-    /// The flow-control state.
-    #[serde(default)]
-    pub flow: Flow,
-    /// Bytes from the client.
-    pub received_bytes: Counted,
-    /// Socket reads.
-    pub reads: u64,
-    /// Bytes to the client.
-    pub sent_bytes: Counted,
-    /// Socket writes.
-    pub writes: u64,
-    /// The negotiated channel limit; 0 means no limit.
-    pub channel_max: u16,
-    /// Largest frame in bytes.
-    pub frame_max: u32,
-    /// Seconds between heartbeats; 0 means none.
-    pub heartbeat_s: u16,
-    /// Open channels.
-    pub channels: usize,
-    /// When it was opened, milliseconds since 1970.
-    pub connected_at_ms: u64,
 }
 
 /// Counters by name, with the names of [`MessageStats`].

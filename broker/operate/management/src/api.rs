@@ -4,11 +4,12 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use leveret_stats::INTERVAL_MS;
+use leveret_stats::internal::ConnectionStatus;
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::broker::Broker;
+use crate::broker::{Broker, Reach};
 use crate::rates::{Past, Samples};
 use crate::shares::{Permits, Seats};
 use crate::trace_request::TraceRequest;
@@ -27,11 +28,21 @@ pub(crate) const SEARCHES_MAX: usize = 4;
 /// The shortest time between two samplings.
 const GAP_MIN_MS: u64 = 1_000;
 
+/// Lists the open connections, with traffic samples for the selected ones.
+pub type ConnectionSource =
+    Box<dyn Fn(Reach, Option<leveret_stats::Samples>) -> Vec<ConnectionStatus> + Send + Sync>;
+
+/// Makes an API take its connections from `source`, and not from [`Broker::connections`].
+pub fn set_connection_source(api: &Api, source: ConnectionSource) {
+    api.connection_source.get_or_init(|| source);
+}
+
 /// The state that all HTTP requests of a node share.
 pub struct Api {
     broker: Arc<dyn Broker>,
     samples: Mutex<Samples>,
     traces: Arc<Traces>,
+    connection_source: std::sync::OnceLock<ConnectionSource>,
     scrapes: Arc<Semaphore>,
     pub(crate) changes: Permits,
     pub(crate) searches: Permits,
@@ -54,6 +65,7 @@ impl Api {
             broker,
             samples: Mutex::default(),
             traces: Arc::default(),
+            connection_source: Default::default(),
             changes: Permits::new(CHANGES_MAX),
             scrapes: Arc::new(Semaphore::new(SCRAPES_MAX)),
             searches: Permits::new(SEARCHES_MAX),
@@ -66,6 +78,19 @@ impl Api {
     /// The broker.
     pub fn broker(&self) -> &dyn Broker {
         &*self.broker
+    }
+
+    /// The open connections, with traffic samples for those that `samples` selects.
+    pub(crate) fn connections(
+        &self,
+        reach: Reach,
+        samples: Option<leveret_stats::Samples>,
+    ) -> Vec<ConnectionStatus> {
+        if let Some(source) = self.connection_source.get() {
+            return source(reach, samples);
+        }
+        let reports = self.broker.connections(reach, samples).into_iter();
+        reports.map(ConnectionStatus::from_released).collect()
     }
 
     /// Waits until fewer than [`SCRAPES_MAX`] scrapes of per-object metrics are in flight.

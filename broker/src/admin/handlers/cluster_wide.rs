@@ -6,7 +6,7 @@ use std::io::Write;
 use leveret_ctl::long_output::write_joined_rows;
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
-use leveret_node::admin::RequestKind;
+use leveret_node::internal::PeerCalls;
 
 use super::{Handled, Result, handle_local, replicas};
 
@@ -19,7 +19,7 @@ pub fn run(node: &Node, request: &Request) -> Result {
     let own = handle_local(node, request)?;
     let peers = node.admin().peers();
     if own.stream.is_some() {
-        let others = peers.request_all(RequestKind::Verb, request);
+        let others = peers.run_command_parts(request);
         if others.is_empty() {
             return Ok(own);
         }
@@ -42,7 +42,7 @@ pub fn run(node: &Node, request: &Request) -> Result {
             left => *limit = left.to_string(),
         }
     }
-    for (_, bytes) in peers.request_all(RequestKind::Verb, &request) {
+    for (_, bytes) in peers.run_command_parts(&request) {
         if let Ok(other) = serde_json::from_slice::<Output>(&bytes) {
             output = merge(output, other);
         }

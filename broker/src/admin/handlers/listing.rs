@@ -1,14 +1,13 @@
 //! Lists of queues, exchanges and bindings, and the column selection that all lists use.
 
-use std::collections::HashMap;
-
 use leveret_ctl::columns::selected_columns;
 use leveret_ctl::long_output::write_rows;
 use leveret_ctl::protocol::{Failure, Output, Request, cell, exit};
 pub(super) use leveret_ctl::table_cell::arguments;
+use leveret_management::Reach;
 use leveret_node::Node;
+use leveret_node::internal::QueueCensus;
 use leveret_protocol::FieldTable;
-use leveret_queue::{QueueId, QueueView};
 use leveret_stats::QueueDetails;
 use leveret_topology::{Destination, OwnerId, QueueInfo, VHost};
 use serde_json::{Value, json};
@@ -76,19 +75,11 @@ pub fn queues(node: &Node, request: &Request) -> Result {
             None => offline,
         });
     }
-    // Fetch one stats snapshot per group instead of one per queue.
-    let views: HashMap<QueueId, QueueView> = node
-        .queue_reports()
-        .views_everywhere()
-        .into_iter()
-        .map(|view| (view.id, view))
-        .collect();
-    let retrying = node.queue_reports().retry_reports_everywhere();
-    let stuck = node.queue_reports().stuck_reports_everywhere();
+    let census = QueueCensus::take(node.queue_reports());
     let shows_ages = request
         .args
         .iter()
-        .any(|column| column.contains("oldest_message_age_ms"));
+        .any(|argument| argument.contains("oldest_message_age_ms"));
     let ages = match shows_ages {
         true => node.queue_reports().oldest_ages_everywhere(None),
         false => Default::default(),
@@ -97,7 +88,7 @@ pub fn queues(node: &Node, request: &Request) -> Result {
         columns(request).is_ok_and(|all| all.iter().any(|column| names.contains(&column.as_str())))
     };
     let details = match shows(DETAIL_COLUMNS) {
-        true => details::queues(node, None),
+        true => details::queues(node, Reach::Everywhere, None),
         false => Default::default(),
     };
     let consumers = match shows(&["exclusive_consumer_pid", "exclusive_consumer_tag"]) {
@@ -110,20 +101,17 @@ pub fn queues(node: &Node, request: &Request) -> Result {
             return cell;
         }
         // No leader answered. RabbitMQ also prints an empty cell for a queue that is down.
-        let Some(report) = views.get(&id).map(report::queue) else {
+        let Some(counts) = census.of(queue) else {
             return json!("");
         };
-        let delayed = retrying.get(&id).map_or(0, |report| report.messages);
-        let stuck = stuck.get(&id).map_or(0, |report| report.messages);
-        // The stuck messages of a delay queue count as ready.
-        let aside = delayed + queue.delayed_exchange().map_or(stuck, |_| 0);
+        let report = report::queue(counts.view);
         let exclusive = consumers.get(&id).filter(|consumer| consumer.is_exclusive);
         let cell = match column {
-            "messages" => json!(report.ready + report.unacked + aside),
+            "messages" => json!(counts.all),
             "messages_ready" => json!(report.ready),
             "messages_unacknowledged" => json!(report.unacked),
-            "messages_delayed" => json!(delayed),
-            "messages_dlx" => json!(stuck),
+            "messages_delayed" => json!(counts.retrying),
+            "messages_dlx" => json!(counts.stuck),
             "oldest_message_age_ms" => json!(ages.get(&id)),
             "exclusive_consumer_pid" => json!(exclusive.map(|consumer| &consumer.channel_pid)),
             "exclusive_consumer_tag" => json!(exclusive.map(|consumer| &consumer.tag)),

@@ -8,28 +8,14 @@ use leveret_config::Protocol;
 use leveret_node::Node;
 use leveret_node::internal::Configured;
 use leveret_stats::NodeDetails;
-use serde::{Deserialize, Serialize};
 
-/// The variant's name is part of the wire format.
-#[derive(Debug, Serialize, Deserialize)]
-enum Query {
-    /// Returns the node's name and details.
-    NodeDetails { is_full: bool },
-}
-
-/// Answers a peer's query in JSON. Returns `None` for any other request. Blocks.
-pub(crate) fn answer(node: &Node, body: &[u8]) -> Option<Vec<u8>> {
-    let Query::NodeDetails { is_full } = serde_json::from_slice(body).ok()?;
-    serde_json::to_vec(&(node.name(), own(node, is_full))).ok()
-}
+use crate::status::queries::ask_all;
+use crate::status::query::StatusQuery;
 
 /// The details of each node that answers, by name.
 pub(crate) fn nodes(node: &Node, is_full: bool) -> BTreeMap<String, NodeDetails> {
     let own = std::iter::once((node.name().to_owned(), own(node, is_full)));
-    let others = node
-        .admin()
-        .peers()
-        .ask_all::<(String, NodeDetails)>(&Query::NodeDetails { is_full });
+    let others = ask_all::<(String, NodeDetails)>(node, &StatusQuery::NodeDetails { is_full });
     own.chain(others.into_values()).collect()
 }
 

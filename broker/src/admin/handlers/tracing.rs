@@ -12,7 +12,8 @@ use serde_json::{Map, Value, json};
 
 use super::operations::{find_vhost, worded};
 use super::{Result, expect_vhost};
-use crate::status::queries::{Ask, ask_all};
+use crate::status::queries::ask_all;
+use crate::status::query::StatusQuery;
 
 /// Turns the firehose of a virtual host on or off.
 pub fn switch(node: &Node, request: &Request, on: bool) -> Result {
@@ -51,7 +52,7 @@ pub fn poll(node: &Node, request: &Request) -> Result {
         .map_err(|_| Failure::new(exit::DATA_ERROR, "--after: not a JSON object of numbers"))?;
     let look = TracePoll { asked, after };
     let own = look.execute(node);
-    let others: BTreeMap<u64, NodeEvents> = ask_all(node, &Ask::Trace(look));
+    let others: BTreeMap<u64, NodeEvents> = ask_all(node, &StatusQuery::Trace(look));
     let is_silent = |info: &&NodeInfo| *info.name != *node.name() && !others.contains_key(&info.id);
     let silent: Vec<String> = {
         let topology = node.topology();

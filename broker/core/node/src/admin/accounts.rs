@@ -12,18 +12,11 @@ use leveret_queue::account::{Account, Reason, Tally};
 use leveret_stats::{AccountReport, Departures};
 use leveret_topology::QueueInfo;
 use rustc_hash::FxHashMap;
-use serde::{Deserialize, Serialize};
 
 use super::Peers;
 use crate::queues::GroupHandle;
+use crate::replicas::rpc::NodeQuery;
 use crate::{Base, Queues};
-
-/// A request between nodes, in JSON.
-#[derive(Clone, Copy, Serialize, Deserialize)]
-enum Request {
-    TotalAccount,
-    QueueAccount(GroupId, QueueId),
-}
 
 /// The message accounts of this node and of its cluster.
 pub struct Accounts {
@@ -94,30 +87,35 @@ impl Accounts {
 
     /// The total of the nodes that answer. `None` until a cluster's upgrade is finalized.
     pub fn cluster_total(&self) -> Option<AccountReport> {
-        self.gather(Request::TotalAccount)
+        self.gather(&NodeQuery::TotalAccount, || self.node_total())
     }
 
     /// A queue's account on the nodes that answer. `None` until a cluster's upgrade is finalized.
     pub fn cluster_queue(&self, queue: &QueueInfo) -> Option<AccountReport> {
-        self.gather(Request::QueueAccount(queue.group, queue.id.0))
+        let (group, id) = (queue.group, queue.id.0);
+        self.gather(&NodeQuery::QueueAccount(group, id), || {
+            self.node_queue(group, id)
+        })
     }
 
-    fn gather(&self, request: Request) -> Option<AccountReport> {
+    fn gather(
+        &self,
+        query: &NodeQuery,
+        own: impl FnOnce() -> AccountReport,
+    ) -> Option<AccountReport> {
         // Older builds count nothing, and do not know the request.
         if self.peers.own_id().is_some() && !ClusterFeature::MessageAccounts.is_on(&self.base) {
             return None;
         }
-        let mut sum = self.answer(request);
-        for account in self.peers.ask_all(&request).values() {
+        let mut sum = own();
+        for account in self.peers.ask_all(query).values() {
             sum.add(account);
         }
         Some(sum)
     }
 
-    fn answer(&self, request: Request) -> AccountReport {
-        let Request::QueueAccount(group, id) = request else {
-            return self.node_total();
-        };
+    /// This node's account of one queue.
+    pub(crate) fn node_queue(&self, group: GroupId, id: QueueId) -> AccountReport {
         let account = self
             .queues
             .group_handle(group)
@@ -128,11 +126,6 @@ impl Accounts {
                 GroupHandle::Replicated(group) => Some(group.replica().account(id)),
             });
         report(&account.unwrap_or_default())
-    }
-
-    /// Answers a peer's request for an account. Returns `None` for any other request.
-    pub fn answer_request(&self, request: &[u8]) -> Option<Vec<u8>> {
-        serde_json::to_vec(&self.answer(serde_json::from_slice(request).ok()?)).ok()
     }
 }
 

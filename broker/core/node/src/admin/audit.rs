@@ -11,20 +11,13 @@ use leveret_audit::{Entry, Query, Trail};
 use leveret_bytes::internal::{ClusterFeature, DataFeature};
 use leveret_cluster::LogStore;
 use leveret_config::internal::Configuration;
-use serde::{Deserialize, Serialize};
 
 use super::Peers;
 use crate::Base;
+use crate::replicas::rpc::NodeQuery;
 
 /// The pause between two rounds of copies, during which entries collect.
 const COPY_INTERVAL: Duration = Duration::from_millis(20);
-
-/// A request to a peer. The answer is a list of entries. The names are part of the wire format.
-#[derive(Serialize, Deserialize)]
-enum Request {
-    AuditList(Query),
-    AuditCopy(Vec<Entry>),
-}
 
 pub(crate) fn open(name: &str, config: &Configuration, store: &Arc<LogStore>) -> Trail {
     let store = Arc::downgrade(store);
@@ -47,7 +40,7 @@ impl ClusterAudit {
         ClusterAudit { base, peers }
     }
 
-    fn ask_peers(&self, request: &Request) -> Vec<Entry> {
+    fn ask_peers(&self, request: &NodeQuery) -> Vec<Entry> {
         if !ClusterFeature::AuditTrail.is_on(&self.base) {
             return Vec::new();
         }
@@ -57,26 +50,25 @@ impl ClusterAudit {
 
     /// The matching entries of the cluster, oldest first. Blocks.
     pub fn list(&self, query: &Query) -> Vec<Entry> {
-        let others = self.ask_peers(&Request::AuditList(query.clone()));
-        query.select(self.base.audit().list(query).iter().chain(&others))
+        let others = self.ask_peers(&NodeQuery::AuditList(query.clone()));
+        query.select(self.own_list(query).iter().chain(&others))
     }
 
-    /// Answers a peer. Returns `None` if the request is not about the audit trail.
-    pub fn answer_request(&self, body: &[u8]) -> Option<Vec<u8>> {
-        let entries = match serde_json::from_slice(body).ok()? {
-            Request::AuditList(query) => self.base.audit().list(&query),
-            Request::AuditCopy(entries) => {
-                self.base.audit().add_copies(entries);
-                Vec::new()
-            }
-        };
-        serde_json::to_vec(&entries).ok()
+    /// The matching entries of this node.
+    pub(crate) fn own_list(&self, query: &Query) -> Vec<Entry> {
+        self.base.audit().list(query)
+    }
+
+    /// Stores a peer's entries. Returns the answer for the peer, which expects a list.
+    pub(crate) fn accept_copies(&self, entries: Vec<Entry>) -> Vec<Entry> {
+        self.base.audit().add_copies(entries);
+        Vec::new()
     }
 
     /// Sends this node's new entries to its peers. Returns at once on a standalone node.
     pub async fn copy_to_peers(self: Arc<Self>) {
         while self.peers.own_id().is_some() {
-            let request = Request::AuditCopy(self.base.audit().next_recorded().await);
+            let request = NodeQuery::AuditCopy(self.base.audit().next_recorded().await);
             let this = Arc::clone(&self);
             // A listing still finds an entry that was not copied, while this node runs.
             let _ = leveret_host::spawn_blocking(move || this.ask_peers(&request)).await;

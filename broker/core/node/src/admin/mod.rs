@@ -15,7 +15,7 @@ mod groups;
 mod listeners;
 mod membership;
 mod overview;
-mod peers;
+pub(crate) mod peers;
 mod queues;
 pub(crate) mod redundancy;
 mod serving;
@@ -34,8 +34,8 @@ use crate::{AdminGuard, AdminLock, Base, MetadataLog, Queues};
 
 #[doc(hidden)]
 pub use crate::compat::admin::{AdminHandler, ParameterValidator, handle_external};
+pub use crate::compat::requests::RequestKind;
 pub use crate::replicas::mirror_check::{GroupCheck, ReplicaCheck, Verdict};
-pub use crate::replicas::rpc::RequestKind;
 pub use accounts::Accounts;
 pub use audit::ClusterAudit;
 pub use error::AdminError;

@@ -10,7 +10,8 @@ use serde::de::DeserializeOwned;
 
 use crate::Base;
 use crate::replicas::mode::Mode;
-use crate::replicas::rpc::{PeerRpc, REQUEST_TIMEOUT, RequestKind};
+use crate::replicas::peer_clocks::decode_wall_ms;
+use crate::replicas::rpc::{AdminRequest, PeerRequest, PeerRpc, REQUEST_TIMEOUT};
 
 /// Sends requests to the peers, and waits for their answers.
 pub struct Peers {
@@ -23,7 +24,7 @@ impl Peers {
         Peers { base, mode }
     }
 
-    fn rpc(&self) -> Option<&PeerRpc> {
+    pub(crate) fn rpc(&self) -> Option<&PeerRpc> {
         Some(&self.mode.member()?.rpc)
     }
 
@@ -71,46 +72,59 @@ impl Peers {
         starting.map(|id| self.name_of(id)).collect()
     }
 
-    /// Sends a request and does not wait for its answer.
-    pub fn send(&self, node: u64, kind: RequestKind, body: &[u8]) {
-        if let Some(rpc) = self.rpc() {
-            rpc.request(node, kind, body, Box::new(drop));
-        }
-    }
-
-    /// One peer's answer, or `None` if it gives none within `timeout`.
-    pub fn request(
-        &self,
-        node: u64,
-        kind: RequestKind,
-        body: &[u8],
-        timeout: Duration,
-    ) -> Option<Bytes> {
-        self.rpc()?.request_blocking(node, kind, body, timeout)
-    }
-
-    /// Sends a request in JSON to all reachable peers. Returns the answers that arrive in time.
-    pub fn request_all(&self, kind: RequestKind, request: &impl Serialize) -> Vec<(u64, Bytes)> {
-        match (self.rpc(), serde_json::to_vec(request)) {
-            (Some(rpc), Ok(body)) => rpc.request_all(kind, &body),
-            _ => Vec::new(),
-        }
-    }
-
     /// Asks the named peer for a report in JSON. Returns `None` without a decodable answer.
     pub fn ask<T: DeserializeOwned>(&self, name: &str, query: &impl Serialize) -> Option<T> {
         let (node, body) = (
             self.find(|member| member == name)?,
             serde_json::to_vec(query).ok()?,
         );
-        let answer = self.request(node, RequestKind::Report, &body, REQUEST_TIMEOUT)?;
+        let answer = self.call(node, AdminRequest::Query(&body), REQUEST_TIMEOUT)?;
         serde_json::from_slice(&answer).ok()
     }
 
     /// Asks all reachable peers for a report in JSON. Returns the decodable answers by node id.
     pub fn ask_all<T: DeserializeOwned>(&self, query: &impl Serialize) -> BTreeMap<u64, T> {
-        let decode = |(id, json): (u64, Bytes)| Some((id, serde_json::from_slice(&json).ok()?));
-        let answers = self.request_all(RequestKind::Report, query);
-        answers.into_iter().filter_map(decode).collect()
+        self.rpc()
+            .map_or_else(BTreeMap::new, |rpc| rpc.query_all(query))
+    }
+}
+
+/// The requests that the other crates send through [`Peers`].
+pub trait PeerCalls {
+    /// Sends a request and does not wait for its answer.
+    fn notify(&self, node: u64, request: AdminRequest<'_>);
+
+    /// One peer's answer, or `None` if it gives none within `timeout`.
+    fn call(&self, node: u64, request: AdminRequest<'_>, timeout: Duration) -> Option<Bytes>;
+
+    /// Runs a CLI command on each reachable peer. Returns the outputs that arrive in time, in JSON.
+    fn run_command_parts(&self, command: &impl Serialize) -> Vec<(u64, Bytes)>;
+
+    /// The clock of a peer's host in Unix milliseconds, or `None` after `timeout`.
+    fn wall_ms_of(&self, node: u64, timeout: Duration) -> Option<u64>;
+}
+
+impl PeerCalls for Peers {
+    fn notify(&self, node: u64, request: AdminRequest<'_>) {
+        if let Some(rpc) = self.rpc() {
+            rpc.send(node, &PeerRequest::Admin(request), Box::new(drop));
+        }
+    }
+
+    fn call(&self, node: u64, request: AdminRequest<'_>, timeout: Duration) -> Option<Bytes> {
+        self.rpc()?.ask(node, &PeerRequest::Admin(request), timeout)
+    }
+
+    fn run_command_parts(&self, command: &impl Serialize) -> Vec<(u64, Bytes)> {
+        match (self.rpc(), serde_json::to_vec(command)) {
+            (Some(rpc), Ok(json)) => {
+                rpc.ask_all(&PeerRequest::Admin(AdminRequest::CommandPart(&json)))
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    fn wall_ms_of(&self, node: u64, timeout: Duration) -> Option<u64> {
+        decode_wall_ms(&self.rpc()?.ask(node, &PeerRequest::Clock, timeout)?)
     }
 }

@@ -5,8 +5,9 @@ use std::sync::atomic::AtomicU64;
 
 use leveret_stats::{GroupCondition, NodeCondition};
 
+pub use super::requests::AdminHandler;
 pub use crate::tools::definitions::ParameterValidator;
-pub use crate::wiring::node::admin_handler::{AdminHandler, handle_external};
+pub use crate::wiring::node::admin_handler::handle_external;
 use crate::{AdminLock, Node};
 
 forward! { Node => .admin; pub fn sample_resets() -> &AtomicU64; }

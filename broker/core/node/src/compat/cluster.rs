@@ -17,11 +17,12 @@ use leveret_replication::session::Session;
 use leveret_storage::Histogram;
 use leveret_topology::{Command, NodeInfo, Outcome, OwnerId, Refusal};
 
+use super::requests::RequestKind;
 use crate::clients::pending_reply::{Answer, Orphans, PendingReply};
 use crate::replicas::groups::{Groups, Mirrored};
 use crate::replicas::lease::ClusterView;
 use crate::replicas::mirror_check::GroupCheck;
-use crate::replicas::rpc::{OnResponse, RequestKind};
+use crate::replicas::rpc::OnResponse;
 use crate::wiring::cluster_node::ClusterNode;
 use crate::{InUse, Node};
 

@@ -10,11 +10,12 @@ use leveret_cluster::silence::Silence;
 use leveret_storage::Histogram;
 use leveret_topology::{FormGroup, Topology};
 
+use super::requests::RequestKind;
 use crate::replicas::groups::generations::Generations;
 use crate::replicas::groups::log_reports::LogReport;
 use crate::replicas::groups::log_reports::LossReports;
 use crate::replicas::lease::{AppliedHistory, ClusterView, MetadataLease, PollResponse, PollRound};
-use crate::replicas::rpc::{OnResponse, RequestKind};
+use crate::replicas::rpc::OnResponse;
 use crate::wiring::cluster_node::ClusterNode;
 
 #[doc(hidden)]

@@ -22,7 +22,8 @@ pub mod health {
 
 /// Requests between nodes.
 pub mod rpc {
-    pub use crate::replicas::rpc::{OnResponse, PendingRequests, REQUEST_TIMEOUT, RequestKind};
+    pub use crate::compat::requests::RequestKind;
+    pub use crate::replicas::rpc::{OnResponse, PendingRequests, REQUEST_TIMEOUT};
 }
 
 /// The start of a cluster member.

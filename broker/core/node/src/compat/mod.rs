@@ -28,6 +28,7 @@ pub(crate) mod commands;
 pub(crate) mod config;
 pub(crate) mod members;
 mod queues;
+pub(crate) mod requests;
 mod session;
 pub(crate) mod upper_layers;
 

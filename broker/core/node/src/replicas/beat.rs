@@ -4,11 +4,8 @@
 //! answers it, that peer gets no separate heartbeats and routine pulses.
 //!
 //! ```text
-//! request    1 u8 | lease offers
 //! response   length u16 | clock | length u16 | replies to the offers | response to the lease poll
 //! ```
-//!
-//! A request without a body is the plain lease poll of earlier releases.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,10 +19,7 @@ use parking_lot::Mutex;
 use crate::Base;
 use crate::replicas::groups::Groups;
 use crate::replicas::peer_clocks::PeerClocks;
-use crate::replicas::rpc::{OnResponse, PeerRpc, RequestKind};
-
-/// The first byte of a request.
-const LAYOUT: u8 = 1;
+use crate::replicas::rpc::{OnResponse, PeerRequest, PeerRpc};
 
 /// Sends and answers beats.
 pub(crate) struct Beats {
@@ -64,11 +58,10 @@ impl Beats {
     pub(crate) fn send(self: &Arc<Self>, node: u64, on_lease: OnResponse) {
         if !DataFeature::Beats.is_on(&self.base) {
             self.clocks.request_clock(node);
-            return self.rpc.request(node, RequestKind::HowFar, &[], on_lease);
+            return self.rpc.send(node, &PeerRequest::LeasePoll, on_lease);
         }
         let offers = self.offers.lock().remove(&node);
-        let mut request = vec![LAYOUT];
-        request.extend(offers.iter().flat_map(LeaseOffers::body));
+        let offered = offers.as_ref().map_or(&[][..], LeaseOffers::body).to_vec();
         let (this, asked_ms, sent) = (Arc::clone(self), self.base.now_ms(), leveret_host::now());
         let on_response = move |response: Option<Bytes>| {
             let parts = response.and_then(decode_response);
@@ -81,21 +74,18 @@ impl Beats {
             }
             on_lease(parts.map(|[.., lease]| lease));
         };
-        self.rpc
-            .request(node, RequestKind::HowFar, &request, Box::new(on_response));
+        let request = PeerRequest::Beat { offers: &offered };
+        self.rpc.send(node, &request, Box::new(on_response));
     }
 
-    /// Builds the response to `request` around `lease`, the response to the lease poll.
-    pub(crate) fn answer(&self, request: &[u8], lease: Vec<u8>) -> Vec<u8> {
-        let [LAYOUT, offers @ ..] = request else {
-            return lease;
-        };
+    /// Builds the response to a beat around `lease`, the response to the lease poll.
+    pub(crate) fn answer(&self, offers: &[u8], lease: &[u8]) -> Vec<u8> {
         let network = self.groups.generations().network();
         let replies = network.map(|(_, service)| service.extend_leases(offers));
         encode_response(
             &self.clocks.encode_clock(),
             &replies.unwrap_or_default(),
-            &lease,
+            lease,
         )
     }
 }

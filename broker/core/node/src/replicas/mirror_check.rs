@@ -17,13 +17,12 @@ use leveret_replication::digests::{CheckId, RecentDigests, ReplicaDigest};
 use leveret_replication::session::Leader;
 use leveret_topology::NodeState;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 
 use crate::Base;
 use crate::replicas::failure_detector::FailureDetector;
-use crate::replicas::group_majorities::{Majorities, survey};
+use crate::replicas::group_majorities::Majorities;
 use crate::replicas::groups::Groups;
-use crate::replicas::rpc::{PeerRpc, RequestKind};
+use crate::replicas::rpc::{CheckRequest, PeerRequest, PeerRpc};
 
 /// Timeout of the first round. It doubles with each further round.
 const FIRST_ROUND_TIMEOUT: Duration = Duration::from_secs(4);
@@ -39,14 +38,6 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 pub struct CheckState {
     last: AtomicU64,
     metadata: Mutex<RecentDigests>,
-}
-
-/// A request to run one check on the given groups.
-#[derive(Debug, Serialize, Deserialize)]
-struct CheckRequest {
-    id: CheckId,
-    groups: Vec<GroupId>,
-    within_ms: u64,
 }
 
 /// The digests that a node's replicas recorded, by group.
@@ -233,13 +224,9 @@ impl MirrorCheck {
         }
     }
 
-    /// Handles a peer's check request. Returns `None` if it is malformed.
-    pub(crate) fn handle_check_request(&self, body: &[u8]) -> Option<Vec<u8>> {
-        if body == survey::REQUEST {
-            return self.majorities.answer_survey();
-        }
-        let request = serde_json::from_slice(body).ok()?;
-        serde_json::to_vec(&self.run_check(&request)).ok()
+    /// Runs a peer's check, and returns the digests in JSON.
+    pub(crate) fn answer(&self, request: &CheckRequest) -> Option<Vec<u8>> {
+        serde_json::to_vec(&self.run_check(request)).ok()
     }
 
     /// The nodes in a group's membership, as this node knows it.
@@ -305,8 +292,9 @@ impl MirrorCheck {
             groups: groups.to_vec(),
             within_ms: u64::try_from(within.as_millis()).unwrap_or(u64::MAX),
         };
-        let body = serde_json::to_vec(&request).unwrap_or_default();
-        let asked = self.rpc.start_request_all(RequestKind::Check, &body);
+        let asked = self
+            .rpc
+            .send_to_all(&PeerRequest::CheckMirrors(request.clone()));
         let own = self.run_check(&request);
         let mut answers = BTreeMap::from([(self.groups.id(), own)]);
         for (node, bytes) in asked.wait(within + RESPONSE_MARGIN) {

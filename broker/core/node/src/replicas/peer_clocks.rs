@@ -22,7 +22,7 @@ use crate::base::clock::timeline::{Basis, PeerTime, difference};
 use crate::base::clock::wall_ms;
 use crate::replicas::groups::Groups;
 use crate::replicas::ids::HasBoot;
-use crate::replicas::rpc::{PeerRpc, RequestKind};
+use crate::replicas::rpc::{PeerRequest, PeerRpc};
 
 /// A slower response says little about when the peer read its clock: this process may have been
 /// paused.
@@ -76,6 +76,11 @@ impl Response {
             },
         })
     }
+}
+
+/// The wall time in the response to a clock request.
+pub(crate) fn decode_wall_ms(response: &[u8]) -> Option<u64> {
+    Some(Response::decode(response)?.wall_ms)
 }
 
 struct PeerClock {
@@ -202,7 +207,7 @@ impl PeerClocks {
             this.record_response(node, asked_ms, &answer.unwrap_or_default());
         };
         self.rpc
-            .request(node, RequestKind::Clock, &[], Box::new(on_response));
+            .send(node, &PeerRequest::Clock, Box::new(on_response));
     }
 
     /// Records the clock of a peer that was asked at `asked_ms`.

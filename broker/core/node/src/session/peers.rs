@@ -9,7 +9,7 @@ use leveret_topology::OwnerId;
 
 use crate::clients::pending_reply::{Answer, PendingReply};
 use crate::replicas::mode::Mode;
-use crate::replicas::rpc::{RequestKind, kind};
+use crate::replicas::rpc::{PeerRequest, QuietClients};
 use crate::{Base, InUse, Taken};
 
 /// What this node knows about the connection that owns an exclusive queue.
@@ -73,8 +73,7 @@ impl Peers {
             && DataFeature::QuietClients.is_on(&self.base)
         {
             for node in cluster.rpc.others() {
-                let body = 0_u64.to_le_bytes().to_vec();
-                cluster.rpc.push(node, kind::QUIET_DELAY, 0, body, None);
+                cluster.rpc.send_quiet_clients(node, QuietClients::Poll);
             }
         }
     }
@@ -158,12 +157,8 @@ impl Peers {
             let exists = answer.is_some_and(|bytes| bytes[..] == [1]);
             reply.answer(Answer::Found(exists));
         };
-        cluster.rpc.request(
-            home,
-            RequestKind::Reply,
-            token.as_bytes(),
-            Box::new(on_done),
-        );
+        let request = PeerRequest::HasReplyConsumer { token };
+        cluster.rpc.send(home, &request, Box::new(on_done));
         None
     }
 

@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use leveret_ctl::protocol::{Answer, Failure};
 use leveret_host::Age;
-use leveret_node::admin::{Peers, RequestKind};
+use leveret_node::admin::Peers;
+use leveret_node::internal::{AdminRequest, PeerCalls};
 use leveret_node::{GroupId, Node};
 
 use super::part::{Part, is_saved};
@@ -41,7 +42,7 @@ fn encode(step: &Step) -> Result<Vec<u8>, Failure> {
 
 /// Runs a step on another node.
 fn call(peers: &Peers, node: u64, step: &Step) -> Result<Done, Failure> {
-    let answer = peers.request(node, RequestKind::Command, &encode(step)?, STEP_TIMEOUT);
+    let answer = peers.call(node, AdminRequest::Command(&encode(step)?), STEP_TIMEOUT);
     let name = peers.name_of(node);
     let silent = || temporary(format!("{name} holds some queues and does not answer"));
     match serde_json::from_slice(&answer.ok_or_else(silent)?).map_err(malformed)? {
@@ -62,8 +63,8 @@ impl RemotePart {
     /// Sends a step without waiting. If it is lost, the next read or the lease's end makes up for it.
     fn notify(&self, step: PartStep) {
         if let Ok(request) = encode(&self.step(step)) {
-            let (node, kind) = (self.node, RequestKind::Command);
-            self.peers.send(node, kind, &request);
+            self.peers
+                .notify(self.node, AdminRequest::Command(&request));
         }
     }
 }

@@ -145,7 +145,7 @@ pub fn overview(call: &Call) -> Result {
             (sum(|node| node.connections), sum(|node| node.channels))
         }
         false => {
-            let mut own = broker.connections(Reach::Everywhere, None);
+            let mut own = call.api.connections(Reach::Everywhere, None);
             own.retain(|c| c.user == call.caller.name);
             let channels = own.iter().map(|c| c.channels as u64).sum();
             (own.len() as u64, channels)

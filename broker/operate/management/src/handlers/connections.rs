@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use leveret_bytes::internal::ClusterFeature;
+use leveret_stats::internal::ConnectionStatus;
 use leveret_stats::{
-    ChannelReport, Channels, ConnectionDetails, ConnectionReport, ConsumerReport, DetailedChannel,
-    Samples, Window,
+    ChannelReport, Channels, ConnectionDetails, ConsumerReport, DetailedChannel, Samples, Window,
 };
 use leveret_topology::QueueId;
 use rustc_hash::FxHashMap;
@@ -17,42 +17,38 @@ use crate::rates;
 use crate::reply::{Failure, Reply, Result};
 use crate::text::timestamp;
 
-fn connection_value(c: &ConnectionReport, window: Option<Window>) -> Value {
-    let details = c.details();
+fn connection_value(c: &ConnectionStatus, window: Option<Window>) -> Value {
+    let (details, properties) = (&c.profile.details, &c.profile.client_properties);
     let mut out = json!({
         "name": c.name, "node": c.node, "user": c.user, "vhost": c.vhost,
         "user_who_performed_action": c.user,
         "peer_host": c.peer.ip(), "peer_port": c.peer.port(),
         "host": c.local.ip(), "port": c.local.port(),
-        "ssl": c.tls, "protocol": c.protocol(), "type": "network",
+        "ssl": c.tls, "protocol": c.profile.protocol, "type": "network",
         "state": c.flow.as_str(),
         "auth_mechanism": c.auth_mechanism,
         "recv_oct": c.received_bytes.count, "recv_oct_details": c.received_bytes.details(window), "recv_cnt": c.reads,
         "send_oct": c.sent_bytes.count, "send_oct_details": c.sent_bytes.details(window), "send_cnt": c.writes, "send_pend": details.pending_bytes,
         "channels": c.channels, "channel_max": c.channel_max, "frame_max": c.frame_max,
-        "timeout": c.heartbeat_s, "connected_at": c.connected_at_ms, "client_properties": c.own_properties(),
+        "timeout": c.heartbeat_s, "connected_at": c.connected_at_ms, "client_properties": properties,
     });
     if let (Some(fields), Some(name)) = (out.as_object_mut(), &c.client_name) {
         fields.insert("user_provided_name".to_owned(), json!(name));
     }
-    if let Some(id) = c
-        .client_properties
-        .get("client_id")
-        .filter(|value| value.is_string())
-    {
+    if let Some(id) = properties.get("client_id").filter(|id| id.is_string()) {
         out["client_id"] = id.clone();
     }
     for name in ConnectionDetails::TLS_FACTS {
         out[name] = Value::Null;
     }
-    for (name, fact) in details.facts {
-        out[name] = fact.into();
+    for (name, fact) in &details.facts {
+        out[name] = fact.as_str().into();
     }
     out
 }
 
 /// A connection without its statistics.
-fn brief(c: &ConnectionReport) -> Value {
+fn brief(c: &ConnectionStatus) -> Value {
     json!({"name": c.name, "vhost": c.vhost, "user": c.user, "node": c.node})
 }
 
@@ -72,7 +68,7 @@ fn expect_vhost(call: &Call) -> Result<()> {
 pub fn list(call: &Call) -> Result {
     expect_vhost(call)?;
     let window = call.data_window()?;
-    let mut all = call.broker().connections(Reach::Everywhere, None);
+    let mut all = call.api.connections(Reach::Everywhere, None);
     all.retain(|c| is_visible(call, &c.user, &c.vhost));
     if call.is_set("disable_stats") {
         return call.list_rows(all, &["vhost", "name"], brief);
@@ -84,7 +80,7 @@ pub fn list(call: &Call) -> Result {
     if let Some(window) = window {
         let of = selection.rows.iter().map(|c| c.name.clone()).collect();
         let samples = Some(Samples { window, of });
-        let all = call.broker().connections(Reach::Everywhere, samples);
+        let all = call.api.connections(Reach::Everywhere, samples);
         sampled.extend(all.into_iter().map(|c| (c.id, c)));
     }
     Ok(selection.reply(move |c| match sampled.get(&c.id) {
@@ -94,20 +90,17 @@ pub fn list(call: &Call) -> Result {
 }
 
 /// The connection in the path, if the user may access it.
-pub(super) fn find(call: &Call) -> Result<ConnectionReport> {
+pub(super) fn find(call: &Call) -> Result<ConnectionStatus> {
     find_over(call, None)
 }
 
-fn find_over(call: &Call, window: Option<Window>) -> Result<ConnectionReport> {
+fn find_over(call: &Call, window: Option<Window>) -> Result<ConnectionStatus> {
     let name = call.param("connection");
     let samples = window.map(|window| Samples {
         window,
         of: [name.to_owned()].into(),
     });
-    let mut all = call
-        .broker()
-        .connections(Reach::Everywhere, samples)
-        .into_iter();
+    let mut all = call.api.connections(Reach::Everywhere, samples).into_iter();
     let found = all.find(|c| c.name == name).ok_or_else(Failure::missing)?;
     own(call, &found.user)?;
     Ok(found)
@@ -145,10 +138,10 @@ pub fn close(call: &Call) -> Result {
     Ok(Reply::Done)
 }
 
-fn of_user(call: &Call) -> Result<Vec<ConnectionReport>> {
+fn of_user(call: &Call) -> Result<Vec<ConnectionStatus>> {
     let user = call.param("username");
     own(call, user)?;
-    let mut all = call.broker().connections(Reach::Everywhere, None);
+    let mut all = call.api.connections(Reach::Everywhere, None);
     all.retain(|c| c.user == user);
     Ok(all)
 }
@@ -177,7 +170,7 @@ impl ClientNames {
     fn of(call: &Call, channels: &[DetailedChannel]) -> ClientNames {
         let all = match channels.is_empty() {
             true => Vec::new(),
-            false => call.broker().connections(Reach::Everywhere, None),
+            false => call.api.connections(Reach::Everywhere, None),
         };
         let named = all
             .into_iter()
@@ -302,7 +295,7 @@ pub fn channels_of(call: &Call) -> Result {
 }
 
 pub fn sessions(call: &Call) -> Result {
-    match find(call)?.protocol() {
+    match &*find(call)?.profile.protocol {
         "AMQP 1-0" => channels_of(call),
         _ => Err(Failure::bad_request("connection does not use AMQP 1.0")),
     }
@@ -354,12 +347,13 @@ fn consumer_value(
     let queue = broker.topology().queue_by_id(QueueId(c.queue_id)).cloned();
     let settings = queue.as_ref().map(|queue| &queue.settings);
     let own = arguments.get("x-consumer-timeout");
-    let own_ms = own.and_then(|value| value.as_u64().or_else(|| value.as_str()?.parse().ok()));
+    let own_ms =
+        own.and_then(|timeout| timeout.as_u64().or_else(|| timeout.as_str()?.parse().ok()));
     let own_ms = own_ms.filter(|ms| {
         *ms > 0 && ClusterFeature::OwnConsumerTimeouts.is_in(broker.versions().cluster_version)
     });
-    let timeout_ms = own_ms.or(settings.and_then(|settings| settings.consumer_timeout_ms));
-    let is_single = settings.is_some_and(|settings| settings.single_active_consumer);
+    let timeout_ms = own_ms.or(settings.and_then(|queue| queue.consumer_timeout_ms));
+    let is_single = settings.is_some_and(|queue| queue.single_active_consumer);
     let mut details = channel_details(channel);
     names.put(&mut details, channel);
     json!({

@@ -420,7 +420,7 @@ pub fn get(call: &Call) -> Result {
         }
     }
     if let Some(owner) = queue.exclusive_owner {
-        let all = call.broker().connections(Reach::Everywhere, None);
+        let all = call.api.connections(Reach::Everywhere, None);
         if let Some(connection) = all.iter().find(|c| c.id == owner) {
             let details = json!({
                 "name": connection.name, "peer_host": connection.peer.ip(),

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use leveret_stats::{ChannelReport, Channels, ConnectionReport, Numbers};
+use leveret_stats::internal::ConnectionStatus;
+use leveret_stats::{ChannelReport, Channels, Numbers};
 
 use super::text::{Text, labels};
 use crate::api::Api;
@@ -44,7 +45,7 @@ pub(super) fn write_series<'a, T: 'a>(
 }
 
 /// RabbitMQ's family `connection_coarse_metrics`.
-pub(super) const BYTES: &[Family<ConnectionReport>] = &[
+pub(super) const BYTES: &[Family<ConnectionStatus>] = &[
     (
         "connection_incoming_bytes_total",
         "counter",
@@ -60,7 +61,7 @@ pub(super) const BYTES: &[Family<ConnectionReport>] = &[
 ];
 
 /// RabbitMQ's family `connection_metrics`.
-pub(super) const PACKETS: &[Family<ConnectionReport>] = &[
+pub(super) const PACKETS: &[Family<ConnectionStatus>] = &[
     (
         "connection_incoming_packets_total",
         "counter",
@@ -77,7 +78,7 @@ pub(super) const PACKETS: &[Family<ConnectionReport>] = &[
         "connection_pending_packets",
         "gauge",
         "Bytes of deliveries that wait for a connection's socket",
-        |c| c.details().pending_bytes,
+        |c| c.profile.details.pending_bytes,
     ),
     (
         "connection_channels",
@@ -88,18 +89,18 @@ pub(super) const PACKETS: &[Family<ConnectionReport>] = &[
 ];
 
 /// The connections of this node.
-pub(super) fn own_connections(api: &Api, vhosts: &[&str]) -> Vec<ConnectionReport> {
-    let mut all = api.broker().connections(Reach::Here, None);
+pub(super) fn own_connections(api: &Api, vhosts: &[&str]) -> Vec<ConnectionStatus> {
+    let mut all = api.connections(Reach::Here, None);
     all.retain(|c| vhosts.is_empty() || vhosts.contains(&c.vhost.as_str()));
     all
 }
 
 pub(super) fn connections(
     text: &mut Text,
-    families: &[Family<ConnectionReport>],
-    all: &[ConnectionReport],
+    families: &[Family<ConnectionStatus>],
+    all: &[ConnectionStatus],
 ) {
-    let named = |c: &ConnectionReport| labels(&[("channel", &c.name)]);
+    let named = |c: &ConnectionStatus| labels(&[("channel", &c.name)]);
     write_series(text, families, all.iter().map(|c| (named(c), c)));
 }
 

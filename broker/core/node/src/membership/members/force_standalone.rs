@@ -25,7 +25,7 @@ use leveret_topology::{
 use crate::base::data_dir::DataDirError;
 use crate::base::data_dir::forced_file::{self, FILE};
 use crate::membership::members::{Membership, MembershipError};
-use crate::replicas::rpc::RequestKind;
+use crate::replicas::rpc::PeerRequest;
 
 /// Timeout for a metadata command that only this node has to commit.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -145,7 +145,7 @@ impl Membership {
     fn announce_to_peers(&self) -> Option<String> {
         let own = self.groups.id();
         self.forced_standalone.lock().insert(own);
-        let answers = self.rpc.request_all(RequestKind::Alone, &[]);
+        let answers = self.rpc.ask_all(&PeerRequest::ForcedStandalone);
         let mut forced = self.forced_standalone.lock();
         for (node, answer) in answers {
             // A peer that does not respond keeps its earlier state.

@@ -3,7 +3,6 @@
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-use leveret_bytes::internal::ClusterFeature;
 use leveret_host::Age;
 use leveret_queue::{Machine, Message, QueueId, QueueRef, Seq};
 use parking_lot::Mutex;
@@ -11,11 +10,8 @@ use rustc_hash::FxHashMap;
 
 use crate::QueueReports;
 use crate::queues::GroupHandle;
-use crate::replicas::rpc::RequestKind;
+use crate::replicas::rpc::QueueQuery;
 
-/// The start of a `Views` request that asks for ages. A queue's id may follow, as a little-endian
-/// `u64`. It needs cluster version 6.
-pub(super) const AGES_REQUEST: &[u8] = b"ages";
 /// The time that one query may spend on messages that are not in memory. The next one continues.
 pub(super) const READ_TIME: Duration = Duration::from_millis(250);
 
@@ -91,21 +87,10 @@ impl QueueReports {
 
     /// Like [`Self::oldest_ages`], for the whole cluster.
     pub fn oldest_ages_everywhere(&self, only: Option<QueueId>) -> FxHashMap<QueueId, u64> {
-        let mut ages = self.oldest_ages(only);
-        if ClusterFeature::MessageAges.is_on(&self.base) && (only.is_none() || ages.is_empty()) {
-            let mut request = AGES_REQUEST.to_vec();
-            request.extend(only.into_iter().flat_map(u64::to_le_bytes));
-            for (_, bytes) in self.ask_peers(RequestKind::Views, &request) {
-                ages.extend(
-                    serde_json::from_slice::<Vec<(QueueId, u64)>>(&bytes).unwrap_or_default(),
-                );
-            }
+        let ages = self.oldest_ages(only);
+        match only.is_none() || ages.is_empty() {
+            true => self.gather(QueueQuery::OldestAges { only }, ages),
+            false => ages,
         }
-        ages
-    }
-
-    pub(super) fn answer_ages(&self, request: &[u8]) -> Vec<u8> {
-        let only = request.last_chunk().map(|id| u64::from_le_bytes(*id));
-        serde_json::to_vec(&Vec::from_iter(self.oldest_ages(only))).unwrap_or_default()
     }
 }

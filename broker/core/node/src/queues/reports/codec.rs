@@ -1,27 +1,120 @@
-//! The format in which nodes exchange queue statistics: 20 little-endian `u64` words per queue.
+//! The bytes of the answers to queries about queues: JSON, or little-endian `u64` words.
 
-use leveret_queue::{Counters, Depth, QueueView};
+use std::collections::BTreeMap;
 
-/// The number of `u64` words in an encoded [`QueueView`].
+use leveret_queue::{Counters, Depth, QueueId, QueueView};
+use leveret_stats::RetryReport;
+use rustc_hash::FxHashMap;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::message_keys::KeyListing;
+
+/// The number of words in an encoded [`QueueView`].
 const VIEW_WORDS: usize = 20;
 
-/// Encodes views one after another.
-pub(super) fn encode_views(views: &[QueueView]) -> Vec<u8> {
-    let words = views.iter().flat_map(words_of);
-    words.flat_map(u64::to_le_bytes).collect()
+/// The answer to a `QueueQuery`.
+pub(super) trait Answer: Sized {
+    fn encode(&self) -> Vec<u8>;
+    fn decode(bytes: &[u8]) -> Option<Self>;
 }
 
-/// Decodes the output of `encode_views`. Trailing bytes that are not a whole view are ignored.
-pub(super) fn decode_views(bytes: &[u8]) -> Vec<QueueView> {
-    let views = bytes.chunks_exact(8 * VIEW_WORDS);
-    let view = |bytes: &[u8]| {
-        let mut words = [0; VIEW_WORDS];
-        for (word, bytes) in words.iter_mut().zip(bytes.as_chunks::<8>().0) {
-            *word = u64::from_le_bytes(*bytes);
-        }
-        view_of(&words)
-    };
-    views.map(view).collect()
+fn encode_rows<const WORDS: usize>(rows: impl IntoIterator<Item = [u64; WORDS]>) -> Vec<u8> {
+    rows.into_iter()
+        .flatten()
+        .flat_map(u64::to_le_bytes)
+        .collect()
+}
+
+/// Ignores trailing bytes that are not a whole row.
+fn decode_rows<const WORDS: usize>(bytes: &[u8]) -> impl Iterator<Item = [u64; WORDS]> {
+    let (rows, _) = bytes.as_chunks::<8>().0.as_chunks::<WORDS>();
+    rows.iter().map(|row| row.map(u64::from_le_bytes))
+}
+
+impl Answer for Vec<QueueView> {
+    fn encode(&self) -> Vec<u8> {
+        encode_rows(self.iter().map(words_of))
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        Some(decode_rows(bytes).map(|row| view_of(&row)).collect())
+    }
+}
+
+impl Answer for QueueView {
+    fn encode(&self) -> Vec<u8> {
+        encode_rows([words_of(self)])
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        Some(view_of(&decode_rows(bytes).next()?))
+    }
+}
+
+/// A queue's length in messages and bytes.
+impl Answer for (u64, u64) {
+    fn encode(&self) -> Vec<u8> {
+        encode_rows([[self.0, self.1]])
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let row = decode_rows::<2>(bytes).next();
+        row.filter(|_| bytes.len() == 16).map(Self::from)
+    }
+}
+
+impl Answer for FxHashMap<QueueId, RetryReport> {
+    fn encode(&self) -> Vec<u8> {
+        let reports = self.iter();
+        encode_rows(
+            reports.map(|(id, report)| [*id, report.messages, report.next_ms, report.last_ms]),
+        )
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let report = |[queue, messages, next_ms, last_ms]: [u64; 4]| {
+            let report = RetryReport {
+                messages,
+                next_ms,
+                last_ms,
+            };
+            (queue, report)
+        };
+        Some(decode_rows(bytes).map(report).collect())
+    }
+}
+
+/// The ages of the oldest messages travel as a list of pairs.
+impl Answer for FxHashMap<QueueId, u64> {
+    fn encode(&self) -> Vec<u8> {
+        serde_json::to_vec(&Vec::from_iter(self)).unwrap_or_default()
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let pairs: Vec<(QueueId, u64)> = serde_json::from_slice(bytes).ok()?;
+        Some(Self::from_iter(pairs))
+    }
+}
+
+impl<T: Serialize + DeserializeOwned> Answer for BTreeMap<QueueId, T> {
+    fn encode(&self) -> Vec<u8> {
+        serde_json::to_vec(self).unwrap_or_default()
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        serde_json::from_slice(bytes).ok()
+    }
+}
+
+impl Answer for KeyListing {
+    fn encode(&self) -> Vec<u8> {
+        serde_json::to_vec(self).unwrap_or_default()
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        serde_json::from_slice(bytes).ok()
+    }
 }
 
 fn words_of(view: &QueueView) -> [u64; VIEW_WORDS] {
@@ -107,20 +200,57 @@ fn view_of(words: &[u64; VIEW_WORDS]) -> QueueView {
 mod tests {
     use super::*;
 
+    use crate::queues::reports::message_keys::KeyProblems;
+
+    #[track_caller]
+    fn check<A: Answer>(answer: A, released: impl AsRef<[u8]>) {
+        let released = released.as_ref();
+        assert_eq!(answer.encode(), released);
+        assert_eq!(A::decode(released).unwrap().encode(), released);
+    }
+
+    /// The bytes were printed by copies of the encoders of f5272a5a, for the same values.
     #[test]
-    fn queue_view_survives_encode_and_decode() {
-        let words: [u64; VIEW_WORDS] = std::array::from_fn(|at| at as u64 + 1);
-        let mut words = words.to_vec();
-        for none in [false, true] {
-            if none {
-                (words[16], words[17]) = (u64::MAX, u64::MAX);
-            }
-            let array: [u64; VIEW_WORDS] = words[..].try_into().expect("as many");
-            let view = view_of(&array);
-            assert_eq!(words_of(&view), array);
-            let mut bytes: Vec<u8> = array.iter().flat_map(|w| w.to_le_bytes()).collect();
-            bytes.extend_from_slice(&[1, 2, 3]);
-            assert_eq!(decode_views(&bytes), [view]);
-        }
+    fn answers_have_the_bytes_of_release_0_4_0() {
+        let view = || {
+            view_of(&std::array::from_fn(|at| match at {
+                16 => u64::MAX,
+                _ => at as u64 + 1,
+            }))
+        };
+        let released = b"\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0\x06\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0\x08\0\0\0\0\0\0\0\x09\0\0\0\0\0\0\0\x0a\0\0\0\0\0\0\0\x0b\0\0\0\0\0\0\0\x0c\0\0\0\0\0\0\0\x0d\0\0\0\0\0\0\0\x0e\0\0\0\0\0\0\0\x0f\0\0\0\0\0\0\0\x10\0\0\0\0\0\0\0\xff\xff\xff\xff\xff\xff\xff\xff\x12\0\0\0\0\0\0\0\x13\0\0\0\0\0\0\0\x14\0\0\0\0\0\0\0";
+        check(view(), released);
+        check(vec![view(), view()], released.repeat(2));
+        assert_eq!(QueueView::decode(&released[1..]), None);
+        check((2, 9), b"\x02\0\0\0\0\0\0\0\x09\0\0\0\0\0\0\0");
+        let retries = RetryReport {
+            messages: 1,
+            next_ms: 2,
+            last_ms: 3,
+        };
+        check(
+            FxHashMap::from_iter([(7, retries)]),
+            b"\x07\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0",
+        );
+        check(FxHashMap::from_iter([(7, 60_u64)]), "[[7,60]]");
+        check(
+            BTreeMap::from([(7, leveret_stats::StuckReport::new(2, "full".into()))]),
+            r#"{"7":{"messages":2,"cause":"full"}}"#,
+        );
+        check(
+            KeyListing::default(),
+            r#"{"totals":{"keys":0,"blocked_keys":0,"messages_unindexed":0,"index_full":false},"largest":[],"blocked":[]}"#,
+        );
+        let problems = BTreeMap::from([(
+            7,
+            KeyProblems {
+                totals: Default::default(),
+                failing: None,
+            },
+        )]);
+        check(
+            problems,
+            r#"{"7":{"totals":{"keys":0,"blocked_keys":0,"messages_unindexed":0,"index_full":false},"failing":null}}"#,
+        );
     }
 }

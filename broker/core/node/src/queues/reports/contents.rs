@@ -2,15 +2,60 @@
 
 use std::collections::BTreeMap;
 
-use leveret_queue::QueueId;
+use leveret_queue::{QueueId, QueueView};
+use leveret_stats::{RetryReport, StuckReport};
 use leveret_topology::QueueInfo;
+use rustc_hash::FxHashMap;
 
 use crate::QueueReports;
-use crate::replicas::rpc::RequestKind;
+use crate::replicas::rpc::QueueQuery;
 
-/// The body of a `Views` request for the lengths of a node's replicas. Release 0.4.0 answers with
-/// its views, which are no JSON and are ignored.
-pub(super) const REQUEST: &[u8] = b"replica lengths";
+/// The message counts of all queues of the cluster, from their leaders.
+pub struct QueueCensus {
+    views: FxHashMap<QueueId, QueueView>,
+    retrying: FxHashMap<QueueId, RetryReport>,
+    stuck: BTreeMap<QueueId, StuckReport>,
+}
+
+/// One queue of a [`QueueCensus`].
+pub struct QueueCounts<'a> {
+    /// The queue's stats snapshot.
+    pub view: &'a QueueView,
+    /// The messages that wait for a delayed retry.
+    pub retrying: u64,
+    /// The dead letters or due messages that cannot enter their targets.
+    pub stuck: u64,
+    /// The messages in any state.
+    pub all: u64,
+}
+
+impl QueueCensus {
+    /// Asks all nodes. Blocks, so runtime threads must not call it.
+    pub fn take(reports: &QueueReports) -> Self {
+        let views = reports.views_everywhere().into_iter();
+        Self {
+            views: views.map(|view| (view.id, view)).collect(),
+            retrying: reports.retry_reports_everywhere(),
+            stuck: reports.stuck_reports_everywhere(),
+        }
+    }
+
+    /// A queue's counts, or `None` if no leader has answered.
+    pub fn of(&self, queue: &QueueInfo) -> Option<QueueCounts<'_>> {
+        let id = &queue.id.0;
+        let view = self.views.get(id)?;
+        let retrying = self.retrying.get(id).map_or(0, |report| report.messages);
+        let stuck = self.stuck.get(id).map_or(0, |report| report.messages);
+        // The stuck messages of a delay queue count as ready.
+        let aside = retrying + queue.delayed_exchange().map_or(stuck, |_| 0);
+        Some(QueueCounts {
+            view,
+            retrying,
+            stuck,
+            all: view.depth.ready + view.depth.unacked + aside,
+        })
+    }
+}
 
 /// The numbers of a queue's messages.
 pub(crate) struct Content {
@@ -28,28 +73,20 @@ impl QueueReports {
         &self,
         queues: impl Iterator<Item = &'a QueueInfo>,
     ) -> Vec<Option<Content>> {
-        let views = self.views_everywhere().into_iter();
-        let views = BTreeMap::from_iter(views.map(|view| (view.id, view)));
-        let retrying = self.retry_reports_everywhere();
-        let stuck = self.stuck_reports_everywhere();
+        let census = QueueCensus::take(self);
         let replicas = std::cell::LazyCell::new(|| self.longest_replicas());
         let content = |queue: &QueueInfo| {
-            let id = &queue.id.0;
-            let Some(view) = views.get(id) else {
-                return replicas.get(id).map(|&all| Content {
+            let Some(counts) = census.of(queue) else {
+                return replicas.get(&queue.id.0).map(|&all| Content {
                     waiting: all,
                     transient: 0,
                     all,
                 });
             };
-            let waiting = view.depth.ready + retrying.get(id).map_or(0, |report| report.messages);
-            // The stuck messages of a delay queue count as ready.
-            let stuck = stuck.get(id).filter(|_| queue.delayed_exchange().is_none());
-            let all = waiting + view.depth.unacked + stuck.map_or(0, |report| report.messages);
             Some(Content {
-                waiting,
-                transient: all.saturating_sub(view.journaled_messages),
-                all,
+                waiting: counts.view.depth.ready + counts.retrying,
+                transient: counts.all.saturating_sub(counts.view.journaled_messages),
+                all: counts.all,
             })
         };
         queues.map(content).collect()
@@ -57,8 +94,7 @@ impl QueueReports {
 
     fn longest_replicas(&self) -> BTreeMap<QueueId, u64> {
         let mut longest = self.replica_lengths();
-        for (_, json) in self.ask_peers(RequestKind::Views, REQUEST) {
-            let lengths: BTreeMap<QueueId, u64> = serde_json::from_slice(&json).unwrap_or_default();
+        for lengths in self.ask_peers::<BTreeMap<QueueId, u64>>(QueueQuery::ReplicaLengths) {
             for (queue, length) in lengths {
                 let known = longest.entry(queue).or_default();
                 *known = length.max(*known);

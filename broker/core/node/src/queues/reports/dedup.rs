@@ -4,16 +4,9 @@ use leveret_bytes::internal::ClusterFeature;
 use leveret_queue::dedup::{self, KeyStats, Scope};
 use leveret_stats::{DedupReport, DedupTotals};
 use leveret_topology::{QueueId, VHost};
-use serde::{Deserialize, Serialize};
 
 use crate::QueueReports;
-use crate::replicas::rpc::RequestKind;
-
-/// A request between nodes, in JSON.
-#[derive(Serialize, Deserialize)]
-enum Request {
-    Deduplication { vhost: String },
-}
+use crate::replicas::rpc::NodeQuery;
 
 impl QueueReports {
     /// The sets of keys of the queues that this node leads.
@@ -32,7 +25,7 @@ impl QueueReports {
         }
     }
 
-    fn own_dedup_reports(&self, vhost: &str) -> Vec<DedupReport> {
+    pub(crate) fn own_dedup_reports(&self, vhost: &str) -> Vec<DedupReport> {
         let stats = self.key_stats();
         let topology = self.base.topology();
         let report = |set: KeyStats| {
@@ -72,22 +65,14 @@ impl QueueReports {
         }
         let mut reports = self.own_dedup_reports(vhost);
         let vhost = vhost.to_owned();
-        let request = serde_json::to_vec(&Request::Deduplication { vhost });
-        if let Ok(request) = request {
-            for (_, json) in self.ask_peers(RequestKind::Report, &request) {
-                let answer = serde_json::from_slice::<Vec<DedupReport>>(&json);
-                reports.extend(answer.unwrap_or_default());
-            }
+        if let Some(cluster) = self.queues.cluster() {
+            let query = NodeQuery::Deduplication { vhost };
+            let answers = cluster.rpc.query_all::<Vec<DedupReport>>(&query);
+            reports.extend(answers.into_values().flatten());
         }
         reports.sort_unstable();
         // During a leader change, two nodes may report one queue.
         reports.dedup_by(|a, b| (&a.queue, &a.by, &a.exchange) == (&b.queue, &b.by, &b.exchange));
         reports
-    }
-
-    /// Answers a peer's [`Self::dedup_reports`]. Returns `None` for any other request.
-    pub fn answer_dedup_request(&self, request: &[u8]) -> Option<Vec<u8>> {
-        let Request::Deduplication { vhost } = serde_json::from_slice(request).ok()?;
-        serde_json::to_vec(&self.own_dedup_reports(&vhost)).ok()
     }
 }

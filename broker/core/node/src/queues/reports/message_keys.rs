@@ -2,36 +2,20 @@
 
 use std::collections::BTreeMap;
 
-use leveret_bytes::internal::ClusterFeature;
 use leveret_queue::dispatch::{KeySummary, KeyView};
 use leveret_queue::{ConsumerSlot, QueueId, QueueRef};
 use leveret_stats::KeyTotals;
 use leveret_topology::QueueInfo;
 use serde::{Deserialize, Serialize};
 
-use super::{ELECTION_TIMEOUT, VIEW_TIMEOUT};
 use crate::QueueReports;
 use crate::queues::GroupHandle;
-use crate::replicas::rpc::RequestKind;
+use crate::replicas::rpc::QueueQuery;
 
-/// The start of a `Views` request that carries a [`Request`] in JSON. It needs cluster version 7.
-pub(super) const KEYS_REQUEST: &[u8] = b"keys";
 /// Failing keys are looked for among this many of a queue's longest blocked keys.
 const EXAMINED_MAX: usize = 1000;
 /// Restarts of consumers explain fewer requeues than this.
 const REQUEUES_MIN: u32 = 3;
-
-#[derive(Serialize, Deserialize)]
-enum Request {
-    Listing { queue: QueueId, limit: usize },
-    Problems { held_ms: u64 },
-}
-
-impl Request {
-    fn encode(&self) -> Vec<u8> {
-        [KEYS_REQUEST, &serde_json::to_vec(self).unwrap_or_default()].concat()
-    }
-}
 
 /// The node of a consumer, which is `None` for a local queue, and its [`ConsumerSlot::key`] there.
 pub(crate) type Holder = (Option<u64>, u64);
@@ -134,7 +118,7 @@ impl QueueReports {
         topology.queue_by_id(leveret_topology::QueueId(id)).cloned()
     }
 
-    fn own_key_listing(&self, id: QueueId, limit: usize) -> Option<KeyListing> {
+    pub(super) fn own_key_listing(&self, id: QueueId, limit: usize) -> Option<KeyListing> {
         let group = self.queues.group_handle(self.queue_info(id)?.group)?;
         let now_ms = self.base.now_ms();
         let report =
@@ -151,15 +135,8 @@ impl QueueReports {
     /// Needs cluster version 7. Blocks, so runtime threads must not call it.
     pub(crate) fn key_listing(&self, info: &QueueInfo, limit: usize) -> Option<KeyListing> {
         let queue = info.id.0;
-        let request = Request::Listing { queue, limit }.encode();
-        self.queues.ask_leader(info, ELECTION_TIMEOUT, |peer| {
-            let Some(peer) = peer else {
-                return self.own_key_listing(queue, limit);
-            };
-            let rpc = &self.queues.cluster()?.rpc;
-            let json = rpc.request_blocking(peer, RequestKind::Views, &request, VIEW_TIMEOUT)?;
-            serde_json::from_slice(&json).ok()
-        })
+        let query = QueueQuery::KeyListing { queue, limit };
+        self.ask_leader(info, query, || self.own_key_listing(queue, limit))
     }
 
     fn failing_keys(&self, id: QueueId, held_ms: u64) -> Option<(u64, KeyRow)> {
@@ -175,7 +152,7 @@ impl QueueReports {
         Some((1 + failing.count() as u64, longest))
     }
 
-    fn own_key_problems(&self, held_ms: u64) -> BTreeMap<QueueId, KeyProblems> {
+    pub(super) fn own_key_problems(&self, held_ms: u64) -> BTreeMap<QueueId, KeyProblems> {
         let problems = |(id, totals): (QueueId, KeyTotals)| {
             let failing = self.failing_keys(id, held_ms);
             (totals.index_full || failing.is_some())
@@ -187,23 +164,7 @@ impl QueueReports {
     /// The queues of the cluster that have a full index, or a key that a failing message has
     /// blocked for `held_ms`. Blocks, so runtime threads must not call it.
     pub fn key_problems(&self, held_ms: u64) -> BTreeMap<QueueId, KeyProblems> {
-        let mut all = self.own_key_problems(held_ms);
-        if ClusterFeature::MessageKeys.is_on(&self.base) {
-            let request = Request::Problems { held_ms }.encode();
-            for (_, json) in self.ask_peers(RequestKind::Views, &request) {
-                all.append(&mut serde_json::from_slice(&json).unwrap_or_default());
-            }
-        }
-        all
-    }
-
-    pub(super) fn answer_keys(&self, request: &[u8]) -> Option<Vec<u8>> {
-        let json = match serde_json::from_slice(request.strip_prefix(KEYS_REQUEST)?).ok()? {
-            Request::Listing { queue, limit } => {
-                serde_json::to_vec(&self.own_key_listing(queue, limit)?)
-            }
-            Request::Problems { held_ms } => serde_json::to_vec(&self.own_key_problems(held_ms)),
-        };
-        json.ok()
+        let own = self.own_key_problems(held_ms);
+        self.gather(QueueQuery::KeyProblems { held_ms }, own)
     }
 }

@@ -2,18 +2,17 @@
 
 mod ages;
 mod codec;
-mod contents;
+pub(crate) mod contents;
 mod dedup;
 mod details;
 mod length;
 pub(crate) mod message_keys;
+mod peers;
 mod retries;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
-use leveret_bytes::internal::ClusterFeature;
 use leveret_cluster::GroupId;
 use leveret_host::Age;
 use leveret_queue::{GetResult, QueueId, QueueView, StoreError};
@@ -21,18 +20,10 @@ use leveret_stats::StuckReport;
 use leveret_topology::{NodeInfo, QueueInfo};
 use rustc_hash::FxHashSet;
 
-use self::codec::{decode_views, encode_views};
+use self::peers::ELECTION_TIMEOUT;
 use crate::queues::GroupHandle;
-use crate::replicas::rpc::RequestKind;
+use crate::replicas::rpc::QueueQuery;
 use crate::{Base, Queues};
-
-/// Timeout for a leader's answer to a request for one queue's stats.
-const VIEW_TIMEOUT: Duration = Duration::from_secs(5);
-/// The time for which such a request waits for a new leader, before the queue is shown as down.
-const ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The body of a `Views` request that asks for stuck dead letters. It needs cluster version 6.
-const STUCK_REQUEST: &[u8] = b"stuck";
 
 /// Answers questions about queues, from this node and from its peers.
 pub struct QueueReports {
@@ -52,12 +43,6 @@ impl QueueReports {
         }
     }
 
-    /// The answers of the peers, of which a standalone node has none. Blocks.
-    fn ask_peers(&self, kind: RequestKind, request: &[u8]) -> Vec<(u64, bytes::Bytes)> {
-        let cluster = self.queues.cluster();
-        cluster.map_or_else(Vec::new, |cluster| cluster.rpc.request_all(kind, request))
-    }
-
     /// Stats snapshots of the queues that this node serves: in a cluster, those that it leads.
     pub fn views(&self) -> Vec<QueueView> {
         self.queues
@@ -70,13 +55,10 @@ impl QueueReports {
     /// changes. Blocks, so runtime threads must not call it.
     pub fn views_everywhere(&self) -> Vec<QueueView> {
         let start = leveret_host::now();
-        let mut views = self.views();
-        for (_, bytes) in self.ask_peers(RequestKind::Views, &[]) {
-            views.extend(decode_views(&bytes));
-        }
-        let Some(cluster) = self.queues.cluster() else {
+        let mut views = self.gather(QueueQuery::Views, self.views());
+        if self.queues.cluster().is_none() {
             return views;
-        };
+        }
         let left = || ELECTION_TIMEOUT.saturating_sub(start.age());
         let mut seen: FxHashSet<QueueId> = views.iter().map(|view| view.id).collect();
         for queue in self.unreported_groups(&seen) {
@@ -85,15 +67,7 @@ impl QueueReports {
             }
             self.queues.ask_leader(&queue, left(), |peer| {
                 let more = match peer {
-                    Some(peer) => {
-                        let rpc = &cluster.rpc;
-                        decode_views(&rpc.request_blocking(
-                            peer,
-                            RequestKind::Views,
-                            &[],
-                            left(),
-                        )?)
-                    }
+                    Some(peer) => self.ask_peer(peer, QueueQuery::Views, left())?,
                     None => self.views(),
                 };
                 views.extend(more.into_iter().filter(|view| seen.insert(view.id)));
@@ -125,35 +99,11 @@ impl QueueReports {
             GroupHandle::Local(_, group) => return group.view(id),
             GroupHandle::Replicated(group) => group,
         };
-        let mut request = id.to_le_bytes().to_vec();
-        request.extend_from_slice(&queue.group.to_le_bytes());
-        self.queues.ask_leader(queue, ELECTION_TIMEOUT, |peer| {
-            let Some(peer) = peer else {
-                return group.replica().view(id);
-            };
-            let rpc = &group.cluster.rpc;
-            decode_views(&rpc.request_blocking(peer, RequestKind::View, &request, VIEW_TIMEOUT)?)
-                .pop()
-        })
-    }
-
-    /// Answers a peer's request (`queue u64, group u32`) for the stats of a queue that this node
-    /// leads, in the format of [`Self::encode_views`].
-    pub fn encode_view(&self, request: &[u8]) -> Option<Vec<u8>> {
-        let (id, group) = request.split_first_chunk::<8>()?;
-        if let Some((group, length::REQUEST)) = group.split_first_chunk::<4>() {
-            return self.encode_length(u32::from_le_bytes(*group), u64::from_le_bytes(*id));
-        }
-        let group = self
-            .queues
-            .replicated_group(u32::from_le_bytes(group.try_into().ok()?))?;
-        let view = group.replica().view(u64::from_le_bytes(*id))?;
-        Some(encode_views(&[view]))
-    }
-
-    /// Encodes [`Self::views`] for a peer: 20 little-endian `u64` words per queue.
-    pub fn encode_views(&self) -> Vec<u8> {
-        encode_views(&self.views())
+        let query = QueueQuery::View {
+            group: queue.group,
+            queue: id,
+        };
+        self.ask_leader(queue, query, || group.replica().view(id))
     }
 
     /// Reads ready messages without removing them, skipping the first `skip`. Returns `None` if
@@ -223,26 +173,6 @@ impl QueueReports {
     /// Like [`Self::stuck_reports`], for all queues of the cluster. Blocks, so runtime threads
     /// must not call it.
     pub fn stuck_reports_everywhere(&self) -> BTreeMap<QueueId, StuckReport> {
-        let mut reports = self.stuck_reports();
-        if ClusterFeature::StuckReports.is_on(&self.base) {
-            for (_, bytes) in self.ask_peers(RequestKind::Views, STUCK_REQUEST) {
-                reports.append(&mut serde_json::from_slice(&bytes).unwrap_or_default());
-            }
-        }
-        reports
-    }
-
-    /// Answers a peer's request of the kind `Views`.
-    pub(crate) fn answer_views(&self, request: &[u8]) -> Vec<u8> {
-        match request {
-            retries::RETRY_REPORTS_REQUEST => self.encode_retry_reports(),
-            _ if request.starts_with(ages::AGES_REQUEST) => self.answer_ages(request),
-            _ if request.starts_with(message_keys::KEYS_REQUEST) => {
-                self.answer_keys(request).unwrap_or_default()
-            }
-            contents::REQUEST => serde_json::to_vec(&self.replica_lengths()).unwrap_or_default(),
-            STUCK_REQUEST => serde_json::to_vec(&self.stuck_reports()).unwrap_or_default(),
-            _ => self.encode_views(),
-        }
+        self.gather(QueueQuery::Stuck, self.stuck_reports())
     }
 }

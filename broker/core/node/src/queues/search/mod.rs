@@ -24,11 +24,9 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::filter::{Death, Filter, PROPERTY_NAMES, property_named, property_number};
 use self::scan::Outcome;
 pub(crate) use self::scan::{Content, Found, Group, Mode, Page, Scan, add_group};
-use crate::replicas::rpc::{REQUEST_TIMEOUT, RequestKind};
+use crate::replicas::rpc::{AdminRequest, PeerRequest, REQUEST_TIMEOUT};
 use crate::{Base, Queues};
 
-/// The start of a `Command` request that carries a [`Step`]. It needs cluster version 6.
-const STEP_TAG: &[u8] = b"search\n";
 /// The most bytes of one body in a page. A longer body takes several steps.
 const BODY_PART_BYTES: u32 = 8 << 20;
 
@@ -126,14 +124,10 @@ impl Finder {
             let Some(peer) = peer else {
                 return self.run_here(queue, step);
             };
-            let request = [STEP_TAG, &serde_json::to_vec(&(queue.id.0, step)).ok()?].concat();
+            let json = serde_json::to_vec(&(queue.id.0, step)).ok()?;
+            let request = PeerRequest::Admin(AdminRequest::SearchStep(&json));
             let rpc = &self.queues.cluster()?.rpc;
-            scan::decode(rpc.request_blocking(
-                peer,
-                RequestKind::Command,
-                &request,
-                REQUEST_TIMEOUT,
-            )?)
+            scan::decode(rpc.ask(peer, &request, REQUEST_TIMEOUT)?)
         });
         match outcome {
             Some(outcome) => outcome.map_err(unavailable),
@@ -173,9 +167,9 @@ impl Finder {
         }
     }
 
-    /// Runs a peer's step. Returns `None` for another request, or if the peer is to repeat it.
-    pub fn answer(&self, request: &[u8]) -> Option<Vec<u8>> {
-        let (id, step) = serde_json::from_slice(request.strip_prefix(STEP_TAG)?).ok()?;
+    /// Runs a peer's step. Returns `None` if it is malformed, or if the peer is to repeat it.
+    pub fn answer(&self, json: &[u8]) -> Option<Vec<u8>> {
+        let (id, step) = serde_json::from_slice(json).ok()?;
         let queue = self.base.topology().queue_by_id(QueueId(id)).cloned()?;
         scan::encode(self.run_here(&queue, &step)?)
     }
@@ -195,5 +189,34 @@ impl Finder {
             leveret_host::thread::sleep(pause.min(left));
         }
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The JSON was printed by the enums of f5272a5a, for the same values.
+    #[test]
+    fn steps_have_the_bytes_of_release_0_4_0() {
+        let samples = [
+            Step::Scan(Box::new(Scan::new(Filter::default(), 64))),
+            Step::Remove(Removal {
+                job: 3,
+                messages: vec![(4, 5)],
+                is_move: true,
+            }),
+        ];
+        for sample in samples {
+            let released = match sample {
+                Step::Scan(..) => {
+                    r#"{"Scan":{"filter":{"ids":null,"headers":{},"properties":{},"routing_key":null,"exchange":null,"body":null,"older_than_ms":null,"newer_than_ms":null,"reason":null,"origin":null},"seqs":{"start":0,"end":18446744073709551615},"limit":18446744073709551615,"body":{"start":0,"end":64},"elapsed_ms":0,"mode":"Waiting"}}"#
+                }
+                Step::Remove(..) => r#"{"Remove":{"job":3,"messages":[[4,5]],"is_move":true}}"#,
+            };
+            assert_eq!(serde_json::to_string(&sample).unwrap(), released);
+            let decoded: Step = serde_json::from_str(released).unwrap();
+            assert_eq!(serde_json::to_string(&decoded).unwrap(), released);
+        }
     }
 }

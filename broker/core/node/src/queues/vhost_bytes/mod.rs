@@ -6,18 +6,19 @@
 //! blocks until it has the figures. While no virtual host has the limit, the task has no timer.
 
 mod account;
+mod codec;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_bytes::ByteReader;
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_queue::QueueId;
 use leveret_topology::Name;
 use parking_lot::Mutex;
 
 use self::account::{Account, Figure, Figures};
+use self::codec::{decode, encode};
 use crate::queues::GroupHandle;
 use crate::replicas::rpc::kind;
 use crate::{Base, Queues};
@@ -30,9 +31,6 @@ const INTERVAL_PER_QUEUE: Duration = Duration::from_micros(10);
 const SLICE_QUEUES: usize = 1024;
 /// How long a starting node blocks a virtual host for which it lacks the figure of a group.
 const START_TIMEOUT_MS: u64 = 10_000;
-/// In a report, this stands for a group and is followed by a drained queue of the group before it.
-/// Release 0.4.0 skips it as an unknown group.
-const DRAINED: GroupId = GroupId::MAX;
 /// The most drained queues that count in one group.
 const DRAINED_MAX: usize = 4096;
 
@@ -192,35 +190,4 @@ impl VhostBytes {
         }
         Some(())
     }
-}
-
-fn encode(vhost: &str, figures: &Figures) -> Vec<u8> {
-    let pairs = figures.iter().flat_map(|(group, figure)| {
-        let drained = figure.drained.iter().map(|queue| (DRAINED, *queue));
-        std::iter::once((*group, figure.bytes)).chain(drained)
-    });
-    let mut out = (pairs.clone().count() as u32).to_le_bytes().to_vec();
-    for (group, value) in pairs {
-        out.extend_from_slice(&group.to_le_bytes());
-        out.extend_from_slice(&value.to_le_bytes());
-    }
-    out.extend_from_slice(vhost.as_bytes());
-    out
-}
-
-fn decode(body: &[u8]) -> Option<(&str, Figures)> {
-    let (mut input, mut figures) = (ByteReader::new(body), Figures::new());
-    for _ in 0..input.u32().ok()? {
-        match (input.u32().ok()?, input.u64().ok()?) {
-            (DRAINED, queue) => figures.last_mut()?.1.drained.push(queue),
-            (group, bytes) => figures.push((
-                group,
-                Figure {
-                    bytes,
-                    drained: Vec::new(),
-                },
-            )),
-        }
-    }
-    Some((std::str::from_utf8(input.rest()).ok()?, figures))
 }

@@ -1,17 +1,9 @@
 //! Collects and acknowledges the damage reports of all nodes.
 
 use leveret_stats::DamageReport;
-use serde::{Deserialize, Serialize};
 
 use crate::recovery::local_damage::{DamageError, Scrubber};
-use crate::replicas::rpc::RequestKind;
-
-/// Travels as a `Report` query, which a node of release 0.1.0 answers with nothing. The names are
-/// part of the wire format.
-#[derive(Serialize, Deserialize)]
-enum Request {
-    Damage { acknowledge: bool },
-}
+use crate::replicas::rpc::NodeQuery;
 
 impl Scrubber {
     /// The reports of this node and of the peers that answer. Blocks.
@@ -36,19 +28,16 @@ impl Scrubber {
         }
     }
 
-    /// Answers a peer's request in JSON. Returns `None` if it is not about damage.
-    pub fn answer_damage_request(&self, request: &[u8]) -> Option<Vec<u8>> {
-        let Request::Damage { acknowledge } = serde_json::from_slice(request).ok()?;
-        serde_json::to_vec(&self.damage.report_damage(acknowledge)).ok()
+    /// This node's report. With `acknowledge`, the node then acknowledges its losses.
+    pub(crate) fn own_report(&self, acknowledge: bool) -> DamageReport {
+        self.damage.report_damage(acknowledge)
     }
 
     fn ask_about_damage(&self, acknowledge: bool) -> Vec<DamageReport> {
-        let mut reports = vec![self.damage.report_damage(acknowledge)];
-        let request = serde_json::to_vec(&Request::Damage { acknowledge });
-        if let (Some(peers), Ok(request)) = (self.mode.member().map(|p| &p.rpc), request) {
-            let answers = peers.request_all(RequestKind::Report, &request);
-            let decoded = answers.iter().map(|(_, json)| serde_json::from_slice(json));
-            reports.extend(decoded.filter_map(Result::<DamageReport, _>::ok));
+        let mut reports = vec![self.own_report(acknowledge)];
+        if let Some(cluster) = self.mode.member() {
+            let query = NodeQuery::Damage { acknowledge };
+            reports.extend(cluster.rpc.query_all::<DamageReport>(&query).into_values());
         }
         reports.sort_by(|a, b| a.node.cmp(&b.node));
         reports

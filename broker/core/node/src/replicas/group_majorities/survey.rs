@@ -18,12 +18,8 @@ use serde::{Deserialize, Serialize};
 use super::Majorities;
 use super::view::{GroupView, Obstacle};
 use crate::replicas::groups::member_ids::{METADATA_VOTERS_MAX, member};
-use crate::replicas::rpc::RequestKind;
+use crate::replicas::rpc::PeerRequest;
 
-/// The body of the `Check` request of a survey. Release 0.4.0 takes it for a comparison of no
-/// groups, and answers `{}`.
-pub(crate) const REQUEST: &[u8] =
-    br#"{"id":{"node":0,"incarnation":0,"number":0},"groups":[],"within_ms":0,"survey":1}"#;
 /// The pause between two rounds.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The bounds on the time for which a round waits for a peer.
@@ -152,7 +148,7 @@ impl Majorities {
         Answer { replicas }
     }
 
-    /// Answers a peer's [`REQUEST`].
+    /// Answers a peer's survey.
     pub(crate) fn answer_survey(&self) -> Option<Vec<u8>> {
         serde_json::to_vec(&self.own_answer()).ok()
     }
@@ -167,7 +163,7 @@ impl Majorities {
         let (begun, mut survey) = (leveret_host::now(), Survey::default());
         loop {
             let left = timeout.saturating_sub(begun.age());
-            let asked = self.rpc.start_request_all(RequestKind::Check, REQUEST);
+            let asked = self.rpc.send_to_all(&PeerRequest::Survey);
             let answers = asked.wait((left / 2).clamp(ROUND_TIMEOUT_MIN, ROUND_TIMEOUT_MAX));
             survey.answers = answers
                 .into_iter()

@@ -12,7 +12,7 @@ use leveret_cluster::{GroupId, MIRRORED_DURABLE, MIRRORED_TRANSIENT, is_durable}
 
 use crate::replicas::leadership::placed_plan::{LedGroup, next_handover};
 use crate::replicas::leadership::{Leadership, POLL_INTERVAL, handover};
-use crate::replicas::rpc::RequestKind;
+use crate::replicas::rpc::PeerRequest;
 
 /// How long an operator's request waits for one transfer before it re-evaluates the balance.
 const TRANSFER_WAIT: Duration = Duration::from_secs(1);
@@ -322,7 +322,7 @@ impl Leadership {
         BalanceResponse::Transferred
     }
 
-    /// Handles [`RequestKind::Spread`]. Blocks: do not call on a runtime thread.
+    /// Handles [`PeerRequest::BalanceLeaders`]. Blocks: do not call on a runtime thread.
     pub(crate) fn handle_balance_request(&self) -> Option<Vec<u8>> {
         let response = leveret_host::block_on(self.rpc.runtime()?, self.balance_and_wait());
         Some(vec![response as u8])
@@ -341,7 +341,7 @@ impl Leadership {
                 return Err(RebalanceError::NoMajority(reason));
             }
             let own = self.handle_balance_request();
-            let others = self.rpc.request_all(RequestKind::Spread, &[]);
+            let others = self.rpc.ask_all(&PeerRequest::BalanceLeaders);
             let others = others.iter().map(|(_, answer)| &**answer);
             let response = own
                 .as_deref()

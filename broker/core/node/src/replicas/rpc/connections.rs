@@ -7,7 +7,7 @@ use leveret_cluster::peers::PeerState;
 use leveret_topology::OwnerId;
 
 use crate::InUse;
-use crate::replicas::rpc::{PeerRpc, RequestKind};
+use crate::replicas::rpc::{PeerRequest, PeerRpc};
 
 /// How long a login waits for a peer, unless the failure detector gives the peer up earlier.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -23,10 +23,11 @@ impl PeerRpc {
         vhost: &str,
         on_done: impl FnOnce(InUse) + Send + 'static,
     ) {
-        let (Some(runtime), Ok(names)) = (self.runtime(), serde_json::to_vec(&(user, vhost)))
-        else {
+        let Some(runtime) = self.runtime() else {
             return on_done(InUse::default());
         };
+        let (user, vhost) = (user.into(), vhost.into());
+        let request = PeerRequest::InUse { user, vhost };
         let (sender, mut answers) = tokio::sync::mpsc::unbounded_channel();
         let is_up = |node: &u64| self.state(*node) == PeerState::Up;
         for node in self.others().into_iter().filter(is_up) {
@@ -35,7 +36,7 @@ impl PeerRpc {
                 // The receiver may have timed out.
                 let _ = sender.send(answer);
             };
-            self.request(node, RequestKind::InUse, &names, Box::new(on_response));
+            self.send(node, &request, Box::new(on_response));
         }
         drop(sender);
         leveret_host::spawn_on(runtime, async move {
@@ -72,7 +73,10 @@ impl PeerRpc {
             return found(self.base.connections().is_open(owner));
         }
         let on_response = move |answer: Option<Bytes>| found(answer.is_some_and(|a| a[..] == [1]));
-        let id = owner.0.to_le_bytes();
-        self.request(owner.node(), RequestKind::Owner, &id, Box::new(on_response));
+        self.send(
+            owner.node(),
+            &PeerRequest::IsOpen(owner),
+            Box::new(on_response),
+        );
     }
 }

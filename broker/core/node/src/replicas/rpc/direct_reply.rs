@@ -1,10 +1,12 @@
 //! Carries direct reply-to messages to the node of their consumer.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use leveret_cluster::METADATA_GROUP;
 use leveret_queue::{EntryBuf, Message};
 
-use crate::replicas::rpc::{OnResponse, PeerRpc, RequestKind, kind};
+use crate::replicas::rpc::{OnResponse, PeerRequest, PeerRpc, kind};
 
 impl PeerRpc {
     /// Sends a direct reply to its consumer's node, without acknowledgement.
@@ -17,18 +19,14 @@ impl PeerRpc {
     /// Sends a direct reply to its consumer's node. The callback learns whether the consumer took
     /// it.
     pub fn deliver_reply(&self, node: u64, token: &str, message: &Message, on_done: OnResponse) {
-        match encode_reply(token, message) {
-            Some((head, body)) => {
-                self.request_with_tail(node, RequestKind::Deliver, &head, Some(body), on_done)
-            }
-            None => on_done(None),
-        }
+        let message = Cow::Borrowed(message);
+        self.send(node, &PeerRequest::DeliverReply { token, message }, on_done);
     }
 }
 
 /// Encodes a direct reply for another node: `length u8, token`, and the message. Returns `None` if
 /// the token is too long.
-fn encode_reply(token: &str, message: &Message) -> Option<(Vec<u8>, Bytes)> {
+pub(super) fn encode_reply(token: &str, message: &Message) -> Option<(Vec<u8>, Bytes)> {
     let mut head = vec![u8::try_from(token.len()).ok()?];
     head.extend_from_slice(token.as_bytes());
     Some((head, Bytes::copy_from_slice(message.op_bytes())))

@@ -9,7 +9,7 @@ use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_replication::session::Leader;
 
 use crate::replicas::groups::log_reports::LogReport;
-use crate::replicas::rpc::{PeerRpc, kind};
+use crate::replicas::rpc::{PeerRpc, QuietClients, kind};
 
 /// Encodes a leader's term and era as a frame prefix.
 pub(crate) fn encode_epoch(leader: Leader) -> Vec<u8> {
@@ -119,6 +119,16 @@ impl PeerRpc {
         for node in self.others() {
             self.push(node, kind, group, body.to_vec(), None);
         }
+    }
+
+    pub(crate) fn send_quiet_clients(&self, to: u64, notice: QuietClients) {
+        self.push(
+            to,
+            kind::QUIET_DELAY,
+            METADATA_GROUP,
+            notice.encode().to_vec(),
+            None,
+        );
     }
 
     /// Broadcasts this node's alarms.

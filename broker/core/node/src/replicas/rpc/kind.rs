@@ -36,7 +36,7 @@ pub const LATENCY: u8 = 24;
 /// The replica of a sender that has an alarm, from cluster version 3 on: `applied_index u64,
 /// messages u64, bytes u64, free_bytes u64`.
 pub const REPLICA: u8 = 25;
-/// A request: `id u64, kind u8`, then its body.
+/// A request: `id u64, code u8`, then its body.
 pub const REQUEST: u8 = 32;
 /// A response: `id u64, present u8`, then the body if it is present.
 pub const RESPONSE: u8 = 33;
@@ -46,10 +46,8 @@ pub const ALARMS: u8 = 34;
 pub const REPLY: u8 = 35;
 /// Pauses or resumes a queue's bulk publishers, from cluster version 6 on: `queue u64, pause_ms u8`.
 pub const THROTTLE: u8 = 36;
-/// From cluster version 6 on: `u64`. With 0, a node with bulk publishers asks for quiet clients. Any
-/// other value says that the sender has one; release 0.3.0 sends that client's wait in milliseconds.
+/// A `QuietClients` notice, from data version 6 on.
 pub const QUIET_DELAY: u8 = 37;
-/// The body bytes of a virtual host in the groups that the sender leads, from cluster version 7 on:
-/// `count u32`, then `group u32, bytes u64` for each, then the virtual host's name. A pair with the
-/// group `u32::MAX` has the id of a drained queue of the group before it.
+/// The body bytes of a virtual host in the groups that the sender leads, from cluster version 7 on.
+/// `queues/vhost_bytes/codec.rs` has the layout.
 pub(crate) const VHOST_BYTES: u8 = 38;

@@ -4,12 +4,14 @@
 //! state that no Raft group holds: direct reply-to messages, limits and operator queries. Every
 //! request completes: with a response, or with `None` once the connection to the peer is lost.
 
+mod codec;
 mod connections;
 mod direct_reply;
 mod frames;
 pub(crate) mod kind;
-mod request_kind;
-mod requests;
+mod pending;
+mod queries;
+mod request;
 pub(crate) mod sequence;
 
 use std::collections::BTreeMap;
@@ -25,13 +27,15 @@ use tokio::runtime::Handle;
 use crate::Base;
 use crate::replicas::ids::LinkId;
 
+pub(crate) use codec::EncodedRequest;
 pub(crate) use direct_reply::decode_reply;
 pub(crate) use frames::{decode_leader, encode_epoch, push_parts};
-pub use request_kind::RequestKind;
-pub use requests::{OnResponse, PendingRequests, REQUEST_TIMEOUT};
+pub use pending::{OnResponse, PendingRequests, REQUEST_TIMEOUT};
+pub use request::{AdminRequest, NodeQuery};
+pub(crate) use request::{CheckRequest, PeerRequest, QueueQuery, QuietClients};
 
-/// Executes a peer's request of the kind `Verb`, `Report` or `Command`. It may block.
-pub(crate) type AdminCallback = Arc<dyn Fn(RequestKind, &[u8]) -> Option<Vec<u8>> + Send + Sync>;
+/// Executes a peer's admin request. It may block.
+pub(crate) type AdminCallback = Arc<dyn Fn(AdminRequest<'_>) -> Option<Vec<u8>> + Send + Sync>;
 
 /// The connections to the peers, and the means to serve them.
 pub(crate) struct PeerNetwork {
@@ -51,6 +55,8 @@ pub struct PeerRpc {
     connections: AtomicU64,
     /// The number of the current outbound connection to each peer.
     outbound: Mutex<BTreeMap<NodeId, LinkId>>,
+    /// The time of the last warning about an undecodable answer.
+    warned_ms: AtomicU64,
 }
 
 impl PeerRpc {
@@ -62,6 +68,7 @@ impl PeerRpc {
             requests: PendingRequests::default(),
             connections: AtomicU64::new(0),
             outbound: Mutex::default(),
+            warned_ms: AtomicU64::new(0),
         })
     }
 

@@ -33,13 +33,11 @@ pub use self::access::Caller;
 use crate::clients::pending_reply::{PendingReply, Question};
 use crate::queues::reports::message_keys::Holder;
 use crate::queues::search::{Filter, Finder, Scan, unavailable};
-use crate::replicas::rpc::RequestKind;
+use crate::replicas::rpc::{AdminRequest, PeerRequest};
 use crate::{Base, MetadataLog, QueueReports, Queues, Rules};
 
 type Result<T = Value> = std::result::Result<T, Refusal>;
 
-/// The start of a `Command` request that carries a [`PeerQuery`]. It needs cluster version 6.
-const QUERY_TAG: &[u8] = b"messages\n";
 /// The limit on the JSON of a request other than an import.
 const REQUEST_BYTES_MAX: usize = 1 << 20;
 /// The time for which a request waits for a metadata lease.
@@ -265,15 +263,12 @@ impl Messages {
 
     /// The answers of this node and of the reachable peers.
     fn ask_everywhere(&self, queue: &QueueInfo, query: &PeerQuery) -> Vec<Value> {
-        let request = [
-            QUERY_TAG,
-            &serde_json::to_vec(&(queue.id.0, query)).unwrap_or_default(),
-        ]
-        .concat();
+        let json = serde_json::to_vec(&(queue.id.0, query)).unwrap_or_default();
+        let request = PeerRequest::Admin(AdminRequest::ToolQuery(&json));
         let peers = self
             .queues
             .cluster()
-            .map(|cluster| cluster.rpc.request_all(RequestKind::Command, &request));
+            .map(|cluster| cluster.rpc.ask_all(&request));
         let answers = peers
             .into_iter()
             .flatten()
@@ -288,15 +283,18 @@ impl Messages {
             PeerQuery::Holders(holders) => self.holders_here(queue, holders),
         }
     }
+}
 
-    /// Answers a peer's request of the kind `Command`, if the message tools have sent it.
-    pub fn answer_peer(&self, request: &[u8]) -> Option<Vec<u8>> {
-        let Some(json) = request.strip_prefix(QUERY_TAG) else {
-            return self.finder.answer(request);
-        };
-        let (id, query) = serde_json::from_slice(json).ok()?;
-        let queue = self.base.topology().queue_by_id(QueueId(id)).cloned()?;
-        serde_json::to_vec(&self.answer_here(&queue, &query)).ok()
+/// Answers a peer's [`AdminRequest::SearchStep`] or [`AdminRequest::ToolQuery`].
+pub(crate) fn answer_peer(tools: &Messages, request: AdminRequest<'_>) -> Option<Vec<u8>> {
+    match request {
+        AdminRequest::SearchStep(json) => tools.finder.answer(json),
+        AdminRequest::ToolQuery(json) => {
+            let (id, query) = serde_json::from_slice(json).ok()?;
+            let queue = tools.base.topology().queue_by_id(QueueId(id)).cloned()?;
+            serde_json::to_vec(&tools.answer_here(&queue, &query)).ok()
+        }
+        _ => None,
     }
 }
 
@@ -319,4 +317,31 @@ fn record<T>(pending: Pending, result: &Result<T>) {
         ),
     };
     pending.finish_and_wait(verdict, reason);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The JSON was printed by the enums of f5272a5a, for the same values.
+    #[test]
+    fn peer_queries_have_the_bytes_of_release_0_4_0() {
+        let samples = [
+            PeerQuery::Jobs {
+                cancel: Some("a1".into()),
+            },
+            PeerQuery::Unacked { limit: 5 },
+            PeerQuery::Holders([(Some(2), 9)].into()),
+        ];
+        for sample in samples {
+            let released = match sample {
+                PeerQuery::Jobs { .. } => r#"{"Jobs":{"cancel":"a1"}}"#,
+                PeerQuery::Unacked { .. } => r#"{"Unacked":{"limit":5}}"#,
+                PeerQuery::Holders(..) => r#"{"Holders":[[2,9]]}"#,
+            };
+            assert_eq!(serde_json::to_string(&sample).unwrap(), released);
+            let decoded: PeerQuery = serde_json::from_str(released).unwrap();
+            assert_eq!(serde_json::to_string(&decoded).unwrap(), released);
+        }
+    }
 }

@@ -13,7 +13,7 @@ use leveret_replication::internal::{FromLeader, GroupExt, ToLeader};
 
 use crate::replicas::groups::log_reports::LogReport;
 use crate::replicas::ids::{HasBoot, LinkId, RequestId};
-use crate::replicas::rpc::{RequestKind, decode_leader, decode_reply, encode_epoch, kind};
+use crate::replicas::rpc::{QuietClients, decode_leader, decode_reply, encode_epoch, kind};
 use crate::wiring::cluster_node::parts::Parts;
 use crate::wiring::cluster_node::receiver::Receiver;
 use crate::wiring::cluster_node::{ClusterNode, requests};
@@ -64,19 +64,13 @@ pub(super) fn dispatch(
                 .ok_or("the frame names an unknown queue group")?;
             session.pause_publishers(input.u64().or(Err(SHORT))?, input.u8().or(Err(SHORT))?);
         }
-        kind::QUIET_DELAY => {
-            if input.u64().or(Err(SHORT))? > 0 {
-                parts.sessions.bulk.note_quiet_peer(base.now_ms());
-            } else if base.scheduler().has_quiet_clients(base.now_ms()) {
-                rpc.push(
-                    from,
-                    kind::QUIET_DELAY,
-                    0,
-                    1_u64.to_le_bytes().to_vec(),
-                    None,
-                );
+        kind::QUIET_DELAY => match QuietClients::decode(body).ok_or(SHORT)? {
+            QuietClients::Present => parts.sessions.bulk.note_quiet_peer(base.now_ms()),
+            QuietClients::Poll if base.scheduler().has_quiet_clients(base.now_ms()) => {
+                rpc.send_quiet_clients(from, QuietClients::Present);
             }
-        }
+            QuietClients::Poll => {}
+        },
         kind::PROPOSE => groups.propose_metadata(input.u64().or(Err(SHORT))?, body.slice(8..)),
         kind::APPLIED => groups
             .proposals()
@@ -130,8 +124,8 @@ pub(super) fn dispatch(
         }
         kind::REQUEST => {
             let id = RequestId(input.u64().or(Err(SHORT))?);
-            let request_kind = RequestKind::of(input.u8().or(Err(SHORT))?);
-            requests::handle(parts, from, id, request_kind, body.slice(9..));
+            let code = input.u8().or(Err(SHORT))?;
+            requests::handle(parts, from, id, code, body.slice(9..));
         }
         kind::RESPONSE => {
             let id = RequestId(input.u64().or(Err(SHORT))?);

@@ -108,7 +108,8 @@ impl<'a> Receiver<'a> {
     }
 
     async fn release(&mut self) -> Result<(), &'static str> {
-        let is_complete = |held: &Held| !matches!(held, Held::Packed(.., it) if !it.is_complete());
+        let is_complete =
+            |held: &Held| !matches!(held, Held::Packed(.., unpacked) if !unpacked.is_complete());
         while let Some(held) = self.held.pop(is_complete) {
             self.pass_on(held)?;
         }
@@ -127,7 +128,7 @@ impl<'a> Receiver<'a> {
             kind::BODIES => {
                 // A leader that has given up on the response sends them unasked.
                 let id = RequestId(input.u64().or(Err(SHORT))?);
-                let searched = self.searches.remove(&id).map(|it| it.references);
+                let searched = self.searches.remove(&id).map(|search| search.references);
                 if let Some(references) = searched.or_else(|| self.requested.remove(&id)) {
                     leveret_host::reached("a leader sends the messages that a replica lacks");
                     let supplied =
@@ -197,9 +198,10 @@ impl<'a> Receiver<'a> {
         let sequence = unpacked.queue();
         // Even a frame that the session ignores can supply the messages of later ones.
         if id.0 > 0 {
-            let lookup = parts.groups.mirrored(group).and_then(|it| {
-                let queue = sequence.or_else(|| it.session.queue_of_get(unpacked.request()?))?;
-                Some(Lookup::new(it.group.clone(), queue))
+            let lookup = parts.groups.mirrored(group).and_then(|mirrored| {
+                let queue =
+                    sequence.or_else(|| mirrored.session.queue_of_get(unpacked.request()?))?;
+                Some(Lookup::new(mirrored.group.clone(), queue))
             });
             if let Some(lookup) = lookup {
                 let timeout =
@@ -235,12 +237,14 @@ impl<'a> Receiver<'a> {
     fn attempt(&mut self, id: RequestId, mut search: Search) -> bool {
         let (parts, bytes) = (self.parts, search.references.bytes());
         let mirrored = parts.groups.mirrored(search.group);
-        let state = mirrored.and_then(|it| it.raft.get()).map(|raft| {
-            let unapplied = raft.log().payloads_in_memory(search.term);
-            search
-                .lookup
-                .attempt(&mut search.references, &unapplied, &parts.received_bodies)
-        });
+        let state = mirrored
+            .and_then(|mirrored| mirrored.raft.get())
+            .map(|raft| {
+                let unapplied = raft.log().payloads_in_memory(search.term);
+                search
+                    .lookup
+                    .attempt(&mut search.references, &unapplied, &parts.received_bodies)
+            });
         let may_wait = match state {
             Some(LookupState::Found) => {
                 leveret_host::reached("a delivery is read from the replica of its node");

@@ -4,21 +4,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use leveret_cluster::wire::hello::NodeId;
-use leveret_topology::OwnerId;
 
 use crate::base::panic_scope::read_only;
 use crate::replicas::ids::RequestId;
-use crate::replicas::rpc::{PeerNetwork, RequestKind, decode_reply};
+use crate::replicas::rpc::{AdminRequest, PeerNetwork, PeerRequest};
 use crate::wiring::cluster_node::parts::Parts;
 
 /// Answers the request `id` of the peer `from`. Slow ones run on the blocking thread pool.
-pub(super) fn handle(
-    parts: &Parts,
-    from: NodeId,
-    id: RequestId,
-    kind: Option<RequestKind>,
-    body: Bytes,
-) {
+pub(super) fn handle(parts: &Parts, from: NodeId, id: RequestId, code: u8, body: Bytes) {
     let (rpc, connections) = (&parts.rpc, parts.base.connections());
     let Some(PeerNetwork { runtime, admin, .. }) = rpc.network.get() else {
         return;
@@ -30,68 +23,57 @@ pub(super) fn handle(
         let rpc = Arc::clone(rpc);
         leveret_host::spawn_blocking_on(runtime, move || rpc.respond(from, id, answer()));
     };
-    let Some(kind) = kind else {
+    let yes_or_no = |answer: bool| respond(Some(vec![answer.into()]));
+    let lease = || parts.leases.encode_lease_response(from);
+    let Some(request) = PeerRequest::decode(code, &body) else {
         return respond(None);
     };
-    match kind {
+    match request {
         // Without a connection for the response, the poll grants no lease that changes must await.
-        RequestKind::HowFar if rpc.link(from).is_none() => {}
-        RequestKind::HowFar => {
-            let lease = parts.leases.encode_lease_response(from);
-            urgently(parts.beats.answer(&body, lease));
+        PeerRequest::LeasePoll | PeerRequest::Beat { .. } if rpc.link(from).is_none() => {}
+        PeerRequest::LeasePoll => urgently(lease()),
+        PeerRequest::Beat { offers } => urgently(parts.beats.answer(offers, &lease())),
+        PeerRequest::Clock => urgently(parts.clocks.encode_clock()),
+        PeerRequest::InUse { user, vhost } => {
+            urgently(serde_json::to_vec(&connections.in_use(&user, &vhost)).unwrap_or_default());
         }
-        RequestKind::Clock => urgently(parts.clocks.encode_clock()),
-        RequestKind::InUse => {
-            let names = serde_json::from_slice::<(String, String)>(&body);
-            let in_use = names.map(|(user, vhost)| connections.in_use(&user, &vhost));
-            urgently(serde_json::to_vec(&in_use.unwrap_or_default()).unwrap_or_default());
-        }
-        // Releases up to 0.4.0 use this as a barrier behind the queued deliveries.
-        RequestKind::Owner if body.is_empty() => rpc.respond_last(from, id),
-        RequestKind::Owner => {
-            let owner = body.first_chunk::<16>().map(|id| u128::from_le_bytes(*id));
-            let open = owner.is_some_and(|owner| connections.is_open(OwnerId(owner)));
-            respond(Some(vec![u8::from(open)]));
-        }
-        RequestKind::Deliver => {
+        PeerRequest::IsOpen(owner) => yes_or_no(connections.is_open(owner)),
+        PeerRequest::Barrier => rpc.respond_last(from, id),
+        PeerRequest::HasReplyConsumer { token } => yes_or_no(replies.find(token).is_some()),
+        PeerRequest::DeliverReply { token, message } => {
             // Deliver inline, so that replies keep their order.
-            let reply = decode_reply(&body).ok();
-            respond(reply.map(|(token, message)| vec![replies.take_reply(token, message) as u8]));
+            let taken = replies.take_reply(token, message.into_owned());
+            respond(Some(vec![taken as u8]));
         }
-        RequestKind::Reply => {
-            let token = std::str::from_utf8(&body);
-            let present = token.is_ok_and(|token| replies.find(token).is_some());
-            respond(Some(vec![u8::from(present)]));
-        }
-        RequestKind::Alone => {
-            let is_forced = parts.membership.answer_forced_standalone(from);
-            respond(Some(vec![u8::from(is_forced)]));
-        }
-        RequestKind::Check => {
-            let check = Arc::clone(&parts.mirror_check);
-            blocking(Box::new(move || check.handle_check_request(&body)));
-        }
-        RequestKind::Spread => {
+        PeerRequest::ForcedStandalone => yes_or_no(parts.membership.answer_forced_standalone(from)),
+        PeerRequest::BalanceLeaders => {
             let leadership = Arc::clone(&parts.leadership);
             blocking(Box::new(move || leadership.handle_balance_request()));
         }
-        RequestKind::Verb | RequestKind::Report => {
-            let admin = Arc::clone(admin);
-            blocking(Box::new(move || read_only(|| admin(kind, &body))));
+        PeerRequest::CheckMirrors(request) => {
+            let check = Arc::clone(&parts.mirror_check);
+            blocking(Box::new(move || check.answer(&request)));
         }
-        RequestKind::Command => {
-            let admin = Arc::clone(admin);
-            blocking(Box::new(move || admin(kind, &body)));
+        PeerRequest::Survey => {
+            let majorities = Arc::clone(&parts.majorities);
+            blocking(Box::new(move || majorities.answer_survey()));
         }
-        RequestKind::Views => {
+        PeerRequest::Queues(query) => {
             let reports = Arc::clone(&parts.reports);
+            blocking(Box::new(move || read_only(|| reports.answer(query))));
+        }
+        PeerRequest::Admin(_) => {
+            // The request borrows from the body, so the other thread decodes it again.
+            let (admin, body) = (Arc::clone(admin), body.clone());
             blocking(Box::new(move || {
-                Some(read_only(|| reports.answer_views(&body)))
+                let request = AdminRequest::decode(code, &body)?;
+                match request {
+                    AdminRequest::CommandPart(_) | AdminRequest::Query(_) => {
+                        read_only(|| admin(request))
+                    }
+                    _ => admin(request),
+                }
             }));
-        }
-        RequestKind::View => {
-            let reports = Arc::clone(&parts.reports);
-            blocking(Box::new(move || read_only(|| reports.encode_view(&body))));
         }
     }
 }

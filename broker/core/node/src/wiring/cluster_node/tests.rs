@@ -420,7 +420,7 @@ fn conditional_delete_waits_until_every_node_has_applied_it() {
         let mut waits = || {
             client.asked.restart();
             let fault = client.delete_queue(&"q".into(), true, false).err();
-            assert!(fault.as_ref().is_none_or(|it| it.waits), "{fault:?}");
+            assert!(fault.as_ref().is_none_or(|fault| fault.waits), "{fault:?}");
             fault.is_some()
         };
         assert!(waits());

@@ -1,7 +1,7 @@
 //! Callbacks through which a node reaches the layers above it.
 //!
 //! Admin commands and API queries arrive over the connections between nodes, which this crate
-//! owns. The binary implements them, and registers an [`AdminHandler`] before it starts the node's
+//! owns. The binary implements them, and registers a [`RequestHandler`] before it starts the node's
 //! cluster runtime.
 
 use std::sync::{Arc, Weak};
@@ -11,13 +11,12 @@ use leveret_audit::{Origin, Via};
 use leveret_cluster::peers::Peers;
 
 use crate::Node;
-use crate::replicas::rpc::{PeerNetwork, RequestKind};
+use crate::replicas::rpc::{AdminRequest, PeerNetwork};
 
 /// Executes admin requests. Both methods may block, and run on a blocking thread.
-pub trait AdminHandler: Send + Sync {
-    /// Answers another member's request of the kind `Verb`, `Report` or `Command`. Returns `None`
-    /// if the request is not understood or is refused.
-    fn handle(&self, node: &Node, kind: RequestKind, request: &[u8]) -> Option<Vec<u8>>;
+pub trait RequestHandler: Send + Sync {
+    /// Answers another member. Returns `None` if the request is not understood or is refused.
+    fn handle(&self, node: &Node, request: AdminRequest<'_>) -> Option<Vec<u8>>;
 
     /// Answers a CLI on another machine that has authenticated with the cookie.
     ///
@@ -26,7 +25,12 @@ pub trait AdminHandler: Send + Sync {
     fn handle_external(&self, node: &Node, request: &[u8]) -> Result<Vec<u8>, String>;
 }
 
-/// Passes the request of a CLI on another machine to the node's [`AdminHandler`].
+/// Registers the handler of a node's admin requests. Only the first call has an effect.
+pub fn set_request_handler(node: &Node, handler: Arc<dyn RequestHandler>) {
+    node.admin_handler.get_or_init(|| handler);
+}
+
+/// Passes the request of a CLI on another machine to the node's admin handler.
 ///
 /// # Errors
 /// The request cannot be decoded, or the node is stopping.
@@ -56,9 +60,9 @@ pub(crate) fn peer_network(node: &Arc<Node>, peers: Peers) -> PeerNetwork {
     PeerNetwork {
         peers,
         runtime: tokio::runtime::Handle::current(),
-        admin: Arc::new(move |kind, request| {
+        admin: Arc::new(move |request| {
             let node = node.upgrade()?;
-            node.admin_handler.get()?.handle(&node, kind, request)
+            node.admin_handler.get()?.handle(&node, request)
         }),
     }
 }

@@ -3,6 +3,7 @@
 
 pub(crate) mod admin_handler;
 mod member;
+pub(crate) mod queries;
 mod wiring;
 
 use std::any::Any;
@@ -16,7 +17,7 @@ use leveret_topology::Topology;
 use leveret_trace::Tracing;
 use parking_lot::RwLockReadGuard;
 
-use self::admin_handler::AdminHandler;
+use self::admin_handler::RequestHandler;
 use crate::admin::Admin;
 use crate::base::Base;
 use crate::base::Configured;
@@ -63,8 +64,8 @@ pub struct Node {
     /// State that higher layers keep for this node.
     pub(crate) extensions: Extensions,
     /// Answers the admin requests that arrive from other nodes. Empty until the binary, which
-    /// is a higher layer, calls [`Node::set_admin_handler`].
-    pub(crate) admin_handler: OnceLock<Arc<dyn AdminHandler>>,
+    /// is a higher layer, calls [`admin_handler::set_request_handler`].
+    pub(crate) admin_handler: OnceLock<Arc<dyn RequestHandler>>,
 }
 
 impl std::fmt::Debug for Node {
@@ -275,11 +276,6 @@ impl Node {
     /// The operator's interface.
     pub fn admin(&self) -> &Admin {
         &self.admin
-    }
-
-    /// Registers the handler of admin requests. Only the first call has an effect.
-    pub fn set_admin_handler(&self, handler: Arc<dyn AdminHandler>) {
-        self.admin_handler.get_or_init(|| handler);
     }
 
     /// Returns this node's value of type `T`, which the first call creates.

@@ -11,7 +11,7 @@ use leveret_cluster::wire::sender::{BARRIER_GROUP, Lane};
 use parking_lot::Mutex;
 
 use crate::replicas::ids::RequestId;
-use crate::replicas::rpc::{PeerRpc, RequestKind, kind};
+use crate::replicas::rpc::{EncodedRequest, PeerRequest, PeerRpc, kind};
 
 /// Callback for a response. It gets `None` if the peer is unreachable or has no response.
 pub type OnResponse = Box<dyn FnOnce(Option<Bytes>) + Send>;
@@ -111,19 +111,38 @@ impl PendingResponses {
 
 impl PeerRpc {
     /// Sends a request to a peer. The callback may run on any thread.
-    pub fn request(&self, node: u64, request_kind: RequestKind, body: &[u8], on_done: OnResponse) {
-        self.request_with_tail(node, request_kind, body, None, on_done);
+    pub(crate) fn send(&self, node: u64, request: &PeerRequest<'_>, on_done: OnResponse) {
+        match request.encode() {
+            Some(request) => self.send_encoded(node, request, on_done),
+            None => on_done(None),
+        }
     }
 
-    /// Sends a request with a large payload: `tail` follows `body` and is not copied.
-    pub(super) fn request_with_tail(
+    /// Sends a request to a peer and waits for the response. Returns `None` on failure or timeout.
+    /// Blocks: do not call on a thread that serves connections.
+    pub(crate) fn ask(
         &self,
         node: u64,
-        request_kind: RequestKind,
-        body: &[u8],
-        tail: Option<Bytes>,
-        on_done: OnResponse,
-    ) {
+        request: &PeerRequest<'_>,
+        timeout: Duration,
+    ) -> Option<Bytes> {
+        self.ask_encoded(node, request.encode()?, timeout)
+    }
+
+    /// Sends a request to all reachable peers and waits for the responses. Blocks: do not call on a
+    /// thread that serves connections.
+    pub(crate) fn ask_all(&self, request: &PeerRequest<'_>) -> Vec<(u64, Bytes)> {
+        request
+            .encode()
+            .map_or_else(Vec::new, |request| self.ask_all_encoded(&request))
+    }
+
+    /// Sends a request to all reachable peers without waiting.
+    pub(crate) fn send_to_all(&self, request: &PeerRequest<'_>) -> PendingResponses {
+        self.fan_out(&|node, on_done| self.send(node, request, on_done))
+    }
+
+    pub(crate) fn send_encoded(&self, node: u64, request: EncodedRequest<'_>, on_done: OnResponse) {
         let Some(link) = self.link(node) else {
             return on_done(None);
         };
@@ -133,18 +152,18 @@ impl PeerRpc {
         };
         // A hung process keeps its connections, so check that the peer is reachable. Do so after
         // registering the request: the failure detector then fails it if the peer times out later.
-        let is_reachable = request_kind.is_urgent() || self.state(node) == PeerState::Up;
+        let is_reachable = request.is_urgent() || self.state(node) == PeerState::Up;
         if !is_reachable
-            && request_kind.is_for_operators()
+            && request.is_for_operators()
             && let Some(on_done) = self.requests.take(node, id)
         {
             return on_done(None);
         }
         let mut bytes = id.0.to_le_bytes().to_vec();
-        bytes.push(request_kind as u8);
-        bytes.extend_from_slice(body);
-        if !request_kind.is_urgent() {
-            let is_sent = self.push_on(&link, kind::REQUEST, METADATA_GROUP, bytes, tail);
+        bytes.push(request.code);
+        bytes.extend_from_slice(&request.body);
+        if !request.is_urgent() {
+            let is_sent = self.push_on(&link, kind::REQUEST, METADATA_GROUP, bytes, request.tail);
             // A direct reply may still arrive, but its publisher must not wait for it.
             if !(is_reachable && is_sent)
                 && let Some(on_done) = self.requests.take(node, id)
@@ -161,22 +180,16 @@ impl PeerRpc {
         }
     }
 
-    /// Sends a request to all reachable peers and waits for the responses. Blocks: do not call on a
-    /// thread that serves connections.
-    pub fn request_all(&self, request_kind: RequestKind, body: &[u8]) -> Vec<(u64, Bytes)> {
-        let timeout = match request_kind {
-            RequestKind::Views | RequestKind::Report | RequestKind::Spread => LIST_TIMEOUT,
-            _ => REQUEST_TIMEOUT,
+    pub(crate) fn ask_all_encoded(&self, request: &EncodedRequest<'_>) -> Vec<(u64, Bytes)> {
+        let timeout = match request.has_short_timeout() {
+            true => LIST_TIMEOUT,
+            false => REQUEST_TIMEOUT,
         };
-        self.start_request_all(request_kind, body).wait(timeout)
+        self.fan_out(&|node, on_done| self.send_encoded(node, request.clone(), on_done))
+            .wait(timeout)
     }
 
-    /// Sends a request to all reachable peers without waiting.
-    pub(crate) fn start_request_all(
-        &self,
-        request_kind: RequestKind,
-        body: &[u8],
-    ) -> PendingResponses {
+    fn fan_out(&self, send: &dyn Fn(u64, OnResponse)) -> PendingResponses {
         let (sender, responses) = crossbeam_channel::unbounded();
         let mut asked = 0;
         for node in self.others() {
@@ -186,18 +199,15 @@ impl PeerRpc {
                 // The caller may have timed out.
                 let _ = sender.send((node, answer));
             };
-            self.request(node, request_kind, body, Box::new(on_done));
+            send(node, Box::new(on_done));
         }
         PendingResponses { asked, responses }
     }
 
-    /// Sends a request to a peer and waits for the response. Returns `None` on failure or timeout.
-    /// Blocks: do not call on a thread that serves connections.
-    pub fn request_blocking(
+    pub(crate) fn ask_encoded(
         &self,
         node: u64,
-        request_kind: RequestKind,
-        body: &[u8],
+        request: EncodedRequest<'_>,
         timeout: Duration,
     ) -> Option<Bytes> {
         let (sender, responses) = crossbeam_channel::bounded(1);
@@ -205,7 +215,7 @@ impl PeerRpc {
             // The caller may have timed out.
             let _ = sender.send(answer);
         };
-        self.request(node, request_kind, body, Box::new(on_response));
+        self.send_encoded(node, request, Box::new(on_response));
         leveret_host::sync::receive(&responses, timeout).flatten()
     }
 

@@ -1,0 +1,45 @@
+//! Sends an operator's query to all peers, and decodes their answers.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::{AdminRequest, PeerRequest, PeerRpc};
+
+/// Minimum interval between warnings about undecodable answers. The management page polls every few
+/// seconds.
+const WARNING_INTERVAL_MS: u64 = 600_000;
+
+impl PeerRpc {
+    /// The decodable answers of the reachable peers, by node id. Blocks.
+    pub(crate) fn query_all<T: DeserializeOwned>(
+        &self,
+        query: &impl Serialize,
+    ) -> BTreeMap<u64, T> {
+        let Ok(json) = serde_json::to_vec(query) else {
+            return BTreeMap::new();
+        };
+        let decode = |(peer, json): (u64, Bytes)| {
+            let answer = serde_json::from_slice(&json).inspect_err(|error| self.warn(peer, error));
+            Some((peer, answer.ok()?))
+        };
+        let answers = self.ask_all(&PeerRequest::Admin(AdminRequest::Query(&json)));
+        answers.into_iter().filter_map(decode).collect()
+    }
+
+    fn warn(&self, peer: u64, error: &serde_json::Error) {
+        let now_ms = self.base.now_ms();
+        if now_ms.saturating_sub(self.warned_ms.load(Ordering::Relaxed)) >= WARNING_INTERVAL_MS {
+            self.warned_ms.store(now_ms, Ordering::Relaxed);
+            tracing::warn!(
+                peer = %self.peer_name(peer),
+                %error,
+                "cannot decode a peer's statistics; the HTTP API and the CLI omit them. Check \
+                 that all nodes run the same version"
+            );
+        }
+    }
+}
