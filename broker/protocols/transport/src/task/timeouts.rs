@@ -17,7 +17,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// The shortest such interval, whatever heartbeats a client asks for.
 const CHECK_INTERVAL_MIN_MS: u64 = 50;
-/// The interval between writes to a blocked client whose socket is not read. The end of its stream
+/// The interval between writes to a client from which the broker has stopped reading. Its FIN
 /// waits behind unread data, but its system answers a write to a closed socket with a reset.
 const PROBE_INTERVAL_MS: u64 = 5000;
 /// The interval between the checks of a blocked connection.
