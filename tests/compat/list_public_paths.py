@@ -1,22 +1,33 @@
-"""Prints every public path of a release's library crates, one `KIND PATH` a line.
+"""Lists the public paths of the library crates, one `KIND PATH` a line, from rustdoc's JSON.
 
-Run it once for a release, on rustdoc's JSON of that release:
+    python tests/compat/list_public_paths.py --check
+    python tests/compat/list_public_paths.py > tests/compat/api/COMMIT.txt
 
-    RUSTC_BOOTSTRAP=1 RUSTDOCFLAGS='-Z unstable-options --output-format json --document-hidden-items' \\
-        cargo doc --workspace --lib --no-deps --exclude leveret-commit --exclude leveret-simulation --exclude leveret-tests
-    python tests/compat/list_public_paths.py target/doc/*.json > tests/compat/api/COMMIT.txt
+Both commands run rustdoc, and fail on its warnings. `--check` is the gate's part `docs`. It also
+fails on a path that is neither in a release's list nor in `new_public_paths.txt`, and on a new type
+that could never gain a field or a variant.
 
 An item is listed under each path that reaches it. The members of a type (methods, constants,
-fields, variants) are listed under the type's shortest path only.
+fields, variants) are listed under the type's shortest path only. A crate's hidden module `internal`
+is left out.
 """
 
+import argparse
 import json
+import os
+import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 Item = dict[str, Any]
+
+HERE = Path(__file__).resolve().parent
+ROOT = HERE.parents[1]
+NEW_PATHS = HERE / "new_public_paths.txt"
+# These crates serve only the build and the tests.
+NOT_OFFERED = {"leveret_commit", "leveret_simulation", "leveret_tests"}
 
 # rustdoc's name of a kind, and the name in the list.
 KINDS = {
@@ -37,6 +48,21 @@ MEMBER_KINDS = {"function": "method", "assoc_const": "assoc-const", "assoc_type"
 
 def kind_of(item: Item) -> str:
     return str(next(iter(item["inner"])))
+
+
+def has_attribute(item: Item, text: str) -> bool:
+    return text in str(item["attrs"])
+
+
+def is_closed(item: Item) -> bool:
+    """Whether a new field or variant of this type would break programs."""
+    kind = kind_of(item)
+    if kind not in ("struct", "enum") or has_attribute(item, "non_exhaustive"):
+        return False
+    shape = item["inner"][kind].get("kind")
+    if kind == "enum" or shape == "unit":
+        return True
+    return None not in shape["tuple"] if "tuple" in shape else not shape["plain"]["has_stripped_fields"]
 
 
 class Crate:
@@ -76,6 +102,8 @@ class Crate:
         kind = kind_of(item)
         if kind == "module" and item["inner"]["module"]["is_stripped"]:
             return
+        if path == f"{self.root['name']}::internal" and has_attribute(item, "doc(hidden)"):
+            return
         yield KINDS[kind], path
         self.found.setdefault(item["id"], []).append(path)
         if kind == "module":
@@ -111,11 +139,55 @@ class Crate:
         return [self.item(item_id)["name"] for item_id in item_ids if item_id is not None]
 
 
-def main() -> None:
-    found = {entry for file in sys.argv[1:] for entry in Crate(Path(file)).paths()}
-    for kind, path in sorted(found, key=lambda entry: (entry[1].split("::"), entry[0])):
-        print(kind, path)
+def document() -> list[Path]:
+    """Runs rustdoc on the workspace. Returns the JSON files of the crates that programs may use."""
+    metadata = json.loads(subprocess.check_output(["cargo", "metadata", "--no-deps", "--format-version=1"], cwd=ROOT))
+    # With `--examples` the dependencies have the same features as for clippy, and its metadata is reused.
+    command = ["cargo", "doc", "--workspace", "--locked", "--keep-going", "--no-deps", "--lib", "--bin", "leveret-bench", "--examples"]
+    environment = {**os.environ, "RUSTDOC": str(HERE / "rustdoc-json"), "RUSTDOCFLAGS": "-D warnings"}
+    if subprocess.run(command, cwd=ROOT, env=environment, check=False).returncode != 0:
+        sys.exit("rustdoc has failed, so the public paths are unknown")
+    names = {target["name"] for package in metadata["packages"] for target in package["targets"] if "lib" in target["kind"]}
+    return [Path(metadata["target_directory"], "doc", f"{name}.json") for name in sorted(names - NOT_OFFERED)]
+
+
+def listing(crates: list[Crate]) -> list[str]:
+    found = {entry for crate in crates for entry in crate.paths()}
+    return [f"{kind} {path}" for kind, path in sorted(found, key=lambda entry: (entry[1].split("::"), entry[0]))]
+
+
+def problems(crates: list[Crate], released: set[str], intended: set[str]) -> Iterator[str]:
+    """Compares the crates with the lines of the releases' lists, and with those that the next release is to add."""
+    released_paths = {line.split()[1] for line in released}
+    new = [line for line in listing(crates) if line.split()[1] not in released_paths]
+    yield from (f"new public path: {line}" for line in new if line not in intended)
+    yield from (f"listed as new, but released or not public: {line}" for line in sorted(intended.difference(new)))
+    for crate in crates:
+        for item_id, paths in crate.found.items():
+            if released_paths.isdisjoint(paths) and is_closed(crate.item(item_id)):
+                yield f"new type that needs #[non_exhaustive] or a private field: {paths[0]}"
+
+
+def lines_of(*files: Path) -> set[str]:
+    return {line for file in files for line in map(str.strip, file.read_text(encoding="utf-8-sig").splitlines()) if line and not line.startswith("#")}
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("files", nargs="*", type=Path, help="read these JSON files instead of running rustdoc")
+    parser.add_argument("--check", action="store_true", help="compare the paths with the committed lists")
+    options = parser.parse_args()
+    crates = [Crate(file) for file in options.files or document()]
+    if not options.check:
+        print(*listing(crates), sep="\n")
+        return 0
+    found = list(problems(crates, lines_of(*(HERE / "api").glob("*.txt")), lines_of(NEW_PATHS)))
+    if found:
+        print(*found, sep="\n")
+        print("A released path must work in every later release. Make a new item pub(crate), or export it only from the crate's module `internal`.")
+        print(f"If programs need it, add its line to {NEW_PATHS.relative_to(ROOT)}.")
+    return int(bool(found))
 
 
 if __name__ == "__main__":
-    main()
+    sys.exit(main())
