@@ -1,6 +1,9 @@
 //! `leveret backup`: pulls the file from the node in chunks, and verifies it on the way.
 
+use std::fs::File;
 use std::io::{self, Cursor, IsTerminal, Read, Write};
+use std::os::fd::AsFd;
+use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
@@ -46,10 +49,30 @@ pub(super) fn run(options: &Options<'_>, progress: &mut Progress) -> Result<(), 
             let text = "a backup is binary. Name a file, or redirect standard output";
             return Err(Failure::new(exit::USAGE, text));
         }
-        None => pull(&mut io::stdout().lock())?,
+        None => {
+            let output = io::stdout().as_fd().try_clone_to_owned();
+            write_directly("standard output", output.map(File::from), pull)?
+        }
     };
     progress.line(&summary);
     Ok(())
+}
+
+/// Writes to an open output, and syncs it if it stores the data.
+#[allow(clippy::disallowed_methods, reason = "the operator's files")]
+fn write_directly(
+    name: &str,
+    output: io::Result<File>,
+    write: impl FnOnce(&mut dyn Write) -> Result<String, Failure>,
+) -> Result<String, Failure> {
+    let failed = |error| Failure::new(exit::CANNOT_CREATE, format!("cannot write {name}: {error}"));
+    let mut output = output.map_err(failed)?;
+    let summary = write(&mut output)?;
+    let kind = output.metadata().map_err(failed)?.file_type();
+    if kind.is_file() || kind.is_block_device() {
+        output.sync_all().map_err(failed)?;
+    }
+    Ok(summary)
 }
 
 /// Writes under a temporary name with mode 0600, and renames the file once it is durable. A pipe or
@@ -64,8 +87,8 @@ fn write_file(
         Failure::new(exit::CANNOT_CREATE, text)
     };
     if path.metadata().is_ok_and(|existing| !existing.is_file()) {
-        let opened = std::fs::File::options().write(true).open(path);
-        return write(&mut opened.map_err(failed)?);
+        let opened = File::options().write(true).open(path);
+        return write_directly(&path.to_string_lossy(), opened, write);
     }
     // Follow a symbolic link instead of replacing it.
     let path = path.canonicalize().or_else(|_| std::path::absolute(path));
@@ -77,7 +100,7 @@ fn write_file(
     let summary = write(&mut file)?;
     file.as_file().sync_all().map_err(failed)?;
     file.persist(&path).map_err(|e| failed(e.error))?;
-    let synced = std::fs::File::open(dir).and_then(|dir| dir.sync_all());
+    let synced = File::open(dir).and_then(|dir| dir.sync_all());
     synced.map_err(failed)?;
     Ok(summary)
 }
