@@ -26,6 +26,8 @@ pub(super) struct LivenessSocket {
 impl LivenessSocket {
     pub(super) fn open(data_dir: &Path, probe: WorkerProbe) -> io::Result<LivenessSocket> {
         HostDisk.create_dir_all(data_dir)?;
+        // A full disk may have no room even for a socket, and the probes would then kill the node.
+        leveret_storage::internal::release_start_reserve(&HostDisk, data_dir);
         let path = data_dir.join(SOCKET_NAME);
         let listener = Arc::new(bind_private_socket(&path)?);
         let accepting = Arc::downgrade(&listener);
