@@ -31,8 +31,8 @@ CHECKS = {
     "lint": [[sys.executable, "-m", "harness.lint"]],
     "licences": [[sys.executable, ".ci/licences.py"], [sys.executable, ".ci/licences.py", "--self-test"]],
     "clippy": [["cargo", "clippy", *WORKSPACE, "--all-targets", "--keep-going", "--", "-D", "warnings"]],
-    # With `--examples` the dependencies have the same features as for clippy, and its metadata is reused.
-    "docs": [[*AS_CLIPPY, "RUSTDOCFLAGS=-D warnings", "cargo", "doc", *WORKSPACE, "--no-deps", "--lib", "--bin", "leveret-bench", "--examples"]],
+    # One run of rustdoc checks the documentation and lists the public paths.
+    "docs": [[*AS_CLIPPY, sys.executable, "tests/compat/list_public_paths.py", "--check"]],
 }
 # Parts that start brokers, in the order in which they run. `cargo` is last, because the gate builds its tests beside the others.
 BROKER_PARTS = ("crash", "spec", "settings", "interop", "protocols", "judge", "compat", "cluster", "http", "mirrored", "partition", "abuse", "growth", "cargo")
