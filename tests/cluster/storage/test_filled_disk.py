@@ -73,6 +73,7 @@ def test_nodes_restart_and_drain_on_a_full_disk(disk, launch, cluster_of, reques
     channel.basic_ack(channel.basic_get("jobs")[0].delivery_tag)
     channel.tx_commit()
     restart(lambda: fill(disk))
+    assert all((node.data_dir / "liveness.sock").is_socket() for node in nodes)
     assert bodies(connect(nodes[0]).channel(), "jobs", 59) == sent[1:]
     until(lambda: all(len(list((node.data_dir / "journal").glob("*.journal"))) <= 4 for node in nodes), "the segments are removed",
           describe=lambda: [os.listdir(node.data_dir / "journal") for node in nodes])
