@@ -65,6 +65,7 @@ def test_drained_or_paused_peer_fails_every_check_with_the_queues(pytestconfig, 
         ctl(three, "drain")
         for words in (["check_if_node_is_quorum_critical"], ["await_online_quorum_plus_one", "--timeout", "1"], ["drain"]):
             assert JOBS in ctl(one, *words, code=69)
+        assert "not safe to stop" in ctl(one, "stop", "--dry-run")
         check = api.get("/health/checks/node-is-quorum-critical")
         assert (check.status, [queue["name"] for queue in check.json["queues"]]) == (503, ["jobs"])
         api.eventually("/nodes", lambda nodes: [node["safe_to_stop"] for node in nodes] == [False, False, True])
@@ -96,6 +97,21 @@ def test_dry_runs_of_a_standalone_node_count_messages_and_change_nothing(launch)
         for words in (["delete_vhost", "/"], ["reset"], ["force_reset"]):
             assert predicted(node, *words) == {"jobs": ("all", 3), "other": ("all", 2)}
         assert [row["messages"] for row in rows(node, "list_queues", "messages")] == [3, 2]
+
+
+def test_dry_runs_name_the_auto_delete_queues_that_lose_their_last_consumer(cluster_of):
+    one, two, _ = cluster_of(FEW_GROUPS).nodes
+    (_, leaving), (_, staying) = opened(one), opened(two)
+    for queue, channels in {"abandoned": [leaving], "shared": [leaving, staying], "unused": []}.items():
+        leaving.queue_declare(queue, durable=True, auto_delete=True)
+        leaving.basic_publish("", queue, b"job", PERSISTENT)
+        for channel in channels:
+            channel.basic_consume(queue, lambda *_: None)
+    for node, *words in (one, "stop"), (one, "drain"), (one, "stop_app"), (one, "reset"), (two, "forget_cluster_node", name_of(one)):
+        assert predicted(node, *words) == {"abandoned": ("all", 1)}, words
+    assert predicted(two, "stop") == {}
+    ctl(one, "stop_app")
+    until(lambda: {row["name"] for row in rows(two, "list_queues", "name")} == {"shared", "unused"}, "the predicted queue is deleted")
 
 
 def test_dry_runs_name_the_queues_that_lose_messages_with_a_node(cluster_of):

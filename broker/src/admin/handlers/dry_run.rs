@@ -1,11 +1,18 @@
 //! `--dry-run`: lists the queues that a command would take messages from.
 
+use std::collections::BTreeMap;
+
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
+use leveret_management::{Channels, Reach};
 use leveret_node::Node;
+use leveret_node::admin::StopRisk;
 use leveret_node::internal::{DryRun, Extent, QueueLoss};
+use leveret_topology::QueueId;
+use leveret_topology::internal::is_pinned;
 use serde_json::{Value, json};
 
 use super::{Result, arg, cluster, expect_vhost, failure, queues};
+use crate::status::queries;
 
 /// `dry_run COMMAND ARGUMENT...`, which the client sends for `COMMAND --dry-run`.
 pub fn run(node: &Node, request: &Request) -> Result {
@@ -13,7 +20,13 @@ pub fn run(node: &Node, request: &Request) -> Result {
     arg(request, 0)?.clone_into(&mut command.verb);
     command.args.remove(0);
     crate::admin::readiness::check(node, &command)?;
-    let losses = predict(node, &command)?;
+    let mut losses = predict(node, &command)?;
+    if let Some(name) = disconnected_node(node, &command)? {
+        // The sort is stable, so the loss of a whole queue replaces a smaller loss.
+        losses.splice(..0, auto_deleted(node, name));
+        losses.sort_by_key(|loss| (loss.queue.vhost.clone(), loss.queue.name.clone()));
+        losses.dedup_by_key(|loss| loss.queue.id);
+    }
     // A member applies the end of its logs only once it has reached its peers.
     let is_complete = node.base().readiness().not_ready_reason().is_none();
     let mut text = match losses.is_empty() {
@@ -28,10 +41,41 @@ pub fn run(node: &Node, request: &Request) -> Result {
              that it cannot list.\n",
         );
     }
+    if matches!(command.verb.as_str(), "stop" | "shutdown")
+        && let StopRisk::LosesQuorum { reason, .. } = node.admin().overview().stop_risk()
+    {
+        text.push_str(&format!("The node is not safe to stop: {reason}\n"));
+    }
     text.push_str("Nothing was changed (--dry-run).\n");
     let queues = Vec::from_iter(losses.iter().map(object));
     let value = json!({"result": "ok", "dry_run": true, "complete": is_complete, "queues": queues});
     Ok(Output::Report { text, value }.into())
+}
+
+/// The name of the node whose clients a command disconnects.
+fn disconnected_node<'a>(node: &'a Node, command: &'a Request) -> Result<Option<&'a str>> {
+    Ok(match command.verb.as_str() {
+        "forget_cluster_node" => Some(cluster::to_forget(command)?),
+        "stop" | "shutdown" | "drain" | "stop_app" | "reset" | "force_reset" => Some(node.name()),
+        _ => None,
+    })
+}
+
+/// The auto-delete queues that have messages, and all their consumers on the named node.
+fn auto_deleted(node: &Node, name: &str) -> Vec<QueueLoss> {
+    let mut is_abandoned = BTreeMap::new();
+    for channel in queries::channels(node, Reach::Everywhere, Channels::All, None) {
+        for consumer in &channel.consumers {
+            *is_abandoned
+                .entry(QueueId(consumer.queue_id))
+                .or_insert(true) &= channel.node == name;
+        }
+    }
+    let mut losses = DryRun(node.admin()).of_queues(|queue| {
+        (queue.auto_delete && is_abandoned.get(&queue.id) == Some(&true)).then_some(Extent::All)
+    });
+    losses.retain(|loss| loss.messages != Some(0) && !is_pinned(&node.topology(), &loss.queue));
+    losses
 }
 
 fn predict(node: &Node, command: &Request) -> Result<Vec<QueueLoss>> {
@@ -41,6 +85,7 @@ fn predict(node: &Node, command: &Request) -> Result<Vec<QueueLoss>> {
             .forget(cluster::to_forget(command)?)
             .map_err(failure),
         "stop" | "shutdown" => Ok(dry_run.stop()),
+        "drain" | "stop_app" => Ok(dry_run.disconnect()),
         "reset" => dry_run.reset(true).map_err(failure),
         "force_reset" => dry_run.reset(false).map_err(failure),
         "force_standalone_boot" => dry_run.force_standalone().map_err(failure),

@@ -75,16 +75,26 @@ impl DryRun<'_> {
         losses.collect()
     }
 
-    /// `stop` and `shutdown`. Lists only the queues that would lose a message.
-    pub fn stop(&self) -> Vec<QueueLoss> {
+    /// `drain` and `stop_app`: the exclusive queues of this node's clients that have a message.
+    pub fn disconnect(&self) -> Vec<QueueLoss> {
         let mut losses = match self.0.mode.member() {
             Some(cluster) => self.without_clients_of(cluster.groups.id()),
             None if !self.0.mode.is_standalone() => Vec::new(),
-            None => self.of_queues(|queue| match queue.durable {
-                true => Some(Extent::Transient),
-                false => Some(Extent::All),
-            }),
+            None => self.of_queues(|queue| queue.is_exclusive().then_some(Extent::All)),
         };
+        losses.retain(|loss| loss.messages != Some(0));
+        losses
+    }
+
+    /// `stop` and `shutdown`. Lists only the queues that would lose a message.
+    pub fn stop(&self) -> Vec<QueueLoss> {
+        if !self.0.mode.is_standalone() {
+            return self.disconnect();
+        }
+        let mut losses = self.of_queues(|queue| match queue.durable && !queue.is_exclusive() {
+            true => Some(Extent::Transient),
+            false => Some(Extent::All),
+        });
         losses.retain(|loss| loss.messages != Some(0));
         losses
     }

@@ -39,6 +39,8 @@ pub(super) const NODE: &[Command] = &[
         .banner("Shutting down node {node} ..."),
     command("stop_app")
         .about("Disconnects clients and transfers leaderships; the process keeps running")
+        .usage("[--dry-run]")
+        .switches(&[DRY_RUN])
         .properties(&[WhileStarting])
         .banner("Stopping rabbit application on node {node} ..."),
     command("start_app")
@@ -137,7 +139,8 @@ pub(super) const CLUSTER: &[Command] = &[
 pub(super) const MAINTENANCE: &[Command] = &[
     command("drain")
         .about("Disconnects clients and transfers leaderships, so that the node is safe to stop")
-        .usage("[--timeout <timeout>]")
+        .usage("[--dry-run] [--timeout <timeout>]")
+        .switches(&[DRY_RUN])
         .tools(&[Upgrade])
         .banner(
             "Will put node {node} into maintenance mode. The node will no longer serve any \
