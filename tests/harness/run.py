@@ -142,7 +142,7 @@ class Run:
         environment = {"LEVERET_TEST_BROKER": self.shared_url(), "LEVERET_SIM_SEEDS": str(plan.GATE_SEEDS)}
         if self.options.server == "leveret" and not self.options.broker:
             environment |= {"LEVERET_TEST_RUN": "1", "LEVERET_TEST_BINARY": str(self.binary())}
-        # The workspace has no doctest, and rustdoc takes a second for each crate to find that out.
+        # rustdoc takes a second for each crate, although few have a doctest.
         count = self.cargo_test([*command, "--doc"], {}) if self.options.full else Count()
         targets = ["--tests"]
         if not self.options.full:
