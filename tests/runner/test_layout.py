@@ -17,7 +17,8 @@ def test_modules_form_no_import_cycle(source):
 
 def test_groups_of_the_node_use_only_later_rows_of_its_table():
     order = [layout.names_in(row[0])[0] for row in layout.table_rows(layout.NODE / "lib.rs")]
-    assert {*order, "compat", "lib.rs"} == {entry.name for entry in layout.NODE.iterdir()}
+    order.insert(0, "internal")
+    assert {*order[1:], "compat", "internal.rs", "lib.rs"} == {entry.name for entry in layout.NODE.iterdir()}
     edges = layout.imports(layout.NODE)[()]
     assert not {edge: lines for edge, lines in edges.items() if order.index(edge[0]) > order.index(edge[1])}
 
