@@ -23,17 +23,17 @@ fn replicas() -> Vec<Topology> {
 }
 
 /// Applies a command to each replica. Returns, for each, `+` if it changed, `=` if not or `!` if it
-/// refused, and the FNV-1a hash of the refusal and the snapshot.
+/// refused, and the FNV-1a hash of the reply code and the snapshot.
 fn digests(
     replicas: &mut [Topology],
     apply: impl Fn(&mut Topology) -> Result<Outcome, Refusal>,
 ) -> String {
     let digest = |topology: &mut Topology| {
-        let (sign, refusal) = match apply(topology) {
+        let (sign, code) = match apply(topology) {
             Ok(outcome) => (if outcome.changed { '+' } else { '=' }, String::new()),
-            Err(refusal) => ('!', refusal.to_string()),
+            Err(refusal) => ('!', format!("{:?}", refusal.reply_code)),
         };
-        let bytes = refusal.bytes().chain(topology.snapshot());
+        let bytes = code.bytes().chain(topology.snapshot());
         let hash = bytes.fold(0x811c_9dc5_u32, |hash, byte| {
             (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193)
         });
