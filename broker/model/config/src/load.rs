@@ -1,5 +1,5 @@
-//! From settings to a [`Configuration`]: later ones replace earlier ones, every key is known, every value has
-//! its form, and what belongs together is together.
+//! From settings to a [`Configuration`]: later ones replace earlier ones, every key is known, every
+//! value has its form, and what belongs together is together.
 
 use std::collections::HashMap;
 use std::path::Path;

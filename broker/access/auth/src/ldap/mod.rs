@@ -201,7 +201,8 @@ impl Directory {
         }
         let session_as = |account| Session::new(&self.pool, Bind::Login(account));
         let mut dn = None;
-        if let Some(account) = self.lookup.as_ref().and_then(|it| it.account.clone()) {
+        let lookup = self.lookup.as_ref();
+        if let Some(account) = lookup.and_then(|lookup| lookup.account.clone()) {
             dn = Some(self.dn(&mut session_as(account), &variables).await?);
         }
         let own = password.map(|password| Account {

@@ -110,13 +110,13 @@ impl Pool {
 
     fn take_idle(&self, choose: impl FnOnce(&[Idle]) -> Option<usize>) -> Option<Connection> {
         let mut idle = self.idle.lock();
-        idle.retain(|it| it.since.elapsed() < self.idle_timeout);
+        idle.retain(|entry| entry.since.elapsed() < self.idle_timeout);
         choose(&idle).map(|at| idle.remove(at).connection)
     }
 
     /// Takes an idle connection that is bound as `account` and still works.
     pub(super) async fn take_bound(&self, account: &Arc<QueryAccount>) -> Option<Connection> {
-        let is_bound = |it: &Idle| it.account.as_ptr() == Arc::as_ptr(account);
+        let is_bound = |entry: &Idle| entry.account.as_ptr() == Arc::as_ptr(account);
         loop {
             let mut connection = self.take_idle(|idle| idle.iter().rposition(is_bound))?;
             match timeout(self.server_timeout / 2, connection.search(&PROBE)).await {
@@ -180,6 +180,7 @@ async fn bind(mut connection: Connection, account: &Account) -> io::Result<(Conn
 /// The newest idle connection that is not the last one of a query account.
 fn spare(idle: &[Idle]) -> Option<usize> {
     let mut seen = HashSet::new();
-    idle.iter()
-        .rposition(|it| it.account.strong_count() == 0 || !seen.insert(it.account.as_ptr()))
+    idle.iter().rposition(|entry| {
+        entry.account.strong_count() == 0 || !seen.insert(entry.account.as_ptr())
+    })
 }

@@ -155,7 +155,7 @@ impl ResourceServer {
                 Some(Value::String(only)) => vec![only.as_str()],
                 several => words(several),
             };
-            for pattern in locations.into_iter().filter_map(|it| self.location(it)) {
+            for pattern in locations.into_iter().filter_map(|text| self.location(text)) {
                 for action in words(detail.get("actions")) {
                     match action {
                         "configure" | "write" | "read" => {
@@ -174,14 +174,14 @@ impl ResourceServer {
     fn location(&self, location: &str) -> Option<String> {
         let parts: HashMap<&str, &str> = location
             .split('/')
-            .filter_map(|it| it.split_once(':'))
+            .filter_map(|part| part.split_once(':'))
             .collect();
         let part = |name: &str| parts.get(name).copied();
         let name = match (part("queue"), part("exchange")) {
             (Some(queue), Some(exchange)) if queue != exchange => return None,
             (queue, exchange) => queue.or(exchange),
         };
-        let pattern = [part("vhost"), name, part("routing-key")].map(|it| it.unwrap_or("*"));
+        let pattern = [part("vhost"), name, part("routing-key")].map(|part| part.unwrap_or("*"));
         wildcard_matches(part("cluster")?, &self.id).then(|| pattern.join("/"))
     }
 }

@@ -23,7 +23,7 @@ use crate::{
 
 /// The settings that a node starts with.
 ///
-/// Plain data: [`Config::load`](crate::Config::load) fills and checks it, the server reads it.
+/// Plain data: [`Config::load`] fills and checks it, the server reads it.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Config {
     /// The sockets and what is allowed before a connection is open.
@@ -133,7 +133,7 @@ impl Config {
     /// environment of the process.
     ///
     /// If a limit is given in both forms, the relative one counts here. A node starts with
-    /// [`Loaded`](crate::Loaded), where the absolute one counts.
+    /// [`Loaded`], where the absolute one counts.
     ///
     /// # Errors
     /// Everything that is wrong, each with its file and line: lines that cannot be read, unknown keys

@@ -1,6 +1,5 @@
 //! Whole configurations: files in a directory, and an environment.
 
-use super::*;
 use crate::{Config, Limit, Loaded, Mechanism, TlsVersion};
 
 type Pairs<'a> = &'a [(&'a str, &'a str)];
