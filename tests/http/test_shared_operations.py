@@ -37,13 +37,12 @@ def test_failures_in_a_degraded_cluster_hide_foreign_objects_and_give_their_caus
     for vhost in ("own", "foreign"):
         api.put(f"/vhosts/{vhost}")
         api.put(f"/queues/{vhost}/{vhost}-object", {"durable": True})
-        api.put(f"/policies/{vhost}/{vhost}-object", {"pattern": "none", "definition": {"ha-mode": "all"}})
     api.put("/users/monitor", {"password": "secret", "tags": "monitoring", "permissions": {"own": EVERYTHING}})
     assert api.put("/parameters/federation-upstream-set/own/set", {"value": [{"upstream": "none"}]}).status == 201
     three.nodes[2].kill()
     nodes = api.eventually("/nodes", lambda nodes: sum(node["running"] for node in nodes) == 2)
 
-    for verb in ("check_mirrors", "check_if_node_is_quorum_critical", "check_if_cluster_has_classic_queue_mirroring_policy"):
+    for verb in ("check_mirrors", "check_if_node_is_quorum_critical"):
         assert "foreign-object" in failure(api, verb, timeout="3")["text"]
         for node in (node["name"] for node in nodes if node["running"]):
             # The API replaces a list that the user sends.

@@ -136,7 +136,9 @@ pub(super) fn handler(name: &str) -> Option<Handler> {
         "list_operator_policies_with_classic_queue_mirroring" => {
             |node, _| policies::list_mirroring(node, true)
         }
-        "check_if_cluster_has_classic_queue_mirroring_policy" => policies::check_mirroring,
+        "check_if_cluster_has_classic_queue_mirroring_policy" => {
+            |node, _| policies::check_mirroring(node)
+        }
         "server_version" => |node, _| diagnostics::version(node),
         "memory_breakdown" => diagnostics::memory,
         "environment" => |node, _| diagnostics::environment(node),

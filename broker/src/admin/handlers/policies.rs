@@ -6,7 +6,7 @@ use leveret_node::Node;
 use leveret_topology::{ApplyTo, Name, Policy, SetPolicy, Topology, VHost};
 use serde_json::{Value, json};
 
-use super::checks::{Visibility, failed, passed};
+use super::checks::{failed, passed};
 use super::operations::{changed, find_vhost, operations, vhost_to_clear};
 use super::{Result, arg, expect_vhost, json_object, rows};
 
@@ -87,18 +87,13 @@ pub fn list_mirroring(node: &Node, operator: bool) -> Result {
 
 /// `check_if_cluster_has_classic_queue_mirroring_policy`. Such policies must be removed before a
 /// move to RabbitMQ 4. Leveret tolerates them.
-pub fn check_mirroring(node: &Node, request: &Request) -> Result {
+pub fn check_mirroring(node: &Node) -> Result {
     let topology = node.topology();
-    let (mut policies, mut operators) = (mirroring(&topology, false), mirroring(&topology, true));
+    let (policies, operators) = (mirroring(&topology, false), mirroring(&topology, true));
     if policies.is_empty() && operators.is_empty() {
         let text = "Cluster reported no policies that enable classic queue mirroring";
         return passed(text.to_owned());
     }
-    let (visibility, total) = (Visibility::of(request), policies.len() + operators.len());
-    policies.retain(|(vhost, _)| visibility.shows(vhost.name()));
-    operators.retain(|(vhost, _)| visibility.shows(vhost.name()));
-    let hidden = (policies.len() + operators.len() < total)
-        .then(|| "Policies of other virtual hosts enable classic queue mirroring".to_owned());
     let line = |kind: &str, policy: &Policy| {
         format!("{kind} {} enables classic queue mirroring", policy.name)
     };
@@ -118,10 +113,7 @@ pub fn check_mirroring(node: &Node, request: &Request) -> Result {
         "operator_policies": values(&operators),
         "message": "Cluster reported policies enabling classic queue mirroring",
     });
-    Err(failed(
-        Vec::from_iter(lines.chain(hidden)).join("\n"),
-        value,
-    ))
+    Err(failed(lines.collect::<Vec<_>>().join("\n"), value))
 }
 
 /// Policy keys of classic queue mirroring. They have no effect, because every queue is replicated.

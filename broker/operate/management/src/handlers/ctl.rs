@@ -10,10 +10,9 @@ use crate::stream::Pieces;
 /// The option that limits the objects that a check names to a JSON list of virtual hosts.
 pub const VISIBLE_VHOSTS: &str = "visible-vhosts";
 
-/// The commands of monitoring users whose failure names queues or policies of any virtual host.
+/// The commands of monitoring users whose failure names queues of any virtual host.
 const CHECKS_THAT_NAME_OBJECTS: &[&str] = &[
     "check_damage",
-    "check_if_cluster_has_classic_queue_mirroring_policy",
     "check_if_node_is_mirror_sync_critical",
     "check_if_node_is_quorum_critical",
     "check_message_accounts",
