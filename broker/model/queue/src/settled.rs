@@ -35,6 +35,15 @@ impl SettleCause {
         };
         (encoded & !FAILED, cause)
     }
+
+    /// Encodes the cause into a delivery number, as [`SettleCause::split`] reads it.
+    #[inline]
+    pub fn join(self, number: u64, how: Settle) -> u64 {
+        match self == SettleCause::implied_by(how) {
+            true => number,
+            false => number | FAILED,
+        }
+    }
 }
 
 /// Settled messages whose delivery numbers and sequence numbers are both consecutive.
@@ -54,9 +63,7 @@ impl SettledRange {
     /// Returns the encoded delivery number, the first sequence number and the count.
     #[inline]
     pub fn encode(&self, how: Settle) -> (u64, Seq, u32) {
-        let is_implied = self.cause == SettleCause::implied_by(how);
-        let flag = if is_implied { 0 } else { FAILED };
-        (self.number | flag, self.first, self.count)
+        (self.cause.join(self.number, how), self.first, self.count)
     }
 
     /// Decodes the output of [`SettledRange::encode`].

@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 
 use leveret_bytes::internal::ClusterFeature;
 use leveret_protocol::{FieldTable, FieldValue};
-use leveret_queue::{FAILED, QueueId, Settle};
+use leveret_queue::{QueueId, Settle};
 use leveret_replication::blocking::run_blocking;
 use leveret_topology::{Name, TimeoutAction};
 use rustc_hash::FxHashMap;
 
-use super::settle::{add_to_batch, unknown_tag};
+use super::settle::{Settlement, add_to_batch, unknown_tag};
 use super::{DELIVERY_BYTES, SessionChannel};
 use crate::session::{ClientSession, Fault};
 
@@ -167,22 +167,11 @@ impl SessionChannel {
     pub(in crate::session) fn requeue_late(&mut self, client: &mut ClientSession, late: &Late) {
         self.deadlines.exceeded_ms = Some(late.timeout_ms);
         // As in RabbitMQ 4.3, `cancel` counts no failed delivery.
-        let flag = if late.action == TimeoutAction::Requeue {
-            FAILED
-        } else {
-            0
-        };
+        let requeue = Settlement::new(Settle::Requeue, late.action == TimeoutAction::Requeue);
         run_blocking(late.tags.len() * DELIVERY_BYTES, || {
             for &tag in &late.tags {
-                if let Some(mut unacked) = self.tags.take(tag) {
-                    unacked.number |= flag;
-                    add_to_batch(
-                        client,
-                        &mut self.flow,
-                        self.number,
-                        Settle::Requeue,
-                        &unacked,
-                    );
+                if let Some(unacked) = self.tags.take(tag) {
+                    add_to_batch(client, &mut self.flow, self.number, requeue, &unacked);
                     self.deadlines.last_late_tag = self.deadlines.last_late_tag.max(tag);
                 }
             }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use leveret_protocol::PropertiesRef;
-use leveret_queue::{EntryBuilder, FAILED, GetResult, NewMessage, Seq};
+use leveret_queue::{EntryBuilder, GetResult, NewMessage, Seq};
 use leveret_topology::{OwnerId, QueueInfo, Refusal};
 
 use super::SessionChannel;
@@ -50,13 +50,16 @@ fn first_from(finder: &Finder, queue: &QueueInfo, from: Seq) -> Result<Option<Ge
 
 impl SessionChannel {
     pub(in crate::session) fn report_unacked(&self, connection: OwnerId, query: &UnackedQuery) {
-        let of_queue = self.tags.iter().filter(|(_, it)| it.queue == query.queue);
-        query.add(of_queue.map(|(_, it)| UnackedDelivery {
+        let of_queue = self
+            .tags
+            .iter()
+            .filter(|(_, unacked)| unacked.queue == query.queue);
+        query.add(of_queue.map(|(_, unacked)| UnackedDelivery {
             connection,
             channel: self.number,
-            slot: it.slot,
-            number: it.number & !FAILED,
-            at_s: it.at_s,
+            slot: unacked.slot,
+            number: unacked.number,
+            at_s: unacked.at_s,
         }));
     }
 

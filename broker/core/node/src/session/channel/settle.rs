@@ -1,7 +1,7 @@
 //! Acknowledges, rejects and requeues deliveries.
 
-use leveret_queue::amendment::NOT_FAILED;
-use leveret_queue::{ConsumerSlot, FAILED, QueueId, Settle, Store, UnackedRange};
+use leveret_queue::internal::SettleCause;
+use leveret_queue::{ConsumerSlot, QueueId, Settle, Store, UnackedRange};
 use leveret_replication::blocking::run_blocking;
 
 use super::deadlines::Holder;
@@ -18,7 +18,7 @@ pub(super) struct Unacked {
     pub queue: QueueId,
     /// The consumer slot that holds it in the queue.
     pub slot: ConsumerSlot,
-    /// The delivery's number within that slot. Once the delivery is rejected, it may have [`FAILED`].
+    /// The delivery's number within that slot.
     pub number: u64,
     /// The queue's group.
     pub group: GroupId,
@@ -29,6 +29,41 @@ pub(super) struct Unacked {
 impl Unacked {
     pub fn holder(&self) -> Holder {
         (self.queue, self.slot.key())
+    }
+
+    /// The delivery as its queue takes it in a settle.
+    #[inline]
+    pub(super) fn range(&self, Settlement { how, cause }: Settlement) -> UnackedRange {
+        UnackedRange {
+            slot: self.slot,
+            first: cause.join(self.number, how),
+            count: 1,
+        }
+    }
+}
+
+/// How and why a delivery is settled.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Settlement {
+    pub how: Settle,
+    pub cause: SettleCause,
+}
+
+impl Settlement {
+    pub fn new(how: Settle, has_failed: bool) -> Settlement {
+        let cause = match has_failed {
+            true => SettleCause::Failed,
+            false => SettleCause::Plain,
+        };
+        Settlement { how, cause }
+    }
+}
+
+impl From<Settle> for Settlement {
+    #[inline]
+    fn from(how: Settle) -> Settlement {
+        let cause = SettleCause::implied_by(how);
+        Settlement { how, cause }
     }
 }
 
@@ -62,7 +97,7 @@ impl SessionChannel {
             let Some(unacked) = self.tags.take(tag) else {
                 return self.check_late(tag);
             };
-            add_to_batch(client, &mut self.flow, self.number, how, &unacked);
+            add_to_batch(client, &mut self.flow, self.number, how.into(), &unacked);
             return Ok(());
         }
         self.settle_up_to(client, tag, how)
@@ -85,7 +120,7 @@ impl SessionChannel {
         let (number, flow) = (self.number, &mut self.flow);
         let known = run_blocking(most * DELIVERY_BYTES, || {
             self.tags.take_up_to(tag, |_, unacked| {
-                add_to_batch(client, flow, number, how, &unacked)
+                add_to_batch(client, flow, number, how.into(), &unacked)
             })
         });
         if known {
@@ -102,21 +137,14 @@ impl SessionChannel {
             return self.settle(client, tag, false, Settle::Requeue);
         }
         self.note_response(client, tag, false);
-        let Some(mut unacked) = self.tags.take(tag) else {
+        let Some(unacked) = self.tags.take(tag) else {
             return self.check_late(tag);
         };
-        if client.base.bodies().retry(unacked.queue).is_some() {
-            unacked.number |= FAILED;
-        }
+        let has_retry = client.base.bodies().retry(unacked.queue).is_some();
+        let requeue = Settlement::new(Settle::Requeue, has_retry);
         match &mut self.tx {
-            Some(tx) => tx.requeue(tag, unacked),
-            None => add_to_batch(
-                client,
-                &mut self.flow,
-                self.number,
-                Settle::Requeue,
-                &unacked,
-            ),
+            Some(tx) => tx.add_settled(requeue, tag, unacked),
+            None => add_to_batch(client, &mut self.flow, self.number, requeue, &unacked),
         }
         Ok(())
     }
@@ -130,7 +158,7 @@ impl SessionChannel {
         outcome: Modified<'_>,
     ) -> Result<(), Fault> {
         self.note_response(client, tag, false);
-        let Some(mut unacked) = self.tags.take(tag) else {
+        let Some(unacked) = self.tags.take(tag) else {
             return self.check_late(tag);
         };
         if !outcome.annotations.is_empty()
@@ -140,14 +168,15 @@ impl SessionChannel {
             let delivery = (unacked.slot, unacked.number);
             group.annotate(unacked.queue, delivery, outcome.annotations, client.now_ms);
         }
-        let (how, flag) = match (outcome.is_undeliverable, outcome.has_failed) {
-            (true, false) if client.keeps_amendments() => (Settle::Drop, NOT_FAILED),
-            (true, _) => (Settle::Drop, 0),
-            (false, true) => (Settle::Requeue, FAILED),
-            (false, false) => (Settle::Requeue, 0),
+        let settlement = match outcome.is_undeliverable {
+            // Without amendments, a queue takes every dropped delivery for a failed one.
+            true => Settlement::new(
+                Settle::Drop,
+                outcome.has_failed || !client.keeps_amendments(),
+            ),
+            false => Settlement::new(Settle::Requeue, outcome.has_failed),
         };
-        unacked.number |= flag;
-        add_to_batch(client, &mut self.flow, self.number, how, &unacked);
+        add_to_batch(client, &mut self.flow, self.number, settlement, &unacked);
         Ok(())
     }
 
@@ -163,20 +192,17 @@ pub(super) fn add_to_batch(
     client: &mut ClientSession,
     flow: &mut Flow,
     channel: u16,
-    how: Settle,
+    settlement: Settlement,
     unacked: &Unacked,
 ) {
+    let how = settlement.how;
     if how == Settle::Ack {
         count_ack(client, flow, channel, unacked.queue);
     }
     if client.tap.is_some() {
         tap::settled(client, channel, tap::settlement_name(how), unacked);
     }
-    let range = UnackedRange {
-        slot: unacked.slot,
-        first: unacked.number,
-        count: 1,
-    };
+    let range = unacked.range(settlement);
     client
         .batch
         .settle(unacked.group, unacked.queue, how, range);

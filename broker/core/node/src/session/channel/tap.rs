@@ -245,11 +245,7 @@ pub(super) fn settlement_name(how: Settle) -> &'static str {
 /// Traces the settlement of a watched delivery. `how` names the outcome.
 #[cold]
 pub(super) fn settled(client: &mut ClientSession, channel: u16, how: &str, unacked: &Unacked) {
-    let key = (
-        unacked.queue,
-        unacked.slot.key(),
-        unacked.number & !leveret_queue::FAILED,
-    );
+    let key = (unacked.queue, unacked.slot.key(), unacked.number);
     let Some((seq, ids)) = client.tap.as_mut().and_then(|tap| tap.take(key)) else {
         return;
     };

@@ -6,11 +6,11 @@
 use std::sync::Arc;
 
 use leveret_queue::memory::{Area, Charge};
-use leveret_queue::{FAILED, NewMessage, Settle, Tags, UnackedRange};
+use leveret_queue::{NewMessage, Settle, Tags};
 use leveret_topology::QueueInfo;
 
 use super::deadlines::Holder;
-use super::settle::{Unacked, count_ack, unknown_tag};
+use super::settle::{Settlement, Unacked, count_ack, unknown_tag};
 use super::{SessionChannel, tap};
 use crate::clients::pending_reply::{Answer, Question};
 use crate::queues::Queues;
@@ -36,7 +36,7 @@ struct Unroutable {
 #[derive(Debug, Default)]
 pub struct Tx {
     transaction: Transaction,
-    settled: Vec<(Settle, u64, Unacked)>,
+    settled: Vec<(Settlement, u64, Unacked)>,
     returns: Vec<Unroutable>,
     bytes: usize,
     published: u64,
@@ -162,26 +162,23 @@ impl Tx {
             let Some(unacked) = tags.take(tag) else {
                 return Err(unknown_tag(tag));
             };
-            self.settled.push((how, tag, unacked));
+            self.settled.push((how.into(), tag, unacked));
             return Ok(());
         }
         let settled = &mut self.settled;
-        let known = tags.take_up_to(tag, |tag, unacked| settled.push((how, tag, unacked)));
+        let known = tags.take_up_to(tag, |tag, unacked| settled.push((how.into(), tag, unacked)));
         if known { Ok(()) } else { Err(unknown_tag(tag)) }
     }
 
-    /// Adds the requeue of a delivery that the caller has taken from the channel's tags.
-    pub fn requeue(&mut self, tag: u64, unacked: Unacked) {
-        self.settled.push((Settle::Requeue, tag, unacked));
+    /// Adds the settlement of a delivery whose tag the caller has taken.
+    pub(super) fn add_settled(&mut self, settlement: Settlement, tag: u64, unacked: Unacked) {
+        self.settled.push((settlement, tag, unacked));
     }
 
     /// Restores the deliveries that the transaction would have settled, under their original tags.
     pub fn restore_settled(&self, tags: &mut Tags<Unacked>) {
         let settled = self.settled.iter();
-        tags.restore(settled.map(|(_, tag, unacked)| {
-            let number = unacked.number & !FAILED;
-            (*tag, Unacked { number, ..*unacked })
-        }));
+        tags.restore(settled.map(|(_, tag, unacked)| (*tag, *unacked)));
     }
 }
 
@@ -251,13 +248,9 @@ impl SessionChannel {
         let now_ms = client.now_ms;
         let committed = client.ask(Question::Commit, |parts, reply| {
             let mut transaction = std::mem::take(&mut tx.transaction);
-            for (how, _, unacked) in &tx.settled {
-                let range = UnackedRange {
-                    slot: unacked.slot,
-                    first: unacked.number,
-                    count: 1,
-                };
-                transaction.settle(unacked.group, unacked.queue, *how, range);
+            for (settlement, _, unacked) in &tx.settled {
+                let range = unacked.range(*settlement);
+                transaction.settle(unacked.group, unacked.queue, settlement.how, range);
             }
             parts.queues.commit_for(transaction, now_ms, reply)
         })?;
@@ -283,13 +276,13 @@ impl SessionChannel {
             tx.restore_settled(&mut self.tags);
             return Err(Fault::precondition("partial tx completion"));
         }
-        for (how, _, unacked) in &tx.settled {
+        for (Settlement { how, .. }, _, unacked) in &tx.settled {
             if *how == Settle::Ack {
                 count_ack(client, &mut self.flow, self.number, unacked.queue);
             }
         }
         if client.tap.is_some() {
-            for (how, _, unacked) in &tx.settled {
+            for (Settlement { how, .. }, _, unacked) in &tx.settled {
                 tap::settled(client, self.number, tap::settlement_name(*how), unacked);
             }
         }
