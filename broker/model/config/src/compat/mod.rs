@@ -65,17 +65,23 @@ impl Configuration {
     /// field come from [`Config::given`].
     pub fn from_released(released: &Config) -> Self {
         let mut draft = Draft::default();
-        for (key, value) in &released.given {
+        let mut given = Vec::from_iter(released.given.iter().filter_map(|(key, value)| {
             let key = Key::from_shown(key);
-            let Some(mut spec) = find(&key).map(|(_, spec)| *spec) else {
-                continue;
-            };
+            let (place, spec) = find(&key)?;
+            Some((place, *spec, key, value))
+        }));
+        // The order of the key table decides between two names of one setting.
+        given.sort_by_key(|(place, ..)| *place);
+        for (_, mut spec, key, value) in given {
             // A missing CA file or revocation list must fail where it is read, and not be skipped.
             if let Kind::Existing(set) = spec.kind {
                 spec.kind = Kind::Path(set);
             }
-            // Loading has reported invalid values.
-            let _ = spec.apply(&mut draft, &key, value);
+            // Loading has reported invalid values. One that a program has added must not turn the
+            // check of revoked certificates off.
+            if spec.apply(&mut draft, &key, value).is_err() && spec.name.ends_with(".crl_check") {
+                let _ = spec.apply(&mut draft, &key, "true");
+            }
         }
         draft.net.clone_from(&released.net);
         draft.tls.clone_from(&released.tls);

@@ -21,3 +21,13 @@ fn missing_ca_file_stays_configured() {
     let tls = Configuration::from_released(&released).auth.ldap.tls;
     assert_eq!(tls.cacertfile, Some("/no/such/file".into()));
 }
+
+#[test]
+fn unknown_revocation_mode_checks_the_whole_chain() {
+    let mut released = Config::default();
+    released
+        .given
+        .push(("ssl_options.crl_check".into(), "on".into()));
+    let files = Configuration::from_released(&released).amqp_files;
+    assert_eq!(files.crl_check.as_deref(), Some("true"));
+}
