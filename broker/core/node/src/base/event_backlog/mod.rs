@@ -159,8 +159,8 @@ impl Events {
         let expired = proposed.partition_point(|(.., at)| at.age() > PROPOSED_TIMEOUT);
         proposed.drain(..expired);
         // Decoding can move a reserved name into a field, so only the bytes are sure to be equal.
-        let encoded = command.encode();
-        let at = proposed.iter().position(|(bytes, ..)| *bytes == encoded);
+        let encoded = std::cell::LazyCell::new(|| command.encode());
+        let at = proposed.iter().position(|(bytes, ..)| *bytes == *encoded);
         let found = at.and_then(|at| proposed.remove(at));
         found.map_or_else(acting_user, |(_, user, _)| user)
     }
