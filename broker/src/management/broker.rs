@@ -16,6 +16,7 @@ use leveret_management::{
 use leveret_node::Node;
 use leveret_node::admin::StopRisk;
 use leveret_node::internal::Configured;
+use leveret_node::internal::SubmitCommands;
 use leveret_node::messages::Caller;
 use leveret_protocol::ReplyCode;
 use leveret_stats::internal::ConnectionStatus;
@@ -56,6 +57,15 @@ impl NodeBroker {
     fn wait(&self, at: Option<Location>) -> Result<(), Refusal> {
         let durable = self.node.admin().await_durable(at);
         durable.map_err(|error| Refusal::new(ReplyCode::InternalError, error.to_string()))
+    }
+
+    /// Applies a command, and waits until it is durable.
+    pub(super) fn commit(
+        &self,
+        command: &leveret_topology::internal::Command,
+    ) -> Result<(), Refusal> {
+        let (_, durable) = self.node.metadata().submit_and_wait(command)?;
+        self.wait(durable)
     }
 }
 
@@ -110,8 +120,7 @@ impl Broker for NodeBroker {
     }
 
     fn propose(&self, command: Command) -> Result<(), Refusal> {
-        let (_, durable) = self.node.metadata().propose_and_wait(&command)?;
-        self.wait(durable)
+        self.commit(&(&command).into())
     }
 
     fn import(&self, file: &[u8], vhost: Option<&str>, user: &str) -> Result<(), String> {

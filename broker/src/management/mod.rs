@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker::NodeBroker;
-use leveret_management::internal::set_connection_source;
+use leveret_management::internal::{set_command_sink, set_connection_source};
 use leveret_management::{Api, Http};
 use leveret_node::Node;
 use leveret_node::internal::Configured;
@@ -71,7 +71,9 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
         .then(new_runtime)
         .transpose()?;
     let handle = runtime.as_ref().map_or(amqp, Runtime::handle).clone();
-    let api = Api::new(Arc::new(NodeBroker::new(Arc::clone(node), amqp.clone())));
+    let broker = Arc::new(NodeBroker::new(Arc::clone(node), amqp.clone()));
+    let api = Api::new(broker.clone());
+    set_command_sink(&api, Box::new(move |command| broker.commit(command)));
     let source = Arc::clone(node);
     let connections = move |reach, samples| status::queries::connections(&source, reach, samples);
     set_connection_source(&api, Box::new(connections));

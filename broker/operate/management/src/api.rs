@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use leveret_stats::INTERVAL_MS;
 use leveret_stats::internal::ConnectionStatus;
+use leveret_topology::Refusal;
+use leveret_topology::internal::Command;
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -37,12 +39,21 @@ pub fn set_connection_source(api: &Api, source: ConnectionSource) {
     api.connection_source.get_or_init(|| source);
 }
 
+/// Applies a metadata command, and waits until it is durable.
+pub type CommandSink = Box<dyn Fn(&Command) -> Result<(), Refusal> + Send + Sync>;
+
+/// Makes an API give its commands to `sink`, and not to [`Broker::propose`].
+pub fn set_command_sink(api: &Api, sink: CommandSink) {
+    api.command_sink.get_or_init(|| sink);
+}
+
 /// The state that all HTTP requests of a node share.
 pub struct Api {
     broker: Arc<dyn Broker>,
     samples: Mutex<Samples>,
     traces: Arc<Traces>,
     connection_source: std::sync::OnceLock<ConnectionSource>,
+    pub(crate) command_sink: std::sync::OnceLock<CommandSink>,
     scrapes: Arc<Semaphore>,
     pub(crate) changes: Permits,
     pub(crate) searches: Permits,
@@ -66,6 +77,7 @@ impl Api {
             samples: Mutex::default(),
             traces: Arc::default(),
             connection_source: Default::default(),
+            command_sink: Default::default(),
             changes: Permits::new(CHANGES_MAX),
             scrapes: Arc::new(Semaphore::new(SCRAPES_MAX)),
             searches: Permits::new(SEARCHES_MAX),

@@ -173,7 +173,10 @@ impl Call {
 
     /// The operations that the API shares with the CLI.
     pub(crate) fn operations(&self) -> Operations<ApiBackend<'_>> {
-        Operations(ApiBackend(self.broker()))
+        Operations(ApiBackend {
+            broker: self.broker(),
+            sink: self.api.command_sink.get(),
+        })
     }
 
     /// The virtual host in the path, for a change of one of its settings.

@@ -92,14 +92,25 @@ macro_rules! conversions {
         }
 
         impl Working {
-            /// The released command with the same bytes, for a released function or callback. A
-            /// command that the released type cannot express appears as a no-op.
+            /// The released command with the same bytes, for a released function or callback.
             pub fn released(&self) -> Command {
                 match self.written().into_owned() {
                     Working::DeclareQueue(new) => Command::DeclareQueue(new.declare),
                     Working::DeclareExchange(new) => Command::DeclareExchange(new.declare),
                     $(Working::$variant(fields) => Command::$variant(fields),)*
-                    _ => Command::NodeJoined(codec::NO_NODE),
+                    // `written` has replaced these. A new variant must choose its released form here.
+                    Working::NoOp
+                    | Working::SetClusterVersion(_)
+                    | Working::ChangePlacement(_)
+                    | Working::PauseQueue(_)
+                    | Working::ResumeQueue(_)
+                    | Working::ChangeSession(_)
+                    | Working::SetShovelPosition(..)
+                    | Working::ClearShovelPosition(_)
+                    | Working::KeepClusterName(_)
+                    | Working::SetImportedHash(_)
+                    | Working::SetRestoreMarker(_)
+                    | Working::ClearRestoreMarker => Command::NodeJoined(codec::NO_NODE),
                 }
             }
         }

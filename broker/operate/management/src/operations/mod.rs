@@ -17,6 +17,7 @@ use leveret_topology::{HashingAlgorithm, Name, Topology};
 use parking_lot::RwLockReadGuard;
 use serde_json::{Map, Value, json};
 
+use crate::api::CommandSink;
 use crate::broker::Broker;
 pub use error::OperationError;
 
@@ -39,23 +40,30 @@ pub trait Backend: Copy {
 
 /// The backend of the HTTP API.
 #[derive(Clone, Copy)]
-pub(crate) struct ApiBackend<'a>(pub &'a dyn Broker);
+pub(crate) struct ApiBackend<'a> {
+    pub broker: &'a dyn Broker,
+    /// `None` if commands go through the released trait, as with a program's own broker.
+    pub sink: Option<&'a CommandSink>,
+}
 
 impl Backend for ApiBackend<'_> {
     fn topology(&self) -> RwLockReadGuard<'_, Topology> {
-        self.0.topology()
+        self.broker.topology()
     }
 
     fn commit(&self, command: Command) -> Result {
-        Ok(self.0.propose(command.released())?)
+        Ok(match self.sink {
+            Some(sink) => sink(&command),
+            None => self.broker.propose(command.released()),
+        }?)
     }
 
     fn check_password(&self, password: &str) -> std::result::Result<(), String> {
-        self.0.check_password(password)
+        self.broker.check_password(password)
     }
 
     fn password_hashing(&self) -> HashingAlgorithm {
-        self.0.password_hashing()
+        self.broker.password_hashing()
     }
 }
 

@@ -195,7 +195,7 @@ fn set_firehose(broker: &dyn Broker, vhost: &str, queue: &str, on: bool) -> Resu
             return Ok(());
         }
     }
-    let found = Operations(ApiBackend(broker)).vhost(vhost);
+    let found = Operations(ApiBackend { broker, sink: None }).vhost(vhost);
     let changed = found.and_then(|vhost| vhost.set_tracing(on));
     changed.map_err(|error| error.to_string())
 }
