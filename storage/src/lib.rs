@@ -21,9 +21,11 @@ mod location;
 pub mod record;
 mod reserve;
 
-/// Items for Leveret's other crates. They may change in any release.
+/// Interfaces between Leveret's own crates. They are not offered to programs, and can change in any
+/// release.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::disk::in_flight::has_calls_in_flight;
     pub use crate::reserve::{maintain_reserve, release_start_reserve};
 }
 

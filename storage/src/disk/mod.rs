@@ -7,7 +7,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-mod in_flight;
+pub(crate) mod in_flight;
 mod mapping;
 mod real;
 mod residency;
@@ -17,11 +17,6 @@ pub mod small;
 #[doc(hidden)]
 pub use HostDisk as RealDisk;
 pub use leveret_host::disk::{Advice, DirLock, Disk, DiskFile, EntryKind, Mapping, Space};
-
-#[doc(hidden)]
-pub mod internal {
-    pub use super::in_flight::has_calls_in_flight;
-}
 
 /// The operating system's file system, or the disk of the simulated host that the thread has entered.
 #[derive(Debug, Clone, Copy, Default)]

@@ -21,7 +21,7 @@ impl Activity {
     /// The activity of this process, without the watchdog's own threads.
     pub(super) fn sample() -> Activity {
         // Some file systems, such as those on FUSE, wait in the state of a sleeping thread.
-        if leveret_storage::disk::internal::has_calls_in_flight() {
+        if leveret_storage::internal::has_calls_in_flight() {
             return Activity::WaitingForDisk;
         }
         // An overloaded process may have no descriptor left with which to read `/proc`.
